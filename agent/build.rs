@@ -11,12 +11,12 @@ fn main() {
 }
 
 fn head_commit() -> Option<String> {
-    // A source archive may have been unpacked inside another repository.
+    // Check that git tracks this crate: a source archive may have been unpacked inside an unrelated repository.
     git(&["ls-files", "--error-unmatch", "Cargo.toml"])?;
     let branch = git(&["symbolic-ref", "HEAD"]);
-    // The reflog also changes when the branch is packed and has no file.
+    // Watch the reflog too, because a packed branch has no ref file.
     for name in ["HEAD", "logs/HEAD"].into_iter().chain(branch.as_deref()) {
-        // Cargo would take a missing file for a change at every build.
+        // Skip missing files, which would make Cargo rerun this script at every build.
         if let Some(path) = git(&["rev-parse", "--git-path", name]).filter(|path| Path::new(path).exists()) {
             println!("cargo::rerun-if-changed={path}");
         }

@@ -37,7 +37,7 @@ impl Children {
         self.archiver.lock().unwrap_or_else(PoisonError::into_inner).take().is_some()
     }
 
-    /// The supervisor may exit, because by now the server has stopped or its lease is ending.
+    /// Stops the archiver and the supervisor. That is safe, because by now the server has stopped or its lease is ending.
     pub(crate) fn stop(self) -> io::Result<()> {
         self.stop_archiver();
         if let Some(pid) = self.supervisor {

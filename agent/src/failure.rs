@@ -8,7 +8,7 @@ use regent_core::Reason;
 use regent_node::config::ConfigError;
 
 /// The message with its code: the one it already carries, else that of a typed cause, else `fallback`.
-pub(crate) fn tagged(error: &anyhow::Error, fallback: Reason) -> String {
+pub(crate) fn message_with_reason(error: &anyhow::Error, fallback: Reason) -> String {
     let message = format!("{error:#}");
     if Reason::of(&message).is_some() {
         return message;
@@ -46,6 +46,6 @@ mod tests {
     fn typed_cause_determines_the_reason_code_despite_added_context() {
         let cause = ArchiveError::Away { store: "s3://shop".to_owned(), why: "timeout\n".to_owned() };
         let error = anyhow::Error::from(cause).context("cannot list");
-        assert_eq!(tagged(&error, Reason::RestoreFailed), "cannot list: s3://shop: timeout [RepositoryUnreachable]");
+        assert_eq!(message_with_reason(&error, Reason::RestoreFailed), "cannot list: s3://shop: timeout [RepositoryUnreachable]");
     }
 }

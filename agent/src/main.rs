@@ -244,7 +244,7 @@ struct CertsArgs {
 }
 
 impl Command {
-    /// The code of an error that has no more specific one.
+    /// The reason code for an error of this command that has no more specific one.
     fn fallback_reason(&self) -> Reason {
         match self {
             Self::Agent(_) | Self::Run(_) | Self::Restart | Self::Reload(_) => Reason::AgentFailed,
@@ -336,18 +336,18 @@ fn main() -> ExitCode {
             old_binaries::export(&program, &target).map(|version| println!("PostgreSQL {version} is in {}", target.display()))
         }
         Command::Folder { share: true, path, .. } => {
-            ownership::remove_foreign(&path);
+            ownership::remove_source_dir(&path);
             ownership::share(&path).map_err(anyhow::Error::from)
         }
         Command::Folder { share: false, or_group, early, path } => ownership::take(&path, "database", or_group).and_then(|()| {
-            ownership::remove_foreign(&path);
+            ownership::remove_source_dir(&path);
             if early { Ok(()) } else { ownership::make_private(&path).map_err(anyhow::Error::from) }
         }),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("regent: {}", failure::tagged(&error, fallback));
+            eprintln!("regent: {}", failure::message_with_reason(&error, fallback));
             ExitCode::FAILURE
         }
     }
@@ -414,7 +414,7 @@ fn run_with_supervisor(args: &AgentArgs) -> anyhow::Result<()> {
 }
 
 fn run_supervisor(args: SuperviseArgs) -> ExitCode {
-    // The parent of a temporary server reports the supervisor's last line, and adds its own code.
+    // Print no reason code for a temporary server: its parent reports the supervisor's last line and adds its own code.
     let is_temporary = args.bound_to.is_some();
     let code = regent_supervisor::run(supervisor_options(args));
     if code != ExitCode::SUCCESS && !is_temporary {
@@ -445,7 +445,7 @@ fn create_certs(args: &CertsArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Checks everything that the agent reads. It may have no access to the credentials of the backup repository.
+/// Checks everything that the agent reads. Skips the backup repository, whose credentials the agent may not have.
 fn check_agent(config: &config::Config) -> anyhow::Result<()> {
     setup::check(config)?;
     setup::check_optional_files(config)?;
@@ -463,7 +463,7 @@ fn check_agent(config: &config::Config) -> anyhow::Result<()> {
 fn check(path: &std::path::Path) -> anyhow::Result<()> {
     let config = config::Config::load_for_backups(path)?;
     check_agent(&config)?;
-    // A plain witness uses only the schedule, and need not have the repository's keys.
+    // Skip the repository on a plain witness, which uses only the backup schedule and need not have the keys.
     if let Some(backup) = config.backup.as_ref().filter(|_| config.database.is_some()) {
         regent_archive::Repository::open(&backup.settings())?;
     }

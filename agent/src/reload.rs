@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The agent runs the check itself, so the check has the new agent's user and sandbox. `exec` keeps the process ID, so a service
-//! manager sees no exit. To the protocol a reload is a crash of the agent.
+//! manager sees no exit. The failover protocol treats a reload like a crash of the agent.
 
 mod listener;
 
@@ -31,8 +31,8 @@ use tokio::time::{sleep, timeout};
 
 const SOCKET: &str = "reload.sock";
 /// The two request bytes, and the reply on success. Any other reply is an error message.
-const CHECK: u8 = b'c';
-const RELOAD: u8 = b'r';
+const CHECK_REQUEST: u8 = b'c';
+const RELOAD_REQUEST: u8 = b'r';
 const ACCEPTED: &str = "ok";
 /// Below systemd's default limit of 90 s.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(80);
@@ -76,7 +76,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
 async fn reload(args: &Args, config: &Config) -> anyhow::Result<&'static str> {
     let (api, name) = (Agent::new(config.listen.host, config.listen.api)?, &config.member.name);
     let before = api.cluster().await.unwrap_or_default();
-    // The new agent would forget the shutdown, or kill a server whose promotion it finds unfinished.
+    // Refuse during a shutdown or change of primary: the new agent would forget the shutdown, or kill a half-promoted server.
     let is_busy = before.named(name).is_some_and(|me| {
         me.leaving || me.role == Role::Promoting || (me.role == Role::Primary && (before.stopped || before.switchover.is_some()))
     });
@@ -84,7 +84,7 @@ async fn reload(args: &Args, config: &Config) -> anyhow::Result<&'static str> {
     let mut agent = match (connect(config).await, args.main_pid.filter(|pid| runs_replaced_binary(*pid)).and_then(Pid::from_raw))
     {
         (Ok(agent), _) => agent,
-        // systemd restarts the agent only after this command has ended.
+        // Return without waiting, because systemd restarts the agent only after this command has ended.
         (Err(_), Some(pid)) => {
             crate::check_agent(config)?;
             kill_process(pid, Signal::HUP)?;
@@ -94,7 +94,7 @@ async fn reload(args: &Args, config: &Config) -> anyhow::Result<&'static str> {
             bail!("no agent listens in {}: {error}. Check that it runs, and use its user or root", config.directory.display())
         }
     };
-    agent.write_u8(if args.dry_run { CHECK } else { RELOAD }).await?;
+    agent.write_u8(if args.dry_run { CHECK_REQUEST } else { RELOAD_REQUEST }).await?;
     let mut reply = String::new();
     // The `exec` closes the connection, so all later API replies come from the new agent.
     agent.read_to_string(&mut reply).await?;
@@ -109,7 +109,8 @@ async fn reload(args: &Args, config: &Config) -> anyhow::Result<&'static str> {
 }
 
 async fn connect(config: &Config) -> std::io::Result<UnixStream> {
-    // Root must pin the path, because the agent's user owns the directory. The pinned path also fits a socket address.
+    // Root connects through a descriptor, because the agent's user owns the directory and could plant a symlink. The descriptor's
+    // path also fits a socket address.
     if fs::is_root() {
         return UnixStream::connect(&fs::pin(config.directory.join(SOCKET))?).await;
     }
@@ -117,7 +118,7 @@ async fn connect(config: &Config) -> std::io::Result<UnixStream> {
     UnixStream::connect(socket_in(&directory)).await
 }
 
-/// The directory's own path may exceed the 108 bytes of a socket address.
+/// The socket's path through `/proc/self/fd`, because the real path may exceed the 108 bytes of a socket address.
 fn socket_in(directory: &File) -> String {
     format!("/proc/self/fd/{}/{SOCKET}", directory.as_raw_fd())
 }
@@ -137,7 +138,7 @@ fn is_ready(before: &ClusterView, now: &ClusterView, name: &str) -> bool {
 }
 
 /// The settings that cannot change while the server runs. Agents of different versions compare this text.
-fn identity(config: &Config) -> String {
+fn immutable_settings(config: &Config) -> String {
     let id = config.configured_id().map(|id| format!(", ID {}", id.0)).unwrap_or_default();
     let server = config.database.as_ref().map(|database| {
         format!(
@@ -157,7 +158,7 @@ fn ports(config: &Config) -> impl Iterator<Item = u16> {
 }
 
 fn check_new_config(config: &Config, running: &str, bound_ports: &[u16]) -> anyhow::Result<()> {
-    let (wanted, host) = (identity(config), config.listen.host);
+    let (wanted, host) = (immutable_settings(config), config.listen.host);
     ensure!(
         wanted == running,
         Reason::ConfigInvalid.tag(format!("a reload cannot change {running} to {wanted}: restart the member"))

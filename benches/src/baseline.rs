@@ -27,12 +27,12 @@ pub(crate) use servers::{Servers, Setup};
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_micros(500);
 
-/// Baseline write gaps in milliseconds.
+/// Write downtime of the scripted baseline, in milliseconds.
 #[derive(Debug, Default)]
 pub(crate) struct Baselines {
     /// From the kill to the first write on another server that a re-attached replica acknowledged.
-    pub(crate) kill: Quantiles,
-    /// From the last acknowledgement of one server to the first of the other.
+    pub(crate) failover: Quantiles,
+    /// From the old primary's last acknowledged write to the new primary's first.
     pub(crate) switchover: Quantiles,
 }
 
@@ -47,7 +47,7 @@ pub(crate) async fn measure(options: &Options) -> Result<Baselines> {
         let ms = time_failover(&servers, roles, first_id).await;
         let ms = ms.with_context(|| format!("baseline, round {}", round + 1))?;
         println!("{:>4}  {:<32} {ms:>8.1} ms", round + 1, "baseline: killed");
-        baselines.kill.add(ms);
+        baselines.failover.add(ms);
         servers.rejoin(roles[0], roles[1]).await.context("rejoin the killed server")?;
         roles.rotate_left(1);
         servers.wait_streaming(roles[0], 2).await?;
@@ -152,7 +152,7 @@ impl Servers {
         timeout(STEP_TIMEOUT, mysql::follow(self.engine, &mut session, upstream, true)).await.context("follow")?
     }
 
-    /// Waits until `replicas` replicas stream from the primary, so that the round starts fairly.
+    /// Waits until `replicas` replicas stream from the primary, so that every round starts from the same state.
     async fn wait_streaming(&self, primary: usize, replicas: u64) -> Result<()> {
         let mut session = self.session(primary).await?;
         let sql = match self.engine {
@@ -168,9 +168,9 @@ impl Servers {
         };
         let deadline = Instant::now() + STEP_TIMEOUT;
         loop {
-            let streaming = session.number(sql, STEP_TIMEOUT).await?;
+            let streaming = session.query_number(sql, STEP_TIMEOUT).await?;
             if streaming >= replicas {
-                // Replicas apply what they received while they were down.
+                // Give the replicas time to apply the writes that they missed while they were down.
                 sleep(Duration::from_millis(500)).await;
                 return Ok(());
             }
@@ -186,7 +186,7 @@ impl Servers {
             match self.session(index).await {
                 Ok(_) => return Ok(()),
                 Err(error) if Instant::now() > deadline => {
-                    bail!("server {index} does not answer: {error:#}\n{}", Server::tail(self.server(index)));
+                    bail!("server {index} does not answer: {error:#}\n{}", Server::log_tail(self.server(index)));
                 }
                 Err(_) => sleep(Duration::from_millis(50)).await,
             }

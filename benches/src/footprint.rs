@@ -9,15 +9,15 @@ use regent_chaos::cluster::{Cluster, Component};
 use serde::Serialize;
 use tokio::time::sleep;
 
-/// After a status request, an agent keeps refreshing its cluster view for less than this time.
+/// Wait before measuring. It outlasts the period in which an agent keeps refreshing its cluster view after a status request.
 const SETTLE_TIME: Duration = Duration::from_secs(6);
 
-/// One process on an idle cluster.
+/// The resource use of one process in an idle cluster.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Footprint {
     /// For example `m1 agent`.
     pub(crate) process: String,
-    /// Memory that would be free without it, MiB.
+    /// Memory that the process shares with no other, in MiB.
     pub(crate) private_mb: f64,
     /// CPU use, as a percentage of one core.
     pub(crate) cpu_percent: f64,
@@ -27,7 +27,7 @@ pub(crate) struct Footprint {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct MemberCost {
     pub(crate) agent_private_bytes: u64,
-    /// Includes the supervisor's outer process.
+    /// The sum of both supervisor processes, parent and child.
     pub(crate) supervisor_private_bytes: u64,
     /// CPU use of agent and supervisor together, as a percentage of one core.
     pub(crate) idle_cpu_percent: f64,
@@ -59,7 +59,7 @@ impl MemberCost {
 /// Measures all agents and supervisors for `duration`, once they are idle.
 pub(crate) async fn measure(cluster: &Cluster, duration: Duration) -> Result<Vec<Footprint>> {
     let mut processes = Vec::new();
-    for member in cluster.databases() {
+    for member in cluster.database_members() {
         // SIGCONT does nothing to a running process. It is sent only to get the PID.
         let agent = cluster.thaw(member.id, Component::Agent)?.pids;
         for (pids, name) in [(agent, "agent"), (cluster.supervisor_pids(member.id)?, "supervisor")] {
@@ -67,11 +67,11 @@ pub(crate) async fn measure(cluster: &Cluster, duration: Duration) -> Result<Vec
         }
     }
     sleep(SETTLE_TIME).await;
-    watch(processes, duration).await
+    measure_processes(processes, duration).await
 }
 
 /// Measures the named processes for `duration`. None of them may exit meanwhile.
-pub(crate) async fn watch(processes: Vec<(String, i32)>, duration: Duration) -> Result<Vec<Footprint>> {
+pub(crate) async fn measure_processes(processes: Vec<(String, i32)>, duration: Duration) -> Result<Vec<Footprint>> {
     let before = processes.iter().map(|(_, pid)| cpu_time(*pid, "")).collect::<Result<Vec<_>>>()?;
     let started = Instant::now();
     sleep(duration).await;

@@ -7,11 +7,12 @@
 //!                     ──► router  ──► Regent's primary ┘         ┘
 //! ```
 //!
-//! Each ratio compares two adjacent runs. The result is the median of all ratios, and their spread shows its precision.
+//! Each of these four endpoints is called a side. Each ratio compares two adjacent runs. The result is the median of all ratios,
+//! and their spread shows its precision.
 
 mod balancer;
 mod markers;
-mod memory;
+mod mount_namespace;
 mod output;
 mod pair;
 mod process;
@@ -22,7 +23,7 @@ mod tool;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
-use regent_chaos::report::{Conditions, write_json};
+use regent_chaos::report::{RunConditions, write_json};
 use regent_chaos::workload::install_logging;
 use regent_core::EngineKind;
 
@@ -115,9 +116,9 @@ pub(crate) async fn run(options: &LoadOptions) -> Result<bool> {
     install_logging();
     crate::sessions::raise_file_limit()?;
     if options.disks == Disks::Memory {
-        memory::enter_namespace()?;
+        mount_namespace::enter_namespace()?;
     }
-    let mut results = LoadResults::new(options, Conditions::detect());
+    let mut results = LoadResults::new(options, RunConditions::detect());
     // On an error, keep the partial results but fail the run.
     let outcome = Box::pin(measure(options, &mut results)).await;
     results.error = outcome.err().map(|error| format!("{error:#}")).unwrap_or_default();
@@ -138,7 +139,7 @@ async fn measure(options: &LoadOptions, results: &mut LoadResults) -> Result<()>
 }
 
 async fn run_workloads(options: &LoadOptions, results: &mut LoadResults, testbed: &LoadTestbed, tool: &Tool) -> Result<()> {
-    results.conditions.server = testbed.server_version().await;
+    results.conditions.server_version = testbed.server_version().await;
     for side in testbed.sides().await?.into_iter().filter(|side| side.owns_tables) {
         println!("fills the tables of {}", side.name);
         tool.fill(&side).await.with_context(|| format!("fill the tables of {}", side.name))?;
@@ -155,7 +156,8 @@ async fn run_workloads(options: &LoadOptions, results: &mut LoadResults, testbed
         for clients in &options.clients {
             let mut series = Series::new(*work, *clients);
             for pair in 0..options.pairs {
-                let runs = round(PairBench { options, testbed, tool, work: *work, clients: *clients }, pair % 2 == 1).await?;
+                let runs =
+                    run_round(PairBench { options, testbed, tool, workload: *work, clients: *clients }, pair % 2 == 1).await?;
                 series.add(runs);
                 println!("{}", series.progress_line());
             }
@@ -168,7 +170,7 @@ async fn run_workloads(options: &LoadOptions, results: &mut LoadResults, testbed
 }
 
 /// Runs every side once. The round is discarded and repeated if the primary changed or a run failed.
-async fn round(bench: PairBench<'_>, backwards: bool) -> Result<Vec<(&'static str, Run)>> {
+async fn run_round(bench: PairBench<'_>, backwards: bool) -> Result<Vec<(&'static str, Run)>> {
     let mut attempt = 1;
     loop {
         match try_round(bench, backwards).await {

@@ -86,7 +86,7 @@ async fn main() -> ExitCode {
         Some(Command::Sessions(options)) => return exit_code(Box::pin(sessions::run(options)).await.map(|()| true)),
         None => {}
     }
-    // An empty variable in a Makefile stands for no report.
+    // Treat an empty path as no report, because an unset Makefile variable produces one.
     options.report = options.report.filter(|path| !path.as_os_str().is_empty());
     exit_code(Box::pin(run::run(&options)).await.map(|results| results.passed(options.floor_only)))
 }

@@ -36,14 +36,14 @@ pub(crate) struct PeerResults {
     pub(crate) name: String,
     /// The versions of the product and its dependencies, except the database.
     pub(crate) version: String,
-    /// The settings that decide how fast it is.
+    /// The product's settings that determine its failover speed.
     pub(crate) settings: String,
     /// How clients find the primary.
     pub(crate) route: String,
     /// Why results are missing or incomplete. Empty if they are complete.
     #[serde(rename = "missing")]
     pub(crate) error: String,
-    /// Events and write gaps, verified like Regent's.
+    /// Faults and write downtime, verified like Regent's.
     #[serde(flatten)]
     pub(crate) report: Report,
     /// Private memory of each of its processes while idle, MiB.
@@ -56,7 +56,7 @@ pub(crate) struct PeerResults {
 pub(crate) async fn measure(options: &Options, peer: Peer) -> PeerResults {
     let mut results = PeerResults::default();
     results.report.engine = options.engine.to_string();
-    if let Some(reason) = peer.unsupported(options.engine) {
+    if let Some(reason) = peer.unsupported_reason(options.engine) {
         reason.clone_into(&mut results.error);
         println!("peer: none for this engine ({reason})");
         return results;
@@ -74,7 +74,7 @@ pub(crate) async fn measure(options: &Options, peer: Peer) -> PeerResults {
 
 impl Peer {
     /// Why the peer does not support this engine.
-    fn unsupported(self, engine: EngineKind) -> Option<&'static str> {
+    fn unsupported_reason(self, engine: EngineKind) -> Option<&'static str> {
         match (self, engine) {
             (Self::Patroni, EngineKind::Postgres) => None,
             (Self::Patroni, _) => {
@@ -115,11 +115,11 @@ mod tests {
     #[test]
     fn unsupported_engine_has_reason_and_is_not_a_failure() {
         for engine in [EngineKind::Mysql, EngineKind::Mariadb] {
-            let reason = Peer::Patroni.unsupported(engine).expect("no peer");
+            let reason = Peer::Patroni.unsupported_reason(engine).expect("no peer");
             let results = PeerResults { error: reason.to_owned(), ..PeerResults::default() };
             assert!(!results.failed());
         }
-        assert_eq!(Peer::Patroni.unsupported(EngineKind::Postgres), None);
+        assert_eq!(Peer::Patroni.unsupported_reason(EngineKind::Postgres), None);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use crate::peer::PeerResults;
 
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Results {
-    /// Write gaps, events and conditions. Flattened to match the reports of demo and soak.
+    /// Write downtime, faults and run conditions. Flattened to match the reports of `regent-chaos demo` and `soak`.
     #[serde(flatten)]
     pub(crate) report: Report,
     /// Phase durations from the cluster's history, and the time until all members were healthy, by fault and phase.
@@ -49,7 +49,8 @@ impl Results {
         }
     }
 
-    /// Whether Regent's guarantees held and any requested peer was measured. The peer's own data loss is in its results.
+    /// Whether Regent's guarantees held and any requested comparison product was measured. Data lost by that product is reported
+    /// in its own results.
     pub(crate) fn passed(&self, baseline_only: bool) -> bool {
         let measured = !baseline_only || self.baseline_error.is_empty();
         measured && self.report.passed() && !self.peer.as_ref().is_some_and(PeerResults::failed)

@@ -1,4 +1,5 @@
-//! `regent-bench sessions`: memory use of agent and supervisor with many members, a long history and many router sessions.
+//! `regent-bench sessions`: memory use of agent and supervisor with many members, a long promotion history and many router
+//! sessions.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -6,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use regent_chaos::cluster::{Cluster, Isolation, Profile};
-use regent_chaos::report::{Conditions, write_json};
+use regent_chaos::report::{RunConditions, write_json};
 use regent_chaos::suite::switch_over;
 use regent_chaos::workload::{Session, Targets, install_logging};
 use regent_core::{EngineKind, MemberId};
@@ -19,7 +20,7 @@ use crate::footprint::{self, MemberCost};
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(600);
 /// For a login, and for a statement.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long each state is measured.
+/// How long resource use is measured, first without sessions and then with them.
 const SAMPLE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Measures the memory of agents and supervisors with many members, a long history, and idle sessions at one router.
@@ -45,15 +46,16 @@ pub(crate) struct SessionsOptions {
     report: Option<PathBuf>,
 }
 
-/// Each cost is the maximum over all members.
+/// Memory and CPU use with and without open sessions. Each value is the maximum over all members.
 #[derive(Clone, Debug, Serialize)]
 struct SessionResults {
     members: u8,
-    history: usize,
+    #[serde(rename = "history")]
+    history_entries: usize,
     sessions: u32,
     without_sessions: MemberCost,
     with_sessions: MemberCost,
-    conditions: Conditions,
+    conditions: RunConditions,
 }
 
 /// The `max_connections` for this many clients, plus agents and replicas.
@@ -76,7 +78,7 @@ pub(crate) async fn run(options: &SessionsOptions) -> Result<()> {
     let builder = builder.members(options.members.into()).server_setting("max_connections", max_connections(options.sessions));
     let cluster = builder.start().await.context("start the cluster")?;
     let results = Box::pin(measure(options, &cluster)).await.inspect_err(|_| eprintln!("{}", cluster.log_tails(6)))?;
-    println!("\n{} members, {} entries of history; the highest of any member:", results.members, results.history);
+    println!("\n{} members, {} entries of history; the highest of any member:", results.members, results.history_entries);
     for (sessions, cost) in [(0, results.without_sessions), (results.sessions, results.with_sessions)] {
         let [agent, supervisor] = [cost.agent_private_bytes, cost.supervisor_private_bytes].map(|bytes| bytes as f64 / 1e6);
         let cpu = cost.idle_cpu_percent;
@@ -87,25 +89,25 @@ pub(crate) async fn run(options: &SessionsOptions) -> Result<()> {
 }
 
 async fn measure(options: &SessionsOptions, cluster: &Cluster) -> Result<SessionResults> {
-    let conditions = Conditions::detect();
+    let conditions = RunConditions::detect();
     let mut view = cluster.wait_healthy(HEALTH_TIMEOUT).await?;
     for round in 1..=options.switchovers {
         switch_over(cluster, None).await?;
-        cluster.wait_served_after(view.epoch, HEALTH_TIMEOUT).await?;
+        cluster.wait_primary_after(view.epoch, HEALTH_TIMEOUT).await?;
         view = cluster.wait_healthy(HEALTH_TIMEOUT).await?;
         if round % 10 == 0 {
             println!("{round} switchovers");
         }
     }
     let without_sessions = MemberCost::highest(&footprint::measure(cluster, SAMPLE_PERIOD).await?);
-    // The leader's agent holds the most state.
+    // Measure the worst case: use the router of the Raft leader, whose agent holds the most state.
     let mut open = open_sessions(cluster, view.leader.context("find the leader")?, options.sessions).await?;
     let with_sessions = MemberCost::highest(&footprint::measure(cluster, SAMPLE_PERIOD).await?);
     for session in &mut open {
-        session.number("SELECT COUNT(*)", REPLY_TIMEOUT).await.context("an idle session was lost")?;
+        session.query_number("SELECT COUNT(*)", REPLY_TIMEOUT).await.context("an idle session was lost")?;
     }
     let SessionsOptions { members, sessions, .. } = *options;
-    Ok(SessionResults { members, history: view.history.len(), sessions, without_sessions, with_sessions, conditions })
+    Ok(SessionResults { members, history_entries: view.history.len(), sessions, without_sessions, with_sessions, conditions })
 }
 
 /// Opens `count` sessions through one member's router and runs a query in each.
@@ -116,7 +118,7 @@ async fn open_sessions(cluster: &Cluster, id: MemberId, count: u32) -> Result<Ve
     for number in 1..=count {
         let mut session =
             Session::open(&targets, router, REPLY_TIMEOUT).await.with_context(|| format!("open session {number}"))?;
-        session.number("SELECT COUNT(*)", REPLY_TIMEOUT).await.with_context(|| format!("ask in session {number}"))?;
+        session.query_number("SELECT COUNT(*)", REPLY_TIMEOUT).await.with_context(|| format!("ask in session {number}"))?;
         open.push(session);
         if number % 1000 == 0 {
             println!("{number} sessions");

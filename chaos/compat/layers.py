@@ -10,7 +10,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 # From the bottom. A crate may use those of earlier lines only.
 CRATES = [
-    "core sys logformat connlimit net login client access console",
+    "compat core sys logformat connlimit net login client access console",
     "supervisor certs doors journal proxyapi",
     "engine consensus api router proxy kube ctl controller",
     "archive",
@@ -20,7 +20,7 @@ CRATES = [
 ]
 # These run away from the database, and use nothing else.
 COMMON = ["access", "client", "certs", "console", "core", "journal", "proxyapi", "sys"]
-CLIENTS = {"ctl": COMMON, "controller": [*COMMON, "connlimit"]}
+CLIENTS = {"ctl": COMMON, "controller": [*COMMON, "compat", "connlimit"]}
 # The modules of `dataops`, by the same rule.
 FEATURES = [
     "server_user",

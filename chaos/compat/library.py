@@ -1,6 +1,7 @@
 """Reads the public items of Rust libraries from their source, and compares two versions.
 
-Nothing is compiled, so a released commit is checked in seconds. Of macros, only `impl_<trait>!(Type)` is understood.
+Nothing is compiled, so a released commit is checked in seconds. Of macros, only `impl_<trait>!(Type)` and
+`#[released_as]` are understood.
 A new field or enum variant does not count as a break.
 """
 
@@ -122,6 +123,9 @@ class Libraries:
                     owner.add(Item(name, is_public=is_public, target=path))
             elif name := part(node, "name"):
                 item = owner.add(Item(name, None, signature(node), is_public, node.type == "function_signature_item"))
+                for released in re.findall(r"released_as\((\w+)\)", attributes):
+                    item.is_required = False
+                    owner.add(Item(released, signature=item.signature))
                 for trait in re.findall(r"[A-Z]\w+", " ".join(re.findall(r"derive\((.*?)\)", attributes, re.DOTALL))):
                     item.add(Item("impl", signature=trait))
                 inner = node.child_by_field_name("body")

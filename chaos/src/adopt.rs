@@ -5,6 +5,7 @@
 //!        └──────────── rows, accounts, privileges, objects and settings are compared after every step ────────────┘
 //! ```
 
+mod cloud_provider;
 mod interrupted;
 mod ledger;
 mod logical;
@@ -13,9 +14,8 @@ mod mysql_family;
 mod old_replica;
 mod old_server;
 mod postgres;
-mod provider;
-pub mod site;
 mod snapshot;
+pub mod standby_cluster;
 
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
@@ -34,10 +34,10 @@ use old_server::OldServer;
 use snapshot::{Connector, Snapshot};
 
 /// The member that adopts the old server.
-const FIRST: MemberId = MemberId(1);
-/// Includes the time that the other members need to clone the data.
+const FIRST_MEMBER: MemberId = MemberId(1);
+/// Time for the cluster to become healthy, including the time that the other members need to clone the data.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(300);
-/// The allowed write outage, during which the old server stops and two servers start.
+/// The longest write outage that an adoption may cause. It covers one server stop and two server starts.
 const MAX_DOWNTIME: Duration = Duration::from_secs(60);
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -59,9 +59,9 @@ pub struct Options {
 
 /// Runs the scenario. An error includes the tails of the logs.
 pub async fn run(options: &Options) -> Result<Verdict> {
-    let cluster = options.cluster.builder()?.idle(true).start().await.context("prepare the cluster")?;
+    let cluster = options.cluster.builder()?.manual_start(true).start().await.context("prepare the cluster")?;
     let result = run_steps(&cluster, options).await;
-    cluster.conclude(result).await
+    cluster.finish_scenario(result).await
 }
 
 async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
@@ -71,7 +71,7 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
     old.start().await?;
     let replica = old_replica::start(&old).await.context("set a replica of the old server up")?;
     let fill_started = Instant::now();
-    old.fill(options.rows).await.context("fill the old server")?;
+    old.populate(options.rows).await.context("fill the old server")?;
     if let Some(replica) = replica {
         old_replica::check_set_aside(&old, replica, fill_started.elapsed()).await.context("set the old replica aside")?;
         log("its replica was stopped, and its data set aside");
@@ -89,7 +89,7 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
     adopt(cluster, &["--from", old.data_dir(), "--stop"])?;
     adopt(cluster, &["--undo"])?;
     old.start().await.context("the old server does not start after the rollback")?;
-    before.compare(&old.snapshot().await?, true).context("after the rollback")?;
+    before.ensure_unchanged(&old.snapshot().await?, true).context("after the rollback")?;
     log("adopted and rolled back: the old server runs as before");
 
     if options.interrupt {
@@ -102,27 +102,27 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
         .await
         .context("create a table")?;
     // The first member's router takes the old server's address. The other routers start later.
-    let routers: Vec<u16> = cluster.databases().map(|member| member.ports.read_write).collect();
+    let routers: Vec<u16> = cluster.database_members().map(|member| member.ports.read_write).collect();
     let writers = Writers::start(cluster, &routers);
     writers.wait_progress().await.context("on the old server")?;
-    writers.take_longest_gap();
+    writers.take_longest_outage();
     let adopted_at = Instant::now();
     adopt(cluster, &["--from", old.data_dir(), "--stop"])?;
-    cluster.start_member(FIRST)?;
-    for other in cluster.databases().map(|member| member.id).filter(|id| *id != FIRST) {
+    cluster.start_member(FIRST_MEMBER)?;
+    for other in cluster.database_members().map(|member| member.id).filter(|id| *id != FIRST_MEMBER) {
         cluster.start_member(other)?;
     }
     let targets = Targets::of(cluster)?;
     prepare_table(&targets, HEALTH_TIMEOUT).await.context("write by the old account, through a router")?;
     log(&format!("adopted again: clients write after {:.1} s", adopted_at.elapsed().as_secs_f64()));
     writers.wait_progress().await.context("after the adoption")?;
-    let gap = writers.take_longest_gap();
+    let gap = writers.take_longest_outage();
     ensure_in_time!(gap < MAX_DOWNTIME, "no client could write for {gap:?}");
     log(&format!("the longest write gap of any client was {:.1} s", gap.as_secs_f64()));
     let view = cluster.wait_healthy(HEALTH_TIMEOUT).await?;
-    ensure!(view.primary == Some(FIRST), "{:?} is primary, and the data were with {FIRST}", view.primary);
-    let after = Snapshot::of_member(cluster, FIRST).await?;
-    before.compare(&after, false).context("after the adoption")?;
+    ensure!(view.primary == Some(FIRST_MEMBER), "{:?} is primary, and the data were with {FIRST_MEMBER}", view.primary);
+    let after = Snapshot::of_member(cluster, FIRST_MEMBER).await?;
+    before.ensure_unchanged(&after, false).context("after the adoption")?;
     log(&format!("{} members have the data; settings that differ are Regent's own:", view.members.len()));
     println!("         {}", before.changed_settings(&after).join(", "));
     if options.way_back {
@@ -131,11 +131,11 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
         return Ok(());
     }
 
-    cluster.stop_member(FIRST)?;
-    let view = cluster.wait_served_after(view.epoch, FAILOVER_TIMEOUT).await?;
+    cluster.stop_member(FIRST_MEMBER)?;
+    let view = cluster.wait_primary_after(view.epoch, FAILOVER_TIMEOUT).await?;
     let next = view.primary.context("no primary")?;
     before
-        .compare(&Snapshot::of_member(cluster, next).await?, false)
+        .ensure_unchanged(&Snapshot::of_member(cluster, next).await?, false)
         .with_context(|| format!("on {next}, after the failover"))?;
     prepare_table(&targets, FAILOVER_TIMEOUT).await.context("write by the old account, after the failover")?;
     if cluster.engine() == EngineKind::Postgres {
@@ -148,7 +148,7 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
     log(&format!("the primary was killed: {next} serves the same data, and {rows}"));
     let refused = try_adopt(cluster, &["--undo", "--only-primary"])?;
     ensure!(!refused.status.success(), "the rollback was allowed although {next} is primary");
-    cluster.start_member(FIRST)?;
+    cluster.start_member(FIRST_MEMBER)?;
     let all_synced = |view: &ClusterView| view.sync.members.len() == 2;
     cluster.wait_until("all members again", HEALTH_TIMEOUT, all_synced).await?;
     log("the old primary follows");
@@ -164,7 +164,7 @@ async fn roll_back(cluster: &Cluster, old: &mut OldServer<'_>, before: &Snapshot
     ensure!(refusal.contains("--only-primary"), "the refusal is not about the primary: {refusal}");
     adopt(cluster, &["--undo", "--only-primary"])?;
     old.start().await.context("start the old server")?;
-    before.compare(&old.snapshot().await?, true)?;
+    before.ensure_unchanged(&old.snapshot().await?, true)?;
     writers.wait_progress().await?;
     check_rows(&Connector::application(cluster, old.port()), &writers.stop().await?).await
 }
@@ -178,7 +178,7 @@ fn adopt(cluster: &Cluster, args: &[&str]) -> Result<String> {
 }
 
 fn try_adopt(cluster: &Cluster, args: &[&str]) -> Result<Output> {
-    try_adopt_on(cluster, FIRST, args)
+    try_adopt_on(cluster, FIRST_MEMBER, args)
 }
 
 /// Runs `regent adopt` with the configuration of `member`.

@@ -25,11 +25,11 @@ use regent_core::Epoch;
 
 pub use options::Options;
 pub(crate) use options::{Fault, Route};
-pub(crate) use platform::{DEADLINE, Platform};
+pub(crate) use platform::{Platform, STEP_TIMEOUT};
 
-use crate::cluster::Scratch;
+use crate::cluster::ScratchDir;
 use crate::kube::Kubernetes;
-use crate::report::{Conditions, write_json};
+use crate::report::{RunConditions, write_json};
 use crate::verdict::Verdict;
 use crate::workload::{Load, Targets, server_version};
 use hosts::Hosts;
@@ -48,21 +48,26 @@ pub async fn run(options: &Options) -> Result<Verdict> {
         return Ok(Verdict::Skipped("the network namespaces of this scenario need root".into()));
     }
     let clients_dir = client::install(&options.clients())?;
-    let scratch = Scratch::new()?;
+    let scratch = ScratchDir::new()?;
     if options.kubernetes {
         let kubernetes = Kubernetes::find(options.engine).await?;
-        return run_on(&kubernetes, options, &clients_dir, &scratch).await;
+        return run_on_platform(&kubernetes, options, &clients_dir, &scratch).await;
     }
     let hosts = Hosts::start(options, &scratch).await?;
-    run_on(&hosts, options, &clients_dir, &scratch).await
+    run_on_platform(&hosts, options, &clients_dir, &scratch).await
 }
 
-async fn run_on<P: Platform>(platform: &P, options: &Options, clients_dir: &Path, scratch: &Scratch) -> Result<Verdict> {
+async fn run_on_platform<P: Platform>(
+    platform: &P,
+    options: &Options,
+    clients_dir: &Path,
+    scratch: &ScratchDir,
+) -> Result<Verdict> {
     let view = platform.wait_healthy().await?;
     let targets = platform.targets().await?;
     Table::open(&targets, &view).await?.recreate().await?;
-    let conditions = conditions(platform, &targets).await;
-    println!("{} with a lease of {} ms", conditions.server, conditions.lease_ms);
+    let conditions = run_conditions(platform, &targets).await;
+    println!("{} with a lease of {} ms", conditions.server_version, conditions.lease_ms);
 
     let mut rounds = Vec::new();
     let outcome = run_rounds(platform, options, Launcher::new(clients_dir, scratch, &targets), &mut rounds).await;
@@ -104,13 +109,14 @@ async fn run_rounds(
 ) -> Result<()> {
     let endpoints = platform.endpoints();
     for endpoints in endpoints.chunks(if options.concurrent { endpoints.len() } else { 1 }) {
-        run_via(endpoints, platform, options, &mut launcher, rounds).await?;
+        run_on_endpoints(endpoints, platform, options, &mut launcher, rounds).await?;
     }
     Ok(())
 }
 
-/// Driver timeouts could hide a session that Regent fails to close. Only node loss runs with them, in pools of its own.
-async fn run_via(
+/// Runs each fault against pools on `endpoints`. Driver timeouts could hide a session that Regent fails to close, so they are
+/// enabled only for node loss, in separate pools.
+async fn run_on_endpoints(
     endpoints: &[(Route, SocketAddr)],
     platform: &impl Platform,
     options: &Options,
@@ -123,7 +129,7 @@ async fn run_via(
             continue;
         }
         let mut pools = launcher.start(&options.clients(), endpoints, timeouts)?;
-        pool::wait_steady(&mut pools, DEADLINE).await.context("start the clients")?;
+        pool::wait_steady(&mut pools, STEP_TIMEOUT).await.context("start the clients")?;
         for number in 1..=options.rounds {
             for fault in &faults {
                 let (round, result) = Round::run(*fault, number, platform, &mut pools).await;
@@ -151,11 +157,11 @@ async fn check_rows(platform: &impl Platform, rounds: &[Round]) -> Result<Report
     Ok(report)
 }
 
-async fn conditions(platform: &impl Platform, targets: &Targets) -> Conditions {
-    let load = Load { writers: request::WORKERS, spacing: request::SPACING, ..Load::light() };
-    Conditions {
-        server: server_version(targets).await.unwrap_or_default(),
+async fn run_conditions(platform: &impl Platform, targets: &Targets) -> RunConditions {
+    let load = Load { writers: request::WORKERS, write_interval: request::REQUEST_INTERVAL, ..Load::light() };
+    RunConditions {
+        server_version: server_version(targets).await.unwrap_or_default(),
         members: targets.members.len(),
-        ..Conditions::detect().with_run(platform.settings(), load, 0)
+        ..RunConditions::detect().with_run(platform.settings(), load, 0)
     }
 }

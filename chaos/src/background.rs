@@ -16,7 +16,7 @@ use regent_core::view::ClusterView;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{Binaries, Cluster, interrupted, runtime_dir};
+use crate::cluster::{Binaries, Cluster, runtime_dir, wait_for_interrupt};
 use crate::ensure_in_time;
 use crate::options::ClusterOptions;
 
@@ -28,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug, Serialize, Deserialize)]
 struct State {
     pid: i32,
-    /// Shown when the cluster is healthy.
+    /// Example commands, printed once the cluster is healthy.
     hints: String,
 }
 
@@ -39,14 +39,14 @@ pub async fn up(options: &ClusterOptions) -> Result<()> {
     }
     // Build the root file system in the foreground, so that the user sees the progress.
     let source = options.binaries()?;
-    let mut child = spawn_holder(options, &source)?;
+    let mut child = spawn_daemon(options, &source)?;
     println!("Starting {} members of {}; log: {}", options.members, options.engine, log_file().display());
     let result = tokio::select! {
         result = wait_started(&mut child) => result,
-        signal = interrupted() => signal.and_then(|()| bail!("interrupted: the cluster was stopped")),
+        signal = wait_for_interrupt() => signal.and_then(|()| bail!("interrupted: the cluster was stopped")),
     };
     if result.is_err() {
-        stop_holder(&mut child).await?;
+        stop_daemon(&mut child).await?;
     }
     result
 }
@@ -73,7 +73,7 @@ async fn wait_started(child: &mut Child) -> Result<()> {
 }
 
 /// Stops the background process after a failed start, and waits for its cleanup.
-async fn stop_holder(child: &mut Child) -> Result<()> {
+async fn stop_daemon(child: &mut Child) -> Result<()> {
     let deadline = Instant::now() + STOP_TIMEOUT;
     while child.try_wait().context("inspect the background process")?.is_none() {
         ensure_in_time!(Instant::now() < deadline, "the background process {} has not ended after {STOP_TIMEOUT:?}", child.id());
@@ -86,8 +86,8 @@ async fn stop_holder(child: &mut Child) -> Result<()> {
     Ok(())
 }
 
-/// Owns the background cluster until a signal ends it.
-pub async fn hold(options: &ClusterOptions) -> Result<()> {
+/// The `hold` subcommand: the background process that owns the cluster until it gets a signal.
+pub async fn run_daemon(options: &ClusterOptions) -> Result<()> {
     let cluster = options.builder()?.start().await.context("start the cluster")?;
     let view = match cluster.wait_healthy(HEALTH_TIMEOUT).await {
         Ok(view) => view,
@@ -97,7 +97,7 @@ pub async fn hold(options: &ClusterOptions) -> Result<()> {
         }
     };
     let pid = i32::try_from(std::process::id()).context("name this process")?;
-    let state = State { pid, hints: hints(&cluster, &view)? };
+    let state = State { pid, hints: usage_hints(&cluster, &view)? };
     let (path, temp) = (state_file(), state_file().with_extension("part"));
     fs::write(&temp, serde_json::to_vec(&state)?).context("write the state file")?;
     fs::rename(&temp, &path).context("publish the state file")?;
@@ -118,7 +118,7 @@ pub async fn down() -> Result<()> {
     let holder = pidfd_open(pid, PidfdFlags::empty()).context("find the background process")?;
     pidfd_send_signal(&holder, Signal::TERM).context("end the background process")?;
     let deadline = Instant::now() + STOP_TIMEOUT;
-    while is_holder(state.pid) {
+    while is_daemon(state.pid) {
         ensure_in_time!(Instant::now() < deadline, "the background process {} has not ended after {STOP_TIMEOUT:?}", state.pid);
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -127,27 +127,27 @@ pub async fn down() -> Result<()> {
     Ok(())
 }
 
-fn spawn_holder(options: &ClusterOptions, source: &Binaries) -> Result<Child> {
+fn spawn_daemon(options: &ClusterOptions, binaries: &Binaries) -> Result<Child> {
     let _stale = fs::remove_file(state_file());
     fs::create_dir_all(runtime_dir()).context("create the runtime directory")?;
     let log = fs::File::create(log_file()).context("create the log of the background process")?;
     let mut command = Command::new(std::env::current_exe().context("find this program")?);
     command.arg("hold").args(options.to_args());
-    if let Binaries::Rootfs(root) = source {
+    if let Binaries::Rootfs(root) = binaries {
         command.env("REGENT_ROOTFS", root);
     }
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-    // A separate process group keeps Ctrl-C in the terminal from reaching it.
+    // A separate process group keeps Ctrl-C in the terminal from reaching the background process.
     command.process_group(0).spawn().context("start the background process")
 }
 
 /// Reads the state file. `None` if it is missing or its process has exited.
 fn live_state() -> Option<State> {
     let state: State = serde_json::from_slice(&fs::read(state_file()).ok()?).ok()?;
-    is_holder(state.pid).then_some(state)
+    is_daemon(state.pid).then_some(state)
 }
 
-fn is_holder(pid: i32) -> bool {
+fn is_daemon(pid: i32) -> bool {
     let cmdline = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     cmdline.split(|byte| *byte == 0).nth(1) == Some(b"hold")
 }
@@ -161,8 +161,8 @@ fn log_file() -> PathBuf {
 }
 
 /// Example commands for the user.
-fn hints(cluster: &Cluster, view: &ClusterView) -> Result<String> {
-    let first = cluster.databases().next().context("find a member with a database")?;
+fn usage_hints(cluster: &Cluster, view: &ClusterView) -> Result<String> {
+    let first = cluster.database_members().next().context("find a member with a database")?;
     let (host, port) = (first.host, first.ports.read_write);
     let password = cluster.base_dir().join("secrets/app");
     let chroot =
@@ -171,7 +171,7 @@ fn hints(cluster: &Cluster, view: &ClusterView) -> Result<String> {
         "postgres" => format!(
             "PGPASSWORD=$(cat {}) {chroot}{} \"host={host} port={port} user=app dbname=app\"",
             password.display(),
-            psql(cluster.binaries()),
+            psql_path(cluster.binaries()),
         ),
         engine => format!("MYSQL_PWD=$(cat {}) {chroot}{engine} -h {host} -P {port} -u app app", password.display()),
     };
@@ -194,9 +194,9 @@ fn hints(cluster: &Cluster, view: &ClusterView) -> Result<String> {
     Ok(lines.join("\n"))
 }
 
-/// Finds the real binary. Debian's `psql` is a Perl wrapper, which cannot run in the root file system.
-fn psql(source: &Binaries) -> String {
-    let Binaries::Rootfs(root) = source else { return "psql".into() };
+/// Finds the real binary. Debian's `psql_path` is a Perl wrapper, which cannot run in the root file system.
+fn psql_path(binaries: &Binaries) -> String {
+    let Binaries::Rootfs(root) = binaries else { return "psql".into() };
     let dirs = fs::read_dir(root.join("usr/lib/postgresql")).into_iter().flatten().flatten();
     let found = dirs.map(|entry| entry.path().join("bin/psql")).find(|path| path.is_file());
     let found = found.and_then(|path| Some(Path::new("/").join(path.strip_prefix(root).ok()?)));

@@ -24,7 +24,7 @@ use tokio::time::sleep;
 use crate::cluster::Cluster;
 use crate::ensure_in_time;
 use crate::options::ClusterOptions;
-use crate::record::{Outcomes, Record};
+use crate::record::{Outcomes, WriteLog};
 use crate::suite::change_settings;
 use crate::verdict::Verdict;
 use crate::workload::{Load, Session, TABLE, TABLE_TIMEOUT, Targets, Workload, prepare_table};
@@ -58,7 +58,7 @@ pub async fn run(options: &Options) -> Result<Verdict> {
     ensure!(is_supported, "--debezium reads from PostgreSQL and MySQL");
     let cluster = options.cluster.builder()?.start().await.context("start the cluster")?;
     let result = run_steps(&cluster, options).await;
-    cluster.conclude(result).await
+    cluster.finish_scenario(result).await
 }
 
 async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
@@ -66,7 +66,7 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
     let log = |text: &str| println!("{:5.1} s  {text}", started.elapsed().as_secs_f64());
     cluster.wait_healthy(HEALTH_TIMEOUT).await?;
     let targets = Arc::new(Targets::of(cluster)?);
-    let record = Arc::new(Record::create(cluster.base_dir().join("ack-record"))?);
+    let record = Arc::new(WriteLog::create(cluster.base_dir().join("ack-record"))?);
     prepare_table(&targets, TABLE_TIMEOUT).await?;
     let writers = Workload::start(&targets, &record, Load::light())?;
     if cluster.engine() == EngineKind::Postgres {
@@ -83,19 +83,19 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
     let position = prepare_consumer(cluster, &targets, debezium.is_some()).await.context("create an account for the reader")?;
     let consumer = Consumer::start(cluster, position, debezium)?;
     for round in 1..=options.rounds {
-        // A failover loses a slot that no replica has synchronized. A rejoined replica needs half a minute for that.
+        // On PostgreSQL, wait at least 40 s: a rejoined replica needs 30 s to synchronize the slot, or a failover loses it.
         let min_pause_s = if cluster.engine() == EngineKind::Postgres { 40 } else { 0 };
         sleep(Duration::from_secs(options.every.max(min_pause_s))).await;
         let view = cluster.wait_healthy(HEALTH_TIMEOUT).await?;
         wait_for_slot_sync(cluster, &targets).await.context("the slot is not on the replicas")?;
         wait_for_consumer(&record, &consumer).await?;
         cluster.kill_server(view.primary.context("no primary")?)?;
-        cluster.wait_served_after(view.epoch, HEALTH_TIMEOUT).await?;
+        cluster.wait_primary_after(view.epoch, HEALTH_TIMEOUT).await?;
         if debezium.is_some() && cluster.engine() == EngineKind::Mysql {
-            // Debezium compares its position with the server's only at startup.
+            // Restart Debezium, because it compares its position with the server's only at startup.
             consumer.restart();
         }
-        log(&format!("primary {round} of {} was killed; {} changes read", options.rounds, consumer.count()));
+        log(&format!("primary {round} of {} was killed; {} changes read", options.rounds, consumer.row_count()));
     }
     sleep(Duration::from_secs(2)).await;
     writers.stop().await?;
@@ -105,21 +105,22 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
 }
 
 /// Returns `targets` with Regent's admin account.
-pub(crate) fn admin(cluster: &Cluster, targets: &Targets) -> Result<Targets> {
+pub(crate) fn admin_targets(cluster: &Cluster, targets: &Targets) -> Result<Targets> {
     let password = std::fs::read_to_string(cluster.token_file().with_file_name("admin"))?;
     Ok(Targets { user: "regent".to_owned(), password: password.trim().to_owned(), ..targets.clone() })
 }
 
-/// A failover loses a slot that no replica has synchronized yet, as after the slot's creation or a previous failover.
+/// Waits until every PostgreSQL replica has synchronized the consumer's slot, which a failover would otherwise lose.
 async fn wait_for_slot_sync(cluster: &Cluster, targets: &Targets) -> Result<()> {
     if cluster.engine() != EngineKind::Postgres {
         return Ok(());
     }
-    let (admin, primary, deadline) = (admin(cluster, targets)?, cluster.primary().await?.0, Instant::now() + READ_TIMEOUT);
+    let (admin, primary, deadline) =
+        (admin_targets(cluster, targets)?, cluster.primary().await?.0, Instant::now() + READ_TIMEOUT);
     for replica in targets.members.iter().filter(|target| target.member != primary) {
         let mut session = Session::open(&admin, replica.database, SQL_TIMEOUT).await?;
         let sql = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'reader' AND synced AND NOT temporary";
-        while session.number(sql, SQL_TIMEOUT).await? == 0 {
+        while session.query_number(sql, SQL_TIMEOUT).await? == 0 {
             ensure_in_time!(Instant::now() < deadline, "m{} has no copy", replica.member);
             sleep(Duration::from_millis(200)).await;
         }
@@ -127,8 +128,8 @@ async fn wait_for_slot_sync(cluster: &Cluster, targets: &Targets) -> Result<()> 
     Ok(())
 }
 
-/// The consumer must have reconnected, or the next failover would not affect it.
-async fn wait_for_consumer(record: &Record, consumer: &Consumer) -> Result<()> {
+/// Waits until the consumer reads a new row. Unless it has reconnected, the next failover would not test it.
+async fn wait_for_consumer(record: &WriteLog, consumer: &Consumer) -> Result<()> {
     let (newest, deadline) = (record.newest_id(), Instant::now() + READ_TIMEOUT);
     while consumer.newest_id() <= newest {
         ensure_in_time!(
@@ -144,7 +145,7 @@ async fn wait_for_consumer(record: &Record, consumer: &Consumer) -> Result<()> {
 
 /// Creates the consumer's account and slot. Returns its start GTID on MariaDB, and an empty string otherwise.
 async fn prepare_consumer(cluster: &Cluster, targets: &Targets, use_debezium: bool) -> Result<String> {
-    let admin = admin(cluster, targets)?;
+    let admin = admin_targets(cluster, targets)?;
     let primary = cluster.primary().await?.0;
     let address = targets.members.iter().find(|target| target.member == primary).context("the primary's address")?.database;
     let mut session = Session::open(&admin, address, SQL_TIMEOUT).await?;
@@ -168,31 +169,31 @@ async fn prepare_consumer(cluster: &Cluster, targets: &Targets, use_debezium: bo
     let mut parts = Vec::new();
     for part in ["1), '-', -1)", "2), '-', -1)", "3), '-', -1)"] {
         let sql = format!("SELECT CAST(SUBSTRING_INDEX(SUBSTRING_INDEX(@@gtid_binlog_pos, '-', {part} AS SIGNED)");
-        parts.push(session.number(&sql, SQL_TIMEOUT).await?.to_string());
+        parts.push(session.query_number(&sql, SQL_TIMEOUT).await?.to_string());
     }
     Ok(parts.join("-"))
 }
 
 /// Checks that the consumer read every acknowledged row, except those written before it started.
-async fn check_consumed(cluster: &Cluster, targets: &Targets, record: &Record, consumer: &Consumer) -> Result<()> {
+async fn check_consumed(cluster: &Cluster, targets: &Targets, record: &WriteLog, consumer: &Consumer) -> Result<()> {
     let (outcomes, deadline) = (record.outcomes(), Instant::now() + READ_TIMEOUT);
     while let Err(error) = ensure_all_read(&outcomes, &consumer.row_ids()) {
         ensure!(Instant::now() < deadline, "{error}; {}", consumer.last_error());
         sleep(Duration::from_millis(200)).await;
     }
     let mut session = Session::open(targets, targets.members[0].router, SQL_TIMEOUT).await?;
-    let rows = session.numbers(&format!("SELECT id FROM {TABLE}"), SQL_TIMEOUT * 3).await?;
+    let rows = session.query_numbers(&format!("SELECT id FROM {TABLE}"), SQL_TIMEOUT * 3).await?;
     let rows: BTreeSet<u64> = rows.into_iter().collect();
     let phantoms = consumer.row_ids().difference(&rows).count();
-    println!("         {} changes read, {phantoms} of them lost by a failover", consumer.count());
-    // MySQL and MariaDB send a change to consumers before a replica has it.
+    println!("         {} changes read, {phantoms} of them lost by a failover", consumer.row_count());
+    // Only PostgreSQL must have no phantoms: MySQL and MariaDB send a change to consumers before a replica has it.
     ensure!(phantoms == 0 || cluster.engine() != EngineKind::Postgres, "the CDC consumer read changes that a failover lost");
     Ok(())
 }
 
 fn ensure_all_read(outcomes: &Outcomes, consumed: &BTreeSet<u64>) -> Result<()> {
     let first = *consumed.first().context("no change was read")?;
-    let missing: Vec<u64> = outcomes.acked_between(first, outcomes.newest()).filter(|id| !consumed.contains(id)).collect();
+    let missing: Vec<u64> = outcomes.acked_between(first, outcomes.max_id()).filter(|id| !consumed.contains(id)).collect();
     ensure!(missing.is_empty(), "{} acknowledged rows were not read, first {:?}", missing.len(), missing.first());
     Ok(())
 }

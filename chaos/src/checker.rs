@@ -1,5 +1,5 @@
-//! Checks an ack record against the servers' rows. It does no I/O except through the record's iterator, so tests can feed it
-//! fabricated violations.
+//! Checks the clients' log of write attempts against the servers' rows. It does no I/O except through that log's iterator, so
+//! tests can feed it fabricated violations.
 //!
 //! ```text
 //!   outcomes  + ids on each member ──► presence: lost, phantom, duplicate
@@ -14,4 +14,4 @@ mod presence;
 pub use gaps::{Gap, largest_gap, largest_gap_where};
 pub use oracle::{Conflict, Oracle, Promotions};
 pub(crate) use presence::Discrepancies;
-pub use presence::{MemberCheck, Presence};
+pub use presence::{MemberCheck, RowCheckResult};

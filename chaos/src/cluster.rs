@@ -10,7 +10,7 @@
 //! ```
 //!
 //! A run stops everything it started: on drop, on SIGINT and SIGTERM, and after a panic. After a SIGKILL, the next run that takes
-//! the slot cleans up.
+//! the same slot (a reserved port range and directory) cleans up.
 
 mod binaries;
 mod builder;
@@ -44,23 +44,23 @@ pub use binaries::Binaries;
 pub(crate) use builder::regent_binary;
 pub use builder::{Builder, Profile};
 pub(crate) use command::run_verbose;
-pub use faults::{Component, CrashLoop, Direction, Killed};
+pub use faults::{Component, CrashLoop, Direction, SignalledProcesses};
 pub use health::health_problem;
 pub(crate) use health::view_problem;
 pub use layout::{Isolation, Member, Ports};
 pub(crate) use nat::Nat;
-pub use observe::member_of;
-pub(crate) use observe::{get_at, get_over};
-pub use scratch::Scratch;
+pub use observe::find_member;
+pub(crate) use observe::{http_get, http_get_over};
+pub use scratch::ScratchDir;
 pub use slot::runtime_dir;
 
-pub(crate) use cleanup::interrupted;
+pub(crate) use cleanup::wait_for_interrupt;
 
 use cleanup::Teardown;
 use layout::Layout;
 use restarter::Restarter;
 
-use crate::verdict::{Verdict, worst};
+use crate::verdict::{Verdict, worst_result};
 
 /// A running cluster. Dropping it stops all its processes and removes its files, unless they are to be kept.
 pub struct Cluster {
@@ -68,7 +68,7 @@ pub struct Cluster {
     settings: Settings,
     binaries: Binaries,
     application: Account,
-    regent: PathBuf,
+    regent_binary: PathBuf,
     teardown: Arc<Teardown>,
 }
 
@@ -92,7 +92,7 @@ impl Cluster {
         self.layout.engine
     }
 
-    /// The settings that it was created with.
+    /// The settings that the cluster was created with.
     #[must_use]
     pub fn settings(&self) -> &Settings {
         &self.settings
@@ -115,7 +115,7 @@ impl Cluster {
     }
 
     /// The members that have a database.
-    pub fn databases(&self) -> impl Iterator<Item = &Member> {
+    pub fn database_members(&self) -> impl Iterator<Item = &Member> {
         self.layout.members.iter().filter(|member| !member.witness)
     }
 
@@ -125,7 +125,7 @@ impl Cluster {
 
     /// The application's account, for clients.
     #[must_use]
-    pub fn application(&self) -> &Account {
+    pub fn app_account(&self) -> &Account {
         &self.application
     }
 
@@ -158,7 +158,7 @@ impl Cluster {
     /// Log files of all processes, sorted by name.
     #[must_use]
     pub fn logs(&self) -> Vec<PathBuf> {
-        files::logs(&self.layout.log_dir())
+        files::log_files(&self.layout.log_dir())
     }
 
     /// A log file for a helper process. Failure reports include it.
@@ -169,7 +169,7 @@ impl Cluster {
     /// The last `lines` lines of every log, for a failure report.
     #[must_use]
     pub fn log_tails(&self, lines: usize) -> String {
-        files::tails(&self.layout.log_dir(), lines)
+        files::log_tails(&self.layout.log_dir(), lines)
     }
 
     /// Keeps the files at shutdown, which then prints their location.
@@ -184,19 +184,19 @@ impl Cluster {
     }
 
     /// Shuts down after a scenario, and returns its verdict or the cleanup error. After a failure it prints the log tails first.
-    pub async fn conclude(self, result: Result<()>) -> Result<Verdict> {
+    pub async fn finish_scenario(self, result: Result<()>) -> Result<Verdict> {
         if result.is_err() {
             eprintln!("{}", self.log_tails(40));
         }
         let shutdown = self.shut_down().await;
-        worst(result, shutdown).map(|()| Verdict::Passed)
+        worst_result(result, shutdown).map(|()| Verdict::Passed)
     }
 
-    fn agent(&self, id: MemberId) -> Result<&Restarter> {
+    fn agent_restarter(&self, id: MemberId) -> Result<&Restarter> {
         self.restarter(id, "agent")
     }
 
-    fn supervisor(&self, id: MemberId) -> Result<&Restarter> {
+    fn supervisor_restarter(&self, id: MemberId) -> Result<&Restarter> {
         self.restarter(id, "supervisor")
     }
 

@@ -20,8 +20,8 @@ use regent_core::MemberId;
 
 use crate::cluster::Cluster;
 use crate::options::ClusterOptions;
-use crate::record::Record;
-use crate::report::{Conditions, Report};
+use crate::record::WriteLog;
+use crate::report::{Report, RunConditions};
 use crate::verdict::Verdict;
 use crate::verifier::Verifier;
 use crate::workload::{Load, Targets, Workload, prepare_table, server_version};
@@ -54,7 +54,7 @@ pub struct Options {
 struct Demo {
     cluster: Cluster,
     targets: Arc<Targets>,
-    record: Arc<Record>,
+    write_log: Arc<WriteLog>,
     verifier: Verifier,
     report: Report,
     random: StdRng,
@@ -64,21 +64,21 @@ struct Demo {
 pub async fn run(options: Options) -> Result<Verdict> {
     let seed = options.seed.unwrap_or_else(rand::random);
     let mut demo = Demo::start(&options, seed).await?;
-    let writers = Workload::start(&demo.targets, &demo.record, Load::light())?;
+    let writers = Workload::start(&demo.targets, &demo.write_log, Load::light())?;
     println!("A writer sends one row every 2 ms through the routers. Now the primary is killed, {} times.\n", options.rounds);
     for number in 1..=options.rounds {
         let round = demo.run_round(number, options.rounds).await;
-        let stuck = round.is_stuck();
-        demo.report.add(round.into_event(), !stuck);
+        let failed = round.has_failed();
+        demo.report.add(round.into_event(), !failed);
         demo.verifier.count_writes(&mut demo.report);
         tables::print_progress(&demo.report, number, options.rounds);
-        if stuck {
+        if failed {
             eprintln!("{}", demo.cluster.log_tails(30));
             break;
         }
     }
-    let stopped = writers.stop().await;
-    demo.finish(stopped, &options).await
+    let writer_result = writers.stop().await;
+    demo.finish(writer_result, &options).await
 }
 
 impl Demo {
@@ -99,23 +99,23 @@ impl Demo {
         println!("All members are healthy after {:.1} s; {primary} is the primary.", started.elapsed().as_secs_f64());
         let targets = Arc::new(Targets::of(&cluster)?);
         prepare_table(&targets, cluster.failover_timeout()).await?;
-        let record = Arc::new(Record::create(cluster.base_dir().join("acknowledgements"))?);
-        let mut conditions = Conditions::detect().with_run(cluster.settings(), Load::light(), seed);
-        conditions.server = server_version(&targets).await.unwrap_or_default();
+        let record = Arc::new(WriteLog::create(cluster.base_dir().join("acknowledgements"))?);
+        let mut conditions = RunConditions::detect().with_run(cluster.settings(), Load::light(), seed);
+        conditions.server_version = server_version(&targets).await.unwrap_or_default();
         conditions.members = options.cluster.members;
         conditions.isolation = if options.cluster.namespaces { "network namespaces" } else { "one loopback" }.to_owned();
         let report = Report { engine: engine.to_string(), conditions, ..Report::default() };
         let random = StdRng::seed_from_u64(seed);
-        let mut demo = Self { cluster, targets, verifier: Verifier::new(&record), record, report, random };
+        let mut demo = Self { cluster, targets, verifier: Verifier::new(&record), write_log: record, report, random };
         demo.verifier.record_promotions(&view, &mut demo.report);
         Ok(demo)
     }
 
     async fn run_round(&mut self, number: u32, total: u32) -> Round {
-        let pause = Round::pause(&mut self.random);
+        let pause = Round::random_pause(&mut self.random);
         tokio::time::sleep(pause).await;
-        let mut round = Round::new(&self.record);
-        let result = round.run(&self.cluster, &self.record, (number, total)).await;
+        let mut round = Round::new(&self.write_log);
+        let result = round.run(&self.cluster, &self.write_log, (number, total)).await;
         if let Err(error) = result {
             self.report.count_error(&error);
             round.fail(&error);
@@ -127,8 +127,8 @@ impl Demo {
     }
 
     /// Verifies the data, prints the result and stops the cluster. The report is written even after a failure.
-    async fn finish(mut self, stopped: Result<()>, options: &Options) -> Result<Verdict> {
-        let verified = match stopped {
+    async fn finish(mut self, writer_result: Result<()>, options: &Options) -> Result<Verdict> {
+        let verified = match writer_result {
             Ok(()) => self.verify().await,
             failed => failed,
         };
@@ -136,8 +136,8 @@ impl Demo {
             // Unverified data may be lost, so this counts as a failure.
             self.report.failed += 1;
         }
-        println!("\n{}", tables::rounds(&self.report));
-        println!("{}", tables::verdict(&self.report, self.record.totals().unknown));
+        println!("\n{}", tables::rounds_table(&self.report));
+        println!("{}", tables::format_verdict(&self.report, self.write_log.totals().unknown));
         if !self.report.passed() {
             self.cluster.keep_files();
         }
@@ -156,13 +156,13 @@ impl Demo {
     async fn verify(&mut self) -> Result<()> {
         self.verifier.count_writes(&mut self.report);
         println!("\nThe writer has stopped. Comparing {} acknowledged writes with every member.", self.report.acknowledged);
-        self.verifier.check_single_writer(self.record.attempts()?.collect::<Result<_, _>>()?, &mut self.report);
-        let members: Vec<u64> = if self.report.stuck + self.report.failed == 0 {
-            self.cluster.databases().map(|member| member.id.0).collect()
+        self.verifier.check_single_writer(self.write_log.attempts()?.collect::<Result<_, _>>()?, &mut self.report);
+        let members: Vec<u64> = if self.report.timed_out + self.report.failed == 0 {
+            self.cluster.database_members().map(|member| member.id.0).collect()
         } else {
             // After a failed round, only the serving primary is checked, if there is one.
             self.cluster.primary().await.map(|MemberId(id)| vec![id]).unwrap_or_default()
         };
-        self.verifier.compare(&self.targets, &members, CATCH_UP_TIMEOUT, &mut self.report).await
+        self.verifier.compare_rows(&self.targets, &members, CATCH_UP_TIMEOUT, &mut self.report).await
     }
 }

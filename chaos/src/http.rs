@@ -14,7 +14,7 @@ pub struct HttpReply {
 }
 
 /// Sends one request over an open connection, without a timeout. Fails if the reply is truncated or exceeds `max_bytes`.
-pub async fn exchange(
+pub async fn send_request(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     request: Request<Full<Bytes>>,
     max_bytes: usize,
@@ -26,7 +26,7 @@ pub async fn exchange(
         let body = Limited::new(reply.into_body(), max_bytes).collect().await.map_err(|error| anyhow!("{error}"))?;
         Ok(HttpReply { status, body: body.to_bytes() })
     };
-    // The connection is driven here, not in a task of its own: it ends with the request.
+    // Poll the connection here instead of spawning a task, so that it closes when the request ends.
     tokio::pin!(exchange);
     tokio::select! {
         reply = &mut exchange => reply,

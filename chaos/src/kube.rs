@@ -9,8 +9,8 @@
 mod addresses;
 mod apply;
 mod apps;
-mod consent;
-mod controllers;
+mod confirmation;
+mod controller_killer;
 mod demo;
 mod endpoint_slice;
 mod fault;

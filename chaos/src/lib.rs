@@ -31,5 +31,5 @@ mod verifier;
 pub mod workload;
 
 pub use cluster::{
-    Account, Binaries, Builder, Cluster, Component, CrashLoop, Direction, Isolation, Killed, Member, Ports, Profile,
+    Account, Binaries, Builder, Cluster, Component, CrashLoop, Direction, Isolation, Member, Ports, Profile, SignalledProcesses,
 };

@@ -44,7 +44,7 @@ enum Command {
     /// Migrates a standalone server under load: kills a member, cuts over, kills the primary, and checks every row.
     MoveIn(adopt::migration::Options),
     /// Tests a standby cluster through failovers, a cutover and the loss of a site.
-    SecondSite(adopt::site::Options),
+    SecondSite(adopt::standby_cluster::Options),
     /// Injects faults into the primary of a Kubernetes StatefulSet, and shows the effect on clients.
     Kube(Box<kube::Options>),
     /// Runs or lists the scenarios of chaos/scenarios.yaml.
@@ -77,12 +77,12 @@ async fn main() -> ExitCode {
         Command::Adopt(options) => adopt::run(&options).await,
         Command::Capture(options) => capture::run(&options).await,
         Command::MoveIn(options) => adopt::migration::run(&options).await,
-        Command::SecondSite(options) => adopt::site::run(&options).await,
+        Command::SecondSite(options) => adopt::standby_cluster::run(&options).await,
         Command::Kube(options) => kube::run(*options).await,
         Command::Scenario(options) => scenario::run(&options),
         Command::TestRunner(options) => test_runner::run(&options),
         Command::Up(options) => background::up(&options).await.map(|()| Verdict::Passed),
-        Command::Hold(options) => background::hold(&options).await.map(|()| Verdict::Passed),
+        Command::Hold(options) => background::run_daemon(&options).await.map(|()| Verdict::Passed),
         Command::Down => background::down().await.map(|()| Verdict::Passed),
     };
     let verdict = result.unwrap_or_else(|error| Verdict::of_error(&error));

@@ -68,8 +68,8 @@ impl ClusterOptions {
                 (false, false) => Isolation::Loopback,
             })
             .binaries(self.binaries()?)
-            .keep(self.keep)
-            .log(&self.agent_log))
+            .keep_files(self.keep)
+            .log_filter(&self.agent_log))
     }
 
     /// Converts the options back to arguments, for a child `regent-chaos` process.

@@ -1,10 +1,10 @@
-//! The ack record: the outcome of every write, as its client saw it.
+//! The write log: the outcome of every write, as its client saw it.
 //!
-//! Only this proves that no acknowledged write was lost, because servers with equal checksums may all have lost the same rows.
-//! Each attempted write has a unique ID and one of three outcomes. An unknown outcome is never resolved later.
+//! Only the clients' view proves that no acknowledged write was lost, because servers with equal checksums may all have lost the
+//! same rows. Each attempted write has a unique ID and one of three outcomes. An unknown outcome is never resolved later.
 //!
 //! ```text
-//!   writer ── add(Attempt) ───► Record ──► file          one line per attempt
+//!   writer ── add(Attempt) ─► WriteLog ──► file          one line per attempt
 //!                                  ├─────► outcomes      one byte per write, in memory
 //!                                  └─────► recent acks   bounded ring, for gaps
 //! ```
@@ -21,16 +21,16 @@ use std::time::Instant;
 
 pub use line::MalformedLine;
 
-/// Acknowledgements kept in memory to measure gaps: about half an hour at one write every 2 ms.
+/// Acknowledgements kept in memory to measure write downtime: about half an hour at one write every 2 ms.
 pub const MAX_RECENT_ACKS: usize = 1 << 20;
 
-/// One attempted write. Times are nanoseconds of the record's own monotonic clock.
+/// One attempted write. Times are monotonic nanoseconds since the write log began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Attempt {
-    /// Unique and consecutive from 1, assigned by [`Record::next_id`].
+    /// Unique and consecutive from 1, assigned by [`WriteLog::next_id`].
     pub id: u64,
     pub writer: u32,
-    /// Before the first byte was sent.
+    /// The time just before the first byte was sent.
     pub sent_ns: u64,
     /// When the reply was read, or when the writer gave up.
     pub ended_ns: u64,
@@ -55,10 +55,10 @@ pub enum Outcome {
 pub struct Server {
     pub member: u64,
     /// A counter that the server increases at each promotion (PostgreSQL's timeline), or 0 if the engine has none.
-    pub token: u64,
+    pub timeline: u64,
 }
 
-/// An acknowledgement, kept to measure gaps.
+/// An acknowledged write, kept to measure write downtime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ack {
     /// When the reply was read.
@@ -81,8 +81,8 @@ pub struct Totals {
 pub struct Outcomes(Vec<u8>);
 
 /// The log of all write attempts, shared by all writers.
-pub struct Record {
-    origin: Instant,
+pub struct WriteLog {
+    started_at: Instant,
     next_id: AtomicU64,
     path: PathBuf,
     inner: Mutex<Inner>,
@@ -91,26 +91,25 @@ pub struct Record {
 struct Inner {
     file: BufWriter<File>,
     outcomes: Outcomes,
-    recent: VecDeque<Ack>,
+    recent_acks: VecDeque<Ack>,
     totals: Totals,
     write_error: Option<String>,
 }
 
-/// The record's file cannot be used.
+/// The write log's file cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum RecordError {
-    #[error("use ack record {path}: {source}")]
+pub enum WriteLogError {
+    #[error("use write log {path}: {source}")]
     Io { path: PathBuf, source: std::io::Error },
-    /// A line is malformed.
-    #[error("read ack record {path}, line {number}: {source}")]
-    Line {
+    #[error("read write log {path}, line {number}: {source}")]
+    Parse {
         path: PathBuf,
         /// The line number, from 1.
         number: u64,
         source: MalformedLine,
     },
     /// A write to the file failed earlier, so it is not complete.
-    #[error("ack record {path} is not complete, an earlier write failed: {reason}")]
+    #[error("write log {path} is not complete, an earlier write failed: {reason}")]
     Incomplete { path: PathBuf, reason: String },
 }
 
@@ -140,45 +139,45 @@ impl Outcomes {
 
     /// The acknowledged ids in `(after, until]`, ascending.
     pub fn acked_between(&self, after: u64, until: u64) -> impl Iterator<Item = u64> + '_ {
-        (after + 1..=until.min(self.newest())).filter(|id| self.get(*id) == Some(Outcome::Acked))
+        (after + 1..=until.min(self.max_id())).filter(|id| self.get(*id) == Some(Outcome::Acked))
     }
 
     /// The highest ID with an outcome, or 0.
     #[must_use]
-    pub fn newest(&self) -> u64 {
+    pub fn max_id(&self) -> u64 {
         self.0.len().saturating_sub(1) as u64
     }
 }
 
-impl Record {
-    /// Starts an empty record in a new file.
-    pub fn create(path: impl Into<PathBuf>) -> Result<Self, RecordError> {
+impl WriteLog {
+    /// Starts an empty write log in a new file.
+    pub fn create(path: impl Into<PathBuf>) -> Result<Self, WriteLogError> {
         let path = path.into();
-        let file = File::create(&path).map_err(|source| RecordError::Io { path: path.clone(), source })?;
+        let file = File::create(&path).map_err(|source| WriteLogError::Io { path: path.clone(), source })?;
         Ok(Self {
-            origin: Instant::now(),
+            started_at: Instant::now(),
             next_id: AtomicU64::new(1),
             path,
             inner: Mutex::new(Inner {
                 file: BufWriter::with_capacity(64 * 1024, file),
                 outcomes: Outcomes::default(),
-                recent: VecDeque::new(),
+                recent_acks: VecDeque::new(),
                 totals: Totals::default(),
                 write_error: None,
             }),
         })
     }
 
-    /// Nanoseconds since the record began, monotonic.
+    /// Monotonic nanoseconds since the write log began.
     #[must_use]
     pub fn now_ns(&self) -> u64 {
-        u64::try_from(self.origin.elapsed().as_nanos()).unwrap_or(u64::MAX)
+        u64::try_from(self.started_at.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
-    /// Converts an instant to the record's clock. Returns 0 if it precedes the record.
+    /// Converts an instant to nanoseconds since the write log began. Returns 0 for an earlier instant.
     #[must_use]
-    pub fn ns_of(&self, instant: Instant) -> u64 {
-        u64::try_from(instant.saturating_duration_since(self.origin).as_nanos()).unwrap_or(u64::MAX)
+    pub fn instant_to_ns(&self, instant: Instant) -> u64 {
+        u64::try_from(instant.saturating_duration_since(self.started_at).as_nanos()).unwrap_or(u64::MAX)
     }
 
     /// An id for the next write.
@@ -203,11 +202,11 @@ impl Record {
             Outcome::Unknown => inner.totals.unknown += 1,
         }
         if attempt.outcome == Outcome::Acked {
-            if inner.recent.len() == MAX_RECENT_ACKS {
-                inner.recent.pop_front();
+            if inner.recent_acks.len() == MAX_RECENT_ACKS {
+                inner.recent_acks.pop_front();
             }
             let member = attempt.server.map_or(0, |server| server.member);
-            inner.recent.push_back(Ack { at_ns: attempt.ended_ns, member, writer: attempt.writer });
+            inner.recent_acks.push_back(Ack { at_ns: attempt.ended_ns, member, writer: attempt.writer });
         }
         if let Err(error) = writeln!(inner.file, "{attempt}") {
             inner.write_error.get_or_insert_with(|| error.to_string());
@@ -229,7 +228,7 @@ impl Record {
     #[must_use]
     pub fn acks_since(&self, since_ns: u64) -> Vec<Ack> {
         let mut acks: Vec<Ack> =
-            self.lock().recent.iter().rev().take_while(|ack| ack.at_ns + MAX_REORDER_NS >= since_ns).copied().collect();
+            self.lock().recent_acks.iter().rev().take_while(|ack| ack.at_ns + MAX_REORDER_NS >= since_ns).copied().collect();
         acks.retain(|ack| ack.at_ns >= since_ns);
         acks.sort_unstable_by_key(|ack| ack.at_ns);
         acks
@@ -238,19 +237,19 @@ impl Record {
     /// The newest acknowledgement.
     #[must_use]
     pub fn last_ack(&self) -> Option<Ack> {
-        self.lock().recent.iter().rev().take(64).max_by_key(|ack| ack.at_ns).copied()
+        self.lock().recent_acks.iter().rev().take(64).max_by_key(|ack| ack.at_ns).copied()
     }
 
     /// All attempts so far, read from the file.
     ///
     /// # Errors
     /// If the file is not complete or cannot be read.
-    pub fn attempts(&self) -> Result<impl Iterator<Item = Result<Attempt, RecordError>> + use<>, RecordError> {
+    pub fn attempts(&self) -> Result<impl Iterator<Item = Result<Attempt, WriteLogError>> + use<>, WriteLogError> {
         {
             let mut inner = self.lock();
-            inner.file.flush().map_err(|source| RecordError::Io { path: self.path.clone(), source })?;
+            inner.file.flush().map_err(|source| WriteLogError::Io { path: self.path.clone(), source })?;
             if let Some(reason) = &inner.write_error {
-                return Err(RecordError::Incomplete { path: self.path.clone(), reason: reason.clone() });
+                return Err(WriteLogError::Incomplete { path: self.path.clone(), reason: reason.clone() });
             }
         }
         read_attempts(&self.path)
@@ -266,16 +265,16 @@ impl Record {
     }
 }
 
-/// Longest delay between reading an acknowledgement and recording it. The ring may be out of order by that much.
+/// Longest delay between reading an acknowledgement and recording it. The buffer of recent acks may be out of order by that much.
 const MAX_REORDER_NS: u64 = 2_000_000_000;
 
-/// Reads a record's file. Each line has its own result.
-pub fn read_attempts(path: &Path) -> Result<impl Iterator<Item = Result<Attempt, RecordError>> + use<>, RecordError> {
+/// Reads a write log file. Each line has its own result.
+pub fn read_attempts(path: &Path) -> Result<impl Iterator<Item = Result<Attempt, WriteLogError>> + use<>, WriteLogError> {
     let path = path.to_owned();
-    let file = File::open(&path).map_err(|source| RecordError::Io { path: path.clone(), source })?;
+    let file = File::open(&path).map_err(|source| WriteLogError::Io { path: path.clone(), source })?;
     Ok(BufReader::new(file).lines().zip(1..).map(move |(line, number)| {
-        let line = line.map_err(|source| RecordError::Io { path: path.clone(), source })?;
-        line.parse().map_err(|source| RecordError::Line { path: path.clone(), number, source })
+        let line = line.map_err(|source| WriteLogError::Io { path: path.clone(), source })?;
+        line.parse().map_err(|source| WriteLogError::Parse { path: path.clone(), number, source })
     }))
 }
 
@@ -290,14 +289,14 @@ mod tests {
             sent_ns: ended_ns - 1,
             ended_ns,
             outcome: Outcome::Acked,
-            server: Some(Server { member: 1, token: 0 }),
+            server: Some(Server { member: 1, timeline: 0 }),
         }
     }
 
     #[test]
     fn attempts_round_trip_through_the_file() {
         let dir = tempfile::tempdir().expect("temporary directory");
-        let record = Record::create(dir.path().join("acks")).expect("created");
+        let record = WriteLog::create(dir.path().join("acks")).expect("created");
         let unknown = Attempt { outcome: Outcome::Unknown, server: None, ..acked(2, 20) };
         record.add(&acked(1, 10));
         record.add(&unknown);
@@ -311,7 +310,7 @@ mod tests {
     #[test]
     fn recent_acks_are_sorted_by_reply_time() {
         let dir = tempfile::tempdir().expect("temporary directory");
-        let record = Record::create(dir.path().join("acks")).expect("created");
+        let record = WriteLog::create(dir.path().join("acks")).expect("created");
         for at in [50, 30, 40, 5] {
             record.add(&acked(record.next_id(), at));
         }

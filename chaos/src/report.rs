@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::verdict::{Verdict, is_timeout};
 
-pub use conditions::Conditions;
+pub use conditions::RunConditions;
 pub use quantiles::Quantiles;
 pub use tables::{events_table, summary_table};
 
@@ -27,17 +27,19 @@ pub struct Report {
     pub rounds: u64,
     /// Writes whose commit was acknowledged to a client.
     pub acknowledged: u64,
-    /// Acknowledged writes that are missing on the worst member.
+    /// Acknowledged writes that are missing on the member that lost the most.
     pub lost: u64,
     /// Number of members whose rows were verified. 0 means that there was no primary, so the loss is unknown.
     #[serde(default)]
-    pub compared: u64,
+    #[serde(rename = "compared")]
+    pub members_compared: u64,
     /// Rows that exist although their write definitely failed.
     pub phantom: u64,
-    /// Acknowledgements that prove a second writer, plus epochs with two primaries.
+    /// Acknowledgements that prove that two servers accepted writes at once, plus epochs with two primaries.
     pub double_writers: u64,
     /// Rounds that missed their deadline.
-    pub stuck: u64,
+    #[serde(rename = "stuck")]
+    pub timed_out: u64,
     /// Other failures: members with different rows, unexpected behaviour, errors of unknown cause.
     #[serde(default)]
     pub failed: u64,
@@ -48,11 +50,11 @@ pub struct Report {
     pub events: Vec<EventReport>,
     /// Gaps between acknowledgements around the faults.
     pub gap_ms: Quantiles,
-    /// The same by kind of event.
+    /// The gaps between acknowledgements, by kind of fault.
     pub gap_ms_by_kind: BTreeMap<String, Quantiles>,
-    /// Longest time in which two servers *reported* being writable. That implies stale reads, not a second writer.
+    /// Longest time in which two servers *reported* being writable. That implies stale reads, but not that both accepted writes.
     pub both_writable_ms: f64,
-    pub conditions: Conditions,
+    pub conditions: RunConditions,
 }
 
 /// One fault or switchover.
@@ -60,7 +62,7 @@ pub struct Report {
 pub struct EventReport {
     /// The name of the fault.
     pub kind: String,
-    /// The member that it targeted.
+    /// The member that the fault targeted.
     pub member: String,
     /// The primary afterwards, which may be the same member. Empty if there was none.
     pub successor: String,
@@ -69,15 +71,16 @@ pub struct EventReport {
     /// Writes acknowledged until the next event. `None` if they were not counted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acknowledged: Option<u64>,
-    /// How many of those writes are missing on the worst member.
+    /// How many of the `acknowledged` writes are missing on the member that lost the most.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost: Option<u64>,
-    /// Milliseconds of each phase, from the cluster's history.
+    /// Milliseconds of each promotion phase, from the cluster's history.
     pub phases_ms: BTreeMap<String, f64>,
     /// From the fault until all members were healthy again.
     pub healthy_again_ms: Option<f64>,
     /// How the former primary rejoined: `follow` or `reclone`. Empty if it never left.
-    pub rejoin: String,
+    #[serde(rename = "rejoin")]
+    pub rejoin_method: String,
     /// `ok`, or what was wrong.
     pub verdict: String,
 }
@@ -96,20 +99,19 @@ impl Report {
     /// Counts an error by its type: as a timeout or as a failure.
     pub fn count_error(&mut self, error: &anyhow::Error) {
         if is_timeout(error) {
-            self.stuck += 1;
+            self.timed_out += 1;
         } else {
             self.failed += 1;
         }
     }
 
-    /// The verdict of the run.
     pub fn verdict(&self) -> Verdict {
         if self.lost + self.phantom + self.double_writers + self.failed > 0 {
-            Verdict::Failed(self.totals())
+            Verdict::Failed(self.format_totals())
         } else if self.skipped > 0 {
-            Verdict::Skipped(self.totals())
-        } else if self.stuck > 0 {
-            Verdict::TimedOut(self.totals())
+            Verdict::Skipped(self.format_totals())
+        } else if self.timed_out > 0 {
+            Verdict::TimedOut(self.format_totals())
         } else {
             Verdict::Passed
         }
@@ -121,7 +123,7 @@ impl Report {
         self.verdict() == Verdict::Passed
     }
 
-    /// Writes it as JSON.
+    /// Writes the report as JSON.
     pub fn write(&self, path: &Path) -> Result<()> {
         write_json(self, path)
     }
@@ -151,9 +153,9 @@ mod tests {
             Report { failed: 1, ..Report::default() },
         ] {
             assert!(matches!(broken.verdict(), Verdict::Failed(_)), "{broken:?}");
-            assert!(matches!(Report { stuck: 1, ..broken }.verdict(), Verdict::Failed(_)));
+            assert!(matches!(Report { timed_out: 1, ..broken }.verdict(), Verdict::Failed(_)));
         }
-        assert!(matches!(Report { stuck: 1, ..Report::default() }.verdict(), Verdict::TimedOut(_)));
+        assert!(matches!(Report { timed_out: 1, ..Report::default() }.verdict(), Verdict::TimedOut(_)));
         assert!(matches!(Report { skipped: 1, ..Report::default() }.verdict(), Verdict::Skipped(_)));
     }
 

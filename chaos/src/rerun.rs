@@ -8,23 +8,23 @@ use anyhow::{Context as _, Result};
 use crate::verdict::Verdict;
 
 /// How often in a row a single test or fault must pass after a timeout.
-pub const CONFIRMATIONS: u32 = 3;
+pub const REQUIRED_PASSES: u32 = 3;
 /// More timeouts than this in one test executable are not explained by a slow machine.
 pub const MAX_TIMEOUTS: usize = 3;
 
 /// Turns the `first` verdict of `name` into a pass or a failure.
 ///
-/// After a timeout, `rerun` must pass `confirmations` times in a row. A skip fails unless `REGENT_ALLOW_SKIPS=1` is set.
-/// The result is never a timeout, so nested runners do not multiply reruns.
-pub fn settle(name: &str, first: Verdict, confirmations: u32, mut rerun: impl FnMut() -> Verdict) -> Verdict {
+/// After a timeout, `rerun` must pass `required_passes` times in a row. A skip fails unless `REGENT_ALLOW_SKIPS=1` is set. The
+/// result is never a timeout, so nested runners do not multiply reruns.
+pub fn resolve_verdict(name: &str, first: Verdict, required_passes: u32, mut rerun: impl FnMut() -> Verdict) -> Verdict {
     match first {
         Verdict::Passed => Verdict::Passed,
         Verdict::Failed(message) => Verdict::Failed(format!("{name}: {message}")),
-        Verdict::Skipped(reason) => settle_skip(name, &reason),
+        Verdict::Skipped(reason) => resolve_skip(name, &reason),
         Verdict::TimedOut(message) => {
             let message = message.lines().next().unwrap_or_default();
-            for run in 1..=confirmations {
-                println!("\n{name} timed out ({message}). Rerun {run} of {confirmations}, with the same seed.");
+            for run in 1..=required_passes {
+                println!("\n{name} timed out ({message}). Rerun {run} of {required_passes}, with the same seed.");
                 let verdict = rerun();
                 if verdict != Verdict::Passed {
                     return Verdict::Failed(format!("{name}, rerun {run} after a timeout: {verdict}"));
@@ -36,7 +36,7 @@ pub fn settle(name: &str, first: Verdict, confirmations: u32, mut rerun: impl Fn
 }
 
 /// Fails a skip unless `REGENT_ALLOW_SKIPS=1` is set.
-pub fn settle_skip(name: &str, reason: &str) -> Verdict {
+pub fn resolve_skip(name: &str, reason: &str) -> Verdict {
     if std::env::var_os("REGENT_ALLOW_SKIPS").is_some_and(|value| value == "1") {
         return Verdict::of(add_to_summary(&format!("SKIPPED: {name}: {reason}")));
     }

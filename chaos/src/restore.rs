@@ -32,12 +32,12 @@ use tokio::time::sleep;
 use crate::cluster::{Cluster, run_verbose};
 use crate::ensure_in_time;
 use crate::options::ClusterOptions;
-use crate::record::Record;
-use crate::verdict::{Verdict, worst};
+use crate::record::WriteLog;
+use crate::verdict::{Verdict, worst_result};
 use crate::workload::{Load, Session, TABLE, TABLE_TIMEOUT, Targets, Workload, prepare_table};
 use archivers::{Archivers, Repository};
 pub use member_loss::Outage;
-use scratch::regent;
+use scratch::run_regent;
 
 /// Time to bootstrap three members, or to start a restored member and reclone the other two.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(180);
@@ -77,7 +77,7 @@ pub struct Options {
 struct Scenario {
     cluster: Cluster,
     targets: Arc<Targets>,
-    record: Arc<Record>,
+    write_log: Arc<WriteLog>,
     options: Options,
 }
 
@@ -87,7 +87,7 @@ pub async fn run(options: &Options) -> Result<Verdict> {
     let cluster = options.cluster.builder()?.start().await.context("start the cluster")?;
     let scenario = Scenario {
         targets: Arc::new(Targets::of(&cluster)?),
-        record: Arc::new(Record::create(cluster.base_dir().join("acknowledgements"))?),
+        write_log: Arc::new(WriteLog::create(cluster.base_dir().join("acknowledgements"))?),
         cluster,
         options: options.clone(),
     };
@@ -97,7 +97,7 @@ pub async fn run(options: &Options) -> Result<Verdict> {
         scenario.cluster.keep_files();
     }
     let shutdown = scenario.cluster.shut_down().await;
-    worst(result, shutdown).map(|()| Verdict::Passed)
+    worst_result(result, shutdown).map(|()| Verdict::Passed)
 }
 
 impl Scenario {
@@ -105,35 +105,35 @@ impl Scenario {
         self.cluster.wait_healthy(HEALTH_TIMEOUT).await?;
         prepare_table(&self.targets, TABLE_TIMEOUT).await?;
         let archivers = Archivers::start(&self.cluster, &Repository::new(&self.cluster, repository)?, 1)?;
-        let writers = Workload::start(&self.targets, &self.record, Load::light())?;
+        let writers = Workload::start(&self.targets, &self.write_log, Load::light())?;
         let started = Instant::now();
-        self.wait_for_plan(&["--latest"], "MiB, verified").await?;
+        self.poll_dry_run(&["--latest"], "MiB, verified").await?;
         log_step("first backup, under load: copied, started, read, stored, verified", started);
         sleep(WRITE_PERIOD).await;
         if !self.options.no_kill {
             let started = Instant::now();
             let epoch = self.cluster.view().await?.epoch;
             self.cluster.kill_server(self.cluster.primary().await?)?;
-            self.cluster.wait_served_after(epoch, HEALTH_TIMEOUT).await?;
+            self.cluster.wait_primary_after(epoch, HEALTH_TIMEOUT).await?;
             log_step("the primary was killed, another one serves", started);
             sleep(WRITE_PERIOD).await;
         }
-        let (at, mut target_ns) = self.next_second().await;
+        let (target_time, mut target_ns) = self.wait_next_second().await;
         sleep(WRITE_PERIOD).await;
         writers.stop().await?;
         let before = self.primary_position().await?;
         self.drop_table().await?;
         let dropped = self.primary_position().await?;
-        println!("Table {TABLE} is dropped. The recovery target is {at}.");
+        println!("Table {TABLE} is dropped. The recovery target is {target_time}.");
         let started = Instant::now();
-        self.wait_for_plan(&["--at", &at.to_string()], "dry run").await?;
+        self.poll_dry_run(&["--at", &target_time.to_string()], "dry run").await?;
         log_step("archived up to the recovery target", started);
-        self.restore_table(&at.to_string(), target_ns).await?;
-        let mut target = format!("--at={at}");
+        self.restore_table(&target_time.to_string(), target_ns).await?;
+        let mut target = format!("--at={target_time}");
         if self.options.by_transaction {
-            target = format!("--before={}", first_after(&before, &dropped).context("name the transaction")?);
-            target_ns = self.record.now_ns();
-            self.wait_for_plan(&[&target], "dry run").await?;
+            target = format!("--before={}", transaction_between(&before, &dropped).context("name the transaction")?);
+            target_ns = self.write_log.now_ns();
+            self.poll_dry_run(&[&target], "dry run").await?;
             println!("The recovery target is {target}.");
         }
         if self.options.running {
@@ -141,19 +141,20 @@ impl Scenario {
         }
         drop(archivers);
         self.restore_offline(&[&target]).await?;
-        verify::check_members(&self.targets, &self.record, target_ns).await?;
+        verify::check_members(&self.targets, &self.write_log, target_ns).await?;
         if self.options.undo {
             return self.undo_restore().await;
         }
-        for member in self.cluster.databases() {
-            self.regent(member.id, &["restore", "--done"]).await?;
+        for member in self.cluster.database_members() {
+            self.run_regent(member.id, &["restore", "--done"]).await?;
         }
         Ok(())
     }
 
     /// Polls until the reported position is stable, because the agent samples it only periodically.
     async fn primary_position(&self) -> Result<Position> {
-        // An idle PostgreSQL primary may never be stable, because its health check writes every second.
+        // An idle PostgreSQL primary may never be stable, because its health check writes every second. So the total wait is
+        // limited too.
         let (started, mut last, mut since) = (Instant::now(), None, Instant::now());
         loop {
             let view = self.cluster.view_of(self.cluster.primary().await?).await?;
@@ -170,15 +171,16 @@ impl Scenario {
         }
     }
 
-    /// Undoes the restore on every member. The table's copy must reappear, which the restored data never had.
+    /// Undoes the restore on every member. The table copy made by the partial restore must reappear, since only the pre-restore
+    /// data has it.
     async fn undo_restore(&self) -> Result<()> {
         let started = Instant::now();
-        let members: Vec<MemberId> = self.cluster.databases().map(|member| member.id).collect();
+        let members: Vec<MemberId> = self.cluster.database_members().map(|member| member.id).collect();
         for id in members.iter().rev() {
             self.cluster.terminate_member(*id, STOP_TIMEOUT).await?;
         }
         for id in &members {
-            self.regent(*id, &["restore", "--undo"]).await?;
+            self.run_regent(*id, &["restore", "--undo"]).await?;
         }
         members.iter().try_for_each(|id| self.cluster.start_member(*id))?;
         self.cluster.wait_healthy(HEALTH_TIMEOUT).await?;
@@ -187,12 +189,13 @@ impl Scenario {
         Ok(())
     }
 
-    /// Waits for the next whole second, on which timestamps without fractions agree too. Also returns it on the record's clock.
-    async fn next_second(&self) -> (Timestamp, u64) {
+    /// Waits for the next whole second, a recovery target that also suits commit times without fractions. Returns it as a
+    /// timestamp and in ns since the write log began.
+    async fn wait_next_second(&self) -> (Timestamp, u64) {
         let now = Timestamp::now();
         let at = Timestamp::from_second(now.as_second() + 1).unwrap_or(now);
         let remaining_ns = u64::try_from(at.duration_since(now).as_nanos()).unwrap_or(0);
-        let at_ns = self.record.now_ns() + remaining_ns;
+        let at_ns = self.write_log.now_ns() + remaining_ns;
         sleep(Duration::from_nanos(remaining_ns)).await;
         (at, at_ns)
     }
@@ -207,20 +210,20 @@ impl Scenario {
 
     /// Restores as an operator would: stops all members, restores one, and has the others reclone from it.
     async fn restore_offline(&self, target: &[&str]) -> Result<()> {
-        let members: Vec<MemberId> = self.cluster.databases().map(|member| member.id).collect();
+        let members: Vec<MemberId> = self.cluster.database_members().map(|member| member.id).collect();
         let (first, others) = members.split_first().context("a member")?;
         let overall_start = Instant::now();
         let command = [&["restore", "--in-place"], target].concat();
-        ensure!(self.regent(*first, &command).await.is_err(), "a cluster that runs was restored in place");
+        ensure!(self.run_regent(*first, &command).await.is_err(), "a cluster that runs was restored in place");
         for id in members.iter().rev() {
             self.cluster.terminate_member(*id, STOP_TIMEOUT).await?;
         }
         log_step("all members stopped", overall_start);
         let started = Instant::now();
-        self.regent(*first, &command).await?;
+        self.run_regent(*first, &command).await?;
         log_step("restored", started);
         for id in others {
-            self.regent(*id, &["restore", "--follow"]).await?;
+            self.run_regent(*id, &["restore", "--follow"]).await?;
         }
         let started = Instant::now();
         members.iter().try_for_each(|id| self.cluster.start_member(*id))?;
@@ -234,12 +237,12 @@ impl Scenario {
     }
 
     /// Repeats a dry run of the restore until its output contains `expected`.
-    async fn wait_for_plan(&self, target: &[&str], expected: &str) -> Result<()> {
+    async fn poll_dry_run(&self, target: &[&str], expected: &str) -> Result<()> {
         let first = self.cluster.members().first().context("a member")?.id;
         let deadline = Instant::now() + BACKUP_TIMEOUT;
         loop {
             let config = self.cluster.config_file(first)?;
-            let (_, output) = regent(&self.cluster, &config, &[&["restore", "--dry-run"], target].concat()).await?;
+            let (_, output) = run_regent(&self.cluster, &config, &[&["restore", "--dry-run"], target].concat()).await?;
             if output.contains(expected) {
                 return Ok(());
             }
@@ -252,8 +255,8 @@ impl Scenario {
         }
     }
 
-    /// Runs `regent` with a member's configuration.
-    async fn regent(&self, id: MemberId, args: &[&str]) -> Result<()> {
+    /// Runs `run_regent` with a member's configuration.
+    async fn run_regent(&self, id: MemberId, args: &[&str]) -> Result<()> {
         let mut command: Command = self.cluster.regent_command()?;
         command.args(args).arg("--config").arg(self.cluster.config_file(id)?);
         let output = tokio::task::spawn_blocking(move || run_verbose(command)).await.context("wait for regent")??;
@@ -263,7 +266,7 @@ impl Scenario {
 }
 
 /// The transaction that is in `after` but not in `before`, in the format of `--before`.
-fn first_after(before: &Position, after: &Position) -> Option<String> {
+fn transaction_between(before: &Position, after: &Position) -> Option<String> {
     let (old, new) = (before.to_string(), after.to_string());
     match after {
         Position::Postgres(_) => old.split_once(':').map(|(_, lsn)| lsn.to_owned()),

@@ -1,4 +1,4 @@
-//! Runs the scenarios of `chaos/scenarios.yaml`, by name or as planned for a seed.
+//! Runs the scenarios of `chaos/scenarios.yaml`, by name or as CI plans them for a seed. A case is one variant on one engine.
 
 pub mod plan;
 mod progress;
@@ -14,13 +14,13 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use regent_core::EngineKind;
 
-use crate::rerun::settle;
+use crate::rerun::resolve_verdict;
 use crate::verdict::Verdict;
 use progress::Progress;
 use table::{Case, Table};
 
-/// A scenario takes minutes, so CI has time for only one rerun.
-const CONFIRMATIONS: u32 = 1;
+/// Reruns that must pass after a timeout. A scenario takes minutes, so CI has time for only one.
+const REQUIRED_PASSES: u32 = 1;
 
 /// Options of `regent-chaos scenario`.
 #[derive(Clone, Debug, clap::Args)]
@@ -69,14 +69,14 @@ pub struct Options {
 /// Runs the selected cases one at a time. By default it stops at the first failure, so that the newest logs belong to it.
 ///
 /// # Errors
-/// If the table is invalid, or a name selects nothing.
+/// If the scenario file is invalid, or a name selects nothing.
 pub fn run(options: &Options) -> Result<Verdict> {
     let table = Table::read(&options.table)?;
     let progress = options.progress.as_deref().map(Progress::open).transpose()?;
     let mut cases = select(&table, options)?;
     cases.retain(|case| !is_omitted(*case, options) && !progress.as_ref().is_some_and(|progress| progress.has_passed(*case)));
     if options.list {
-        cases.iter().for_each(|case| println!("{}", case.listing()));
+        cases.iter().for_each(|case| println!("{}", case.list_line()));
         return Ok(Verdict::Passed);
     }
     let mut failures = Vec::new();
@@ -100,9 +100,9 @@ fn run_case(case: Case<'_>, options: &Options, progress: Option<&Progress>) -> R
     let started = Instant::now();
     let attempt = || execute(case, options).unwrap_or_else(|error| Verdict::of_error(&error));
     let first = attempt();
-    // An allowed skip does not fail the run, but a resumed run must still try the case.
+    // An allowed skip passes, but is not recorded in the progress file, so that a resumed run tries the case again.
     let was_skipped = matches!(first, Verdict::Skipped(_));
-    let verdict = settle(&case.to_string(), first, CONFIRMATIONS, attempt);
+    let verdict = resolve_verdict(&case.to_string(), first, REQUIRED_PASSES, attempt);
     println!("==> {case}: {} s (planned: {} s)", started.elapsed().as_secs(), case.row.seconds);
     if let Some(progress) = progress.filter(|_| verdict == Verdict::Passed && !was_skipped) {
         progress.record(case)?;

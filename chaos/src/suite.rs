@@ -5,10 +5,9 @@
 //!                                     (each wait has a deadline)               lost writes? split brain? same rows?
 //! ```
 //!
-//! Each fault prints one line. A fault that misses its deadline counts as stuck: views and logs are printed, and the next
-//! one starts on a new cluster.
+//! Each fault prints one line. If a fault times out, cluster views and logs are printed, and the next fault starts on a new
+//! cluster.
 
-mod batch;
 mod client_waits;
 mod control;
 mod failover;
@@ -17,6 +16,7 @@ mod power;
 mod processes;
 mod quorum;
 mod round;
+mod savepoints;
 mod switchover;
 mod testbed;
 
@@ -29,7 +29,7 @@ use anyhow::{Result, bail};
 use regent_core::EngineKind;
 use regent_core::settings::Durability;
 
-pub use control::{change_settings, force_failover, recover, remove, switch_over, verify_replica};
+pub use control::{change_settings, force_failover, recover, remove_member, switch_over, verify_replica};
 pub use round::Round;
 pub use testbed::{Testbed, TestbedSpec};
 
@@ -90,74 +90,76 @@ pub struct Fault {
     pub name: &'static str,
     /// The durability mode that the cluster must have.
     pub durability: Durability,
-    /// Whether it partitions the network.
-    pub network: bool,
-    /// Whether it cuts power.
-    pub power: bool,
+    pub partitions_network: bool,
+    pub cuts_power: bool,
     run: for<'r, 'a> fn(&'r mut Round<'a>) -> FaultFuture<'r>,
 }
 
 /// All faults in run order. Faults with the same durability and lease are adjacent, because they share a cluster.
 pub const FAULTS: &[Fault] = &[
-    sync("server killed", |round| Box::pin(processes::server_killed(round))),
-    sync("supervisor killed", |round| Box::pin(processes::supervisor_killed(round))),
-    sync("agent and server killed", |round| Box::pin(processes::member_killed(round))),
-    sync("agent of the primary told to stop", |round| Box::pin(processes::primary_terminated(round, Component::Agent))),
-    sync("supervisor of the primary told to stop", |round| Box::pin(processes::primary_terminated(round, Component::Supervisor))),
-    sync("replica's server killed", |round| Box::pin(processes::replica_killed(round))),
-    sync("replica's supervisor killed while its server starts", |round| Box::pin(processes::supervisor_killed_at_start(round))),
-    sync("server frozen", |round| Box::pin(processes::server_frozen(round))),
-    sync("agent frozen", |round| Box::pin(processes::agent_frozen(round))),
-    sync("server crash-loops", |round| Box::pin(processes::crash_loop(round))),
-    partition("primary isolated", |round| Box::pin(network::primary_isolated(round))),
-    partition("primary's database cut from its replicas", |round| Box::pin(network::databases_partitioned(round))),
-    sync("switchover there and back", |round| Box::pin(switchover::there_and_back(round))),
-    sync("switchover, saturated", |round| Box::pin(switchover::saturated(round))),
-    sync("appointed member killed before it serves", |round| Box::pin(failover::candidate_killed(round))),
-    sync("successor lost as the former primary comes back", |round| Box::pin(failover::successor_lost(round))),
-    sync("coordinator killed in a failover", |round| Box::pin(failover::coordinator_killed(round))),
-    sync("replica evicted, then the primary killed", |round| Box::pin(quorum::evicted_then_killed(round))),
-    sync("replica back from long absence, then the primary killed", |round| Box::pin(quorum::returned_then_killed(round))),
-    sync("degraded and back", |round| Box::pin(quorum::degraded_and_back(round))),
-    sync("two of three members gone", |round| Box::pin(quorum::majority_lost(round))),
-    sync("all members restarted at once", |round| Box::pin(quorum::all_restarted(round))),
-    sync("killed in a transaction of 100 steps", |round| Box::pin(batch::killed(round))),
-    sync("all members lost in a transaction of 100 steps", |round| Box::pin(batch::all_lost(round))),
-    sync("agent of the primary killed", |round| Box::pin(processes::primary_agent_killed(round))),
-    sync("coordinator killed", |round| Box::pin(processes::coordinator_killed(round))),
+    sync_fault("server killed", |round| Box::pin(processes::server_killed(round))),
+    sync_fault("supervisor killed", |round| Box::pin(processes::supervisor_killed(round))),
+    sync_fault("agent and server killed", |round| Box::pin(processes::member_killed(round))),
+    sync_fault("agent of the primary told to stop", |round| Box::pin(processes::primary_terminated(round, Component::Agent))),
+    sync_fault("supervisor of the primary told to stop", |round| {
+        Box::pin(processes::primary_terminated(round, Component::Supervisor))
+    }),
+    sync_fault("replica's server killed", |round| Box::pin(processes::replica_killed(round))),
+    sync_fault("replica's supervisor killed while its server starts", |round| {
+        Box::pin(processes::supervisor_killed_at_start(round))
+    }),
+    sync_fault("server frozen", |round| Box::pin(processes::server_frozen(round))),
+    sync_fault("agent frozen", |round| Box::pin(processes::agent_frozen(round))),
+    sync_fault("server crash-loops", |round| Box::pin(processes::crash_loop(round))),
+    partition_fault("primary isolated", |round| Box::pin(network::primary_isolated(round))),
+    partition_fault("primary's database cut from its replicas", |round| Box::pin(network::databases_partitioned(round))),
+    sync_fault("switchover there and back", |round| Box::pin(switchover::round_trip(round))),
+    sync_fault("switchover, saturated", |round| Box::pin(switchover::under_full_load(round))),
+    sync_fault("appointed member killed before it serves", |round| Box::pin(failover::candidate_killed(round))),
+    sync_fault("successor lost as the former primary comes back", |round| Box::pin(failover::successor_lost(round))),
+    sync_fault("coordinator killed in a failover", |round| Box::pin(failover::coordinator_killed(round))),
+    sync_fault("replica evicted, then the primary killed", |round| Box::pin(quorum::failover_after_eviction(round))),
+    sync_fault("replica back from long absence, then the primary killed", |round| Box::pin(quorum::failover_after_rejoin(round))),
+    sync_fault("degraded and back", |round| Box::pin(quorum::degrade_and_recover(round))),
+    sync_fault("two of three members gone", |round| Box::pin(quorum::majority_lost(round))),
+    sync_fault("all members restarted at once", |round| Box::pin(quorum::all_restarted(round))),
+    sync_fault("killed in a transaction of 100 steps", |round| Box::pin(savepoints::primary_killed(round))),
+    sync_fault("all members lost in a transaction of 100 steps", |round| Box::pin(savepoints::all_power_cycled(round))),
+    sync_fault("agent of the primary killed", |round| Box::pin(processes::primary_agent_killed(round))),
+    sync_fault("coordinator killed", |round| Box::pin(processes::coordinator_killed(round))),
     Fault {
         durability: Durability::Async,
-        ..sync("async: agent and server killed", |round| Box::pin(processes::member_killed(round)))
+        ..sync_fault("async: agent and server killed", |round| Box::pin(processes::member_killed(round)))
     },
 ];
 
 /// The faults that `--power` runs.
 pub const POWER_FAULTS: &[Fault] = &[
-    power("power cut of a replica", |round| Box::pin(power::replica(round))),
-    power("power cut of the primary and a replica", |round| Box::pin(power::primary_and_replica(round))),
-    power("power cut of all members", |round| Box::pin(power::all(round))),
-    power("power cut of the only copy, then the primary lost", |round| Box::pin(power::only_copy(round))),
+    power_fault("power cut of a replica", |round| Box::pin(power::cut_replica(round))),
+    power_fault("power cut of the primary and a replica", |round| Box::pin(power::cut_primary_and_replica(round))),
+    power_fault("power cut of all members", |round| Box::pin(power::cut_all_members(round))),
+    power_fault("power cut of the only copy, then the primary lost", |round| Box::pin(power::cut_acking_replica(round))),
 ];
 
-/// One switchover under light load, for benchmarks. The suite also switches back.
-pub const SWITCHOVER: Fault = sync("switchover", |round| Box::pin(switchover::once(round)));
+/// A single switchover under light load, for benchmarks. Unlike the suite's switchover fault, it does not switch back.
+pub const SWITCHOVER: Fault = sync_fault("switchover", |round| Box::pin(switchover::to_replica(round)));
 
 /// A fault of the suite by its name.
 #[must_use]
-pub fn fault(name: &str) -> Option<&'static Fault> {
+pub fn find_fault(name: &str) -> Option<&'static Fault> {
     FAULTS.iter().chain(POWER_FAULTS).find(|fault| fault.name == name)
 }
 
-const fn sync(name: &'static str, run: for<'r, 'a> fn(&'r mut Round<'a>) -> FaultFuture<'r>) -> Fault {
-    Fault { name, durability: Durability::Sync, network: false, power: false, run }
+const fn sync_fault(name: &'static str, run: for<'r, 'a> fn(&'r mut Round<'a>) -> FaultFuture<'r>) -> Fault {
+    Fault { name, durability: Durability::Sync, partitions_network: false, cuts_power: false, run }
 }
 
-const fn partition(name: &'static str, run: for<'r, 'a> fn(&'r mut Round<'a>) -> FaultFuture<'r>) -> Fault {
-    Fault { network: true, ..sync(name, run) }
+const fn partition_fault(name: &'static str, run: for<'r, 'a> fn(&'r mut Round<'a>) -> FaultFuture<'r>) -> Fault {
+    Fault { partitions_network: true, ..sync_fault(name, run) }
 }
 
-const fn power(name: &'static str, run: for<'r, 'a> fn(&'r mut Round<'a>) -> FaultFuture<'r>) -> Fault {
-    Fault { power: true, ..sync(name, run) }
+const fn power_fault(name: &'static str, run: for<'r, 'a> fn(&'r mut Round<'a>) -> FaultFuture<'r>) -> Fault {
+    Fault { cuts_power: true, ..sync_fault(name, run) }
 }
 
 /// The faults that `options` select, in run order.
@@ -165,7 +167,7 @@ const fn power(name: &'static str, run: for<'r, 'a> fn(&'r mut Round<'a>) -> Fau
 pub fn selected_faults(options: &Options) -> Vec<&'static Fault> {
     let is_selected = |candidate: &&Fault| match options.only.as_deref() {
         None => true,
-        Some(only) if fault(only).is_some() => candidate.name == only,
+        Some(only) if find_fault(only).is_some() => candidate.name == only,
         Some(part) => candidate.name.contains(part),
     };
     let in_half = |(index, _): &(usize, &Fault)| options.half.is_none_or(|in_half| index % 2 == usize::from(in_half));
@@ -203,8 +205,8 @@ pub async fn run(options: &Options) -> Result<Report> {
 async fn run_faults(options: &Options, faults: &[&Fault], report: &mut Report) -> Result<()> {
     let mut testbed: Option<Testbed> = None;
     for fault in faults {
-        let spec = TestbedSpec::of(options, fault);
-        if fault.network && !spec.namespaces {
+        let spec = TestbedSpec::for_fault(options, fault);
+        if fault.partitions_network && !spec.namespaces {
             print_progress(&format!("{:<44} SKIPPED: cutting networks needs root", fault.name));
             report.skipped += 1;
             continue;
@@ -241,10 +243,10 @@ fn format_event(event: Option<&EventReport>) -> String {
     format!("{:<44} gap {:>7.1} ms  {change:<9} healthy again {recovery:>7}  {}", event.kind, event.gap_ms, event.verdict)
 }
 
-/// Prints past the test harness's output capture, so that a long suite shows progress.
+/// Bypasses the test harness's output capture, so that a long suite shows progress.
 pub(crate) fn print_progress(text: &str) {
     let mut out = std::io::stdout().lock();
-    // If stdout is closed, the run continues: the report is what counts.
+    // Ignore a closed stdout, because the report still has the result.
     let _ignored = writeln!(out, "{text}").and_then(|()| out.flush());
 }
 
@@ -280,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn only_option_matches_exact_name_or_else_substring() {
+    fn only_flag_selects_faults_by_exact_name_or_else_substring() {
         assert_eq!(names(Some("server killed"), None, 2), ["server killed", "server killed"]);
         assert_eq!(names(Some("switchover"), None, 1), ["switchover there and back", "switchover, saturated"]);
         assert!(names(Some("no such fault"), None, 1).is_empty());
@@ -288,11 +290,11 @@ mod tests {
 
     #[test]
     fn power_faults_are_found_by_name() {
-        assert!(fault("power cut of a replica").is_some());
+        assert!(find_fault("power cut of a replica").is_some());
     }
 
     #[test]
-    fn both_halves_cover_every_fault_once() {
+    fn half_flag_splits_the_faults_without_overlap_or_omission() {
         let halves: Vec<&str> = [0, 1].iter().flat_map(|half| names(None, Some(*half), 1)).collect();
         assert_eq!(halves.len(), FAULTS.len());
         assert_eq!(halves.into_iter().collect::<BTreeSet<_>>().len(), FAULTS.len());

@@ -9,11 +9,11 @@ use std::process::{Command, ExitStatus, Stdio};
 use anyhow::{Context as _, Result, bail, ensure};
 use regent_testkit::journal::{self, Entry, Kind};
 
-use crate::rerun::{CONFIRMATIONS, MAX_TIMEOUTS, settle, settle_skip};
+use crate::rerun::{MAX_TIMEOUTS, REQUIRED_PASSES, resolve_skip, resolve_verdict};
 use crate::verdict::Verdict;
 
 /// The exit status of a test harness that ran to its end and saw failures.
-const TESTS_FAILED: i32 = 101;
+const EXIT_TESTS_FAILED: i32 = 101;
 
 /// Options of `regent-chaos test-runner`.
 #[derive(Clone, Debug, clap::Args)]
@@ -37,21 +37,21 @@ struct Run {
 /// # Errors
 /// If a test failed for any other reason.
 pub fn run(options: &Options) -> Result<Verdict> {
-    let first = Run::of(&options.executable, &options.args)?;
-    let mut verdict = first.skips();
+    let first = Run::execute(&options.executable, &options.args)?;
+    let mut verdict = first.skip_verdict();
     for Entry { test, message, .. } in first.timeouts()? {
         let args = ["--nocapture", "--include-ignored", "--exact", test].map(str::to_owned);
-        let rerun = || match Run::of(&options.executable, &args) {
-            Ok(run) => Verdict::of_exit(run.status).and(run.skips()),
+        let rerun = || match Run::execute(&options.executable, &args) {
+            Ok(run) => Verdict::of_exit(run.status).and(run.skip_verdict()),
             Err(error) => Verdict::of_error(&error),
         };
-        verdict = verdict.and(settle(test, Verdict::TimedOut(message.clone()), CONFIRMATIONS, rerun));
+        verdict = verdict.and(resolve_verdict(test, Verdict::TimedOut(message.clone()), REQUIRED_PASSES, rerun));
     }
     Ok(verdict)
 }
 
 impl Run {
-    fn of(executable: &Path, args: &[String]) -> Result<Self> {
+    fn execute(executable: &Path, args: &[String]) -> Result<Self> {
         let journal = tempfile::NamedTempFile::new().context("create the journal")?;
         let mut command = Command::new(executable);
         command.args(args).env(journal::PATH_VARIABLE, journal.path()).stdout(Stdio::piped());
@@ -71,8 +71,8 @@ impl Run {
         self.journal.iter().filter(move |entry| entry.kind == kind)
     }
 
-    fn skips(&self) -> Verdict {
-        self.entries(Kind::Skip).map(|skip| settle_skip(&skip.test, &skip.message)).fold(Verdict::Passed, Verdict::and)
+    fn skip_verdict(&self) -> Verdict {
+        self.entries(Kind::Skip).map(|skip| resolve_skip(&skip.test, &skip.message)).fold(Verdict::Passed, Verdict::and)
     }
 
     /// The timeout of each failed test. An error if timeouts do not explain everything that went wrong.
@@ -80,7 +80,7 @@ impl Run {
         if self.status.success() {
             return Ok(Vec::new());
         }
-        let finished = self.status.code() == Some(TESTS_FAILED) && !self.failed_tests.is_empty();
+        let finished = self.status.code() == Some(EXIT_TESTS_FAILED) && !self.failed_tests.is_empty();
         ensure!(finished, "the tests ended with {}", self.status);
         if let Some(panic) = self.entries(Kind::Panic).next() {
             bail!("{}: {}", panic.test, panic.message);
@@ -94,7 +94,7 @@ impl Run {
     }
 }
 
-/// The names under the harness's last "failures:" heading. Stable Rust has no machine-readable test report.
+/// Parses the test names under the harness's last "failures:" heading, because stable Rust has no machine-readable test report.
 fn failed_tests(output: &[String]) -> Vec<String> {
     let Some(heading) = output.iter().rposition(|line| line == "failures:") else { return Vec::new() };
     output[heading + 1..].iter().map_while(|line| line.strip_prefix("    ")).map(str::to_owned).collect()

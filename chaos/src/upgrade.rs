@@ -6,7 +6,8 @@
 //!     ─► roll back all agents, one by one ─► a failover ─► verify                                        (writers all the time)
 //! ```
 //!
-//! Replicas come first, the primary last. The first agent is rolled back once, to check that it reads what the newer one stored.
+//! Replicas come first, the primary last. The first agent is rolled back once, to check that the older version reads what the
+//! newer one stored.
 
 mod older_supervisors;
 mod replication_tls;
@@ -24,12 +25,12 @@ use regent_core::view::ClusterView;
 use tokio::time::sleep;
 
 use crate::checker::largest_gap;
-use crate::cluster::{Cluster, member_of, run_verbose};
+use crate::cluster::{Cluster, find_member, run_verbose};
 use crate::ensure_in_time;
 use crate::options::ClusterOptions;
-use crate::record::Record;
+use crate::record::WriteLog;
 use crate::report::{EventReport, Report};
-use crate::verdict::{Verdict, worst};
+use crate::verdict::{Verdict, worst_result};
 use crate::verifier::Verifier;
 use crate::workload::{Load, TABLE_TIMEOUT, Targets, Workload, check_after_timeout, prepare_table};
 
@@ -57,27 +58,27 @@ pub struct Options {
 struct Upgrade {
     cluster: Cluster,
     targets: Arc<Targets>,
-    record: Arc<Record>,
+    write_log: Arc<WriteLog>,
     verifier: Verifier,
     report: Report,
-    older: PathBuf,
-    newer: PathBuf,
+    older_binary: PathBuf,
+    newer_binary: PathBuf,
 }
 
-/// Runs the scenario. It passes only if the primary changed where it had to and nothing was lost.
+/// Runs the scenario. It passes only if the primary changed just in the steps that require it, and no write was lost.
 pub async fn run(options: &Options) -> Result<Verdict> {
     let engine = options.cluster.engine;
     let Some(from) = &options.from else { return servers::run(options).await };
     let older = binary_dir(from)?;
     println!("Starting {} members of {engine} with the binaries in {}.", options.cluster.members, older.display());
     let newer = crate::cluster::regent_binary()?;
-    let cluster = options.cluster.builder()?.regent(older.join("regent")).start().await.context("start the cluster")?;
+    let cluster = options.cluster.builder()?.regent_binary(older.join("regent")).start().await.context("start the cluster")?;
     let mut upgrade = Upgrade::new(cluster, &newer).await?;
     let result = upgrade.run(&older).await;
     upgrade.finish(result).await
 }
 
-/// The directory with `regent` and `regentctl` of a version.
+/// The directory with `regent_binary` and `regentctl` of a version.
 fn binary_dir(from: &str) -> Result<PathBuf> {
     let given = Path::new(from);
     if given.join("regent").is_file() {
@@ -93,9 +94,17 @@ impl Upgrade {
         let newer = cluster.install_binary(newer, "newer")?;
         let older = cluster.initial_binary().to_owned();
         let targets = Arc::new(Targets::of(&cluster)?);
-        let record = Arc::new(Record::create(cluster.base_dir().join("acknowledgements"))?);
+        let record = Arc::new(WriteLog::create(cluster.base_dir().join("acknowledgements"))?);
         let report = Report { engine: cluster.engine().to_string(), ..Report::default() };
-        Ok(Self { verifier: Verifier::new(&record), cluster, targets, record, report, older, newer })
+        Ok(Self {
+            verifier: Verifier::new(&record),
+            cluster,
+            targets,
+            write_log: record,
+            report,
+            older_binary: older,
+            newer_binary: newer,
+        })
     }
 
     /// Shuts the cluster down and returns the verdict. Prints the log tails on failure.
@@ -106,17 +115,17 @@ impl Upgrade {
             self.cluster.keep_files();
         }
         let shutdown = self.cluster.shut_down().await;
-        Ok(self.report.verdict().and(Verdict::of(worst(result, shutdown))))
+        Ok(self.report.verdict().and(Verdict::of(worst_result(result, shutdown))))
     }
 
     async fn run(&mut self, older: &Path) -> Result<()> {
         let view = self.cluster.wait_healthy(BOOTSTRAP_TIMEOUT).await?;
         self.verifier.record_promotions(&view, &mut self.report);
         prepare_table(&self.targets, TABLE_TIMEOUT).await?;
-        let writers = Workload::start(&self.targets, &self.record, Load::light())?;
+        let writers = Workload::start(&self.targets, &self.write_log, Load::light())?;
         let steps = self.run_steps(&view).await;
         let stopped = writers.stop().await;
-        check_after_timeout(worst(steps, stopped), &self.cluster, &self.record).await?;
+        check_after_timeout(worst_result(steps, stopped), &self.cluster, &self.write_log).await?;
         // The older `regentctl` must still be able to list the cluster.
         let address = self.cluster.members().first().context("a member")?.api_address();
         let mut tool = Command::new(older.join("regentctl"));
@@ -127,29 +136,30 @@ impl Upgrade {
 
     async fn run_steps(&mut self, view: &ClusterView) -> Result<()> {
         let primary = view.primary.context("a healthy cluster has a primary")?;
-        let order = self.order(primary);
-        let (older, newer) = (self.older.clone(), self.newer.clone());
+        let order = self.upgrade_order(primary);
+        let (older, newer) = (self.older_binary.clone(), self.newer_binary.clone());
         let first = *order.first().context("a member")?;
         self.replace_agent("newer agent", first, &newer).await?;
         self.replace_agent("older agent again", first, &older).await?;
         for id in &order {
             self.replace_agent("newer agent", *id, &newer).await?;
         }
-        self.under_older_supervisors().await?;
+        self.run_mixed_version_faults().await?;
         let primary = self.cluster.view().await?.primary.context("a healthy cluster has a primary")?;
-        for id in self.order(primary) {
+        for id in self.upgrade_order(primary) {
             self.upgrade_member(id).await?;
         }
         self.failover().await?;
         let primary = self.cluster.view().await?.primary.context("a healthy cluster has a primary")?;
-        let elapsed = replication_tls::wait_required(&self.cluster, primary).await?;
+        let elapsed = replication_tls::wait_tls_required(&self.cluster, primary).await?;
         println!("TLS is required for members      after {:.1} s", elapsed.as_secs_f64());
-        // The cluster view omits `server_tls`, but `hands_over` came with the same release.
+        // Infer whether the older agents support replication TLS from `hands_over`, which came with the same release. The cluster
+        // view omits `server_tls`.
         self.roll_back(primary, view.members.iter().any(|member| member.hands_over)).await
     }
 
     /// Replicas first, the primary last.
-    fn order(&self, primary: MemberId) -> Vec<MemberId> {
+    fn upgrade_order(&self, primary: MemberId) -> Vec<MemberId> {
         let mut order: Vec<MemberId> = self.cluster.members().iter().map(|member| member.id).collect();
         order.sort_by_key(|id| *id == primary);
         order
@@ -158,10 +168,10 @@ impl Upgrade {
     /// Rolls back to the older agents, which may not support replication TLS. Neither this primary nor the next may lock a member
     /// out.
     async fn roll_back(&mut self, primary: MemberId, supports_tls: bool) -> Result<()> {
-        let older = self.older.clone();
-        for id in self.order(primary) {
+        let older = self.older_binary.clone();
+        for id in self.upgrade_order(primary) {
             if id == primary && !supports_tls {
-                let elapsed = replication_tls::wait_optional(&self.cluster, primary).await?;
+                let elapsed = replication_tls::wait_tls_optional(&self.cluster, primary).await?;
                 println!("TLS is optional for members      after {:.1} s", elapsed.as_secs_f64());
             }
             self.replace_agent("older agent again", id, &older).await?;
@@ -172,8 +182,8 @@ impl Upgrade {
     /// Replaces the agent while its server keeps running. The primary must not change.
     async fn replace_agent(&mut self, step: &str, id: MemberId, binary: &Path) -> Result<()> {
         let before = self.cluster.view().await?;
-        let (at, at_ns) = (Instant::now(), self.record.now_ns());
-        if binary == self.older {
+        let (at, at_ns) = (Instant::now(), self.write_log.now_ns());
+        if binary == self.older_binary {
             self.cluster.downgrade_agent(id, binary)?;
         } else {
             self.cluster.replace_agent(id, binary)?;
@@ -192,8 +202,8 @@ impl Upgrade {
 
     /// Replaces the supervisor, which restarts the server. A primary switches over first.
     async fn upgrade_member(&mut self, id: MemberId) -> Result<()> {
-        let (at, at_ns) = (Instant::now(), self.record.now_ns());
-        let newer = self.newer.clone();
+        let (at, at_ns) = (Instant::now(), self.write_log.now_ns());
+        let newer = self.newer_binary.clone();
         self.cluster.replace_member(id, &newer).await?;
         self.wait_ready(id, &newer, false).await?;
         let after = self.cluster.wait_healthy(HEALTH_TIMEOUT).await?;
@@ -203,11 +213,11 @@ impl Upgrade {
     async fn failover(&mut self) -> Result<()> {
         let before = self.cluster.view().await?;
         let primary = before.primary.context("a healthy cluster has a primary")?;
-        let at_ns = self.record.now_ns();
+        let at_ns = self.write_log.now_ns();
         let killed = self.cluster.kill_server(primary)?;
-        self.cluster.wait_served_after(before.epoch, self.cluster.failover_timeout()).await?;
+        self.cluster.wait_primary_after(before.epoch, self.cluster.failover_timeout()).await?;
         let after = self.cluster.wait_healthy(HEALTH_TIMEOUT).await?;
-        self.finish_step("server killed", primary, &after, killed.at, at_ns).await
+        self.finish_step("server killed", primary, &after, killed.signalled_at, at_ns).await
     }
 
     /// Waits until the member's agent, and unless `agent_only` its supervisor, runs `binary` and sees its server and the leader.
@@ -215,7 +225,7 @@ impl Upgrade {
     async fn wait_ready(&self, id: MemberId, binary: &Path, agent_only: bool) -> Result<()> {
         let deadline = Instant::now() + HEALTH_TIMEOUT;
         let witness = self.cluster.member(id)?.witness;
-        let is_running = |view: &ClusterView| member_of(view, id).is_some_and(|member| member.server == ServerStatus::Running);
+        let is_running = |view: &ClusterView| find_member(view, id).is_some_and(|member| member.server == ServerStatus::Running);
         let is_ready = |view: ClusterView| view.leader.is_some() && (witness || is_running(&view));
         while !self.cluster.runs_binary(id, binary, agent_only)? || !self.cluster.view_of(id).await.is_ok_and(is_ready) {
             ensure_in_time!(Instant::now() < deadline, "{id} does not answer with {}", binary.display());
@@ -225,16 +235,23 @@ impl Upgrade {
     }
 
     /// Waits until writes resume, and adds the step to the report.
-    async fn finish_step(&mut self, step: &str, id: MemberId, after: &ClusterView, at: Instant, at_ns: u64) -> Result<()> {
-        let healthy = at.elapsed().as_secs_f64();
-        let healthy_ns = self.record.now_ns();
+    async fn finish_step(
+        &mut self,
+        step: &str,
+        id: MemberId,
+        after: &ClusterView,
+        started_at: Instant,
+        started_ns: u64,
+    ) -> Result<()> {
+        let healthy = started_at.elapsed().as_secs_f64();
+        let healthy_ns = self.write_log.now_ns();
         let deadline = Instant::now() + WRITE_TIMEOUT;
-        while self.record.last_ack().is_none_or(|ack| ack.at_ns < healthy_ns) {
+        while self.write_log.last_ack().is_none_or(|ack| ack.at_ns < healthy_ns) {
             ensure_in_time!(Instant::now() < deadline, "{step} of {id}: writes are no longer acknowledged");
             sleep(POLL_INTERVAL).await;
         }
-        let now_ns = self.record.now_ns();
-        let gap_ms = largest_gap(&self.record.acks_since(at_ns), at_ns, now_ns).ms(now_ns);
+        let now_ns = self.write_log.now_ns();
+        let gap_ms = largest_gap(&self.write_log.acks_since(started_ns), started_ns, now_ns).duration_ms(now_ns);
         self.verifier.record_promotions(after, &mut self.report);
         let event = EventReport { kind: step.to_owned(), member: id.to_string(), gap_ms, ..EventReport::default() };
         self.report.add(event, true);
@@ -246,9 +263,9 @@ impl Upgrade {
 
     async fn verify(&mut self) -> Result<()> {
         self.verifier.count_writes(&mut self.report);
-        self.verifier.check_single_writer(self.record.attempts()?.collect::<Result<_, _>>()?, &mut self.report);
-        let members: Vec<u64> = self.cluster.databases().map(|member| member.id.0).collect();
-        self.verifier.compare(&self.targets, &members, APPLY_TIMEOUT, &mut self.report).await?;
+        self.verifier.check_single_writer(self.write_log.attempts()?.collect::<Result<_, _>>()?, &mut self.report);
+        let members: Vec<u64> = self.cluster.database_members().map(|member| member.id.0).collect();
+        self.verifier.compare_rows(&self.targets, &members, APPLY_TIMEOUT, &mut self.report).await?;
         let Report { acknowledged, lost, phantom, double_writers, .. } = &self.report;
         println!("{acknowledged} writes acknowledged: {lost} lost, {phantom} phantom, {double_writers} by a second writer");
         Ok(())

@@ -1,4 +1,4 @@
-//! The verdict through which every scenario reports.
+//! The common result type of all test scenarios: passed, timed out, skipped or failed.
 //!
 //! An error is a failure unless its *type* says that it is a timeout. Messages are never inspected.
 //!
@@ -61,7 +61,7 @@ pub fn is_timeout(error: &anyhow::Error) -> bool {
 ///
 /// # Errors
 /// The first failure, or else the first timeout.
-pub fn worst<T>(first: Result<T>, second: Result<()>) -> Result<T> {
+pub fn worst_result<T>(first: Result<T>, second: Result<()>) -> Result<T> {
     match (first, second) {
         (Err(timeout), Err(failure)) if is_timeout(&timeout) && !is_timeout(&failure) => {
             Err(failure.context(format!("after a timeout ({timeout:#})")))
@@ -157,11 +157,11 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_timed_out_and_lost_data_has_failed() {
+    fn data_loss_takes_precedence_over_a_timeout() {
         assert_eq!(Verdict::of(timed_out()).and(Verdict::of(data_loss())), Verdict::of(data_loss()));
-        assert!(matches!(Verdict::of(worst(timed_out(), data_loss())), Verdict::Failed(_)));
-        assert!(matches!(Verdict::of(worst(data_loss(), timed_out())), Verdict::Failed(_)));
-        assert_eq!(Verdict::of(worst(Ok(()), timed_out())), Verdict::of(timed_out()));
+        assert!(matches!(Verdict::of(worst_result(timed_out(), data_loss())), Verdict::Failed(_)));
+        assert!(matches!(Verdict::of(worst_result(data_loss(), timed_out())), Verdict::Failed(_)));
+        assert_eq!(Verdict::of(worst_result(Ok(()), timed_out())), Verdict::of(timed_out()));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Clients that write continuously and record the outcome of each write.
 //!
 //! ```text
-//!   writer 1 ─┐ every `spacing`, whether or not the last one was answered
+//!   writer 1 ─┐ every `write_interval`, whether or not the last write was answered
 //!   writer 2 ─┼──► router of m1 | m2 | m3 (next one on error) ──► primary       one connection, one statement, one commit
 //!      …     ─┘
 //!   observer ────► each database directly: "are you writable?"                 informational, never fails a run
@@ -29,16 +29,16 @@ use tokio_util::sync::CancellationToken;
 pub use notices::{CancelledWaits, install_logging};
 pub use observer::{BothWritable, Observer};
 pub use session::{Session, SessionError, TABLE, server_version};
-pub use targets::{Identity, Target, Targets, address_number};
+pub use targets::{IdentifyBy, Target, Targets, address_number};
 pub use verify::{MemberRows, TABLE_TIMEOUT, check_after_timeout, clear_table, lost_between, prepare_table, verify};
 
-use crate::record::Record;
+use crate::record::WriteLog;
 use writer::Writer;
 
-/// Margin beyond the writers' own deadlines on a loaded machine. Only guards against a hang.
+/// Extra time for the writers to stop on a loaded machine, beyond their own timeouts. Only guards against a hang.
 const STOP_MARGIN: Duration = Duration::from_secs(60);
 
-/// Writers from this ID on only generate load. They contend with each other, so they do not measure write gaps.
+/// Writers from this ID on only generate load. They contend with each other, so they are not used to measure downtime.
 pub const FIRST_CLIENT_ID: u32 = 1000;
 
 /// The rate and timeouts of a workload.
@@ -48,11 +48,11 @@ pub struct Load {
     /// The ID of the first writer.
     pub first_id: u32,
     /// Time between two writes of one writer. Zero sends each write as soon as the previous one returns.
-    pub spacing: Duration,
+    pub write_interval: Duration,
     /// After this time the statement continues in the background, and the writer uses another connection.
     pub detach_after: Duration,
-    /// After this the statement's outcome is unknown and its connection is dropped.
-    pub deadline: Duration,
+    /// After this time the statement's outcome counts as unknown, and its connection is dropped.
+    pub statement_timeout: Duration,
     /// Covers the connection, the login and the first query.
     pub connect_timeout: Duration,
 }
@@ -65,15 +65,15 @@ pub struct Workload {
 }
 
 impl Load {
-    /// One writer that writes every 2 ms, to measure write gaps.
+    /// One writer that writes every 2 ms, to measure downtime.
     #[must_use]
     pub fn light() -> Self {
         Self {
             writers: 1,
             first_id: 0,
-            spacing: Duration::from_millis(2),
+            write_interval: Duration::from_millis(2),
             detach_after: Duration::from_millis(100),
-            deadline: Duration::from_secs(3),
+            statement_timeout: Duration::from_secs(3),
             connect_timeout: Duration::from_millis(400),
         }
     }
@@ -87,13 +87,13 @@ impl Load {
     /// Limits all writers together to `rows` per second. 0 changes nothing.
     #[must_use]
     pub fn max_rate(self, rows: u32) -> Self {
-        Self { spacing: Duration::from_secs(self.writers.into()).checked_div(rows).unwrap_or(self.spacing), ..self }
+        Self { write_interval: Duration::from_secs(self.writers.into()).checked_div(rows).unwrap_or(self.write_interval), ..self }
     }
 
     /// Extends the timeouts for queueing behind `clients` other clients. A writer that gave up sooner would retry and lengthen
     /// the queue.
     #[must_use]
-    pub fn contending(self, clients: u32) -> Self {
+    pub fn allow_for_contention(self, clients: u32) -> Self {
         let queueing = Duration::from_millis(25) * clients;
         Self { connect_timeout: self.connect_timeout + queueing, detach_after: self.detach_after + queueing / 4, ..self }
     }
@@ -101,10 +101,10 @@ impl Load {
     /// Eight writers that write continuously.
     #[must_use]
     pub fn saturated() -> Self {
-        // Logins compete for CPU. With short timeouts, the writers' retries would keep making each other time out.
+        // Use longer timeouts, because logins compete for CPU and the writers' retries would keep making each other time out.
         Self {
             writers: 8,
-            spacing: Duration::ZERO,
+            write_interval: Duration::ZERO,
             detach_after: Duration::from_millis(500),
             connect_timeout: Duration::from_secs(3),
             ..Self::light()
@@ -123,7 +123,7 @@ impl Workload {
     ///
     /// # Errors
     /// On PostgreSQL, if the [`CancelledWaits`] layer is missing: writes that no replica has would count as acknowledged.
-    pub fn start(targets: &Arc<Targets>, record: &Arc<Record>, load: Load) -> Result<Self> {
+    pub fn start(targets: &Arc<Targets>, record: &Arc<WriteLog>, load: Load) -> Result<Self> {
         if targets.engine == EngineKind::Postgres && !CancelledWaits::installed() {
             bail!("the log subscriber lacks the `CancelledWaits` layer: cancelled waits would pass for acknowledgements");
         }
@@ -133,10 +133,10 @@ impl Workload {
             let writer = Writer::new(number, Arc::clone(targets), Arc::clone(record), load, stop.clone());
             writers.spawn(writer.run());
         }
-        Ok(Self { stop, writers, stop_timeout: load.deadline + load.detach_after + load.connect_timeout + STOP_MARGIN })
+        Ok(Self { stop, writers, stop_timeout: load.statement_timeout + load.detach_after + load.connect_timeout + STOP_MARGIN })
     }
 
-    /// Stops the writers and waits until every write has ended one way or another.
+    /// Stops the writers and waits until every write has a recorded outcome.
     ///
     /// # Errors
     /// If a writer failed, or did not end within its own deadlines.

@@ -25,7 +25,7 @@ pub enum ApiError {
     Timeout(String),
 }
 
-/// The two clients: they share nothing, so that a stuck watch never delays a call.
+/// Separate API clients for calls and for watches, so that a stuck watch never delays a call.
 #[derive(Clone)]
 pub struct Clients {
     /// For calls: short deadlines, no retries.

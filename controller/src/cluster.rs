@@ -1,12 +1,13 @@
-//! Reconciles each cluster's Services, slices, Secret, bootstrap record, RBAC and disruption budget, and cleans up after pods.
+//! Reconciles each cluster's Services, EndpointSlices, Secret, bootstrap record (a ConfigMap), RBAC and disruption budget, and
+//! removes stale endpoints and members.
 //!
 //! ```text
 //!   watches, sweep ──► Queue ──► reconcile: Blueprint ──► ownership ──► objects      no writes if a name is taken
 //!                                             └─────────► janitor, roles, members
 //! ```
 //!
-//! It never selects a primary: the agents write that into the slice. Decisions are in modules without I/O: `blueprint`,
-//! `objects`, `ownership`, `janitor`, `routing`, `members`, `queue`.
+//! It never selects a primary: the agents write the primary into the EndpointSlice. Decisions are in modules without I/O:
+//! `blueprint`, `objects`, `ownership`, `janitor`, `routing`, `members`, `queue`.
 
 mod advice;
 pub mod agents;

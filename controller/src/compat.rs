@@ -91,8 +91,8 @@ pub(crate) mod database_backup_snapshots {
 
 pub(crate) mod database_connection {
     pub use crate::database::connection::{
-        BASED_ON as BEGAN, Credentials as Told, INCARNATION as LIFE, NEXT_PASSWORD as NEXT, ROTATION as ASKED,
-        fingerprint as print,
+        CLUSTER_PASSWORD_HASH as BEGAN, Credentials as Told, INCARNATION as LIFE, NEXT_PASSWORD as NEXT,
+        ROTATION_REQUEST as ASKED, fingerprint as print,
     };
 }
 
@@ -106,7 +106,8 @@ pub(crate) mod database_observe {
 
 pub(crate) mod database_observed {
     pub use crate::database::observed::{
-        DATA_VERSION as DATA, ObservedSet as Set, creation_error as refused_pod, pod_problem as trouble, updated_pods as renewed,
+        DATA_VERSION as DATA, ObservedStatefulSet as Set, creation_error as refused_pod, pod_problem as trouble,
+        updated_pods as renewed,
     };
 }
 
@@ -120,7 +121,7 @@ pub(crate) mod database_restore {
 
 pub(crate) mod database_template {
     pub use crate::database::template::{
-        ExtraAccounts as Others, MANAGER as MAKER, RenderInput as Shape, Rendered as Made, SPEC_HASH as MADE_OF,
+        ExtraAccounts as Others, MANAGER as MAKER, RenderInput as Shape, RenderedObjects as Made, SPEC_HASH as MADE_OF,
     };
 }
 

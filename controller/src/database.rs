@@ -1,6 +1,7 @@
 //! The `Database` resource and its controller.
 //!
-//! It is a separate process (`regent-controller databases`) with its own permissions. Running databases do not depend on it.
+//! The controller is a separate process (`regent-controller databases`) with its own permissions. Running databases do not depend
+//! on it.
 
 mod aliases;
 pub mod apply;
@@ -10,6 +11,7 @@ mod compat;
 pub mod connection;
 pub mod defaults;
 pub mod kind;
+mod maintenance_window;
 pub mod metrics;
 pub mod observe;
 pub mod observed;
@@ -28,7 +30,6 @@ pub mod template;
 pub mod tune;
 pub mod upgrade;
 pub mod watch;
-mod window;
 pub mod witness;
 
 pub use compat::*;
@@ -39,7 +40,7 @@ use kube::CustomResourceExt;
 #[must_use]
 pub fn kinds() -> [CustomResourceDefinition; 2] {
     let mut kinds = [kind::Database::crd(), backup::Backup::crd()];
-    for (kind, default) in kinds.iter_mut().zip(readiness::defaults()) {
+    for (kind, default) in kinds.iter_mut().zip(readiness::default_statuses()) {
         let schemas = kind.spec.versions.iter_mut().filter_map(|version| version.schema.as_mut()?.open_api_v3_schema.as_mut());
         for status in schemas.filter_map(|schema| schema.properties.as_mut()?.get_mut("status")) {
             status.default = Some(JSON(aliases::add_to_status(default.clone())));

@@ -19,10 +19,10 @@ use crate::health::Heartbeat;
 use crate::names::FIELD_MANAGER;
 
 const LEASE_DURATION: Duration = Duration::from_secs(15);
-/// Without a renewal for this long the leader stops.
+/// The leader steps down after this long without a renewal.
 const RENEW_DEADLINE: Duration = Duration::from_secs(10);
 /// The interval of renewals and polls.
-const PERIOD: Duration = Duration::from_secs(3);
+const RENEW_INTERVAL: Duration = Duration::from_secs(3);
 
 /// What to do about the Lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,7 +86,7 @@ impl Election {
         let mut renewed: Option<Instant> = None;
         loop {
             let started = Instant::now();
-            match self.step().await {
+            match self.acquire_or_renew().await {
                 Ok(true) => renewed = Some(started),
                 Ok(false) => renewed = None,
                 Err(error) => tracing::warn!(%error, "cannot acquire or renew the Lease"),
@@ -98,7 +98,7 @@ impl Election {
             }
             tokio::select! {
                 () = stop.cancelled() => break,
-                () = tokio::time::sleep(PERIOD) => {}
+                () = tokio::time::sleep(RENEW_INTERVAL) => {}
             }
         }
         if is_leader.send_replace(false)
@@ -109,7 +109,7 @@ impl Election {
     }
 
     /// Reads the Lease, and renews or acquires it if possible. Returns whether this process leads.
-    async fn step(&mut self) -> Result<bool, ApiError> {
+    async fn acquire_or_renew(&mut self) -> Result<bool, ApiError> {
         let found = call(format!("read Lease {}", self.name), self.api.get_opt(&self.name)).await?;
         if self.watcher.evaluate(found.as_ref(), Instant::now()) == Step::Wait {
             return Ok(false);

@@ -13,10 +13,10 @@ use crate::client::CALL_TIMEOUT;
 use crate::names::FIELD_MANAGER;
 use crate::rate_limit::RateLimiter;
 
-/// Further Events are dropped. The controller's log still has them.
+/// Events beyond this are dropped. The controller's log still has them.
 const QUEUE_CAPACITY: usize = 256;
 /// The API server's limit for an Event's note, in bytes.
-const NOTE_MAX: usize = 1024;
+const MAX_NOTE_BYTES: usize = 1024;
 
 /// The content of a Kubernetes Event.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,7 +50,7 @@ impl Note {
 }
 
 impl Events {
-    /// Sends through `client`, as the pod `instance`. Ends when all senders are gone.
+    /// Spawns the task that publishes Events as the pod `instance`. It ends when all handles are dropped.
     #[must_use]
     pub fn start(client: Client, instance: Option<String>) -> Self {
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
@@ -88,6 +88,6 @@ async fn send(recorder: Recorder, mut receiver: mpsc::Receiver<(ObjectReference,
 }
 
 fn truncate(text: &str) -> String {
-    let end = (0..=NOTE_MAX.min(text.len())).rev().find(|end| text.is_char_boundary(*end)).unwrap_or(0);
+    let end = (0..=MAX_NOTE_BYTES.min(text.len())).rev().find(|end| text.is_char_boundary(*end)).unwrap_or(0);
     text[..end].to_owned()
 }

@@ -29,29 +29,29 @@ use crate::database::audit::now_ms;
 use crate::http::{Reply, Service, reply};
 use crate::rest::problem::Problem;
 use crate::rest::upstream::Upstream;
-use crate::rest::{bearer, json_reply, read_json, route};
+use crate::rest::{bearer_header, json_reply, read_json, route};
 
 /// The deadline of a request.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
-/// A revoked permission or token works this much longer.
+/// How long a caller's identity is cached. A revoked permission or token keeps working for this long.
 const IDENTITY_TTL: Duration = Duration::from_secs(5);
-/// A new pod is found this much later.
+/// How long a cluster's pod list is cached. A new pod can go unnoticed for this long.
 const PODS_TTL: Duration = Duration::from_secs(2);
-/// Journals are held in memory while they are merged.
-const JOURNAL_READERS: usize = 2;
+/// Limits concurrent audit and report queries, because each holds all members' journals in memory to merge them.
+const MAX_JOURNAL_READERS: usize = 2;
 
 /// Answers `/api/clusters` and `/api/namespaces`.
 pub struct Gateway {
     client: Client,
-    anonymous: Client,
-    watched: Vec<String>,
+    anonymous_client: Client,
+    watched_namespaces: Vec<String>,
     identities: Cache<Identity>,
     clusters: Cache<Arc<Cluster>>,
     journal_readers: Semaphore,
 }
 
 impl Service for Gateway {
-    fn answer(&self, request: Request<Incoming>) -> BoxFuture<'_, Reply> {
+    fn handle_request(&self, request: Request<Incoming>) -> BoxFuture<'_, Reply> {
         Box::pin(async move { Box::pin(self.route(request)).await.unwrap_or_else(Problem::reply) })
     }
 
@@ -65,18 +65,27 @@ impl Gateway {
     #[must_use]
     pub fn new(client: Client, anonymous: Client, watched: Vec<String>) -> Self {
         let (identities, clusters) = (Cache::new(IDENTITY_TTL), Cache::new(PODS_TTL));
-        Self { client, anonymous, watched, identities, clusters, journal_readers: Semaphore::new(JOURNAL_READERS) }
+        Self {
+            client,
+            anonymous_client: anonymous,
+            watched_namespaces: watched,
+            identities,
+            clusters,
+            journal_readers: Semaphore::new(MAX_JOURNAL_READERS),
+        }
     }
 
     async fn route(&self, request: Request<Incoming>) -> Result<Reply, Problem> {
         let (head, body) = request.into_parts();
-        let (body, token) = (read_json(body).await?.into(), bearer(&head.headers)?);
+        let (body, token) = (read_json(body).await?.into(), bearer_header(&head.headers)?);
         let (path, query) = (head.uri.path().splitn(8, '/').skip(1).collect::<Vec<_>>(), head.uri.query().unwrap_or_default());
         let value = match path[..] {
-            ["api", "namespaces"] => access::namespaces(&self.caller(&token), &self.client, &self.watched).await?,
-            ["api", "namespaces", namespace] => json!(self.identify(&token, &route::namespace(namespace)?, "").await?),
+            ["api", "namespaces"] => {
+                access::allowed_namespaces(&self.caller_client(&token), &self.client, &self.watched_namespaces).await?
+            }
+            ["api", "namespaces", namespace] => json!(self.identify(&token, &route::parse_namespace(namespace)?, "").await?),
             ["api", "clusters", namespace, name, ref rest @ ..] => {
-                let (namespace, name) = (&route::namespace(namespace)?, &route::name(name)?);
+                let (namespace, name) = (&route::parse_namespace(namespace)?, &route::parse_name(name)?);
                 let caller = self.identify(&token, namespace, name).await?;
                 let cluster =
                     self.clusters.get(format!("{namespace}/{name}"), Box::pin(Cluster::find(&self.client, namespace, name)));
@@ -95,13 +104,13 @@ impl Gateway {
         Ok(json_reply(StatusCode::OK, &value))
     }
 
-    fn caller(&self, token: &HeaderValue) -> Upstream {
-        Upstream::new(self.anonymous.clone(), token.clone())
+    fn caller_client(&self, token: &HeaderValue) -> Upstream {
+        Upstream::new(self.anonymous_client.clone(), token.clone())
     }
 
     async fn identify(&self, token: &HeaderValue, namespace: &str, name: &str) -> Result<Identity, Problem> {
         let key = format!("{namespace}/{name}/{}", hex::encode(digest(&SHA256, token.as_bytes())));
-        self.identities.get(key, Box::pin(access::identify(&self.caller(token), namespace, name))).await
+        self.identities.get(key, Box::pin(access::identify(&self.caller_client(token), namespace, name))).await
     }
 
     async fn read_journals(&self, cluster: &Cluster, page: &str, query: &str) -> Result<Reply, Problem> {

@@ -1,6 +1,6 @@
 //! A small HTTP server, plain or TLS: bounded connections, deadlines, a graceful stop.
 //!
-//! A full port evicts an idle or slow connection for each new one, so a flood cannot lock out the kubelet or the API server.
+//! At the connection limit, each new connection evicts an idle or slow one, so a flood cannot lock out the kubelet or API server.
 
 mod slots;
 
@@ -31,12 +31,12 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Includes the idle time of a keep-alive connection.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
-/// The API server gives up after 10 s.
+/// Below the 10 s after which the API server gives up on a webhook call.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long a shutdown waits for running requests.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Limit of a request's headers. With hyper's default, a full port could buffer more than the pod's memory limit.
-const BUFFER_MAX: usize = 64 << 10;
+/// Limit of a request's headers. With hyper's default, all connections together could buffer more than the pod's memory limit.
+const MAX_HEADER_BYTES: usize = 64 << 10;
 
 /// Bounds how long a client that does not read its reply can hold a connection slot.
 const MAX_LIFETIME: Duration = Duration::from_secs(3600);
@@ -44,9 +44,11 @@ const MAX_LIFETIME: Duration = Duration::from_secs(3600);
 /// A response whose body is buffered or streamed.
 pub type Reply = Response<UnsyncBoxBody<Bytes, Infallible>>;
 
+#[regent_compat::released_names]
 pub trait Service: Send + Sync + 'static {
     /// Answers one request, whose extensions hold the client's [`IpAddr`]. The server sets the deadline.
-    fn answer(&self, request: Request<Incoming>) -> BoxFuture<'_, Reply>;
+    #[released_as(answer)]
+    fn handle_request(&self, request: Request<Incoming>) -> BoxFuture<'_, Reply>;
 
     fn timeout(&self) -> Duration {
         REQUEST_TIMEOUT
@@ -108,7 +110,7 @@ impl Port {
             tokio::spawn(async move {
                 tokio::select! {
                     () = client.slot.evicted() => tracing::debug!(%address, "connection evicted"),
-                    () = connection(stream, Arc::clone(&client), acceptor, service, watcher) => {}
+                    () = handle_connection(stream, Arc::clone(&client), acceptor, service, watcher) => {}
                 }
             });
             if is_full {
@@ -123,7 +125,7 @@ impl Port {
     }
 }
 
-async fn connection(
+async fn handle_connection(
     stream: TcpStream,
     client: Arc<Client>,
     acceptor: Option<TlsAcceptor>,
@@ -151,8 +153,8 @@ where
         let (service, protection) = (Arc::clone(&service), client.begin_request());
         async move {
             let timed_out = || reply(StatusCode::GATEWAY_TIMEOUT, "text/plain", "timed out");
-            let answer = timeout(service.timeout(), service.answer(request)).await.unwrap_or_else(|_| timed_out());
-            // The body owns the protection, so that it lasts until a stream ends.
+            let answer = timeout(service.timeout(), service.handle_request(request)).await.unwrap_or_else(|_| timed_out());
+            // Move the eviction guard into the body, so that the connection stays protected until a streamed reply ends.
             let hold = move |never| {
                 let _held = &protection;
                 never
@@ -162,7 +164,7 @@ where
     });
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
-        .max_buf_size(BUFFER_MAX)
+        .max_buf_size(MAX_HEADER_BYTES)
         .header_read_timeout(HEADER_TIMEOUT)
         .serve_connection(TokioIo::new(stream), service);
     match timeout(MAX_LIFETIME, watcher.watch(served)).await {

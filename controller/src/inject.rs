@@ -16,7 +16,7 @@ mod backup_tuning;
 mod client_rules;
 mod command;
 mod data;
-mod disposer;
+mod disposal_pod;
 mod escape;
 mod expansion;
 mod facts;
@@ -50,9 +50,9 @@ use adoption::Adoption;
 pub(crate) use annotations::SETTINGS;
 pub use annotations::{Repoint, SlicePort};
 pub(crate) use assigned_user::set_placeholder_uid;
-pub(crate) use backup::{FROM_VOLUME, SCRATCH, SNAPSHOT, VOLUME as REPOSITORY_VOLUME, deadline};
+pub(crate) use backup::{FROM_VOLUME, SCRATCH, SNAPSHOT_PREFIX, VOLUME as REPOSITORY_VOLUME, parse_max_age};
 pub use data::DataVolume;
-pub(crate) use disposer::disposer;
+pub(crate) use disposal_pod::disposal_pod_spec;
 pub(crate) use escape::escape_added;
 pub(crate) use facts::default_data_dir;
 pub use facts::{Account, Facts, Subject};
@@ -60,7 +60,7 @@ pub use images::{KNOWN, KnownImage};
 pub use notifications::{NotificationFormat, NotificationTarget};
 pub use options::Options;
 pub use refusal::Refusal;
-pub(crate) use resources::bytes;
+pub(crate) use resources::parse_bytes;
 pub(crate) use snapshot::verifier_pod;
 pub use template::first_pod;
 pub(crate) use user::PREFER_OWN;
@@ -89,7 +89,7 @@ pub fn inject(pod: &Value, known: &[KnownImage], options: &Options) -> Result<In
         write::finalize(&mut changed["spec"]);
         return Ok(Injection { patch: json_patch::diff(pod, &changed), warnings: Vec::new() });
     }
-    let owner = stateful_set(&typed).ok_or(Refusal::NotOfStatefulSet)?;
+    let owner = owning_stateful_set(&typed).ok_or(Refusal::NotOfStatefulSet)?;
     let empty = BTreeMap::new();
     let labels = typed.metadata.labels.as_ref().unwrap_or(&empty);
     let annotations = typed.metadata.annotations.as_ref().unwrap_or(&empty);
@@ -98,7 +98,7 @@ pub fn inject(pod: &Value, known: &[KnownImage], options: &Options) -> Result<In
         witness::write(&mut changed, subject, options)?;
         Vec::new()
     } else {
-        write_member(&mut changed, subject, known, options)?
+        inject_member(&mut changed, subject, known, options)?
     };
     escape_added(&mut changed["spec"], &pod["spec"]);
     if options.assigns_users {
@@ -107,8 +107,8 @@ pub fn inject(pod: &Value, known: &[KnownImage], options: &Options) -> Result<In
     Ok(Injection { patch: json_patch::diff(pod, &changed), warnings })
 }
 
-/// Returns the warnings.
-fn write_member(pod: &mut Value, subject: Subject<'_>, known: &[KnownImage], options: &Options) -> Result<Vec<String>, Refusal> {
+/// Injects a database member's pod, and returns the admission warnings.
+fn inject_member(pod: &mut Value, subject: Subject<'_>, known: &[KnownImage], options: &Options) -> Result<Vec<String>, Refusal> {
     // Check names first, because the remains of an earlier injection would otherwise be reported as a port conflict.
     write::check_names(subject.spec)?;
     let facts = Facts::of(subject, known)?;
@@ -123,8 +123,8 @@ fn write_member(pod: &mut Value, subject: Subject<'_>, known: &[KnownImage], opt
 /// Whether this pod runs, or is about to run, a database without Regent.
 #[must_use]
 pub fn runs_unmanaged(pod: &Pod) -> bool {
-    // Excludes pods such as a backup Job's. An old StatefulSet's pods are orphaned or belong to another StatefulSet.
-    let other_owner = controller(pod).is_some_and(|owner| owner.kind != "StatefulSet");
+    // Ignore pods of other controllers, such as backup Jobs. Orphans count, because they may come from a deleted StatefulSet.
+    let other_owner = controller_owner(pod).is_some_and(|owner| owner.kind != "StatefulSet");
     let gates = pod.spec.as_ref().and_then(|spec| spec.scheduling_gates.as_deref()).unwrap_or_default();
     is_active(pod) && gates.is_empty() && !other_owner && !pod.spec.as_ref().is_some_and(write::is_injected)
 }
@@ -140,11 +140,11 @@ fn is_active(pod: &Pod) -> bool {
 }
 
 /// The name of the StatefulSet that owns the pod.
-fn stateful_set(pod: &Pod) -> Option<&str> {
-    controller(pod).filter(|owner| owner.kind == "StatefulSet").map(|owner| owner.name.as_str())
+fn owning_stateful_set(pod: &Pod) -> Option<&str> {
+    controller_owner(pod).filter(|owner| owner.kind == "StatefulSet").map(|owner| owner.name.as_str())
 }
 
-fn controller(pod: &Pod) -> Option<&OwnerReference> {
+fn controller_owner(pod: &Pod) -> Option<&OwnerReference> {
     let owners = pod.metadata.owner_references.as_deref().unwrap_or_default();
     owners.iter().find(|owner| owner.controller == Some(true))
 }

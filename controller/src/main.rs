@@ -10,7 +10,7 @@ use cmd::args::{Args, Command};
 use cmd::{check, databases, gateway, logs, rest, run, token};
 use regent_controller::database;
 
-/// `chaos/kube/image.sh` passes the commit. A build script would recompile this package's library at every commit.
+/// `chaos/kube/image.sh` sets `REGENT_COMMIT`. A build script would instead recompile this package's library at every commit.
 static VERSION: LazyLock<String> =
     LazyLock::new(|| format!("{} ({:.8})", env!("CARGO_PKG_VERSION"), option_env!("REGENT_COMMIT").unwrap_or("unknown")));
 
@@ -21,10 +21,10 @@ fn main() -> ExitCode {
             println!("regent-controller {}", *VERSION);
             Ok(())
         }
-        Some(Command::Check(check)) => on_one_thread(check::probe(&check.url)),
+        Some(Command::Check(check)) => run_single_threaded(check::probe(&check.url)),
         Some(Command::Token(token)) => {
             let _ = rustls::crypto::ring::default_provider().install_default();
-            on_one_thread(token::rotate(&token))
+            run_single_threaded(token::rotate(&token))
         }
         Some(Command::Inject(inject)) => check::inject(&inject),
         Some(Command::Kinds) => print_crds(),
@@ -55,6 +55,6 @@ fn serve(format: logs::LogFormat, task: impl Future<Output = anyhow::Result<()>>
     runtime.block_on(task)
 }
 
-fn on_one_thread(task: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+fn run_single_threaded(task: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(task)
 }

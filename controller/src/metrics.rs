@@ -9,8 +9,8 @@ use crate::webhook::serving::Serving;
 #[derive(Debug)]
 pub struct Metrics {
     registry: Registry,
-    serving: Arc<Serving>,
-    expiry: Gauge,
+    serving_cert: Arc<Serving>,
+    cert_expiry: Gauge,
     /// 1 on the replica that reconciles.
     pub leader: IntGauge,
     /// Pods by `result`: injected, skipped, refused.
@@ -19,7 +19,7 @@ pub struct Metrics {
     pub reconcile_errors: IntCounterVec,
     /// EndpointSlices emptied, by `reason`.
     pub janitor: IntCounterVec,
-    /// Admission policies that reject older epochs, by `policy`: 1 if enforced, else 0.
+    /// By `policy`: 1 if the admission policy that rejects a former primary's writes (older epochs) is enforced, else 0.
     pub policies: IntGaugeVec,
     /// Seconds since all StatefulSets were last reconciled. 0 on replicas that were never the leader.
     pub sweep_age: Gauge,
@@ -30,8 +30,8 @@ impl Metrics {
         let counter = |name: &str, help: &str, label: &str| IntCounterVec::new(Opts::new(name, help), &[label]);
         let metrics = Self {
             registry: Registry::new(),
-            serving,
-            expiry: Gauge::new(
+            serving_cert: serving,
+            cert_expiry: Gauge::new(
                 "regent_controller_certificate_expiry_timestamp_seconds",
                 "Expiry of the webhook's serving certificate, seconds since 1970.",
             )?,
@@ -48,7 +48,7 @@ impl Metrics {
         for result in ["injected", "skipped", "refused"] {
             metrics.injections.with_label_values(&[result]);
         }
-        metrics.registry.register(Box::new(metrics.expiry.clone()))?;
+        metrics.registry.register(Box::new(metrics.cert_expiry.clone()))?;
         metrics.registry.register(Box::new(metrics.leader.clone()))?;
         metrics.registry.register(Box::new(metrics.injections.clone()))?;
         metrics.registry.register(Box::new(metrics.reconcile_errors.clone()))?;
@@ -60,9 +60,9 @@ impl Metrics {
 
     /// The text that Prometheus scrapes.
     pub fn encode(&self) -> Result<Vec<u8>, prometheus::Error> {
-        if let Some(expiry) = self.serving.end() {
+        if let Some(expiry) = self.serving_cert.end() {
             #[allow(clippy::cast_precision_loss, reason = "seconds since 1970 fit")]
-            self.expiry.set(expiry.as_second() as f64);
+            self.cert_expiry.set(expiry.as_second() as f64);
         }
         let mut text = Vec::new();
         TextEncoder::new().encode(&self.registry.gather(), &mut text)?;

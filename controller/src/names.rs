@@ -14,7 +14,7 @@ pub const ENABLED: &str = "enabled";
 pub const CLUSTER: &str = "regent.dev/cluster";
 /// Pod label of a witness, with the value `true`.
 pub const WITNESS: &str = "regent.dev/witness";
-/// A witness's StatefulSet is named after that of the database members. Agents admit no other.
+/// The witness's StatefulSet has the name of the members' StatefulSet plus this suffix. Agents admit no other witness.
 pub(crate) const WITNESS_SUFFIX: &str = "-witness";
 /// Annotation of a pod: a hash of its ServiceAccount's annotations.
 pub(crate) const SERVICE_ACCOUNT_HASH: &str = "regent.dev/service-account-hash";
@@ -28,11 +28,11 @@ pub const INJECTED_BY: &str = "regent.dev/injected-by";
 pub const EVICTABLE: &str = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes";
 /// Annotation of the EndpointSlice: the newest epoch.
 pub const EPOCH: &str = "regent.dev/epoch";
-/// Annotation of the EndpointSlice: the pod that wrote it in that epoch.
+/// Annotation of the EndpointSlice: the pod that wrote the slice in the epoch [`EPOCH`].
 pub const HOLDER: &str = "regent.dev/holder";
 /// Annotation of the primary Service: the newest observed epoch, used to recreate a deleted EndpointSlice.
 pub const LAST_EPOCH: &str = "regent.dev/last-epoch";
-/// The holder of [`LAST_EPOCH`].
+/// Annotation of the primary Service: the pod that wrote the EndpointSlice in the epoch [`LAST_EPOCH`].
 pub const LAST_HOLDER: &str = "regent.dev/last-holder";
 /// The key in the bootstrap ConfigMap that identifies the bootstrap member.
 pub const BOOTSTRAP_KEY: &str = "founded";
@@ -77,7 +77,7 @@ pub(crate) fn is_witness(labels: &BTreeMap<String, String>) -> bool {
     labels.get(WITNESS).is_some_and(|value| value == "true")
 }
 
-pub(crate) fn witness_set(members: &str) -> String {
+pub(crate) fn witness_set_name(members: &str) -> String {
     format!("{members}{WITNESS_SUFFIX}")
 }
 

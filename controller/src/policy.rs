@@ -1,5 +1,5 @@
-//! Checks that the admission policies still reject older epochs. Their absence otherwise goes unnoticed until a frozen agent
-//! takes the Service back.
+//! Checks that the admission policies still reject writes from older epochs. Their absence would otherwise go unnoticed until a
+//! stalled former primary resumes and points the primary Service back at itself.
 
 use std::sync::Arc;
 use std::time::Duration;

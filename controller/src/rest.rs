@@ -31,15 +31,15 @@ use serde_json::{Map, Value, json};
 use stream_limit::StreamLimit;
 use upstream::{Kind, Upstream};
 
-use crate::database::connection::{Account, ROTATION};
+use crate::database::connection::{Account, ROTATION_REQUEST};
 use crate::database::restore::RESTORE;
 use crate::database::switchover::SWITCHOVER;
 use crate::database::upgrade::UPGRADE;
 use crate::http::{Reply, Service, reply};
 
 /// Largest request: a Database is a few hundred bytes.
-const BODY_MAX: usize = 32 * 1024;
-/// Each open event stream holds a watch at the API server.
+const MAX_BODY_BYTES: usize = 32 * 1024;
+/// Limits open event streams, because each holds a watch at the API server.
 const STREAMS_MAX: usize = 100;
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
 
@@ -69,8 +69,8 @@ impl Rest {
         if route == Route::OpenApi {
             return Ok(reply(StatusCode::OK, "application/json", openapi::document().to_string()));
         }
-        let token = bearer(&head.headers)?;
-        let query = route::query(head.uri.query().unwrap_or_default());
+        let token = bearer_header(&head.headers)?;
+        let query = route::parse_query(head.uri.query().unwrap_or_default());
         let upstream = Upstream::new(self.client.clone(), token).with_dry_run(route::is_dry_run(&query)?);
         let caller = Caller { upstream, headers: head.headers, query };
         let body = if route.has_body() { read_json(body).await? } else { Map::new() };
@@ -89,7 +89,7 @@ impl Rest {
                 let secret = NamespacedName { name: account.secret(&id.name), ..id };
                 Ok(json_reply(StatusCode::OK, &connection(&caller.upstream.get(Kind::Secret, &secret).await?)?))
             }
-            Route::Backups(id) => caller.backups(&id).await,
+            Route::Backups(id) => caller.list_backups(&id).await,
             Route::CreateBackup(id) => caller.create_backup(&id, &body).await,
             Route::Restore(id) => restore::restore(&caller.upstream, &id, body).await,
             Route::Switchover(id) => caller.switchover(&id, &body).await,
@@ -97,7 +97,7 @@ impl Rest {
             Route::Upgrade(id) => caller.submit_target(&id, &body, UPGRADE, "upgrade").await,
             Route::RotatePasswords(id) => caller.rotate_passwords(&id, &body).await,
             Route::Events => {
-                let eviction = self.streams.admit(&caller.upstream.user().await?).ok_or_else(|| {
+                let eviction = self.streams.admit(&caller.upstream.user_name().await?).ok_or_else(|| {
                     Problem::new(StatusCode::SERVICE_UNAVAILABLE, "too many streams of events are open", "try again in a minute")
                 })?;
                 events::stream(caller.upstream, &caller.query, caller.headers.get("last-event-id"), eviction).await
@@ -107,10 +107,10 @@ impl Rest {
 }
 
 impl Service for Rest {
-    fn answer(&self, request: Request<Incoming>) -> BoxFuture<'_, Reply> {
+    fn handle_request(&self, request: Request<Incoming>) -> BoxFuture<'_, Reply> {
         Box::pin(async move {
             let mut reply = self.handle(request).await.unwrap_or_else(Problem::reply);
-            // Replies may contain passwords.
+            // Forbid caching, because replies may contain passwords.
             reply.headers_mut().insert("cache-control", HeaderValue::from_static("no-store"));
             reply
         })
@@ -118,7 +118,7 @@ impl Service for Rest {
 }
 
 /// The caller's `Authorization` header, which is forwarded unchanged.
-pub(crate) fn bearer(headers: &HeaderMap) -> Result<HeaderValue, Problem> {
+pub(crate) fn bearer_header(headers: &HeaderMap) -> Result<HeaderValue, Problem> {
     let header = headers.get(AUTHORIZATION).filter(|value| {
         let scheme = value.as_bytes().split(|byte| *byte == b' ').next().unwrap_or_default();
         scheme.eq_ignore_ascii_case(b"bearer") && value.len() > scheme.len() + 1
@@ -135,8 +135,8 @@ pub(crate) fn bearer(headers: &HeaderMap) -> Result<HeaderValue, Problem> {
 }
 
 pub(crate) async fn read_json(body: Incoming) -> Result<Map<String, Value>, Problem> {
-    let body = Limited::new(body, BODY_MAX).collect().await.map_err(|_| {
-        let detail = format!("the body was cut off or is larger than {} KiB", BODY_MAX >> 10);
+    let body = Limited::new(body, MAX_BODY_BYTES).collect().await.map_err(|_| {
+        let detail = format!("the body was cut off or is larger than {} KiB", MAX_BODY_BYTES >> 10);
         Problem::new(StatusCode::PAYLOAD_TOO_LARGE, &detail, "send only the fields to change")
     })?;
     parse_object(&body.to_bytes())
@@ -156,7 +156,7 @@ fn parse_object(bytes: &Bytes) -> Result<Map<String, Value>, Problem> {
 }
 
 /// Rejects unknown fields, because ignoring a misspelled one would change the request's meaning.
-fn allow_only(body: &Map<String, Value>, fields: &[&str]) -> Result<(), Problem> {
+fn reject_unknown_fields(body: &Map<String, Value>, fields: &[&str]) -> Result<(), Problem> {
     let Some(other) = body.keys().find(|key| !fields.contains(&key.as_str())) else { return Ok(()) };
     let detail = format!("there is no field `{other}` here, only `{}`", fields.join("`, `"));
     Err(Problem::new(StatusCode::BAD_REQUEST, &detail, "correct it, or leave it out"))
@@ -229,10 +229,10 @@ impl Caller {
     async fn delete(&self, id: &NamespacedName) -> Result<Reply, Problem> {
         self.upstream.delete(Kind::Database, id).await?;
         let message = "the database is being deleted; its volumes, its Secret and its backups are retained";
-        Ok(json_reply(StatusCode::ACCEPTED, &json!({ "message": self.message(message) })))
+        Ok(json_reply(StatusCode::ACCEPTED, &json!({ "message": self.result_message(message) })))
     }
 
-    async fn backups(&self, id: &NamespacedName) -> Result<Reply, Problem> {
+    async fn list_backups(&self, id: &NamespacedName) -> Result<Reply, Problem> {
         let found = self.upstream.get(Kind::Database, id).await?;
         let all = self.upstream.list_all(Kind::Backup, &id.namespace).await?;
         let items: Vec<Value> = all.iter().filter(|object| object["spec"]["database"] == id.name.as_str()).map(backup).collect();
@@ -240,12 +240,12 @@ impl Caller {
     }
 
     async fn create_backup(&self, id: &NamespacedName, body: &Map<String, Value>) -> Result<Reply, Problem> {
-        allow_only(body, &["name", "method", "snapshotClass"])?;
+        reject_unknown_fields(body, &["name", "method", "snapshotClass"])?;
         let name = match body.get("name") {
-            Some(name) => route::name(name.as_str().unwrap_or_default())?,
+            Some(name) => route::parse_name(name.as_str().unwrap_or_default())?,
             None => format!("{}-{}", id.name, self.request_id()?.to_ascii_lowercase()),
         };
-        // A Backup of a missing database would wait forever.
+        // Check that the database exists, because a Backup of a missing one would wait forever.
         self.upstream.get(Kind::Database, id).await?;
         let record = NamespacedName { name, ..id.clone() };
         let mut spec = body.clone();
@@ -256,19 +256,19 @@ impl Caller {
         Ok(with_location(json_reply(status, &backup(&created)), id, "/backups"))
     }
 
-    /// The database controller runs it, so permission to patch the Database is enough.
+    /// Requests a switchover by annotation. The database controller runs it, so permission to patch the Database is enough.
     async fn switchover(&self, id: &NamespacedName, body: &Map<String, Value>) -> Result<Reply, Problem> {
-        allow_only(body, &["to"])?;
+        reject_unknown_fields(body, &["to"])?;
         let to = match body.get("to") {
             None | Some(Value::Null) => "any".to_owned(),
-            Some(pod) => route::name(pod.as_str().unwrap_or_default())?,
+            Some(pod) => route::parse_name(pod.as_str().unwrap_or_default())?,
         };
-        self.submit(id, SWITCHOVER, &to, "switchover").await
+        self.submit_annotation(id, SWITCHOVER, &to, "switchover").await
     }
 
-    /// Works like [`Caller::switchover`]. The controller parses the duration, and reports an invalid one in the status.
+    /// Requests a password rotation by annotation. The controller parses the duration, and reports an invalid one in the status.
     async fn rotate_passwords(&self, id: &NamespacedName, body: &Map<String, Value>) -> Result<Reply, Problem> {
-        allow_only(body, &["keep"])?;
+        reject_unknown_fields(body, &["keep"])?;
         let keep = body.get("keep").map_or("24h", |keep| keep.as_str().unwrap_or_default());
         let valid = !keep.is_empty() && keep.len() <= 20 && keep.bytes().all(|byte| byte.is_ascii_alphanumeric());
         if !valid {
@@ -278,7 +278,7 @@ impl Caller {
                 "use a duration such as 24h, or now",
             ));
         }
-        self.submit(id, ROTATION, keep, "passwords").await
+        self.submit_annotation(id, ROTATION_REQUEST, keep, "passwords").await
     }
 
     /// Requests the point in time or version in `to`. The controller validates it, and reports the result in the status.
@@ -295,20 +295,26 @@ impl Caller {
             let detail = "the body must have only the field `to`, without invalid characters";
             return Err(Problem::new(StatusCode::BAD_REQUEST, detail, "send {\"to\": …}"));
         }
-        self.submit(id, annotation, to, field).await
+        self.submit_annotation(id, annotation, to, field).await
     }
 
     /// Submits a request as an annotation with a unique value. Its outcome appears in the status `field`.
-    async fn submit(&self, id: &NamespacedName, annotation: &str, target: &str, field: &str) -> Result<Reply, Problem> {
+    async fn submit_annotation(
+        &self,
+        id: &NamespacedName,
+        annotation: &str,
+        target: &str,
+        field: &str,
+    ) -> Result<Reply, Problem> {
         let value = format!("{target}/{}", self.request_id()?);
         let patch = json!({ "metadata": { "annotations": { annotation: value } } });
         self.upstream.patch(Kind::Database, id, &patch).await?;
         let message = format!("requested: see status.{field} of the database for the outcome");
-        let body = json!({ "requested": value, "asked": value, "message": self.message(&message) });
+        let body = json!({ "requested": value, "asked": value, "message": self.result_message(&message) });
         Ok(with_location(json_reply(StatusCode::ACCEPTED, &body), id, ""))
     }
 
-    fn message<'a>(&self, done: &'a str) -> &'a str {
+    fn result_message<'a>(&self, done: &'a str) -> &'a str {
         if self.upstream.is_dry_run() { "dry run: Kubernetes would accept the request, and nothing was changed" } else { done }
     }
 
@@ -330,7 +336,7 @@ impl Caller {
 }
 
 impl Route {
-    /// The bodies of other requests are not read, so they cost nothing.
+    /// Whether the route takes a request body. For other routes, the body is never read.
     fn has_body(&self) -> bool {
         !matches!(
             self,
@@ -365,9 +371,9 @@ mod tests {
     #[test]
     fn only_a_non_empty_bearer_token_is_accepted() {
         let headers = |value: &'static str| HeaderMap::from_iter([(AUTHORIZATION, HeaderValue::from_static(value))]);
-        assert!(bearer(&headers("bearer abc")).is_ok_and(|value| value.is_sensitive()));
+        assert!(bearer_header(&headers("bearer abc")).is_ok_and(|value| value.is_sensitive()));
         for invalid in ["Basic abc", "Bearer ", "Bearer", ""] {
-            assert!(bearer(&headers(invalid)).is_err(), "{invalid:?}");
+            assert!(bearer_header(&headers(invalid)).is_err(), "{invalid:?}");
         }
     }
 }

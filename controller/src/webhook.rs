@@ -24,7 +24,7 @@ pub use crate::compat::webhook::*;
 use crate::database::audit;
 use crate::events::{Events, Note};
 use crate::http::{Reply, Service, reply};
-use crate::inject::review::{Outcome, answer, patched, refusal};
+use crate::inject::review::{Outcome, allow_with_patch, answer, refusal};
 use crate::inject::{KNOWN, Options};
 use crate::metrics::Metrics;
 use live_state::LiveState;
@@ -40,7 +40,7 @@ pub struct Webhook {
 }
 
 impl Service for Webhook {
-    fn answer(&self, request: Request<Incoming>) -> BoxFuture<'_, Reply> {
+    fn handle_request(&self, request: Request<Incoming>) -> BoxFuture<'_, Reply> {
         Box::pin(self.handle(request))
     }
 }
@@ -107,13 +107,13 @@ impl Webhook {
     }
 }
 
-/// A deleted object keeps no annotation, so the author of a deletion goes to this process's log.
+/// Records who changed a Database or Backup in its annotation. Deletions are logged instead, because the object disappears.
 fn record_author(request: &Value) -> Value {
     if request["operation"] != "DELETE" {
-        return patched(request, &audit::stamp(request, audit::now_ms()));
+        return allow_with_patch(request, &audit::annotation_patch(request, audit::now_ms()));
     }
     let [user, kind, namespace, name] = ["/userInfo/username", "/kind/kind", "/namespace", "/oldObject/metadata/name"]
         .map(|pointer| request.pointer(pointer).and_then(Value::as_str));
     tracing::info!(user, kind, namespace, name, dry_run = request["dryRun"] == true, "Deletion requested");
-    patched(request, &json!([]))
+    allow_with_patch(request, &json!([]))
 }

@@ -1,7 +1,7 @@
 //! Named API tokens, their roles, and access by client address.
 //!
-//! The token file has one line per token: `NAME ROLE SHA256`. It holds no secret. It is separate from `token_file`, because an
-//! older agent would accept such a line as an admin token.
+//! The named tokens file has one line per token: `NAME ROLE SHA256`. It holds no secret. It is separate from `token_file`,
+//! because an older agent would accept such a line as an admin token.
 
 pub mod address_rules;
 mod networks;
@@ -14,11 +14,11 @@ pub use networks::{AllowList, Network};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
-/// Stands in place of a message in a reply to a caller without credentials.
+/// Replaces message text in replies to unauthenticated callers.
 pub const WITHHELD: &str = "details withheld";
-/// The query parameter by which an admin names the user that it acts for. It changes the audit log, and no right.
+/// The query parameter by which an admin names the user that it acts for. It affects the audit log, not privileges.
 pub const ON_BEHALF_OF: &str = "on_behalf_of";
-/// The query parameter with that user's address.
+/// The query parameter with the address of the user that an admin acts for.
 pub const CLIENT_ADDRESS: &str = "client_address";
 
 const NAME_MAX: usize = 64;
@@ -45,7 +45,7 @@ pub struct Identity {
     pub role: Role,
 }
 
-/// One line of the file.
+/// One line of the named tokens file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedToken {
     pub identity: Identity,
@@ -53,13 +53,13 @@ pub struct NamedToken {
 }
 
 impl Role {
-    /// The least role that may read `path` of the agent's API. A server's log can quote statements with their data.
+    /// The minimum role to read the API's `path`. Logs need `admin`, because they can quote statements with their data.
     #[must_use]
     pub fn to_read(path: &str) -> Self {
         if path == "/logs" { Self::Admin } else { Self::View }
     }
 
-    /// The least role for a change. Whatever can discard data, or is not listed, needs `admin`.
+    /// The minimum role for a change through the API's `path`. Unlisted paths and those that can discard data need `admin`.
     #[must_use]
     pub fn to_change(path: &str, take_over: bool) -> Self {
         match path {
@@ -96,7 +96,7 @@ impl NamedToken {
     }
 
     fn with_hash(name: &str, role: Role, sha256: String) -> Result<Self, String> {
-        // Without spaces, no name can imitate "shared token" or "client certificate".
+        // Spaces are forbidden, so that no name can imitate "shared token" or "client certificate".
         let is_allowed = |c: char| c.is_alphanumeric() || ".-_@+".contains(c);
         if name.is_empty() || name.chars().count() > NAME_MAX || !name.chars().all(is_allowed) {
             return Err(format!("a name has 1 to {NAME_MAX} letters, digits and . - _ @ +"));
@@ -104,7 +104,7 @@ impl NamedToken {
         Ok(Self { identity: Identity { name: name.to_owned(), role }, sha256 })
     }
 
-    /// Whether `token` is this one. The time that comparing hashes takes reveals nothing about a token.
+    /// Whether `token` has the stored hash. The comparison need not be constant-time, since hashes reveal nothing about a token.
     #[must_use]
     pub fn matches(&self, token: &str) -> bool {
         self.sha256.eq_ignore_ascii_case(&sha256(token))
@@ -122,7 +122,7 @@ impl NamedToken {
         }
     }
 
-    /// Parses a file. An error names the line, and quotes nothing.
+    /// Parses a whole file. An error gives the line number, but never the line's content.
     pub fn parse_all(text: &str) -> Result<Vec<Self>, String> {
         let parse =
             |(number, line): (usize, &str)| Self::parse(line).map_err(|reason| format!("line {number}: {reason}")).transpose();

@@ -20,11 +20,11 @@ pub struct Network(IpNet);
 impl Network {
     /// All of IPv4 and IPv6.
     #[must_use]
-    pub fn everywhere() -> Vec<Self> {
+    pub fn all_addresses() -> Vec<Self> {
         vec![Self(Ipv4Net::default().into()), Self(Ipv6Net::default().into())]
     }
 
-    /// Reads the forms of database servers, which ignore host bits and allow `ADDRESS/NETMASK`.
+    /// Parses a network as written in a database's access rules, which ignore host bits and allow `ADDRESS/NETMASK`.
     #[must_use]
     pub fn from_rule(text: &str) -> Option<Self> {
         let Some((address, mask)) = text.split_once('/') else { return text.parse().ok() };

@@ -21,8 +21,8 @@ struct DryRun {
 }
 
 /// The action that `POST path` asks for; `None` when there is no such path.
-pub(crate) fn action(path: &str, body: Value, backend: &dyn Backend, query: &Query) -> Result<Option<Action>, ActError> {
-    // In the query, because older agents reject unknown fields in the body.
+pub(crate) fn parse_action(path: &str, body: Value, backend: &dyn Backend, query: &Query) -> Result<Option<Action>, ActError> {
+    // These flags are query parameters, because older agents reject unknown fields in the body.
     let (dry_run, take_over) = (flag(query, "dry_run"), flag(query, "take_over"));
     Ok(Some(match path {
         "/switchover" => {
@@ -30,12 +30,12 @@ pub(crate) fn action(path: &str, body: Value, backend: &dyn Backend, query: &Que
             if change.allow_data_loss {
                 return Err(ActError::Invalid("a switchover never loses data: use /failover for allow_data_loss".to_owned()));
             }
-            let to = target(&change, &backend.cluster())?;
+            let to = target_member(&change, &backend.cluster())?;
             Action::Switchover { to, force: change.force, take_over, dry_run: dry_run || change.dry_run }
         }
         "/failover" => {
             let change: ChangePrimary = parse_body(body)?;
-            let to = target(&change, &backend.cluster())?;
+            let to = target_member(&change, &backend.cluster())?;
             let (allow_data_loss, dry_run) = (change.allow_data_loss, dry_run || change.dry_run);
             Action::Failover { to, allow_data_loss, take_over, dry_run }
         }
@@ -93,17 +93,17 @@ pub(crate) fn check_dry_run(path: &str, query: &Query, body: &[u8]) -> Result<()
     match path {
         "/switchover" | "/failover" | "/hand-over" | "/restore" | "/recover" | "/stop" | "/start" => Ok(()),
         _ if is_query_only && in_body => Err(ActError::Invalid("use ?dry_run instead of the body: nothing was done".to_owned())),
-        _ if !is_query_only && (in_query || in_body) => Err(no_dry_run(path)),
+        _ if !is_query_only && (in_query || in_body) => Err(dry_run_unsupported(path)),
         _ => Ok(()),
     }
 }
 
-pub(crate) fn no_dry_run(path: &str) -> ActError {
+pub(crate) fn dry_run_unsupported(path: &str) -> ActError {
     ActError::Invalid(format!("there is no dry run of {path}: nothing was done"))
 }
 
 /// The removal that `DELETE /members/<name or id>` asks for.
-pub(crate) fn removal(name: &str, backend: &dyn Backend, force: bool, dry_run: bool) -> Result<Action, ActError> {
+pub(crate) fn removal_action(name: &str, backend: &dyn Backend, force: bool, dry_run: bool) -> Result<Action, ActError> {
     Ok(Action::Remove { member: member_id(&backend.cluster(), name)?, force, dry_run })
 }
 
@@ -118,7 +118,7 @@ fn member_id(cluster: &ClusterView, name: &str) -> Result<MemberId, ActError> {
     })
 }
 
-fn target(change: &ChangePrimary, cluster: &ClusterView) -> Result<Option<MemberId>, ActError> {
+fn target_member(change: &ChangePrimary, cluster: &ClusterView) -> Result<Option<MemberId>, ActError> {
     if change.scheduled_at.is_some() {
         return Err(ActError::Invalid("scheduled_at is not supported: send the request when it should run".to_owned()));
     }

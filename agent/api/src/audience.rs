@@ -1,8 +1,8 @@
 //! Decides what a caller without credentials may read.
 //!
-//! A message can quote a file, a row, the server or the backup repository, and it can come from an agent of any release. So no
-//! message is inspected for secrets. Every string and label value is withheld, unless this file lists its field as public.
-//! Object keys are not filtered: never key a status map by foreign text.
+//! A message can quote a file, a row, the server or the backup repository, and it can come from an agent of any release. So
+//! messages are not scanned for secrets. Instead, every string and label value is withheld, unless this file lists its field as
+//! public. Object keys are not filtered: never use text from outside Regent as a key in a status map.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -57,19 +57,19 @@ fn is_public(path: &[String]) -> bool {
     public.split_ascii_whitespace().any(|name| name == field)
 }
 
-/// Users choose the names in `database` and `slot`, but their alerts select by them.
+/// Whether a metric label is public. `database` and `slot` hold user-chosen names, but alerts must select by them.
 fn is_public_label(label: &str) -> bool {
     const PUBLIC: &str = "active cluster commit database direction kind member method mode operation phase port probe reason \
                           result role slot version what";
     PUBLIC.split_ascii_whitespace().any(|name| name == label)
 }
 
-/// The reason codes of `text`, built from constants only. Empty text stays empty, because that means "no problem".
-fn withhold(text: &str) -> String {
+/// Reduces `text` to its reason codes, copying nothing from it. Empty text stays empty, because that means "no problem".
+fn redact(text: &str) -> String {
     if text.is_empty() {
         return String::new();
     }
-    // Released clients match these words instead of a code.
+    // Keep these phrases, because released clients match them instead of a code.
     let prefixes = [compat::UNREACHABLE, compat::NEW_PASSWORDS].into_iter().filter(|phrase| text.starts_with(phrase));
     let phrases = [DATA_TOO_NEW, "write probe: "].into_iter().filter(|phrase| text.contains(phrase));
     let kept: Vec<_> = prefixes.chain(phrases).map(|phrase| phrase.trim_end_matches(": ")).chain([WITHHELD]).collect();
@@ -79,23 +79,23 @@ fn withhold(text: &str) -> String {
 }
 
 impl Audience {
-    /// Encodes the reply to a request for `root`.
+    /// Encodes the reply for the API path `root`, without the strings that this audience may not read.
     pub(crate) fn json(self, root: &str, value: &impl Serialize) -> serde_json::Result<Vec<u8>> {
         if self == Self::Authenticated {
             return serde_json::to_vec(value);
         }
-        let filter = Filter { path: vec![root.to_owned()], is_key: false, string: Vec::new() };
+        let filter = RedactingFormatter { path: vec![root.to_owned()], is_key: false, string: Vec::new() };
         let mut serializer = Serializer::with_formatter(Vec::new(), filter);
         value.serialize(&mut serializer)?;
         Ok(serializer.into_inner())
     }
 
-    pub(crate) fn message(self, text: &str) -> String {
-        if self == Self::Authenticated { text.to_owned() } else { withhold(text) }
+    pub(crate) fn filter_message(self, text: &str) -> String {
+        if self == Self::Authenticated { text.to_owned() } else { redact(text) }
     }
 
     /// Withheld label values are numbered, so that their series stay distinct.
-    pub(crate) fn metrics(self, mut families: Vec<MetricFamily>) -> Vec<MetricFamily> {
+    pub(crate) fn filter_metrics(self, mut families: Vec<MetricFamily>) -> Vec<MetricFamily> {
         if self == Self::Authenticated {
             return families;
         }
@@ -130,8 +130,8 @@ pub fn without_details(reply: PeerReply) -> PeerReply {
     public.unwrap_or_else(|| PeerReply::Failed(WITHHELD.to_owned()))
 }
 
-/// Replaces strings while they are encoded. As a tree of values, a long history would take ten times the memory.
-struct Filter {
+/// Redacts strings while they are encoded. Building a JSON tree first would take ten times the memory for a long history.
+struct RedactingFormatter {
     /// The keys that lead to the current value. Arrays add none.
     path: Vec<String>,
     is_key: bool,
@@ -139,7 +139,7 @@ struct Filter {
     string: Vec<u8>,
 }
 
-impl Formatter for Filter {
+impl Formatter for RedactingFormatter {
     fn begin_object_key<W: ?Sized + Write>(&mut self, writer: &mut W, first: bool) -> io::Result<()> {
         self.is_key = true;
         CompactFormatter.begin_object_key(writer, first)
@@ -163,7 +163,7 @@ impl Formatter for Filter {
         if std::mem::take(&mut self.is_key) {
             self.path.push(text.clone());
         } else if !is_public(&self.path) {
-            text = withhold(&text);
+            text = redact(&text);
         }
         write!(writer, "{text}\"")
     }
@@ -175,7 +175,7 @@ impl Formatter for Filter {
 
 #[cfg(test)]
 mod tests {
-    use regent_core::serving::WriteObstacle;
+    use regent_core::serving::WriteBlocker;
     use regent_core::state::{HandedOver, Phase};
     use regent_core::view::{ClusterView, MemberView};
     use serde_json::{Value, json};
@@ -193,20 +193,21 @@ mod tests {
     }
 
     #[test]
-    fn only_known_codes_and_released_wording_remain() {
-        assert_eq!(withhold("x [DiskFull] [secret] y [LoginFailed]"), "details withheld [DiskFull] [LoginFailed]");
-        assert_eq!(withhold("silent for 9 s; secret"), "silent: details withheld [MemberUnreachable]");
+    fn redaction_keeps_only_reason_codes_and_phrases_that_older_clients_match() {
+        assert_eq!(redact("x [DiskFull] [secret] y [LoginFailed]"), "details withheld [DiskFull] [LoginFailed]");
+        assert_eq!(redact("silent for 9 s; secret"), "silent: details withheld [MemberUnreachable]");
         assert_eq!(public("", &format!("secret: {DATA_TOO_NEW}")), format!("{DATA_TOO_NEW}: details withheld [DataTooNew]"));
     }
 
     #[test]
-    fn an_unlisted_label_is_numbered() {
+    fn values_of_a_non_public_metric_label_are_replaced_by_numbers() {
         let registry = prometheus::Registry::new();
         let rows = prometheus::GaugeVec::new(prometheus::Opts::new("rows", "Rows."), &["database", "table"]).unwrap();
         registry.register(Box::new(rows.clone())).unwrap();
         rows.with_label_values(&["app", "secret_a"]).set(1.0);
         rows.with_label_values(&["app", "secret_b"]).set(2.0);
-        let text = prometheus::TextEncoder::new().encode_to_string(&Audience::Anonymous.metrics(registry.gather())).unwrap();
+        let text =
+            prometheus::TextEncoder::new().encode_to_string(&Audience::Anonymous.filter_metrics(registry.gather())).unwrap();
         assert!(text.contains(r#"rows{database="app",table="withheld-2"} 2"#) && !text.contains("secret"), "{text}");
     }
 
@@ -217,10 +218,10 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_member_gets_the_public_status() {
+    fn redacted_peer_reply_keeps_positions_and_withholds_messages() {
         let view = |text: &str| {
             let held = serde_json::from_value(json!({ "mariadb": "0-1-5" })).ok();
-            let write_obstacle = Some(WriteObstacle::NoLease);
+            let write_obstacle = Some(WriteBlocker::NoLease);
             PeerReply::Cluster(Box::new(ClusterView {
                 phase: Some(Phase::Vacated { reason: text.to_owned(), position: held.clone() }),
                 handed_over: held.clone().map(|held| HandedOver { heir: "c0ffee".to_owned(), held }),

@@ -17,7 +17,7 @@ const PATH_MAX: usize = 100;
 const NAME_MAX: usize = 256;
 const TEXT_MAX: usize = 1000;
 
-/// What is known before the caller has authenticated. Only known flags of the query are kept, because it may hold a token.
+/// Starts an audit entry before authentication. Keeps only known query flags, because the query may hold a token.
 pub(crate) fn begin(head: &Parts, query: &Query, peer: &Peer) -> Request {
     let flags: Vec<&str> = ["dry_run", "force", "take_over"].into_iter().filter(|name| flag(query, name)).collect();
     let flags = if flags.is_empty() { String::new() } else { format!("?{}", flags.join("&")) };
@@ -33,17 +33,17 @@ pub(crate) fn begin(head: &Parts, query: &Query, peer: &Peer) -> Request {
 pub(crate) fn add_caller(request: &mut Request, caller: &Identity, query: &Query) {
     request.actor = Some(caller.name.clone());
     if let Some(user) = query.get(ON_BEHALF_OF).filter(|_| caller.role == Role::Admin) {
-        request.address = via(query.get(CLIENT_ADDRESS).map_or("", String::as_str), request);
+        request.address = address_via_admin(query.get(CLIENT_ADDRESS).map_or("", String::as_str), request);
         request.actor = Some(shorten(user, NAME_MAX));
     }
 }
 
-/// A request that another component handled. Its ID cannot equal that of one of the agent's own entries.
-pub(crate) fn reported(request: &Request, reporter: &Request) -> Request {
+/// The entry for a request that another component handled. Its ID is prefixed, so it cannot collide with the agent's own.
+pub(crate) fn external_entry(request: &Request, reporter: &Request) -> Request {
     Request {
         id: format!("reported-{}", shorten(&request.id, PATH_MAX)),
         actor: request.actor.as_ref().map(|actor| shorten(actor, NAME_MAX)),
-        address: via(&request.address, reporter),
+        address: address_via_admin(&request.address, reporter),
         action: shorten(&request.action, PATH_MAX),
         parameters: shorten(&request.parameters, TEXT_MAX),
         status: request.status,
@@ -52,12 +52,12 @@ pub(crate) fn reported(request: &Request, reporter: &Request) -> Request {
 }
 
 /// The agent cannot verify a user that an admin names, so the entry also says who that admin is.
-fn via(address: &str, admin: &Request) -> String {
+fn address_via_admin(address: &str, admin: &Request) -> String {
     let name = admin.actor.as_deref().unwrap_or_default();
     format!("{} via {name} at {}", shorten(address, PATH_MAX), admin.address).trim_start().to_owned()
 }
 
-/// Adds an authorized caller's body. It is normalized, so padding cannot push a parameter out of the record.
+/// Adds an authorized request's body. JSON is normalized, so that padding cannot push a parameter past the length limit.
 pub(crate) fn add_parameters(request: &mut Request, path: &str, body: &[u8]) {
     let text = match (path, serde_json::from_slice::<Value>(body)) {
         ("/passwords", Ok(body)) => json!({ "account": body["account"], "keep_s": body["keep_s"] }).to_string(),
@@ -68,11 +68,11 @@ pub(crate) fn add_parameters(request: &mut Request, path: &str, body: &[u8]) {
     request.parameters = shorten(&text, TEXT_MAX);
 }
 
-/// Adds the result.
+/// Completes the entry with the reply's status and error.
 pub(crate) async fn end(request: Request, path: &str, reply: &Reply) -> Request {
     let Ok(body) = reply.body().clone().collect().await;
     let failure: ErrorReply = serde_json::from_slice(&body.to_bytes()).unwrap_or_default();
-    // A parser's message can quote the password.
+    // Keep only the error code for `/passwords`, because a parse error can quote the password.
     let error = if path == "/passwords" { failure.code } else { shorten(&failure.error, TEXT_MAX) };
     Request { status: Some(reply.status().as_u16()), error, ..request }
 }
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_admin_can_act_for_a_user_and_stays_on_record() {
+    fn only_an_admin_can_act_for_a_user_and_the_entry_names_both() {
         let query = crate::query::parse(Some("on_behalf_of=dba&client_address=10.0.0.1"));
         for (role, actor, address) in [(Role::Operate, "ci", "::1"), (Role::Admin, "dba", "10.0.0.1 via ci at ::1")] {
             let mut request = Request { address: "::1".to_owned(), ..Request::default() };

@@ -11,7 +11,7 @@ use regent_access::{Identity, NamedToken, Role};
 use subtle::ConstantTimeEq;
 
 /// Shorter tokens can be guessed.
-const TOKEN_MIN: usize = 16;
+const MIN_TOKEN_LEN: usize = 16;
 
 /// The client of a connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub(crate) struct Peer {
     /// The name of its certificate, if that was verified and gives the right to change the cluster.
     pub(crate) certificate: Option<String>,
     /// The connection can be intercepted: plain HTTP from another machine.
-    pub(crate) exposed: bool,
+    pub(crate) is_remote_plaintext: bool,
     pub(crate) tls: bool,
 }
 
@@ -30,7 +30,7 @@ pub(crate) struct Authenticator {
     named_tokens_file: Option<PathBuf>,
     proxy_token_file: Option<PathBuf>,
     token_needs_tls: bool,
-    /// An exposed token was logged already.
+    /// The warning about a token sent over plain HTTP was already logged.
     warned: AtomicBool,
     /// The last problem with a token file that was logged.
     file_error: Mutex<String>,
@@ -42,7 +42,7 @@ pub(crate) type Denied = (StatusCode, String);
 impl Peer {
     /// A client without TLS.
     pub(crate) fn plain(address: IpAddr) -> Self {
-        Self { address: Some(address), certificate: None, exposed: !address.to_canonical().is_loopback(), tls: false }
+        Self { address: Some(address), certificate: None, is_remote_plaintext: !address.to_canonical().is_loopback(), tls: false }
     }
 }
 
@@ -74,7 +74,7 @@ impl Authenticator {
             let reason = "this request needs a client certificate or a bearer token: pass --token-file or --cert and --key";
             return Err((StatusCode::UNAUTHORIZED, reason.to_owned()));
         };
-        if peer.exposed && self.token_needs_tls {
+        if peer.is_remote_plaintext && self.token_needs_tls {
             let reason = "the token came over plain HTTP, where others may read it: use https, and replace the agents' token";
             return Err((StatusCode::FORBIDDEN, reason.to_owned()));
         }
@@ -82,13 +82,13 @@ impl Authenticator {
             let reason = "the bearer token is wrong: compare it with the agent's token_file or named_tokens_file";
             return Err((StatusCode::UNAUTHORIZED, reason.to_owned()));
         };
-        if peer.exposed && !self.warned.swap(true, Ordering::Relaxed) {
+        if peer.is_remote_plaintext && !self.warned.swap(true, Ordering::Relaxed) {
             tracing::warn!("a token came over plain HTTP, where others may read it: use https, or set token_needs_tls");
         }
         Ok(identity)
     }
 
-    /// The caller is not authenticated, so only the log describes the file.
+    /// Logs a token file problem and returns a generic error, because the caller is not authenticated.
     fn unusable_file(&self, reason: String) -> Denied {
         let mut logged = self.file_error.lock().unwrap_or_else(PoisonError::into_inner);
         if *logged != reason {
@@ -98,7 +98,7 @@ impl Authenticator {
         (StatusCode::SERVICE_UNAVAILABLE, "the agent cannot use its token_file or named_tokens_file: read its log".to_owned())
     }
 
-    /// The shared token comes first, so that a damaged file of named tokens does not lock it out.
+    /// Checks the shared token first, so that it still works if the named tokens file is damaged.
     async fn identify(&self, presented: &str) -> Result<Option<Identity>, String> {
         if let Some(file) = &self.token_file
             && is_listed(file, presented).await?
@@ -132,8 +132,8 @@ async fn read_tokens(file: &Path) -> Result<Vec<String>, String> {
         .await
         .map_err(|error| format!("cannot read the agent's token file {}: {error}", file.display()))?;
     let tokens: Vec<String> = text.lines().map(|line| line.trim().to_owned()).filter(|line| !line.is_empty()).collect();
-    if tokens.is_empty() || tokens.iter().any(|token| token.len() < TOKEN_MIN) {
-        return Err(format!("the agent's token file {} holds a token of fewer than {TOKEN_MIN} characters", file.display()));
+    if tokens.is_empty() || tokens.iter().any(|token| token.len() < MIN_TOKEN_LEN) {
+        return Err(format!("the agent's token file {} holds a token of fewer than {MIN_TOKEN_LEN} characters", file.display()));
     }
     Ok(tokens)
 }

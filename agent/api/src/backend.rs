@@ -8,20 +8,21 @@ use regent_core::view::{ClusterView, MemberView, SiteView};
 use regent_core::{Epoch, MemberId, Settings};
 
 /// The agent behind the API. The getters return immediately, from memory.
+#[regent_compat::released_names]
 #[async_trait]
 pub trait Backend: Send + Sync {
+    /// This member's status.
     fn member(&self) -> MemberView;
 
     /// The cluster as this agent knows it.
     fn cluster(&self) -> ClusterView;
 
-    /// A cheap cluster status for the constant health checks and scrapes. It may omit the history, and its data on other members
-    /// may be stale.
+    /// The cached cluster status, for frequent health checks and scrapes. It may omit the history, and be stale for other members.
     fn glance(&self) -> ClusterView {
         self.cluster()
     }
 
-    /// A fresh cluster status for users. It waits briefly if the Raft leader must be queried first.
+    /// The current cluster status from the Raft leader, for users. May wait briefly for the leader's reply.
     async fn told_cluster(&self) -> ClusterView {
         self.cluster()
     }
@@ -29,17 +30,17 @@ pub trait Backend: Send + Sync {
     /// The committed cluster settings.
     fn settings(&self) -> Settings;
 
-    /// Checks otherwise valid settings against the running agents.
+    /// Checks that the running agents support these already validated settings.
     async fn check_settings(&self, _settings: &Settings) -> Result<(), ActError> {
         Ok(())
     }
 
-    /// Facts about the local server that the views do not carry.
+    /// The local server's version and system identifier.
     fn server(&self) -> ServerFacts {
         ServerFacts::default()
     }
 
-    /// The status that another site reads.
+    /// The status that the agents of another site (a standby cluster or its source) read.
     fn site(&self) -> SiteView {
         SiteView::default()
     }
@@ -49,7 +50,7 @@ pub trait Backend: Send + Sync {
         true
     }
 
-    /// `None` if this member takes no backups.
+    /// The backup status, or `None` if this member takes no backups.
     async fn backups(&self) -> Option<BackupStatus> {
         None
     }
@@ -64,7 +65,8 @@ pub trait Backend: Send + Sync {
 
     /// Runs the action, or forwards it to the Raft leader. Returns once the request is committed; [`Backend::cluster`] shows its
     /// effect. With `dry_run`, only checks it and returns the plan. The API stops waiting after its request timeout.
-    async fn act(&self, action: Action) -> Result<serde_json::Value, ActError>;
+    #[released_as(act)]
+    async fn run_action(&self, action: Action) -> Result<serde_json::Value, ActError>;
 
     /// Sets the log filter, in the syntax of `RUST_LOG`.
     fn set_log_level(&self, filter: &str) -> Result<(), String>;
@@ -98,7 +100,7 @@ pub enum Action {
         to: Option<MemberId>,
         /// Promote a member even if it may lack acknowledged writes.
         allow_data_loss: bool,
-        /// Cutover, as for a switchover.
+        /// Cut over from the external primary or the other site.
         take_over: bool,
         dry_run: bool,
     },
@@ -179,7 +181,7 @@ pub struct NewPassword {
 pub struct BarrierRequest {
     /// Letters, digits and `-`.
     pub id: String,
-    /// Releases the barrier: the snapshot was taken or cancelled.
+    /// True releases the barrier, after the snapshot was taken or cancelled.
     #[serde(default)]
     pub over: bool,
 }

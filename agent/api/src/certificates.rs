@@ -7,14 +7,16 @@ use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 
 /// Queried for each connection, so that renewed certificates take effect immediately.
+#[regent_compat::released_names]
 pub trait Certificates: Debug + Send + Sync {
     /// Client certificates are optional, but are verified if presented.
     fn config(&self) -> Arc<ServerConfig>;
 
-    /// Whether the holder of this certificate, which was verified, may change the cluster. The leaf comes first.
-    fn may_change(&self, verified: &[CertificateDer<'_>]) -> bool;
+    /// Whether this verified client certificate chain (leaf first) grants the admin role.
+    #[released_as(may_change)]
+    fn is_admin_certificate(&self, verified: &[CertificateDer<'_>]) -> bool;
 
-    /// The holder's name for the audit log.
+    /// The certificate holder's name for the audit log.
     fn holder(&self, _verified: &[CertificateDer<'_>]) -> String {
         "client certificate".to_owned()
     }

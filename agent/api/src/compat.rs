@@ -19,9 +19,9 @@ impl DatabaseMetrics {
 #[doc(hidden)]
 impl FailoverMetrics {
     pub fn last(&self, engine: EngineKind, last: LastFailover) {
-        self.set_last(engine, last)
+        self.set_last_failover(engine, last)
     }
     pub fn lost(&self, engine: EngineKind, lost: u64) {
-        self.set_lost(engine, lost)
+        self.set_data_loss(engine, lost)
     }
 }

@@ -6,19 +6,19 @@ use serde_json::{Value, json};
 
 use crate::ActError;
 
-const TOLERANCE: &str = "stall_tolerance_ms";
+const STALL_TOLERANCE: &str = "stall_tolerance_ms";
 
 /// Applies `body` to the current settings (`merge`: PATCH, where null means the default) or to the defaults (PUT). A PUT without
 /// `acknowledge` keeps its value, because the client may predate that setting.
 pub(crate) fn apply(body: Value, current: &Settings, engine: EngineKind, merge: bool) -> Result<Settings, ActError> {
-    let tolerance = tolerance(&body, current);
+    let tolerance = new_stall_tolerance(&body, current);
     let mut defaults = json!(Settings::default());
     if tolerance != 0 {
-        derive_timings(&mut defaults);
+        clear_derived_timings(&mut defaults);
     }
     let mut merged = if merge { json!(current) } else { defaults.clone() };
     if tolerance != current.stall_tolerance_ms {
-        derive_timings(&mut merged);
+        clear_derived_timings(&mut merged);
     }
     merged["acknowledge"] = json!(current.acknowledge);
     merge_patch(&mut merged, body, &defaults);
@@ -27,14 +27,14 @@ pub(crate) fn apply(body: Value, current: &Settings, engine: EngineKind, merge: 
         if changes_mode && tolerance != 0 && merged["lease_ms"] == current.lease_ms {
             merged["lease_ms"] = Value::Null;
         }
-        merged[TOLERANCE] = tolerance;
+        merged[STALL_TOLERANCE] = tolerance;
     }
     let settings = parse(&merged)?.for_engine(engine);
     settings.check().map_err(|unsafe_settings| ActError::Invalid(unsafe_settings.to_string()))?;
     Ok(settings)
 }
 
-/// Serde does not say which field has the wrong type. It is the one that fails in the same way on its own.
+/// Parses the settings. Serde's type errors name no field, so the field is found by parsing each one alone.
 fn parse(merged: &Value) -> Result<InitialSettings, ActError> {
     let parse = |value: Value| serde_json::from_value::<InitialSettings>(value).map_err(|error| error.to_string());
     parse(merged.clone()).map_err(|error| {
@@ -47,13 +47,13 @@ fn parse(merged: &Value) -> Result<InitialSettings, ActError> {
     })
 }
 
-/// The stall tolerance after the change. A client that sets another lease without regard to the tolerance turns it off.
-fn tolerance(body: &Value, current: &Settings) -> Value {
+/// The stall tolerance after the change. It becomes 0 (off) if a client that predates this setting changes the lease.
+fn new_stall_tolerance(body: &Value, current: &Settings) -> Value {
     let new_lease = body["lease_ms"].as_u64().filter(|ms| *ms != current.lease_ms);
     let is_too_short = new_lease.is_some_and(|ms| u128::from(ms) < current.quorum_timeout().as_millis());
-    // Such a client may send back the whole document, with the tolerance as it found it.
+    // An older client may send back the whole document, with the tolerance unchanged.
     let is_whole = DERIVED_TIMINGS.iter().all(|name| body.get(name).is_some());
-    match body.get(TOLERANCE) {
+    match body.get(STALL_TOLERANCE) {
         None if new_lease.is_some() => json!(0),
         None => json!(current.stall_tolerance_ms),
         Some(Value::Null) => json!(DEFAULT_STALL_TOLERANCE_MS),
@@ -62,7 +62,7 @@ fn tolerance(body: &Value, current: &Settings) -> Value {
     }
 }
 
-fn derive_timings(settings: &mut Value) {
+fn clear_derived_timings(settings: &mut Value) {
     DERIVED_TIMINGS.into_iter().for_each(|name| settings[name] = Value::Null);
 }
 
@@ -95,7 +95,7 @@ mod tests {
 
     use super::*;
 
-    fn tolerant(ms: u64) -> Settings {
+    fn settings_with_tolerance(ms: u64) -> Settings {
         Settings::default().with_stall_tolerance(ms)
     }
 
@@ -104,32 +104,35 @@ mod tests {
     }
 
     #[test]
-    fn setting_the_tolerance_derives_or_resets_all_timings() {
-        assert_eq!(patched(&Settings::with_lease(9000), json!({ TOLERANCE: 8000 })), tolerant(8000));
-        assert_eq!(patched(&tolerant(8000), json!({ TOLERANCE: null })), tolerant(5000));
-        assert_eq!(patched(&tolerant(8000), json!({ TOLERANCE: 0 })), Settings::default());
+    fn changing_the_stall_tolerance_recomputes_all_timings() {
+        assert_eq!(patched(&Settings::with_lease(9000), json!({ STALL_TOLERANCE: 8000 })), settings_with_tolerance(8000));
+        assert_eq!(patched(&settings_with_tolerance(8000), json!({ STALL_TOLERANCE: null })), settings_with_tolerance(5000));
+        assert_eq!(patched(&settings_with_tolerance(8000), json!({ STALL_TOLERANCE: 0 })), Settings::default());
     }
 
     #[test]
-    fn timings_from_a_client_that_predates_the_tolerance_are_applied() {
-        assert_eq!(patched(&tolerant(5000), json!({ "lease_ms": 1000 })), Settings::fast());
-        let mut edited = to_json(&tolerant(5000));
+    fn timings_from_a_client_that_predates_stall_tolerance_are_applied() {
+        assert_eq!(patched(&settings_with_tolerance(5000), json!({ "lease_ms": 1000 })), Settings::fast());
+        let mut edited = to_json(&settings_with_tolerance(5000));
         merge_patch(&mut edited, json!(Settings::fast()), &Value::Null);
-        for (body, expected) in [(edited, Settings::fast()), (json!({}), tolerant(5000))] {
-            assert_eq!(apply(body, &tolerant(5000), EngineKind::Postgres, false).expect("valid settings"), expected);
+        for (body, expected) in [(edited, Settings::fast()), (json!({}), settings_with_tolerance(5000))] {
+            assert_eq!(
+                apply(body, &settings_with_tolerance(5000), EngineKind::Postgres, false).expect("valid settings"),
+                expected
+            );
         }
     }
 
     #[test]
-    fn a_lease_that_is_too_short_for_the_named_tolerance_is_refused() {
-        let patch = json!({ TOLERANCE: 5000, "lease_ms": 4000 });
-        let error = apply(patch, &tolerant(5000), EngineKind::Mysql, true).expect_err("too short");
+    fn lease_too_short_for_an_explicit_stall_tolerance_is_refused() {
+        let patch = json!({ STALL_TOLERANCE: 5000, "lease_ms": 4000 });
+        let error = apply(patch, &settings_with_tolerance(5000), EngineKind::Mysql, true).expect_err("too short");
         assert!(error.to_string().contains("too short"), "{error}");
     }
 
     #[test]
-    fn the_lease_follows_the_durability_and_other_timings_stay() {
-        let tuned = patched(&tolerant(5000), json!({ "health_budget_ms": 9000 }));
+    fn changing_durability_recomputes_only_the_lease() {
+        let tuned = patched(&settings_with_tolerance(5000), json!({ "health_budget_ms": 9000 }));
         let async_mode = patched(&tuned, json!({ "durability": "async" }));
         assert_eq!((async_mode.lease_ms, async_mode.health_budget_ms), (7000, 9000));
         assert_eq!(patched(&async_mode, json!({ "durability": "sync" })), tuned);
@@ -164,8 +167,9 @@ mod tests {
 
     #[test]
     fn a_value_of_the_wrong_type_is_reported_with_its_key() {
-        for key in [TOLERANCE, "required_acks", "durability"] {
-            let error = apply(json!({ key: "5s" }), &tolerant(5000), EngineKind::Mysql, true).expect_err("a wrong type");
+        for key in [STALL_TOLERANCE, "required_acks", "durability"] {
+            let error =
+                apply(json!({ key: "5s" }), &settings_with_tolerance(5000), EngineKind::Mysql, true).expect_err("a wrong type");
             assert!(error.to_string().starts_with(key), "{error}");
         }
     }

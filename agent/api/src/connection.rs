@@ -33,14 +33,13 @@ use crate::slot::MovableSlot;
 /// The record type that starts every TLS connection.
 const TLS_HANDSHAKE: u8 = 0x16;
 /// How long a client whose handshake failed may take to read the alert.
-const LINGER: Duration = Duration::from_secs(1);
+const TLS_ALERT_TIMEOUT: Duration = Duration::from_secs(1);
 const BUFFER_MAX: usize = 64 * 1024;
 /// The connection is closed if the client reads nothing of a response for this long.
 const SEND_TIMEOUT_MS: u32 = 30_000;
 
 pub(crate) struct Connection {
-    /// The client's address.
-    pub(crate) from: IpAddr,
+    pub(crate) client_ip: IpAddr,
     pub(crate) slot: Slot,
     pub(crate) handler: Arc<Handler>,
     pub(crate) options: Arc<ApiOptions>,
@@ -55,7 +54,7 @@ enum Transport {
     Tls(Box<TlsStream<TcpStream>>),
 }
 
-/// Rechecked for each request, because a connection may outlive the certificate's authorization.
+/// A verified client certificate. It is rechecked for each request, because a connection may outlive its authorization.
 struct ClientCertificate {
     chain: Vec<CertificateDer<'static>>,
     tls: Arc<dyn Certificates>,
@@ -64,8 +63,8 @@ struct ClientCertificate {
 impl Connection {
     /// Serves requests until the client disconnects, times out or is evicted.
     pub(crate) async fn serve(self, stream: TcpStream) {
-        let Self { from, slot, handler, options, watcher, mut stopped } = self;
-        // Failures of these options only cost time.
+        let Self { client_ip, slot, handler, options, watcher, mut stopped } = self;
+        // Ignore errors: these socket options only affect timing.
         let _ = stream.set_nodelay(true);
         let _ = rustix::net::sockopt::set_tcp_user_timeout(&stream, SEND_TIMEOUT_MS);
         let negotiated = tokio::select! {
@@ -73,13 +72,13 @@ impl Connection {
             () = slot.evicted() => None,
             // Until its first request is read, a connection closes with the listener.
             _ = stopped.wait_for(|stop| *stop) => None,
-            negotiated = negotiate(stream, Peer::plain(from), &options) => negotiated,
+            negotiated = negotiate(stream, Peer::plain(client_ip), &options) => negotiated,
         };
-        let slot = MovableSlot::new(from, slot);
+        let slot = MovableSlot::new(client_ip, slot);
         match negotiated {
             Some((Transport::Plain(stream), peer)) => serve_http(stream, handler, (peer, None), slot, &options, watcher).await,
             Some((Transport::Tls(stream), peer)) => {
-                // Present only after the configured verifier has accepted them.
+                // Peer certificates are present only if the configured verifier has accepted them.
                 let chain = stream.get_ref().1.peer_certificates().map(<[_]>::to_vec);
                 let cert = chain.zip(options.tls.clone()).map(|(chain, tls)| Arc::new(ClientCertificate { chain, tls }));
                 serve_http(stream, handler, (peer, cert), slot, &options, watcher).await;
@@ -100,10 +99,10 @@ async fn negotiate(stream: TcpStream, plain: Peer, options: &ApiOptions) -> Opti
         return Some((Transport::Plain(stream), plain));
     };
     match timeout(options.handshake_timeout, TlsAcceptor::from(tls.config()).accept(stream).into_fallible()).await {
-        Ok(Ok(stream)) => Some((Transport::Tls(Box::new(stream)), Peer { exposed: false, tls: true, ..plain })),
+        Ok(Ok(stream)) => Some((Transport::Tls(Box::new(stream)), Peer { is_remote_plaintext: false, tls: true, ..plain })),
         Ok(Err((error, stream))) => {
             tracing::debug!(%error, "TLS handshake failed");
-            let _ = timeout(LINGER, linger(stream)).await;
+            let _ = timeout(TLS_ALERT_TIMEOUT, drain_and_close(stream)).await;
             None
         }
         Err(_) => {
@@ -114,7 +113,7 @@ async fn negotiate(stream: TcpStream, plain: Peer, options: &ApiOptions) -> Opti
 }
 
 /// Drains the input before closing. Unread data would reset the connection before the client reads the alert.
-async fn linger(mut stream: TcpStream) -> io::Result<()> {
+async fn drain_and_close(mut stream: TcpStream) -> io::Result<()> {
     stream.shutdown().await?;
     tokio::io::copy(&mut stream.take(BUFFER_MAX as u64), &mut tokio::io::sink()).await.map(|_| ())
 }
@@ -134,13 +133,13 @@ async fn serve_http<S>(
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(Arc::clone(&service_slot));
         let is_health_check = Check::from_path(request.uri().path()).is_some();
-        let valid = cert.as_ref().filter(|cert| !is_health_check && cert.tls.may_change(&cert.chain));
+        let valid = cert.as_ref().filter(|cert| !is_health_check && cert.tls.is_admin_certificate(&cert.chain));
         let peer = Peer { certificate: valid.map(|cert| cert.tls.holder(&cert.chain)), ..peer.clone() };
         let (handler, slot) = (Arc::clone(&handler), Arc::clone(&service_slot));
         async move {
             slot.current().set_active();
             let reply = handler.handle(request, peer).await;
-            // The connection can be evicted again, because the client may read slowly.
+            // Allow eviction while the response is sent, because the client may read it slowly.
             slot.current().set_idle();
             Ok::<_, Infallible>(reply)
         }

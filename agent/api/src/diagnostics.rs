@@ -8,10 +8,12 @@ use crate::ActError;
 use crate::query::Query;
 
 /// The agent's journal and other private data.
+#[regent_compat::released_names]
 #[async_trait]
 pub trait Diagnostics: Send + Sync {
     /// Adds a request to the journal, by default at the present time. It must not block.
-    fn record(&self, request: Request, at_ms: Option<u64>);
+    #[released_as(record)]
+    fn record_request(&self, request: Request, at_ms: Option<u64>);
 
     /// Answers a caller who has the role that the topic needs.
     async fn read(&self, topic: Topic) -> Result<Value, ActError>;
@@ -25,7 +27,7 @@ pub trait Diagnostics: Send + Sync {
 pub enum Topic {
     /// One page of the journal.
     Journal {
-        /// The last `seq` that the caller has.
+        /// Return only entries after this sequence number.
         after: u64,
     },
     /// The router's ports and the application's account.

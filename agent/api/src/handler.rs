@@ -113,16 +113,16 @@ impl Handler {
     }
 
     /// Applies a change. The caller is already authorized.
-    async fn change(&self, method: &Method, path: &str, body: &[u8], query: &Query) -> Reply {
+    async fn apply_change(&self, method: &Method, path: &str, body: &[u8], query: &Query) -> Reply {
         let dry_run = query::flag(query, "dry_run");
         if let Some(name) = path.strip_prefix(MEMBERS_PREFIX) {
-            return match actions::removal(name, self.backend.as_ref(), query::flag(query, "force"), dry_run) {
+            return match actions::removal_action(name, self.backend.as_ref(), query::flag(query, "force"), dry_run) {
                 Ok(action) => self.run(action).await,
-                Err(error) => act_error(&error),
+                Err(error) => action_error_reply(&error),
             };
         }
         if path == "/log-level" {
-            return self.log_level(body);
+            return self.set_log_level(body);
         }
         let body = match json_object(body) {
             Ok(body) => body,
@@ -131,23 +131,23 @@ impl Handler {
         if path == "/config" {
             return self.configure(body, method == Method::PATCH, dry_run).await;
         }
-        match actions::action(path, body, self.backend.as_ref(), query) {
+        match actions::parse_action(path, body, self.backend.as_ref(), query) {
             Ok(Some(action @ Action::Switchover { dry_run: true, .. })) if query::flag(query, "proxies") => {
                 named_reply(&self.names(), self.dry_run_with_proxies(action).await)
             }
             Ok(Some(action)) => self.run(action).await,
             Ok(None) => error_reply(StatusCode::NOT_FOUND, "no such action"),
-            Err(error) => act_error(&error),
+            Err(error) => action_error_reply(&error),
         }
     }
 
-    /// `{"pause": true}` alone is Patroni's way to pause.
+    /// Changes the cluster settings. As in Patroni, a body of only `{"pause": true}` pauses automatic failover instead.
     async fn configure(&self, body: Value, merge: bool, dry_run: bool) -> Reply {
         if let (true, Some(1), Some(Value::Bool(_) | Value::Null)) =
             (merge, body.as_object().map(serde_json::Map::len), body.get("pause"))
         {
             return match dry_run {
-                true => act_error(&actions::no_dry_run("pause")),
+                true => action_error_reply(&actions::dry_run_unsupported("pause")),
                 false => self.run(Action::Pause(body["pause"] == true)).await,
             };
         }
@@ -155,7 +155,7 @@ impl Handler {
         let engine = self.backend.cluster().engine.unwrap_or(EngineKind::Postgres);
         let settings = match config::apply(body, &self.backend.settings(), engine, merge) {
             Ok(settings) => settings,
-            Err(error) => return act_error(&error),
+            Err(error) => return action_error_reply(&error),
         };
         match self.backend.check_settings(&settings).await {
             Ok(()) if dry_run => json_reply(StatusCode::OK, &json!({ "dry_run": true, "settings": config::to_json(&settings) })),
@@ -164,7 +164,7 @@ impl Handler {
         }
     }
 
-    fn log_level(&self, body: &[u8]) -> Reply {
+    fn set_log_level(&self, body: &[u8]) -> Reply {
         match self.backend.set_log_level(String::from_utf8_lossy(body).trim()) {
             Ok(()) => json_reply(StatusCode::OK, &json!({})),
             Err(reason) => error_reply(StatusCode::UNPROCESSABLE_ENTITY, &reason),
@@ -173,7 +173,7 @@ impl Handler {
 
     async fn run(&self, action: Action) -> Reply {
         // The names are read first, because the action may remove a member.
-        named_reply(&self.names(), self.backend.act(action).await)
+        named_reply(&self.names(), self.backend.run_action(action).await)
     }
 
     fn names(&self) -> MemberNames {
@@ -203,10 +203,10 @@ fn apply_names(names: &MemberNames, value: &mut Value) {
 }
 
 fn result_reply(result: Result<Value, ActError>) -> Reply {
-    result.map_or_else(|error| act_error(&error), |value| json_reply(StatusCode::OK, &value))
+    result.map_or_else(|error| action_error_reply(&error), |value| json_reply(StatusCode::OK, &value))
 }
 
-fn act_error(error: &ActError) -> Reply {
+fn action_error_reply(error: &ActError) -> Reply {
     let status = match error {
         ActError::Conflict(_) => StatusCode::CONFLICT,
         ActError::NotReady(reason) => {

@@ -1,13 +1,14 @@
 //! Decides which health check paths return 200.
 //!
 //! `/primary` returns 200 only while the database reports that it is writable *and* the member holds a lease of the newest epoch.
-//! A replica is healthy while it runs and streams, but not while it is frozen for a failover, detached or recloning.
+//! A replica is healthy while it runs and streams, but not while its replication is stopped for a failover, or it is detached or
+//! recloning.
 
 use regent_core::message::{Role, ServerStatus};
 use regent_core::state::{Phase, SyncMode};
 use regent_core::view::{ClusterView, MemberView};
 
-use crate::lag::{Lag, LagError};
+use crate::lag::{LagError, LagLimit};
 use crate::query::Query;
 
 /// A health check by a load balancer or the kubelet.
@@ -18,7 +19,7 @@ pub(crate) enum Check {
     Replica,
     /// The primary or a replica.
     ReadOnly,
-    /// A replica in the sync set.
+    /// A replica in the sync set (the replicas that may acknowledge commits).
     Sync,
     /// A replica outside the sync set.
     Async,
@@ -68,7 +69,7 @@ impl Check {
         alive: bool,
         query: &Query,
     ) -> Result<bool, CheckError> {
-        let lag = query.get("lag").map(|text| Lag::parse(text, cluster.engine)).transpose()?;
+        let lag = query.get("lag").map(|text| LagLimit::parse(text, cluster.engine)).transpose()?;
         for (name, value) in query {
             match name.as_str() {
                 "lag" | "mode" => {}
@@ -84,7 +85,7 @@ impl Check {
             Self::Primary => primary,
             Self::Replica => replica,
             Self::ReadOnly => primary || replica,
-            // A draining member acknowledges commits, and its router works.
+            // A member that drains its clients stays ready, because it acknowledges commits and its router works.
             Self::Readiness => primary || replicates,
             Self::Sync => replica && in_sync,
             Self::Async => replica && !in_sync,

@@ -5,12 +5,12 @@ use regent_core::view::MemberView;
 
 /// How far a replica may be behind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Lag {
+pub(crate) enum LagLimit {
     /// A plain number: bytes (PostgreSQL) or transactions.
     Amount(u64),
     /// With a unit of size: bytes, PostgreSQL only.
     Bytes(u64),
-    /// With a unit of time, ms; any engine.
+    /// A maximum age in milliseconds, for any engine.
     Age(u64),
 }
 
@@ -20,10 +20,10 @@ pub(crate) enum LagError {
     Malformed(String),
     /// A size in bytes for an engine that counts transactions.
     #[error("lag '{0}' is in bytes, but {1} counts transactions: give a plain number of transactions or an age such as 2s")]
-    NoBytes(String, EngineKind),
+    BytesUnsupported(String, EngineKind),
 }
 
-impl Lag {
+impl LagLimit {
     /// Reads `10MB`, `16 kB`, `1048576`, `2s`; units as in PostgreSQL's settings, where `kB` is 1024 bytes.
     pub(crate) fn parse(text: &str, engine: Option<EngineKind>) -> Result<Self, LagError> {
         let malformed = || LagError::Malformed(text.to_owned());
@@ -47,7 +47,7 @@ impl Lag {
         };
         match (lag, engine) {
             (Self::Bytes(_), Some(engine @ (EngineKind::Mysql | EngineKind::Mariadb))) => {
-                Err(LagError::NoBytes(text.to_owned(), engine))
+                Err(LagError::BytesUnsupported(text.to_owned(), engine))
             }
             _ => Ok(lag),
         }
@@ -69,28 +69,28 @@ mod tests {
     #[test]
     fn parses_patroni_size_units_and_time_units() {
         let cases = [
-            ("1048576", Lag::Amount(1 << 20)),
-            ("10MB", Lag::Bytes(10 << 20)),
-            ("1kB", Lag::Bytes(1024)),
-            ("16 kB", Lag::Bytes(16 << 10)),
-            ("1.5GB", Lag::Bytes(3 << 29)),
-            ("1TB", Lag::Bytes(1 << 40)),
-            ("7B", Lag::Bytes(7)),
-            ("500ms", Lag::Age(500)),
-            ("2s", Lag::Age(2000)),
-            ("1min", Lag::Age(60_000)),
+            ("1048576", LagLimit::Amount(1 << 20)),
+            ("10MB", LagLimit::Bytes(10 << 20)),
+            ("1kB", LagLimit::Bytes(1024)),
+            ("16 kB", LagLimit::Bytes(16 << 10)),
+            ("1.5GB", LagLimit::Bytes(3 << 29)),
+            ("1TB", LagLimit::Bytes(1 << 40)),
+            ("7B", LagLimit::Bytes(7)),
+            ("500ms", LagLimit::Age(500)),
+            ("2s", LagLimit::Age(2000)),
+            ("1min", LagLimit::Age(60_000)),
         ];
         for (text, expected) in cases {
-            assert_eq!(Lag::parse(text, Some(EngineKind::Postgres)), Ok(expected), "{text}");
+            assert_eq!(LagLimit::parse(text, Some(EngineKind::Postgres)), Ok(expected), "{text}");
         }
     }
 
     #[test]
     fn invalid_lag_is_rejected_with_a_hint() {
         for text in ["", "MB", "10mb", "10XB", "-5", "1e3kB"] {
-            assert!(matches!(Lag::parse(text, None), Err(LagError::Malformed(_))), "{text}");
+            assert!(matches!(LagLimit::parse(text, None), Err(LagError::Malformed(_))), "{text}");
         }
-        let error = Lag::parse("10MB", Some(EngineKind::Mysql)).expect_err("transactions");
+        let error = LagLimit::parse("10MB", Some(EngineKind::Mysql)).expect_err("transactions");
         assert!(error.to_string().contains("transactions"), "{error}");
     }
 }

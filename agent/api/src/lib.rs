@@ -4,14 +4,14 @@
 //!   load balancers ── GET|HEAD|OPTIONS /primary /replica … ──► 200 or 503, from MemberView and ClusterView
 //!   regentctl      ── GET /cluster /history /config        ──► JSON
 //!                  ── POST /switchover … PATCH /config      ──► Backend::act    (certificate or bearer token)
-//!   regent proxy   ── POST /proxy/…                         ──► ProxyBackend    (the same, and only over TLS)
+//!   regent proxy   ── POST /proxy/…                         ──► ProxyBackend    (credentials, and only over TLS)
 //!   Prometheus     ── GET /metrics                          ──► text
 //! ```
 //!
 //! Changes, [`Diagnostics`] and the messages in a status need credentials. TLS and plain HTTP share the port.
 //!
-//! The health paths are answered from memory: no query, no lock held across an await, so that a load balancer learns of a change
-//! at its next check.
+//! Health checks are answered from memory, without a query or a lock held across an await. A load balancer therefore learns of a
+//! change at its next check.
 
 mod actions;
 mod audience;

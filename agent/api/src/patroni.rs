@@ -11,7 +11,7 @@ use crate::backend::ServerFacts;
 use crate::health::{is_primary, is_replica};
 
 /// The JSON of `/patroni` and of every health path; Regent's own fields are under `regent`.
-pub(crate) fn member(member: &MemberView, cluster: &ClusterView, facts: &ServerFacts) -> Value {
+pub(crate) fn member_json(member: &MemberView, cluster: &ClusterView, facts: &ServerFacts) -> Value {
     let primary = is_primary(member, cluster);
     let mut body = json!({
         "state": state(member.server),
@@ -49,7 +49,7 @@ pub(crate) fn member(member: &MemberView, cluster: &ClusterView, facts: &ServerF
 
 /// The JSON of `/cluster`: the view, `scope` and `pause`, and in each member Patroni's `state`, `api_url`, `host`, `port` and
 /// `timeline`. `role` and `lag` are Regent's: the role is `primary` where Patroni says `leader`, an unknown lag is null.
-fn cluster(view: &ClusterView) -> Value {
+fn cluster_json(view: &ClusterView) -> Value {
     let mut body = json!(view);
     body["serving"] = json!(Serving::of(view));
     body["scope"] = json!(view.name);
@@ -78,7 +78,7 @@ pub(crate) fn cluster_with_history(mut view: ClusterView) -> impl serde::Seriali
         history: Vec<HistoryEntry>,
     }
     let history = std::mem::take(&mut view.history);
-    let mut status = cluster(&view);
+    let mut status = cluster_json(&view);
     status.as_object_mut().map(|fields| fields.remove("history"));
     ClusterWithHistory { status, history }
 }

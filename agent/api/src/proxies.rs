@@ -8,16 +8,19 @@ use serde::Serialize;
 use crate::ActError;
 
 /// The agent, as proxies see it. Any call may be cancelled.
+#[regent_compat::released_names]
 #[async_trait]
 pub trait ProxyBackend: Send + Sync {
-    /// Registers a proxy, and waits for a view that it does not have.
+    /// Registers a proxy, and long-polls until the cluster view differs from the one that the proxy has.
     async fn watch(&self, watch: Watch) -> Result<View, ActError>;
 
-    /// Takes an answer to a drain or survey. A late one is ignored.
-    fn report(&self, report: Report);
+    /// Records a proxy's reply to a request to hold (drain) or list (survey) its sessions. A late reply is ignored.
+    #[released_as(report)]
+    fn record_report(&self, report: Report);
 
-    /// The account's verifier that matches the proof.
-    async fn login(&self, login: Login) -> Result<Option<Verifier>, ActError>;
+    /// Returns the account's stored password verifier if the client's login proof matches it.
+    #[released_as(login)]
+    async fn verify_login(&self, login: Login) -> Result<Option<Verifier>, ActError>;
 
     /// The user variables on the agent's own server.
     async fn user_variables(&self) -> Result<UserVariables, ActError>;
@@ -28,22 +31,24 @@ pub trait ProxyBackend: Send + Sync {
     }
 
     /// Issues a certificate for a proxy.
-    async fn certificate(&self, request: CertificateRequest) -> Result<Certificate, ActError>;
+    #[released_as(certificate)]
+    async fn issue_certificate(&self, request: CertificateRequest) -> Result<Certificate, ActError>;
 
     /// Asks every registered proxy which sessions a switchover would close.
-    async fn survey(&self) -> Vec<ProxySessions>;
+    #[released_as(survey)]
+    async fn survey_sessions(&self) -> Vec<ProxySessions>;
 }
 
-/// One proxy in the reply to a dry run.
+/// One proxy's sessions, in the reply to a switchover dry run.
 #[derive(Clone, Debug, Serialize)]
 pub struct ProxySessions {
     pub name: String,
-    /// If false, nothing is known about its sessions.
+    /// Whether the proxy replied. If not, nothing is known about its sessions.
     pub answered: bool,
-    /// See [`Report::sessions`].
+    /// The number of sessions on the proxy.
     pub sessions: u64,
-    /// See [`Report::unmovable`].
+    /// The number of sessions that a switchover would close.
     pub unmovable: u64,
-    /// See [`Report::listed`].
+    /// A truncated list of the sessions that a switchover would close. See [`Report::listed`].
     pub listed: Vec<UnmovableSession>,
 }

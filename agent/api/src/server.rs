@@ -26,7 +26,7 @@ use crate::metrics::{Metrics, PortMetrics};
 use crate::proxies::ProxyBackend;
 
 /// Pause after a failed accept (no file descriptors left).
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How long a shutdown waits for running requests.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The listen backlog. The kernel may cap it.
@@ -47,7 +47,7 @@ pub struct ApiOptions {
     /// The maximum number of connections per client address.
     pub max_each: usize,
     pub first_byte_timeout: Duration,
-    /// Includes the idle time of a keep-alive connection.
+    /// The timeout for a request's headers, including the preceding idle time of a keep-alive connection.
     pub header_timeout: Duration,
     pub handshake_timeout: Duration,
     pub request_timeout: Duration,
@@ -69,12 +69,12 @@ pub struct Api {
     task: JoinHandle<()>,
 }
 
-/// What a cluster member adds to the API.
+/// The API features that an agent has only after joining a cluster.
 #[derive(Clone, Default)]
 pub struct MemberServices {
     /// The file of named tokens, read at each request.
     pub named_tokens_file: Option<PathBuf>,
-    /// Where requests are recorded.
+    /// Records requests in the journal, and serves the data that need authentication.
     pub diagnostics: Option<Arc<dyn Diagnostics>>,
     /// Tokens with the role `proxy`, one on each line, read at each request. The file need not exist.
     pub proxy_token_file: Option<PathBuf>,
@@ -83,7 +83,7 @@ pub struct MemberServices {
 }
 
 impl ApiOptions {
-    /// Plain HTTP at `listen`, no changes without a token.
+    /// Defaults for plain HTTP at `listen`. Changes are refused until a token file or TLS is set.
     #[must_use]
     pub fn new(listen: SocketAddr) -> Self {
         Self {
@@ -126,11 +126,11 @@ impl Api {
         let handler =
             Arc::new(Handler { backend, diagnostics, proxies, metrics, auth, request_timeout: options.request_timeout });
         tracing::info!(%address, tls = options.tls.is_some(), "API listens");
-        let task = tokio::spawn(accept(listener, options, handler, port, stopped));
+        let task = tokio::spawn(accept_loop(listener, options, handler, port, stopped));
         Ok(Self { address, stop, task })
     }
 
-    /// Its address, with the number that the kernel chose for port 0.
+    /// The listening address. If port 0 was requested, it has the port that the kernel chose.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
@@ -152,7 +152,7 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-async fn accept(
+async fn accept_loop(
     listener: TcpListener,
     options: ApiOptions,
     handler: Arc<Handler>,
@@ -174,7 +174,7 @@ async fn accept(
             Ok((stream, address)) => (stream, address.ip()),
             Err(error) => {
                 tracing::warn!(%error, "accept failed");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };
@@ -185,7 +185,7 @@ async fn accept(
         };
         let has_evicted = slot.crowded;
         let connection = Connection {
-            from,
+            client_ip: from,
             slot,
             handler: Arc::clone(&handler),
             options: Arc::clone(&options),

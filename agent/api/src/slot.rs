@@ -1,4 +1,5 @@
-//! A connection's slot. An authenticated proxy moves to a separate limit, so that long polls cannot crowd out health checks.
+//! A connection's slot under the connection limit. An authenticated proxy moves to a separate limit, so that its long polls
+//! cannot displace health checks.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -8,24 +9,24 @@ use regent_connlimit::{Limiter, Slot};
 use tokio::sync::watch;
 
 pub(crate) struct MovableSlot {
-    from: IpAddr,
+    client_ip: IpAddr,
     slot: watch::Sender<Arc<Slot>>,
     moved: AtomicBool,
 }
 
 impl MovableSlot {
-    pub(crate) fn new(from: IpAddr, slot: Slot) -> Self {
-        Self { from, slot: watch::Sender::new(Arc::new(slot)), moved: AtomicBool::new(false) }
+    pub(crate) fn new(client_ip: IpAddr, slot: Slot) -> Self {
+        Self { client_ip, slot: watch::Sender::new(Arc::new(slot)), moved: AtomicBool::new(false) }
     }
 
     pub(crate) fn current(&self) -> Arc<Slot> {
         Arc::clone(&self.slot.borrow())
     }
 
-    /// Exchanges the first slot for an active one of `limiter`. Returns false if that is full.
+    /// Replaces the initial slot with an active slot of `limiter`. Returns false if `limiter` is full.
     pub(crate) fn move_to(&self, limiter: &Arc<Limiter>) -> bool {
         if !self.moved.load(Ordering::Relaxed) {
-            let Some(slot) = limiter.acquire(self.from).filter(Slot::try_set_active) else { return false };
+            let Some(slot) = limiter.acquire(self.client_ip).filter(Slot::try_set_active) else { return false };
             self.slot.send_replace(Arc::new(slot));
             self.moved.store(true, Ordering::Relaxed);
         }

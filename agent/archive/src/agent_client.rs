@@ -43,7 +43,7 @@ impl Agent {
         self.get("/config").await
     }
 
-    /// The backup status from that member's archiver.
+    /// The backup status from the archiver of this agent's member.
     ///
     /// # Errors
     ///

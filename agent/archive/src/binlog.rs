@@ -52,15 +52,15 @@ mod kind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TxnStart {
     pub(crate) gtid: Gtid,
-    /// The time that the event states. A session can set it; see [`crate::write_times`].
-    pub(crate) at: Timestamp,
-    /// Where it begins in its file.
+    /// The timestamp in the GTID event. A session can override it; see [`crate::write_times`].
+    pub(crate) timestamp: Timestamp,
+    /// The transaction's offset in its binlog file.
     pub(crate) offset: u64,
 }
 
 /// Why a scan stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stop {
+pub(crate) enum StopReason {
     /// There are no more bytes, or only the beginning of an event.
     EndOfInput,
     /// The caller rejected the next transaction.
@@ -80,8 +80,8 @@ pub(crate) struct Scanner {
     /// All complete transactions so far.
     position: Position,
     /// The newest complete transaction that was scanned.
-    last: Option<TxnStart>,
-    open: Option<OpenTxn>,
+    last_txn: Option<TxnStart>,
+    open_txn: Option<OpenTxn>,
 }
 
 #[derive(Clone, Debug)]
@@ -90,14 +90,14 @@ struct OpenTxn {
 
     /// A single autocommitted statement (MariaDB).
     is_standalone: bool,
-    /// The scan has reached its last event.
+    /// The scan has reached the transaction's last event.
     has_ended: bool,
 }
 
 impl Scanner {
     /// Starts at the beginning of a file, with `position` already applied.
     pub(crate) fn new(engine: EngineKind, position: Position) -> Self {
-        Self { engine, offset: 0, remaining: 0, checksum_len: 4, position, last: None, open: None }
+        Self { engine, offset: 0, remaining: 0, checksum_len: 4, position, last_txn: None, open_txn: None }
     }
 
     /// Offset of the next byte in the current file.
@@ -111,42 +111,46 @@ impl Scanner {
     }
 
     /// The newest complete transaction since the previous call.
-    pub(crate) fn take_last(&mut self) -> Option<TxnStart> {
-        self.last.take()
+    pub(crate) fn take_last_txn(&mut self) -> Option<TxnStart> {
+        self.last_txn.take()
     }
 
     /// The transaction that has begun and not ended, and its offset.
     pub(crate) fn open_txn(&self) -> Option<(&Gtid, u64)> {
-        self.open.as_ref().map(|open| (&open.start.gtid, open.start.offset))
+        self.open_txn.as_ref().map(|open| (&open.start.gtid, open.start.offset))
     }
 
     pub(crate) fn is_between_transactions(&self) -> bool {
-        self.remaining == 0 && self.open.is_none()
+        self.remaining == 0 && self.open_txn.is_none()
     }
 
     pub(crate) fn next_file(&mut self) {
-        (self.offset, self.remaining, self.open) = (0, 0, None);
+        (self.offset, self.remaining, self.open_txn) = (0, 0, None);
     }
 
     /// Closes the open transaction. Call it when the server will write no more of that transaction.
     pub(crate) fn finish_txn(&mut self) {
-        // MariaDB reports a transaction in its position while it is still writing it.
+        // MariaDB reports a transaction in its position while still writing it, so close it only after its last event.
         let is_complete = |open: &OpenTxn| open.has_ended || self.engine != EngineKind::Mariadb;
-        if self.remaining == 0 && self.open.as_ref().is_some_and(is_complete) {
+        if self.remaining == 0 && self.open_txn.as_ref().is_some_and(is_complete) {
             self.close_txn();
         }
     }
 
     fn close_txn(&mut self) {
-        if let Some(open) = self.open.take() {
+        if let Some(open) = self.open_txn.take() {
             open.start.gtid.add_to(&mut self.position);
-            self.last = Some(open.start);
+            self.last_txn = Some(open.start);
         }
     }
 
     /// Scans the next `bytes` and returns how many were consumed. These hold only transactions that passed `accept`, the last of
     /// which may be incomplete.
-    pub(crate) fn scan(&mut self, bytes: &[u8], accept: &mut dyn FnMut(&TxnStart) -> bool) -> Result<(usize, Stop), String> {
+    pub(crate) fn scan(
+        &mut self,
+        bytes: &[u8],
+        accept: &mut dyn FnMut(&TxnStart) -> bool,
+    ) -> Result<(usize, StopReason), String> {
         let mut consumed = 0;
         loop {
             let input = &bytes[consumed..];
@@ -156,13 +160,13 @@ impl Scanner {
                 self.offset += count as u64;
                 self.remaining -= count as u64;
                 if self.remaining > 0 {
-                    return Ok((consumed, Stop::EndOfInput));
+                    return Ok((consumed, StopReason::EndOfInput));
                 }
                 continue;
             }
             if self.offset == 0 {
                 if input.len() < MAGIC.len() {
-                    return Ok((consumed, Stop::EndOfInput));
+                    return Ok((consumed, StopReason::EndOfInput));
                 }
                 if input[..4] != *MAGIC {
                     return Err(
@@ -173,21 +177,21 @@ impl Scanner {
                 continue;
             }
             let Some(Header { kind, length: size, .. }) = input.first_chunk().map(Header::parse) else {
-                return Ok((consumed, Stop::EndOfInput));
+                return Ok((consumed, StopReason::EndOfInput));
             };
             let length = usize::try_from(size).unwrap_or(usize::MAX);
             if length < HEADER {
                 return Err(format!("it is damaged at offset {}", self.offset));
             }
             if self.is_decoded(kind, length) && input.len() < length {
-                return Ok((consumed, Stop::EndOfInput));
+                return Ok((consumed, StopReason::EndOfInput));
             }
             let start = self.on_event(kind, &input[..length.min(input.len())])?;
             if let Some((start, is_standalone)) = start {
                 if !accept(&start) {
-                    return Ok((consumed, Stop::Rejected));
+                    return Ok((consumed, StopReason::Rejected));
                 }
-                self.open = Some(OpenTxn { start, is_standalone, has_ended: false });
+                self.open_txn = Some(OpenTxn { start, is_standalone, has_ended: false });
             }
             self.remaining = size;
         }
@@ -210,13 +214,13 @@ impl Scanner {
                 let (gtid, micros) =
                     if kind == kind::GTID { untagged_gtid(event) } else { tagged_gtid(event) }.ok_or_else(damaged)?;
                 let at = i64::try_from(micros).ok().and_then(|micros| Timestamp::from_microsecond(micros).ok());
-                return Ok(Some((TxnStart { gtid, at: at.ok_or_else(damaged)?, offset }, false)));
+                return Ok(Some((TxnStart { gtid, timestamp: at.ok_or_else(damaged)?, offset }, false)));
             }
             kind::MARIADB_GTID => {
                 self.close_txn();
                 let (gtid, flags) = mariadb_gtid(event).ok_or_else(damaged)?;
                 let at = Timestamp::from_second(uint_at(event, 0, 4).unwrap_or(0).cast_signed()).map_err(|_| damaged())?;
-                return Ok(Some((TxnStart { gtid, at, offset }, flags & 1 == 1)));
+                return Ok(Some((TxnStart { gtid, timestamp: at, offset }, flags & 1 == 1)));
             }
             kind::PREVIOUS_GTIDS => {
                 self.position = merge(&self.position, &Position::Mysql(previous_gtids(event).ok_or_else(damaged)?))
@@ -238,12 +242,12 @@ impl Scanner {
                 let is_last = match kind {
                     kind::XID | kind::XA_PREPARE => true,
                     kind::QUERY => {
-                        self.open.as_ref().is_some_and(|open| open.is_standalone) || ends_txn(event, self.checksum_len)
+                        self.open_txn.as_ref().is_some_and(|open| open.is_standalone) || ends_txn(event, self.checksum_len)
                     }
-                    kind::LOAD | kind::MARIADB_QUERY_COMPRESSED => self.open.as_ref().is_some_and(|open| open.is_standalone),
+                    kind::LOAD | kind::MARIADB_QUERY_COMPRESSED => self.open_txn.as_ref().is_some_and(|open| open.is_standalone),
                     _ => false,
                 };
-                if let Some(open) = &mut self.open {
+                if let Some(open) = &mut self.open_txn {
                     open.has_ended |= is_last;
                 }
             }

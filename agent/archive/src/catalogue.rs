@@ -1,4 +1,5 @@
-//! The catalog of a backup repository, and the points in time that it can restore. Pure.
+//! The catalog of a backup repository, and the points in time that it can restore. Does no I/O. A piece is one archived chunk of
+//! WAL or binlog, an epoch is one primary's term, and the lineage is the pieces that no failover discarded.
 //!
 //! ```text
 //!   base A ├──────────────────────────────────┤ a span: the archive continues from the base backup without a gap
@@ -45,18 +46,19 @@ pub struct Catalogue {
     /// The pieces that survived every failover, oldest first.
     lineage: Vec<Piece>,
     epochs: BTreeMap<EpochId, EpochStart>,
-    /// What an epoch has beyond this was discarded by a failover.
+    /// Each epoch's end position. A failover discarded whatever the epoch archived beyond it.
     epoch_ends: BTreeMap<EpochId, Position>,
     /// Indexes of the pieces that do not continue their predecessor.
-    breaks: Vec<usize>,
-    /// Only within an [`crate::Outline`]: the pieces omitted before an index, and each piece's index in the full lineage.
+    gap_indexes: Vec<usize>,
+    /// Only in a sparse catalog ([`crate::Outline`]): the unloaded pieces before each index of `lineage`.
     omitted: BTreeMap<usize, Omitted>,
+    /// Only in a sparse catalog: each loaded piece's index in the full lineage.
     full_indexes: Vec<usize>,
     pub(crate) damage: Vec<Damage>,
     /// The base backups that no restore can start from, and why.
     pub(crate) unusable: BTreeMap<BaseId, String>,
     /// Indexes of the pieces whose header is known, but whose bytes are damaged.
-    unreadable: BTreeSet<usize>,
+    unreadable_pieces: BTreeSet<usize>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,13 +78,13 @@ pub struct Plan {
     pub base: BaseId,
     /// The position of the base backup.
     pub position: Position,
-    /// The pieces to replay, oldest first. The first ones may predate the backup, because log files are restored whole.
+    /// The WAL or binlog chunks to replay, oldest first. The first may predate the backup, because log files are restored whole.
     pub pieces: Vec<Piece>,
     /// The end position of each superseded epoch. A failover discarded anything beyond it.
     pub cuts: BTreeMap<EpochId, Position>,
     /// The recovery target.
     pub wish: RecoveryTarget,
-    /// The minimum position after the restore. The exact one is known once the pieces are read: [`crate::Log::reaches`].
+    /// The minimum position after the restore. The exact position is known once the pieces are read: [`crate::Log::reaches`].
     pub reaches: Position,
 }
 
@@ -151,12 +153,14 @@ impl Catalogue {
         }
         lineage.reverse();
         let empty = Self { bases, epochs, epoch_ends, ..Self::default() };
-        Self { lineage: lineage.into_iter().map(|piece| empty.trim(piece)).collect(), ..empty }.with_breaks()
+        Self { lineage: lineage.into_iter().map(|piece| empty.trim_to_epoch_end(piece)).collect(), ..empty }.with_gap_indexes()
     }
 
-    fn with_breaks(self) -> Self {
+    fn with_gap_indexes(self) -> Self {
         Self {
-            breaks: (0..self.lineage.len()).filter(|index| !matches!(self.continuity(*index), Continuity::Continues)).collect(),
+            gap_indexes: (0..self.lineage.len())
+                .filter(|index| !matches!(self.continuity(*index), Continuity::Continues))
+                .collect(),
             ..self
         }
     }
@@ -197,7 +201,7 @@ impl Catalogue {
         !self.unusable.contains_key(&base.id) && !self.coverage(base).diverged
     }
 
-    /// Whether another copy of the cluster took the backup, or it holds more of its epoch than the next primary did.
+    /// Whether another copy of the cluster took the backup, or it has transactions that the next primary lacked.
     fn is_foreign(&self, Manifest { promotion, position, .. }: &Manifest) -> bool {
         let Some(promotion) = promotion else { return false };
         let promoted_ms = self.epochs.get(&promotion.epoch_id).and_then(|start| start.promoted_ms);
@@ -226,9 +230,9 @@ impl Catalogue {
     }
 
     /// The first piece that must be retained to roll this backup forward.
-    pub(crate) fn first_needed(&self, base: &BaseBackup) -> Option<&Piece> {
+    pub(crate) fn first_needed_piece(&self, base: &BaseBackup) -> Option<&Piece> {
         let coverage = self.coverage(base);
-        // The preceding piece proves that there is no gap.
+        // Also retain the preceding piece, which proves that there is no gap.
         self.lineage.get(self.restart_point(coverage.first).min(coverage.first.saturating_sub(1)))
     }
 
@@ -325,10 +329,10 @@ impl Catalogue {
     fn plan_before(&self, text: &str, target: &RecoveryTarget) -> Result<Plan, Refusal> {
         let refuse = |why: String| Refusal { why, before: None, after: None };
         let txn = TargetTxn::parse(text, &self.bases[0].manifest.position).map_err(refuse)?;
-        let Some(index) = self.find(&txn) else {
+        let Some(index) = self.find_txn_piece(&txn) else {
             return Err(refuse(Reason::TargetOutOfRange.tag(format!("the archive has no transaction {text}"))));
         };
-        // A base backup taken within that piece may already contain the transaction.
+        // A base backup taken within the target's piece may already contain the transaction, so check each backup's position.
         let fits = |(base, coverage): &(&BaseBackup, Coverage)| {
             !txn.is_in_backup(&base.manifest.position) && coverage.first <= index && index < coverage.end
         };
@@ -345,7 +349,7 @@ impl Catalogue {
     }
 
     /// Index of the piece in which the transaction ended.
-    fn find(&self, txn: &TargetTxn) -> Option<usize> {
+    fn find_txn_piece(&self, txn: &TargetTxn) -> Option<usize> {
         let index = match txn {
             TargetTxn::Xid(id) => {
                 return self
@@ -379,13 +383,13 @@ impl Catalogue {
     }
 
     /// The first piece with transactions that the backup lacks.
-    fn first_new(&self, base: &BaseBackup) -> sparse::SearchResult {
+    fn first_new_piece(&self, base: &BaseBackup) -> sparse::SearchResult {
         self.search(|piece| has_reached(&base.manifest.position, &self.end_position(piece)))
     }
 
     fn coverage(&self, base: &BaseBackup) -> Coverage {
         let Manifest { position, at, .. } = &base.manifest;
-        let first = self.first_new(base).index;
+        let first = self.first_new_piece(base).index;
         let (diverged, continues) = match self.lineage.get(first).map(|piece| (piece, self.continuity(first))) {
             None | Some((_, Continuity::Gap)) => (false, false),
             Some((piece, Continuity::Restarts(after))) if !has_reached(position, &self.with_ancestors(piece, after.clone())) => {
@@ -397,15 +401,15 @@ impl Catalogue {
                 (!on_lineage, on_lineage)
             }
         };
-        let start = self.first_read(first);
-        // The first new transaction began in an earlier piece, and a part of it is missing.
-        let is_torn = self.breaks.iter().any(|hole| (start + 1..=first).contains(hole)) && self.lineage[start].standalone;
+        let start = self.first_downloaded_piece(first);
+        // Whether the first transaction after the backup began in an earlier piece, and a part of it is missing.
+        let is_torn = self.gap_indexes.iter().any(|hole| (start + 1..=first).contains(hole)) && self.lineage[start].standalone;
         let end = if continues && !is_torn {
-            self.breaks.iter().copied().find(|end| *end > first).unwrap_or(self.lineage.len())
+            self.gap_indexes.iter().copied().find(|end| *end > first).unwrap_or(self.lineage.len())
         } else {
             first
         };
-        let end = self.unreadable.range(start..end).next().map_or(end, |damaged| first.max(*damaged));
+        let end = self.unreadable_pieces.range(start..end).next().map_or(end, |damaged| first.max(*damaged));
         let diverged = diverged || self.is_foreign(&base.manifest);
         let to = end.checked_sub(1).map_or(*at, |last| self.lineage[last].complete.max(*at));
         Coverage { first, end, span: Span { from: *at, to }, diverged }
@@ -417,8 +421,8 @@ impl Catalogue {
         self.lineage[..=first].iter().rposition(|piece| piece.standalone || piece.starts_file(file)).unwrap_or(first)
     }
 
-    /// The first piece that a restore downloads. A PostgreSQL backup has the earlier part of the segment.
-    fn first_read(&self, first: usize) -> usize {
+    /// The first piece that a restore downloads. PostgreSQL needs none before `first`: its backup has the start of that segment.
+    fn first_downloaded_piece(&self, first: usize) -> usize {
         if self.is_wal() { first } else { self.restart_point(first) }
     }
 
@@ -426,7 +430,7 @@ impl Catalogue {
         self.lineage.first().is_some_and(|piece| matches!(piece.reaches, Position::Postgres(_)))
     }
 
-    /// Log files are restored whole: if the first piece starts in the middle of a file, earlier pieces are needed too.
+    /// The piece that begins the log file which piece `first` continues. It is needed because log files are restored whole.
     pub(crate) fn file_start(&self, first: usize) -> usize {
         let Some(file) = self.continued_file(first) else { return first };
         self.lineage[..first].iter().rposition(|piece| piece.starts_file(file)).unwrap_or(first)
@@ -463,8 +467,8 @@ impl Catalogue {
 }
 
 impl Plan {
-    /// Its pieces without those that a PostgreSQL base backup makes unnecessary.
-    pub(crate) fn needed(&self) -> &[Piece] {
+    /// The plan's pieces, except those whose WAL a PostgreSQL base backup already contains.
+    pub(crate) fn needed_pieces(&self) -> &[Piece] {
         let is_in_base = |piece: &&Piece| match (&piece.reaches, &self.position) {
             (Position::Postgres(piece), Position::Postgres(base)) => piece.lsn <= base.lsn && piece.timeline <= base.timeline,
             _ => false,
@@ -473,7 +477,7 @@ impl Plan {
     }
 
     pub(crate) fn reads_any(&self, pieces: &RangeInclusive<PieceId>) -> bool {
-        let ends = self.needed().first().zip(self.needed().last());
+        let ends = self.needed_pieces().first().zip(self.needed_pieces().last());
         ends.is_some_and(|(first, last)| first.id() <= *pieces.end() && *pieces.start() <= last.id())
     }
 }

@@ -11,7 +11,7 @@ use crate::catalogue::PieceId;
 use crate::error::Error;
 use crate::layout::{BaseId, name};
 
-pub(crate) const MISSING: &str = "it is missing";
+pub(crate) const MISSING_REASON: &str = "it is missing";
 /// The most objects that one message names.
 const LISTED_MAX: usize = 3;
 
@@ -20,14 +20,14 @@ const LISTED_MAX: usize = 3;
 #[serde(default)]
 #[non_exhaustive]
 pub struct Damage {
-    /// Its name within its backup history.
+    /// The object's name within its backup history.
     pub object: String,
-    /// For a run of WAL or binlog objects: the number of the last one.
+    /// If consecutive WAL or binlog objects are damaged: the number of the last object.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub through: Option<u64>,
     #[serde(rename = "why")]
     pub reason: String,
-    /// Every restore works without it.
+    /// No restore needs this object.
     pub harmless: bool,
     /// An operator has accepted the loss.
     #[serde(skip_serializing_if = "Not::not")]
@@ -43,9 +43,9 @@ impl Damage {
 
     /// `None` if the error is not about one object, such as an outage.
     #[must_use]
-    pub fn of(error: &Error) -> Option<Self> {
+    pub fn from_error(error: &Error) -> Option<Self> {
         match error {
-            Error::Missing { name, .. } => Some(Self::new(name, MISSING)),
+            Error::Missing { name, .. } => Some(Self::new(name, MISSING_REASON)),
             Error::Damaged { name, why: reason } => Some(Self::new(name, reason)),
             _ => None,
         }
@@ -74,26 +74,26 @@ impl Damage {
         }
     }
 
-    /// Whether `recorded` has this damage, to the same extent, as acknowledged.
+    /// Whether `recorded` has an acknowledged entry that covers all of this damage.
     #[must_use]
     pub fn is_acknowledged_in(&self, recorded: &[Self]) -> bool {
         recorded.iter().any(|known| known.acknowledged && known.object == self.object && known.through >= self.through)
     }
 
-    /// The base backup that it is a part of.
+    /// The base backup that the object belongs to.
     #[must_use]
     pub fn base(&self) -> Option<BaseId> {
         base_of(&self.object)
     }
 
-    /// Whether it belongs to a base backup or to the archive, so that another plan may do without it.
+    /// Whether the object is part of a base backup or the log archive, so that another restore plan may avoid it.
     #[must_use]
     pub fn is_data(&self) -> bool {
         self.base().is_some() || self.pieces().is_some()
     }
 
-    /// The backup whose part or checksums it is. Reading the catalog does not touch these.
-    pub(crate) fn contents_of(&self) -> Option<BaseId> {
+    /// The base backup, if the object is one of its data parts or its checksum file. Reading the catalog touches neither.
+    pub(crate) fn base_of_contents(&self) -> Option<BaseId> {
         self.base().filter(|base| self.part().is_some() || self.object == name::checksums(base))
     }
 
@@ -101,6 +101,7 @@ impl Damage {
         Some((self.base()?, self.object.rsplit_once("/part/")?.1.parse().ok()?))
     }
 
+    /// The range of damaged pieces (archived WAL or binlog chunks), if the object is a piece.
     pub(crate) fn pieces(&self) -> Option<RangeInclusive<PieceId>> {
         let (epoch, first) = self.piece_id_in(name::LOG)?;
         Some((epoch, first)..=(epoch, self.through.unwrap_or(first)))

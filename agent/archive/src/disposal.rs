@@ -1,4 +1,5 @@
-//! The disposal deadline: decides what is too old to exist. Unlike retention, it does not spare the last backup. Pure.
+//! Selects the backups and pieces (archived WAL or binlog chunks) that exceed the maximum age. Unlike retention, this does not
+//! spare the last backup. Does no I/O.
 
 use jiff::Timestamp;
 
@@ -14,16 +15,16 @@ pub fn due(catalogue: &Catalogue, names: &[BaseId], cutoff: Timestamp, is_archiv
     // An incremental backup is as old as the oldest backup that it needs.
     let chains = Chains::new(catalogue.bases());
     let is_old = |id: &&BaseId| {
-        id.time().is_some_and(|started| chains.of(id).map(|base| base.manifest.at).min().unwrap_or(started) < cutoff)
+        id.time().is_some_and(|started| chains.chain_of(id).map(|base| base.manifest.at).min().unwrap_or(started) < cutoff)
     };
     let bases: Vec<BaseId> = names.iter().filter(is_old).cloned().collect();
     let remaining: Vec<&BaseBackup> = catalogue.bases().iter().filter(|base| !bases.contains(&base.id)).collect();
     let lineage = catalogue.lineage();
     let continued = lineage.len().checked_sub(1).filter(|_| is_archiving || !remaining.is_empty());
-    let log_before = match first_since(lineage, cutoff).or(continued) {
-        // A future base backup also needs a piece from which the archive can be read.
+    let log_before = match first_piece_since(lineage, cutoff).or(continued) {
+        // Also keep the nearest piece at which a replay can start, because a future base backup needs it.
         Some(first) => {
-            let needed = remaining.iter().filter_map(|base| catalogue.first_needed(base));
+            let needed = remaining.iter().filter_map(|base| catalogue.first_needed_piece(base));
             needed.chain(lineage.get(catalogue.restart_point(first))).map(|piece| (piece.reign, piece.number)).min()
         }
         None => lineage.last().map(|last| (last.reign, last.number + 1)),
@@ -31,9 +32,9 @@ pub fn due(catalogue: &Catalogue, names: &[BaseId], cutoff: Timestamp, is_archiv
     Expired { bases, log_before }
 }
 
-pub(crate) fn first_since(lineage: &[Piece], cutoff: Timestamp) -> Option<usize> {
+pub(crate) fn first_piece_since(lineage: &[Piece], cutoff: Timestamp) -> Option<usize> {
     let first = lineage.iter().position(|piece| piece.complete >= cutoff)?;
-    // The pieces of a backlog repeat the time of the piece before them, although their transactions are newer.
+    // Also include a preceding backlog: its pieces repeat an older piece's time, although their transactions are newer.
     Some(first - lineage[..first].windows(2).rev().take_while(|pair| pair[0].complete == pair[1].complete).count())
 }
 
@@ -46,7 +47,7 @@ mod tests {
     use super::*;
     use crate::layout::{EpochId, Extent, Manifest};
 
-    fn at(second: i64) -> Timestamp {
+    fn timestamp(second: i64) -> Timestamp {
         Timestamp::from_second(second).unwrap()
     }
 
@@ -54,14 +55,14 @@ mod tests {
     fn first_kept(pieces: &[(i64, u64)], is_archiving: bool) -> u64 {
         let piece = |(number, &(second, offset)): (u64, &(i64, u64))| -> Piece {
             let header = serde_json::json!({
-                "reign": EpochId::default(), "number": number, "complete": at(second),
+                "reign": EpochId::default(), "number": number, "complete": timestamp(second),
                 "extents": [Extent { file: "binlog".to_owned(), offset, bytes: 1 }],
                 "reaches": Position::empty(EngineKind::Mysql),
             });
             serde_json::from_value(header).unwrap()
         };
         let log = BTreeMap::from([(EpochId::default(), (1..).zip(pieces).map(piece).collect())]);
-        due(&Catalogue::new(Vec::new(), log, BTreeMap::new()), &[], at(100), is_archiving).log_before.unwrap().1
+        due(&Catalogue::new(Vec::new(), log, BTreeMap::new()), &[], timestamp(100), is_archiving).log_before.unwrap().1
     }
 
     #[test]
@@ -71,19 +72,19 @@ mod tests {
     }
 
     #[test]
-    fn backlog_is_dated_by_its_last_piece() {
+    fn log_backlog_is_retained_if_its_last_chunk_is_recent() {
         assert_eq!(first_kept(&[(1, 0), (2, 0), (2, 0), (2, 0), (150, 0)], false), 3);
     }
 
     #[test]
-    fn old_backups_and_uploads_are_due_and_foreign_names_are_not() {
+    fn old_backups_and_unfinished_uploads_expire_but_names_not_from_regent_do_not() {
         let base = |second| {
-            let manifest = Manifest::new(EngineKind::Mysql, Position::empty(EngineKind::Mysql), at(second));
-            BaseBackup { id: BaseId::new(at(second), 1), manifest, verified: None }
+            let manifest = Manifest::new(EngineKind::Mysql, Position::empty(EngineKind::Mysql), timestamp(second));
+            BaseBackup { id: BaseId::new(timestamp(second), 1), manifest, verified: None }
         };
         let catalogue = Catalogue::new(vec![base(99), base(100)], BTreeMap::new(), BTreeMap::new());
         let mut names = [98, 99, 100, 101].map(|second| base(second).id).to_vec();
         names.extend(["0-mine", "19700101T000001Z-00000001-copy"].map(|name| name.parse::<BaseId>().unwrap()));
-        assert_eq!(due(&catalogue, &names, at(100), true).bases, names[..2]);
+        assert_eq!(due(&catalogue, &names, timestamp(100), true).bases, names[..2]);
     }
 }

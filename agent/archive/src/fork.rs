@@ -5,21 +5,22 @@
 //!   <id>-fork-<random>             └ ▪▪▪▪▪   the copy that finds those objects starts its own, and reads the older part here
 //! ```
 //!
-//! Regent cannot know which copy is production. Both report the fork, and restores need a named history, until an operator keeps one.
+//! Regent cannot know which copy is production. Until an operator chooses a fork to keep, both copies report the fork, and
+//! restores must name a history.
 
 use serde::{Deserialize, Serialize};
 
 use crate::layout::EpochId;
 
-const INFIX: &str = "-fork-";
+const FORK_INFIX: &str = "-fork-";
 
-/// One promotion of a primary. Copies of a cluster repeat each other's epochs, but not the time in their Raft logs.
+/// One promotion of a primary. Copies of a cluster reuse the same epoch numbers, so the time in the Raft log tells them apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Promotion {
     #[serde(rename = "reign")]
     pub epoch_id: EpochId,
-    /// When it was proposed, in ms since 1970.
+    /// When the promotion was proposed, in ms since 1970.
     pub at_ms: u64,
 }
 
@@ -32,7 +33,7 @@ pub struct Fork {
     pub parent: String,
     /// This copy's last WAL or binlog object in the parent history.
     pub last: Option<(EpochId, u64)>,
-    /// The conflict that its archiver found there.
+    /// The conflict that this copy's archiver found in the parent history.
     #[serde(rename = "why")]
     pub reason: String,
     /// The promotion of the primary that detected the fork.
@@ -47,20 +48,20 @@ impl Promotion {
     }
 }
 
-/// The history from which this one and its other forks descend. For a history without forks that is itself.
+/// The ID of the original history from which `history` forked, or `history` itself if it is not a fork.
 #[must_use]
 pub fn root(history: &str) -> &str {
-    history.split_once(INFIX).map_or(history, |(root, _)| root)
+    history.split_once(FORK_INFIX).map_or(history, |(root, _)| root)
 }
 
 /// The ID of a new fork.
 #[must_use]
-pub fn id(history: &str, random: u32) -> String {
-    format!("{}{INFIX}{random:08x}", root(history))
+pub fn new_id(history: &str, random: u32) -> String {
+    format!("{}{FORK_INFIX}{random:08x}", root(history))
 }
 
-/// Whether `id` is a well-formed fork of the history `root`. It becomes part of paths.
+/// Whether `id` is a well-formed fork ID of the history `root`. The check is strict, because IDs become part of paths.
 #[must_use]
 pub fn is_fork_of(id: &str, root: &str) -> bool {
-    id.split_once(INFIX).is_some_and(|(parent, random)| parent == root && u32::from_str_radix(random, 16).is_ok())
+    id.split_once(FORK_INFIX).is_some_and(|(parent, random)| parent == root && u32::from_str_radix(random, 16).is_ok())
 }

@@ -24,7 +24,7 @@ pub fn binary_log(engine: EngineKind, log: &[u8], buffer: usize) -> Result<Posit
 pub fn segment(log: &[u8], buffer: usize) -> u64 {
     let mut scanner = wal::Scanner::new(1 << 20, 0);
     for bytes in log.chunks(buffer) {
-        if scanner.scan(bytes, &mut |_| true) == wal::Stop::End {
+        if scanner.scan(bytes, &mut |_| true) == wal::StopReason::End {
             break;
         }
     }

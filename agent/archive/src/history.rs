@@ -1,4 +1,4 @@
-//! Reads and writes one backup history in the repository.
+//! Reads and writes one backup history: a cluster's base backups, and its archived WAL or binlog chunks (pieces).
 
 pub(crate) mod base;
 mod dispose;
@@ -9,13 +9,13 @@ mod expire;
 mod histories;
 mod incarnation;
 mod key;
+mod known_damage;
 mod log;
 mod outcomes;
 mod outline;
 mod pieces;
 mod scrub;
 mod summaries;
-mod tolerant;
 pub(crate) mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +27,7 @@ use regent_sys::fs;
 use tokio::task::spawn_blocking;
 
 use crate::catalogue::{BaseBackup, Catalogue, PieceId};
-use crate::damage::{Damage, MISSING};
+use crate::damage::{Damage, MISSING_REASON};
 use crate::error::Error;
 use crate::layout::{BaseId, EpochId, EpochStart, Verified, name};
 use crate::paged::chain::restorable;
@@ -50,7 +50,7 @@ const PARALLEL_READS: usize = 32;
 #[derive(Clone, Debug)]
 pub struct BackupHistory {
     pub(crate) repo: Repository,
-    damage: tolerant::KnownDamage,
+    damage: known_damage::KnownDamage,
     /// Set by [`BackupHistory::before_fork`]: later pieces belong to another fork.
     fork_point: Option<PieceId>,
 }
@@ -68,7 +68,7 @@ pub type ProgressFn<'a> = &'a (dyn Fn(Progress) + Send + Sync);
 impl BackupHistory {
     #[must_use]
     pub fn open(repo: &Repository, cluster: &str, id: &str) -> Self {
-        Self::of(repo.subdir(cluster).subdir(id))
+        Self::from_repository(repo.subdir(cluster).subdir(id))
     }
 
     /// Whether new objects are encrypted.
@@ -77,8 +77,8 @@ impl BackupHistory {
         self.repo.key().is_some()
     }
 
-    fn of(repo: Repository) -> Self {
-        Self { repo, damage: tolerant::KnownDamage::default(), fork_point: None }
+    fn from_repository(repo: Repository) -> Self {
+        Self { repo, damage: known_damage::KnownDamage::default(), fork_point: None }
     }
 
     /// Reads the full catalog from object names and headers, so no key is needed. It holds every piece header, which can take
@@ -96,7 +96,7 @@ impl BackupHistory {
         let base = |id: BaseId| async move {
             let manifest = self.find_record(&name::manifest(&id)).await?;
             let verified = self.verification(&id).await?;
-            // Regent deletes the verification before the manifest, and incremental backups before their parents.
+            // A missing manifest is damage if its verification or an incremental child remains, because Regent deletes those first.
             if manifest.is_none() && verified.is_some() {
                 self.note_missing(&name::manifest(&id));
             }
@@ -114,7 +114,7 @@ impl BackupHistory {
 
     fn note_missing(&self, object: &str) {
         if !self.is_damaged(object) {
-            self.note_damage(Damage::new(object, MISSING));
+            self.note_damage(Damage::new(object, MISSING_REASON));
         }
     }
 
@@ -125,7 +125,7 @@ impl BackupHistory {
 
     /// Builds the catalog from these base backups and the archive.
     async fn catalogue_of(&self, bases: Vec<BaseBackup>) -> Result<Catalogue, Error> {
-        let (mut pieces, listed) = (BTreeMap::new(), self.sources().await?);
+        let (mut pieces, listed) = (BTreeMap::new(), self.header_sources().await?);
         for (epoch, sources) in listed {
             let blocks = crate::summary::blocks(&[(epoch, sources)], Vec::new());
             let blocks = blocks.into_iter().map(|block| (epoch, block.sources)).collect();
@@ -134,7 +134,7 @@ impl BackupHistory {
         Ok(Catalogue::new(bases, pieces, self.epochs().await?).with_damage(self.known_damage()))
     }
 
-    /// The epochs that have a record, in order.
+    /// The epochs (primary terms) that have a start record, in order.
     pub(crate) async fn recorded_epochs(&self) -> Result<Vec<EpochId>, Error> {
         let names = self.repo.list(name::EPOCHS, None).await?;
         Ok(names.iter().filter_map(|(name, _)| name.strip_suffix(".json")?.parse().ok()).collect())
@@ -154,7 +154,7 @@ impl BackupHistory {
         if let Some(start) = self.find_record(&name::epoch(epoch)).await? {
             return Ok(Some(start));
         }
-        let Some((_, envelope)) = self.tolerate(self.read_header(epoch, 1).await)? else { return Ok(None) };
+        let Some((_, envelope)) = self.tolerate_unreadable(self.read_header(epoch, 1).await)? else { return Ok(None) };
         self.note_missing(&name::epoch(epoch));
         Ok(envelope.epoch_start)
     }

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::path::Path;
 
-use crate::{Error, Repository, seal};
+use crate::{Error, Repository, object_codec};
 
 /// The journals of all members of one cluster, compressed and encrypted like the backups.
 #[derive(Clone, Debug)]
@@ -19,9 +19,9 @@ impl JournalArchive {
     /// Stores the entries with these sequence numbers. Idempotent.
     pub async fn put(&self, member: &str, seqs: RangeInclusive<u64>, lines: &[u8]) -> Result<(), Error> {
         let name = format!("{}-{}-{member}", seqs.end(), seqs.start());
-        let sealed = seal::seal(lines, self.0.key()).map_err(Error::local("compress", Path::new(&name)))?;
+        let sealed = object_codec::encode(lines, self.0.key()).map_err(Error::local("compress", Path::new(&name)))?;
         match self.0.put(&name, sealed).await {
-            // Encrypting the same entries again gives other bytes.
+            // An existing object counts as success, because encrypting the same entries again gives different bytes.
             Err(Error::Taken { .. }) => Ok(()),
             stored => stored,
         }
@@ -35,7 +35,7 @@ impl JournalArchive {
 
     /// The lines of one object.
     pub async fn get(&self, name: &str) -> Result<Vec<u8>, Error> {
-        seal::open(&self.0.get(name).await?, self.0.key()).map_err(|reason| Error::damaged(name, reason))
+        object_codec::decode(&self.0.get(name).await?, self.0.key()).map_err(|reason| Error::damaged(name, reason))
     }
 
     /// Deletes the objects that end before `seq`.

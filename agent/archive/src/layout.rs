@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 pub use crate::compat::layout::*;
 use crate::fork::{self, Promotion};
 
-/// Identifies one primary's epoch, which has a single writer. Epochs are numbered within a generation. Recovery from quorum loss
-/// starts a new generation, because the lost majority may still be running.
+/// Identifies an epoch: one primary's term, with a single writer to the archive. Epochs are numbered within a generation.
+/// Recovery from quorum loss starts a new generation, because the lost majority may still be running.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct EpochId {
@@ -31,7 +31,7 @@ pub struct HistoryRecord {
     /// The backup history ID, derived from the random cluster ID.
     pub id: String,
     pub engine: EngineKind,
-    /// When its first backup was taken.
+    /// When the history's first backup was taken.
     pub at: Timestamp,
 }
 
@@ -84,7 +84,7 @@ pub struct Manifest {
     /// The promotion of the primary that reached [`Manifest::position`]. Positions alone cannot distinguish cluster copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promotion: Option<Promotion>,
-    /// `backup.at` when it was taken. The default schedule is the empty string.
+    /// The `backup.at` setting when this backup was taken. The default schedule is the empty string.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<String>,
 }
@@ -113,10 +113,11 @@ pub struct EpochStart {
     pub at: Timestamp,
     /// The primary's name.
     pub member: String,
-    /// The last surviving piece before this epoch. `None` where the archive starts or restarts.
+    /// The last piece (archived log chunk) before this epoch that survived the failover. `None` where the archive starts or
+    /// restarts.
     #[serde(default)]
     pub follows: Option<(EpochId, u64)>,
-    /// See [`Promotion::at_ms`].
+    /// When the primary's promotion was proposed, in ms since 1970 ([`Promotion::at_ms`]).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promoted_ms: Option<u64>,
 }
@@ -130,10 +131,10 @@ pub struct Extent {
     pub bytes: u64,
 }
 
-/// The header of one archived WAL or binlog object. The bytes of its extents follow it, in order.
+/// The header of a piece: one archived chunk of WAL or binlog. The bytes of its extents follow the header, in order.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Piece {
-    /// The epoch in which it was archived.
+    /// The epoch in which the piece was archived.
     pub reign: EpochId,
     /// Numbered from 1 within the epoch, without gaps.
     pub number: u64,
@@ -149,7 +150,7 @@ pub struct Piece {
     /// Set where the archive starts, or restarts after a gap: the position that a replay from here requires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<Position>,
-    /// PostgreSQL: the ID ranges of the transactions that ended in it.
+    /// PostgreSQL: the ID ranges of the transactions that ended in this piece.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ended: Vec<(u32, u32)>,
     /// MySQL and MariaDB: the GTID and commit time of its last complete transaction.
@@ -161,7 +162,7 @@ pub struct Piece {
     /// A replay can start with this piece, without the earlier part of the file.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub standalone: bool,
-    /// The end position of the previous piece, in case that piece is lost. An index omits this where it lists both.
+    /// The end position of the previous piece, in case that piece is lost. An index omits this if it also lists the previous piece.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "starts")]
     pub previous_end: Option<Box<Position>>,
@@ -178,7 +179,7 @@ pub(crate) mod name {
 
     pub(crate) const HISTORY: &str = "founding.json";
     pub(crate) const BASES: &str = "base";
-    /// A separate prefix, because an earlier release would mistake these backups for its own format.
+    /// Page-level backups have a separate prefix, because an earlier release would mistake them for its own format.
     pub(crate) const PAGED_BASES: &str = "base2";
     pub(crate) const EPOCHS: &str = "epochs";
     pub(crate) const LOG: &str = "log";
@@ -234,7 +235,7 @@ pub(crate) mod name {
     }
 }
 
-/// The ID of a backup history. Each restore starts a new data incarnation and history, and the earlier histories remain.
+/// The ID of a backup history. Each restore starts a new history with a new `incarnation` number, and earlier histories remain.
 #[must_use]
 pub fn history_id(cluster: &str, incarnation: u64) -> String {
     if incarnation == 0 { cluster.to_owned() } else { format!("{cluster}-{incarnation}") }
@@ -307,8 +308,8 @@ impl Manifest {
 }
 
 impl BaseId {
-    const FULL: &str = "-full";
-    const INCREMENTAL: &str = "-incr";
+    const FULL_SUFFIX: &str = "-full";
+    const INCREMENTAL_SUFFIX: &str = "-incr";
 
     /// `random` distinguishes backups of the same second.
     #[must_use]
@@ -316,9 +317,9 @@ impl BaseId {
         Self(format!("{}-{random:08x}", at.strftime("%Y%m%dT%H%M%SZ")))
     }
 
-    /// The name of a backup in [format 2](crate::paged).
-    pub(crate) fn paged(self, is_incremental: bool) -> Self {
-        Self(self.0 + if is_incremental { Self::INCREMENTAL } else { Self::FULL })
+    /// The name of a [page-level](crate::paged) backup, which ends in `-full` or `-incr`.
+    pub(crate) fn with_type_suffix(self, is_incremental: bool) -> Self {
+        Self(self.0 + if is_incremental { Self::INCREMENTAL_SUFFIX } else { Self::FULL_SUFFIX })
     }
 
     pub(crate) fn is_paged(&self) -> bool {
@@ -326,7 +327,7 @@ impl BaseId {
     }
 
     fn stem(&self) -> &str {
-        [Self::FULL, Self::INCREMENTAL].iter().find_map(|suffix| self.0.strip_suffix(suffix)).unwrap_or(&self.0)
+        [Self::FULL_SUFFIX, Self::INCREMENTAL_SUFFIX].iter().find_map(|suffix| self.0.strip_suffix(suffix)).unwrap_or(&self.0)
     }
 
     /// When its upload started. `None` for a name that Regent did not generate.
@@ -347,7 +348,7 @@ impl fmt::Display for BaseId {
 impl FromStr for BaseId {
     type Err = String;
 
-    /// Letters, digits and hyphens: it becomes part of paths.
+    /// Accepts only letters, digits and hyphens, because the name becomes part of paths.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let is_valid = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
         if is_valid {
@@ -367,7 +368,7 @@ impl Piece {
         self.extents.iter().any(|extent| extent.file == file && extent.offset == 0)
     }
 
-    /// It only records that nothing was written.
+    /// Whether the piece has no log bytes, and only records that the server wrote nothing.
     pub(crate) fn is_idle(&self) -> bool {
         self.extents.iter().all(|extent| extent.bytes == 0)
     }

@@ -2,19 +2,19 @@
 //!
 //! ```text
 //!  <url>/<cluster>/<history ID>/founding.json               the cluster that owns this backup history
-//!                               /epochs/<epoch>.json        the epoch's start position; older epochs are discarded beyond it
-//!                               /log/<epoch>/<number>       a piece: a header, and new bytes of the WAL or binlog
+//!                               /epochs/<epoch>.json        where a primary's term began; older log past that position is ignored
+//!                               /log/<epoch>/<number>       a piece (log chunk): a header, and new bytes of the WAL or binlog
 //!                               /index/<epoch>/<from>-<to>  the headers of many pieces, readable in one request
 //!                               /summary/<number>-<random>  a few headers that summarize all indexes; only a cache
 //!                               /base/<time>-<random>/manifest.json, part/<number>, checksums.json, verified.json
-//!                               /base2/<time>-<random>-full|incr/…   the same names, in the format of [`paged`]
+//!                               /base2/<time>-<random>-full|incr/…   page-level backups ([`paged`]); same file layout as base/
 //!                               /drills/<time>.json         the outcome of a restore drill
-//!                               /dumps/base/<time>-<random>/…   a logical dump, with the names of a base backup
+//!                               /dumps/base/<time>-<random>/…   a logical dump; same file layout as base/
 //!                               /outcomes/<kind>/<time>.json    the last scrub, and the last failure of each task
 //!                               /fork.json, abandoned.json      see [`fork`]
-//!                               /predecessor.json           the cluster that a restore has replaced by this one
+//!                               /predecessor.json           the cluster that this cluster was restored from
 //!  <url>/<cluster>/journal/<last>-<first>-<member>          entries of a member's journal, as JSON lines
-//!  <url>/<cluster>/disposals/<number>.json                  what the disposal deadline has deleted
+//!  <url>/<cluster>/disposals/<number>.json                  records of backups deleted for exceeding the maximum age
 //! ```
 //!
 //! No object name is written twice: it contains the backup history ID and the epoch, and the lease gives each epoch one writer.
@@ -39,6 +39,7 @@ pub mod layout;
 mod limits;
 mod lineage;
 mod log_files;
+mod object_codec;
 pub mod paged;
 mod parts;
 pub mod replay;
@@ -46,7 +47,6 @@ mod repository;
 pub mod restore;
 pub mod retention;
 pub mod schedule;
-mod seal;
 pub mod selection;
 mod ship;
 mod summary;
@@ -69,9 +69,9 @@ pub use journal::JournalArchive;
 pub use layout::{BaseId, EpochId, EpochStart, Extent, HistoryRecord, Manifest, Piece, Verified, history_id};
 pub use limits::Limits;
 pub use lineage::has_reached;
+pub use object_codec::Key;
 pub use repository::{Repository, StoreSettings, system_trust};
 pub use retention::RetentionPolicy;
 pub use schedule::Schedule;
-pub use seal::Key;
 pub use selection::{HistoryPlan, HistorySelector};
 pub use ship::{PrimaryInfo, Shipped, Shipper};

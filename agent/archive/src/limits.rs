@@ -29,7 +29,7 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// `threads` compress and encrypt; the default follows the CPUs. `max_rate_mb` is in MiB of database files per second.
+    /// `threads` compress and encrypt; the default depends on the CPU count. `max_rate_mb` is in MiB of database files per second.
     #[must_use]
     pub fn new(threads: Option<u32>, max_rate_mb: Option<u32>) -> Self {
         let cpus = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);

@@ -1,7 +1,7 @@
 //! Compares positions within one lineage: the transactions that survived every failover. Pure.
 //!
-//! A MariaDB position is incomplete: a clone remembers the newest transaction of each domain. Within one lineage, sequence
-//! numbers imply the rest.
+//! A MariaDB position can be incomplete: a clone remembers only the newest GTID of each domain. Within one lineage, that sequence
+//! number implies all earlier transactions.
 //!
 //! ```text
 //!   the lineage     0-1-1 … 0-1-104 │ 0-2-105 … 0-2-110 │ 0-3-111 …
@@ -28,7 +28,7 @@ pub(crate) fn is_on_lineage(position: &Position, lineage: &Position) -> bool {
     let (Position::Mariadb(position), Position::Mariadb(lineage)) = (position, lineage) else {
         return lineage.contains(position);
     };
-    // The lineage lists every server that has written since the archive started.
+    // Comparing per server is safe, because `lineage` lists every server that has written since the archive started.
     position.heads().into_iter().all(|(domain, (number, server))| lineage.newest_of(domain, server) >= number)
 }
 
@@ -40,7 +40,7 @@ pub(crate) fn survived(gtid: &Gtid, start: &Position) -> bool {
     }
 }
 
-/// A cloned server's GTID state omits the servers that wrote long before the clone.
+/// A clone's GTID state omits servers that wrote long before the clone, so for those compare with the domain's newest GTID.
 fn includes(state: &MariadbGtids, domain: u32, server: u32, sequence: u64) -> bool {
     match state.newest_of(domain, server) {
         0 => state.heads().get(&domain).is_some_and(|(newest, _)| sequence < *newest),
@@ -81,31 +81,37 @@ pub(crate) fn common_prefix(position: &Position, start: &Position) -> Position {
 mod tests {
     use super::*;
 
-    fn at(text: &str) -> Position {
+    fn mariadb_position(text: &str) -> Position {
         Position::Mariadb(text.parse().expect("GTIDs"))
     }
 
     #[test]
     fn mariadb_clone_includes_earlier_writes_of_other_servers() {
-        assert!(has_reached(&at("0-2-110"), &at("0-1-104,0-2-110")));
-        assert!(!has_reached(&at("0-2-110"), &at("0-1-104,0-2-111")));
-        assert!(!has_reached(&at("0-1-105"), &at("0-1-104,0-2-105")), "another transaction of that number");
-        assert!(!has_reached(&at("0-2-110"), &at("0-2-110,7-1-1")));
+        assert!(has_reached(&mariadb_position("0-2-110"), &mariadb_position("0-1-104,0-2-110")));
+        assert!(!has_reached(&mariadb_position("0-2-110"), &mariadb_position("0-1-104,0-2-111")));
+        assert!(
+            !has_reached(&mariadb_position("0-1-105"), &mariadb_position("0-1-104,0-2-105")),
+            "another transaction of that number"
+        );
+        assert!(!has_reached(&mariadb_position("0-2-110"), &mariadb_position("0-2-110,7-1-1")));
     }
 
     #[test]
-    fn position_with_a_discarded_transaction_is_off_the_lineage() {
-        let lineage = at("0-1-104,0-2-110");
-        assert!(is_on_lineage(&at("0-1-104"), &lineage) && is_on_lineage(&at("0-2-107"), &lineage));
-        assert!(!is_on_lineage(&at("0-1-105"), &lineage));
+    fn position_with_a_transaction_discarded_by_failover_is_detected() {
+        let lineage = mariadb_position("0-1-104,0-2-110");
+        assert!(is_on_lineage(&mariadb_position("0-1-104"), &lineage) && is_on_lineage(&mariadb_position("0-2-107"), &lineage));
+        assert!(!is_on_lineage(&mariadb_position("0-1-105"), &lineage));
     }
 
     #[test]
     fn recently_cloned_primary_keeps_transactions_of_older_primaries() {
-        let start = at("0-2-115");
+        let start = mariadb_position("0-2-115");
         let gtid = |server, sequence| Gtid::Mariadb { domain: 0, server, sequence };
         assert!(survived(&gtid(1, 90), &start) && survived(&gtid(2, 115), &start) && !survived(&gtid(2, 116), &start));
-        assert_eq!(common_prefix(&at("0-1-104,0-2-117"), &start), at("0-1-104,0-2-115"));
-        assert_eq!(common_prefix(&at("0-1-105"), &at("0-1-104,0-2-120")), at("0-1-104"));
+        assert_eq!(common_prefix(&mariadb_position("0-1-104,0-2-117"), &start), mariadb_position("0-1-104,0-2-115"));
+        assert_eq!(
+            common_prefix(&mariadb_position("0-1-105"), &mariadb_position("0-1-104,0-2-120")),
+            mariadb_position("0-1-104")
+        );
     }
 }

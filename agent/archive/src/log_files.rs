@@ -1,4 +1,4 @@
-//! Reassembles WAL or binlog files from archived pieces, and cuts them at the recovery target. Blocks.
+//! Reassembles WAL or binlog files from archived chunks (pieces), and truncates them at the recovery target. Uses blocking I/O.
 //!
 //! The result is exactly what must be replayed: a binlog ends after the last wanted transaction, and WAL is zeroed after it.
 
@@ -29,18 +29,18 @@ pub(crate) struct LogAssembler {
     plan: Plan,
     engine: EngineKind,
     /// The epoch, name, handle and length of the file that is being written.
-    open: Option<(EpochId, String, File, u64)>,
+    open_file: Option<(EpochId, String, File, u64)>,
     /// A non-empty piece was added.
     has_data: bool,
     /// See [`LogAssembler::offer_prefix`].
     prefix: Vec<u8>,
-    written: Vec<(EpochId, PathBuf)>,
+    written_files: Vec<(EpochId, PathBuf)>,
     /// The position up to which each epoch has archived complete transactions.
-    archived: BTreeMap<EpochId, Position>,
-    /// For a target time in a binlog.
-    cut: Option<TargetBounds>,
-    /// For a target transaction in a binlog.
-    before: Option<binlog::Gtid>,
+    archived_positions: BTreeMap<EpochId, Position>,
+    /// Where a target time falls in the binlog.
+    target_bounds: Option<TargetBounds>,
+    /// The target transaction, before which the binlog must end.
+    target_gtid: Option<binlog::Gtid>,
 }
 
 impl LogAssembler {
@@ -56,36 +56,36 @@ impl LogAssembler {
             dest: dest.to_owned(),
             plan,
             engine,
-            cut,
-            before,
-            open: None,
+            target_bounds: cut,
+            target_gtid: before,
+            open_file: None,
             has_data: false,
             prefix: Vec::new(),
-            written: Vec::new(),
-            archived: BTreeMap::new(),
+            written_files: Vec::new(),
+            archived_positions: BTreeMap::new(),
         }
     }
 
-    /// Gives the first file its beginning, in case the first piece starts in the middle of it.
+    /// Supplies the beginning of the first file, in case the first piece starts mid-file.
     pub(crate) fn offer_prefix(&mut self, prefix: Vec<u8>) {
         if !self.has_data && !prefix.is_empty() {
             self.prefix = prefix;
         }
     }
 
-    /// Opens the file of an extent. Returns false if the extent is skipped.
+    /// Opens the file of an extent (a byte range in a piece). Returns false if the extent is skipped.
     fn open_for(&mut self, epoch: EpochId, extent: &Extent) -> Result<bool, Error> {
-        let open = self.open.as_ref().filter(|(open, file, ..)| (*open, file) == (epoch, &extent.file));
+        let open = self.open_file.as_ref().filter(|(open, file, ..)| (*open, file) == (epoch, &extent.file));
         match open.map(|(.., length)| *length) {
             _ if extent.bytes == 0 => Ok(false),
             _ if extent.offset == 0 => self.start_file(epoch, &extent.file, &[]).map(|()| true),
-            // Recovery would take the hole for the end of the WAL.
+            // Fail, because recovery would take the hole for the end of the WAL.
             Some(length) if self.engine == EngineKind::Postgres && length < extent.offset => {
                 Err(Error::damaged(&extent.file, "a part of it is missing"))
             }
             Some(_) => Ok(true),
-            None if self.has_data || self.open.is_some() => Err(Error::damaged(&extent.file, "its beginning is missing")),
-            // The first piece may begin with the end of a file that is older than what is needed.
+            None if self.has_data || self.open_file.is_some() => Err(Error::damaged(&extent.file, "its beginning is missing")),
+            // Skip this extent: the first piece may begin with the end of an older file that the restore does not need.
             None if self.prefix.is_empty() => Ok(false),
             None => {
                 let prefix = std::mem::take(&mut self.prefix);
@@ -105,19 +105,20 @@ impl LogAssembler {
             if !self.open_for(piece.reign, extent)? {
                 continue;
             }
-            let Some((.., file, length)) = &mut self.open else { continue };
-            // WAL keeps its offsets. A binlog piece may omit transactions that were archived earlier.
+            let Some((.., file, length)) = &mut self.open_file else { continue };
+            // WAL keeps its offsets. A binlog extent is appended instead, because it may skip transactions that were archived
+            // earlier.
             let at = if self.engine == EngineKind::Postgres { extent.offset } else { *length };
             file.write_all_at(data, at).map_err(Error::local("write a file in", &self.dest))?;
             *length = at + extent.bytes;
-            if let Some((cut, windows)) = self.cut.as_mut().zip(windows.get(index)) {
-                cut.add_windows((self.written.len() - 1, at), windows);
+            if let Some((cut, windows)) = self.target_bounds.as_mut().zip(windows.get(index)) {
+                cut.add_windows((self.written_files.len() - 1, at), windows);
             }
         }
-        if let Some((cut, (.., length))) = self.cut.as_mut().zip(self.open.as_ref()) {
-            cut.add_piece((self.written.len() - 1, *length), piece.complete);
+        if let Some((cut, (.., length))) = self.target_bounds.as_mut().zip(self.open_file.as_ref()) {
+            cut.add_piece((self.written_files.len() - 1, *length), piece.complete);
         }
-        self.archived.insert(piece.reign, piece.reaches.clone());
+        self.archived_positions.insert(piece.reign, piece.reaches.clone());
         self.has_data |= !piece.is_idle();
         Ok(())
     }
@@ -126,22 +127,23 @@ impl LogAssembler {
         if name.contains('/') || name.starts_with('.') {
             return Err(Error::damaged(name, "it is not a valid log file name"));
         }
-        // Binlogs of different members share names but not contents. A WAL segment is the same on all members.
+        // Binlogs get a directory per epoch, because members reuse names for different contents. A WAL segment is the same on all
+        // members.
         let dir = if self.engine == EngineKind::Postgres { self.dest.clone() } else { self.dest.join(epoch.to_string()) };
         fs::create_dir_all(&dir).map_err(Error::local("create", &dir))?;
         let path = dir.join(name);
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(0o600).open(&path);
         let file = file.and_then(|file| file.write_all_at(prefix, 0).map(|()| file)).map_err(Error::local("write", &path))?;
-        self.open = Some((epoch, name.to_owned(), file, prefix.len() as u64));
-        self.written.retain(|(_, other)| *other != path);
-        self.written.push((epoch, path));
+        self.open_file = Some((epoch, name.to_owned(), file, prefix.len() as u64));
+        self.written_files.retain(|(_, other)| *other != path);
+        self.written_files.push((epoch, path));
         Ok(())
     }
 
     /// Truncates the files at the recovery target.
     pub(crate) fn finish(mut self) -> Result<Log, Error> {
         let last = self.plan.pieces.last().filter(|last| self.has_data && !has_reached(&self.plan.position, &last.reaches));
-        if let (None, Some(extent)) = (self.open.take(), last.and_then(|last| last.extents.first())) {
+        if let (None, Some(extent)) = (self.open_file.take(), last.and_then(|last| last.extents.first())) {
             return Err(Error::damaged(&extent.file, "its beginning is missing"));
         }
         match self.plan.position.clone() {
@@ -153,13 +155,14 @@ impl LogAssembler {
     fn finish_binlog(self, base: Position) -> Result<Log, Error> {
         let mut scanner = binlog::Scanner::new(self.engine, base);
         let (mut files, mut cut_at, mut is_coarse) = (Vec::new(), None, false);
-        for (index, (epoch, path)) in self.written.iter().enumerate() {
-            // Drops the files after the first rejected transaction: those of its epoch, or all of them if it was the target.
+        for (index, (epoch, path)) in self.written_files.iter().enumerate() {
+            // Delete the files after the cut: the rest of that epoch if a failover discarded them, or all if the recovery target
+            // was reached.
             if cut_at.is_some_and(|(ended, is_target)| is_target || ended == *epoch) {
                 fs::remove_file(path).map_err(Error::local("remove", path))?;
                 continue;
             }
-            let (epoch_end, archived) = (self.plan.cuts.get(epoch), self.archived.get(epoch));
+            let (epoch_end, archived) = (self.plan.cuts.get(epoch), self.archived_positions.get(epoch));
             let applied = scanner.position().clone();
             let mut rejected = None;
             let mut accept = |start: &binlog::TxnStart| {
@@ -168,18 +171,19 @@ impl LogAssembler {
                 {
                     rejected = Some(false);
                 } else if !start.gtid.is_in(&applied) {
-                    is_coarse |= self.cut.as_ref().is_some_and(|cut| cut.is_unsampled((index, start.offset)));
+                    is_coarse |= self.target_bounds.as_ref().is_some_and(|cut| cut.is_unsampled((index, start.offset)));
                     rejected = (!self.is_included(index, start)).then_some(true);
                 }
                 rejected.is_none()
             };
-            // A MariaDB transaction commits only with its last event, so the cut may fall inside one.
+            // A MariaDB transaction commits only with its last event, so also drop one that was still being written at the target
+            // time.
             let after_target = self
-                .cut
+                .target_bounds
                 .as_ref()
                 .and_then(TargetBounds::after_target)
                 .filter(|(file, _)| *file == index && self.engine == EngineKind::Mariadb);
-            cut_binlog(path, &mut scanner, after_target.map(|(_, offset)| offset), &mut accept)?;
+            truncate_binlog(path, &mut scanner, after_target.map(|(_, offset)| offset), &mut accept)?;
             rejected = rejected.or_else(|| after_target.map(|_| true));
             cut_at = rejected.map(|is_target| (*epoch, is_target));
             scanner.next_file();
@@ -189,7 +193,7 @@ impl LogAssembler {
         Ok(Log { files, reaches: scanner.position().clone(), is_coarse: is_coarse && self.engine == EngineKind::Mariadb })
     }
 
-    /// Fails if the target transaction was not found. The restore would otherwise include what it must omit.
+    /// Fails if the target transaction was not found, because the restore would then include changes that it must omit.
     fn check_target(&self, was_found: bool) -> Result<(), Error> {
         match &self.plan.wish {
             RecoveryTarget::Before(text) if !was_found => Err(Error::Invalid(
@@ -202,9 +206,9 @@ impl LogAssembler {
     /// Whether the recovery target includes a transaction of the file with this index.
     fn is_included(&self, file: usize, start: &binlog::TxnStart) -> bool {
         match &self.plan.wish {
-            RecoveryTarget::Before(_) => self.before.as_ref() != Some(&start.gtid),
+            RecoveryTarget::Before(_) => self.target_gtid.as_ref() != Some(&start.gtid),
             RecoveryTarget::Latest | RecoveryTarget::At(_) => {
-                self.cut.as_ref().is_none_or(|cut| cut.includes((file, start.offset), start.at))
+                self.target_bounds.as_ref().is_none_or(|cut| cut.includes((file, start.offset), start.timestamp))
             }
         }
     }
@@ -222,7 +226,7 @@ impl LogAssembler {
         let mut was_found = before.is_none();
         let mut accept = |txn: &wal::TxnEnd| match &self.plan.wish {
             RecoveryTarget::Latest => true,
-            RecoveryTarget::At(at) => !txn.is_commit || txn.at < *at,
+            RecoveryTarget::At(at) => !txn.is_commit || txn.timestamp < *at,
             RecoveryTarget::Before(_) if before == Some(txn.xid) => {
                 was_found = txn.lsn >= range.start;
                 false
@@ -234,7 +238,7 @@ impl LogAssembler {
             let bytes = fs::read(path).map_err(Error::local("read", path))?;
             let len = usize::try_from(range.end.saturating_sub(next * size)).unwrap_or(usize::MAX).min(bytes.len());
             next += 1;
-            if scanner.scan(&bytes[..len], &mut accept) == wal::Stop::End || len < bytes.len() {
+            if scanner.scan(&bytes[..len], &mut accept) == wal::StopReason::End || len < bytes.len() {
                 break;
             }
         }
@@ -246,7 +250,7 @@ impl LogAssembler {
             return Ok(Log { files: Vec::new(), reaches: Position::Postgres(base.clone()), is_coarse: false });
         };
         let (mut segments, mut files, mut size) = (BTreeMap::new(), BTreeSet::new(), 0);
-        for (_, path) in &self.written {
+        for (_, path) in &self.written_files {
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             if name.len() != 24 {
                 files.insert(path.clone());
@@ -283,7 +287,7 @@ impl LogAssembler {
             cut.map_err(Error::local("truncate", path))?;
             files.insert(path.clone());
         }
-        for (_, path) in self.written.iter().filter(|(_, path)| !files.contains(path)) {
+        for (_, path) in self.written_files.iter().filter(|(_, path)| !files.contains(path)) {
             // A segment of an abandoned timeline, or one that was removed above.
             let _ignored = fs::remove_file(path);
         }
@@ -296,8 +300,8 @@ impl LogAssembler {
     }
 }
 
-/// A new timeline starts with a copy of the segment in which it forks. If the WAL ends before the fork, a server that stays on
-/// `timeline` looks for that segment under the name of `timeline`.
+/// Renames a segment of a later timeline to `timeline`. A new timeline starts with a copy of the segment in which it forks, but
+/// if the WAL ends before the fork, the server looks for that segment under the old timeline's name.
 fn rename_to_timeline(path: PathBuf, timeline: u32) -> Result<PathBuf, Error> {
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let current = name.get(..8).filter(|_| name.len() == 24).and_then(|current| u32::from_str_radix(current, 16).ok());
@@ -310,7 +314,7 @@ fn rename_to_timeline(path: PathBuf, timeline: u32) -> Result<PathBuf, Error> {
 }
 
 /// Truncates a binlog before the first transaction that is rejected, is incomplete, or extends beyond `after_target`.
-fn cut_binlog(
+fn truncate_binlog(
     path: &Path,
     scanner: &mut binlog::Scanner,
     after_target: Option<u64>,
@@ -326,7 +330,7 @@ fn cut_binlog(
             let (consumed, stop) =
                 scanner.scan(&bytes, accept).map_err(|reason| Error::damaged(&path.display().to_string(), reason))?;
             bytes.drain(..consumed);
-            if stop == binlog::Stop::Rejected || read == 0 {
+            if stop == binlog::StopReason::Rejected || read == 0 {
                 scanner.finish_txn();
                 return Ok::<_, Error>(());
             }
@@ -334,7 +338,7 @@ fn cut_binlog(
     };
     scan(scanner, after_target.unwrap_or(u64::MAX), accept)?;
     if after_target.is_some() && scanner.open_txn().is_none() {
-        // Events between transactions, such as the file's header, must stay whole.
+        // Scan on to the next transaction, so that events between transactions, such as the file's header, stay whole.
         scan(scanner, u64::MAX, &mut |_| false)?;
     }
     // The start of an incomplete last transaction.

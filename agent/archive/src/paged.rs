@@ -1,4 +1,4 @@
-//! Base backups of format 2: streamed in, compared page by page, and optionally incremental.
+//! Page-level base backups (format 2): streamed in, compared page by page, and optionally incremental.
 //!
 //! ```text
 //!   files ─► Sink: hash each page ─┬─ same hash in the parent: dropped

@@ -1,6 +1,6 @@
-//! Splits a directory into parts of similar size, so that transfers run in parallel whatever the file sizes are. Blocks.
+//! Splits a directory into parts of similar size, so that transfers run in parallel whatever the file sizes are. Uses blocking I/O.
 //!
-//! A part: length of its list (4 bytes, little endian), the list as JSON, then the bytes of its files in that order.
+//! A part's layout: the length of its item list (4 bytes, little endian), that list as JSON, then the bytes of its files in order.
 
 use std::io::{self, Read as _};
 use std::num::NonZeroU64;
@@ -19,9 +19,9 @@ const ITEMS_MAX: usize = 4096;
 /// A run of zeros of this length becomes a hole in a sparse file.
 const HOLE_SIZE: usize = 64 << 10;
 static ZEROS: [u8; HOLE_SIZE] = [0; HOLE_SIZE];
-/// Root may create these files, so a repository cannot make them set-user-ID or world-writable.
-pub(crate) const FILE_MODES: u32 = 0o775;
-const DIRECTORY_MODES: u32 = 0o2775;
+/// Root may restore these files, so mask the modes: a repository must not make them set-user-ID or world-writable.
+pub(crate) const FILE_MODE_MASK: u32 = 0o775;
+const DIRECTORY_MODE_MASK: u32 = 0o2775;
 
 /// A directory entry, or a byte range of a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,7 +41,7 @@ impl Item {
         path
     }
 
-    /// Nothing in a repository may write outside the target directory.
+    /// Rejects paths and links that lead outside the target directory.
     pub(crate) fn check(&self) -> Result<(), String> {
         match self {
             Self::Link { path, to } if escapes_root(to) => Err(format!("{} links to {}", path.display(), to.display())),
@@ -156,7 +156,7 @@ pub(crate) fn create(root: &Path, name: &str, items: &[Item], mut rest: &[u8]) -
             Item::Folder { mode, .. } => {
                 let created = fs::create_dir_all_with_mode(&full, 0o700);
                 created
-                    .and_then(|()| fs::set_permissions(&full, PermissionsExt::from_mode(mode & DIRECTORY_MODES)))
+                    .and_then(|()| fs::set_permissions(&full, PermissionsExt::from_mode(mode & DIRECTORY_MODE_MASK)))
                     .map_err(Error::local("create", &full))?;
             }
             Item::Link { to, .. } => fs::symlink(to, &full).map_err(Error::local("create", &full))?,
@@ -180,7 +180,7 @@ fn write_file(path: &Path, mode: u32, size: u64, offset: u64, bytes: &[u8]) -> i
         .mode(0o600)
         .custom_flags(rustix::fs::OFlags::NOFOLLOW.bits().cast_signed());
     let file = file.open(path)?;
-    file.set_permissions(PermissionsExt::from_mode(mode & FILE_MODES))?;
+    file.set_permissions(PermissionsExt::from_mode(mode & FILE_MODE_MASK))?;
     file.set_len(size)?;
     write_sparse(&file, offset, bytes)
 }

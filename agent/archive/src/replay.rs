@@ -1,4 +1,4 @@
-//! Puts archived WAL or binlog where the server looks for it during replay. Blocks.
+//! Puts archived WAL or binlog where the server looks for it during replay. Uses blocking I/O.
 //!
 //! ```text
 //!   PostgreSQL       pg_wal/000000050000000000000007 …   missing timeline history files are recreated
@@ -18,7 +18,7 @@ use crate::error::Error;
 use crate::history::Log;
 
 /// Offset of the segment size in `XLogLongPageHeaderData`.
-const SEGMENT_SIZE_AT: u64 = 32;
+const SEGMENT_SIZE_OFFSET: u64 = 32;
 /// Segments have 1 MiB to 1 GiB.
 const SEGMENT_SIZES: std::ops::RangeInclusive<u64> = 1 << 20..=1 << 30;
 /// The files with the cluster ID, its predecessor's ID, and MySQL's server UUID.
@@ -39,7 +39,7 @@ pub fn prepare(log: &Log, data: &Path) -> Result<Handover, Error> {
     }
 }
 
-/// Removes the files that tie the data to a cluster or server, so that it starts a new incarnation.
+/// Removes the files that tie the data to a cluster or server, so that the restored data get a new identity.
 pub fn remove_identity(data: &Path) -> Result<(), Error> {
     for name in IDENTITY_FILES {
         let path = data.join(name);
@@ -87,13 +87,13 @@ fn install_wal(log: &Log, end: &WalPosition, wal: &Path) -> Result<(), Error> {
     for (depth, timeline) in timelines.enumerate().filter(|(_, timeline)| *timeline > 1) {
         let history = wal.join(format!("{timeline:08X}.history"));
         if !history.exists() {
-            fs::write(&history, history_of(&end.ancestors[..depth])).map_err(Error::local("write", &history))?;
+            fs::write(&history, history_file_text(&end.ancestors[..depth])).map_err(Error::local("write", &history))?;
         }
     }
     Ok(())
 }
 
-fn history_of(ancestors: &[(u32, Lsn)]) -> String {
+fn history_file_text(ancestors: &[(u32, Lsn)]) -> String {
     ancestors.iter().map(|(timeline, fork)| format!("{timeline}\t{fork}\tfrom a backup\n")).collect()
 }
 
@@ -104,7 +104,7 @@ fn is_segment(name: &str) -> bool {
 fn pad_segment(segment: &Path) -> io::Result<()> {
     let file: File = OpenOptions::new().read(true).write(true).open(segment)?;
     let mut size = [0; 4];
-    file.read_exact_at(&mut size, SEGMENT_SIZE_AT)?;
+    file.read_exact_at(&mut size, SEGMENT_SIZE_OFFSET)?;
     let size = u64::from(u32::from_le_bytes(size));
     if !SEGMENT_SIZES.contains(&size) || !size.is_power_of_two() {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "it has no valid WAL segment header"));

@@ -36,15 +36,15 @@ use crate::checksum;
 use crate::error::Error;
 use crate::layout::BaseId;
 use crate::limits::Limits;
-use crate::seal::Key;
-use counters::{Counters, Kind};
+use crate::object_codec::Key;
+use counters::{Counters, RequestKind};
 
 pub use http::system_trust;
 pub(crate) use options::read_secret;
 
-/// For one request to a directory: objects have 16 MiB at most.
+/// Timeout for one request to a `file://` repository. Objects have 16 MiB at most.
 const DIR_TIMEOUT: Duration = Duration::from_secs(60);
-/// For one HTTP request, with all its pages. It only stops an endlessly slow transfer: `progress` detects a stall.
+/// Timeout for one HTTP request, with all its pages. It only ends an endlessly slow transfer; the `progress` module detects stalls.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(3600);
 const RETRY_DELAYS: [Duration; 3] = [Duration::from_millis(200), Duration::from_secs(1), Duration::from_secs(3)];
 /// For long-running transfers: the delay between further retries, and how long they continue.
@@ -72,7 +72,7 @@ pub struct StoreSettings {
 pub struct Repository {
     inner: Arc<dyn ObjectStore>,
     /// The same bucket with upload checksums. Some S3-compatible stores reject them, so they are sent only on demand.
-    checksummed: Option<Arc<dyn ObjectStore>>,
+    checksummed_store: Option<Arc<dyn ObjectStore>>,
     needs_checksums: Arc<AtomicBool>,
     request_timeout: Duration,
     root: Path,
@@ -101,7 +101,7 @@ impl Repository {
         let (inner, root) = options::build(&settings.store, options)?;
         let url = settings.store.trim_end_matches('/').to_owned();
         let request_timeout = if local_path(&url).is_some() { DIR_TIMEOUT } else { HTTP_TIMEOUT };
-        Ok(Self { checksummed, request_timeout, root, url, ..Self::of(inner, key) })
+        Ok(Self { checksummed_store: checksummed, request_timeout, root, url, ..Self::of(inner, key) })
     }
 
     /// Wraps any object store, for tests.
@@ -110,7 +110,7 @@ impl Repository {
         Self {
             url: inner.to_string(),
             inner,
-            checksummed: None,
+            checksummed_store: None,
             needs_checksums: Arc::default(),
             request_timeout: DIR_TIMEOUT,
             root: Path::default(),
@@ -169,11 +169,11 @@ impl Repository {
     /// Checks connectivity and permissions by listing the first object.
     pub async fn check(&self) -> Result<(), Error> {
         if local_path(&self.url).is_some() {
-            // Its subdirectories may be private to other clusters.
+            // List only the top level, because subdirectories may be private to other clusters.
             return self.list_dirs("").await.map(drop);
         }
         let first = || async { self.inner.list(Some(&self.root)).next().await.transpose() };
-        self.retry(Kind::List, "list its contents", first).await.map(|_| ())
+        self.retry(RequestKind::List, "list its contents", first).await.map(|_| ())
     }
 
     /// The repository's own time, read from a temporary object in the directory of `cluster`.
@@ -181,7 +181,7 @@ impl Repository {
         let name = format!("{cluster}/clock-{}", BaseId::generate());
         let path = self.path(&name);
         self.put(&name, "\n").await?;
-        let probe = self.retry(Kind::Get, &name, || self.inner.head(&path)).await;
+        let probe = self.retry(RequestKind::Get, &name, || self.inner.head(&path)).await;
         self.delete(&name).await?;
         Timestamp::from_millisecond(probe?.last_modified.timestamp_millis()).map_err(|error| Error::damaged(&name, error))
     }
@@ -210,12 +210,12 @@ impl Repository {
             match put(PutMode::Create).await {
                 Ok(_) => Ok(true),
                 Err(object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. }) => Ok(false),
-                // No other writer uses this name, so the conditional put is only a safeguard.
+                // Fall back to a plain put. No other writer uses this name, so the conditional put is only a safeguard.
                 Err(error) if diagnosis::lacks_conditional_put(&error) => put(PutMode::Overwrite).await.map(|_| true),
                 Err(error) => Err(error),
             }
         };
-        if self.retry(Kind::Put, name, create).await? || self.get(name).await? == bytes {
+        if self.retry(RequestKind::Put, name, create).await? || self.get(name).await? == bytes {
             return Ok(());
         }
         Err(Error::Taken { store: self.url.clone(), name: name.to_owned() })
@@ -223,11 +223,12 @@ impl Repository {
 
     async fn upload(&self, path: &Path, bytes: &Bytes, mode: PutMode) -> object_store::Result<PutResult> {
         let (payload, options) = (PutPayload::from_bytes(bytes.clone()), PutOptions { mode, ..PutOptions::default() });
-        let Some(checksummed) = &self.checksummed else { return self.inner.put_opts(path, payload, options).await };
+        let Some(checksummed) = &self.checksummed_store else { return self.inner.put_opts(path, payload, options).await };
         if !self.needs_checksums.load(Ordering::Relaxed) {
             match self.inner.put_opts(path, payload.clone(), options.clone()).await {
                 Err(error) if diagnosis::needs_checksum(&error) => self.needs_checksums.store(true, Ordering::Relaxed),
-                // A store that refuses a large upload by its headers may reset the connection before its answer is read.
+                // Retry with a checksum: a store that refuses a large upload by its headers may reset the connection before its
+                // reply is read.
                 Err(error) if diagnosis::was_reset(&error) => {
                     let stored = checksummed.put_opts(path, payload, options).await.map_err(|_| error)?;
                     self.needs_checksums.store(true, Ordering::Relaxed);
@@ -247,7 +248,7 @@ impl Repository {
     /// Like [`Repository::put_json`], with a checksum.
     pub(crate) async fn put_record<T: Serialize + Sync>(&self, name: &str, value: &T) -> Result<(), Error> {
         let text = serde_json::to_vec_pretty(value).map_err(|error| Error::damaged(name, error))?;
-        self.put(name, checksum::stamp(&text)).await
+        self.put(name, checksum::append_to_json(&text)).await
     }
 
     /// Also true for an object that cannot be read.
@@ -274,7 +275,7 @@ impl Repository {
             let options = GetOptions { range: range.clone(), ..GetOptions::default() };
             self.inner.get_opts(&path, options).await?.bytes().await
         };
-        self.retry(Kind::Get, name, get).await
+        self.retry(RequestKind::Get, name, get).await
     }
 
     pub(crate) async fn get_json<T: DeserializeOwned>(&self, name: &str) -> Result<T, Error> {
@@ -292,14 +293,14 @@ impl Repository {
             };
             found.map_ok(|object| (object.location, object.size)).try_collect::<Vec<_>>().await
         };
-        let found = self.retry(Kind::List, prefix, list).await?;
+        let found = self.retry(RequestKind::List, prefix, list).await?;
         self.counters.add_pages(found.len());
         let relative = |path: &Path| {
             let parts: Vec<String> = path.prefix_match(&root)?.map(|part| part.as_ref().to_owned()).collect();
             Some(parts.join("/"))
         };
         let mut names: Vec<(String, u64)> = found.iter().filter_map(|(path, size)| Some((relative(path)?, *size))).collect();
-        // Some servers ignore the offset.
+        // Filter again, because some servers ignore the offset.
         names.retain(|(name, _)| Some(name.as_str()) > after);
         names.sort_unstable();
         Ok(names)
@@ -308,7 +309,7 @@ impl Repository {
     /// The directories directly under `prefix`, sorted.
     pub(crate) async fn list_dirs(&self, prefix: &str) -> Result<Vec<String>, Error> {
         let root = self.path(prefix);
-        let found = self.retry(Kind::List, prefix, || self.inner.list_with_delimiter(Some(&root))).await?;
+        let found = self.retry(RequestKind::List, prefix, || self.inner.list_with_delimiter(Some(&root))).await?;
         let mut names: Vec<String> = found.common_prefixes.iter().filter_map(Path::filename).map(str::to_owned).collect();
         names.sort_unstable();
         Ok(names)
@@ -323,7 +324,7 @@ impl Repository {
                 Err(error) => Err(error),
             }
         };
-        self.retry(Kind::Delete, name, delete).await
+        self.retry(RequestKind::Delete, name, delete).await
     }
 
     /// Deletes objects in bulk requests. Missing objects are no error.
@@ -336,12 +337,12 @@ impl Repository {
                     .filter(|result| future::ready(!matches!(result, Err(object_store::Error::NotFound { .. }))))
                     .try_collect::<Vec<_>>()
             };
-            self.retry(Kind::Delete, &batch[0], delete).await?;
+            self.retry(RequestKind::Delete, &batch[0], delete).await?;
         }
         Ok(())
     }
 
-    /// User-chosen names, such as the cluster's, may contain any character.
+    /// Escapes each component, because user-chosen names, such as the cluster's, may contain any character.
     fn path(&self, name: &str) -> Path {
         let parts = name.split('/').filter(|part| !part.is_empty()).map(PathPart::from);
         self.root.parts().chain(parts).collect()
@@ -349,7 +350,7 @@ impl Repository {
 
     async fn retry<T, F: Future<Output = object_store::Result<T>>>(
         &self,
-        kind: Kind,
+        kind: RequestKind,
         what: &str,
         request: impl Fn() -> F,
     ) -> Result<T, Error> {
@@ -358,7 +359,7 @@ impl Repository {
             self.counters.increment(kind);
             let failed = match timeout(self.request_timeout, request()).await {
                 Ok(Ok(value)) => return Ok(value),
-                Ok(Err(error)) if matches!(kind, Kind::Get) => diagnosis::explain_read(&self.url, what, &error),
+                Ok(Err(error)) if matches!(kind, RequestKind::Get) => diagnosis::explain_read(&self.url, what, &error),
                 Ok(Err(error)) => diagnosis::explain(&self.url, what, &error),
                 Err(_) => {
                     Error::Away { store: self.url.clone(), why: format!("no answer within {} s", self.request_timeout.as_secs()) }

@@ -22,14 +22,14 @@ pub fn check_position(expected: &Position, actual: &Position) -> Result<(), Stri
         let missing = actual.missing_from(&expected).map(|amount| format!(" ({amount} {})", unit(&expected))).unwrap_or_default();
         return Err(format!("the server is at {actual}, but the backups have more{missing}: up to {expected}"));
     }
-    // PostgreSQL may report an end a few padding bytes after the last record.
+    // Skip this check on PostgreSQL, which may report an end a few padding bytes after the last record.
     if !matches!(expected, Position::Postgres(_)) && !expected.contains(&actual) {
         return Err(format!("the server is at {actual}, which is past the recovery target: {expected}"));
     }
     Ok(())
 }
 
-/// A MariaDB server reports the newest transaction per domain, while the archive also tracks it per server.
+/// Reduces a MariaDB position to the newest GTID per domain, as a server reports it. The archive also tracks GTIDs per server.
 fn normalize(position: &Position) -> Position {
     let Position::Mariadb(gtids) = position else { return position.clone() };
     gtids.newest_per_domain().parse().map_or_else(|_| position.clone(), Position::Mariadb)

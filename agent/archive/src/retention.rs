@@ -21,7 +21,7 @@ use crate::paged::chain::Chains;
 /// An unfinished upload of this age is considered aborted.
 const ABORTED_AFTER: SignedDuration = SignedDuration::from_hours(48);
 
-/// A longer time without any archived piece does not age the backups. A running archiver stores one at least every hour.
+/// A longer pause in archiving does not count towards backup age. A running archiver stores a log chunk at least every hour.
 pub(crate) const MIN_PAUSE: SignedDuration = SignedDuration::from_hours(36);
 
 /// How long backups are kept.
@@ -40,23 +40,23 @@ pub struct RetentionPolicy {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Expired {
     pub bases: Vec<BaseId>,
-    /// All WAL or binlog before this piece.
+    /// All WAL or binlog before the archived chunk with this epoch and number.
     pub log_before: Option<(EpochId, u64)>,
 }
 
 /// A week or a month, with its year.
 type Period = (i16, i8);
 
-/// The retained periods across all incarnations of a cluster. They depend only on base backups. Each incarnation's archive is
-/// evaluated separately.
+/// The retained periods across all incarnations of a cluster (each restore starts a new incarnation). They depend only on base
+/// backups. Each incarnation's archive is evaluated separately.
 #[derive(Clone, Debug)]
 pub struct RetentionPeriods {
     now: Timestamp,
     /// The start of the point-in-time recovery window.
-    start: Timestamp,
-    /// No rule reaches further back, provided that backups were taken regularly.
+    window_start: Timestamp,
+    /// No retention rule keeps anything older than this, provided that backups were taken regularly.
     horizon: Timestamp,
-    /// Each incarnation retains its newest backup of each period, because it is no longer known which one was undone.
+    /// Every incarnation retains its newest backup of each period, because it is no longer known which restores were undone.
     weeks: BTreeSet<Period>,
     months: BTreeSet<Period>,
 }
@@ -81,8 +81,9 @@ impl RetentionPolicy {
         days_before(now, self.days.into())
     }
 
-    /// The time by which backups age: `now`, less the pauses within the window. The window then covers days of operation.
-    pub(crate) fn clock(&self, pauses: &[crate::Span], now: Timestamp) -> Timestamp {
+    /// The time by which backups age: `now` minus the archiving pauses in the recovery window, so that the window counts days of
+    /// operation.
+    pub(crate) fn retention_time(&self, pauses: &[crate::Span], now: Timestamp) -> Timestamp {
         pauses.iter().rfold(now, |now, pause| match pause.to > self.window_start(now) {
             true => now.checked_sub(pause.to.duration_since(pause.from)).unwrap_or(Timestamp::MIN),
             false => now,
@@ -95,7 +96,13 @@ impl RetentionPolicy {
         let longest = [(self.days, 1), (self.weeks, 7), (self.months, 31)].map(|(count, days)| (i64::from(count) + 1) * days);
         let (start, horizon) = (self.window_start(now), days_before(now, longest.into_iter().fold(0, i64::max)));
         let (weeks, months) = bases.into_iter().map(|base| (week(base), month(base))).unzip();
-        RetentionPeriods { now, start, horizon, weeks: newest(weeks, self.weeks), months: newest(months, self.months) }
+        RetentionPeriods {
+            now,
+            window_start: start,
+            horizon,
+            weeks: newest_periods(weeks, self.weeks),
+            months: newest_periods(months, self.months),
+        }
     }
 }
 
@@ -104,36 +111,37 @@ impl RetentionPeriods {
     /// has replaced retains nothing indefinitely.
     #[must_use]
     pub fn expired(&self, catalogue: &Catalogue, names: &[BaseId], is_current: bool) -> Expired {
-        // Damage may be repaired, or may not. Only what is superfluous in both cases expires.
-        let mut expired = self.by_rules(catalogue, names, is_current);
+        // Damaged backups may get repaired, so expire only what is unneeded both with and without them.
+        let mut expired = self.expired_by_rules(catalogue, names, is_current);
         if !catalogue.unusable.is_empty() {
-            let repaired = self.by_rules(&catalogue.repaired(), names, is_current);
+            let repaired = self.expired_by_rules(&catalogue.repaired(), names, is_current);
             expired.bases.retain(|base| repaired.bases.contains(base));
             expired.log_before = expired.log_before.min(repaired.log_before);
         }
         let is_listed = |id: &BaseId| catalogue.bases().iter().any(|base| base.id == *id);
-        for (unlisted, taken) in catalogue.unlisted().filter(|(_, taken)| *taken >= self.horizon) {
-            // It and its incremental backups only look like aborted uploads.
+        for (unlisted, taken) in catalogue.bases_without_manifest().filter(|(_, taken)| *taken >= self.horizon) {
+            // Keep a backup with an unreadable manifest and its incremental backups, which only look like aborted uploads.
             expired.bases.retain(|id| *id < unlisted || is_listed(id));
-            if !catalogue.bases().iter().any(|base| catalogue.is_usable(base) && base.manifest.at <= self.start.max(taken)) {
+            if !catalogue.bases().iter().any(|base| catalogue.is_usable(base) && base.manifest.at <= self.window_start.max(taken))
+            {
                 expired.log_before = None;
             }
         }
         expired
     }
 
-    fn by_rules(&self, catalogue: &Catalogue, names: &[BaseId], is_current: bool) -> Expired {
+    fn expired_by_rules(&self, catalogue: &Catalogue, names: &[BaseId], is_current: bool) -> Expired {
         let bases = catalogue.bases();
         let usable = |base: &&BaseBackup| catalogue.is_usable(base);
         let newest = |is_kept: &dyn Fn(&&BaseBackup) -> bool| bases.iter().rfind(is_kept).map(|base| &base.id);
-        // Also without a base backup: the caller may not know yet that this incarnation is current, and its first backup will
-        // need the archive.
-        let in_window = is_current || catalogue.last_written().is_some_and(|last| last >= self.start);
+        // Keep a recent archive even without a base backup: the caller may not know yet that this incarnation is current, and its
+        // first backup will need the archive.
+        let in_window = is_current || catalogue.last_written().is_some_and(|last| last >= self.window_start);
         // The backup from which the start of the recovery window is restored.
-        let anchor = bases.iter().rfind(|base| base.manifest.at <= self.start && usable(base));
+        let anchor = bases.iter().rfind(|base| base.manifest.at <= self.window_start && usable(base));
         let anchor = anchor.or_else(|| bases.iter().find(usable)).or_else(|| bases.first()).filter(|_| in_window);
         let mut kept: BTreeSet<&BaseId> =
-            bases.iter().filter(|base| base.manifest.at >= self.start).map(|base| &base.id).collect();
+            bases.iter().filter(|base| base.manifest.at >= self.window_start).map(|base| &base.id).collect();
         kept.extend(anchor.map(|base| &base.id));
         if is_current {
             kept.extend(newest(&|_| true));
@@ -148,13 +156,13 @@ impl RetentionPeriods {
         kept.extend(self.weeks.iter().filter_map(|period| prefer_full(&|base| week(base) == *period)));
         kept.extend(self.months.iter().filter_map(|period| prefer_full(&|base| month(base) == *period)));
         let chains = Chains::new(bases);
-        let kept: BTreeSet<&BaseId> = kept.into_iter().flat_map(|id| chains.of(id)).map(|base| &base.id).collect();
+        let kept: BTreeSet<&BaseId> = kept.into_iter().flat_map(|id| chains.chain_of(id)).map(|base| &base.id).collect();
         let finished: BTreeSet<&BaseId> = bases.iter().map(|base| &base.id).collect();
         let old = BaseId::new(self.now.checked_sub(ABORTED_AFTER).unwrap_or(Timestamp::MIN), 0);
         let aborted = names.iter().filter(|name| !finished.contains(name) && **name < old).cloned();
         let expired = bases.iter().map(|base| &base.id).filter(|id| !kept.contains(id)).cloned();
-        let needed = anchor.and_then(|anchor| catalogue.first_needed(anchor)).map(|piece| (piece.reign, piece.number));
-        // Outside the window, the whole archive expires.
+        let needed = anchor.and_then(|anchor| catalogue.first_needed_piece(anchor)).map(|piece| (piece.reign, piece.number));
+        // If the incarnation ended before the recovery window, its whole archive expires.
         let log_before = if in_window { needed } else { Some((EpochId { generation: u64::MAX, epoch: Epoch(u64::MAX) }, 0)) };
         Expired { bases: expired.chain(aborted).collect(), log_before }
     }
@@ -177,6 +185,6 @@ fn month(base: &BaseBackup) -> Period {
     (date(base).year(), date(base).month())
 }
 
-fn newest(periods: BTreeSet<Period>, count: u32) -> BTreeSet<Period> {
+fn newest_periods(periods: BTreeSet<Period>, count: u32) -> BTreeSet<Period> {
     periods.into_iter().rev().take(usize::try_from(count).unwrap_or(usize::MAX)).collect()
 }

@@ -43,7 +43,7 @@ impl Schedule {
                 format!("{minute} {hour} * * *")
             }
             [minute, hour, day, month, weekday] => {
-                let weekday = weekdays(weekday)
+                let weekday = convert_weekdays(weekday)
                     .ok_or_else(|| invalid("days of the week are 0 to 7, where 0 and 7 are Sunday".to_owned()))?;
                 format!("{minute} {hour} {day} {month} {weekday}")
             }
@@ -80,7 +80,7 @@ impl Schedule {
 }
 
 /// Converts weekday numbers: Sunday is 0 or 7 in cron, but 1 in the library. Names are the same in both.
-fn weekdays(field: &str) -> Option<String> {
+fn convert_weekdays(field: &str) -> Option<String> {
     let item = |item: &str| {
         if !item.starts_with(|first: char| first.is_ascii_digit()) {
             return Some(item.to_owned());
@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn weekdays_use_cron_numbering() {
-        // After Saturday, the 21st.
+        // Each case gives the day of the first run after Saturday, 21 November.
         for (days, day) in [("1-5", 23), ("0", 22), ("7", 22), ("5-7", 22), ("2,4", 24), ("3-6/2", 25), ("FRI", 27), ("6", 28)] {
             let next = next(Some(&format!("30 2 * * {days}")), "2026-11-21T10:00:00Z");
             assert_eq!(next, format!("2026-11-{day}T02:30:00Z"), "{days}");

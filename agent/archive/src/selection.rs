@@ -1,4 +1,5 @@
-//! Selects the backup history for a recovery target when a repository has several under one cluster name. Pure.
+//! Selects the backup history for a recovery target when a repository has several under one cluster name. Each in-place restore
+//! starts a new data incarnation with its own history. Does no I/O.
 //!
 //! ```text
 //!   shop/4f0c…     first data incarnation       ├──────────────┤ restored in place     ├ restore undone: current again ─►
@@ -6,8 +7,8 @@
 //!   shop/91ab…     another cluster of that name: a rehearsal, or one that was lost
 //! ```
 //!
-//! The newest history is not always the current one, and a wrong choice would be noticed too late. So if two could be meant, the
-//! operator must choose.
+//! The newest history is not always the current one, and a wrong choice would be noticed too late. So if two histories could be
+//! meant, the operator must choose.
 
 use std::collections::BTreeMap;
 
@@ -21,9 +22,9 @@ use crate::layout::{HistoryRecord, history_id, split_history_id};
 /// Which backup histories a restore may use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HistorySelector {
-    /// Those of any cluster with this name, provided that only one existed at a time.
+    /// The histories of any cluster with this name, provided that only one such cluster existed at a time.
     Named,
-    /// Those of one cluster ID, with its current data incarnation if known.
+    /// The histories of one cluster ID, with the number of its current data incarnation if known.
     Own(String, Option<u64>),
     /// Exactly the backup history with this ID.
     Founding(String),
@@ -43,7 +44,7 @@ pub struct HistoryPlan {
 }
 
 impl HistorySelector {
-    /// Whether a history is a candidate. Incarnations after the current one were undone, and must be selected by ID.
+    /// Whether a history is a candidate. Incarnations after the current one come from undone restores, and must be selected by ID.
     #[must_use]
     pub fn matches(&self, history: &str) -> bool {
         match self {
@@ -99,7 +100,7 @@ impl HistoryPlan {
 ///
 /// # Errors
 ///
-/// None does (the error has the nearest restorable times), or several do (the error lists them).
+/// No history covers the target (the error has the nearest restorable times), or several do (the error lists them).
 pub fn choose(plans: Vec<HistoryPlan>, selector: &HistorySelector, target: &RecoveryTarget) -> Result<HistoryPlan, Refusal> {
     let mut clusters: BTreeMap<String, Vec<HistoryPlan>> = BTreeMap::new();
     for plan in plans {
@@ -125,10 +126,11 @@ pub fn choose(plans: Vec<HistoryPlan>, selector: &HistorySelector, target: &Reco
     // A cluster that ended before the newest one started is its predecessor, and causes no ambiguity.
     let concurrent: Vec<HistoryPlan> =
         found.into_iter().filter(|(_, ended, _)| *ended >= started).map(|(.., plan)| plan).collect();
-    if concurrent.is_empty() { Ok(newest) } else { Err(ambiguous(concurrent.iter().chain([&newest]))) }
+    if concurrent.is_empty() { Ok(newest) } else { Err(ambiguity_refusal(concurrent.iter().chain([&newest]))) }
 }
 
-/// Prefers the current incarnation. Earlier ones serve the times and transactions that it does not cover. Later ones were undone.
+/// Prefers the current incarnation, and falls back to earlier ones for a time or transaction that it does not cover. Later
+/// incarnations were undone, and are ignored.
 fn choose_incarnation(
     mut histories: Vec<HistoryPlan>,
     incarnation: Option<u64>,
@@ -149,12 +151,12 @@ fn choose_single(plans: Vec<HistoryPlan>) -> Result<HistoryPlan, Refusal> {
     let (mut good, bad): (Vec<HistoryPlan>, Vec<HistoryPlan>) = plans.into_iter().partition(|plan| plan.found.is_ok());
     match good.pop() {
         Some(plan) if good.is_empty() => Ok(plan),
-        Some(plan) => Err(ambiguous(good.iter().chain([&plan]))),
+        Some(plan) => Err(ambiguity_refusal(good.iter().chain([&plan]))),
         None => Err(merge_refusals(bad.into_iter().filter_map(|plan| plan.found.err()).collect())),
     }
 }
 
-fn ambiguous<'a>(plans: impl Iterator<Item = &'a HistoryPlan>) -> Refusal {
+fn ambiguity_refusal<'a>(plans: impl Iterator<Item = &'a HistoryPlan>) -> Refusal {
     let names: Vec<String> = plans.map(HistoryPlan::describe).collect();
     let why = Reason::TargetAmbiguous
         .tag(format!("more than one backup history covers the target, select one with --backup-history: {}", names.join(", ")));
@@ -165,7 +167,7 @@ fn ambiguous<'a>(plans: impl Iterator<Item = &'a HistoryPlan>) -> Refusal {
 fn merge_refusals(mut refusals: Vec<Refusal>) -> Refusal {
     let before = refusals.iter().filter_map(|refusal| refusal.before).max();
     let after = refusals.iter().filter_map(|refusal| refusal.after).min();
-    // The reason of a history without a finished backup does not apply to the others.
+    // Prefer a refusal that has restorable times, because "no finished backup" would be wrong for the other histories.
     let index = refusals.iter().rposition(|refusal| refusal.before.is_some() || refusal.after.is_some());
     let chosen = index.map(|index| refusals.swap_remove(index)).or_else(|| refusals.pop());
     let why = chosen.map_or_else(
@@ -183,18 +185,18 @@ mod tests {
     use super::*;
     use crate::layout::{BaseId, Manifest};
 
-    const OWN: &str = "4f0c0000-0000-4000-8000-000000000001";
-    const OTHER: &str = "91ab0000-0000-4000-8000-000000000002";
+    const OWN_CLUSTER_ID: &str = "4f0c0000-0000-4000-8000-000000000001";
+    const OTHER_CLUSTER_ID: &str = "91ab0000-0000-4000-8000-000000000002";
 
-    fn at(second: i64) -> Timestamp {
+    fn timestamp(second: i64) -> Timestamp {
         Timestamp::from_second(second).expect("an instant")
     }
 
     /// A data incarnation that can restore every time between `from` and `to`, in seconds.
     fn incarnation(cluster: &str, number: u64, (from, to): (i64, i64), target: &RecoveryTarget) -> HistoryPlan {
         let position = Position::empty(EngineKind::Mysql);
-        let manifest = Manifest::new(EngineKind::Mysql, position.clone(), at(from));
-        let base = BaseBackup { id: BaseId::new(at(from), 1), manifest, verified: None };
+        let manifest = Manifest::new(EngineKind::Mysql, position.clone(), timestamp(from));
+        let base = BaseBackup { id: BaseId::new(timestamp(from), 1), manifest, verified: None };
         let plan = Plan {
             base: base.id.clone(),
             position: position.clone(),
@@ -203,21 +205,22 @@ mod tests {
             wish: target.clone(),
             reaches: position,
         };
-        let wanted = if let RecoveryTarget::At(instant) = target { *instant } else { at(to) };
-        let is_covered = (at(from)..=at(to)).contains(&wanted);
-        let (before, after) = (Some(at(to)).filter(|to| *to <= wanted), Some(at(from)).filter(|from| *from >= wanted));
+        let wanted = if let RecoveryTarget::At(instant) = target { *instant } else { timestamp(to) };
+        let is_covered = (timestamp(from)..=timestamp(to)).contains(&wanted);
+        let (before, after) =
+            (Some(timestamp(to)).filter(|to| *to <= wanted), Some(timestamp(from)).filter(|from| *from >= wanted));
         let refusal = Refusal { why: "not there".to_owned(), before, after };
         let id = history_id(cluster, number);
-        let history = HistoryRecord { cluster: "shop".to_owned(), id, engine: EngineKind::Mysql, at: at(from) };
+        let history = HistoryRecord { cluster: "shop".to_owned(), id, engine: EngineKind::Mysql, at: timestamp(from) };
         HistoryPlan {
             founding: history,
-            last: Some(at(to)),
+            last: Some(timestamp(to)),
             found: if is_covered { Ok((plan, base)) } else { Err(refusal) },
             twice: None,
         }
     }
 
-    fn chosen(
+    fn chosen_history_id(
         histories: &[(&str, u64, (i64, i64))],
         selector: &HistorySelector,
         target: &RecoveryTarget,
@@ -230,63 +233,69 @@ mod tests {
     #[test]
     fn undone_restore_is_selected_only_by_id() {
         // Restored at 100, undone at 200. The first backup of the restored data is newer than all others.
-        let histories = [(OWN, 0, (0, 300)), (OWN, 1, (110, 200))];
+        let histories = [(OWN_CLUSTER_ID, 0, (0, 300)), (OWN_CLUSTER_ID, 1, (110, 200))];
         for current in [Some(0), None] {
-            let selector = HistorySelector::Own(OWN.to_owned(), current);
-            assert_eq!(chosen(&histories, &selector, &RecoveryTarget::Latest).as_deref(), Ok(OWN));
-            assert_eq!(chosen(&histories, &selector, &RecoveryTarget::At(at(150))).as_deref(), Ok(OWN));
+            let selector = HistorySelector::Own(OWN_CLUSTER_ID.to_owned(), current);
+            assert_eq!(chosen_history_id(&histories, &selector, &RecoveryTarget::Latest).as_deref(), Ok(OWN_CLUSTER_ID));
+            assert_eq!(
+                chosen_history_id(&histories, &selector, &RecoveryTarget::At(timestamp(150))).as_deref(),
+                Ok(OWN_CLUSTER_ID)
+            );
         }
         // The undone incarnation can still be selected by ID.
-        let named = HistorySelector::Founding(history_id(OWN, 1));
-        assert_eq!(chosen(&histories, &named, &RecoveryTarget::Latest), Ok(history_id(OWN, 1)));
+        let named = HistorySelector::Founding(history_id(OWN_CLUSTER_ID, 1));
+        assert_eq!(chosen_history_id(&histories, &named, &RecoveryTarget::Latest), Ok(history_id(OWN_CLUSTER_ID, 1)));
     }
 
     #[test]
-    fn latest_never_falls_back_to_a_replaced_incarnation() {
-        let selector = HistorySelector::Own(OWN.to_owned(), Some(1));
-        let before = [(OWN, 0, (0, 100))];
+    fn latest_never_falls_back_to_a_history_that_a_restore_replaced() {
+        let selector = HistorySelector::Own(OWN_CLUSTER_ID.to_owned(), Some(1));
+        let before = [(OWN_CLUSTER_ID, 0, (0, 100))];
         assert!(
-            chosen(&before, &selector, &RecoveryTarget::Latest)
+            chosen_history_id(&before, &selector, &RecoveryTarget::Latest)
                 .is_err_and(|error| error.contains("no backup of the current data"))
         );
         assert_eq!(
-            chosen(&before, &selector, &RecoveryTarget::At(at(50))).as_deref(),
-            Ok(OWN),
+            chosen_history_id(&before, &selector, &RecoveryTarget::At(timestamp(50))).as_deref(),
+            Ok(OWN_CLUSTER_ID),
             "an older life goes further back"
         );
         // Two incarnations cover that time, because one of them was undone.
-        let histories = [(OWN, 0, (0, 300)), (OWN, 1, (110, 200)), (OWN, 2, (310, 400))];
-        let selector = HistorySelector::Own(OWN.to_owned(), Some(2));
-        let error = chosen(&histories, &selector, &RecoveryTarget::At(at(150))).expect_err("ambiguous");
-        assert!(error.contains("--backup-history") && error.contains(&history_id(OWN, 1)), "{error}");
-        assert_eq!(chosen(&histories, &selector, &RecoveryTarget::At(at(50))).as_deref(), Ok(OWN));
+        let histories = [(OWN_CLUSTER_ID, 0, (0, 300)), (OWN_CLUSTER_ID, 1, (110, 200)), (OWN_CLUSTER_ID, 2, (310, 400))];
+        let selector = HistorySelector::Own(OWN_CLUSTER_ID.to_owned(), Some(2));
+        let error = chosen_history_id(&histories, &selector, &RecoveryTarget::At(timestamp(150))).expect_err("ambiguous");
+        assert!(error.contains("--backup-history") && error.contains(&history_id(OWN_CLUSTER_ID, 1)), "{error}");
+        assert_eq!(chosen_history_id(&histories, &selector, &RecoveryTarget::At(timestamp(50))).as_deref(), Ok(OWN_CLUSTER_ID));
     }
 
     #[test]
-    fn rehearsal_with_the_same_name_never_overrides_own_backups() {
-        let concurrent = [(OWN, 0, (0, 300)), (OTHER, 0, (200, 290))];
-        let own = HistorySelector::Own(OWN.to_owned(), None);
-        assert_eq!(chosen(&concurrent, &own, &RecoveryTarget::Latest).as_deref(), Ok(OWN));
+    fn another_cluster_with_the_same_name_never_overrides_own_backups() {
+        let concurrent = [(OWN_CLUSTER_ID, 0, (0, 300)), (OTHER_CLUSTER_ID, 0, (200, 290))];
+        let own = HistorySelector::Own(OWN_CLUSTER_ID.to_owned(), None);
+        assert_eq!(chosen_history_id(&concurrent, &own, &RecoveryTarget::Latest).as_deref(), Ok(OWN_CLUSTER_ID));
         assert_eq!(
-            chosen(&concurrent, &HistorySelector::Named, &RecoveryTarget::At(at(100))).as_deref(),
-            Ok(OWN),
+            chosen_history_id(&concurrent, &HistorySelector::Named, &RecoveryTarget::At(timestamp(100))).as_deref(),
+            Ok(OWN_CLUSTER_ID),
             "only one has it"
         );
-        for target in [RecoveryTarget::Latest, RecoveryTarget::At(at(250))] {
-            let error = chosen(&concurrent, &HistorySelector::Named, &target).expect_err("ambiguous");
-            assert!(error.contains(OWN) && error.contains(OTHER), "{error}");
+        for target in [RecoveryTarget::Latest, RecoveryTarget::At(timestamp(250))] {
+            let error = chosen_history_id(&concurrent, &HistorySelector::Named, &target).expect_err("ambiguous");
+            assert!(error.contains(OWN_CLUSTER_ID) && error.contains(OTHER_CLUSTER_ID), "{error}");
         }
         // A new cluster that replaced a lost one is its successor.
-        let lost = [(OWN, 0, (0, 100)), (OTHER, 0, (200, 290))];
-        assert_eq!(chosen(&lost, &HistorySelector::Named, &RecoveryTarget::Latest).as_deref(), Ok(OTHER));
-        assert_eq!(chosen(&lost, &HistorySelector::Named, &RecoveryTarget::At(at(50))).as_deref(), Ok(OWN));
+        let lost = [(OWN_CLUSTER_ID, 0, (0, 100)), (OTHER_CLUSTER_ID, 0, (200, 290))];
+        assert_eq!(chosen_history_id(&lost, &HistorySelector::Named, &RecoveryTarget::Latest).as_deref(), Ok(OTHER_CLUSTER_ID));
+        assert_eq!(
+            chosen_history_id(&lost, &HistorySelector::Named, &RecoveryTarget::At(timestamp(50))).as_deref(),
+            Ok(OWN_CLUSTER_ID)
+        );
     }
 
     #[test]
-    fn nearest_restorable_times_span_all_incarnations() {
-        let histories = [(OWN, 0, (0, 100)), (OWN, 1, (200, 300))];
-        let selector = HistorySelector::Own(OWN.to_owned(), Some(1));
-        let error = chosen(&histories, &selector, &RecoveryTarget::At(at(150))).expect_err("between them");
-        assert!(error.contains(&format!("{} and {}", at(100), at(200))), "{error}");
+    fn nearest_restorable_times_come_from_all_backup_histories() {
+        let histories = [(OWN_CLUSTER_ID, 0, (0, 100)), (OWN_CLUSTER_ID, 1, (200, 300))];
+        let selector = HistorySelector::Own(OWN_CLUSTER_ID.to_owned(), Some(1));
+        let error = chosen_history_id(&histories, &selector, &RecoveryTarget::At(timestamp(150))).expect_err("between them");
+        assert!(error.contains(&format!("{} and {}", timestamp(100), timestamp(200))), "{error}");
     }
 }

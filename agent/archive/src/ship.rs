@@ -1,4 +1,4 @@
-//! Archives the primary's WAL or binlog continuously.
+//! Archives the primary's WAL or binlog continuously, in chunks called pieces. An epoch is one primary's term.
 //!
 //! ```text
 //!   epoch 4 stored ▪▪▪▪▪▪│▪ (discarded by the failover)
@@ -9,7 +9,7 @@
 //! server's WAL or binlog. If the server removes it, the archive has a gap, and is usable again only from the next base backup.
 
 mod begin;
-mod foreign;
+mod fork_detection;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -37,11 +37,11 @@ const PIECES_PER_INDEX: usize = 256;
 /// What the local agent reports about its server while that is the primary.
 #[derive(Clone, Debug)]
 pub struct PrimaryInfo {
-    /// Its epoch.
+    /// The primary's epoch.
     pub reign: EpochId,
     /// The member name.
     pub member: String,
-    /// Its durable position.
+    /// The primary's durable position.
     pub held: Position,
     /// When the agent was polled. The position includes every write acknowledged by then.
     pub asked: Timestamp,
@@ -52,7 +52,7 @@ pub struct PrimaryInfo {
     /// The last epoch that began with a known or accepted loss of writes.
     pub last_loss: Option<Epoch>,
     /// The end of the archive, as this member last knew it.
-    pub archived: Option<Timestamp>,
+    pub archived_until: Option<Timestamp>,
 }
 
 impl PrimaryInfo {
@@ -80,7 +80,7 @@ pub struct Shipped {
 #[derive(Debug)]
 pub struct Shipper {
     history: BackupHistory,
-    data: PathBuf,
+    data_dir: PathBuf,
     run: Option<EpochRun>,
     /// Samples binlog write times in this epoch.
     sampler: Option<(EpochId, Sampler)>,
@@ -92,21 +92,21 @@ pub struct Shipper {
 #[derive(Debug)]
 struct EpochRun {
     epoch: EpochId,
-    next: u64,
+    next_number: u64,
     tail: Tail,
-    /// [`Piece::after`] for the next piece.
-    after: Option<Position>,
+    /// Set if the archive starts or restarts with the next piece: the position that a replay from there requires.
+    gap_end: Option<Position>,
     /// The newest bytes that were read.
-    last: Option<Extent>,
-    complete: Timestamp,
-    /// Encoded, but its upload is not confirmed.
+    last_extent: Option<Extent>,
+    archived_until: Timestamp,
+    /// An encoded piece whose upload is not confirmed yet.
     pending: Option<(Piece, Bytes)>,
     /// Uploaded, but not yet in an index.
     unindexed: Vec<Piece>,
     epoch_start: Option<EpochStart>,
     /// The end position of the previous piece.
     previous_end: Option<Position>,
-    /// This process stored the previous piece, so no earlier process can have stored the next.
+    /// This process stored the previous piece, so a conflicting next piece cannot be from an earlier archiver process.
     has_stored: bool,
 }
 
@@ -114,7 +114,7 @@ impl Shipper {
     /// `data` is the server's data directory.
     #[must_use]
     pub fn new(history: BackupHistory, data: PathBuf) -> Self {
-        Self { history, data, run: None, sampler: None, has_gap: false }
+        Self { history, data_dir: data, run: None, sampler: None, has_gap: false }
     }
 
     /// Archives everything new. After an error, the next round continues the work.
@@ -124,7 +124,8 @@ impl Shipper {
             Some(run) => run,
             None => self.begin(primary).await?,
         };
-        let mut shipped = Shipped { reaches: primary.held.clone(), complete: run.complete, stored: 0, pieces: 0, gap: false };
+        let mut shipped =
+            Shipped { reaches: primary.held.clone(), complete: run.archived_until, stored: 0, pieces: 0, gap: false };
         let mut has_resynced = false;
         loop {
             if let Some((piece, object)) = &run.pending {
@@ -132,7 +133,7 @@ impl Shipper {
                 if let Err(Error::Taken { name, .. }) = &put {
                     let existing = self.history.find_header(piece.reign, piece.number).await?;
                     if existing.is_some_and(|existing| run.has_stored || !begin::may_be_retry(piece, &existing)) {
-                        put = Err(foreign::fork_error(
+                        put = Err(fork_detection::fork_error(
                             primary,
                             run.last_stored(),
                             format!("another copy of the cluster wrote {name}"),
@@ -150,35 +151,37 @@ impl Shipper {
                 shipped.stored += object.len() as u64;
                 shipped.pieces += 1;
                 self.has_gap |= piece.after.is_some();
-                run.complete = piece.complete;
-                (run.next, run.has_stored) = (piece.number + 1, true);
+                run.archived_until = piece.complete;
+                (run.next_number, run.has_stored) = (piece.number + 1, true);
                 run.unindexed.extend(run.pending.take().map(|(piece, _)| piece));
                 self.write_index(&mut run).await;
             }
-            let (position, data) = (primary.held.clone(), self.data.clone());
+            let (position, data) = (primary.held.clone(), self.data_dir.clone());
             let read = blocking(move || run.read(&data, &position).map(|batch| (run, batch)));
             let batch;
             // After an error, the next round starts at the end of the archive.
             (run, batch) = read.await?;
-            let is_idle = batch.bytes.is_empty() && run.after.is_none();
-            if is_idle && (run.last.is_none() || elapsed(run.complete, primary.asked) < IDLE_INTERVAL) {
-                shipped.complete = primary.asked.max(run.complete);
+            let is_idle = batch.bytes.is_empty() && run.gap_end.is_none();
+            if is_idle && (run.last_extent.is_none() || elapsed(run.archived_until, primary.asked) < IDLE_INTERVAL) {
+                shipped.complete = primary.asked.max(run.archived_until);
                 shipped.gap = std::mem::take(&mut self.has_gap);
                 self.run = Some(run);
                 return Ok(shipped);
             }
             let (piece, envelope, bytes) = run.next_piece(batch, primary.asked);
             let bytes = with_write_times(bytes, sampler.clone(), piece.extents.clone()).await?;
-            run.pending = Some(self.history.seal_piece(piece, envelope, bytes).await?);
+            run.pending = Some(self.history.encode_piece(piece, envelope, bytes).await?);
         }
     }
 
-    /// PostgreSQL needs none: its commit records carry the server's own clock.
+    /// The sampler of binlog write times. `None` on PostgreSQL, whose commit records carry the server's own clock.
     fn sampler(&mut self, primary: &PrimaryInfo) -> Result<Option<Sampler>, Error> {
         self.sampler.take_if(|(epoch, _)| *epoch != primary.reign);
         if self.sampler.is_none() && !matches!(primary.held, Position::Postgres(_)) {
-            self.sampler =
-                Some((primary.reign, Sampler::start(&self.data).map_err(Error::local("watch the binlog in", &self.data))?));
+            self.sampler = Some((
+                primary.reign,
+                Sampler::start(&self.data_dir).map_err(Error::local("watch the binlog in", &self.data_dir))?,
+            ));
         }
         Ok(self.sampler.as_ref().map(|(_, sampler)| sampler.clone()))
     }
@@ -221,11 +224,11 @@ impl EpochRun {
     fn new(epoch: EpochId, next: u64, tail: Tail, after: Option<Position>, complete: Timestamp) -> Self {
         Self {
             epoch,
-            next,
+            next_number: next,
             tail,
-            after,
-            last: None,
-            complete,
+            gap_end: after,
+            last_extent: None,
+            archived_until: complete,
             pending: None,
             unindexed: Vec::new(),
             epoch_start: None,
@@ -235,16 +238,16 @@ impl EpochRun {
     }
 
     fn last_stored(&self) -> Option<(EpochId, u64)> {
-        if self.next > 1 { Some((self.epoch, self.next - 1)) } else { self.epoch_start.as_ref()?.follows }
+        if self.next_number > 1 { Some((self.epoch, self.next_number - 1)) } else { self.epoch_start.as_ref()?.follows }
     }
 
-    /// Blocks.
+    /// Reads the next batch with blocking I/O. If the server has purged the log, restarts at `position`, leaving a gap.
     fn read(&mut self, data: &Path, position: &Position) -> Result<Batch, Error> {
         match self.tail.read(position, PIECE_SIZE) {
             Err(TailError::Purged(what)) => {
                 tracing::warn!(what, "The server removed WAL or binlog before it was archived: a new base backup is needed");
                 let start = Tail::begin(data, None, position).map_err(read_error)?;
-                (self.tail, self.after) = (start.tail, start.after);
+                (self.tail, self.gap_end) = (start.tail, start.gap_end);
                 self.tail.read(position, PIECE_SIZE).map_err(read_error)
             }
             batch => batch.map_err(read_error),
@@ -253,24 +256,25 @@ impl EpochRun {
 
     fn next_piece(&mut self, batch: Batch, polled_at: Timestamp) -> (Piece, Envelope, Vec<u8>) {
         let last = batch.extents.iter().rfind(|extent| !extent.file.ends_with(".history")).cloned();
-        self.last = last.or_else(|| self.last.take());
-        let idle = self.last.iter().map(|last| Extent { file: last.file.clone(), offset: last.offset + last.bytes, bytes: 0 });
+        self.last_extent = last.or_else(|| self.last_extent.take());
+        let idle =
+            self.last_extent.iter().map(|last| Extent { file: last.file.clone(), offset: last.offset + last.bytes, bytes: 0 });
         let piece = Piece {
             reign: self.epoch,
-            number: self.next,
+            number: self.next_number,
             extents: if batch.extents.is_empty() { idle.collect() } else { batch.extents },
-            previous_end: self.previous_end.replace(batch.end.clone()).filter(|_| self.after.is_none()).map(Box::new),
+            previous_end: self.previous_end.replace(batch.end.clone()).filter(|_| self.gap_end.is_none()).map(Box::new),
             reaches: batch.end,
             // A partial batch does not advance the time up to which the archive is complete.
-            complete: if batch.has_more { self.complete } else { polled_at.max(self.complete) },
-            behind_s: u32::try_from(elapsed(polled_at, self.complete).as_secs()).unwrap_or(u32::MAX),
-            after: self.after.take(),
+            complete: if batch.has_more { self.archived_until } else { polled_at.max(self.archived_until) },
+            behind_s: u32::try_from(elapsed(polled_at, self.archived_until).as_secs()).unwrap_or(u32::MAX),
+            after: self.gap_end.take(),
             ended: batch.xid_ranges,
             last: batch.last_txn,
             stored: 0,
-            standalone: batch.standalone,
+            standalone: batch.can_start_replay,
         };
-        let epoch_start = self.epoch_start.clone().filter(|_| self.next == 1);
+        let epoch_start = self.epoch_start.clone().filter(|_| self.next_number == 1);
         (piece, Envelope { body: None, file_header: hex::encode(batch.file_header), epoch_start }, batch.bytes)
     }
 }

@@ -1,4 +1,4 @@
-//! The summary of an archive: a few piece headers that represent thousands. Pure.
+//! The summary of an archive: a few headers that stand in for thousands of pieces (archived WAL or binlog chunks). Does no I/O.
 //!
 //! ```text
 //!   indexes  [1-256] [257-512] … [1793-2048] │ [2049-2304] …       eight make a block
@@ -22,16 +22,16 @@ use crate::retention::MIN_PAUSE;
 /// The size of a block, in indexes or in pieces without an index.
 const BLOCK_INDEXES: usize = 8;
 const BLOCK_PIECES: usize = 256;
-/// Ranges of transaction IDs in a block. More than one is needed for wraparound and for long transactions.
-const ID_RANGES: usize = 8;
+/// The most transaction ID ranges per block. More than one is needed for wraparound and for long transactions.
+const MAX_XID_RANGES: usize = 8;
 
-/// An object with piece headers: an index, or a piece that is in none.
+/// An object with piece headers: an index, or a single unindexed piece.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Source {
     /// The first piece that no earlier source has. Indexes of earlier releases can overlap.
     pub(crate) from: u64,
     pub(crate) to: u64,
-    /// The first number in the name of an index.
+    /// For an index: the first piece number in its name. `None` for a single piece.
     pub(crate) index: Option<u64>,
     pub(crate) bytes: u64,
 }
@@ -44,21 +44,22 @@ pub(crate) struct Block {
     pub(crate) sources: Vec<Source>,
     /// The kept headers, without [`Piece::ended`]. Empty until the sources are read.
     pub(crate) kept: Vec<Piece>,
-    /// By the number of the kept piece that follows them.
+    /// The runs of omitted pieces, keyed by the number of the kept piece that follows each run.
     pub(crate) omitted: BTreeMap<u64, Omitted>,
-    /// PostgreSQL: a superset of the transactions that ended here.
+    /// PostgreSQL: a superset of the transactions that ended in this block.
     #[serde(rename = "ended")]
     xid_ranges: Vec<(u32, u32)>,
 }
 
-/// The pieces between two kept ones.
+/// A run of omitted pieces between two kept pieces.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Omitted {
     pub(crate) pieces: usize,
+    /// Their total size in the repository, in bytes.
     pub(crate) stored: u64,
-    /// The lowest and highest name of the log files that begin here.
+    /// The lowest and highest name of the log files that begin in these pieces.
     files: Option<(String, String)>,
-    /// One of them is [`Piece::standalone`].
+    /// A replay can start at one of these pieces ([`Piece::standalone`]).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) standalone: bool,
 }
@@ -79,7 +80,7 @@ pub(crate) fn index_sources(indexes: &[(u64, u64, u64)]) -> Vec<Source> {
     sources
 }
 
-/// Divides the listed sources into blocks. It takes those of `summary` that are still valid, and leaves the others unread.
+/// Divides the listed sources into blocks. Reuses the blocks of `summary` that are still valid; new blocks have no headers yet.
 pub(crate) fn blocks(listed: &[(EpochId, Vec<Source>)], summary: Vec<Block>) -> Vec<Block> {
     let mut known: BTreeMap<(EpochId, Source), Block> =
         summary.into_iter().filter_map(|block| Some(((block.epoch, *block.sources.first()?), block))).collect();
@@ -108,9 +109,9 @@ impl Block {
         self.kept.is_empty() && self.sources.len() < capacity && self.sources[0].index.is_some() == source.index.is_some()
     }
 
-    /// Summarizes all `pieces` of the block. It keeps what it kept before, and the numbers that are `pinned`.
+    /// Summarizes all `pieces` of the block. Previously kept headers and those with a `pinned` number are not omitted.
     pub(crate) fn summarize(&mut self, pieces: &[Piece], pinned: impl Fn(u64) -> bool) {
-        let steady: Vec<bool> = pieces.windows(2).map(|pair| is_steady(&pair[0], &pair[1])).collect();
+        let steady: Vec<bool> = pieces.windows(2).map(|pair| is_continuation(&pair[0], &pair[1])).collect();
         let (mut kept, mut omitted, mut run) = (Vec::new(), BTreeMap::new(), None::<Omitted>);
         for (index, piece) in pieces.iter().enumerate() {
             let is_inner = index > 0 && steady[index - 1] && steady.get(index) == Some(&true);
@@ -127,17 +128,17 @@ impl Block {
 
     /// False if a header could not be read. It may be readable again later, so such a block is not stored.
     pub(crate) fn is_complete(&self) -> bool {
-        self.pieces() as u64 == self.sources.iter().map(|source| source.to + 1 - source.from).sum::<u64>()
+        self.piece_count() as u64 == self.sources.iter().map(|source| source.to + 1 - source.from).sum::<u64>()
     }
 
-    fn pieces(&self) -> usize {
+    fn piece_count(&self) -> usize {
         self.kept.len() + self.omitted.values().map(|omitted| omitted.pieces).sum::<usize>()
     }
 
-    /// Whether these are the pieces that it summarizes.
+    /// Whether `pieces` are the pieces that this block summarizes.
     pub(crate) fn matches(&self, pieces: &[Piece]) -> bool {
         let is_present = |kept: &Piece| find(pieces, kept.number).is_some_and(|piece| piece.complete == kept.complete);
-        pieces.len() == self.pieces() && self.kept.iter().all(is_present)
+        pieces.len() == self.piece_count() && self.kept.iter().all(is_present)
     }
 
     pub(crate) fn overlaps(&self, numbers: &RangeInclusive<u64>) -> bool {
@@ -174,11 +175,11 @@ fn find(pieces: &[Piece], number: u64) -> Option<&Piece> {
     pieces.get(pieces.binary_search_by_key(&number, |piece| piece.number).ok()?)
 }
 
-/// Whether `next` merely continues `piece`. Otherwise both are kept.
-fn is_steady(piece: &Piece, next: &Piece) -> bool {
+/// Whether `next` continues `piece` without a gap, pause or clock jump. Otherwise the summary keeps both headers.
+fn is_continuation(piece: &Piece, next: &Piece) -> bool {
     let clock_advances = match (piece.behind_s, next.behind_s) {
         (0, 0) => piece.complete <= next.complete && next.complete.duration_since(piece.complete) <= MIN_PAUSE,
-        // A clock that was set back can take months to catch up.
+        // Also accept a clock that is catching up after it was set back, because that can take months.
         (before, now) => piece.complete == next.complete && (1..=before).contains(&now),
     };
     let follows = next.number == piece.number + 1 && next.after.is_none() && !piece.extents.is_empty();
@@ -188,11 +189,12 @@ fn is_steady(piece: &Piece, next: &Piece) -> bool {
 /// Whether `to` is at or beyond `from`, by every comparison that the catalogue makes.
 pub(crate) fn is_monotonic(from: &Position, to: &Position) -> bool {
     let (Position::Mariadb(old), Position::Mariadb(new)) = (from, to) else { return to.contains(from) };
-    // A failover can remove a server from positions. That must show at both ends of omitted pieces.
+    // Require the same number of servers: a failover can remove a server from positions, which must show at both ends of an
+    // omitted run.
     old.origins().count() == new.origins().count() && to.contains(from) && has_reached(to, from)
 }
 
-/// At most [`ID_RANGES`] ranges that contain all of these. Only the widest holes stay.
+/// Merges `ranges` into at most [`MAX_XID_RANGES`] covering ranges, closing the narrowest gaps first.
 fn merge_ranges(mut ranges: Vec<(u32, u32)>) -> Vec<(u32, u32)> {
     ranges.sort_unstable();
     let mut hole = 1_u32;
@@ -204,7 +206,7 @@ fn merge_ranges(mut ranges: Vec<(u32, u32)>) -> Vec<(u32, u32)> {
             }
             is_near
         });
-        if ranges.len() <= ID_RANGES {
+        if ranges.len() <= MAX_XID_RANGES {
             ranges.shrink_to_fit();
             return ranges;
         }

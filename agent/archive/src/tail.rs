@@ -1,4 +1,4 @@
-//! Reads the running primary's WAL or binlog from the end of the archive onward. Blocks.
+//! Reads the running primary's WAL or binlog from the end of the archive onward. Uses blocking I/O.
 //!
 //! ```text
 //!   stored up to GTID 7:   binlog.000003 | header │ 5 | 6 | 7 │ 8 | 9 | 10(being written)
@@ -25,13 +25,13 @@ pub(crate) struct Batch {
     pub(crate) bytes: Vec<u8>,
     /// The position after these bytes.
     pub(crate) end: Position,
-    /// See [`crate::Piece::ended`].
+    /// PostgreSQL: the ID ranges of the transactions that ended in these bytes.
     pub(crate) xid_ranges: Vec<(u32, u32)>,
-    /// See [`crate::Piece::last`].
+    /// MySQL and MariaDB: the GTID and commit time of the last complete transaction.
     pub(crate) last_txn: Option<(String, Timestamp)>,
-    /// See [`crate::Piece::standalone`].
-    pub(crate) standalone: bool,
-    /// The header events of the binlog file that these bytes continue, if they are standalone.
+    /// A replay can start with these bytes, without the earlier part of the file.
+    pub(crate) can_start_replay: bool,
+    /// The header events of the binlog file that these bytes continue, if a replay can start with them.
     pub(crate) file_header: Vec<u8>,
     /// The buffer filled up before the end of the log.
     pub(crate) has_more: bool,
@@ -40,8 +40,8 @@ pub(crate) struct Batch {
 /// Where reading starts in a new epoch.
 pub(crate) struct TailStart {
     pub(crate) tail: Tail,
-    /// Set if there is a gap between the archive and this point; see [`crate::Piece::after`].
-    pub(crate) after: Option<Position>,
+    /// Set if there is a gap between the archive and this point: the position that a replay from here requires.
+    pub(crate) gap_end: Option<Position>,
 }
 
 /// A read cursor in the WAL or binlog.
@@ -96,7 +96,7 @@ fn engine(position: &Position) -> EngineKind {
     if matches!(position, Position::Mariadb(_)) { EngineKind::Mariadb } else { EngineKind::Mysql }
 }
 
-/// A missing file was purged by the server.
+/// Maps an I/O error. A missing file counts as purged by the server.
 fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> TailError {
     let path: PathBuf = path.to_owned();
     move |error| match error.kind() {

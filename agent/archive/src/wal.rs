@@ -7,10 +7,10 @@
 
 use jiff::Timestamp;
 
-const PAGE: u64 = 8192;
-const SHORT_HEADER: u64 = 24;
-const LONG_HEADER: u64 = 40;
-const RECORD_HEADER: u64 = 24;
+const PAGE_SIZE: u64 = 8192;
+const SHORT_HEADER_LEN: u64 = 24;
+const LONG_HEADER_LEN: u64 = 40;
+const RECORD_HEADER_LEN: u64 = 24;
 /// Bytes at the start of a record that are decoded.
 const RECORD_PREFIX_LEN: usize = 64;
 /// Seconds from 1970 to 2000, from which PostgreSQL counts.
@@ -26,7 +26,7 @@ const OVERWRITE_CONTRECORD: u16 = 8;
 pub(crate) struct TxnEnd {
     pub(crate) xid: u32,
     /// The commit or abort time, by the server's clock.
-    pub(crate) at: Timestamp,
+    pub(crate) timestamp: Timestamp,
     pub(crate) is_commit: bool,
     /// The start of the record.
     pub(crate) lsn: u64,
@@ -37,7 +37,7 @@ pub(crate) type Visitor<'a> = dyn FnMut(u64, &[u8]) -> bool + 'a;
 
 /// Why a scan stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stop {
+pub(crate) enum StopReason {
     EndOfInput,
     /// Before a rejected record, or at the end of the written WAL.
     End,
@@ -57,7 +57,7 @@ pub(crate) struct Scanner {
     head: Option<(u64, Vec<u8>)>,
     /// The end of the last complete record.
     end_lsn: u64,
-    /// The end of the unused rest of a segment after a WAL switch.
+    /// After a WAL switch: the LSN of the next segment, up to which input is skipped.
     skip_until: u64,
 }
 
@@ -73,12 +73,12 @@ impl Scanner {
     }
 
     /// Scans the next `bytes`. Stops before the first commit or abort record that `accept` rejects.
-    pub(crate) fn scan(&mut self, bytes: &[u8], accept: &mut dyn FnMut(&TxnEnd) -> bool) -> Stop {
+    pub(crate) fn scan(&mut self, bytes: &[u8], accept: &mut dyn FnMut(&TxnEnd) -> bool) -> StopReason {
         self.visit(bytes, &mut |from, head| txn_end(from, head).is_none_or(|txn| accept(&txn)))
     }
 
     /// Like [`Scanner::scan`], for records of every kind.
-    pub(crate) fn visit(&mut self, bytes: &[u8], accept: &mut Visitor<'_>) -> Stop {
+    pub(crate) fn visit(&mut self, bytes: &[u8], accept: &mut Visitor<'_>) -> StopReason {
         let mut buffer = std::mem::take(&mut self.pending);
         buffer.extend_from_slice(bytes);
         let mut at = 0;
@@ -87,7 +87,7 @@ impl Scanner {
             match self.step(input, accept) {
                 Ok(0) => {
                     self.pending = input.to_vec();
-                    return Stop::EndOfInput;
+                    return StopReason::EndOfInput;
                 }
                 Ok(consumed) => {
                     at += consumed;
@@ -99,15 +99,15 @@ impl Scanner {
     }
 
     /// Consumes a page header, padding or a record fragment. Returns its length, or 0 if more input is needed.
-    fn step(&mut self, input: &[u8], accept: &mut Visitor<'_>) -> Result<usize, Stop> {
+    fn step(&mut self, input: &[u8], accept: &mut Visitor<'_>) -> Result<usize, StopReason> {
         if self.lsn < self.skip_until {
             return Ok(input.len().min(usize::try_from(self.skip_until - self.lsn).unwrap_or(usize::MAX)));
         }
-        let in_page = self.lsn % PAGE;
+        let in_page = self.lsn % PAGE_SIZE;
         if in_page == 0 {
             return self.page_header(input);
         }
-        let space = usize::try_from(PAGE - in_page).unwrap_or(0);
+        let space = usize::try_from(PAGE_SIZE - in_page).unwrap_or(0);
         if self.remaining > 0 {
             let count = space.min(input.len()).min(usize::try_from(self.remaining).unwrap_or(usize::MAX));
             if let Some((_, head)) = &mut self.head {
@@ -125,8 +125,8 @@ impl Scanner {
         }
         let Some(length) = input.get(..4) else { return Ok(0) };
         let length = u64::from(u32::from_le_bytes([length[0], length[1], length[2], length[3]]));
-        if length < RECORD_HEADER {
-            return Err(Stop::End);
+        if length < RECORD_HEADER_LEN {
+            return Err(StopReason::End);
         }
         (self.remaining, self.head) = (length, Some((self.lsn, Vec::with_capacity(RECORD_PREFIX_LEN))));
         // Nothing is consumed yet: the next step reads the record.
@@ -134,17 +134,17 @@ impl Scanner {
     }
 
     /// Layout: magic (2 bytes), flags (2), timeline (4), page address (8), remaining record length (4).
-    fn page_header(&mut self, input: &[u8]) -> Result<usize, Stop> {
-        let size = if self.lsn.is_multiple_of(self.segment_size) { LONG_HEADER } else { SHORT_HEADER };
+    fn page_header(&mut self, input: &[u8]) -> Result<usize, StopReason> {
+        let size = if self.lsn.is_multiple_of(self.segment_size) { LONG_HEADER_LEN } else { SHORT_HEADER_LEN };
         let size = usize::try_from(size).unwrap_or(0);
         if input.len() < size {
             return Ok(0);
         }
         let number =
             |at: usize, bytes: usize| input[at..at + bytes].iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
-        // A recycled segment has old pages after the new ones.
+        // A wrong page address ends the WAL, because a recycled segment has old pages after the new ones.
         if number(8, 8) != self.lsn {
-            return Err(Stop::End);
+            return Err(StopReason::End);
         }
         let (flags, rest) = (u16::from_le_bytes([input[2], input[3]]), number(16, 4));
         if flags & OVERWRITE_CONTRECORD != 0 {
@@ -160,11 +160,11 @@ impl Scanner {
         Ok(size)
     }
 
-    fn finish_record(&mut self, count: usize, accept: &mut Visitor<'_>) -> Result<usize, Stop> {
+    fn finish_record(&mut self, count: usize, accept: &mut Visitor<'_>) -> Result<usize, StopReason> {
         let end = self.lsn + count as u64;
         if let Some((from, head)) = self.head.take() {
             if !accept(from, &head) {
-                return Err(Stop::End);
+                return Err(StopReason::End);
             }
             if is_switch(&head) {
                 // Nothing follows in this segment.
@@ -179,11 +179,11 @@ impl Scanner {
 }
 
 /// The offset of the main data in a record without block references.
-pub(crate) fn main_data(head: &[u8]) -> Option<usize> {
+pub(crate) fn main_data_offset(head: &[u8]) -> Option<usize> {
     let mut data = 24;
     loop {
         match head.get(data)? {
-            // The replication origin, and the top-level transaction ID.
+            // Skip the replication origin (253) and the top-level transaction ID (252).
             253 => data += 3,
             252 => data += 5,
             255 => return Some(data + 2),
@@ -197,10 +197,10 @@ pub(crate) fn main_data(head: &[u8]) -> Option<usize> {
 pub(crate) fn fragments(segment_size: u64, mut lsn: u64, mut length: u64) -> Vec<(u64, usize)> {
     let mut all = Vec::new();
     while length > 0 {
-        if lsn.is_multiple_of(PAGE) {
-            lsn += if lsn.is_multiple_of(segment_size) { LONG_HEADER } else { SHORT_HEADER };
+        if lsn.is_multiple_of(PAGE_SIZE) {
+            lsn += if lsn.is_multiple_of(segment_size) { LONG_HEADER_LEN } else { SHORT_HEADER_LEN };
         }
-        let count = length.min(PAGE - lsn % PAGE);
+        let count = length.min(PAGE_SIZE - lsn % PAGE_SIZE);
         all.push((lsn, usize::try_from(count).unwrap_or(0)));
         (lsn, length) = (lsn + count, length - count);
     }
@@ -222,10 +222,10 @@ pub(crate) fn txn_end(lsn: u64, head: &[u8]) -> Option<TxnEnd> {
         0x20 | 0x40 => false,
         _ => return None,
     };
-    let data = main_data(head)?;
+    let data = main_data_offset(head)?;
     let micros = i64::from_le_bytes(head.get(data..data + 8)?.try_into().ok()?);
     let at = Timestamp::from_microsecond(micros.checked_add(PG_EPOCH_S * 1_000_000)?).ok()?;
-    Some(TxnEnd { xid: u32::from_le_bytes(head[4..8].try_into().ok()?), at, is_commit, lsn })
+    Some(TxnEnd { xid: u32::from_le_bytes(head[4..8].try_into().ok()?), timestamp: at, is_commit, lsn })
 }
 
 #[cfg(test)]
@@ -269,10 +269,10 @@ pub(crate) mod tests {
             }
             let mut rest = record.as_slice();
             while !rest.is_empty() {
-                if (log.len() as u64).is_multiple_of(PAGE) {
+                if (log.len() as u64).is_multiple_of(PAGE_SIZE) {
                     page(&mut log, if rest.len() == record.len() { 0 } else { rest.len() });
                 }
-                let space = usize::try_from(PAGE).expect("small") - log.len() % usize::try_from(PAGE).expect("small");
+                let space = usize::try_from(PAGE_SIZE).expect("small") - log.len() % usize::try_from(PAGE_SIZE).expect("small");
                 let (fragment, left) = rest.split_at(space.min(rest.len()));
                 log.extend(fragment);
                 rest = left;
@@ -293,7 +293,7 @@ pub(crate) mod tests {
                             xids.push(txn.xid);
                             true
                         }),
-                        Stop::EndOfInput
+                        StopReason::EndOfInput
                     );
                 }
                 assert_eq!(xids, (700..720).collect::<Vec<u32>>(), "records of {size}, buffers of {buffer}");
@@ -309,8 +309,8 @@ pub(crate) mod tests {
         let limit = Timestamp::from_second(PG_EPOCH_S + 710).expect("an instant");
         let stop = scanner.scan(&log, &mut |txn| {
             from = txn.lsn;
-            txn.at < limit
+            txn.timestamp < limit
         });
-        assert_eq!((stop, scanner.end_lsn()), (Stop::End, from));
+        assert_eq!((stop, scanner.end_lsn()), (StopReason::End, from));
     }
 }

@@ -1,4 +1,4 @@
-//! Edits of a local copy of the WAL before a temporary server replays it. The repository is never changed. Blocks.
+//! Edits a local copy of the WAL before a temporary server replays it. The repository is never changed. Uses blocking I/O.
 //!
 //! An edit keeps the length of its record and recomputes the checksum, so every LSN stays the same.
 
@@ -13,7 +13,7 @@ use regent_sys::fs::{self, OpenOptions};
 
 use crate::error::Error;
 use crate::log_files::{parse_segment_name, segment_size};
-use crate::wal::{self, Scanner, Stop};
+use crate::wal::{self, Scanner, StopReason};
 
 /// Record types: the resource manager, and the high bits of `xl_info`.
 const NOOP: (u8, u8) = (0, 0x20);
@@ -21,11 +21,11 @@ const DROP_DATABASE: (u8, u8) = (4, 0x20);
 const CREATE_TABLESPACE: (u8, u8) = (5, 0x00);
 const DROP_TABLESPACE: (u8, u8) = (5, 0x10);
 /// Offsets in `XLogRecord`.
-const XID: usize = 4;
-const INFO: usize = 16;
-const MANAGER: usize = 17;
-const CHECKSUM: usize = 20;
-const HEADER: usize = 24;
+const XID_OFFSET: usize = 4;
+const INFO_OFFSET: usize = 16;
+const RMGR_OFFSET: usize = 17;
+const CHECKSUM_OFFSET: usize = 20;
+const HEADER_LEN: usize = 24;
 const CRC32C: crc::Crc<u32> = crc::Crc::<u32>::new(&crc::CRC_32_ISCSI);
 
 /// Makes each `CREATE TABLESPACE` in `dir` create its directory inside the data directory. Returns the original locations by OID.
@@ -36,7 +36,8 @@ pub fn relocate_tablespaces(dir: &Path) -> Result<BTreeMap<u32, PathBuf>, Error>
     let mut locations = BTreeMap::new();
     for extent in found {
         segments.edit(extent, |record| {
-            let Some((oid, path)) = wal::main_data(record).and_then(|at| record.get_mut(at..)?.split_at_mut_checked(4)) else {
+            let Some((oid, path)) = wal::main_data_offset(record).and_then(|at| record.get_mut(at..)?.split_at_mut_checked(4))
+            else {
                 return;
             };
             let text = path.split(|byte| *byte == 0).next().filter(|text| !text.is_empty());
@@ -49,20 +50,22 @@ pub fn relocate_tablespaces(dir: &Path) -> Result<BTreeMap<u32, PathBuf>, Error>
 
 /// Cancels each `DROP DATABASE` and `DROP TABLESPACE` at or after the LSN `from` whose transaction does not end in `dir`.
 ///
-/// Both delete their files before they commit. Replay would delete them although the recovery target excludes the transaction.
+/// Both statements delete their files before they commit, so replay would delete them although the recovery target excludes the
+/// transaction.
 pub(crate) fn cancel_uncommitted_drops(dir: &Path, from: u64) -> Result<(), Error> {
     let segments = Segments::in_dir(dir)?;
     let mut open = Vec::new();
     segments.scan(|lsn, head| {
-        let xid = u32_at(head, XID);
-        // `ALTER DATABASE … SET TABLESPACE` deletes the old files after its commit, without a transaction ID.
+        let xid = u32_at(head, XID_OFFSET);
+        // Keep drops without a transaction ID: with those, `ALTER DATABASE … SET TABLESPACE` deletes the old files after its
+        // commit.
         if [DROP_DATABASE, DROP_TABLESPACE].contains(&record_type(head)) && xid != 0 && lsn >= from {
             open.push((xid, (lsn, u32_at(head, 0))));
         } else if wal::txn_end(lsn, head).is_some() {
             open.retain(|(dropping, _)| *dropping != xid);
         }
     })?;
-    open.into_iter().try_for_each(|(_, extent)| segments.edit(extent, |record| (record[MANAGER], record[INFO]) = NOOP))
+    open.into_iter().try_for_each(|(_, extent)| segments.edit(extent, |record| (record[RMGR_OFFSET], record[INFO_OFFSET]) = NOOP))
 }
 
 /// The segments that a server reads: for each number, the one on the newest timeline.
@@ -77,7 +80,7 @@ impl Segments {
         let names = listed.map_err(Error::local("read", dir))?.into_iter().filter_map(|name| name.into_string().ok());
         let mut names: Vec<String> = names.filter(|name| name.len() == 24).collect();
         names.sort_unstable();
-        // A preallocated segment has no header yet.
+        // Use the first valid header, because a preallocated segment has none yet.
         let Some(size) = names.iter().find_map(|name| segment_size(&dir.join(name)).ok()) else {
             return Ok(Self { size: 0, files: BTreeMap::new() });
         };
@@ -96,7 +99,7 @@ impl Segments {
                 visit(lsn, head);
                 true
             });
-            next = (stop == Stop::EndOfInput).then_some((number + 1, scanner));
+            next = (stop == StopReason::EndOfInput).then_some((number + 1, scanner));
         }
         Ok(())
     }
@@ -111,12 +114,12 @@ impl Segments {
             file.read_exact_at(&mut record[range.clone()], offset).map_err(Error::local("read", path))?;
             parts.push((path, file, offset, range));
         }
-        if checksum(&record) != u32_at(&record, CHECKSUM) {
+        if checksum(&record) != u32_at(&record, CHECKSUM_OFFSET) {
             return Ok(());
         }
         change(&mut record);
         let new_sum = checksum(&record);
-        record[CHECKSUM..HEADER].copy_from_slice(&new_sum.to_le_bytes());
+        record[CHECKSUM_OFFSET..HEADER_LEN].copy_from_slice(&new_sum.to_le_bytes());
         parts.into_iter().try_for_each(|(path, file, offset, range)| {
             file.write_all_at(&record[range], offset).and_then(|()| file.sync_data()).map_err(Error::local("write", path))
         })
@@ -124,7 +127,7 @@ impl Segments {
 }
 
 pub(crate) fn record_type(head: &[u8]) -> (u8, u8) {
-    (head[MANAGER], head[INFO] & 0xf0)
+    (head[RMGR_OFFSET], head[INFO_OFFSET] & 0xf0)
 }
 
 pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
@@ -132,32 +135,32 @@ pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
 }
 
 fn checksum(record: &[u8]) -> u32 {
-    CRC32C.checksum(&[&record[HEADER..], &record[..CHECKSUM]].concat())
+    CRC32C.checksum(&[&record[HEADER_LEN..], &record[..CHECKSUM_OFFSET]].concat())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const SIZE: u64 = 1 << 20;
+    const SEGMENT_SIZE: u64 = 1 << 20;
 
     fn record((manager, info): (u8, u8), data: &[u8]) -> Vec<u8> {
-        let mut record = [&[0; HEADER][..], &[255, data.len() as u8], data].concat();
+        let mut record = [&[0; HEADER_LEN][..], &[255, data.len() as u8], data].concat();
         let length = record.len() as u32;
         record[..4].copy_from_slice(&length.to_le_bytes());
-        (record[MANAGER], record[INFO]) = (manager, info);
+        (record[RMGR_OFFSET], record[INFO_OFFSET]) = (manager, info);
         let sum = checksum(&record);
-        record[CHECKSUM..HEADER].copy_from_slice(&sum.to_le_bytes());
+        record[CHECKSUM_OFFSET..HEADER_LEN].copy_from_slice(&sum.to_le_bytes());
         record
     }
 
     /// Two segments, with the record `last` starting `before` bytes before the end of the first.
     fn segments(last: &[u8], before: usize) -> Vec<u8> {
-        let mut wal = vec![0; 2 * SIZE as usize];
-        let filler = record(NOOP, &vec![0; SIZE as usize - 40 - 127 * 24 - 26 - before]);
-        for (start, record) in [(0, &filler[..]), (SIZE - before as u64, last)] {
+        let mut wal = vec![0; 2 * SEGMENT_SIZE as usize];
+        let filler = record(NOOP, &vec![0; SEGMENT_SIZE as usize - 40 - 127 * 24 - 26 - before]);
+        for (start, record) in [(0, &filler[..]), (SEGMENT_SIZE - before as u64, last)] {
             let mut rest = record;
-            for (lsn, length) in wal::fragments(SIZE, start, record.len() as u64) {
+            for (lsn, length) in wal::fragments(SEGMENT_SIZE, start, record.len() as u64) {
                 let page = lsn as usize / 8192 * 8192;
                 if lsn % 8192 <= 40 {
                     wal[page + 2] = u8::from(rest.len() < record.len());
@@ -168,7 +171,7 @@ mod tests {
                 rest = &rest[length..];
             }
         }
-        wal[32..36].copy_from_slice(&(SIZE as u32).to_le_bytes());
+        wal[32..36].copy_from_slice(&(SEGMENT_SIZE as u32).to_le_bytes());
         wal
     }
 
@@ -178,7 +181,7 @@ mod tests {
         for before in [8, 16, 24, 32, 40] {
             let dir = tempfile::tempdir().expect("a folder");
             let files = [0, 1].map(|number| dir.path().join(format!("00000001{number:016X}")));
-            for (file, bytes) in files.iter().zip(segments(&create(b"/mnt/fast\0"), before).chunks(SIZE as usize)) {
+            for (file, bytes) in files.iter().zip(segments(&create(b"/mnt/fast\0"), before).chunks(SEGMENT_SIZE as usize)) {
                 fs::write(file, bytes).expect("a segment");
             }
             assert_eq!(relocate_tablespaces(dir.path()).expect("edited"), [(16_400, "/mnt/fast".into())].into());

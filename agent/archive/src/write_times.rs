@@ -1,9 +1,11 @@
 //! When the bytes of a binlog were written, and where a recovery target therefore cuts it. Pure.
 //!
-//! MariaDB stamps a transaction with the start of its last statement, and any session can set that time. MySQL lets a privileged
-//! session set it. Both write a transaction to the binlog only at its commit, so the growth of the file tells the commit time.
+//! Binlog timestamps are unreliable: MariaDB stamps a transaction with the start of its last statement, and any session can set
+//! that time. MySQL lets a privileged session set it. Both servers write a transaction to the binlog only at its commit, so the
+//! growth of the file tells the commit time.
 //!
-//! The windows follow the log bytes inside a piece, where earlier releases ignore them.
+//! These write times ([`Window`]) are stored after the log bytes of each piece (archived chunk), where earlier releases ignore
+//! them.
 
 mod sampler;
 
@@ -15,7 +17,7 @@ use crate::layout::Piece;
 pub(crate) use sampler::Sampler;
 
 /// The agent reads the position of a piece up to this long after [`Piece::complete`].
-const SLACK: SignedDuration = SignedDuration::from_secs(10);
+const MAX_POSITION_DELAY: SignedDuration = SignedDuration::from_secs(10);
 
 /// The bytes `from..to` were written between `after` and `before`, in µs since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,11 +41,11 @@ pub(crate) struct TargetBounds {
     after_target: Option<Offset>,
     /// When the window that holds the target ended.
     window_end: Option<i64>,
-    /// The newest [`Piece::complete`].
-    complete: Option<Timestamp>,
+    /// The time up to which the pieces added so far are complete ([`Piece::complete`]).
+    archived_until: Option<Timestamp>,
 }
 
-/// The bytes that follow the log bytes of a piece, for the windows of each of its extents.
+/// Encodes the windows of each extent (byte range) of a piece, to be appended to its log bytes.
 pub(crate) fn encode(windows: &[Vec<Window>]) -> Vec<u8> {
     if windows.iter().all(Vec::is_empty) { Vec::new() } else { serde_json::to_vec(windows).unwrap_or_default() }
 }
@@ -57,7 +59,7 @@ pub(crate) fn decode(piece: &Piece, bytes: &[u8]) -> Vec<Vec<Window>> {
 
 impl TargetBounds {
     pub(crate) fn new(target: Timestamp) -> Self {
-        Self { target, before_target: (0, 0), after_target: None, window_end: None, complete: None }
+        Self { target, before_target: (0, 0), after_target: None, window_end: None, archived_until: None }
     }
 
     /// Adds the windows of the next extent, which was restored at `start`.
@@ -79,9 +81,9 @@ impl TargetBounds {
 
     /// Adds the next piece, which ends at `end`. This bounds the error where the binlog was not sampled.
     pub(crate) fn add_piece(&mut self, end: Offset, complete: Timestamp) {
-        // A piece that holds only part of a backlog repeats the time of its predecessor.
-        let is_dated = self.complete.replace(complete).is_some_and(|before| before < complete);
-        if is_dated && self.after_target.is_none() && self.target.duration_since(complete) > SLACK {
+        // Ignore a piece that repeats its predecessor's time, because it holds only part of a backlog.
+        let is_dated = self.archived_until.replace(complete).is_some_and(|before| before < complete);
+        if is_dated && self.after_target.is_none() && self.target.duration_since(complete) > MAX_POSITION_DELAY {
             self.before_target = end;
         }
     }
@@ -96,15 +98,15 @@ impl TargetBounds {
         if self.after_target.is_some_and(|late| start >= late) {
             return false;
         }
-        // A transaction cannot have committed after the archiver saw it.
+        // A claimed time after the archiver saw the transaction must be false, so it does not exclude the transaction.
         let is_impossible = match self.window_end {
             Some(end) => claimed.as_microsecond() > end.saturating_add(1_000_000),
-            None => self.complete.is_some_and(|complete| claimed.duration_since(complete) > SLACK),
+            None => self.archived_until.is_some_and(|complete| claimed.duration_since(complete) > MAX_POSITION_DELAY),
         };
         start < self.before_target || claimed < self.target || is_impossible
     }
 
-    /// Whether only its own timestamp dates the transaction at `start`.
+    /// Whether no write time was sampled for the transaction at `start`, so that only its own timestamp dates it.
     pub(crate) fn is_unsampled(&self, start: Offset) -> bool {
         self.window_end.is_none() && start >= self.before_target && self.after_target.is_none_or(|late| start < late)
     }
@@ -129,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn piece_times_override_impossible_timestamps_without_samples() {
+    fn archive_times_override_impossible_timestamps_if_no_write_times_were_sampled() {
         let mut bounds = TargetBounds::new(second(100));
         [(100, 50), (200, 55), (300, 55), (400, 102)].into_iter().for_each(|(end, at)| bounds.add_piece((0, end), second(at)));
         assert!(bounds.includes((0, 150), second(101)));

@@ -15,17 +15,17 @@ use regent_archive::{
 use regent_core::position::{GtidSet, Position};
 use regent_core::{EngineKind, Epoch};
 
-/// The archiver's index size. It stores one piece every five seconds.
+/// Pieces (archived log chunks) per index. The archiver stores one piece every five seconds.
 const INDEX_SIZE: u64 = 256;
 const PIECES: u64 = 540 * INDEX_SIZE;
 /// The smallest container has 512 MiB, of which the binary and the uploads in flight need a part.
 const MEMORY_LIMIT: u64 = 384 << 20;
 
-/// The incarnation that a restore has replaced, and the current one.
+/// The backup history that a restore has replaced, and the current history.
 const HISTORY_IDS: [&str; 2] = ["1", "2"];
 const EPOCH: EpochId = EpochId { generation: 0, epoch: Epoch(1) };
 
-fn at(piece: u64) -> Timestamp {
+fn piece_time(piece: u64) -> Timestamp {
     Timestamp::from_second(i64::try_from(piece * 5).expect("an instant")).expect("an instant")
 }
 
@@ -45,11 +45,11 @@ fn piece(number: u64) -> Piece {
         number,
         extents: vec![Extent { file: format!("binlog.{:06}", number / 1000), offset: number % 1000 * 50_000, bytes: 50_000 }],
         reaches: position(number * 100),
-        complete: at(number),
+        complete: piece_time(number),
         behind_s: 0,
         after: (number == 1).then(|| position(0)),
         ended: Vec::new(),
-        last: Some((format!("3e11fa47-71ca-11e1-9e33-c80aa9429563:{}", 1_000_000 + number * 100), at(number))),
+        last: Some((format!("3e11fa47-71ca-11e1-9e33-c80aa9429563:{}", 1_000_000 + number * 100), piece_time(number))),
         stored: 20_000,
         standalone: false,
         previous_end: None,
@@ -77,7 +77,7 @@ async fn catalog_of_eight_busy_days_fits_a_small_container() {
         let text = serde_json::to_vec(&(first..=last).map(piece).collect::<Vec<_>>()).expect("JSON");
         put(format!("index/{EPOCH}/{first:010}-{last:010}"), zstd::encode_all(&*text, 1).expect("compressed")).await;
     }
-    // An earlier release wrote a second, longer index if the reply to an upload was lost. That is not a gap.
+    // Add an overlapping index, as an earlier release did if the reply to an upload was lost. It must not count as a gap.
     let text = serde_json::to_vec(&(1..INDEX_SIZE).map(piece).collect::<Vec<_>>()).expect("JSON");
     put(format!("index/{EPOCH}/0000000001-{:010}", INDEX_SIZE - 1), zstd::encode_all(&*text, 1).expect("compressed")).await;
     // The newest piece is not indexed yet.
@@ -85,7 +85,7 @@ async fn catalog_of_eight_busy_days_fits_a_small_container() {
     newest.push(b'\n');
     put(format!("log/{EPOCH}/{:010}", PIECES + 1), newest).await;
     let repo = Repository::of(inner, None);
-    let manifest = Manifest::new(EngineKind::Mysql, position(0), at(0));
+    let manifest = Manifest::new(EngineKind::Mysql, position(0), piece_time(0));
     let copy = tempfile::tempdir().expect("a directory");
     let mut incarnations = Vec::new();
     for incarnation in HISTORY_IDS {
@@ -95,12 +95,13 @@ async fn catalog_of_eight_busy_days_fits_a_small_container() {
     }
 
     let before = peak_memory();
-    let periods = RetentionPolicy::default().periods(incarnations.iter().flat_map(|incarnation| &incarnation.bases), at(PIECES));
+    let periods =
+        RetentionPolicy::default().periods(incarnations.iter().flat_map(|incarnation| &incarnation.bases), piece_time(PIECES));
     let mut growth = Vec::new();
     for (incarnation, is_current) in incarnations.iter().zip([false, true]) {
         let check = |catalogue: &Catalogue| {
-            assert_eq!((catalogue.lineage().len() as u64, catalogue.newest()), (PIECES + 1, Some(at(PIECES + 1))));
-            let plan = catalogue.plan_restore(&RecoveryTarget::At(at(7))).expect("possible");
+            assert_eq!((catalogue.lineage().len() as u64, catalogue.newest()), (PIECES + 1, Some(piece_time(PIECES + 1))));
+            let plan = catalogue.plan_restore(&RecoveryTarget::At(piece_time(7))).expect("possible");
             assert!(plan.pieces.len() < 10, "{} pieces", plan.pieces.len());
         };
         assert!(incarnation.inspect(&periods, is_current, check).await.expect("read").bases.is_empty());

@@ -7,8 +7,8 @@ use x509_parser::certificate::X509Certificate;
 
 use super::CertsError;
 
-const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
-const END: &str = "-----END CERTIFICATE-----";
+const PEM_BEGIN: &str = "-----BEGIN CERTIFICATE-----";
+const PEM_END: &str = "-----END CERTIFICATE-----";
 
 /// One CA certificate of a PEM bundle.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub struct Ca {
 /// # Errors
 /// The bundle is empty, or a certificate is malformed.
 pub fn parse_cas(pem: &str) -> Result<Vec<Ca>, CertsError> {
-    let blocks = pem.split_inclusive(END).filter_map(|part| Some(format!("{}\n", &part[part.find(BEGIN)?..])));
+    let blocks = pem.split_inclusive(PEM_END).filter_map(|part| Some(format!("{}\n", &part[part.find(PEM_BEGIN)?..])));
     let read = |pem: String| {
         let certificate =
             CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| CertsError::Malformed(error.to_string()))?;
@@ -34,7 +34,7 @@ pub fn parse_cas(pem: &str) -> Result<Vec<Ca>, CertsError> {
     if found.is_empty() { Err(CertsError::Malformed("there is no certificate".to_owned())) } else { Ok(found) }
 }
 
-/// The first CA's cross-certificates. They follow every certificate that it signs, for peers that do not trust it yet.
+/// The first CA's cross-certificates. They are appended to every certificate that it signs, for peers that do not trust it yet.
 #[must_use]
 pub fn cross_certs(cas: &[Ca]) -> Vec<Ca> {
     let Some((first, others)) = cas.split_first() else { return Vec::new() };

@@ -37,6 +37,7 @@ pub enum CertsError {
     BadCa { ca: PathBuf, key: PathBuf, reason: String },
     #[error("no certificate: {0}")]
     Malformed(String),
+    /// The private key does not match the CA certificate.
     #[error("the key does not belong to the first trusted CA: use a matching certificate and key")]
     OtherKey,
     #[error("cannot create a certificate: {0}")]
@@ -149,11 +150,11 @@ impl Authority {
         year: i32,
     ) -> Result<(String, String), CertsError> {
         let key = KeyPair::generate()?;
-        Ok((self.certify(&key, label, name, hosts, year)?, key.serialize_pem()))
+        Ok((self.issue_for_key(&key, label, name, hosts, year)?, key.serialize_pem()))
     }
 
     /// Returns the certificate chain for an existing key, as PEM.
-    pub(crate) fn certify(
+    pub(crate) fn issue_for_key(
         &self,
         key: &KeyPair,
         label: &str,

@@ -25,7 +25,7 @@ pub enum Holder {
 }
 
 impl PeerName {
-    /// Reads the name, which is trustworthy only if the certificate was verified. `None` if it has several Regent names.
+    /// Reads the name from a certificate, which the caller must have verified. `None` unless it has exactly one Regent name.
     #[must_use]
     pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let parsed = webpki::EndEntityCert::try_from(certificate).ok()?;

@@ -60,33 +60,37 @@ pub fn drop_old(ca: &str) -> Result<String, CertsError> {
 /// # Errors
 /// Either nothing has changed, or the next call completes this one.
 pub fn begin_rotation(dir: &Path) -> Result<(), CertsError> {
-    recover(dir)?;
+    recover_rotation(dir)?;
     let (ca, key) = (dir.join("ca.pem"), dir.join("ca.key"));
     let new = new_ca(&read(&ca)?, &read(&key)?)?;
-    let (next_ca, next_key) = (staged(&ca), staged(&key));
+    let (next_ca, next_key) = (staged_path(&ca), staged_path(&key));
     write_new(&next_key, &new.key, 0o600)?;
     // This write commits the rotation.
     replace(&next_ca, &new.ca, 0o644)?;
-    recover(dir)
+    recover_rotation(dir)
 }
 
 /// Completes or discards an interrupted [`begin_rotation`].
-fn recover(dir: &Path) -> Result<(), CertsError> {
+fn recover_rotation(dir: &Path) -> Result<(), CertsError> {
     let (ca, key) = (dir.join("ca.pem"), dir.join("ca.key"));
-    if staged(&ca).exists() {
-        if staged(&key).exists() {
-            rename(&staged(&key), &key)?;
+    if staged_path(&ca).exists() {
+        if staged_path(&key).exists() {
+            rename(&staged_path(&key), &key)?;
         }
-        rename(&staged(&ca), &ca)?;
-    } else if staged(&key).exists() {
-        fs::remove_file(staged(&key)).map_err(|source| CertsError::Io { what: "remove", path: staged(&key), source })?;
+        rename(&staged_path(&ca), &ca)?;
+    } else if staged_path(&key).exists() {
+        fs::remove_file(staged_path(&key)).map_err(|source| CertsError::Io {
+            what: "remove",
+            path: staged_path(&key),
+            source,
+        })?;
     }
-    sync(dir)
+    sync_dir(dir)
 }
 
 /// Reissues, with the same names, the certificates in `dir` that the newest CA has not signed. Returns their paths.
 pub fn renew(dir: &Path) -> Result<Vec<PathBuf>, CertsError> {
-    recover(dir)?;
+    recover_rotation(dir)?;
     let authority = Authority::read(dir)?;
     let newest = parse_cas(&read(&dir.join("ca.pem"))?)?.swap_remove(0);
     let entries = fs::read_dir(dir).map_err(|source| CertsError::Io { what: "list", path: dir.to_owned(), source })?;
@@ -107,13 +111,14 @@ pub fn renew(dir: &Path) -> Result<Vec<PathBuf>, CertsError> {
         replace(&path, &certificate, 0o644)?;
         renewed.push(path);
     }
-    sync(dir)?;
+    sync_dir(dir)?;
     Ok(renewed)
 }
 
 /// Reissues the existing certificate of each member `(id, host name)` that lacks that host name. Returns their files.
 ///
-/// The key and the other names stay. So one atomic write suffices, and the certificate is valid before and after the member moves.
+/// The key and the existing host names are kept. So one atomic write suffices, and the certificate is valid before and after the
+/// member's address changes.
 pub fn add_hosts(dir: &Path, members: &[(u64, String)]) -> Result<Vec<PathBuf>, CertsError> {
     let mut reissued = Vec::new();
     for (id, host) in members.iter().filter(|(_, host)| !host.is_empty()) {
@@ -128,7 +133,8 @@ pub fn add_hosts(dir: &Path, members: &[(u64, String)]) -> Result<Vec<PathBuf>, 
         }
         hosts.push(host);
         let (name, key) = (PeerName::of(&old).ok_or_else(malformed)?, KeyPair::from_pem(&read(&files.key)?)?);
-        let certificate = Authority::read(dir)?.certify(&key, &member.to_string(), &name, &hosts, this_year() + VALID_YEARS)?;
+        let certificate =
+            Authority::read(dir)?.issue_for_key(&key, &member.to_string(), &name, &hosts, this_year() + VALID_YEARS)?;
         replace(&files.cert, &certificate, 0o644)?;
         reissued.push(files.cert);
     }
@@ -139,10 +145,10 @@ pub fn add_hosts(dir: &Path, members: &[(u64, String)]) -> Result<Vec<PathBuf>, 
 pub fn finish_rotation(dir: &Path) -> Result<(), CertsError> {
     let path = dir.join("ca.pem");
     replace(&path, &drop_old(&read(&path)?)?, 0o644)?;
-    sync(dir)
+    sync_dir(dir)
 }
 
-/// A crash between the two renames leaves a key that does not match the certificate.
+/// Whether the key matches the certificate. A crash between replacing the two files leaves a mismatch.
 fn matches_key(certificate: &CertificateDer<'_>, key: &Path) -> bool {
     let Ok(key) = read(key).and_then(|text| Ok(KeyPair::from_pem(&text)?)) else { return false };
     parse(certificate).is_ok_and(|parsed| parsed.public_key().raw == key.subject_public_key_info())
@@ -163,7 +169,7 @@ fn hosts(certificate: &CertificateDer<'_>) -> Result<Vec<String>, CertsError> {
     Ok(names.map(|names| names.value.general_names.iter().filter_map(host).collect()).unwrap_or_default())
 }
 
-fn staged(path: &Path) -> PathBuf {
+fn staged_path(path: &Path) -> PathBuf {
     with_suffix(path, ".next")
 }
 
@@ -183,7 +189,7 @@ fn rename(from: &Path, to: &Path) -> Result<(), CertsError> {
     fs::rename(from, to).map_err(|source| CertsError::Io { what: "replace", path: to.to_owned(), source })
 }
 
-fn sync(dir: &Path) -> Result<(), CertsError> {
+fn sync_dir(dir: &Path) -> Result<(), CertsError> {
     let synced = fs::File::open(dir).and_then(|dir| dir.sync_all());
     synced.map_err(|source| CertsError::Io { what: "sync", path: dir.to_owned(), source })
 }
@@ -256,13 +262,13 @@ mod tests {
         let (ca, key) = (dir.path().join("ca.pem"), dir.path().join("ca.key"));
         let before = read(&ca).unwrap();
         // Only the key was staged, so the rotation has not started.
-        fs::write(staged(&key), "half").unwrap();
+        fs::write(staged_path(&key), "half").unwrap();
         assert_eq!(renew(dir.path()).unwrap(), Vec::<PathBuf>::new());
         assert_eq!(read(&ca).unwrap(), before);
         // Both files were staged, and only the key was renamed.
         let new = new_ca(&before, &read(&key).unwrap()).unwrap();
         fs::write(&key, &new.key).unwrap();
-        fs::write(staged(&ca), &new.ca).unwrap();
+        fs::write(staged_path(&ca), &new.ca).unwrap();
         assert_eq!(renew(dir.path()).unwrap().len(), 3);
         assert_eq!(read(&ca).unwrap(), new.ca);
         // One pair was half replaced.

@@ -13,7 +13,7 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, Sign
 /// An additional check of the certificate.
 type Condition = fn(&CertificateDer<'_>) -> bool;
 
-/// Checks everything but the DNS name, which is unknown when the caller has only an address.
+/// A certificate verifier that checks everything but the DNS name, which is unknown when the caller has only an address.
 pub struct SignedBy {
     roots: Option<Arc<RootCertStore>>,
     condition: Condition,

@@ -46,7 +46,7 @@ pub struct Reply {
     pub status: StatusCode,
     /// The agent's clock, rounded down to the second.
     pub date: Option<Timestamp>,
-    /// The agent sent the public form of a status, because the credentials were missing or insufficient.
+    /// The agent redacted the reply, because the credentials were missing or insufficient.
     pub is_withheld: bool,
     pub body: Bytes,
 }
@@ -57,10 +57,10 @@ pub enum Error {
     /// The request was not sent.
     #[error("the token or the path has characters that HTTP does not allow")]
     Invalid,
-    /// The agent did not read the request. In TLS 1.3 this alert arrives after the client's handshake has ended.
+    /// The agent rejected the client certificate, and did not read the request. In TLS 1.3 this shows only after the handshake.
     #[error("the member refuses the certificate ({0:?})")]
     CertificateRefused(rustls::AlertDescription),
-    /// The agent may have acted on the request.
+    /// The connection failed. The agent may have acted on the request.
     #[error("{0}")]
     Broken(String),
 }
@@ -94,7 +94,7 @@ impl Connection {
         tokio::select! {
             biased;
             reply = &mut exchange => reply,
-            // A reply may be buffered. If none is, the connection's error names the cause.
+            // The connection ended, so read any buffered reply. Without one, prefer the connection's error, which names the cause.
             ended = connection => exchange.await.map_err(|error| ended.err().map_or(error, Error::from)),
         }
     }

@@ -6,8 +6,8 @@
 //!                  └─ no free slot: evict the longest idle connection of the client that has the most
 //! ```
 //!
-//! An active connection is never evicted. An idle one, whether or not it has sent anything, yields to a newer one. A health check
-//! therefore gets in however many idle connections there are.
+//! An active connection is never evicted. An idle one can be evicted for a newer one, whether or not it has sent anything. A
+//! health check is therefore accepted however many idle connections there are.
 //!
 //! [`LoginSlots`] additionally limits the connections that are still authenticating with a backend.
 
@@ -37,12 +37,12 @@ pub struct Limits {
     pub yields: Eviction,
 }
 
-/// Which connection of one network is closed at the limit.
+/// Which connection of a client network (an IPv4 address or an IPv6 /64) is closed at the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Eviction {
-    /// The oldest idle one, because a new connection is likely to send a request.
+    /// Close the oldest idle connection, because a new connection is likely to send a request.
     Oldest,
-    /// The new one, because the earlier ones are waiting for something.
+    /// Reject the new connection, because the earlier ones are queued ahead of it.
     Newest,
 }
 

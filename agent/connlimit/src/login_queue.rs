@@ -6,30 +6,32 @@ use std::net::IpAddr;
 
 use crate::slot_table::network;
 
-/// Serves client networks round-robin, however many waiters each has. No network gets more than three quarters of the slots.
+/// Serves client networks (an IPv4 address or an IPv6 /64) round-robin, however many waiters each has. No network gets more than
+/// three quarters of the slots.
 #[derive(Debug)]
 pub(crate) struct LoginQueue<T> {
     capacity: usize,
-    per_network: usize,
-    /// A logical clock, which supplies IDs and turns.
+    max_per_network: usize,
+    /// A counter that supplies connection IDs and round-robin positions.
     clock: u64,
     holders: BTreeMap<u64, Holder<T>>,
-    groups: BTreeMap<IpAddr, Group<T>>,
+    waiting_networks: BTreeMap<IpAddr, NetworkWaiters<T>>,
     /// The networks with waiters, in round-robin order.
     turns: BTreeMap<u64, IpAddr>,
 }
 
 #[derive(Debug)]
 struct Holder<T> {
-    from: IpAddr,
+    network: IpAddr,
     /// It has held the slot too long, and is evicted as soon as an eligible connection waits.
     is_overdue: bool,
+    /// The caller's handle for waking the connection.
     tag: T,
 }
 
 /// The waiting connections of one network.
 #[derive(Debug)]
-struct Group<T> {
+struct NetworkWaiters<T> {
     turn: u64,
     waiters: BTreeMap<u64, T>,
 }
@@ -37,18 +39,18 @@ struct Group<T> {
 impl<T: Clone> LoginQueue<T> {
     pub(crate) fn new(capacity: usize) -> Self {
         let (holders, groups, turns) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        Self { capacity, per_network: capacity - capacity / 4, clock: 0, holders, groups, turns }
+        Self { capacity, max_per_network: capacity - capacity / 4, clock: 0, holders, waiting_networks: groups, turns }
     }
 
     /// Grants a slot or queues the connection ([`LoginQueue::has_slot`]). Returns its ID, and the tags of the connections to wake.
     pub(crate) fn enqueue(&mut self, from: IpAddr, tag: T) -> (u64, Vec<T>) {
-        let (id, from) = (self.tick(), network(from.to_canonical()));
-        if self.holders.len() < self.capacity && self.held_by(from) < self.per_network {
-            self.holders.insert(id, Holder { from, is_overdue: false, tag });
+        let (id, from) = (self.next_sequence(), network(from.to_canonical()));
+        if self.holders.len() < self.capacity && self.held_by(from) < self.max_per_network {
+            self.holders.insert(id, Holder { network: from, is_overdue: false, tag });
             return (id, Vec::new());
         }
-        let turn = self.tick();
-        let group = self.groups.entry(from).or_insert_with(|| Group { turn, waiters: BTreeMap::new() });
+        let turn = self.next_sequence();
+        let group = self.waiting_networks.entry(from).or_insert_with(|| NetworkWaiters { turn, waiters: BTreeMap::new() });
         self.turns.insert(group.turn, from);
         group.waiters.insert(id, tag);
         (id, self.assign_slots())
@@ -70,12 +72,12 @@ impl<T: Clone> LoginQueue<T> {
     pub(crate) fn release(&mut self, id: u64, from: IpAddr) -> Vec<T> {
         let from = network(from.to_canonical());
         if self.holders.remove(&id).is_none()
-            && let Some(group) = self.groups.get_mut(&from)
+            && let Some(group) = self.waiting_networks.get_mut(&from)
         {
             group.waiters.remove(&id);
             if group.waiters.is_empty() {
                 self.turns.remove(&group.turn);
-                self.groups.remove(&from);
+                self.waiting_networks.remove(&from);
             }
         }
         self.assign_slots()
@@ -89,7 +91,7 @@ impl<T: Clone> LoginQueue<T> {
             let next = self
                 .turns
                 .iter()
-                .find(|(_, from)| is_free && self.held_by(**from) < self.per_network)
+                .find(|(_, from)| is_free && self.held_by(**from) < self.max_per_network)
                 .map(|(turn, _)| (*turn, None));
             let Some((turn, victim)) = next.or_else(|| self.next_eviction()) else { break };
             woken.extend(victim.and_then(|victim| self.holders.remove(&victim)).map(|victim| victim.tag));
@@ -98,7 +100,7 @@ impl<T: Clone> LoginQueue<T> {
         woken
     }
 
-    /// The first turn that can be served by an eviction, and the holder to evict.
+    /// The round-robin position of the first network that an eviction can serve, and the slot holder to evict.
     fn next_eviction(&self) -> Option<(u64, Option<u64>)> {
         self.holders.values().any(|holder| holder.is_overdue).then_some(())?;
         self.turns.iter().find_map(|(turn, from)| Some((*turn, Some(self.victim_for(*from)?))))
@@ -108,33 +110,33 @@ impl<T: Clone> LoginQueue<T> {
     fn victim_for(&self, waiter: IpAddr) -> Option<u64> {
         let own = self.held_by(waiter);
         let overdue = self.holders.iter().filter(|(_, holder)| holder.is_overdue);
-        let eligible =
-            overdue.filter(|(_, holder)| holder.from == waiter || own < self.per_network && own < self.held_by(holder.from));
-        eligible.max_by_key(|(id, holder)| (self.held_by(holder.from), Reverse(**id))).map(|(id, _)| *id)
+        let eligible = overdue
+            .filter(|(_, holder)| holder.network == waiter || own < self.max_per_network && own < self.held_by(holder.network));
+        eligible.max_by_key(|(id, holder)| (self.held_by(holder.network), Reverse(**id))).map(|(id, _)| *id)
     }
 
     /// Grants a slot to the first waiter of the network that has this turn.
     fn grant(&mut self, turn: u64) -> Option<T> {
         let from = self.turns.remove(&turn)?;
-        let turn = self.tick();
-        let group = self.groups.get_mut(&from)?;
+        let turn = self.next_sequence();
+        let group = self.waiting_networks.get_mut(&from)?;
         let (id, tag) = group.waiters.pop_first()?;
         if group.waiters.is_empty() {
-            self.groups.remove(&from);
+            self.waiting_networks.remove(&from);
         } else {
             group.turn = turn;
             self.turns.insert(turn, from);
         }
-        self.holders.insert(id, Holder { from, is_overdue: false, tag: tag.clone() });
+        self.holders.insert(id, Holder { network: from, is_overdue: false, tag: tag.clone() });
         Some(tag)
     }
 
     /// Counts a network's slots. A linear scan suffices, because there are few.
     fn held_by(&self, from: IpAddr) -> usize {
-        self.holders.values().filter(|holder| holder.from == from).count()
+        self.holders.values().filter(|holder| holder.network == from).count()
     }
 
-    fn tick(&mut self) -> u64 {
+    fn next_sequence(&mut self) -> u64 {
         self.clock += 1;
         self.clock
     }
@@ -225,10 +227,10 @@ mod tests {
                         all.push((queue.enqueue(from, ()).0, from));
                     }
                 }
-                assert!(queue.holders.len() <= 4 && queue.turns.len() == queue.groups.len(), "{seed}");
-                assert!(queue.holders.values().all(|holder| queue.held_by(holder.from) <= 3), "{seed}");
-                assert!(queue.turns.iter().all(|(turn, from)| queue.groups[from].turn == *turn), "{seed}");
-                for from in queue.groups.keys() {
+                assert!(queue.holders.len() <= 4 && queue.turns.len() == queue.waiting_networks.len(), "{seed}");
+                assert!(queue.holders.values().all(|holder| queue.held_by(holder.network) <= 3), "{seed}");
+                assert!(queue.turns.iter().all(|(turn, from)| queue.waiting_networks[from].turn == *turn), "{seed}");
+                for from in queue.waiting_networks.keys() {
                     assert!(queue.holders.len() == 4 || queue.held_by(*from) == 3, "{seed}: there was a seat: {queue:?}");
                     assert_eq!(queue.victim_for(*from), None, "{seed}: somebody gives way: {queue:?}");
                 }
@@ -236,7 +238,7 @@ mod tests {
             for (id, from) in &all {
                 queue.release(*id, *from);
             }
-            assert!(queue.holders.is_empty() && queue.groups.is_empty() && queue.turns.is_empty(), "{seed}");
+            assert!(queue.holders.is_empty() && queue.waiting_networks.is_empty() && queue.turns.is_empty(), "{seed}");
         }
     }
 }

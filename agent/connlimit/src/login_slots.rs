@@ -1,4 +1,4 @@
-//! Login slots for unauthenticated connections. Other connections queue, and evict one that holds its slot too long.
+//! Limits concurrent unauthenticated connections. Further ones queue, and evict a connection that holds its slot too long.
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -81,7 +81,7 @@ impl Drop for LoginSlot {
     }
 }
 
-/// `notify_one` stores the wakeup if a task is not waiting yet.
+/// Wakes the tasks. `notify_one` stores the wakeup if a task is not waiting yet.
 fn wake(tasks: &[Arc<Notify>]) {
     tasks.iter().for_each(|task| task.notify_one());
 }

@@ -6,28 +6,28 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use crate::{Eviction, Limits};
 
-/// One client may own every address of an IPv6 /64.
+/// IPv6 addresses are grouped by /64, because one client may own all of them.
 const NETWORK_MASK: u128 = !0 << 64;
 
 /// The open connections by ID, each with a caller-defined tag.
 #[derive(Debug)]
 pub(crate) struct SlotTable<T> {
     limits: Limits,
-    /// A logical clock, which supplies IDs and idle times.
+    /// A counter that supplies connection IDs and the order in which connections became idle.
     clock: u64,
-    slots: BTreeMap<u64, Occupant<T>>,
+    slots: BTreeMap<u64, SlotEntry<T>>,
     per_address: BTreeMap<IpAddr, usize>,
     /// The IDs of each network's idle connections, keyed by when they became idle.
     idle: BTreeMap<IpAddr, BTreeMap<u64, u64>>,
     /// Networks ordered by their number of idle connections, then by the longest idle time.
-    ranks: BTreeSet<Rank>,
+    eviction_order: BTreeSet<Rank>,
 }
 
 type Rank = (usize, Reverse<u64>, IpAddr);
 
 #[derive(Debug)]
-struct Occupant<T> {
-    from: IpAddr,
+struct SlotEntry<T> {
+    address: IpAddr,
     idle_since: Option<u64>,
     tag: T,
 }
@@ -35,7 +35,7 @@ struct Occupant<T> {
 impl<T> SlotTable<T> {
     pub(crate) fn new(limits: Limits) -> Self {
         let (slots, per_address) = (BTreeMap::new(), BTreeMap::new());
-        Self { limits, clock: 0, slots, per_address, idle: BTreeMap::new(), ranks: BTreeSet::new() }
+        Self { limits, clock: 0, slots, per_address, idle: BTreeMap::new(), eviction_order: BTreeSet::new() }
     }
 
     /// Returns the new connection's ID and the tag of the evicted one, or `None` if no slot is available.
@@ -49,8 +49,8 @@ impl<T> SlotTable<T> {
             None
         };
         let evicted = victim.and_then(|id| self.release(id));
-        let id = self.tick();
-        self.slots.insert(id, Occupant { from, idle_since: None, tag });
+        let id = self.next_sequence();
+        self.slots.insert(id, SlotEntry { address: from, idle_since: None, tag });
         *self.per_address.entry(from).or_default() += 1;
         self.set_idle(id);
         Some((id, evicted))
@@ -59,10 +59,10 @@ impl<T> SlotTable<T> {
     /// Does nothing if the slot was released.
     pub(crate) fn set_idle(&mut self, id: u64) {
         self.set_active(id);
-        let now = self.tick();
+        let now = self.next_sequence();
         let Some(slot) = self.slots.get_mut(&id) else { return };
         slot.idle_since = Some(now);
-        let network = network(slot.from);
+        let network = network(slot.address);
         self.update_idle(network, |idle| {
             idle.insert(now, id);
         });
@@ -75,7 +75,7 @@ impl<T> SlotTable<T> {
     pub(crate) fn set_active(&mut self, id: u64) {
         let Some(slot) = self.slots.get_mut(&id) else { return };
         let Some(since) = slot.idle_since.take() else { return };
-        let network = network(slot.from);
+        let network = network(slot.address);
         self.update_idle(network, |idle| {
             idle.remove(&since);
         });
@@ -85,10 +85,10 @@ impl<T> SlotTable<T> {
     pub(crate) fn release(&mut self, id: u64) -> Option<T> {
         self.set_active(id);
         let slot = self.slots.remove(&id)?;
-        if let Some(count) = self.per_address.get_mut(&slot.from) {
+        if let Some(count) = self.per_address.get_mut(&slot.address) {
             *count -= 1;
             if *count == 0 {
-                self.per_address.remove(&slot.from);
+                self.per_address.remove(&slot.address);
             }
         }
         Some(slot.tag)
@@ -100,12 +100,12 @@ impl<T> SlotTable<T> {
         if self.limits.yields == Eviction::Newest {
             return None;
         }
-        idle.values().find(|id| self.slots.get(id).is_some_and(|slot| slot.from == from)).copied()
+        idle.values().find(|id| self.slots.get(id).is_some_and(|slot| slot.address == from)).copied()
     }
 
-    /// The longest idle connection of the network with the most idle ones, if a client of `requester` may evict it.
+    /// The longest idle connection of the network with the most idle connections, if the `requester` network may evict it.
     fn global_victim(&self, requester: IpAddr) -> Option<u64> {
-        let (most, _, network) = self.ranks.last()?;
+        let (most, _, network) = self.eviction_order.last()?;
         let own = self.idle.get(&requester).map_or(0, BTreeMap::len);
         if self.limits.yields == Eviction::Newest && *most <= own + 1 {
             return None;
@@ -122,12 +122,12 @@ impl<T> SlotTable<T> {
             self.idle.remove(&network);
         }
         if let Some(before) = before {
-            self.ranks.remove(&before);
+            self.eviction_order.remove(&before);
         }
-        self.ranks.extend(after);
+        self.eviction_order.extend(after);
     }
 
-    fn tick(&mut self) -> u64 {
+    fn next_sequence(&mut self) -> u64 {
         self.clock += 1;
         self.clock
     }
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn newest_policy_evicts_only_for_a_network_with_fewer_slots() {
+    fn reject_newest_policy_evicts_only_for_a_network_with_fewer_slots() {
         let mut table = table(4, 4, Eviction::Newest);
         for tag in ["a", "b", "c", "d"] {
             table.acquire(v4(1), tag).unwrap();
@@ -235,13 +235,16 @@ mod tests {
                 assert_eq!(table.per_address.values().sum::<usize>(), table.slots.len(), "{seed}");
                 let idle = table.slots.values().filter(|slot| slot.idle_since.is_some()).count();
                 assert_eq!(table.idle.values().map(BTreeMap::len).sum::<usize>(), idle, "{seed}");
-                assert_eq!(table.ranks.iter().map(|(count, ..)| count).sum::<usize>(), idle, "{seed}");
+                assert_eq!(table.eviction_order.iter().map(|(count, ..)| count).sum::<usize>(), idle, "{seed}");
             }
             for id in &ids {
                 table.release(*id);
             }
             assert!(
-                table.slots.is_empty() && table.per_address.is_empty() && table.idle.is_empty() && table.ranks.is_empty(),
+                table.slots.is_empty()
+                    && table.per_address.is_empty()
+                    && table.idle.is_empty()
+                    && table.eviction_order.is_empty(),
                 "{seed}"
             );
         }

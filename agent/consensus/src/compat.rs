@@ -31,7 +31,7 @@ impl Consensus {
         self.compact_log(timeout).await
     }
     pub async fn settle(&self, timeout: Duration) -> Result<(), MembershipError> {
-        self.finish_joint(timeout).await
+        self.finish_joint_consensus(timeout).await
     }
     pub async fn fetch_donation(&self, from: MemberId, timeout: Duration) -> Result<CloneStream, CallError> {
         self.fetch_clone(from, timeout).await

@@ -1,5 +1,5 @@
-//! Wire and storage format tests against commit dd0d4de. Those agents run beside current ones during an upgrade, and both read
-//! the same Raft log.
+//! Tests that the wire and storage formats match those of commit dd0d4de. Agents of that version run beside current ones during
+//! an upgrade, and read the same Raft log.
 //!
 //! If openraft changes a type, replace it with a local one that produces the bytes below. A new command field must be omitted at
 //! its default, or be ignored by older agents. Settings and tags must have no field that older agents do not know.
@@ -19,11 +19,11 @@ use serde_json::Value;
 use crate::peer::network::SnapshotMessage;
 use crate::raft::{Entry, Types};
 use crate::store::disk::Contents;
-use crate::store::{Disk, LogStore, Machine};
+use crate::store::{Disk, LogStore, StateMachine};
 
-/// `meta`: all records of a member after a switchover and 500 more commands. `log`: its first remaining entries. `entries`: those
-/// of the first minutes of a cluster.
-const LOG: &str = include_str!("compatibility/log.json");
+/// An older agent's Raft storage after a switchover and 500 more commands. `meta` has its metadata records, and `log` its first
+/// unpurged entries. `entries` has the log entries of a cluster's first minutes.
+const OLD_LOG_JSON: &str = include_str!("compatibility/log.json");
 
 fn assert_round_trip<T: Serialize + DeserializeOwned>(texts: &[&str]) {
     for text in texts {
@@ -33,24 +33,24 @@ fn assert_round_trip<T: Serialize + DeserializeOwned>(texts: &[&str]) {
 }
 
 /// Whether an older agent reads `new` as `old`: no field is missing, and none was added where it rejects unknown ones.
-fn readable(old: &Value, new: &Value, strict: bool) -> bool {
+fn is_backward_compatible(old: &Value, new: &Value, strict: bool) -> bool {
     match (old, new) {
         (Value::Object(old), Value::Object(new)) => {
             let has_all = old.iter().all(|(name, value)| {
                 let strict = strict || name == "settings" || name == "tags";
-                new.get(name).is_some_and(|other| readable(value, other, strict))
+                new.get(name).is_some_and(|other| is_backward_compatible(value, other, strict))
             });
             has_all && (!strict || old.len() == new.len())
         }
         (Value::Array(old), Value::Array(new)) => {
-            old.len() == new.len() && old.iter().zip(new).all(|(old, new)| readable(old, new, strict))
+            old.len() == new.len() && old.iter().zip(new).all(|(old, new)| is_backward_compatible(old, new, strict))
         }
         _ => old == new,
     }
 }
 
-fn contents() -> Contents {
-    let text: Value = serde_json::from_str(LOG).unwrap();
+fn old_log_contents() -> Contents {
+    let text: Value = serde_json::from_str(OLD_LOG_JSON).unwrap();
     let rows = |name: &str| text[name].as_object().unwrap().clone().into_iter();
     let bytes = |value: Value| value.as_str().unwrap().as_bytes().to_vec();
     Contents {
@@ -94,25 +94,25 @@ fn raft_message_encoding_matches_older_agents() {
 
 #[tokio::test]
 async fn raft_log_is_compatible_with_older_agents_in_both_directions() {
-    let contents = contents();
+    let contents = old_log_contents();
     let database = redb::Builder::new().create_with_backend(redb::backends::InMemoryBackend::new()).unwrap();
     let disk = Arc::new(Disk::start(database).unwrap().0);
     let mut log = LogStore::new(Arc::clone(&disk), &contents).unwrap();
-    let (mut machine, _) = Machine::new(Arc::clone(&disk), &contents).unwrap();
+    let (mut machine, _) = StateMachine::new(Arc::clone(&disk), &contents).unwrap();
     assert!(log.read_vote().await.unwrap().is_some() && log.read_committed().await.unwrap().is_some());
     assert!(log.get_log_state().await.unwrap().last_purged_log_id.is_some());
 
-    let text: Value = serde_json::from_str(LOG).unwrap();
+    let text: Value = serde_json::from_str(OLD_LOG_JSON).unwrap();
     for bytes in text["entries"].as_array().unwrap() {
         let old: Value = serde_json::from_str(bytes.as_str().unwrap()).unwrap();
         let entry: Entry = serde_json::from_value(old["data"].clone()).unwrap();
         let new = serde_json::to_value(&entry).unwrap();
-        assert!(readable(&old["data"], &new, false), "an entry was {}\nand is       {new}", old["data"]);
+        assert!(is_backward_compatible(&old["data"], &new, false), "an entry was {}\nand is       {new}", old["data"]);
     }
     let snapshot = machine.get_current_snapshot().await.unwrap().unwrap();
     let old: Value = serde_json::from_slice(&snapshot.snapshot).unwrap();
     let state: ClusterState = serde_json::from_value(old.clone()).unwrap();
     let new = serde_json::to_value(&state).unwrap();
-    assert!(readable(&old, &new, false), "the state was {old}\nand is        {new}");
+    assert!(is_backward_compatible(&old, &new, false), "the state was {old}\nand is        {new}");
     disk.close();
 }

@@ -35,7 +35,7 @@ use crate::peer::server::Server;
 use crate::peer::{AddressBook, Budgets, CallError, CloneStream, Peers, keep_connected};
 use crate::raft::{CurrentRaft, Raft, Types};
 use crate::store::disk::Disk;
-use crate::store::{AppliedState, LogStore, Machine};
+use crate::store::{AppliedState, LogStore, StateMachine};
 
 use instance::{Launcher, Runner};
 use leadership::Leadership;
@@ -61,7 +61,7 @@ struct Inner {
     dir: Arc<tokio::sync::Mutex<RaftDir>>,
     admitted: Arc<AtomicBool>,
     address: SocketAddr,
-    was_empty: bool,
+    log_was_empty: bool,
     raft: CurrentRaft,
     disk: Arc<Disk>,
     peers: Arc<Peers>,
@@ -128,18 +128,18 @@ impl Consensus {
         let disk = Arc::clone(dir.disk());
         let damaged = |source| StartError::Log { dir: raft_dir.clone(), source };
         let log = LogStore::new(Arc::clone(&disk), &contents).map_err(damaged)?;
-        let (machine, applied) = Machine::new(Arc::clone(&disk), &contents).map_err(damaged)?;
+        let (machine, applied) = StateMachine::new(Arc::clone(&disk), &contents).map_err(damaged)?;
         let was_empty = log.is_empty().map_err(damaged)?;
         drop(contents);
 
         let election_max = Duration::from_millis(timings.election_max_ms);
-        // The duration of an election, because a later reply is useless.
-        let dead_after = (2 * election_max).max(Duration::from_secs(1));
+        // A connection counts as dead after the duration of an election, because a later reply is useless.
+        let dead_peer_timeout = (2 * election_max).max(Duration::from_secs(1));
         let book = Arc::new(AddressBook::new(dns));
         for (member, address) in &addresses {
             book.set(*member, address);
         }
-        let peers = Arc::new(Peers::new(id, tls.clone(), book, dead_after));
+        let peers = Arc::new(Peers::new(id, tls.clone(), book, dead_peer_timeout));
         let launcher = Launcher { cluster: cluster.clone(), peers: Arc::clone(&peers), log: log.clone(), machine };
         let raft = CurrentRaft::new(launcher.start(timings).await.map_err(StartError::Raft)?);
 
@@ -155,7 +155,7 @@ impl Consensus {
             log,
             handler,
             proposer: proposer.clone(),
-            dead_after,
+            dead_peer_timeout,
             budgets: Budgets::default(),
             admitted: Arc::clone(&admitted),
             lost_up_to: identity.given_up,
@@ -184,7 +184,7 @@ impl Consensus {
             dir,
             admitted,
             address,
-            was_empty,
+            log_was_empty: was_empty,
             raft,
             disk,
             peers,
@@ -231,7 +231,7 @@ impl Consensus {
     /// Whether the log was empty at startup. If so, this member belongs to no cluster until one admits it.
     #[must_use]
     pub fn was_empty(&self) -> bool {
-        self.inner.was_empty
+        self.inner.log_was_empty
     }
 
     /// Whether this member takes part in Raft: the cluster has bound its ID to its directory, or it is a bootstrap member.
@@ -251,16 +251,16 @@ impl Consensus {
         Ok(())
     }
 
-    /// Records the addresses of members that have none yet.
+    /// Records peer addresses, but only for members whose address is not known yet.
     pub fn learn_addresses(&self, addresses: &BTreeMap<MemberId, String>) {
         for (member, address) in addresses.iter().filter(|(member, _)| **member != self.inner.id) {
-            self.inner.peers.book().learn(*member, address);
+            self.inner.peers.address_book().set_if_absent(*member, address);
         }
     }
 
     /// The IP address of a member. During a DNS outage, it is the last resolved one.
     pub async fn host_of(&self, member: MemberId) -> Option<IpAddr> {
-        self.inner.peers.book().resolve(member).await.ok().map(|address| address.ip())
+        self.inner.peers.address_book().resolve(member).await.ok().map(|address| address.ip())
     }
 
     /// The local address of the peer port.
@@ -275,16 +275,16 @@ impl Consensus {
     ///
     /// `Ok(Applied::Rejected(..))` is not an error: the state machine rejected the command.
     pub async fn propose(&self, command: Command, timeout: Duration) -> Result<Applied, ProposeError> {
-        self.inner.proposer.via_leader(command, timeout).await
+        self.inner.proposer.propose_via_leader(command, timeout).await
     }
 
     /// Proposes a command only if this agent is the leader. On return, [`Consensus::state`] shows the result.
     pub async fn propose_local(&self, command: Command, timeout: Duration) -> Result<Applied, ProposeError> {
-        self.inner.proposer.local(command, timeout).await
+        self.inner.proposer.propose_locally(command, timeout).await
     }
 
     /// Confirms leadership with a majority, in a round that starts after the call. The state then contains everything committed
-    /// before the call. Writes to no disk.
+    /// before the call. Needs no disk write.
     pub async fn read_index(&self, timeout: Duration) -> Result<(), ReadError> {
         let raft = &self.raft();
         let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(timeout);
@@ -309,8 +309,8 @@ impl Consensus {
         self.inner.leadership.clone()
     }
 
-    /// Becomes `Some(reason)` when Raft fails permanently: fence the database and exit. Closes without a reason on
-    /// [`Consensus::shutdown`].
+    /// Becomes `Some(reason)` when Raft fails permanently. The caller must then fence the database and exit. Closes without a
+    /// reason on [`Consensus::shutdown`].
     #[must_use]
     pub fn failure(&self) -> watch::Receiver<Option<String>> {
         self.inner.failure.clone()
@@ -327,14 +327,14 @@ impl Consensus {
 
     /// Reports the duration of each disk write to `listener`, which must not block. Only the first listener is registered.
     pub fn on_write(&self, listener: impl Fn(Duration) + Send + Sync + 'static) {
-        self.inner.disk.times().listen(Box::new(listener));
+        self.inner.disk.write_latency().set_listener(Box::new(listener));
     }
 
     #[must_use]
     pub fn metrics(&self) -> RaftView {
         // Cloned to release the lock, which openraft waits for.
         let metrics = self.raft().metrics().borrow_watched().clone();
-        RaftView::new(&metrics, &self.inner.disk.times())
+        RaftView::new(&metrics, &self.inner.disk.write_latency())
     }
 
     /// Calls another agent; never waits longer than `timeout`.

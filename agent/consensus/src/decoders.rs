@@ -14,12 +14,12 @@ use serde::de::DeserializeOwned;
 use crate::peer::network::SnapshotMessage;
 use crate::raft::Types;
 use crate::store::disk::Contents;
-use crate::store::{Disk, LogStore, Machine};
+use crate::store::{Disk, LogStore, StateMachine};
 
 /// Decodes a body as one message type, and encodes it again.
 pub type Reader = fn(&[u8]) -> serde_json::Result<Vec<u8>>;
 
-/// One for each request type and each response type.
+/// One decoder for each Raft request and response type.
 pub const MESSAGES: [Reader; 8] = [
     round_trip::<AppendEntriesRequest<Types>>,
     round_trip::<AppendEntriesResponse<Types>>,
@@ -45,7 +45,7 @@ pub fn open(log: BTreeMap<u64, Vec<u8>>, meta: BTreeMap<String, Vec<u8>>) -> io:
     let disk = DISK.as_ref().map_err(|reason| io::Error::other(reason.clone()))?;
     let contents = Contents { log, meta };
     LogStore::new(Arc::clone(disk), &contents)?;
-    Machine::new(Arc::clone(disk), &contents).map(drop)
+    StateMachine::new(Arc::clone(disk), &contents).map(drop)
 }
 
 fn round_trip<T: Serialize + DeserializeOwned>(body: &[u8]) -> serde_json::Result<Vec<u8>> {

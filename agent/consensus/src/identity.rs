@@ -1,7 +1,7 @@
 //! The member and cluster identity of a Raft directory.
 //!
-//! An id belongs to one Raft log for the life of the cluster: the same id on an empty directory could vote twice and form a
-//! second majority. So the identity is written at first start, into the log file and beside it, and never changes after
+//! A member ID belongs to one Raft log for the life of the cluster: the same ID on an empty directory could vote twice and form a
+//! second majority. So the identity is written at first start, to both the log file and `identity.json`, and never changes after
 //! admission. A directory of another member or cluster, or one without its log, is refused. Until admission a member neither
 //! votes nor stores entries, so an emptied directory has no effect on the cluster.
 
@@ -17,7 +17,7 @@ pub use crate::compat::identity::*;
 use crate::store::disk::{Change, Contents};
 use crate::store::{Disk, DiskError};
 
-const FILE: &str = "identity.json";
+const IDENTITY_FILE: &str = "identity.json";
 const LOG_FILE: &str = "raft.redb";
 const META_KEY: &str = "identity";
 /// The only file in the directory of a member that is not admitted yet.
@@ -35,7 +35,7 @@ pub struct Identity {
     /// The member may vote: the cluster has bound its ID to this directory, or it is a bootstrap member.
     #[serde(default = "yes")]
     pub admitted: bool,
-    /// Set by a recovery from quorum loss. Other members up to this ID were declared lost, and are rejected if they return.
+    /// The highest member ID declared lost by a recovery from quorum loss. Other members up to it are rejected if they return.
     #[serde(default)]
     pub given_up: MemberId,
 }
@@ -43,7 +43,7 @@ pub struct Identity {
 /// The admission status of a Raft directory, read without opening its log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DirStatus {
-    /// The directory's durable nonce.
+    /// The random number that permanently identifies this Raft directory.
     pub directory: u64,
     /// The member's identity, if it was admitted.
     pub taken: Option<Identity>,
@@ -62,7 +62,7 @@ fn yes() -> bool {
 /// The directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// It belongs to another member or cluster.
+    /// The directory belongs to another member or cluster.
     #[error(
         "{} belongs to member {} of cluster '{}', but the configuration is for member {} of cluster '{}': correct the \
          configuration, or give this member its own, empty `directory`",
@@ -70,7 +70,7 @@ pub enum IdentityError {
     )]
     Foreign {
         dir: PathBuf,
-        /// Member and cluster that it belongs to.
+        /// The member and cluster stored in the directory.
         found: (MemberId, String),
         /// The configured member and cluster.
         wanted: (MemberId, String),
@@ -115,7 +115,7 @@ impl Identity {
     /// Reads `identity.json` without opening the log. Returns `None` for a new directory.
     pub fn read(dir: &Path) -> Result<Option<Self>, IdentityError> {
         let failed = |source| IdentityError::Io { what: "read the identity", dir: dir.to_owned(), source };
-        match fs::read(dir.join(FILE)) {
+        match fs::read(dir.join(IDENTITY_FILE)) {
             Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|error| failed(error.into())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(failed(error)),
@@ -124,7 +124,7 @@ impl Identity {
 
     fn write(&self, dir: &Path) -> Result<(), IdentityError> {
         let bytes = serde_json::to_vec_pretty(self);
-        let written = bytes.map_err(io::Error::from).and_then(|bytes| write_durably(dir, FILE, &bytes));
+        let written = bytes.map_err(io::Error::from).and_then(|bytes| write_durably(dir, IDENTITY_FILE, &bytes));
         written.map_err(|source| IdentityError::Io { what: "write the identity", dir: dir.to_owned(), source })
     }
 }
@@ -168,7 +168,7 @@ fn write_durably(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
 }
 
 impl RaftDir {
-    /// Opens or creates the directory of `member`. `admitted` means that the cluster has bound its ID to it. Blocks.
+    /// Opens or creates the directory of `member`. `admitted` means that the cluster has bound the ID to this directory. Blocks.
     pub(crate) async fn open(
         dir: &Path,
         member: MemberId,
@@ -179,7 +179,7 @@ impl RaftDir {
         create_dir(dir)?;
         let in_file = Identity::read(dir)?;
         if let Some(in_file) = &in_file {
-            in_file.check(dir, member, cluster)?;
+            in_file.check_owner(dir, member, cluster)?;
             if !dir.join(LOG_FILE).exists() {
                 return Err(IdentityError::LogLost { dir: dir.to_owned(), member });
             }
@@ -206,7 +206,7 @@ impl RaftDir {
                 }
             }
         };
-        identity.check(dir, member, cluster)?;
+        identity.check_owner(dir, member, cluster)?;
         if !identity.admitted {
             // The member has not taken part in Raft yet, so it can adopt the most recently assigned ID.
             (identity.member, identity.admitted) = (member, admitted);
@@ -230,7 +230,7 @@ impl RaftDir {
     }
 
     /// Stores the first cluster ID that it sees, and rejects any other afterwards.
-    pub(crate) async fn learn_cluster(&mut self, cluster_id: &str) -> Result<(), IdentityError> {
+    pub(crate) async fn pin_cluster_id(&mut self, cluster_id: &str) -> Result<(), IdentityError> {
         match &self.identity.cluster_id {
             Some(known) if known == cluster_id => Ok(()),
             Some(known) => Err(IdentityError::OtherCluster { known: known.clone(), found: cluster_id.to_owned() }),
@@ -260,14 +260,14 @@ impl RaftDir {
     async fn save(&self) -> Result<(), IdentityError> {
         let failed = |source| IdentityError::Io { what: "write the identity", dir: self.dir.clone(), source };
         let bytes = serde_json::to_vec(&self.identity).map_err(|error| failed(error.into()))?;
-        self.disk.write(Change::record(META_KEY, bytes)).await.map_err(failed)?;
+        self.disk.write(Change::meta_record(META_KEY, bytes)).await.map_err(failed)?;
         let (identity, dir) = (self.identity.clone(), self.dir.clone());
         tokio::task::spawn_blocking(move || identity.write(&dir)).await.map_err(|error| failed(error.into()))?
     }
 }
 
 impl Identity {
-    fn check(&self, dir: &Path, member: MemberId, cluster: &str) -> Result<(), IdentityError> {
+    fn check_owner(&self, dir: &Path, member: MemberId, cluster: &str) -> Result<(), IdentityError> {
         if (self.member == member || !self.admitted) && self.cluster == cluster {
             return Ok(());
         }
@@ -328,12 +328,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_crash_between_log_and_identity_is_repaired() {
+    async fn missing_identity_file_is_recreated_from_the_raft_log() {
         let dir = tempfile::tempdir().unwrap();
         let first = open(dir.path(), 1, "shop").await.unwrap();
         let identity = first.identity().clone();
         first.disk().close();
-        fs::remove_file(dir.path().join(FILE)).unwrap();
+        fs::remove_file(dir.path().join(IDENTITY_FILE)).unwrap();
         open(dir.path(), 1, "shop").await.unwrap();
         assert_eq!(Identity::read(dir.path()).unwrap(), Some(identity));
     }
@@ -342,8 +342,8 @@ mod tests {
     async fn another_cluster_with_the_same_name_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let mut opened = open(dir.path(), 1, "shop").await.unwrap();
-        opened.learn_cluster("aaaa").await.unwrap();
-        opened.learn_cluster("aaaa").await.unwrap();
-        assert!(matches!(opened.learn_cluster("bbbb").await, Err(IdentityError::OtherCluster { .. })));
+        opened.pin_cluster_id("aaaa").await.unwrap();
+        opened.pin_cluster_id("aaaa").await.unwrap();
+        assert!(matches!(opened.pin_cluster_id("bbbb").await, Err(IdentityError::OtherCluster { .. })));
     }
 }

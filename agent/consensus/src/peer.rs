@@ -6,9 +6,9 @@
 //!   agent ───► Control link ───┘
 //! ```
 //!
-//! Each class has connections of its own, dialled in advance, so that a heartbeat or an order never waits behind an append, a
-//! snapshot or a TLS handshake. A connection carries one exchange at a time; one that fails or times out is dropped and
-//! another is dialled: no state outlives its connection.
+//! Each traffic class has its own connections, opened in advance, so that a heartbeat or a command never waits behind an append,
+//! a snapshot or a TLS handshake. A connection carries one request at a time. After a failure or timeout it is replaced, and no
+//! state carries over.
 
 mod address_book;
 mod budget;
@@ -39,6 +39,7 @@ pub(crate) use peers::Peers;
 pub(crate) use preconnect::keep_connected;
 
 /// Handles requests from other agents.
+#[regent_compat::released_names]
 #[async_trait]
 pub trait PeerHandler: Send + Sync + 'static {
     /// `from` comes from the caller's verified certificate. It is 0 for a joining member, which sends only `Join`. The call is
@@ -52,12 +53,13 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// # Errors
     ///
     /// A user-facing reason why this member cannot be the donor.
-    async fn donate(&self, from: MemberId) -> Result<mpsc::Receiver<std::io::Result<Bytes>>, String>;
+    #[released_as(donate)]
+    async fn serve_clone(&self, from: MemberId) -> Result<mpsc::Receiver<std::io::Result<Bytes>>, String>;
 }
 
 /// The traffic class, which selects a message's connection pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Class {
+pub(crate) enum TrafficClass {
     /// Heartbeats and leadership transfers.
     Heartbeat,
     /// Log entries and snapshots.
@@ -69,14 +71,14 @@ pub(crate) enum Class {
 /// A request's timeout in milliseconds, so that the callee stops when the caller has given up.
 pub(crate) const TIMEOUT_HEADER: &str = "x-regent-timeout-ms";
 
-/// Largest body of a Raft message: a snapshot of the replicated state is far below 1 MiB. In a pod an agent has 128 MiB, and a body is
-/// held twice while it is decoded.
+/// The size limit of a Raft message. A snapshot is far below 1 MiB. The limit protects a pod's 128 MiB of agent memory, since
+/// decoding holds a body twice.
 pub(crate) const RAFT_BODY_MAX: usize = 16 << 20;
 
-/// Largest body of a call.
+/// The size limit of a call between agents.
 pub(crate) const CONTROL_BODY_MAX: usize = 8 << 20;
 
-impl Class {
+impl TrafficClass {
     pub(crate) const ALL: [Self; 3] = [Self::Heartbeat, Self::Append, Self::Control];
 
     pub(crate) fn body_max(self) -> usize {

@@ -22,7 +22,7 @@ use regent_core::{ClusterState, MemberId};
 use crate::consensus::StartError;
 use crate::identity::RaftDir;
 use crate::raft::{Entry, LogId, Vote};
-use crate::store::{LogStore, Machine};
+use crate::store::{LogStore, StateMachine};
 
 /// Skips the terms of elections that this member may have missed.
 const TERM_JUMP: u64 = 1000;
@@ -31,7 +31,7 @@ const TERM_JUMP: u64 = 1000;
 ///
 /// # Errors
 ///
-/// The directory is another member's, is in use, or cannot be written. Nothing was changed, or it must be repeated.
+/// The directory is another member's, is in use, or cannot be written. If anything was changed, the call must be repeated.
 pub async fn recover_quorum(
     dir: &Path,
     member: MemberId,
@@ -71,7 +71,7 @@ pub async fn last_state(dir: &Path, member: MemberId, cluster: &str) -> Result<C
     let (raft_dir, contents) = RaftDir::open(dir, member, cluster, true).await?;
     let disk = Arc::clone(raft_dir.disk());
     let replay = async {
-        let (mut machine, _receiver) = Machine::new(Arc::clone(&disk), &contents)?;
+        let (mut machine, _receiver) = StateMachine::new(Arc::clone(&disk), &contents)?;
         let stored = machine.get_current_snapshot().await?;
         let next = stored.as_ref().and_then(|stored| stored.meta.last_log_id).map_or(0, |id| id.index + 1);
         let mut state = match &stored {

@@ -5,7 +5,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use openraft::impls::leader_id_std;
 use regent_core::state::{Applied, Command};
 
-use crate::store::machine::Machine;
+use crate::store::machine::StateMachine;
 
 openraft::declare_raft_types!(
     /// Raft over the commands of the cluster. `leader_id_std`: one leader in a term, never two.
@@ -17,7 +17,7 @@ openraft::declare_raft_types!(
         LeaderId = leader_id_std::LeaderId<u64, u64>,
 );
 
-pub(crate) type Raft = openraft::Raft<Types, Machine>;
+pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
 pub(crate) type Entry = openraft::type_config::alias::EntryOf<Types>;
 pub(crate) type LogId = openraft::type_config::alias::LogIdOf<Types>;
 pub(crate) type Vote = openraft::type_config::alias::VoteOf<Types>;

@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use crate::consensus::leadership::Leadership;
 use crate::consensus::options::Timings;
 use crate::consensus::propose::Proposer;
-use crate::peer::network::Factory;
+use crate::peer::network::NetworkFactory;
 use crate::peer::server::Server;
 use crate::peer::{AddressBook, Budgets, PeerHandler, Peers};
 use crate::raft::Raft;
@@ -41,7 +41,7 @@ impl PeerHandler for NoopHandler {
         PeerReply::Done
     }
 
-    async fn donate(&self, _: MemberId) -> Result<mpsc::Receiver<std::io::Result<Bytes>>, String> {
+    async fn serve_clone(&self, _: MemberId) -> Result<mpsc::Receiver<std::io::Result<Bytes>>, String> {
         Err("nothing".to_owned())
     }
 }
@@ -53,7 +53,7 @@ struct Member {
 }
 
 /// Three members on disks that can stall; the first one leads.
-async fn members(tasks: &mut JoinSet<()>) -> Vec<Member> {
+async fn start_members(tasks: &mut JoinSet<()>) -> Vec<Member> {
     let dir = tempfile::tempdir().unwrap();
     certs::create(dir.path(), "shop", &[1, 2, 3].map(|id| (id, String::new()))).unwrap();
     let (mut listeners, mut nodes) = (Vec::new(), BTreeMap::new());
@@ -70,7 +70,7 @@ async fn members(tasks: &mut JoinSet<()>) -> Vec<Member> {
         let (faults, log, machine, disk) = faulty_store();
         let (_, applied) = watch::channel(AppliedState::default());
         let config = Arc::new(TIMINGS.config("shop").validate().unwrap());
-        let factory = Factory { peers: Arc::clone(&peers), append_timeout: TIMEOUT };
+        let factory = NetworkFactory { peers: Arc::clone(&peers), append_timeout: TIMEOUT };
         let raft = Raft::new(own_id.0, config, factory, log.clone(), machine).await.unwrap();
         let (_, leadership) = watch::channel(Leadership::unknown());
         let server = Server {
@@ -79,7 +79,7 @@ async fn members(tasks: &mut JoinSet<()>) -> Vec<Member> {
             log,
             handler: Arc::new(NoopHandler),
             proposer: Proposer { own_id, raft: crate::raft::CurrentRaft::new(raft.clone()), peers, leadership },
-            dead_after: TIMEOUT,
+            dead_peer_timeout: TIMEOUT,
             budgets: Budgets::default(),
             admitted: Arc::new(AtomicBool::new(true)),
             lost_up_to: MemberId(0),
@@ -93,7 +93,7 @@ async fn members(tasks: &mut JoinSet<()>) -> Vec<Member> {
     for member in &members {
         member.raft.wait(Some(TIMEOUT)).current_leader(1, "the first member leads").await.unwrap();
     }
-    // It becomes the leader shortly before a majority confirms it.
+    // Retry until a write succeeds: a member becomes the leader shortly before a majority confirms it.
     let confirmed = async {
         while members[0].raft.client_write(Command::Pause { paused: true }).await.is_err() {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -121,7 +121,7 @@ async fn confirm_latency(leader: &Raft) -> Duration {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_keeps_its_majority_while_all_follower_disks_stall() {
     let mut tasks = JoinSet::new();
-    let members = members(&mut tasks).await;
+    let members = start_members(&mut tasks).await;
     for member in &members[1..] {
         member.faults.stall_ms.store(STALL_MS, Ordering::SeqCst);
     }
@@ -144,7 +144,7 @@ async fn leader_keeps_its_majority_while_all_follower_disks_stall() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_keeps_its_majority_while_its_disk_stalls_in_a_log_purge() {
     let mut tasks = JoinSet::new();
-    let members = members(&mut tasks).await;
+    let members = start_members(&mut tasks).await;
     let leader = &members[0].raft;
     leader.trigger().snapshot().await.unwrap();
     leader.wait(Some(TIMEOUT)).metrics(|metrics| metrics.snapshot.is_some(), "a snapshot").await.unwrap();

@@ -21,4 +21,4 @@ pub(crate) use disk::Disk;
 pub use disk::DiskError;
 pub(crate) use log::LogStore;
 pub use machine::AppliedState;
-pub(crate) use machine::Machine;
+pub(crate) use machine::StateMachine;

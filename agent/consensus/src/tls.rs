@@ -22,16 +22,16 @@ pub use regent_certs::{Holder, PeerName};
 #[derive(Clone)]
 pub struct Tls {
     source: Arc<Source>,
-    own: PeerName,
+    own_name: PeerName,
     configs: Arc<RwLock<Configs>>,
 }
 
 /// Where the certificate comes from.
 #[derive(Debug)]
 enum Source {
-    /// CA, certificate, key.
+    /// The paths of the CA, the certificate and the key.
     Files([PathBuf; 3]),
-    /// Issued here, in memory.
+    /// The agent issues its own certificate in memory, with the CA's key.
     Issued { ca: PathBuf, ca_key: PathBuf, name: PeerName },
 }
 
@@ -56,7 +56,7 @@ pub enum TlsError {
     /// A file cannot be read, or is not the expected kind of PEM.
     #[error("read {what} from {}: {reason}", .path.display())]
     Unreadable {
-        /// What was expected.
+        /// What the file should contain, such as "a private key".
         what: &'static str,
         path: PathBuf,
         reason: String,
@@ -79,7 +79,7 @@ pub enum TlsError {
     Refused { path: PathBuf, reason: String },
 }
 
-/// Makes ring the provider of this process, unless one is installed already.
+/// Installs `ring` as the process's rustls crypto provider, unless one is installed already.
 pub fn install_provider() {
     let _ = rustls::crypto::ring::default_provider().install_default();
 }
@@ -102,19 +102,19 @@ impl Tls {
 
     fn from_source(source: Source) -> Result<Self, TlsError> {
         install_provider();
-        let (own, configs) = read(&source)?;
-        Ok(Self { source: Arc::new(source), own, configs: Arc::new(RwLock::new(configs)) })
+        let (own, configs) = load_configs(&source)?;
+        Ok(Self { source: Arc::new(source), own_name: own, configs: Arc::new(RwLock::new(configs)) })
     }
 
-    /// Reads the files again; new connections use them. On an error the old ones stay.
+    /// Reloads the certificate files for new connections. After an error, the previous certificates stay in use.
     ///
     /// # Errors
     ///
     /// Like [`Tls::load`], and also if the identity has changed.
     pub fn reload(&self) -> Result<(), TlsError> {
-        let (found, configs) = read(&self.source)?;
-        if found != self.own {
-            return Err(TlsError::OtherName { path: self.source.path().to_owned(), found, own: self.own.clone() });
+        let (found, configs) = load_configs(&self.source)?;
+        if found != self.own_name {
+            return Err(TlsError::OtherName { path: self.source.path().to_owned(), found, own: self.own_name.clone() });
         }
         if let Ok(mut slot) = self.configs.write() {
             let revision = slot.revision + 1;
@@ -141,13 +141,13 @@ impl Tls {
     /// The identity in this agent's certificate.
     #[must_use]
     pub fn own(&self) -> &PeerName {
-        &self.own
+        &self.own_name
     }
 
     /// The member ID in the certificate; `None` for `regentctl`.
     #[must_use]
     pub fn member(&self) -> Option<MemberId> {
-        self.own.member()
+        self.own_name.member()
     }
 
     /// For listeners: a client certificate of the same CA is required.
@@ -205,8 +205,8 @@ impl Tls {
     pub fn peer_name(&self, certificates: Option<&[CertificateDer<'_>]>) -> Result<PeerName, String> {
         let leaf = certificates.and_then(<[_]>::first).ok_or("the peer presented no certificate")?;
         let name = PeerName::of(leaf).ok_or("the peer's certificate has no name spiffe://regent/…")?;
-        if name.cluster != self.own.cluster {
-            return Err(format!("the peer is {name}, from another cluster than {}", self.own));
+        if name.cluster != self.own_name.cluster {
+            return Err(format!("the peer is {name}, from another cluster than {}", self.own_name));
         }
         Ok(name)
     }
@@ -219,7 +219,7 @@ impl Tls {
 
 impl std::fmt::Debug for Tls {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Tls").field("own", &self.own).field("source", &self.source).finish_non_exhaustive()
+        f.debug_struct("Tls").field("own", &self.own_name).field("source", &self.source).finish_non_exhaustive()
     }
 }
 
@@ -242,7 +242,7 @@ impl Source {
         match self {
             Self::Files([_, cert, key]) => {
                 let private_key = PrivateKeyDer::from_pem_file(key).map_err(|error| unreadable("a private key", key, &error))?;
-                Ok((certificates("a certificate", cert)?, private_key))
+                Ok((read_certificates("a certificate", cert)?, private_key))
             }
             Self::Issued { ca, ca_key, name } => {
                 let certs::Issued { chain, key } = certs::issue(ca, ca_key, name)?;
@@ -251,7 +251,7 @@ impl Source {
         }
     }
 
-    fn wrong_key(&self) -> TlsError {
+    fn wrong_key_error(&self) -> TlsError {
         match self {
             Self::Files([_, cert, key]) => TlsError::WrongKey { key: key.clone(), cert: cert.clone() },
             Self::Issued { ca, ca_key, .. } => TlsError::WrongKey { key: ca_key.clone(), cert: ca.clone() },
@@ -259,24 +259,24 @@ impl Source {
     }
 }
 
-fn read(source: &Source) -> Result<(PeerName, Configs), TlsError> {
+fn load_configs(source: &Source) -> Result<(PeerName, Configs), TlsError> {
     let (ca, cert) = (source.ca(), source.path());
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let anchors = certificates("a CA certificate", ca)?;
+    let anchors = read_certificates("a CA certificate", ca)?;
     let (chain, private_key) = source.chain_and_key()?;
-    check_chain(&anchors, &chain, ca, cert).map_err(|error| match (source, error) {
+    check_own_chain(&anchors, &chain, ca, cert).map_err(|error| match (source, error) {
         // The certificate was just issued, so the signing key does not belong to the CA.
-        (Source::Issued { .. }, TlsError::WrongCa { .. }) => source.wrong_key(),
+        (Source::Issued { .. }, TlsError::WrongCa { .. }) => source.wrong_key_error(),
         (_, error) => error,
     })?;
     let own = chain.first().and_then(PeerName::of).ok_or_else(|| TlsError::NoName(cert.to_owned()))?;
     CertifiedKey::from_der(chain.clone(), private_key.clone_key(), &provider).map_err(|error| match error {
-        rustls::Error::InconsistentKeys(_) => source.wrong_key(),
+        rustls::Error::InconsistentKeys(_) => source.wrong_key_error(),
         other => TlsError::Refused { path: cert.to_owned(), reason: other.to_string() },
     })?;
 
     let refused = |path: &Path, reason: String| TlsError::Refused { path: path.to_owned(), reason };
-    let view = Arc::new(view(&anchors, &chain)?);
+    let view = Arc::new(certificate_status(&anchors, &chain)?);
     let mut roots = RootCertStore::empty();
     for anchor in anchors.iter().cloned() {
         roots.add(anchor).map_err(|error| refused(ca, error.to_string()))?;
@@ -304,18 +304,21 @@ fn read(source: &Source) -> Result<(PeerName, Configs), TlsError> {
         .map_err(|error| refused(cert, error.to_string()))?;
     client.resumption = rustls::client::Resumption::disabled();
     let mut any_member = client.clone();
-    any_member.dangerous().set_certificate_verifier(Arc::new(SignedBy::new(roots, &provider, names_member)));
+    any_member.dangerous().set_certificate_verifier(Arc::new(SignedBy::new(roots, &provider, is_member_certificate)));
     let anchors = anchors.into();
     Ok((own, Configs { revision: 0, view, anchors, server, api, client: Arc::new(client), any_member: Arc::new(any_member) }))
 }
 
 /// A joining member knows addresses but no IDs, so it accepts any member's certificate.
-fn names_member(certificate: &CertificateDer<'_>) -> bool {
+fn is_member_certificate(certificate: &CertificateDer<'_>) -> bool {
     PeerName::of(certificate).is_some_and(|name| name.member().is_some())
 }
 
 /// The public status of a certificate and of the CAs that its holder trusts.
-fn view(anchors: &[CertificateDer<'static>], chain: &[CertificateDer<'static>]) -> Result<CertificateView, TlsError> {
+fn certificate_status(
+    anchors: &[CertificateDer<'static>],
+    chain: &[CertificateDer<'static>],
+) -> Result<CertificateView, TlsError> {
     let mut trusted: Vec<String> = Vec::new();
     for anchor in anchors {
         let key = certs::key_fingerprint(anchor)?;
@@ -329,7 +332,7 @@ fn view(anchors: &[CertificateDer<'static>], chain: &[CertificateDer<'static>]) 
     Ok(CertificateView { ends: expiries.into_iter().min().unwrap_or_default(), signed_by, believes: trusted })
 }
 
-fn certificates(what: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+fn read_certificates(what: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let parsed: Result<Vec<_>, _> = match CertificateDer::pem_file_iter(path) {
         Ok(found) => found.collect(),
         Err(error) => Err(error),
@@ -345,7 +348,7 @@ fn unreadable(what: &'static str, path: &Path, error: &dyn std::fmt::Display) ->
     TlsError::Unreadable { what, path: path.to_owned(), reason: error.to_string() }
 }
 
-/// Checks a chain as a peer does.
+/// Verifies a certificate chain against the trusted CAs, as a peer's TLS handshake would.
 fn verify(anchors: &[CertificateDer<'_>], chain: &[CertificateDer<'_>]) -> Result<(), webpki::Error> {
     let trusted = anchors.iter().map(webpki::anchor_from_trusted_cert).collect::<Result<Vec<_>, _>>()?;
     let (leaf, others) = chain.split_first().ok_or(webpki::Error::BadDer)?;
@@ -355,7 +358,7 @@ fn verify(anchors: &[CertificateDer<'_>], chain: &[CertificateDer<'_>]) -> Resul
 }
 
 /// Verifies this agent's certificate as a peer would, so that a mistake shows at startup and not at the first connection.
-fn check_chain(anchors: &[CertificateDer<'_>], chain: &[CertificateDer<'_>], ca: &Path, cert: &Path) -> Result<(), TlsError> {
+fn check_own_chain(anchors: &[CertificateDer<'_>], chain: &[CertificateDer<'_>], ca: &Path, cert: &Path) -> Result<(), TlsError> {
     match verify(anchors, chain) {
         Ok(()) => Ok(()),
         Err(webpki::Error::CertExpired { .. } | webpki::Error::CertNotValidYet { .. }) => {

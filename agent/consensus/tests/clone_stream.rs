@@ -1,4 +1,4 @@
-//! Streams a data copy from a donor. The test has its own process, because it measures the memory use.
+//! Streams a clone from a donor. The test has its own process, because it measures memory use.
 
 #![allow(clippy::unwrap_used, dead_code, unreachable_pub)]
 
@@ -18,7 +18,7 @@ async fn donor_streams_fifty_megabytes_in_bounded_memory() {
     while let Some(chunk) = donation.chunk().await.unwrap() {
         bytes += chunk.len();
         if bytes == chunk.len() {
-            // The receiver stalls: the donor must wait, and Raft must not.
+            // Stall the recipient: the donor must wait for it, while Raft keeps working.
             tokio::time::sleep(std::time::Duration::from_millis(1500)).await;
             cluster.leader().await;
         }

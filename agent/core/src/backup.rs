@@ -12,7 +12,7 @@ use crate::view::{ClusterView, MemberView};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BackupStatus {
-    /// When this was written.
+    /// When the archiver wrote this status.
     pub at_ms: u64,
     /// The location of the backup repository.
     pub store: String,
@@ -22,7 +22,7 @@ pub struct BackupStatus {
     pub restorable_ms: Option<u64>,
     /// The restorable time ranges, oldest first. Archive gaps separate them.
     pub window: Vec<(u64, u64)>,
-    /// The finished base backups, oldest first. Those of data replaced by a restore come before the others.
+    /// The finished base backups, oldest first. Backups of data that a restore has replaced are listed before all others.
     pub bases: Vec<BaseStatus>,
     /// The archived position. Every promotion candidate retains the WAL or binlog after it.
     pub stored: Option<Position>,
@@ -34,7 +34,7 @@ pub struct BackupStatus {
     pub stored_bytes: u64,
     /// This member's requests to the repository.
     pub requests: Requests,
-    /// Archive gaps in the current data within `keep.days`. Older WAL or binlog is deleted on purpose.
+    /// The number of archive gaps in the current data within `keep.days`. Older WAL or binlog has expired and is not counted.
     pub gaps: u32,
     /// Base backups scheduled within `keep.days`.
     pub planned: u64,
@@ -54,19 +54,19 @@ pub struct BackupStatus {
     /// Whether the repository is a directory that every user of this host can read.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub world_readable: bool,
-    /// The member whose archiver wrote this. Empty from earlier releases.
+    /// The member whose archiver wrote this status. Empty from earlier releases.
     pub member: String,
-    /// The ID of the backup history that it writes to.
+    /// The ID of the backup history that the archiver writes to.
     pub history: String,
-    /// `backup.interval_s`. The archiver reports this often.
+    /// The value of `backup.interval_s`. The archiver updates this status at that interval.
     pub interval_s: u64,
     /// When the next scheduled base backup counts as missed.
     pub base_due_ms: Option<u64>,
-    /// When the newest base backup counts as unverified for too long.
+    /// The deadline for verifying the newest base backup.
     pub verification_due_ms: Option<u64>,
     /// The finished logical dumps, in the order of `bases`.
     pub dumps: Vec<BaseStatus>,
-    /// When the last scrub ended.
+    /// When the last scrub (integrity check of the repository) ended.
     pub scrub_ms: Option<u64>,
     /// The number of damaged objects, or runs of objects, that no operator has acknowledged.
     pub damaged: u64,
@@ -96,7 +96,7 @@ pub struct Drill {
 pub struct Requests {
     pub put: u64,
     pub get: u64,
-    /// Each lists up to 1000 names.
+    /// List requests. Each returns up to 1000 names.
     pub list: u64,
     pub delete: u64,
 }
@@ -200,7 +200,7 @@ pub enum UpgradeStep {
 #[serde(default)]
 pub struct BaseStatus {
     pub id: String,
-    /// The earliest point in time restorable from it.
+    /// The earliest point in time restorable from this backup.
     pub at_ms: u64,
     /// The member that took it.
     pub member: String,
@@ -216,20 +216,20 @@ pub struct BaseStatus {
     pub founding: String,
     /// The version of the server that was backed up. Empty from an older agent.
     pub version: String,
-    /// Why no restore can start from it. Empty if one can.
+    /// Why this backup cannot be restored. Empty if it is usable.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub unusable: String,
 }
 
 impl BaseStatus {
-    /// Whether a restore of the cluster's current data can start from it.
+    /// Whether a restore of the cluster's current data can start from this backup.
     #[must_use]
     pub fn is_usable(&self) -> bool {
         self.founding.is_empty() && self.unusable.is_empty()
     }
 }
 
-/// What a restore does differently from the default.
+/// Optional parameters of a restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]

@@ -1,4 +1,4 @@
-//! The builds that a member runs. They reveal an unfinished upgrade.
+//! The Regent builds that a member runs. Differing builds reveal an unfinished upgrade.
 
 use std::fmt;
 
@@ -13,7 +13,7 @@ pub struct Build {
     pub commit: String,
 }
 
-/// The processes of one member.
+/// The builds of one member's processes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -23,7 +23,7 @@ pub struct Builds {
     pub supervisor: Option<Build>,
     /// Whether the agent's binary was replaced on disk since its start.
     pub agent_replaced: bool,
-    /// The same for the database server.
+    /// Whether the database server's binary was replaced on disk since its start.
     pub server_replaced: bool,
 }
 
@@ -35,7 +35,7 @@ impl Build {
 }
 
 impl Default for Build {
-    /// A release that does not report its build. All of those have the same version number.
+    /// Stands for any release too old to report its build. All such releases have version 0.1.0.
     fn default() -> Self {
         Self::new("0.1.0", "unknown")
     }

@@ -8,7 +8,7 @@ pub use crate::compat::names::capture::*;
 use crate::ids::MemberId;
 use crate::position::Lsn;
 
-/// A replica that consumers wait for is replaced when it lags the most advanced ones by more than this.
+/// A replica that CDC consumers wait for is replaced when it lags the most advanced replicas by more than this.
 const MAX_LAG_BYTES: u64 = 16 << 20;
 
 /// The CDC status of a member's server. Older agents do not report it.
@@ -32,7 +32,7 @@ pub struct Slot {
     pub name: String,
     /// Whether a consumer is connected.
     pub active: bool,
-    /// WAL that the server keeps for it, bytes.
+    /// The WAL that the server retains for this slot, in bytes.
     pub kept_bytes: u64,
     /// Whether it was created with `failover`, and so survives a change of primary.
     pub survives: bool,
@@ -42,11 +42,11 @@ pub struct Slot {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RolloutState {
     pub member: MemberId,
-    /// It is the primary.
+    /// Whether the member is the primary.
     pub serves: bool,
-    /// It is healthy: it is the primary or streams from it.
+    /// Whether the member is healthy: it is the primary or streams from the primary.
     pub well: bool,
-    /// See [`ServerCdc::logical`].
+    /// Whether its server already writes the WAL that logical decoding needs.
     pub logical: bool,
 }
 
@@ -81,9 +81,9 @@ pub fn next_step(me: MemberId, all: &[RolloutState]) -> Step {
     }
 }
 
-/// The replicas that must have a change before a CDC consumer gets it. They are as many as a commit waits for, or a failover
-/// could lose a change that was already consumed. Prefers the most advanced attached replicas. If too few are attached, commits
-/// wait too. `current` is the previous choice.
+/// The replicas that must have a change before a CDC consumer gets it. Returns `acks` replicas, as many as a commit waits for:
+/// with fewer, a failover could lose a change that was already consumed. Prefers the most advanced connected replicas, and fills
+/// up with disconnected ones, since commits then wait too. `current` is the previous choice.
 #[must_use]
 pub fn awaited_replicas(acks: usize, current: &[MemberId], attached: &[(MemberId, Lsn)], eligible: &[MemberId]) -> Vec<MemberId> {
     let mut best = attached.to_vec();
@@ -104,7 +104,7 @@ pub fn awaited_replicas(acks: usize, current: &[MemberId], attached: &[(MemberId
 
 /// Why CDC cannot be disabled yet. Synchronized slots cannot be dropped on a replica, and would retain WAL forever.
 #[must_use]
-pub fn disable_obstacle(members: &[(&str, &ServerCdc)]) -> Option<String> {
+pub fn disable_refusal_reason(members: &[(&str, &ServerCdc)]) -> Option<String> {
     if let Some(slot) = members.iter().flat_map(|(_, capture)| &capture.slots).find(|slot| slot.survives) {
         let name = slot.name.replace('\'', "''");
         return Some(format!(
@@ -130,11 +130,11 @@ mod tests {
         );
         let replica = ServerCdc { copies: 1, ..ServerCdc::default() };
         assert!(
-            disable_obstacle(&[("a", &replica), ("b", &primary)])
+            disable_refusal_reason(&[("a", &replica), ("b", &primary)])
                 .is_some_and(|reason| reason.contains("pg_drop_replication_slot('orders')"))
         );
-        assert!(disable_obstacle(&[("a", &replica), ("b", &old)]).is_some_and(|reason| reason.starts_with("a still")));
-        assert_eq!(disable_obstacle(&[("b", &old)]), None);
+        assert!(disable_refusal_reason(&[("a", &replica), ("b", &old)]).is_some_and(|reason| reason.starts_with("a still")));
+        assert_eq!(disable_refusal_reason(&[("b", &old)]), None);
     }
 
     const fn m(id: u64) -> MemberId {

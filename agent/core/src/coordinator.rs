@@ -1,4 +1,5 @@
-//! The decisions for the cluster, while this agent is the Raft leader and has applied an entry of its own term.
+//! The coordinator makes cluster-wide decisions while this agent is the Raft leader and has applied an entry of its own term. To
+//! "freeze" a replica is to stop its replication for a failover.
 //!
 //! ```text
 //!   Renew{report} ──► [ reports ] ──► anything wrong? ──► Replacement: fence ► freeze ► compare ► promote
@@ -56,38 +57,40 @@ pub struct Coordinator {
     pub(crate) reports: BTreeMap<MemberId, LastReport>,
     /// The primary's last reported position. It is kept because a stopped server reports none.
     pub(crate) last_position: Option<(Clocks, Position)>,
-    pub(crate) reads: BTreeMap<u64, PendingRead>,
+    pub(crate) pending_reads: BTreeMap<u64, PendingRead>,
+    /// The last ID given to a proposal or a read-index round.
     pub(crate) last_id: u64,
     pub(crate) proposals: BTreeMap<u64, proposal_retry::PendingProposal>,
+    /// The running failover or switchover.
     pub(crate) replacement: Option<Replacement>,
-    pub(crate) renewed_at: Option<(Epoch, Clocks)>,
+    pub(crate) lease_renewed_at: Option<(Epoch, Clocks)>,
     signs_of_life: silence::SignsOfLife,
     /// Growth of the primary's position per second. It bounds the data loss when commits wait for no replica.
     pub(crate) write_rate: f64,
     pub(crate) promoted_at: Option<(Epoch, Clocks)>,
     /// How long Raft took to commit the last promotion.
-    pub(crate) commit_ms: f64,
+    pub(crate) promotion_commit_ms: f64,
     pub(crate) promote_sent: Option<Clocks>,
     pub(crate) follow_sent: BTreeMap<MemberId, (Ballot, Epoch, Clocks)>,
     pub(crate) initialise_sent: Option<Clocks>,
-    pub(crate) transfer_sent: Option<Clocks>,
-    pub(crate) last_replaced: Option<Clocks>,
-    pub(crate) switchover_done: Option<u64>,
+    pub(crate) leadership_transfer_sent: Option<Clocks>,
+    pub(crate) primary_replaced_at: Option<Clocks>,
+    pub(crate) ended_switchover_id: Option<u64>,
     /// A switchover request's ID, and since when it has been blocked.
     pub(crate) switchover_blocked: Option<(u64, Clocks)>,
-    pub(crate) switchover_aborted: Option<Clocks>,
+    pub(crate) switchover_aborted_at: Option<Clocks>,
     /// How often the primary has refused the demotion for the present shutdown or data swap.
     pub(crate) demotions_refused: u32,
     /// When an in-place restore was last cancelled.
-    pub(crate) restore_cancelled: Option<Clocks>,
+    pub(crate) restore_cancelled_at: Option<Clocks>,
     /// When this coordinator first saw that a stopped cluster is starting.
     starting_since: Option<Clocks>,
     pub(crate) status: String,
     pub(crate) wall_ms: u64,
-    pub(crate) out: VecDeque<Output>,
+    pub(crate) outputs: VecDeque<Output>,
 }
 
-/// A renewal that waits for its read-index round.
+/// A lease renewal that waits for a Raft read-index round to confirm the leader.
 #[derive(Clone, Debug)]
 pub(crate) struct PendingRead {
     pub(crate) token: u64,
@@ -109,34 +112,34 @@ impl Coordinator {
             grantor: Grantor::new(now),
             reports: BTreeMap::new(),
             last_position: None,
-            reads: BTreeMap::new(),
+            pending_reads: BTreeMap::new(),
             last_id: 0,
             proposals: BTreeMap::new(),
             replacement: None,
-            renewed_at: None,
+            lease_renewed_at: None,
             signs_of_life: silence::SignsOfLife::default(),
             write_rate: 0.0,
             promoted_at: None,
-            commit_ms: 0.0,
+            promotion_commit_ms: 0.0,
             promote_sent: None,
             follow_sent: BTreeMap::new(),
             initialise_sent: None,
-            transfer_sent: None,
-            last_replaced: None,
-            switchover_done: None,
+            leadership_transfer_sent: None,
+            primary_replaced_at: None,
+            ended_switchover_id: None,
             switchover_blocked: None,
-            switchover_aborted: None,
+            switchover_aborted_at: None,
             demotions_refused: 0,
-            restore_cancelled: None,
+            restore_cancelled_at: None,
             starting_since: None,
             status: String::new(),
             wall_ms: 0,
-            out: VecDeque::new(),
+            outputs: VecDeque::new(),
         };
         coordinator.on_state(now, state);
-        // Orders of this term are sent by the housekeeping, with this term's ballot.
-        coordinator.out.clear();
-        (coordinator.promote_sent, coordinator.last_replaced) = (None, None);
+        // Discard the orders that `on_state` queued. Housekeeping sends them later, with this term's ballot.
+        coordinator.outputs.clear();
+        (coordinator.promote_sent, coordinator.primary_replaced_at) = (None, None);
         coordinator.follow_sent.clear();
         coordinator
     }
@@ -155,7 +158,7 @@ impl Coordinator {
         }
         self.retry_proposals(now);
         self.decide(now);
-        self.out.drain(..).collect()
+        self.outputs.drain(..).collect()
     }
 
     fn decide(&mut self, now: Clocks) {
@@ -199,7 +202,7 @@ impl Coordinator {
         if self.state.epoch > before {
             self.promoted_at = Some((self.state.epoch, now));
             self.promote_sent = None;
-            self.renewed_at = None;
+            self.lease_renewed_at = None;
             self.signs_of_life = silence::SignsOfLife::default();
             let primary_report = self.state.primary.as_ref().and_then(|primary| self.reports.get(&primary.member));
             self.last_position = primary_report.and_then(|last| Some((last.at, last.report.position.clone()?)));
@@ -209,12 +212,12 @@ impl Coordinator {
 
     pub(crate) fn propose(&mut self, proposal: Proposal) -> u64 {
         self.last_id += 1;
-        self.out.push_back(Output::Propose { id: self.last_id, proposal: Box::new(proposal) });
+        self.outputs.push_back(Output::Propose { id: self.last_id, proposal: Box::new(proposal) });
         self.last_id
     }
 
     pub(crate) fn log(&mut self, line: String) {
-        self.out.push_back(Output::Log(line));
+        self.outputs.push_back(Output::Log(line));
     }
 
     /// One sentence for operators on what the coordinator is doing or waiting for.
@@ -232,9 +235,9 @@ impl Coordinator {
         self.state.primary.as_ref().filter(|primary| primary.phase == Phase::Appointed).map(|primary| primary.epoch)
     }
 
-    /// The remaining time of the primary's lease, including the grantor's margin. `None` if none was granted.
+    /// The remaining time of the primary's lease, including the leader's safety margin. `None` if no lease was granted.
     #[must_use]
     pub fn lease_left(&self, now: Clocks) -> Option<Duration> {
-        self.renewed_at.filter(|(epoch, _)| *epoch == self.state.epoch).map(|_| self.lease_wait(now))
+        self.lease_renewed_at.filter(|(epoch, _)| *epoch == self.state.epoch).map(|_| self.lease_expiry_wait(now))
     }
 }

@@ -1,7 +1,7 @@
 //! The database server's own counters. They are exported as `regent_*` metrics, so no separate exporter is needed.
 
 pub use crate::compat::names::counts::*;
-/// The counters that a server last reported. `None` for those that it does not report.
+/// The counters that a server last reported. A field is `None` if the server does not provide it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ServerCounters {
     /// Client sessions.

@@ -10,7 +10,7 @@ use crate::{MemberId, Position};
 /// The transactions of replica `me` that `primary` neither started with nor wrote. A MySQL primary may since have committed empty
 /// transactions for them.
 #[must_use]
-pub fn suspects(me: MemberId, position: &Position, primary: &Primary) -> Option<Position> {
+pub fn suspected_transactions(me: MemberId, position: &Position, primary: &Primary) -> Option<Position> {
     match (position, primary.began_at.as_ref()?) {
         (Position::Mysql(position), Position::Mysql(start)) => {
             let extra = position.minus(start).without_server(&primary.origin);
@@ -29,7 +29,7 @@ pub fn suspects(me: MemberId, position: &Position, primary: &Primary) -> Option<
 /// Whether a statement, as `SHOW BINLOG EVENTS` prints it, certainly changes neither rows nor definitions.
 #[must_use]
 pub fn is_harmless(statement: &str) -> bool {
-    let Some(statement) = without_database(statement).and_then(without_comments) else { return false };
+    let Some(statement) = strip_use_prefix(statement).and_then(strip_leading_comments) else { return false };
     let words = statement.split(|c: char| c.is_ascii_whitespace() || c == '`').filter(|word| !word.is_empty());
     let words: Vec<String> = words.take(2).map(str::to_ascii_uppercase).collect();
     // MariaDB's `ANALYZE UPDATE` runs the update, and `REPAIR TABLE` may drop rows.
@@ -39,17 +39,17 @@ pub fn is_harmless(statement: &str) -> bool {
     )
 }
 
-fn without_database(statement: &str) -> Option<&str> {
+fn strip_use_prefix(statement: &str) -> Option<&str> {
     let Some(mut rest) = statement.strip_prefix("use ") else { return Some(statement) };
-    // A doubled backtick reads like two quoted names in a row.
+    // An escaped (doubled) backtick looks like two quoted names in a row, so skip quoted names in a loop.
     while let Some(quoted) = rest.strip_prefix('`') {
         rest = quoted.split_once('`')?.1;
     }
     rest.strip_prefix(';')
 }
 
-/// Drivers and tools put comments first. `None` for a comment that the server executes.
-fn without_comments(mut statement: &str) -> Option<&str> {
+/// Strips the leading comments that drivers and tools add. `None` for an executable comment.
+fn strip_leading_comments(mut statement: &str) -> Option<&str> {
     loop {
         statement = statement.trim_start();
         statement = match statement.strip_prefix("/*") {

@@ -25,7 +25,7 @@ pub struct Ballot {
     pub attempt: u64,
 }
 
-/// Identifies one run of a supervisor, and is random. A renewal under another nonce waits until the old lease expires.
+/// A random ID for one run of a supervisor. A lease request with a different nonce must wait until the old lease expires.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Nonce(pub u64);

@@ -15,39 +15,38 @@ use crate::ids::{Epoch, Nonce};
 use crate::time::{Clocks, Deadline, with_margin};
 
 /// How many unanswered requests a holder tracks. Grants for older ones are ignored.
-const OUTSTANDING_MAX: usize = 16;
+const MAX_PENDING_REQUESTS: usize = 16;
 
-/// The primary's side.
+/// The lease as tracked by the primary.
 #[derive(Clone, Debug, Default)]
 pub struct Holder {
     last_request: u64,
-    sent: BTreeMap<u64, Clocks>,
-    current: Option<(Epoch, Deadline)>,
-    /// The length of the last grant.
-    length: Option<Duration>,
+    pending_requests: BTreeMap<u64, Clocks>,
+    current_lease: Option<(Epoch, Deadline)>,
+    last_grant_duration: Option<Duration>,
 }
 
-/// The leader's side. It is recreated for each term, so that a re-elected leader relies on no stale state.
+/// The lease as tracked by the Raft leader. It is recreated for each term, so that a re-elected leader relies on no stale state.
 #[derive(Clone, Debug)]
 pub struct Grantor {
     elected_at: Clocks,
-    last: Option<Grant>,
+    last_grant: Option<Grant>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Grant {
     epoch: Epoch,
     nonce: Nonce,
-    until: Deadline,
+    expires_at: Deadline,
 }
 
 impl Holder {
     /// Records a request that is sent now, and returns its number.
     pub fn request(&mut self, now: Clocks) -> u64 {
         self.last_request += 1;
-        self.sent.insert(self.last_request, now);
-        while self.sent.len() > OUTSTANDING_MAX {
-            self.sent.pop_first();
+        self.pending_requests.insert(self.last_request, now);
+        while self.pending_requests.len() > MAX_PENDING_REQUESTS {
+            self.pending_requests.pop_first();
         }
         self.last_request
     }
@@ -55,28 +54,30 @@ impl Holder {
     /// Accepts a grant and returns the new deadline, which never moves back within an epoch. `None` if `request` is not
     /// outstanding. Late grants for older requests become void.
     pub fn granted(&mut self, request: u64, epoch: Epoch, lease: Duration) -> Option<Deadline> {
-        let sent = self.sent.remove(&request)?;
-        self.sent = self.sent.split_off(&request);
+        let sent = self.pending_requests.remove(&request)?;
+        self.pending_requests = self.pending_requests.split_off(&request);
         let new = sent.deadline(lease);
-        let deadline = match self.current {
+        let deadline = match self.current_lease {
             Some((leased, old)) if leased == epoch => old.later(new),
             Some((leased, _)) if leased > epoch => return None,
             _ => new,
         };
-        (self.current, self.length) = (Some((epoch, deadline)), Some(lease));
+        (self.current_lease, self.last_grant_duration) = (Some((epoch, deadline)), Some(lease));
         Some(deadline)
     }
 
-    /// Scales a `part` of the `configured` lease down to the last grant. After the lease is raised, the new budgets would use up
-    /// the old grant at once.
-    pub(crate) fn scaled(&self, part: Duration, configured: Duration) -> Duration {
-        self.length.filter(|length| *length < configured).map_or(part, |length| part.mul_f64(length.div_duration_f64(configured)))
+    /// Shrinks the time budget `part` in proportion if the last grant was shorter than the `configured` lease. Otherwise, after
+    /// the lease setting is raised, the larger budgets would use up the old grant at once.
+    pub(crate) fn scale_to_grant(&self, part: Duration, configured: Duration) -> Duration {
+        self.last_grant_duration
+            .filter(|length| *length < configured)
+            .map_or(part, |length| part.mul_f64(length.div_duration_f64(configured)))
     }
 
     /// The deadline of the lease for `epoch`, even if it has passed.
     #[must_use]
     pub fn deadline(&self, epoch: Epoch) -> Option<Deadline> {
-        self.current.filter(|(leased, _)| *leased == epoch).map(|(_, deadline)| deadline)
+        self.current_lease.filter(|(leased, _)| *leased == epoch).map(|(_, deadline)| deadline)
     }
 
     /// The remaining time of the lease for `epoch`.
@@ -87,7 +88,7 @@ impl Holder {
 
     /// Adopts the deadline that the previous agent process gave to the supervisor.
     pub fn adopt(&mut self, epoch: Epoch, deadline: Deadline) {
-        self.current = Some((epoch, deadline));
+        self.current_lease = Some((epoch, deadline));
     }
 
     /// Numbers later requests above `number`, because a restarted agent must not reuse numbers.
@@ -97,8 +98,8 @@ impl Holder {
 
     /// Gives up the lease and voids all outstanding requests.
     pub fn clear(&mut self) {
-        self.sent.clear();
-        (self.current, self.length) = (None, None);
+        self.pending_requests.clear();
+        (self.current_lease, self.last_grant_duration) = (None, None);
     }
 }
 
@@ -106,14 +107,14 @@ impl Grantor {
     /// `elected_at` must not be earlier than the moment when the leader's votes were counted.
     #[must_use]
     pub fn new(elected_at: Clocks) -> Self {
-        Self { elected_at, last: None }
+        Self { elected_at, last_grant: None }
     }
 
     /// Whether the last grant went to the same supervisor, has expired, or was for an older epoch.
     #[must_use]
     pub fn may_grant(&self, epoch: Epoch, nonce: Nonce, now: Clocks) -> bool {
-        self.last.is_none_or(|last| {
-            (last.epoch == epoch && last.nonce == nonce) || last.until.over_for_grantor(now) || last.epoch < epoch
+        self.last_grant.is_none_or(|last| {
+            (last.epoch == epoch && last.nonce == nonce) || last.expires_at.over_for_grantor(now) || last.epoch < epoch
         })
     }
 
@@ -121,19 +122,19 @@ impl Grantor {
     pub fn remember(&mut self, epoch: Epoch, nonce: Nonce, lease: Duration, now: Clocks) {
         invariant!(self.may_grant(epoch, nonce, now), "grant of {epoch} to a second supervisor");
         let until = now.deadline(with_margin(lease));
-        let until = match self.last {
-            Some(last) if last.epoch == epoch => last.until.later(until),
+        let until = match self.last_grant {
+            Some(last) if last.epoch == epoch => last.expires_at.later(until),
             _ => until,
         };
-        self.last = Some(Grant { epoch, nonce, until });
+        self.last_grant = Some(Grant { epoch, nonce, expires_at: until });
     }
 
-    /// Whether every lease of `epoch` has expired. This includes those of earlier leaders, which a majority confirmed before this
-    /// leader's election.
+    /// Whether every lease of `epoch` has expired. Leases from earlier leaders were confirmed before this leader's election, so
+    /// they are timed from the election.
     #[must_use]
     pub fn all_expired(&self, epoch: Epoch, longest_lease: Duration, now: Clocks) -> bool {
         let inherited = self.elected_at.deadline(with_margin(longest_lease)).over_for_grantor(now);
-        inherited && self.last.is_none_or(|last| last.epoch != epoch || last.until.over_for_grantor(now))
+        inherited && self.last_grant.is_none_or(|last| last.epoch != epoch || last.expires_at.over_for_grantor(now))
     }
 
     /// How long until [`Grantor::all_expired`], as far as known now.
@@ -141,7 +142,7 @@ impl Grantor {
     pub fn wait_left(&self, epoch: Epoch, longest_lease: Duration, now: Clocks) -> Duration {
         let left = |deadline: Deadline| deadline.0.boot.saturating_sub(now.boot).max(deadline.0.raw.saturating_sub(now.raw));
         let inherited = left(self.elected_at.deadline(with_margin(longest_lease)));
-        let own = self.last.filter(|last| last.epoch == epoch).map_or(Duration::ZERO, |last| left(last.until));
+        let own = self.last_grant.filter(|last| last.epoch == epoch).map_or(Duration::ZERO, |last| left(last.expires_at));
         inherited.max(own)
     }
 }
@@ -152,22 +153,22 @@ mod tests {
 
     const LEASE: Duration = Duration::from_millis(3000);
 
-    fn at(ms: u64) -> Clocks {
+    fn clocks_at(ms: u64) -> Clocks {
         Clocks::default().plus(Duration::from_millis(100_000 + ms))
     }
 
     #[test]
     fn holder_counts_lease_from_sending_the_request() {
         let mut holder = Holder::default();
-        let request = holder.request(at(0));
+        let request = holder.request(clocks_at(0));
         let deadline = holder.granted(request, Epoch(1), LEASE).expect("a match");
-        assert!(!deadline.over_for_holder(at(2999)) && deadline.over_for_holder(at(3000)));
+        assert!(!deadline.over_for_holder(clocks_at(2999)) && deadline.over_for_holder(clocks_at(3000)));
     }
 
     #[test]
     fn a_late_answer_to_an_older_request_is_dropped() {
         let mut holder = Holder::default();
-        let (first, second) = (holder.request(at(0)), holder.request(at(500)));
+        let (first, second) = (holder.request(clocks_at(0)), holder.request(clocks_at(500)));
         assert!(holder.granted(second, Epoch(1), LEASE).is_some());
         assert_eq!(holder.granted(first, Epoch(1), LEASE), None);
     }
@@ -175,44 +176,44 @@ mod tests {
     #[test]
     fn late_grant_does_not_revive_a_cleared_lease() {
         let mut holder = Holder::default();
-        let request = holder.request(at(0));
+        let request = holder.request(clocks_at(0));
         holder.clear();
         assert_eq!(holder.granted(request, Epoch(1), LEASE), None);
-        assert_eq!(holder.left(Epoch(1), at(1)), Duration::ZERO);
+        assert_eq!(holder.left(Epoch(1), clocks_at(1)), Duration::ZERO);
     }
 
     #[test]
-    fn the_holder_obeys_the_earlier_clock_and_the_grantor_the_later() {
-        let deadline = at(0).deadline(LEASE);
-        let suspended = Clocks { boot: at(4000).boot, raw: at(1000).raw };
+    fn lease_expires_by_the_faster_clock_on_holder_and_the_slower_on_grantor() {
+        let deadline = clocks_at(0).deadline(LEASE);
+        let suspended = Clocks { boot: clocks_at(4000).boot, raw: clocks_at(1000).raw };
         assert!(deadline.over_for_holder(suspended));
         assert!(!deadline.over_for_grantor(suspended));
     }
 
     #[test]
-    fn a_new_leader_waits_for_the_grants_of_its_predecessors() {
-        let grantor = Grantor::new(at(0));
-        assert!(!grantor.all_expired(Epoch(1), LEASE, at(3029)));
-        assert!(grantor.all_expired(Epoch(1), LEASE, at(3030)));
+    fn new_leader_waits_for_leases_of_earlier_leaders_to_expire() {
+        let grantor = Grantor::new(clocks_at(0));
+        assert!(!grantor.all_expired(Epoch(1), LEASE, clocks_at(3029)));
+        assert!(grantor.all_expired(Epoch(1), LEASE, clocks_at(3030)));
     }
 
     #[test]
     fn lease_expires_on_holder_before_grantor_despite_network_delay() {
-        let mut grantor = Grantor::new(at(0));
+        let mut grantor = Grantor::new(clocks_at(0));
         let mut holder = Holder::default();
-        let request = holder.request(at(9000));
-        grantor.remember(Epoch(1), Nonce(7), LEASE, at(9800));
+        let request = holder.request(clocks_at(9000));
+        grantor.remember(Epoch(1), Nonce(7), LEASE, clocks_at(9800));
         let deadline = holder.granted(request, Epoch(1), LEASE).expect("a match");
-        assert!(deadline.over_for_holder(at(12_000)));
-        assert!(!grantor.all_expired(Epoch(1), LEASE, at(12_829)));
-        assert!(grantor.all_expired(Epoch(1), LEASE, at(12_830)));
+        assert!(deadline.over_for_holder(clocks_at(12_000)));
+        assert!(!grantor.all_expired(Epoch(1), LEASE, clocks_at(12_829)));
+        assert!(grantor.all_expired(Epoch(1), LEASE, clocks_at(12_830)));
     }
 
     #[test]
     fn another_supervisor_waits_until_the_old_lease_expires() {
-        let mut grantor = Grantor::new(at(0));
-        grantor.remember(Epoch(1), Nonce(7), LEASE, at(100));
-        assert!(!grantor.may_grant(Epoch(1), Nonce(8), at(3000)));
-        assert!(grantor.may_grant(Epoch(1), Nonce(8), at(3130)));
+        let mut grantor = Grantor::new(clocks_at(0));
+        grantor.remember(Epoch(1), Nonce(7), LEASE, clocks_at(100));
+        assert!(!grantor.may_grant(Epoch(1), Nonce(8), clocks_at(3000)));
+        assert!(grantor.may_grant(Epoch(1), Nonce(8), clocks_at(3130)));
     }
 }

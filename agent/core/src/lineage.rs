@@ -1,6 +1,6 @@
-//! The data lineage of a member that replicates from another site. That cluster may have been restored to an earlier point in
-//! time, or replaced by another at the same addresses. Its servers keep sending, and positions alone do not always reveal the
-//! change.
+//! Tracks where the data of a member that replicates from another site come from (their lineage). The remote cluster may have
+//! been restored to an earlier point in time, or replaced by another at the same addresses. Replication then continues, and
+//! positions alone do not always reveal the change.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,18 +9,18 @@ use crate::ids::Epoch;
 use crate::state::{ClusterState, HistoryEntry, Outcome, PromotionReason, last_cutover};
 use crate::view::ClusterView;
 
-/// The cluster and the data incarnation that a member's data come from.
+/// The cluster that a member's data come from, and which version of that cluster's data they are.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lineage {
-    /// The ID of that cluster.
+    /// The ID of the originating cluster.
     pub cluster: String,
-    /// The data incarnation: see [`ClusterState::life`].
+    /// The data version, which changes with each in-place restore: see [`ClusterState::life`].
     pub life: u64,
-    /// That cluster's generation and epoch when this was last confirmed.
+    /// The originating cluster's generation and epoch when this lineage was last confirmed.
     pub known: (u64, Epoch),
     /// The newest epoch in which the local cluster had its own primary, and so started its own lineage.
     pub served: Epoch,
-    /// The operator has agreed to discard the writes that only this member had at that time.
+    /// The operator has agreed to discard the writes that only this member had as of the epoch `served`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub given_up: bool,
 }
@@ -44,7 +44,7 @@ impl Lineage {
         Self { cluster, life: view.life, known, ..Self::default() }
     }
 
-    /// A lineage that accepts any data of the other site.
+    /// The lineage of data that the operator has given up, which any data of the other site may replace.
     #[must_use]
     pub fn discarded() -> Self {
         Self { given_up: true, ..Self::default() }
@@ -68,7 +68,7 @@ impl Lineage {
         match self.cluster == current.cluster {
             _ if self.given_up || self.served != current.served => LineageRelation::Near,
             false => LineageRelation::Strange,
-            // A remote member that was down may report stale information.
+            // A remote member that was down may report stale information, so ignore a status older than the recorded one.
             true if self.life == current.life || current.known < self.known => LineageRelation::Near,
             true => LineageRelation::Past,
         }
@@ -78,9 +78,9 @@ impl Lineage {
 /// Whether a reclone from the other site may discard a member's extra writes without the operator's consent. `remote` is that
 /// site's promotion history, and `lineage` is the member's.
 ///
-/// It may if the data came from there, the operator has given them up since this site was last primary, or a planned cutover has
-/// since promoted the other site. A site that was declared lost may hold the only copy of acknowledged writes. Clients may also
-/// rely on what this site wrote while the other was down:
+/// The reclone is allowed if the data came from the other site, the operator has given them up since this site was last primary,
+/// or a planned cutover has since promoted the other site. It is refused if this site was declared lost, because it may hold the
+/// only copy of acknowledged writes. It is also refused if this site took writes while the other was down:
 ///
 /// ```text
 ///   here:   primary ──► lost                sole primary ──► lost       back, fenced

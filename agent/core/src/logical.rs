@@ -8,7 +8,8 @@
 //!       └─ Opening ◄─┘
 //! ```
 //!
-//! Clients write here from `Taken` on, and the source is unfenced only in `Opening`. One record cannot lead to both.
+//! Clients write to this cluster from `Taken` on, and the source is unfenced only in `Opening`. A cutover reaches only one of
+//! these two stages.
 
 pub mod cutover;
 mod step;
@@ -24,7 +25,7 @@ use crate::ids::Epoch;
 use crate::settings::Durability;
 use crate::state::PromotionReason;
 
-/// Begins the refusal of a cutover for which waiting is pointless.
+/// The prefix of the error for a cutover that can never succeed, so that callers do not wait.
 pub const NOT_A_STANDBY: &str = "this cluster stands by for no server outside";
 
 /// The progress of a migration.
@@ -34,7 +35,7 @@ pub struct MigrationRecord {
     pub stage: Stage,
     /// The source's system identifier. Another server at its address is not replicated.
     pub system_id: String,
-    /// The last primary that knew the copies to be complete.
+    /// The last primary that knew that the copied databases lacked no changes.
     pub voucher: PrimaryStamp,
     /// Roles that the cluster had before the migration. Nothing is revoked from them.
     pub own_roles: BTreeSet<String>,
@@ -74,7 +75,7 @@ pub struct PrimaryStamp {
     #[serde(rename = "life")]
     incarnation: u64,
     epoch: Epoch,
-    /// Its commits waited for no replica.
+    /// The primary's commits waited for no replica, so a failover may have lost some.
     may_lose: bool,
 }
 
@@ -93,8 +94,8 @@ impl PrimaryStamp {
         Self { cluster_id, generation, incarnation: state.life, epoch: state.epoch, may_lose }
     }
 
-    /// Whether the primary of `state` has every write that this one acknowledged. The source silently skips changes that were
-    /// once confirmed.
+    /// Whether the primary of `state` has every write that the stamped primary acknowledged. If not, the databases must be copied
+    /// again, because the source never resends confirmed changes.
     fn is_preserved_in(&self, state: &ClusterState) -> bool {
         let current = Self::of(state);
         let is_same_data = (&self.cluster_id, self.generation, self.incarnation)

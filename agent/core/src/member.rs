@@ -8,8 +8,8 @@
 //! ```
 //!
 //! Level-triggered: each event updates the observed state. Then `advance` compares it with the goal and starts the next
-//! operation. The main lane runs one operation at a time. The sync set has its own lane ([`sync`]), because waiting for an
-//! acknowledgement must never delay fencing.
+//! operation. Server operations run one at a time. Changes to the sync set, the replicas that may acknowledge commits, run
+//! separately ([`sync`]), because waiting for an acknowledgement must never delay fencing.
 
 mod advance;
 mod apply_time;
@@ -24,7 +24,6 @@ mod goal;
 mod health;
 mod health_policy;
 mod lease_loop;
-mod memory;
 mod operation;
 mod orders;
 mod outage;
@@ -40,6 +39,7 @@ mod shutdown;
 mod silent_primary;
 mod starting;
 mod sync;
+mod unsynced_writes;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -49,7 +49,7 @@ pub use events::{Input, Output};
 pub use fencing::Fence;
 pub use goal::Goal;
 pub use health::{Health, ProbeKind};
-pub use operation::{Op, OpOutcome, ServerFacts, StartupAid};
+pub use operation::{Op, OpOutcome, ServerFacts, StartupAction};
 pub use record::{DataSwap, Record};
 pub use server::{FrozenFacts, Server, ServerMode};
 pub use silent_primary::Responder;
@@ -72,60 +72,63 @@ pub struct Member {
     pub(crate) config: MemberConfig,
     pub(crate) state: Arc<ClusterState>,
     pub(crate) record: Record,
-    pub(crate) persisted: u64,
-    pub(crate) persist_next: u64,
-    /// The durable value of `record.vacated`. Only this may be reported.
-    pub(crate) vacated_durable: Epoch,
+    pub(crate) durable_seq: u64,
+    pub(crate) last_persist_seq: u64,
+    /// The newest epoch from which the member has durably stepped down. Reports use this, because `record.vacated` may not be on
+    /// disk yet.
+    pub(crate) stepped_down_epoch: Epoch,
     /// The sync set version for which the receiver is configured.
-    pub(crate) receiver_version: u64,
+    pub(crate) receiver_sync_version: u64,
     /// The sequence number of the last write of `record.sync_version`.
-    pub(crate) version_seq: u64,
-    /// The same for `record.unsynced`.
+    pub(crate) sync_version_seq: u64,
+    /// The sequence number of the last write of `record.unsynced`.
     pub(crate) unsynced_seq: u64,
     pub(crate) supervisor: Option<Nonce>,
     pub(crate) server: Server,
     pub(crate) goal: Goal,
+    /// The sequence number of the record write that must be durable before the member acts on `goal`.
     pub(crate) goal_seq: u64,
     pub(crate) step_down: Option<StepDown>,
     pub(crate) empty_dir: bool,
     pub(crate) follow_not_before: Option<Clocks>,
-    /// Separate from `follow_not_before`, which would delay the return into the sync set.
+    /// Backoff for disabling acknowledgements. Reusing `follow_not_before` would delay the return into the sync set.
     pub(crate) disable_acks_not_before: Option<Clocks>,
     /// Since when the receiver has been stopped although it should run.
     receiver_stopped_at: Option<Clocks>,
-    /// See [`Input::FollowAnew`].
+    /// The receiver must be reconfigured, because its password has changed.
     pub(crate) reset_receiver: bool,
     /// Consecutive failed attempts to start replication.
     pub(crate) follow_failures: u32,
     /// Why the server exited during its start.
-    pub(crate) start_exit: Option<String>,
-    /// See [`OpOutcome::Waits`].
+    pub(crate) startup_exit_reason: Option<String>,
+    /// The starting server has replayed all its WAL and waits for more.
     pub(crate) needs_wal: bool,
     /// A failover began while this server was starting.
     pub(crate) failover_pending: bool,
     pub(crate) admit_not_before: Option<Clocks>,
-    /// When the running drain period started.
+    /// When this former primary began to close client sessions that were meant for the primary.
     drain_since: Option<Clocks>,
     pub(crate) started_at: Option<Clocks>,
     pub(crate) promoted_at: Option<Clocks>,
-    /// See [`Op::Promote`].
+    /// PostgreSQL: the timeline to promote to, if it is not the next one.
     pub(crate) timeline: Option<u32>,
-    pub(crate) op: Option<RunningOp>,
-    pub(crate) op_next: u64,
+    pub(crate) running_op: Option<RunningOp>,
+    pub(crate) last_op_id: u64,
     pub(crate) lease: Holder,
-    pub(crate) armed: Option<(Epoch, Deadline)>,
+    /// The lease deadline that the supervisor has agreed to enforce.
+    pub(crate) armed_deadline: Option<(Epoch, Deadline)>,
     fencing: fencing::Fencing,
     pub(crate) health: Health,
-    stalls: health_policy::Stalls,
+    stalls: health_policy::StallState,
     /// See [`crate::message::Report::stream_closed`].
     stream_closed: bool,
     silent_primary: silent_primary::SilentPrimary,
     outage: outage::OutageClock,
     pub(crate) status: Option<(Clocks, ServerFacts)>,
     /// The server's last reported version.
-    pub(crate) version: String,
+    pub(crate) server_version: String,
     /// When the server was last fully caught up with its primary, on the current replication connection.
-    pub(crate) applied_at: Option<Clocks>,
+    pub(crate) caught_up_at: Option<Clocks>,
     apply_time: apply_time::ApplyTime,
     pub(crate) last_renew: Option<Clocks>,
     /// When the leader last replied.
@@ -133,7 +136,7 @@ pub struct Member {
     /// The primary's position in the leader's last reply, and when that arrived.
     pub(crate) primary_position: Option<(Clocks, Position)>,
     pub(crate) sync: sync::SyncDriver,
-    pub(crate) starts: StartLimiter,
+    pub(crate) start_limiter: StartLimiter,
     /// The primary's server is about to exit.
     pub(crate) dying: bool,
     /// Set from the kill request until the server has exited.
@@ -146,11 +149,11 @@ pub struct Member {
     pub(crate) reclone: Reclone,
     /// The number of the restore that failed on this member.
     pub(crate) failed_restore: Option<u64>,
-    /// The sequence number of the last write of `record.exchange`.
+    /// The sequence number of the last write of `record.exchange`, the pending data directory swap.
     pub(crate) swap_seq: u64,
     pub(crate) problem: String,
     /// When the agent was asked to shut down, and how long it may wait for a successor.
-    pub(crate) leaving: Option<(Clocks, Duration)>,
+    pub(crate) shutdown_request: Option<(Clocks, Duration)>,
     shutdown: shutdown::Shutdown,
     pub(crate) serving_since: Option<Clocks>,
     /// The epoch in which [`crate::message::Announce::awaits_replica`] is set.
@@ -159,7 +162,7 @@ pub struct Member {
     pub(crate) busy_polls: u8,
     pub(crate) serving_proposal: Option<(Epoch, u64, Clocks)>,
     pub(crate) phases_ms: BTreeMap<String, f64>,
-    pub(crate) out: VecDeque<Output>,
+    pub(crate) outputs: VecDeque<Output>,
 }
 
 /// A member's configuration at startup.
@@ -169,13 +172,13 @@ pub struct MemberConfig {
     /// The member votes and has no database.
     pub witness: bool,
     pub engine: EngineKind,
-    /// Random, drawn at each start of the agent.
+    /// A random ID for this run of the agent.
     pub incarnation: u64,
     /// Where its database accepts connections.
     pub database_address: String,
     /// Identifies the host's current boot. 0 if unknown, in which case the server syncs to disk before it acknowledges.
     pub boot: u64,
-    /// How long a former primary keeps no client session: see [`Member::is_draining`].
+    /// How long a former primary keeps closing client sessions: see [`Member::is_draining`].
     pub drain: Duration,
 }
 
@@ -183,7 +186,7 @@ pub struct MemberConfig {
 pub(crate) struct RunningOp {
     pub(crate) id: u64,
     pub(crate) op: Op,
-    pub(crate) since: Clocks,
+    pub(crate) started_at: Clocks,
     /// The member's newest epoch when the operation began.
     pub(crate) epoch: Epoch,
 }
@@ -195,19 +198,19 @@ impl Member {
         record.detect_reboot(config.boot, config.incarnation);
         record.received.get_or_insert(record.newest);
         let mut lease = Holder::default();
-        // A late reply to the previous agent process must not match a new request.
+        // Start request numbers at a random offset, so that a late reply to the previous agent process matches no new request.
         lease.start_above((config.incarnation & 0xFFFF_FFFF) << 20);
         let vacated_durable = record.vacated;
         Self {
             config,
-            vacated_durable,
-            receiver_version: 0,
-            version_seq: 0,
+            stepped_down_epoch: vacated_durable,
+            receiver_sync_version: 0,
+            sync_version_seq: 0,
             unsynced_seq: 0,
             state: Arc::new(ClusterState::default()),
             record,
-            persisted: 0,
-            persist_next: 0,
+            durable_seq: 0,
+            last_persist_seq: 0,
             supervisor: None,
             server: Server::Unknown,
             goal: Goal::None,
@@ -219,7 +222,7 @@ impl Member {
             receiver_stopped_at: None,
             reset_receiver: false,
             follow_failures: 0,
-            start_exit: None,
+            startup_exit_reason: None,
             needs_wal: false,
             failover_pending: false,
             admit_not_before: None,
@@ -227,25 +230,25 @@ impl Member {
             started_at: None,
             promoted_at: None,
             timeline: None,
-            op: None,
-            op_next: 0,
+            running_op: None,
+            last_op_id: 0,
             lease,
-            armed: None,
+            armed_deadline: None,
             fencing: fencing::Fencing::default(),
             health: Health::default(),
-            stalls: health_policy::Stalls::default(),
+            stalls: health_policy::StallState::default(),
             stream_closed: false,
             silent_primary: silent_primary::SilentPrimary::default(),
             outage: outage::OutageClock::default(),
             status: None,
-            version: String::new(),
-            applied_at: None,
+            server_version: String::new(),
+            caught_up_at: None,
             apply_time: apply_time::ApplyTime::default(),
             last_renew: None,
             last_reply: None,
             primary_position: None,
             sync: sync::SyncDriver::default(),
-            starts: StartLimiter::default(),
+            start_limiter: StartLimiter::default(),
             dying: false,
             kill_reason: String::new(),
             sync_hint: None,
@@ -255,14 +258,14 @@ impl Member {
             failed_restore: None,
             swap_seq: 0,
             problem: String::new(),
-            leaving: None,
+            shutdown_request: None,
             shutdown: shutdown::Shutdown::default(),
             serving_since: None,
             awaits_replica: None,
             busy_polls: 0,
             serving_proposal: None,
             phases_ms: BTreeMap::new(),
-            out: VecDeque::new(),
+            outputs: VecDeque::new(),
         }
     }
 
@@ -273,7 +276,7 @@ impl Member {
         self.advance(now);
         self.drive_sync(now);
         self.admit_all_clients(now);
-        self.out.drain(..).collect()
+        self.outputs.drain(..).collect()
     }
 
     /// Writes a new record; returns the number that [`Input::Persisted`] will carry.
@@ -282,16 +285,16 @@ impl Member {
         change(&mut next);
         invariant!(self.record.may_become(&next), "record of {} would go back: {:?} to {next:?}", self.config.id, self.record);
         self.record = next;
-        self.persist_next += 1;
-        self.out.push_back(Output::Persist { seq: self.persist_next, record: self.record.clone() });
-        self.persist_next
+        self.last_persist_seq += 1;
+        self.outputs.push_back(Output::Persist { seq: self.last_persist_seq, record: self.record.clone() });
+        self.last_persist_seq
     }
 
     pub(crate) fn is_durable(&self, seq: u64) -> bool {
-        self.persisted >= seq
+        self.durable_seq >= seq
     }
 
-    /// The newest epoch that this member knows of, by the state or by an order.
+    /// The newest epoch that this member knows of, from the cluster state or from a coordinator's order.
     #[must_use]
     pub fn newest_epoch(&self) -> Epoch {
         self.state.epoch.max(self.record.newest)
@@ -299,6 +302,6 @@ impl Member {
 
     pub(crate) fn has_lease_margin(&self, epoch: Epoch, now: Clocks) -> bool {
         let settings = &self.state.settings;
-        self.lease.left(epoch, now) > self.lease.scaled(Duration::from_millis(settings.stop_budget_ms), settings.lease())
+        self.lease.left(epoch, now) > self.lease.scale_to_grant(Duration::from_millis(settings.stop_budget_ms), settings.lease())
     }
 }

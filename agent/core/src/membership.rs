@@ -80,7 +80,7 @@ pub fn next(state: &ClusterState, roster: &Roster) -> Next {
     }
     let mut blocked = None;
     for step in pending_steps(state, roster) {
-        match obstacle(state, roster, &step) {
+        match wait_reason(state, roster, &step) {
             None => return Next::Do(step),
             Some(reason) => blocked = blocked.or(Some(reason)),
         }
@@ -97,14 +97,14 @@ pub fn removal_obstacle(state: &ClusterState, roster: &Roster, member: MemberId,
     if state.primary.as_ref().is_some_and(|primary| primary.member == member) {
         return Some(format!("{member} is the primary: switch over first"));
     }
-    // The only voter gives its vote to a learner first.
+    // A sole voter is removed only after a learner has become a voter, so count the ready learners.
     let is_ready =
         |id: &&MemberId| roster.connected.contains(*id) && roster.caught_up.contains(*id) && !state.retiring.contains(*id);
     let successors: Vec<MemberId> = match roster.voters.len() {
         1 => roster.learners.iter().filter(is_ready).copied().collect(),
         _ => Vec::new(),
     };
-    if let Some(reason) = majority_obstacle(roster, &[member], &successors) {
+    if let Some(reason) = quorum_loss_reason(roster, &[member], &successors) {
         return Some(reason);
     }
     let remaining: Vec<MemberId> = state.active_databases().map(|(id, _)| id).filter(|id| *id != member).collect();
@@ -129,7 +129,7 @@ fn pending_steps(state: &ClusterState, roster: &Roster) -> Vec<Step> {
     let mut steps = Vec::new();
     for id in state.members.keys().filter(|id| !state.retiring.contains(*id)) {
         if roster.learners.contains(id) {
-            steps.push(match lost_voter_of(state, roster, *id) {
+            steps.push(match voter_replaced_by(state, roster, *id) {
                 Some(old) => Step::Replace { old, new: *id },
                 None => Step::Promote(*id),
             });
@@ -151,19 +151,19 @@ fn pending_steps(state: &ClusterState, roster: &Roster) -> Vec<Step> {
 }
 
 /// The lost voter that `joiner` replaces, identified by the same name or address.
-fn lost_voter_of(state: &ClusterState, roster: &Roster, joiner: MemberId) -> Option<MemberId> {
+fn voter_replaced_by(state: &ClusterState, roster: &Roster, joiner: MemberId) -> Option<MemberId> {
     let info = state.members.get(&joiner)?;
     let same = |id: &&MemberId| state.members.get(*id).is_some_and(|other| other.is_same_node(info));
     state.retiring.iter().filter(|id| roster.voters.contains(*id) && **id < joiner).find(same).copied()
 }
 
-/// Whether there is a single voter that is not being removed. A second would only add another point of failure.
+/// Whether there is a single voter that is not being removed. A second voter would only add another point of failure.
 fn has_sole_voter(state: &ClusterState, roster: &Roster) -> bool {
     roster.voters.len() == 1 && roster.voters.is_disjoint(&state.retiring)
 }
 
 /// Why a change must wait.
-fn obstacle(state: &ClusterState, roster: &Roster, step: &Step) -> Option<String> {
+fn wait_reason(state: &ClusterState, roster: &Roster, step: &Step) -> Option<String> {
     let not_ready = |id: &MemberId| {
         if !roster.connected.contains(id) {
             return Some(format!("{id} does not answer yet"));
@@ -176,12 +176,12 @@ fn obstacle(state: &ClusterState, roster: &Roster, step: &Step) -> Option<String
             let has_third = || roster.learners.iter().any(|other| other != id && not_ready(other).is_none());
             let not_ready = not_ready(id)
                 .or_else(|| (has_sole_voter(state, roster) && !has_third()).then(|| format!("{id} {AWAITS_THIRD_VOTER}")));
-            not_ready.or_else(|| majority_obstacle(roster, &[], &[*id]))
+            not_ready.or_else(|| quorum_loss_reason(roster, &[], &[*id]))
         }
         Step::Replace { old, new } => {
             let alive = roster.connected.contains(old);
             let alive = alive.then(|| format!("{old} is still running, but {new} has the same name: stop one of them"));
-            alive.or_else(|| not_ready(new)).or_else(|| majority_obstacle(roster, &[*old], &[*new]))
+            alive.or_else(|| not_ready(new)).or_else(|| quorum_loss_reason(roster, &[*old], &[*new]))
         }
         Step::Remove(id) | Step::Forget(id) => {
             if state.primary.as_ref().is_some_and(|primary| primary.member == *id) {
@@ -190,17 +190,17 @@ fn obstacle(state: &ClusterState, roster: &Roster, step: &Step) -> Option<String
             if state.sync.members.contains(id) {
                 return Some(format!("cannot remove {id} until it has left the sync set"));
             }
-            let successor = roster.learners.iter().any(|new| lost_voter_of(state, roster, *new) == Some(*id));
+            let successor = roster.learners.iter().any(|new| voter_replaced_by(state, roster, *new) == Some(*id));
             if successor {
                 return Some(format!("{id} is transferring its vote to its replacement"));
             }
-            majority_obstacle(roster, &[*id], &[])
+            quorum_loss_reason(roster, &[*id], &[])
         }
     }
 }
 
 /// Why a change of the voters would leave no reachable majority.
-fn majority_obstacle(roster: &Roster, removed: &[MemberId], added: &[MemberId]) -> Option<String> {
+fn quorum_loss_reason(roster: &Roster, removed: &[MemberId], added: &[MemberId]) -> Option<String> {
     let changes_voters = removed.iter().any(|id| roster.voters.contains(id)) || !added.is_empty();
     let after: BTreeSet<MemberId> =
         roster.voters.iter().filter(|id| !removed.contains(id)).chain(added.iter()).copied().collect();
@@ -212,7 +212,7 @@ fn majority_obstacle(roster: &Roster, removed: &[MemberId], added: &[MemberId]) 
 impl InactiveVoters {
     /// Returns a warning once a voter has been inactive for long. It is never removed automatically, because it may return.
     pub fn check(&mut self, now: Clocks, state: &ClusterState, roster: &Roster) -> Option<String> {
-        // A reachable voter may still be unable to catch up, if its Raft directory was reverted.
+        // Also require a current Raft log: a reachable voter cannot catch up if its Raft directory was reverted.
         let is_active = |id: &MemberId| *id == roster.me || (roster.connected.contains(id) && roster.caught_up.contains(id));
         let stays = |id: &MemberId| state.members.contains_key(id) && !state.retiring.contains(id);
         let inactive = roster.voters.iter().copied().filter(|id| stays(id) && !is_active(id));

@@ -27,7 +27,7 @@ use crate::ids::MemberId;
 use crate::state::{Applied, Command};
 use crate::view::{ClusterView, MemberView};
 
-/// A call to another agent.
+/// A call to another agent. An agent that is too old to know a request answers HTTP 400.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PeerRequest {
@@ -37,19 +37,19 @@ pub enum PeerRequest {
     Order(Order),
     /// An event that the coordinator must know before the next renewal.
     Notice(Notice),
-    /// Proposal, for the leader.
+    /// A Raft proposal, sent to the leader.
     Propose(Command),
     /// The primary's state, for the routers.
     Announce(Announce),
-    /// Why a switchover would not succeed; for the leader.
+    /// Ask the leader why a switchover would fail.
     SwitchoverObstacle(Option<MemberId>),
-    /// A check before a switchover. An agent that does not know it answers 400.
+    /// A check before a switchover. Older agents answer 400.
     Preflight(crate::preflight::Check),
-    /// Probe the advertised address of this member's server. The reply is `Obstacle`. An agent that does not know it answers 400.
+    /// Probe the advertised address of this member's server. The reply is `Obstacle`. Older agents answer 400.
     ProbeServer(MemberId),
-    /// Commit empty transactions with these errant GTIDs; for a MySQL primary. An agent that does not know it answers 400.
+    /// Ask a MySQL primary to commit empty transactions with these errant GTIDs. Older agents answer 400.
     CoverErrant(crate::Position),
-    /// Remove this member, or reply why not; for the leader.
+    /// Ask the leader to remove this member. A refusal gives the reason.
     Retire {
         member: MemberId,
         /// Accept a lower fault tolerance.
@@ -65,13 +65,13 @@ pub enum PeerRequest {
     MemberStatus,
     /// The leader's view of the cluster.
     ClusterStatus,
-    /// The same with only the newest history entries. An agent that does not know it answers 400.
+    /// Like `ClusterStatus`, but with only the newest history entries. Older agents answer 400.
     PresentStatus,
-    /// The database CA with its key. An agent that does not know it answers 400.
+    /// Fetch the database CA with its key. Older agents answer 400.
     DatabaseCa,
-    /// A query of the table consistency check. An agent that does not know it answers 400.
+    /// A query of the table consistency check. Older agents answer 400.
     Verify(Box<crate::verify::VerifyRequest>),
-    /// Whether the member knows, and uses, the passwords of this proof ([`Passwords`]). An agent that does not know it answers 400.
+    /// Ask whether the member has and uses the passwords from which `proof` was derived ([`Passwords`]). Older agents answer 400.
     Passwords {
         /// Random, so that a proof cannot be replayed.
         nonce: u64,
@@ -90,7 +90,7 @@ pub enum PeerReply {
     Answer(Answer),
     /// To `Propose`.
     Applied(Applied),
-    /// To `SwitchoverObstacle` and `Retire`.
+    /// To `SwitchoverObstacle` and `Retire`: the reason for a refusal, or `None`.
     Obstacle(Option<String>),
     /// To `Preflight`.
     Preflight(crate::preflight::Readiness),
@@ -108,7 +108,7 @@ pub enum PeerReply {
     Passwords(Passwords),
     /// To `Announce`, `Notice` and `Reinit`.
     Done,
-    /// The callee is not the leader; it names the one it knows.
+    /// The called agent is not the leader. Names the leader, if known.
     NotLeader(Option<MemberId>),
     /// The request failed, with this message.
     Failed(String),
@@ -119,6 +119,6 @@ pub enum PeerReply {
 pub struct Passwords {
     /// The new passwords come first in its password files.
     pub knows: bool,
-    /// Its agent and its server's receiver use them.
+    /// The member's agent and its server's replication connection use the new passwords.
     pub uses: bool,
 }

@@ -1,4 +1,4 @@
-//! The timer interval that the state machines need. Events are handled immediately at any pace.
+//! The timer interval that the state machines need. Events are handled immediately, whatever the interval.
 
 use std::time::Duration;
 
@@ -10,13 +10,13 @@ use crate::time::Clocks;
 
 /// The interval while any work is in progress. It is far below every timeout.
 pub const TICK: Duration = Duration::from_millis(20);
-/// The interval while healthy and idle, when wake-ups are the agent's main cost. No wait that starts in this state is shorter.
-/// Renewals and timeouts still get a tick at their exact time.
+/// The interval while healthy and idle, when wake-ups are the agent's main cost. No timeout that starts in this state is shorter
+/// than this. Lease renewals and timeouts still get a tick at their exact time.
 pub const IDLE_TICK: Duration = Duration::from_millis(500);
 /// The interval between status polls of a server that takes writes or has a problem.
 pub const STATUS_POLL: Duration = Duration::from_millis(200);
-/// A server that advances or lags in this many consecutive polls has more writes than the primary's probe. The probe coincides
-/// with every second poll, which may see it, miss it, or find it unapplied.
+/// A server counts as busy once it advances or lags in this many consecutive polls. Fewer could be caused by the primary's write
+/// probe alone: it coincides with every second poll, which may see the write, miss it, or find it unapplied.
 const BUSY_POLLS: u8 = 3;
 
 /// The longest time until the agent's next tick.
@@ -32,7 +32,7 @@ impl Member {
         let due = self
             .last_renew
             .map_or(Duration::ZERO, |last| self.state.settings.renew_interval().saturating_sub(now.at_most_since(last)));
-        if self.is_settled(now) { due.clamp(TICK, IDLE_TICK) } else { TICK }
+        if self.is_steady_state(now) { due.clamp(TICK, IDLE_TICK) } else { TICK }
     }
 
     /// The interval between status polls. An idle, healthy server is polled once per report.
@@ -40,19 +40,19 @@ impl Member {
     pub fn poll_interval(&self, now: Clocks) -> Duration {
         let is_healthy = |facts: &ServerFacts| facts.waits_at.is_none() && (facts.writable || facts.streams());
         let idle = self.busy_polls < BUSY_POLLS
-            && self.is_settled(now)
+            && self.is_steady_state(now)
             && !self.health.is_failing()
             && self.facts().is_some_and(is_healthy);
         if idle { self.state.settings.renew_interval().clamp(STATUS_POLL, IDLE_TICK) } else { STATUS_POLL }
     }
 
-    fn is_settled(&self, now: Clocks) -> bool {
-        if self.op.is_some() || self.leaving.is_some() || self.dying || self.reclone.reason.is_some() {
+    fn is_steady_state(&self, now: Clocks) -> bool {
+        if self.running_op.is_some() || self.shutdown_request.is_some() || self.dying || self.reclone.reason.is_some() {
             return false;
         }
         match (&self.server, &self.goal) {
             _ if self.config.witness => true,
-            (Server::Down { .. }, _) => self.is_stopped(),
+            (Server::Down { .. }, _) => self.is_cluster_stopped(),
             (Server::Up(ServerMode::Following { .. }), Goal::Follow { .. }) => self.follow_failures == 0 && !self.is_draining(),
             (Server::Up(ServerMode::Serving(epoch)), Goal::Serve { .. }) => {
                 let synchronous = self.state.sync.mode != SyncMode::Degraded;
@@ -72,14 +72,14 @@ impl Coordinator {
         if self.state.stopped {
             return IDLE_TICK;
         }
-        let is_idle = self.replacement.is_none() && self.request().is_none();
+        let is_idle = self.replacement.is_none() && self.pending_switchover().is_none();
         let Some(primary) = self.state.primary.as_ref().filter(|_| is_idle) else { return TICK };
         if self.state.is_standby() && !matches!(primary.phase, Phase::Vacated { .. }) {
             return IDLE_TICK;
         }
-        let renewed = self.renewed_at.filter(|(epoch, _)| *epoch == primary.epoch && primary.phase == Phase::Serving);
+        let renewed = self.lease_renewed_at.filter(|(epoch, _)| *epoch == primary.epoch && primary.phase == Phase::Serving);
         renewed.map_or(TICK, |(_, at)| {
-            self.state.settings.suspect_after().saturating_sub(now.at_least_since(at)).clamp(TICK, IDLE_TICK)
+            self.state.settings.suspicion_timeout().saturating_sub(now.at_least_since(at)).clamp(TICK, IDLE_TICK)
         })
     }
 }

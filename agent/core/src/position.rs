@@ -74,7 +74,7 @@ impl Position {
         }
     }
 
-    /// Amount of history as one number, to order candidates whose positions contain each other, and for graphs.
+    /// The transaction count or the LSN, as one number. Used for graphs, and to rank candidates whose positions are comparable.
     #[must_use]
     pub fn amount(&self) -> u64 {
         match self {

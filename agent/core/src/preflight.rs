@@ -1,10 +1,11 @@
 //! The checks before a switchover. They run while writes continue, and change nothing.
 //!
 //! ```text
-//!   primary: could writes be stopped at once? ─► its position ─► replicas: is that applied within a second?
+//!   primary: can writes stop at once? ─► primary's position ─► replicas: can they apply it within a second?
 //! ```
 //!
-//! Reports are too old for this: a bulk change may have committed since the last one. Safety does not depend on these checks.
+//! Members are asked directly, because a bulk change may have committed since their last periodic report. Safety does not depend
+//! on these checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -42,27 +43,27 @@ pub enum Readiness {
 /// The replicas that a switchover to `to`, or to any candidate, may wait for. Empty when there is no such candidate.
 #[must_use]
 pub fn replicas(state: &ClusterState, to: Option<MemberId>) -> BTreeSet<MemberId> {
-    let mut replicas: BTreeSet<MemberId> = targets(state, to).collect();
+    let mut replicas: BTreeSet<MemberId> = promotion_targets(state, to).collect();
     if !replicas.is_empty() && state.sync.mode == SyncMode::Sync {
         replicas.extend(&state.sync.members);
     }
     replicas
 }
 
-/// Why the switchover must wait, given the `blocked` among its [`replicas`]. A promotion needs a target, and the positions of enough
-/// of the sync set.
+/// Why the switchover must wait, given which of its [`replicas`] are `blocked`. A promotion needs a ready target, and the
+/// positions of enough synchronous replicas.
 #[must_use]
 pub fn blocker(state: &ClusterState, to: Option<MemberId>, blocked: &BTreeMap<MemberId, String>) -> Option<String> {
     let mut ready = replicas(state, to);
     ready.retain(|id| !blocked.contains_key(id));
-    let has_target = targets(state, to).any(|id| ready.contains(&id));
+    let has_target = promotion_targets(state, to).any(|id| ready.contains(&id));
     let passes = blocked.is_empty() || (has_target && (state.sync.mode != SyncMode::Sync || enough_answers(state, &ready)));
     (!passes).then(|| blocked.iter().map(|(id, reason)| describe(state, *id, reason)).collect::<Vec<_>>().join("; "))
 }
 
-/// The members that must reach the server of `member` before it is promoted: its commits would wait for them.
+/// The members that must be able to connect to `member`'s server before it is promoted, because its commits would wait for them.
 #[must_use]
-pub fn observers(state: &ClusterState, member: MemberId) -> BTreeSet<MemberId> {
+pub fn required_followers(state: &ClusterState, member: MemberId) -> BTreeSet<MemberId> {
     let primary = state.primary.as_ref().map(|primary| primary.member);
     let counts = |id: &MemberId| primary == Some(member) || primary == Some(*id) || state.sync.members.contains(id);
     state.databases().map(|(id, _)| id).filter(|id| *id != member).filter(counts).collect()
@@ -76,6 +77,6 @@ pub fn describe(state: &ClusterState, member: MemberId, reason: &str) -> String 
 }
 
 /// The members that a switchover to `to`, or to any candidate, may promote.
-pub fn targets(state: &ClusterState, to: Option<MemberId>) -> impl Iterator<Item = MemberId> {
+pub fn promotion_targets(state: &ClusterState, to: Option<MemberId>) -> impl Iterator<Item = MemberId> {
     state.databases().map(|(id, _)| id).filter(move |id| state.is_candidate(*id) && to.is_none_or(|to| to == *id))
 }

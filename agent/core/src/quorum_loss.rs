@@ -39,7 +39,7 @@ mod tests {
     use crate::state::MemberInfo;
 
     #[test]
-    fn recovery_needs_a_database_member_and_all_others_declared_lost() {
+    fn quorum_recovery_needs_a_database_member_and_all_others_declared_lost() {
         let member = |id: u64, witness: bool| (MemberId(id), MemberInfo { witness, ..MemberInfo::default() });
         let members = BTreeMap::from([member(1, false), member(2, false), member(3, true)]);
         let state = ClusterState { members, ..ClusterState::default() };

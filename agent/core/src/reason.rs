@@ -191,16 +191,17 @@ impl Reason {
         format!("{message} [{}]", self.code())
     }
 
-    /// Whether `message` has this reason. A message may have several, and one from a release without codes has its wording only.
+    /// Whether `message` has this reason; it may have several. A message from a release without codes is matched by its wording.
     #[must_use]
     pub fn is_in(self, message: &str) -> bool {
-        codes(message).any(|code| code == self.code()) || compat::has_released_wording(self, message)
+        bracketed_codes(message).any(|code| code == self.code()) || compat::has_released_wording(self, message)
     }
 
     /// The first reason whose code `message` carries.
     #[must_use]
     pub fn of(message: &str) -> Option<Self> {
-        codes(message).find_map(|code| Self::CATALOG.iter().map(|(reason, ..)| *reason).find(|reason| reason.code() == code))
+        bracketed_codes(message)
+            .find_map(|code| Self::CATALOG.iter().map(|(reason, ..)| *reason).find(|reason| reason.code() == code))
     }
 
     /// The reason of an API error that has no more specific one.
@@ -216,7 +217,7 @@ impl Reason {
     }
 }
 
-fn codes(message: &str) -> impl Iterator<Item = &str> {
+fn bracketed_codes(message: &str) -> impl Iterator<Item = &str> {
     message.split('[').skip(1).filter_map(|rest| Some(rest.split_once(']')?.0))
 }
 
@@ -234,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn the_messages_of_released_agents_are_understood() {
+    fn messages_of_older_agents_without_codes_are_matched_by_wording() {
         assert!(Reason::ServerUnhealthy.is_in("unhealthy: kept probe fails"));
         assert!(Reason::ServerStalled.is_in("unhealthy: no progress: kept probe fails"));
         assert!(Reason::MemberUnreachable.is_in("silent since m2 leads"));

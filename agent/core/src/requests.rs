@@ -13,7 +13,7 @@ use crate::backup::RestoreAction;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ChangePrimary {
-    /// The member to promote. `candidate` is Patroni's name for it.
+    /// The member to promote. `candidate` is Patroni's name for this field.
     #[serde(alias = "candidate", skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
     /// Refuse unless this member is the primary.
@@ -74,7 +74,7 @@ pub struct Restore {
     pub dry_run: bool,
 }
 
-/// `POST /recover`.
+/// `POST /recover`: recover from quorum loss.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Recover {
@@ -87,7 +87,7 @@ pub struct Recover {
     pub dry_run: bool,
 }
 
-/// `POST /hand-over`.
+/// `POST /hand-over`: stop writes so that a standby cluster can be promoted.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HandOver {
@@ -98,7 +98,7 @@ pub struct HandOver {
     pub dry_run: bool,
 }
 
-/// `POST /take-back`.
+/// `POST /take-back`: roll back a hand-over to a standby cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TakeBack {

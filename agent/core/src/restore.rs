@@ -4,7 +4,8 @@
 //!   become primary ──► save a ticket ──► propose the swap ──► the member swaps its directories ──► it serves the new data
 //! ```
 //!
-//! Each step follows from the replicated state and the ticket, so a restarted agent continues and never swaps twice.
+//! Each step follows from the replicated state and the ticket, a saved ID of the swap. So a restarted agent continues and never
+//! swaps twice.
 
 use crate::backup::{RestoreAction, UpgradeStep};
 pub use crate::compat::names::restore::*;
@@ -31,9 +32,9 @@ pub struct Swap {
 /// Identifies one swap. It must be durable before the swap is proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ticket {
-    /// The number of swaps that the cluster had begun before.
+    /// The number of swaps that the cluster had begun before this one.
     pub since: u64,
-    /// The data incarnation ([`ClusterState::life`]) after a success.
+    /// The cluster's data version ([`ClusterState::life`]) after a successful swap.
     pub life: u64,
 }
 
@@ -42,7 +43,7 @@ pub struct Ticket {
 pub enum Next {
     /// Ask again later.
     Wait,
-    /// Propose this, and ask again.
+    /// Propose this command to Raft, then ask for the next action.
     Propose(Box<Command>),
     /// This phase is complete.
     Done,
@@ -58,7 +59,7 @@ pub fn obstacle(state: &ClusterState, member: MemberId, request: &RestoreAction)
     if *request == RestoreAction::Done {
         return None;
     }
-    // A rehearsal does not change the cluster.
+    // A rehearsal does not change the cluster, so it is allowed under `strict` durability.
     if state.settings.durability == Durability::Strict && *request != RestoreAction::Upgrade(UpgradeStep::Rehearse) {
         return Some(
             "durability is strict, but no replica can acknowledge writes until it has cloned the restored data: run \
@@ -82,7 +83,8 @@ fn is_primary(state: &ClusterState, member: MemberId) -> bool {
 }
 
 impl Swap {
-    /// The first phase. Only the primary has every write, so only its replaced data are a complete rollback.
+    /// The first phase: a switchover to the restoring member. Only the primary has every write, so only its retained data allow a
+    /// lossless rollback.
     #[must_use]
     pub fn become_primary(&self, state: &ClusterState) -> Next {
         if self.may_begin(state) {
@@ -103,7 +105,7 @@ impl Swap {
         Some(Ticket { since: state.lives, life })
     }
 
-    /// The second phase.
+    /// The second phase: proposes the swap, and waits until the member serves the new data.
     #[must_use]
     pub fn advance(&self, state: &ClusterState, ticket: Ticket) -> Next {
         let has_ended = state.lives > ticket.since;
@@ -111,7 +113,7 @@ impl Swap {
             Some(restoring) if restoring.member != self.member => Next::Refused(format!("{} is restoring", restoring.member)),
             Some(_) => Next::Wait,
             None if has_ended && state.life != ticket.life => Next::Cancelled,
-            None if has_ended && self.serves(state) => Next::Done,
+            None if has_ended && self.is_serving_primary(state) => Next::Done,
             None if has_ended => Next::Wait,
             None if self.may_begin(state) => Next::Propose(Box::new(self.command(state, ticket))),
             None => Next::Refused("another member has become primary meanwhile: try again".to_owned()),
@@ -120,19 +122,19 @@ impl Swap {
 
     fn command(&self, state: &ClusterState, ticket: Ticket) -> Command {
         let (member, epoch, back, why) = (self.member, state.epoch, self.undo, format!("restored: {}", self.description));
-        // The rollback of an upgrade changes the version too.
+        // Rolling back an upgrade also changes the major version, so it needs `Upgrade` too.
         match self.upgrade_limit_s.or_else(|| state.is_of_other_version(ticket.life).then_some(UPGRADE_MIN_TIMEOUT_S)) {
             Some(limit_s) => Command::Upgrade { member, epoch, back, why, limit_s },
             None => Command::Restore { member, epoch, back, why },
         }
     }
 
-    fn serves(&self, state: &ClusterState) -> bool {
+    fn is_serving_primary(&self, state: &ClusterState) -> bool {
         state.is_primary_in(self.member, state.epoch) && state.phase_of(state.epoch) == Some(&Phase::Serving)
     }
 
-    /// Restored data may fail to start, so a rollback does not wait for them to serve.
+    /// The server may fail to start on restored data, so a rollback does not require a serving primary.
     fn may_begin(&self, state: &ClusterState) -> bool {
-        self.serves(state) || (self.undo && is_primary(state, self.member))
+        self.is_serving_primary(state) || (self.undo && is_primary(state, self.member))
     }
 }

@@ -1,30 +1,30 @@
-//! The back-off and the limit of automatic actions that disturb clients (docs/concepts/automatic-actions.md).
+//! The back-off and the attempt limit of automatic actions that disturb clients (docs/concepts/automatic-actions.md).
 
 use std::time::Duration;
 
 /// A switchover that a restore, an upgrade or a rollout needs.
-pub const SWITCHOVER: Policy = Policy { first_pause: Duration::from_secs(30), limit: 3 };
+pub const SWITCHOVER: Policy = Policy { first_pause: Duration::from_secs(30), max_attempts: 3 };
 /// A restart or switchover that enables change data capture.
-pub const CDC_RESTART: Policy = Policy { first_pause: Duration::from_secs(60), limit: 3 };
-/// The demotion before a data swap. A refused one has stalled writes for up to three seconds.
-pub(crate) const SWAP_DEMOTION: Policy = Policy { first_pause: Duration::from_secs(5), limit: 5 };
+pub const CDC_RESTART: Policy = Policy { first_pause: Duration::from_secs(60), max_attempts: 3 };
+/// The primary's demotion before its data directory is swapped. Each refused attempt stalls writes for up to three seconds.
+pub(crate) const SWAP_DEMOTION: Policy = Policy { first_pause: Duration::from_secs(5), max_attempts: 5 };
 /// The demotion of a primary that is shutting down, and so has little time.
-pub(crate) const SHUTDOWN_DEMOTION: Policy = Policy { first_pause: Duration::from_millis(200), limit: 8 };
+pub(crate) const SHUTDOWN_DEMOTION: Policy = Policy { first_pause: Duration::from_millis(200), max_attempts: 8 };
 /// The repair of the same errant transactions.
-pub const ERRANT_REPAIR: Policy = Policy { first_pause: Duration::from_millis(500), limit: 16 };
+pub const ERRANT_REPAIR: Policy = Policy { first_pause: Duration::from_millis(500), max_attempts: 16 };
 
 /// The pause doubles after each attempt.
 #[derive(Clone, Copy, Debug)]
 pub struct Policy {
     first_pause: Duration,
-    limit: u32,
+    max_attempts: u32,
 }
 
 impl Policy {
     /// The pause after `attempts` attempts. `None`: the limit is reached.
     #[must_use]
     pub fn pause(self, attempts: u32) -> Option<Duration> {
-        (attempts < self.limit)
+        (attempts < self.max_attempts)
             .then(|| attempts.checked_sub(1).map_or(Duration::ZERO, |doublings| self.first_pause * (1 << doublings)))
     }
 
@@ -37,6 +37,6 @@ impl Policy {
     /// Whether no attempt is left.
     #[must_use]
     pub fn is_exhausted(self, attempts: u32) -> bool {
-        attempts >= self.limit
+        attempts >= self.max_attempts
     }
 }

@@ -27,23 +27,23 @@ pub enum BadServerSetting {
 }
 
 /// Managed on both MySQL and MariaDB. The names have no option prefixes.
-const MYSQL_FAMILY: &str = "bind_address binlog_format chroot datadir defaults_extra_file defaults_file grant_tables init_file \
+const MYSQL_FAMILY_MANAGED: &str = "bind_address binlog_format chroot datadir defaults_extra_file defaults_file grant_tables init_file \
     innodb_flush_log_at_trx_commit log_bin log_bin_index log_replica_updates log_slave_updates networking pid_file port read_only \
     relay_log relay_log_index relay_log_purge relay_log_recovery secure_file_priv server_id slave_net_timeout slave_start socket \
     sync_binlog sync_relay_log tc_heuristic_recover transaction_read_only tx_read_only user";
 
-const MYSQL: &str = "admin_address admin_port basedir binlog_error_action binlog_order_commits binlog_row_image \
+const MYSQL_MANAGED: &str = "admin_address admin_port basedir binlog_error_action binlog_order_commits binlog_row_image \
     daemonize disabled_storage_engines enforce_gtid_consistency gtid_mode initialize initialize_insecure innodb_doublewrite \
     innodb_read_only mysqlx offline_mode performance_schema persisted_globals_load plugin_load plugin_load_add \
     protocol_compression_algorithms replica_net_timeout replica_preserve_commit_order replica_start rpl_stop_replica_timeout ssl \
     super_read_only validate_config";
 
-const MARIADB: &str = "binlog_directory binlog_row_event_max_size binlog_storage_engine extra_max_connections extra_port \
+const MARIADB_MANAGED: &str = "binlog_directory binlog_row_event_max_size binlog_storage_engine extra_max_connections extra_port \
     gtid_domain_id gtid_strict_mode init_connect init_rpl_role innodb_doublewrite innodb_read_only master_retry_count name_resolve \
     relay_log_info_file report_host report_port require_secure_transport slave_parallel_mode slave_parallel_threads sql_log_bin \
     sync_master_info sync_relay_log_info";
 
-const POSTGRES: &str = "allow_alter_system cluster_name config_file data_directory db_user_namespace external_pid_file fsync full_page_writes \
+const POSTGRES_MANAGED: &str = "allow_alter_system cluster_name config_file data_directory db_user_namespace external_pid_file fsync full_page_writes \
     hba_file hot_standby ident_file lc_messages listen_addresses log_destination log_error_verbosity logging_collector max_replication_slots \
     max_wal_senders password_encryption port primary_conninfo primary_slot_name \
     promote_trigger_file recovery_end_command recovery_min_apply_delay recovery_target recovery_target_action \
@@ -52,15 +52,16 @@ const POSTGRES: &str = "allow_alter_system cluster_name config_file data_directo
     synchronous_standby_names unix_socket_directories unix_socket_permissions wal_level wal_log_hints wal_receiver_status_interval \
     wal_receiver_timeout wal_retrieve_retry_interval wal_sender_timeout";
 
-/// Managed, but accepted and ignored, because clusters set them before Regent managed them. Skipping errors makes a replica
-/// diverge silently. Enforcing the password storage format locks out accounts with ordinary passwords. Regent reads the cause of
-/// an exit from standard error. Forced recovery serves and replicates damaged data.
-const IGNORED: &str = "innodb_force_recovery replica_exec_mode replica_skip_errors rpl_stop_slave_timeout slave_exec_mode \
+/// Managed, but accepted and ignored, because clusters set them before Regent managed them. Why they are managed: skipping errors
+/// makes a replica diverge silently; enforcing the password storage format locks out accounts with ordinary passwords;
+/// `log_error` would hide the cause of an exit, which Regent reads from standard error; forced recovery serves and replicates
+/// damaged data.
+const MYSQL_FAMILY_IGNORED: &str = "innodb_force_recovery replica_exec_mode replica_skip_errors rpl_stop_slave_timeout slave_exec_mode \
     slave_preserve_commit_order slave_skip_errors caching_sha2_password_enforce_storage_format log_error";
 
 /// Managed settings that the first release accepted. Refusing them would stop an upgrade halfway, so they are ignored with a
 /// warning.
-const MANAGED_LATER: &str = "binlog_directory binlog_storage_engine chroot daemonize db_user_namespace persisted_globals_load \
+const FORMERLY_ALLOWED: &str = "binlog_directory binlog_storage_engine chroot daemonize db_user_namespace persisted_globals_load \
     protocol_compression_algorithms ssl tc_heuristic_recover transaction_read_only tx_read_only validate_config";
 
 const MARIADB_IGNORED: [&str; 2] = ["innodb_doublewrite", "innodb_read_only"];
@@ -70,7 +71,7 @@ const GALERA_PREFIX: &str = "wsrep_";
 
 const POSTGRES_IGNORED: [&str; 1] = ["log_error_verbosity"];
 
-/// Replication filters would leave replicas without some data, and durability depends on semi-sync.
+/// Whole groups that are managed, because replication filters would leave replicas incomplete and durability depends on semi-sync.
 const MANAGED_PREFIXES: [&str; 6] =
     ["rpl_semi_sync", "replicate_", "binlog_do_", "binlog_ignore_", "group_replication", GALERA_PREFIX];
 
@@ -91,7 +92,7 @@ pub fn variable_name(option: &str) -> String {
 
 /// The PostgreSQL parameters that Regent manages.
 pub fn managed_postgres() -> impl Iterator<Item = &'static str> {
-    POSTGRES.split_whitespace()
+    POSTGRES_MANAGED.split_whitespace()
 }
 
 /// Rejects a malformed name, and a managed one in any spelling that the server accepts.
@@ -102,14 +103,14 @@ pub fn check(engine: EngineKind, option: &str) -> Result<(), BadServerSetting> {
         return Err(BadServerSetting::NoName(option.to_owned()));
     }
     let managed = match engine {
-        EngineKind::Mysql => is_managed(MYSQL, &name),
-        EngineKind::Mariadb => is_managed(MARIADB, &name),
-        EngineKind::Postgres => POSTGRES.split_whitespace().any(|managed| managed == name),
+        EngineKind::Mysql => is_managed(MYSQL_MANAGED, &name),
+        EngineKind::Mariadb => is_managed(MARIADB_MANAGED, &name),
+        EngineKind::Postgres => POSTGRES_MANAGED.split_whitespace().any(|managed| managed == name),
     };
     if managed { Err(BadServerSetting::Owned(option.to_owned())) } else { Ok(()) }
 }
 
-/// Like [`check`], but accepts the value that Regent itself sets, which may predate its managing the parameter.
+/// Like [`check`], but accepts the value that Regent itself sets. Users may have configured it before Regent managed the parameter.
 pub fn check_value(engine: EngineKind, option: &str, value: &str) -> Result<(), BadServerSetting> {
     if is_tolerated(engine, option, value) { Ok(()) } else { check_strictly(engine, option, value) }
 }
@@ -121,11 +122,12 @@ pub fn is_tolerated(engine: EngineKind, option: &str, value: &str) -> bool {
         return false;
     }
     let name = canonical_name(option);
-    let is_later = |managed: &str| MANAGED_LATER.split_whitespace().any(|later| later == managed) || is_ignored(engine, managed);
+    let is_later =
+        |managed: &str| FORMERLY_ALLOWED.split_whitespace().any(|later| later == managed) || is_ignored(engine, managed);
     if engine == EngineKind::Postgres {
         return is_later(&name);
     }
-    // An abbreviation may stand for several settings.
+    // An abbreviation may stand for several settings, so tolerate it only if all of them are tolerated.
     let name = strip_prefixes(&name);
     let matches =
         |managed: &&String| managed.starts_with(name) || managed.strip_suffix('*').is_some_and(|prefix| name.starts_with(prefix));
@@ -138,7 +140,7 @@ fn check_strictly(engine: EngineKind, option: &str, value: &str) -> Result<(), B
         (EngineKind::Postgres, "password_encryption", "scram-sha-256" | "'scram-sha-256'")
         | (EngineKind::Mariadb, "require_secure_transport", "off" | "0" | "false")
         | (EngineKind::Mysql, "ssl", "on" | "1" | "true") => Ok(()),
-        // The agent connects without compression.
+        // The agent connects without compression, so accept any list that allows that.
         (EngineKind::Mysql, "protocol_compression_algorithms", algorithms) if algorithms.contains("uncompressed") => Ok(()),
         _ if is_ignored(engine, option) => Ok(()),
         _ => check(engine, option),
@@ -146,7 +148,7 @@ fn check_strictly(engine: EngineKind, option: &str, value: &str) -> Result<(), B
 }
 
 /// Checks that initialisation SQL, which also runs for replicas, only sets session variables. Older clusters may violate this, so
-/// callers reject it only where a user sees the error. Elsewhere they warn and omit it.
+/// callers fail only where a user sees the error. Elsewhere they warn and omit the setting.
 pub fn check_init_sql(engine: EngineKind, option: &str, value: &str) -> Result<(), BadServerSetting> {
     let is_unsafe = engine != EngineKind::Postgres && init_sql::is_init_sql(&canonical_name(option)) && !only_sets_session(value);
     if is_unsafe { Err(BadServerSetting::Runs(option.to_owned())) } else { Ok(()) }
@@ -167,7 +169,7 @@ pub fn is_ignored(engine: EngineKind, option: &str) -> bool {
         EngineKind::Postgres => POSTGRES_IGNORED.contains(&name),
         EngineKind::Mariadb if MARIADB_IGNORED.contains(&name) => true,
         EngineKind::Mysql | EngineKind::Mariadb => {
-            name.starts_with(GALERA_PREFIX) || IGNORED.split_whitespace().any(|managed| managed == name)
+            name.starts_with(GALERA_PREFIX) || MYSQL_FAMILY_IGNORED.split_whitespace().any(|managed| managed == name)
         }
     }
 }
@@ -175,8 +177,9 @@ pub fn is_ignored(engine: EngineKind, option: &str) -> bool {
 /// The full names of all managed MySQL or MariaDB parameters. A trailing `*` matches any suffix.
 #[must_use]
 pub fn managed_mysql_family(engine: EngineKind) -> Vec<String> {
-    let specific = if engine == EngineKind::Mariadb { MARIADB } else { MYSQL };
-    let names = [MYSQL_FAMILY, specific, IGNORED].into_iter().flat_map(str::split_whitespace).map(str::to_owned);
+    let specific = if engine == EngineKind::Mariadb { MARIADB_MANAGED } else { MYSQL_MANAGED };
+    let names =
+        [MYSQL_FAMILY_MANAGED, specific, MYSQL_FAMILY_IGNORED].into_iter().flat_map(str::split_whitespace).map(str::to_owned);
     names.chain(MANAGED_PREFIXES.iter().map(|prefix| format!("{prefix}*"))).collect()
 }
 
@@ -187,10 +190,10 @@ fn strip_prefixes(mut name: &str) -> &str {
     name
 }
 
-/// MySQL and MariaDB also accept option prefixes and abbreviations.
+/// Also matches option prefixes and abbreviations, because MySQL and MariaDB accept them.
 fn is_managed(specific: &str, name: &str) -> bool {
     let name = strip_prefixes(name);
-    let mut managed = [MYSQL_FAMILY, specific, IGNORED].into_iter().flat_map(str::split_whitespace);
+    let mut managed = [MYSQL_FAMILY_MANAGED, specific, MYSQL_FAMILY_IGNORED].into_iter().flat_map(str::split_whitespace);
     managed.any(|managed| managed.starts_with(name))
         || MANAGED_PREFIXES.iter().any(|prefix| name.starts_with(prefix) || prefix.starts_with(name))
 }
@@ -199,7 +202,7 @@ fn is_managed(specific: &str, name: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn managed(engine: EngineKind, name: &str) -> bool {
+    fn is_rejected_as_managed(engine: EngineKind, name: &str) -> bool {
         matches!(check(engine, name), Err(BadServerSetting::Owned(_)))
     }
 
@@ -220,11 +223,16 @@ mod tests {
             let all = managed_mysql_family(engine);
             assert!(all.len() > 50, "{all:?}");
             for name in all.iter().flat_map(|name| spellings(name)) {
-                assert!(managed(engine, &name), "{engine}: {name}");
+                assert!(is_rejected_as_managed(engine, &name), "{engine}: {name}");
             }
         }
-        assert!(managed(EngineKind::Mysql, "sync_bin") && managed(EngineKind::Mariadb, "relay"), "a short beginning");
-        assert!(managed(EngineKind::Postgres, "Fsync") && managed(EngineKind::Postgres, "wal-level"));
+        assert!(
+            is_rejected_as_managed(EngineKind::Mysql, "sync_bin") && is_rejected_as_managed(EngineKind::Mariadb, "relay"),
+            "a short beginning"
+        );
+        assert!(
+            is_rejected_as_managed(EngineKind::Postgres, "Fsync") && is_rejected_as_managed(EngineKind::Postgres, "wal-level")
+        );
     }
 
     #[test]
@@ -236,7 +244,7 @@ mod tests {
         assert_eq!(check_value(EngineKind::Mariadb, "log-error", "/var/log/mysql/error.log"), Ok(()));
         for (name, value) in [("skip-innodb-doublewrite", ""), ("wsrep_on", "ON"), ("innodb_force_recovery", "1")] {
             assert_eq!(check_value(EngineKind::Mariadb, name, value), Ok(()), "{name}");
-            assert!(is_ignored(EngineKind::Mariadb, name) && managed(EngineKind::Mariadb, name), "{name}");
+            assert!(is_ignored(EngineKind::Mariadb, name) && is_rejected_as_managed(EngineKind::Mariadb, name), "{name}");
         }
         assert!(!is_ignored(EngineKind::Mysql, "innodb_doublewrite"), "refused");
         assert_eq!(check_value(EngineKind::Postgres, "log_error_verbosity", "terse"), Ok(()));

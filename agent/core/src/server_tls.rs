@@ -12,17 +12,17 @@ pub struct ServerTls {
     pub speaks: bool,
     /// The trust anchors for its certificate, as PEM. There are several before a rotation, and none if it cannot be verified.
     pub anchors: String,
-    /// The certificate that agents pin if no replica could verify it, as PEM (MySQL, MariaDB).
+    /// MySQL, MariaDB: the server's certificate as PEM, which agents pin if replicas could not verify it.
     pub pin: String,
     /// Whether its certificate names the address by which members reach it.
     pub named: bool,
-    /// Whether it also names the IP address, which members use while DNS is down (MariaDB).
+    /// Whether its certificate also names its IP address, which members use while DNS is down (MariaDB).
     pub numbered: bool,
     /// Whether its certificate supports SCRAM channel binding (PostgreSQL).
     pub binds: bool,
     /// The cluster's database CA, PEM, if clients can verify this server with it.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub database_ca: String,
-    /// Why others cannot verify it, with the remedy; empty when they can.
+    /// Why other members cannot verify the certificate, with the remedy. Empty if they can.
     pub trouble: String,
 }

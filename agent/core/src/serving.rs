@@ -1,6 +1,7 @@
-//! Decides whether a write would succeed now. `regentctl`, the API, the metrics, the console and the controller all ask here.
+//! Decides whether a write would succeed now, for `regentctl`, the API, the metrics, the console and the controller.
 //!
-//! Neither the committed phase nor the role answers that: both outlive the quorum and the lease.
+//! The committed promotion phase and the member's role are not enough, because neither changes when the quorum or the lease is
+//! lost.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +10,7 @@ use crate::message::ServerStatus;
 use crate::state::{Phase, SyncMode};
 use crate::view::{ClusterView, MemberView};
 
-/// Whether a write would succeed. If so, the texts are empty.
+/// Whether a write would succeed. If so, the string fields are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Serving {
@@ -17,7 +18,7 @@ pub struct Serving {
     pub ok: bool,
     /// The code of a [`Reason`]. It is text, because a newer agent may know more codes.
     pub reason: String,
-    /// The cause.
+    /// Why a write would fail.
     pub message: String,
     /// The operator's next step.
     pub remedy: String,
@@ -27,7 +28,7 @@ pub struct Serving {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
-pub enum WriteObstacle {
+pub enum WriteBlocker {
     /// It has no unexpired lease of the newest epoch.
     NoLease,
     /// A planned demotion is running.
@@ -38,19 +39,19 @@ pub enum WriteObstacle {
     CommitsWait,
     /// The last test write failed.
     WriteProbe,
-    /// One that only a newer agent knows.
+    /// A cause that only a newer agent knows.
     #[serde(other)]
     Other,
 }
 
-type Verdict = Result<(), (Reason, String)>;
+type CheckResult = Result<(), (Reason, String)>;
 
 impl Serving {
     /// Evaluates one agent's view, which may come from an older release.
     #[must_use]
     pub fn of(view: &ClusterView) -> Self {
         let (reason, message) = match check_cluster(view) {
-            // Also without a Raft leader, because a lease outlasts an election.
+            // Writes succeed even without a Raft leader, because a lease outlasts an election.
             Ok(()) => return Self { ok: true, ..Self::default() },
             Err(_) if view.leader.is_none() && view.primary.is_some() => {
                 (Reason::QuorumLost, "quorum is lost: no majority of the agents is connected".to_owned())
@@ -68,7 +69,7 @@ impl Serving {
     }
 }
 
-fn check_cluster(view: &ClusterView) -> Verdict {
+fn check_cluster(view: &ClusterView) -> CheckResult {
     if view.stopped {
         return Err((Reason::ClusterStopped, "the cluster is stopped".to_owned()));
     }
@@ -77,33 +78,33 @@ fn check_cluster(view: &ClusterView) -> Verdict {
         return Err((Reason::NoPrimary, view.status.clone()));
     };
     check_primary(primary)?;
-    if primary.write_obstacle == Some(WriteObstacle::CommitsWait) || lacks_replicas(view) {
+    if primary.write_obstacle == Some(WriteBlocker::CommitsWait) || lacks_replicas(view) {
         return Err((Reason::CommitsWaiting, format!("commits on {} wait for replicas", primary.name)));
     }
     Ok(())
 }
 
-fn check_primary(primary: &MemberView) -> Verdict {
+fn check_primary(primary: &MemberView) -> CheckResult {
     let fail = |reason, problem: &str| Err((reason, format!("the primary {} {problem}", primary.name)));
     let never_reported = primary.server == ServerStatus::Unknown && primary.age_ms.is_none();
     if never_reported || Reason::MemberUnreachable.is_in(&primary.why_not) {
         return fail(Reason::MemberUnreachable, "does not report its status");
     }
     match primary.write_obstacle {
-        Some(WriteObstacle::NoLease) => fail(Reason::LeaseExpired, "has no valid lease"),
-        Some(WriteObstacle::Demoting) => fail(Reason::NoPrimary, "is stepping down"),
+        Some(WriteBlocker::NoLease) => fail(Reason::LeaseExpired, "has no valid lease"),
+        Some(WriteBlocker::Demoting) => fail(Reason::NoPrimary, "is stepping down"),
         _ if let Some(reason) = failing_probe(primary) => {
             fail(reason, format!("fails a health probe: {}", primary.why_not).trim_end_matches([':', ' ']))
         }
-        None | Some(WriteObstacle::CommitsWait) if primary.writable && primary.server == ServerStatus::Running => Ok(()),
+        None | Some(WriteBlocker::CommitsWait) if primary.writable && primary.server == ServerStatus::Running => Ok(()),
         _ => fail(Reason::NoPrimary, "is not writable"),
     }
 }
 
 fn failing_probe(primary: &MemberView) -> Option<Reason> {
     let problem = &primary.why_not;
-    // An older agent reports a failed test write only in its message.
-    let write_fails = primary.write_obstacle == Some(WriteObstacle::WriteProbe)
+    // An older agent reports a failed test write only in its message, so match the text too.
+    let write_fails = primary.write_obstacle == Some(WriteBlocker::WriteProbe)
         || problem.contains("write probe: ")
         || Reason::ServerLocked.is_in(problem);
     let causes = [Reason::DiskFull, Reason::DiskFailed, Reason::ServerLocked, Reason::XidWraparound];
@@ -111,7 +112,8 @@ fn failing_probe(primary: &MemberView) -> Option<Reason> {
     (write_fails || primary.server == ServerStatus::Unhealthy).then_some(cause)
 }
 
-/// Only the primary's own view counts its replicas. In another one, a replica may be streaming unless it is known to be down.
+/// Whether too few replicas can acknowledge commits. Only the primary's agent reports how many are connected. In other agents'
+/// views, assume that every replica not known to be down is streaming.
 fn lacks_replicas(view: &ClusterView) -> bool {
     let is_down = |member: &&MemberView| {
         matches!(member.server, ServerStatus::Stopped | ServerStatus::Recloning) && view.sync.members.contains(&member.id)

@@ -11,7 +11,7 @@ pub use crate::compat::names::settings::*;
 pub use initial::InitialSettings;
 pub use timings::{DEFAULT_STALL_TOLERANCE_MS, DERIVED_TIMINGS, SUSPENSION_LIMIT};
 
-/// Even a replica that keeps up sometimes has this much backlog.
+/// The lowest allowed `max_backlog_ms`. Even a replica that keeps up sometimes has this much backlog.
 const MIN_BACKLOG_MS: u64 = 200;
 
 /// `max_backlog_ms` of a new MySQL or MariaDB cluster.
@@ -150,13 +150,13 @@ pub enum UnsafeSettings {
         "renew interval {renew} + rpc_timeout {rpc} + stop_budget {stop} must be less than lease {lease} (milliseconds): raise lease_ms or lower the others"
     )]
     StopOutsideLease { renew: u64, rpc: u64, stop: u64, lease: u64 },
-    /// The death of the coordinator would stop a healthy primary.
+    /// Electing a new Raft leader could outlast the lease, which would stop a healthy primary.
     #[error(
         "2 x election maximum {election} + renew interval {renew} + rpc_timeout {rpc} + stop_budget {stop} must be less than \
          lease {lease} (milliseconds): otherwise losing the Raft leader would stop a healthy primary"
     )]
     ElectionOutsideLease { election: u64, renew: u64, rpc: u64, stop: u64, lease: u64 },
-    /// The same, while agents run Raft with the timings of a longer lease.
+    /// An election could outlast the lease, because some agents still run Raft with the timings of a longer lease.
     #[error(
         "an agent runs Raft with an election maximum of {election} until it restarts: 2 x {election} + renew interval {renew} \
          + rpc_timeout {rpc} + stop_budget {stop} must be less than lease {lease} (milliseconds), or losing the Raft leader \
@@ -174,7 +174,7 @@ pub enum UnsafeSettings {
     /// There is no time to block writes before the kill.
     #[error("kill_budget {kill} must be less than stop_budget {stop} (milliseconds)")]
     KillOutsideStop { kill: u64, stop: u64 },
-    /// The stall tolerance is neither off nor usable.
+    /// The stall tolerance is neither 0 nor within the allowed range.
     #[error("stall_tolerance_ms = {value} is out of range: use {min} to {max}, or 0 for timings that follow lease_ms")]
     ToleranceOutOfRange { value: u64, min: u64, max: u64 },
     /// The value is too short for a host to meet.
@@ -213,13 +213,13 @@ impl From<Written> for Settings {
 
 impl Default for Settings {
     fn default() -> Self {
-        Self::with_lease(timings::CLASSIC_LEASE_MS)
+        Self::with_lease(timings::BASE_LEASE_MS)
     }
 }
 
 impl Settings {
-    /// Whether every agent can read these: older ones do not know `acknowledge: memory`, `change_data_capture`, `max_backlog_ms` and
-    /// `stall_tolerance_ms`.
+    /// Whether older agents can read these settings. They do not know `acknowledge: memory`, `change_data_capture`,
+    /// `max_backlog_ms` and `stall_tolerance_ms`.
     #[must_use]
     pub fn are_backward_compatible(&self) -> bool {
         self.acknowledge == Acknowledge::Disk && !self.change_data_capture && self.max_backlog_ms == 0 && !self.tolerates_stalls()
@@ -311,7 +311,7 @@ impl Acknowledge {
     }
 }
 
-/// For serde.
+/// Lets serde omit a setting that is disabled.
 #[allow(clippy::trivially_copy_pass_by_ref)]
 fn is_off(ms: &u64) -> bool {
     *ms == 0
@@ -346,13 +346,13 @@ mod tests {
     }
 
     #[test]
-    fn both_profiles_are_safe() {
+    fn default_and_fast_profiles_pass_validation() {
         assert_eq!(Settings::default().check(), Ok(()));
         assert_eq!(Settings::fast().check(), Ok(()));
     }
 
     #[test]
-    fn every_stall_tolerance_is_safe_in_every_mode_and_survives_storage() {
+    fn every_allowed_stall_tolerance_passes_validation_and_round_trips_through_json() {
         for (ms, durability) in (1000..=120_000).step_by(250).flat_map(|ms| [(ms, Durability::Sync), (ms, Durability::Async)]) {
             let settings = Settings { durability, ..Settings::default() }.with_stall_tolerance(ms);
             assert_eq!(settings.check(), Ok(()), "{ms}");
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shorter_lease_waits_for_the_agents_to_restart() {
+    fn shorter_lease_is_rejected_while_agents_run_with_the_old_election_timeout() {
         let (old, new) = (Settings::default(), Settings::fast());
         assert_eq!(new.check(), Ok(()), "safe once Raft has its timings");
         let error = new.check_running(old.election_max_ms()).expect_err("unsafe until then").to_string();

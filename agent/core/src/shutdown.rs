@@ -1,7 +1,8 @@
 //! Decisions about planned shutdowns that depend on the other members.
 //!
-//! When all hosts power off, the primary must shut down first: it needs a quorum for its lease, and a replica for its last commits.
-//! There may be no Raft leader by then, so each agent asks the others directly. `peers` are those that answered.
+//! When all hosts power off, the primary must shut down first: it needs a quorum for its lease, and a replica for its last
+//! commits. There may be no Raft leader by then, so each agent asks the others for their status directly. `peers` are the members
+//! that answered.
 
 use std::time::Duration;
 
@@ -9,9 +10,10 @@ use crate::message::Role;
 use crate::view::MemberView;
 use crate::{ClusterState, MemberId};
 
-/// How long a member whose exit ends the quorum waits for the primary to get its own signal.
+/// How long a member whose exit would break the quorum waits for the primary to get its own shutdown signal.
 const LAST_VOTER_WAIT: Duration = Duration::from_secs(5);
-/// The same for the last replica. The cluster can continue without it, so this is probably an ordinary restart.
+/// How long the last replica waits for the primary's shutdown signal. It is shorter because the cluster can continue without the
+/// replica, so this is probably an ordinary restart.
 const LAST_REPLICA_WAIT: Duration = Duration::from_secs(2);
 
 /// Why `regentctl stop` is refused. `members` is the Raft leader's view.
@@ -28,10 +30,10 @@ pub fn stop_refusal(state: &ClusterState, members: &[MemberView]) -> Option<Stri
     }
 }
 
-/// Whether a primary that must shut down can still hope for a switchover.
+/// Whether a switchover is still possible for a primary that must shut down.
 #[must_use]
 pub fn can_switch_over(state: &ClusterState, primary: MemberId, peers: &[MemberView]) -> bool {
-    // A replica that does not answer may be restarting.
+    // A replica that does not answer may be restarting, so rule out only those that report a shutdown.
     let is_leaving = |id| peers.iter().any(|peer| peer.id == id && peer.leaving);
     keeps_quorum(state, primary, peers) && state.databases().any(|(id, _)| id != primary && !is_leaving(id))
 }

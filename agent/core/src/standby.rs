@@ -1,4 +1,4 @@
-//! Decisions between a cluster and its standby cluster.
+//! Decisions on the cutover between a cluster and its standby cluster.
 //!
 //! A planned cutover is ordered by epochs alone. Wall clocks matter only after a forced promotion: see [`OtherSite`].
 
@@ -36,7 +36,7 @@ pub fn final_position<'a>(view: &'a ClusterView, successor: &str, epoch: Epoch) 
     view.handed_over.as_ref().filter(|to| to.heir == successor && view.epoch > epoch)
 }
 
-/// Set from this site's hand-over until it has seen the other site serve. Meanwhile it must neither fence nor reopen that site.
+/// This site's hand-over of writes, until it has seen the other site serve. Meanwhile it must neither fence nor unfence that site.
 #[must_use]
 pub fn unconfirmed_hand_over(state: &ClusterState) -> Option<&HandedOver> {
     state.primary.as_ref()?.handed_over.as_ref()

@@ -29,7 +29,7 @@ use crate::settings::{Durability, Settings};
 
 /// Maximum number of failovers and switchovers in the history.
 pub const HISTORY_MAX: usize = 200;
-/// A primary counts as newly promoted for this many health budgets.
+/// A primary counts as newly promoted for this many times `health_budget_ms`.
 const NEW_PRIMARY_BUDGETS: u32 = 10;
 
 /// The replicated state of one cluster.
@@ -60,7 +60,7 @@ pub struct ClusterState {
     pub ever_primary: BTreeSet<MemberId>,
     /// Identity of the database (PostgreSQL's system identifier), once known; a member with another one is refused.
     pub system_id: String,
-    /// The system identifiers from other major versions, keyed by the last data incarnation that used each.
+    /// The system identifiers from other major versions, keyed by the last data version (`life`) that used each.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub systems: BTreeMap<u64, String>,
     pub sync: SyncSet,
@@ -81,10 +81,10 @@ pub struct ClusterState {
     /// MariaDB: the starting position of each new primary.
     #[serde(default)]
     pub beginnings: BranchPoints,
-    /// The current data incarnation. It changes with each in-place restore. Members with another one are recloned.
+    /// The current data version ("incarnation"). It changes with each in-place restore. Members with another version are recloned.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub life: u64,
-    /// The number of data swaps ever committed, which is the highest incarnation ever assigned.
+    /// The number of data directory swaps ever committed, which is also the highest data version ever assigned.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub lives: u64,
     /// The value of `lives` at the last completed rollback.
@@ -93,7 +93,8 @@ pub struct ClusterState {
     /// The in-place restore in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restoring: Option<Restoring>,
-    /// The last epoch in which both sites confirmed which of them serves. A site declared lost before it is not fenced again.
+    /// The last epoch in which both sites confirmed which of them serves. A site declared lost before that epoch is not fenced
+    /// again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settled: Option<Epoch>,
     /// The pre-restore data retained by the last restore.
@@ -151,7 +152,7 @@ pub struct Primary {
     pub phase: Phase,
     /// The origin in its GTIDs: server UUID (MySQL), server id (MariaDB), empty (PostgreSQL).
     pub origin: String,
-    /// No other member replied to the freeze, so the primary may enter the degraded state at once.
+    /// No other member answered during the promotion, so the primary may degrade to asynchronous replication at once.
     pub alone: bool,
     /// The longest lease configured at any time in this epoch. A new Raft leader waits for it to expire.
     pub longest_lease_ms: u64,
@@ -190,10 +191,10 @@ pub struct SyncSet {
     pub required_acks: u32,
     /// Whether commits wait at all.
     pub mode: SyncMode,
-    /// The minimum promotion position.
+    /// The position that a candidate must have reached to be promoted.
     pub floor: Option<Position>,
-    /// The replica reboots ([`crate::message::AckedWrites::Lost`]) that `floor` covers, because it was read after they were
-    /// reported.
+    /// The IDs of replicas' reboot losses ([`crate::message::AckedWrites::Lost`]) that were reported before `floor` was read. A
+    /// replica that reaches `floor` has recovered those lost writes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub recalled: BTreeMap<MemberId, u64>,
 }
@@ -250,7 +251,7 @@ pub struct HistoryEntry {
     /// Data loss in bytes (PostgreSQL) or transactions, 0 in `sync` mode. Estimated from the former primary's last reports and
     /// write rate. Once that member returns, it is at least the actual loss ([`Command::CorrectLoss`]).
     pub lost: u64,
-    /// Describes the cause and any obstacles. Empty if an older agent wrote the entry.
+    /// Describes the cause, and why any candidates were rejected. Empty if an older agent wrote the entry.
     #[serde(default)]
     pub why: String,
     /// Consecutive promotions, including this one, that replaced a newly promoted but unhealthy primary. See
@@ -309,7 +310,7 @@ impl HistoryEntry {
 }
 
 impl MemberInfo {
-    /// Whether both have the same name or peer address, in which case one replaces the other.
+    /// Whether the two members have the same name or peer address, in which case the newer replaces the older.
     #[must_use]
     pub fn is_same_node(&self, other: &Self) -> bool {
         let same = |left: &str, right: &str| !left.is_empty() && left == right;
@@ -372,7 +373,7 @@ impl ClusterState {
     /// How long health probes may keep failing before the primary is killed, `age` after its promotion. This is the health
     /// budget, except where another failover would only add load to an overloaded machine:
     /// * If only a restart is possible: 4 times the budget, doubled after each restart that did not help, up to 16 times.
-    /// * If the previous primary also failed early ([`HistoryEntry::in_vain`]): the same, while this primary is new.
+    /// * If the previous primary also failed early ([`HistoryEntry::in_vain`]): the same multiples, while this primary is new.
     #[must_use]
     pub fn health_timeout(&self, age: Duration) -> Duration {
         let budget = Duration::from_millis(self.settings.health_budget_ms);
@@ -390,7 +391,7 @@ impl ClusterState {
         self.history.iter().rev().take_while(|entry| Reason::ServerUnhealthy.is_in(&entry.why)).map(|_| 1).sum()
     }
 
-    /// [`Self::health_timeout`] without the back-off, which is meant for overload: for a server that makes no progress at all.
+    /// The health timeout for a server that makes no progress at all. It omits the overload back-off of [`Self::health_timeout`].
     pub(crate) fn stall_timeout(&self) -> Duration {
         Duration::from_millis(self.settings.health_budget_ms) * if self.can_fail_over() { 1 } else { 4 }
     }
@@ -408,8 +409,8 @@ impl ClusterState {
         self.sync.mode != SyncMode::Degraded && self.databases().count() > 1
     }
 
-    /// The next [`HistoryEntry::in_vain`], if the primary fails `age` after its promotion. Only failed health checks increase it.
-    /// Other failures, which an overloaded machine also has, leave it unchanged.
+    /// The count of consecutive early failures ([`HistoryEntry::in_vain`]) if the primary fails `age` after its promotion. Only
+    /// failed health checks increase it. Other early failures do not reset it, because an overloaded machine has those too.
     #[must_use]
     pub fn early_failures(&self, age: Duration, unhealthy: bool) -> u32 {
         let budget = Duration::from_millis(self.settings.health_budget_ms);
@@ -445,7 +446,7 @@ impl ClusterState {
         (wanted > current.saturating_add(1)).then_some(wanted)
     }
 
-    /// Whether `member` is the primary of the newest epoch and has not vacated it.
+    /// Whether `member` is the primary of `epoch`, that epoch is the newest, and the member has not stepped down.
     #[must_use]
     pub fn is_primary_in(&self, member: MemberId, epoch: Epoch) -> bool {
         self.primary.as_ref().is_some_and(|primary| {

@@ -1,7 +1,8 @@
-//! Time as two clocks, so that a lease never outlives either of them.
+//! Measures time on two clocks, so that a lease stays safe if one of them runs slow or stops.
 //!
-//! The holder of a lease obeys the *earlier* of `CLOCK_BOOTTIME` and `CLOCK_MONOTONIC_RAW`, the grantor the *later*: NTP may
-//! slew one of them by far more than the drift margin, and a suspended machine stops one of them.
+//! The primary (the lease's holder) treats it as expired once *either* `CLOCK_BOOTTIME` or `CLOCK_MONOTONIC_RAW` passes the
+//! deadline. The Raft leader (the grantor) waits for *both*. NTP may slew the first clock by far more than the drift margin, and
+//! suspending the machine stops the second.
 
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ pub struct Deadline(pub Clocks);
 /// The fraction by which the grantor waits longer than the lease, to allow for clock drift on both sides.
 pub const DRIFT_MARGIN: f64 = 0.01;
 
-/// `lease` and the drift margin that a grantor adds to it.
+/// `lease` plus the drift margin that a grantor adds to it.
 #[must_use]
 pub fn with_margin(lease: Duration) -> Duration {
     lease + lease.mul_f64(DRIFT_MARGIN)
@@ -41,7 +42,7 @@ impl Clocks {
     }
 
     /// This reading, or `other` if that is later.
-    pub(crate) fn or_later(self, other: Option<Self>) -> Self {
+    pub(crate) fn max_with(self, other: Option<Self>) -> Self {
         other.filter(|other| other.raw > self.raw).unwrap_or(self)
     }
 

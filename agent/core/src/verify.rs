@@ -1,17 +1,17 @@
 //! Consistency checks of a replica against its primary. They compare rows, not positions.
 //!
 //! ```text
-//!   [ Pass ] ── rows after a key? ──► primary        count and hash, then a position that contains them
-//!            ── applied that? ──► local server
-//!            ── the same range? ──► local server     equal: verified, next range
-//!            ── the same range? ──► primary          changed: compare again; repeatedly unchanged: a mismatch
-//!            ── the same range? ──► other replicas   decides which side is wrong
+//!   [ Pass ] ── read rows after a key ──► primary            count and hash, then a position that contains the rows
+//!            ── await that position ──► local server
+//!            ── read the same range ──► local server         equal: verified, next range
+//!            ── read the same range ──► primary              changed: compare again; repeatedly unchanged: a mismatch
+//!            ── read the same range ──► other replicas       decides which side is wrong
 //! ```
 //!
-//! They need no lock, shared snapshot or pause in replication. The replica is read between two reads of the primary. If those are
-//! equal, nothing was written in between, and the replica must match. Only a value that changes and changes back between the
-//! reads could mislead the check. It would have to do so in [`ROUNDS`] randomly timed pairs of reads, each of which it misses
-//! three times out of four.
+//! The checks need no lock, shared snapshot or pause in replication. The replica is read between two reads of the primary. If the
+//! primary's two reads are equal, nothing was written in between, and the replica must match. Only a value that changes and
+//! changes back between the reads could cause a false mismatch. That would have to happen in [`ROUNDS`] randomly timed pairs of
+//! reads, with a chance of one in four each time.
 
 mod budget;
 mod pass;
@@ -91,6 +91,7 @@ pub enum ChunkDigest {
 /// The result of reading a chunk once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChunkRead {
+    /// The chunk's digest.
     pub seen: ChunkDigest,
     /// The last key of the chunk. `None`: the end of the table.
     pub until: Option<Key>,
@@ -128,6 +129,7 @@ pub enum VerifyRequest {
     Tables(Option<Table>),
     /// Reads the digest of a chunk.
     Look {
+        /// The chunk to read.
         piece: TableChunk,
         /// Wait until every logged commit is visible. A commit may be visible on a replica before it is on the primary.
         #[serde(default)]
@@ -139,7 +141,7 @@ pub enum VerifyRequest {
         #[serde(default)]
         digest_version: u8,
     },
-    /// Begin a pass now.
+    /// Start a full check of all tables now.
     Begin,
 }
 
@@ -148,7 +150,9 @@ pub enum VerifyRequest {
 #[serde(rename_all = "snake_case")]
 pub enum Reply {
     Tables(Tables),
+    /// The result of reading a chunk.
     Look(ChunkRead),
+    /// The full check has started.
     Begun,
     /// The read takes too long: request fewer rows.
     TooLong,

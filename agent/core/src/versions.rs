@@ -7,7 +7,7 @@ use crate::ids::{EngineKind, MemberId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SupportLevel {
-    /// All fault scenarios are run against it.
+    /// All fault scenarios are run against this version.
     Tested,
     /// Expected to work.
     Supported,
@@ -22,6 +22,7 @@ pub enum SupportLevel {
 /// The result of checking a server version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verdict {
+    /// The version's support level.
     pub standing: SupportLevel,
     /// One sentence with the version, the problem and the remedy. Empty if there is no problem.
     pub message: String,
@@ -31,15 +32,21 @@ pub struct Verdict {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version(pub u32, pub u32, pub u32);
 
-/// Applies from this version up to the next row of the same engine.
-struct Row(EngineKind, Version, &'static str, SupportLevel, &'static str);
+/// Engine, first version, label, support level and note. Applies up to the next row of the same engine.
+struct SupportRow(EngineKind, Version, &'static str, SupportLevel, &'static str);
 
-const fn row(engine: EngineKind, from: (u32, u32, u32), label: &'static str, level: SupportLevel, note: &'static str) -> Row {
-    Row(engine, Version(from.0, from.1, from.2), label, level, note)
+const fn row(
+    engine: EngineKind,
+    from: (u32, u32, u32),
+    label: &'static str,
+    level: SupportLevel,
+    note: &'static str,
+) -> SupportRow {
+    SupportRow(engine, Version(from.0, from.1, from.2), label, level, note)
 }
 
-/// Oldest first within each engine; what is older than all of them is refused by the first row.
-const TABLE: [Row; 23] = {
+/// Oldest first within each engine. Each engine's first row refuses all versions that are too old.
+const SUPPORT_TABLE: [SupportRow; 23] = {
     use EngineKind::{Mariadb, Mysql, Postgres};
     use SupportLevel::{Ending, Refused, Supported, Tested, Warned};
     const END_OF_LIFE: &str = "this release series gets no more fixes: upgrade to the next one with long-term support";
@@ -120,8 +127,8 @@ pub fn check_version(engine: EngineKind, text: &str) -> Verdict {
         return Verdict { standing: SupportLevel::Refused, message };
     }
     let Some(version) = Version::of(text) else { return Verdict { standing: SupportLevel::Supported, message: String::new() } };
-    let applies = |row: &&Row| row.0 == engine && row.1 <= version;
-    let Some(Row(.., level, note)) = TABLE.iter().rfind(applies) else {
+    let applies = |row: &&SupportRow| row.0 == engine && row.1 <= version;
+    let Some(SupportRow(.., level, note)) = SUPPORT_TABLE.iter().rfind(applies) else {
         return Verdict { standing: SupportLevel::Supported, message: String::new() };
     };
     let message =
@@ -153,7 +160,7 @@ pub const DATA_TOO_NEW: &str = "a newer server has changed its data, and this on
 const MYSQL_LTS: [Version; 3] = [Version(8, 0, 0), Version(8, 4, 0), Version(9, 7, 0)];
 
 /// From this release on, MySQL clones across patch releases of a major version. Earlier ones need identical versions.
-const CROSS_PATCH_CLONE: Version = Version(8, 0, 37);
+const CROSS_PATCH_CLONE_SINCE: Version = Version(8, 0, 37);
 
 /// The major version that an upgrade from `from` to `to` must pass through. `None` if it can be direct.
 #[must_use]
@@ -162,11 +169,11 @@ pub fn intermediate_lts(engine: EngineKind, from: Version, to: Version) -> Optio
     MYSQL_LTS.into_iter().filter(|_| engine == EngineKind::Mysql).find(between)
 }
 
-/// Renders the table for the documentation.
+/// Renders the table of supported versions for the documentation.
 #[must_use]
 pub fn markdown() -> String {
     let mut table = "| server | versions | Regent | |\n| --- | --- | --- | --- |\n".to_owned();
-    for Row(engine, _, label, level, note) in &TABLE {
+    for SupportRow(engine, _, label, level, note) in &SUPPORT_TABLE {
         let server = product_name(*engine);
         let _ = writeln!(table, "| {server} | {label} | {level} | {note} |");
     }
@@ -224,7 +231,7 @@ impl Version {
     #[must_use]
     pub fn reads_dump_of(self, source: Self, engine: EngineKind) -> bool {
         let compatible = match engine {
-            // Replication cannot skip a long-term support version either.
+            // Like an upgrade, replication cannot skip a long-term support version.
             EngineKind::Mysql => intermediate_lts(engine, source, self).is_none(),
             EngineKind::Mariadb => true,
             // A physical copy works only within one major version.
@@ -237,7 +244,7 @@ impl Version {
     /// Whether a MySQL server of this version can clone one of version `source`.
     #[must_use]
     pub fn can_clone(self, source: Self) -> bool {
-        (self.0, self.1) == (source.0, source.1) && (self == source || self.min(source) >= CROSS_PATCH_CLONE)
+        (self.0, self.1) == (source.0, source.1) && (self == source || self.min(source) >= CROSS_PATCH_CLONE_SINCE)
     }
 
     /// Formats the version in the engine's usual notation.

@@ -17,7 +17,7 @@ pub struct ClusterView {
     pub cluster_id: String,
     /// (generation, epoch) is the fencing token.
     pub generation: u64,
-    /// The data incarnation, which changes with each in-place restore.
+    /// The version of the cluster's data, which changes with each in-place restore.
     #[serde(default)]
     pub life: u64,
     /// The member that retains the pre-restore data.
@@ -73,7 +73,8 @@ impl ClusterView {
         rank(self) > rank(other) || (rank(self) == rank(other) && self.has_later_history(other))
     }
 
-    /// Whether this history continues past the end of `other`'s. Lengths cannot be compared, because they are bounded.
+    /// Whether this history continues past the end of `other`'s. Compares entries, because a full history no longer grows in
+    /// length.
     #[must_use]
     pub fn has_later_history(&self, other: &Self) -> bool {
         let Some(last) = other.history.last() else { return !self.history.is_empty() };
@@ -83,7 +84,7 @@ impl ClusterView {
     /// Describes a replica that is too old to follow `to`, or the best candidate, after a switchover, and the remedy. The current
     /// primary is ignored, because it is upgraded next.
     #[must_use]
-    pub fn version_obstacle(&self, to: Option<MemberId>) -> Option<String> {
+    pub fn version_conflict(&self, to: Option<MemberId>) -> Option<String> {
         let engine = self.engine?;
         let is_replica = |member: &&MemberView| {
             member.role != Role::Witness && Some(member.id) != self.primary && member.standing != "leaving"
@@ -104,7 +105,7 @@ impl ClusterView {
     }
 }
 
-/// The sync set.
+/// The state of synchronous replication.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SyncView {
     pub version: u64,
@@ -126,7 +127,7 @@ pub struct MemberView {
     pub name: String,
     pub role: Role,
     pub server: ServerStatus,
-    /// The newest epoch that it followed or served.
+    /// The newest epoch in which the member was a replica or the primary.
     pub epoch: Epoch,
     /// Its GTIDs or LSN, as text.
     pub position: Option<String>,
@@ -155,8 +156,8 @@ pub struct MemberView {
     pub says_writable: bool,
     /// Why this primary cannot take a write. An older agent does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub write_obstacle: Option<crate::serving::WriteObstacle>,
-    /// It was recently primary, and keeps no client session yet.
+    pub write_obstacle: Option<crate::serving::WriteBlocker>,
+    /// It was recently primary, and still closes client sessions that may be meant for the primary.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub draining: bool,
     /// Its agent is shutting down.
@@ -205,7 +206,7 @@ pub struct MemberView {
     /// The consistency check status. `None` if it has no data, or its agent is too old.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verify: Option<Box<crate::verify::VerifyView>>,
-    /// An older agent does not report it.
+    /// Its certificate and trusted CAs. An older agent does not report them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<Box<CertificateView>>,
     /// How other agents verify its server's TLS certificate. An older agent does not report it.
@@ -214,16 +215,17 @@ pub struct MemberView {
     /// Its server's CDC status. An older agent does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub capture: Option<Box<crate::capture::ServerCdc>>,
-    /// Its data incarnation. An older agent does not report it.
+    /// The version of its data, which changes with each in-place restore. An older agent does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub life: Option<u64>,
-    /// Equal on members that have the same custom client authentication rules. Empty: any client with a password may connect.
+    /// A fingerprint of its custom client authentication rules, for comparing members. Empty: any client with a password may
+    /// connect.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub client_rules: String,
     /// Whether its agent supports site switchovers.
     #[serde(default)]
     pub hands_over: bool,
-    /// The data lineage of a member that follows another site. Only its own agent reports it.
+    /// For a member that follows another site: the cluster and data version that its data come from. Only its own agent reports it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub line: Option<Box<crate::lineage::Lineage>>,
     /// Whether its agent supports major upgrades.

@@ -17,7 +17,7 @@ use crate::failure::Failure;
 use crate::passwords::generate_password;
 
 /// `regentctl passwords change`.
-pub(crate) async fn change(client: &Client, args: &PasswordArgs, output: Output) -> Result<(), Failure> {
+pub(crate) async fn change_password(client: &Client, args: &PasswordArgs, output: Output) -> Result<(), Failure> {
     client.refuse_managed_account(&args.account).await?;
     let view = client.cluster().await?;
     let primary = view.members.iter().find(|member| Some(member.id) == view.primary);
@@ -28,7 +28,7 @@ pub(crate) async fn change(client: &Client, args: &PasswordArgs, output: Output)
     let password =
         read_or_generate(&args.file).map_err(|error| Failure::Usage(format!("cannot write {}: {error}", args.file.display())))?;
     let body = json!({ "account": args.account, "password": password, "keep_s": keep_s });
-    let mut result: Value = client.for_members(&[&primary.api_address]).change(Method::POST, "/passwords", &body).await?;
+    let mut result: Value = client.for_members(&[&primary.api_address]).send_change(Method::POST, "/passwords", &body).await?;
     let reply: PasswordChanged = serde_json::from_value(result.clone()).unwrap_or_default();
     let until = reply.old_until.and_then(|until| Timestamp::from_second(until).ok());
     result["old_until"] = json!(until);
@@ -61,7 +61,7 @@ fn read_or_generate(file: &Path) -> std::io::Result<String> {
     }
     let password = generate_password();
     let mut out = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(file)?;
-    // The mode above applies only to a newly created file.
+    // Set the permissions explicitly, because `mode` applies only to a newly created file.
     out.set_permissions(Permissions::from_mode(0o600))?;
     out.write_all(format!("{password}\n").as_bytes())?;
     out.sync_all()?;

@@ -15,7 +15,7 @@ Exit codes:
   4  not authorized: the token or certificate is missing or invalid
   5  outcome unknown: check the cluster's state before you retry";
 
-const HELP: &str = "
+const CONNECTION_HELP: &str = "
 
 Addresses come from the first of: --address, REGENTCTL_ADDRESS, --config, ~/.config/regent/ctl.yaml,
 /etc/regent/ctl.yaml, 127.0.0.1:8008.
@@ -25,7 +25,7 @@ On Kubernetes, link this binary into your PATH as `kubectl-regent`, then run `ku
 
 /// Inspect and manage a Regent cluster through any of its members.
 #[derive(Debug, Parser)]
-#[command(name = "regentctl", version, after_help = format!("{EXIT_CODES}{HELP}"))]
+#[command(name = "regentctl", version, after_help = format!("{EXIT_CODES}{CONNECTION_HELP}"))]
 pub(crate) struct Args {
     /// Connect to these members, trying each in turn: host:port[,host:port…]. Use https://host:port for TLS.
     #[arg(long, short, global = true, env = "REGENTCTL_ADDRESS", value_delimiter = ',', help_heading = "Connection")]
@@ -55,7 +55,7 @@ pub(crate) struct Args {
     #[arg(long, global = true, help_heading = "Connection")]
     pub(crate) server_name: Option<String>,
     /// Limit each request to this duration, such as 500ms or 5s.
-    #[arg(long, global = true, default_value = "5s", value_parser = duration, help_heading = "Connection")]
+    #[arg(long, global = true, default_value = "5s", value_parser = parse_duration, help_heading = "Connection")]
     pub(crate) timeout: Duration,
     /// Print the address and file in use to stderr. Always on for table output on a terminal.
     #[arg(long, short, global = true, help_heading = "Output")]
@@ -83,7 +83,7 @@ pub(crate) enum Command {
     /// Refresh the member list until you press q or Ctrl-C. Without a terminal, print one line per change.
     Watch {
         /// Refresh at this interval.
-        #[arg(long, short = 'n', default_value = "1s", value_parser = duration)]
+        #[arg(long, short = 'n', default_value = "1s", value_parser = parse_duration)]
         interval: Duration,
     },
     /// Switch the primary role to a replica. Writes continue while replicas catch up.
@@ -172,7 +172,7 @@ pub(crate) enum Command {
         #[arg(long)]
         now: bool,
         /// Start a check and wait up to this long, such as 10m or 2h. Exit with code 1 unless all selected replicas match.
-        #[arg(long, value_parser = duration)]
+        #[arg(long, value_parser = parse_duration)]
         wait: Option<Duration>,
     },
     /// Recover from permanent quorum loss. One member continues, and the others rejoin as new members.
@@ -279,7 +279,7 @@ pub(crate) struct PromoteArgs {
     #[arg(long, short)]
     pub(crate) yes: bool,
     /// Wait up to this long for replicas to catch up, and then for the result.
-    #[arg(long, default_value = "60s", value_parser = duration)]
+    #[arg(long, default_value = "60s", value_parser = parse_duration)]
     pub(crate) wait: Duration,
 }
 
@@ -303,7 +303,7 @@ pub(crate) enum MemberCommand {
         #[arg(long, short)]
         yes: bool,
         /// Wait up to this long for the removal to finish.
-        #[arg(long, default_value = "60s", value_parser = duration)]
+        #[arg(long, default_value = "60s", value_parser = parse_duration)]
         wait: Duration,
     },
 }
@@ -331,7 +331,7 @@ pub(crate) struct PasswordArgs {
     #[arg(long)]
     pub(crate) file: PathBuf,
     /// Keep the old password valid for this long, such as 1h or 7d.
-    #[arg(long, default_value = "24h", value_parser = duration)]
+    #[arg(long, default_value = "24h", value_parser = parse_duration)]
     pub(crate) keep: Option<Duration>,
     /// Revoke the old password immediately, for example after a leak.
     #[arg(long, conflicts_with = "keep")]
@@ -384,7 +384,7 @@ pub(crate) struct RotateCa {
     #[arg(long, value_name = "MEMBER")]
     pub(crate) without: Vec<String>,
     /// Wait up to this long for the members, such as 10m, then perform the next step too.
-    #[arg(long, value_parser = duration)]
+    #[arg(long, value_parser = parse_duration)]
     pub(crate) wait: Option<Duration>,
     /// Run the checks and show the plan without changing anything.
     #[arg(long)]
@@ -505,7 +505,7 @@ pub(crate) enum Output {
     Json,
 }
 
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
+pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     let text = if text.bytes().all(|byte| byte.is_ascii_digit()) { format!("{text}s") } else { text.to_owned() };
     let invalid = || format!("'{text}' is not a positive duration: write 500ms or 5s");
     regent_sys::duration::parse(&text).filter(|duration| !duration.is_zero()).ok_or_else(invalid)
@@ -537,7 +537,7 @@ mod tests {
     }
 
     #[test]
-    fn keep_accepts_days() {
+    fn password_keep_option_accepts_a_duration_in_days() {
         let args = Args::try_parse_from("regentctl passwords change app --file new --keep 7d".split(' ')).unwrap();
         let Command::Passwords { command: PasswordsCommand::Change(change) } = args.command else { panic!("wrong command") };
         assert_eq!(change.keep.unwrap().as_secs(), 7 * 24 * 3600);

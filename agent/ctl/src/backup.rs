@@ -32,13 +32,13 @@ pub(crate) async fn run(client: &Client, command: &BackupCommand, output: Output
                 output,
                 "/backups",
                 &json!({ "bases": status.bases, "dumps": status.dumps, "window": status.window, "restorable_ms": status.restorable_ms }),
-                || format!("{tables}{}\n{}", format_window(&status), headline(&status, Timestamp::now())),
+                || format!("{tables}{}\n{}", format_recovery_window(&status), format_summary(&status, Timestamp::now())),
             )
         }
         BackupCommand::Status => {
             let status = fetch_status(client, &view).await?;
-            crate::print_status(output, "/backups", &status, || headline(&status, Timestamp::now()))?;
-            let is_healthy = problem(&status, Timestamp::now()).is_none() && status.restorable_ms.is_some();
+            crate::print_status(output, "/backups", &status, || format_summary(&status, Timestamp::now()))?;
+            let is_healthy = find_problem(&status, Timestamp::now()).is_none() && status.restorable_ms.is_some();
             is_healthy.then_some(()).ok_or_else(|| Failure::Refused("the backups need attention: see above".to_owned()))
         }
         BackupCommand::Now { member } => {
@@ -48,7 +48,7 @@ pub(crate) async fn run(client: &Client, command: &BackupCommand, output: Output
             };
             let target = target.ok_or_else(|| Failure::Refused("no member can take a backup".to_owned()))?;
             let witnesses = view.members.iter().filter(|other| member.is_none() && other.server == ServerStatus::Witness);
-            let (target, reply) = start(client, target, witnesses).await?;
+            let (target, reply) = request_backup(client, target, witnesses).await?;
             crate::print(output, &reply, || {
                 format!("{} is taking a backup: `regentctl backup list` shows it when it is complete", target.name)
             })
@@ -56,15 +56,15 @@ pub(crate) async fn run(client: &Client, command: &BackupCommand, output: Output
     }
 }
 
-/// Asks `first` for a base backup. If the cluster has a backup host, that is the one of the `witnesses` that accepts.
-async fn start<'v>(
+/// Asks `first` for a base backup. If it is the wrong member, tries the `witnesses`, one of which may be the backup host.
+async fn request_backup<'v>(
     client: &Client,
     first: &'v MemberView,
     mut witnesses: impl Iterator<Item = &'v MemberView>,
 ) -> Result<(&'v MemberView, Value), Failure> {
     let mut target = first;
     loop {
-        match client.for_members(&[&target.api_address]).change(Method::POST, "/backups", &json!({})).await {
+        match client.for_members(&[&target.api_address]).send_change(Method::POST, "/backups", &json!({})).await {
             Err(refusal) if Reason::WrongMember.is_in(&refusal.to_string()) => target = witnesses.next().ok_or(refusal)?,
             reply => return Ok((target, reply?)),
         }
@@ -87,10 +87,10 @@ async fn fetch_status(client: &Client, view: &ClusterView) -> Result<BackupStatu
 /// The backup line of `regentctl list`. `None` without backups, or if the connected member is not the primary.
 pub(crate) async fn summary_line(client: &Client) -> Option<String> {
     let status = tokio::time::timeout(SUMMARY_TIMEOUT, client.get::<BackupStatus>("/backups")).await.ok()?.ok()?;
-    status.archives.then(|| headline(&status, Timestamp::now()))
+    status.archives.then(|| format_summary(&status, Timestamp::now()))
 }
 
-fn headline(status: &BackupStatus, now: Timestamp) -> String {
+fn format_summary(status: &BackupStatus, now: Timestamp) -> String {
     let ago =
         |ms: u64| Timestamp::from_millisecond(i64::try_from(ms).unwrap_or(0)).ok().map(|at| format_age(now.duration_since(at)));
     let has_failed = status.drill.as_ref().is_some_and(|drill| !drill.error.is_empty());
@@ -123,13 +123,13 @@ fn headline(status: &BackupStatus, now: Timestamp) -> String {
         Some(tables::bytes(status.stored_bytes)),
         activity,
         retained,
-        problem(status, now),
+        find_problem(status, now),
     ];
     format!("backups: {}", parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
 }
 
 /// A problem that needs an operator's attention.
-fn problem(status: &BackupStatus, now: Timestamp) -> Option<String> {
+fn find_problem(status: &BackupStatus, now: Timestamp) -> Option<String> {
     let reported_at = Timestamp::from_millisecond(i64::try_from(status.at_ms).unwrap_or(0)).unwrap_or(Timestamp::UNIX_EPOCH);
     let report_age = now.duration_since(reported_at);
     if report_age.as_secs().saturating_sub_unsigned(status.interval_s) > REPORT_GRACE.as_secs() {
@@ -141,10 +141,10 @@ fn problem(status: &BackupStatus, now: Timestamp) -> Option<String> {
     Some(status.trouble.clone()).filter(|error| !error.is_empty())
 }
 
-fn format_window(status: &BackupStatus) -> String {
+fn format_recovery_window(status: &BackupStatus) -> String {
     let time = |second: u64| Timestamp::from_second(i64::try_from(second).unwrap_or(0)).unwrap_or(Timestamp::UNIX_EPOCH);
-    // Round inwards, so that every printed time is a valid recovery target. For a base backup without WAL or binlog, a refused
-    // restore reports the exact time.
+    // Round each range inwards, so that every printed time is a valid recovery target. A base backup without WAL or binlog gets
+    // only an approximate time, and a refused restore reports the exact one.
     let spans = status.window.iter().map(|(from, to)| match (from / 1000 + 1, to / 1000) {
         (from, to) if from < to => format!("  {} to {}, to any second", time(from), time(to)),
         (_, at) => format!("  about {}", time(at)),
@@ -153,7 +153,7 @@ fn format_window(status: &BackupStatus) -> String {
     if spans.is_empty() { "Nothing can be restored yet.".to_owned() } else { format!("Can be restored:\n{}", spans.join("\n")) }
 }
 
-/// `4 s`, `12 min`, `5 h`, `3 days`.
+/// Formats an age as `4 s`, `12 min`, `5 h` or `3 days`.
 pub(crate) fn format_age(age: SignedDuration) -> String {
     match age.as_secs().max(0) {
         seconds @ 0..=119 => format!("{seconds} s"),
@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headline_shows_age_of_latest_recovery_point_and_problems() {
+    fn backup_summary_shows_age_of_latest_recovery_point_and_problems() {
         let now = Timestamp::from_second(1_000_000).expect("an instant");
         let base = BaseStatus { at_ms: 982_000_000, ..BaseStatus::default() };
         let mut status = BackupStatus {
@@ -183,16 +183,16 @@ mod tests {
             ..BackupStatus::default()
         };
         assert_eq!(
-            headline(&status, now),
+            format_summary(&status, now),
             "backups: restorable up to 4 s ago, newest base backup 5 h ago, no restore drill yet, 3.0 GB"
         );
         assert!(
-            format_window(&status).ends_with("1970-01-12T08:46:41Z to 1970-01-12T13:46:36Z, to any second"),
+            format_recovery_window(&status).ends_with("1970-01-12T08:46:41Z to 1970-01-12T13:46:36Z, to any second"),
             "{}",
-            format_window(&status)
+            format_recovery_window(&status)
         );
         status.at_ms = 999_000_000;
-        assert!(headline(&status, now).contains("NO REPORT for 16 min"));
-        assert!(problem(&BackupStatus { at_ms: 999_999_000, ..BackupStatus::default() }, now).is_some());
+        assert!(format_summary(&status, now).contains("NO REPORT for 16 min"));
+        assert!(find_problem(&BackupStatus { at_ms: 999_999_000, ..BackupStatus::default() }, now).is_some());
     }
 }

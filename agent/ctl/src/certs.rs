@@ -56,9 +56,9 @@ enum CaLocation {
 #[derive(Debug, PartialEq, Eq)]
 enum NextStep {
     /// No rotation is in progress, so a new CA can be created.
-    Begin,
+    AddNewCa,
     /// All members use the new CA, so the old one can be removed.
-    End,
+    RemoveOldCa,
     /// Some members are not ready, for these reasons.
     Wait(Vec<String>),
 }
@@ -71,13 +71,13 @@ struct CaRotation<'a> {
 }
 
 /// Derives the next step from the members' reports. `ca_keys` identifies the stored CAs, newest first.
-fn next_step(ca_keys: &[String], view: &ClusterView, without: &[String]) -> NextStep {
-    let is_included = |member: &&MemberView| !without.iter().any(|name| *name == member.name || *name == member.id.to_string());
+fn next_step(ca_keys: &[String], view: &ClusterView, excluded: &[String]) -> NextStep {
+    let is_included = |member: &&MemberView| !excluded.iter().any(|name| *name == member.name || *name == member.id.to_string());
     let blockers: Vec<String> = view.members.iter().filter(is_included).filter_map(|member| blocker(ca_keys, member)).collect();
     match (blockers.is_empty(), ca_keys.len()) {
         (false, _) => NextStep::Wait(blockers),
-        (true, 1) => NextStep::Begin,
-        (true, _) => NextStep::End,
+        (true, 1) => NextStep::AddNewCa,
+        (true, _) => NextStep::RemoveOldCa,
     }
 }
 
@@ -113,8 +113,8 @@ impl CaLocation {
         }
     }
 
-    /// The keys of the trusted CAs, newest first.
-    fn keys(&self) -> Result<Vec<String>, Failure> {
+    /// The key fingerprints of the trusted CAs, newest first.
+    fn ca_fingerprints(&self) -> Result<Vec<String>, Failure> {
         let text = match self {
             Self::Directory(dir) => {
                 let path = dir.join("ca.pem");
@@ -132,7 +132,7 @@ impl CaLocation {
         Ok(keys)
     }
 
-    fn begin(&mut self) -> Result<(), Failure> {
+    fn add_new_ca(&mut self) -> Result<(), Failure> {
         match self {
             Self::Directory(dir) => regent_certs::begin_rotation(dir).map_err(usage_error),
             Self::Secret(secret) => {
@@ -144,15 +144,15 @@ impl CaLocation {
         }
     }
 
-    /// Reissues the certificates that an interrupted call left out.
-    fn renew(&self) -> Result<(), Failure> {
+    /// Reissues the certificates that the new CA has not signed yet, including any left by an interrupted run.
+    fn reissue_certificates(&self) -> Result<(), Failure> {
         match self {
             Self::Directory(dir) => regent_certs::renew(dir).map(drop).map_err(usage_error),
             Self::Secret(_) => Ok(()),
         }
     }
 
-    fn end(&mut self) -> Result<(), Failure> {
+    fn remove_old_ca(&mut self) -> Result<(), Failure> {
         match self {
             Self::Directory(dir) => regent_certs::finish_rotation(dir).map_err(usage_error),
             Self::Secret(secret) => {
@@ -181,12 +181,12 @@ impl CaRotation<'_> {
         let mut is_finishing = false;
         loop {
             let view = self.client.cluster().await?;
-            let ca_keys = self.location.keys()?;
+            let ca_keys = self.location.ca_fingerprints()?;
             match next_step(&ca_keys, &view, &self.args.without) {
-                NextStep::Begin if is_finishing => {
+                NextStep::AddNewCa if is_finishing => {
                     return self.report("done", &format!("all members trust only CA {}", ca_keys.join(", ")));
                 }
-                NextStep::Begin => {
+                NextStep::AddNewCa => {
                     if self.args.dry_run {
                         return self.report("begin", "would create a new CA, trusted alongside the old one");
                     }
@@ -194,19 +194,19 @@ impl CaRotation<'_> {
                         self.args.yes,
                         &format!("Replace the CA of {}? It takes two steps and causes no downtime.", view.name),
                     )?;
-                    self.location.begin()?;
-                    self.location.renew()?;
+                    self.location.add_new_ca()?;
+                    self.location.reissue_certificates()?;
                     let hint = self.location.delivery_hint("ca.pem and its own m<ID>.pem and m<ID>.key");
                     self.report(
                         "begun",
                         &format!("a new CA is trusted alongside the old one; {hint}, in any order; then run this command again"),
                     )?;
                 }
-                NextStep::End => {
+                NextStep::RemoveOldCa => {
                     if self.args.dry_run {
                         return self.report("end", "would drop the old CA: all members have the new one");
                     }
-                    self.location.end()?;
+                    self.location.remove_old_ca()?;
                     is_finishing = true;
                     let hint = self.location.delivery_hint("ca.pem");
                     self.report(
@@ -217,7 +217,7 @@ impl CaRotation<'_> {
                 NextStep::Wait(blockers) => {
                     is_finishing |= ca_keys.len() == 1;
                     if !self.args.dry_run && ca_keys.len() > 1 {
-                        self.location.renew()?;
+                        self.location.reissue_certificates()?;
                     }
                     if self.args.dry_run || Instant::now() >= deadline {
                         let hint = self.location.delivery_hint("ca.pem and its own m<ID>.pem and m<ID>.key");
@@ -227,7 +227,7 @@ impl CaRotation<'_> {
                     continue;
                 }
             }
-            // A changed Secret takes effect only after the user has applied it.
+            // Stop after one step for a Secret, which takes effect only after the user has applied it.
             if self.args.wait.is_none() || matches!(self.location, CaLocation::Secret(_)) {
                 return Ok(());
             }
@@ -272,11 +272,11 @@ mod tests {
         let (old, both) = (["a".to_owned()], ["b".to_owned(), "a".to_owned()]);
         let step =
             |issuer: &str, trusted: &[&str]| next_step(&both, &view(&[("m1", "b", &["b", "a"]), ("m2", issuer, trusted)]), &[]);
-        assert_eq!(next_step(&old, &view(&[("m1", "a", &["a"])]), &[]), NextStep::Begin);
+        assert_eq!(next_step(&old, &view(&[("m1", "a", &["a"])]), &[]), NextStep::AddNewCa);
         assert!(waits_for(&step("a", &["a"]), "m2 presents a certificate of CA a"));
         assert!(waits_for(&step("a", &["b", "a"]), "m2 presents"));
         assert!(waits_for(&step("b", &["a"]), "m2 does not trust"));
-        assert_eq!(step("b", &["b", "a"]), NextStep::End);
+        assert_eq!(step("b", &["b", "a"]), NextStep::RemoveOldCa);
     }
 
     #[test]
@@ -284,7 +284,7 @@ mod tests {
         let new = ["b".to_owned()];
         let members = view(&[("m1", "b", &["b"]), ("m2", "b", &["b", "a"])]);
         assert!(waits_for(&next_step(&new, &members, &[]), "m2 still trusts the old CA a"));
-        assert_eq!(next_step(&new, &members, &["m2".to_owned()]), NextStep::Begin);
+        assert_eq!(next_step(&new, &members, &["m2".to_owned()]), NextStep::AddNewCa);
     }
 
     #[test]
@@ -295,6 +295,6 @@ mod tests {
         members.members[1].age_ms = Some(5);
         members.members[1].certificate = None;
         assert!(waits_for(&next_step(&["a".to_owned()], &members, &[]), "upgrade it first"));
-        assert_eq!(next_step(&["a".to_owned()], &members, &["m2".to_owned()]), NextStep::Begin);
+        assert_eq!(next_step(&["a".to_owned()], &members, &["m2".to_owned()]), NextStep::AddNewCa);
     }
 }

@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Planned change of primary.
 pub(crate) async fn switchover(client: &Client, args: &PromoteArgs, output: Output) -> Result<(), Failure> {
-    // Older agents ignore an unknown parameter, but refuse an unknown field.
+    // `proxies` is a query parameter, because older agents ignore unknown parameters but reject unknown body fields.
     let path = if args.dry_run { "/switchover?proxies" } else { "/switchover" };
     promote(client, ("switchover", path), args, &switchover_body(args, args.dry_run), output).await
 }
@@ -105,7 +105,7 @@ async fn logical_cutover(
     let path = if lost { "/failover?take_over" } else { CUTOVER.1 };
     if !args.dry_run && !args.yes && !when_possible {
         // Do a dry run first, to avoid prompting for a cutover that would be refused.
-        client.change(Method::POST, path, &failover_body(args, true, lost)).await?;
+        client.send_change(Method::POST, path, &failover_body(args, true, lost)).await?;
     }
     if !args.dry_run {
         let loss = if lost { " Acknowledged writes may be lost." } else { "" };
@@ -114,7 +114,7 @@ async fn logical_cutover(
     if when_possible {
         wait_until_ready(client, args).await?;
     }
-    let reply = client.change(Method::POST, path, &failover_body(args, args.dry_run, lost)).await?;
+    let reply = client.send_change(Method::POST, path, &failover_body(args, args.dry_run, lost)).await?;
     let next = ". Next: point clients to this cluster's routers, stop the source permanently, and remove `move_in` from the \
          configuration.";
     crate::print(output, &reply, || {
@@ -126,7 +126,7 @@ async fn logical_cutover(
 async fn wait_until_ready(client: &Client, args: &PromoteArgs) -> Result<(), Failure> {
     let (body, mut last_blocker) = (switchover_body(args, true), String::new());
     loop {
-        match client.change(Method::POST, CUTOVER.1, &body).await {
+        match client.send_change(Method::POST, CUTOVER.1, &body).await {
             Ok(_) => return Ok(()),
             Err(Failure::Refused(blocker)) if !Reason::NotAStandby.is_in(&blocker) => {
                 if blocker != last_blocker {
@@ -134,11 +134,11 @@ async fn wait_until_ready(client: &Client, args: &PromoteArgs) -> Result<(), Fai
                     last_blocker = blocker;
                 }
             }
-            // The leader may be changing.
-            Err(Failure::Unreachable(_) | Failure::Unknown(_)) => {}
+            // Retry, because the Raft leader may be changing.
+            Err(Failure::Unreachable(_) | Failure::OutcomeUnknown(_)) => {}
             Err(error) => return Err(error),
         }
-        // It may take days.
+        // Poll slowly, because the wait may take days.
         sleep(POLL_INTERVAL * 5).await;
     }
 }
@@ -146,15 +146,16 @@ async fn wait_until_ready(client: &Client, args: &PromoteArgs) -> Result<(), Fai
 /// Disables or enables automatic failover.
 pub(crate) async fn pause(client: &Client, paused: bool, output: Output) -> Result<(), Failure> {
     let path = if paused { "/pause" } else { "/resume" };
-    let value = client.change(Method::POST, path, &json!({})).await?;
+    let value = client.send_change(Method::POST, path, &json!({})).await?;
     let text = if paused { "paused: no automatic failover until 'regentctl resume'" } else { "resumed" };
     crate::print(output, &value, || text.to_owned())
 }
 
 pub(crate) async fn reclone(client: &Client, member: &str, force: bool, yes: bool, output: Output) -> Result<(), Failure> {
     confirm(yes, &format!("Reclone {member}? Data that only this member holds will be lost."))?;
-    let value =
-        client.change(Method::POST, "/reinitialize", &json!(Reinitialize { member: Some(member.to_owned()), force })).await?;
+    let value = client
+        .send_change(Method::POST, "/reinitialize", &json!(Reinitialize { member: Some(member.to_owned()), force }))
+        .await?;
     crate::print(output, &value, || format!("{member} is being recloned: see its progress with 'regentctl watch'"))
 }
 
@@ -173,7 +174,7 @@ pub(crate) async fn recover(client: &Client, member: &str, dry_run: bool, yes: b
         )?;
     }
     let body = json!(Recover { member: survivor.to_string(), lost, dry_run });
-    let value = client.change(Method::POST, "/recover", &body).await?;
+    let value = client.send_change(Method::POST, "/recover", &body).await?;
     let next = "if it was not the primary, run 'regentctl failover --allow-data-loss'. Then start the others with empty directories \
          to rejoin them";
     crate::print(output, &value, || match value["message"].as_str() {
@@ -219,7 +220,7 @@ async fn send_when_ready(
 ) -> Result<Value, Failure> {
     let (slow_client, started) = (client.with_min_timeout(REPLY_TIMEOUT), Instant::now());
     loop {
-        let blocker = match slow_client.change(Method::POST, path, body).await {
+        let blocker = match slow_client.send_change(Method::POST, path, body).await {
             Err(Failure::NotReady(blocker)) => blocker,
             reply => return reply,
         };
@@ -265,7 +266,7 @@ async fn wait_for_promotion(
     let mut in_progress = false;
     let mut last_status = String::from("no status received");
     while Instant::now() < deadline {
-        // Members may be unreachable for a moment while roles change.
+        // Ignore errors: members may be unreachable for a moment while roles change.
         if let Ok(view) = client.cluster().await {
             let is_aborted = |entry: &HistoryEntry| entry.outcome == Outcome::GivenUp && !before.history.contains(entry);
             let newest = view.history.iter().rev().find(|entry| entry.epoch > before.epoch || is_aborted(entry));
@@ -277,19 +278,19 @@ async fn wait_for_promotion(
                 None if in_progress && view.switchover.is_none() => {
                     return Err(Failure::Refused(format!("the {action} was aborted: {}", view.status)));
                 }
-                // A failed promotion is followed by another one.
+                // Keep waiting, even after a failed promotion, because the cluster then tries another.
                 Some(_) | None => in_progress |= view.switchover.is_some(),
             }
             last_status = view.status;
         }
         sleep(POLL_INTERVAL).await;
     }
-    Err(Failure::Unknown(format!(
+    Err(Failure::OutcomeUnknown(format!(
         "the {action} did not finish within {timeout:?}: {last_status}: follow it with 'regentctl watch'"
     )))
 }
 
-/// Falls back to the coordinator's status, because older agents record no reason.
+/// The promotion's recorded reason, or else the cluster status, because older agents record none.
 fn outcome_reason<'a>(entry: &'a HistoryEntry, view: &'a ClusterView) -> &'a str {
     if entry.why.is_empty() { &view.status } else { &entry.why }
 }
@@ -322,7 +323,8 @@ pub(crate) fn confirm(yes: bool, question: &str) -> Result<(), Failure> {
         return Err(Failure::Usage("cannot prompt for confirmation: pass --yes".to_owned()));
     }
     let mut line = String::new();
-    let prompted = write!(std::io::stderr(), "{} [y/N] ", terminal::lines(question)).and_then(|()| stdin.read_line(&mut line));
+    let prompted =
+        write!(std::io::stderr(), "{} [y/N] ", terminal::clean_lines(question)).and_then(|()| stdin.read_line(&mut line));
     match prompted {
         Ok(_) if matches!(line.trim(), "y" | "Y" | "yes") => Ok(()),
         _ => Err(Failure::Usage("cancelled at the prompt".to_owned())),

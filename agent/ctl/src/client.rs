@@ -23,18 +23,18 @@ use crate::terminal;
 #[derive(Clone)]
 pub(crate) struct Client {
     connection: Connection,
-    /// Whether reads fail without the token. Otherwise it only adds the details to a status.
+    /// Whether reads require the token. If not, it is optional and only unlocks a status's details.
     authenticates_reads: bool,
     /// Whether control characters are removed from replies.
-    cleans_replies: bool,
+    sanitizes_replies: bool,
     token_use: Arc<TokenUse>,
 }
 
-/// What all clients of one command know about its token.
+/// Token state shared by all clients of one command.
 struct TokenUse {
-    /// A status read may send it over plain HTTP: the user allows that, or the command exposes it anyway.
+    /// Status reads may send the token over plain HTTP, because the user allows that or the command exposes it anyway.
     without_tls: AtomicBool,
-    /// `kubectl` could not read it, so status reads stop trying.
+    /// `kubectl` could not read the token, so status reads stop trying.
     is_unreadable: AtomicBool,
 }
 
@@ -52,12 +52,12 @@ impl Client {
     pub(crate) fn new(connection: Connection, args: &Args) -> Self {
         let without_tls = args.token_without_tls || matches!(args.command, Command::Doctor(_));
         let token_use = Arc::new(TokenUse { without_tls: without_tls.into(), is_unreadable: false.into() });
-        Self { connection, authenticates_reads: false, cleans_replies: args.output == Output::Table, token_use }
+        Self { connection, authenticates_reads: false, sanitizes_replies: args.output == Output::Table, token_use }
     }
 
-    /// A client for replies that do not go to the terminal.
+    /// A client that keeps control characters, for replies that do not go to the terminal.
     pub(crate) fn verbatim(&self) -> Self {
-        Self { cleans_replies: false, ..self.clone() }
+        Self { sanitizes_replies: false, ..self.clone() }
     }
 
     /// A client for other members, by their API addresses.
@@ -65,10 +65,10 @@ impl Client {
         Self { connection: self.connection.for_members(members), ..self.clone() }
     }
 
-    /// Refuses to change the password of an account that a `Database` manages, because its Secrets would become stale.
+    /// Refuses to change the password of an account that a `Database` resource manages, because its Secrets would become stale.
     pub(crate) async fn refuse_managed_account(&self, account: &str) -> Result<(), Failure> {
         let Some(tunnels) = &self.connection.tunnels else { return Ok(()) };
-        if !account.starts_with("app") || !tunnels.is_database().await {
+        if !account.starts_with("app") || !tunnels.has_database_resource().await {
             return Ok(());
         }
         let name = &tunnels.cluster;
@@ -107,7 +107,7 @@ impl Client {
             target.connection.addresses.first().ok_or_else(|| Failure::Usage(format!("'{member}' is not an API address")))?;
         target.send_with_tokens(address, method, path, body).await.and_then(decode).map_err(|failure| match failure {
             RequestFailure::Sent(reason) if body.is_some() => {
-                Failure::Unknown(format!("{member}: {reason}: the outcome is unknown"))
+                Failure::OutcomeUnknown(format!("{member}: {reason}: the outcome is unknown"))
             }
             RequestFailure::Sent(reason) | RequestFailure::NotSent(reason) => Failure::Unreachable(format!("{member}: {reason}")),
             RequestFailure::Refused(reason) => Failure::Denied(reason),
@@ -153,7 +153,7 @@ impl Client {
         })
     }
 
-    pub(crate) async fn change(&self, method: Method, path: &str, body: &Value) -> Result<Value, Failure> {
+    pub(crate) async fn send_change(&self, method: Method, path: &str, body: &Value) -> Result<Value, Failure> {
         self.request(method, path, Some(body)).await
     }
 
@@ -162,13 +162,13 @@ impl Client {
         for address in &self.connection.addresses {
             match self.send_with_tokens(address, &method, path, body).await.and_then(decode) {
                 Ok((StatusCode::SERVICE_UNAVAILABLE, value)) => {
-                    failures.push(format!("{}: {}", address.authority, message(&value, StatusCode::SERVICE_UNAVAILABLE)));
+                    failures.push(format!("{}: {}", address.authority, error_message(&value, StatusCode::SERVICE_UNAVAILABLE)));
                 }
                 Ok((status, value)) => return check_status(status, value),
                 Err(RequestFailure::Sent(reason)) if body.is_some() => {
                     let reason =
                         format!("{}: {reason}: outcome unknown, run 'regentctl list' before you retry", address.authority);
-                    return Err(Failure::Unknown(reason));
+                    return Err(Failure::OutcomeUnknown(reason));
                 }
                 Err(RequestFailure::Refused(reason)) => return Err(Failure::Denied(format!("{}: {reason}", address.authority))),
                 Err(RequestFailure::NotSent(reason) | RequestFailure::Sent(reason)) => {
@@ -198,7 +198,7 @@ impl Client {
             result = self.send(address, method, path, body, Some(token)).await;
         }
         let mut reply = result?;
-        if self.cleans_replies
+        if self.sanitizes_replies
             && let Ok(value) = reply.json()
         {
             reply.body = terminal::clean_reply(value).to_string().into();
@@ -237,7 +237,7 @@ impl Client {
     ) -> Result<Reply, RequestFailure> {
         let max_wait = self.connection.timeout;
         let endpoint = match &self.connection.tunnels {
-            // The timeout does not cover a login that `kubectl` performs first.
+            // Open the tunnel without a timeout, because `kubectl` may have to log in first.
             Some(tunnels) => tunnels.local_address(address.pod()).await.map_err(RequestFailure::NotSent)?,
             None => address.authority.clone(),
         };
@@ -279,16 +279,16 @@ fn classify_error(error: &Error) -> RequestFailure {
 }
 
 pub(crate) fn check_status(status: StatusCode, value: Value) -> Result<Value, Failure> {
-    let reason = || message(&value, status);
+    let reason = || error_message(&value, status);
     match status.as_u16() {
         200..=299 => Ok(value),
         401 | 403 => Err(Failure::Denied(reason())),
         409 if ErrorReply::deserialize(&value).is_ok_and(|reply| reply.retry) => Err(Failure::NotReady(reason())),
-        504 => Err(Failure::Unknown(reason())),
+        504 => Err(Failure::OutcomeUnknown(reason())),
         _ => Err(Failure::Refused(reason())),
     }
 }
 
-fn message(value: &Value, status: StatusCode) -> String {
+fn error_message(value: &Value, status: StatusCode) -> String {
     ErrorReply::deserialize(value).map_or_else(|_| format!("HTTP {status}"), |reply| reply.error)
 }

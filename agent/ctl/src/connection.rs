@@ -27,7 +27,7 @@ pub(crate) struct Connection {
     pub(crate) addresses: Vec<Address>,
     /// Describes to the user where these options come from.
     pub(crate) source: String,
-    /// Bearer tokens, the newest first: a member may not know it yet. Never printed.
+    /// Bearer tokens, newest first. Older ones are for members that do not know the newest yet. Never printed.
     pub(crate) tokens: Vec<String>,
     /// Set if a CA certificate is configured.
     pub(crate) tls: Option<Arc<ClientConfig>>,
@@ -111,7 +111,8 @@ impl Connection {
         }
     }
 
-    /// A copy with `token` as the only credential. An agent would prefer the client certificate, which has all privileges.
+    /// A copy with `token` as the only credential. The client certificate is dropped, because an agent would prefer it and grant
+    /// all privileges.
     pub(crate) fn with_token(&self, token: &str) -> Self {
         Self { tokens: vec![token.to_owned()], tls: self.anonymous_tls.clone(), ..self.clone() }
     }
@@ -124,7 +125,7 @@ impl Connection {
     }
 }
 
-/// The machine's file, if it exists. A user who may not read it or its credentials can still name an address.
+/// The system-wide `ctl.yaml`, if it exists. With `--address`, it is skipped if the user cannot read it or its credentials.
 fn system_file(args: &Args) -> Result<Option<PathBuf>, Failure> {
     let path = PathBuf::from(SYSTEM_FILE);
     if !path.exists() {

@@ -20,14 +20,14 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use crate::args::{Output, duration};
+use crate::args::{Output, parse_duration};
 use crate::client::Client;
 use crate::failure::Failure;
 
 const CONNECTIONS_MAX: usize = 128;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const CONNECTION_LIFETIME: Duration = Duration::from_secs(3600);
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 const NOT_EMBEDDED: &str = "this regentctl was built without the web console: in a checkout with Node.js, run `make console`, \
     and then `cargo install --locked --path agent/ctl`";
 
@@ -37,7 +37,7 @@ pub(crate) struct ConsoleArgs {
     #[arg(long)]
     port: Option<u16>,
     /// End each login after this long.
-    #[arg(long, default_value = "12h", value_parser = duration)]
+    #[arg(long, default_value = "12h", value_parser = parse_duration)]
     session: Duration,
 }
 
@@ -47,7 +47,7 @@ pub(crate) async fn run(client: Client, args: &ConsoleArgs, output: Output) -> R
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port.unwrap_or(0))).await.map_err(cannot_listen)?;
     let url = format!("http://{}/", listener.local_addr().map_err(cannot_listen)?);
     let (console, code) = Console::open(client, args.session).await?;
-    // A fragment reaches no log and no other site.
+    // Put the login code in the URL fragment, which is not logged or sent to other sites.
     let link = code.map(|code| format!("{url}#code={code}"));
     crate::print(output, &json!({ "url": url, "link": link }), || {
         let link_hint =
@@ -58,7 +58,7 @@ pub(crate) async fn run(client: Client, args: &ConsoleArgs, output: Output) -> R
     loop {
         let slot = Arc::clone(&slots).acquire_owned().await;
         let Ok((stream, _)) = listener.accept().await else {
-            sleep(ACCEPT_PAUSE).await;
+            sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
         let console = Arc::clone(&console);

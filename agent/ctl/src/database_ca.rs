@@ -15,7 +15,7 @@ const HINT: &str = "hint: a new server needs a few seconds, and all agents must 
 
 pub(crate) async fn print(client: &Client, output: Output) -> Result<(), Failure> {
     let site: SiteView = client.get("/site").await?;
-    // Members have different CAs only while an administrator replaces it.
+    // Print every distinct CA. Servers differ only while an administrator replaces the CA.
     let certificates: BTreeSet<&str> = site.servers.values().map(|tls| tls.database_ca.as_str()).collect();
     let pem: String = certificates.into_iter().collect();
     if pem.is_empty() {

@@ -42,9 +42,9 @@ pub(crate) struct DoctorArgs {
 
 pub(crate) async fn run(client: &Client, args: &DoctorArgs, output: Output) -> Result<(), Failure> {
     args.bundle.as_deref().map(bundle::check_path).transpose()?;
-    // The bundle's redaction depends on line breaks, and the report's table removes control characters itself.
+    // Keep control characters: the bundle's redaction needs line breaks, and the report's table strips them itself.
     let client = &client.verbatim();
-    let facts = gather::facts(client).await;
+    let facts = gather::collect_facts(client).await;
     let report = checks::run(&facts);
     crate::print(output, &report, || report.text())?;
     if let Some(path) = &args.bundle {

@@ -8,7 +8,7 @@ pub(crate) enum Failure {
     /// The cluster refused, or rolled back.
     #[error("{0}")]
     Refused(String),
-    /// The cluster refused for a reason that may be temporary.
+    /// The cluster refused the request for a reason that may be temporary.
     #[error("{0}")]
     NotReady(String),
     /// Wrong usage or configuration.
@@ -22,7 +22,7 @@ pub(crate) enum Failure {
     Denied(String),
     /// The request was sent, its outcome is unknown.
     #[error("{0}")]
-    Unknown(String),
+    OutcomeUnknown(String),
     /// `doctor` ran and found problems.
     #[error("{summary}")]
     Findings { code: u8, summary: String },
@@ -30,14 +30,14 @@ pub(crate) enum Failure {
 
 impl Failure {
     /// The message with its reason code.
-    pub(crate) fn tagged(&self) -> String {
+    pub(crate) fn message_with_reason(&self) -> String {
         let (reason, message) = match self {
             Self::Refused(message) => (Reason::RequestRefused, message),
             Self::NotReady(message) => (Reason::NotReady, message),
             Self::Usage(message) => (Reason::InvalidRequest, message),
             Self::Unreachable(message) => (Reason::Unavailable, message),
             Self::Denied(message) => (Reason::AccessDenied, message),
-            Self::Unknown(message) => (Reason::OutcomeUnknown, message),
+            Self::OutcomeUnknown(message) => (Reason::OutcomeUnknown, message),
             Self::Findings { summary, .. } => return summary.clone(),
         };
         if Reason::of(message).is_some() { message.clone() } else { reason.tag(message) }
@@ -50,7 +50,7 @@ impl Failure {
             Self::Usage(_) => 2,
             Self::Unreachable(_) => 3,
             Self::Denied(_) => 4,
-            Self::Unknown(_) => 5,
+            Self::OutcomeUnknown(_) => 5,
             Self::Findings { code, .. } => *code,
         }
     }

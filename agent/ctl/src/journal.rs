@@ -1,4 +1,4 @@
-//! Collects the journals of all members.
+//! Collects the journals (logs of audit records and events) of all members.
 
 use futures_util::future::join_all;
 use jiff::Timestamp;
@@ -11,7 +11,7 @@ use serde::Serialize;
 use crate::client::{Client, check_status};
 use crate::failure::Failure;
 
-/// A member's API.
+/// A member's name and API address.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Agent {
     pub(crate) name: String,

@@ -33,7 +33,7 @@ pub(crate) async fn run(client: &Client, must_serve: bool, output: Output) -> Re
     Ok(())
 }
 
-/// The first agent that answers may be the only one that is cut off.
+/// Asks all agents for a view with a Raft leader, because the first to answer may be the only partitioned one.
 async fn view_with_leader(client: &Client, cluster_id: &str) -> Option<ClusterView> {
     let addresses = client.addresses();
     let replies = join_all(addresses.iter().map(|address| client.get_raw(address, "/cluster"))).await;

@@ -68,7 +68,7 @@ fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
     if let Command::Token { command } = &args.command {
-        return token::run(command, args.output).map_or_else(|failure| report(&failure, None), |()| ExitCode::SUCCESS);
+        return token::run(command, args.output).map_or_else(|failure| report_failure(&failure, None), |()| ExitCode::SUCCESS);
     }
     // In scripts, the address in use is printed only with `--verbose` or after a failure.
     let show_source = args.verbose || (args.output == Output::Table && std::io::stdout().is_terminal());
@@ -78,7 +78,7 @@ fn main() -> ExitCode {
     };
     let connection = match connection {
         Ok(connection) => connection,
-        Err(failure) => return report(&failure, None),
+        Err(failure) => return report_failure(&failure, None),
     };
     let source = connection.source.clone();
     if show_source {
@@ -93,7 +93,7 @@ fn main() -> ExitCode {
         .and_then(|runtime| runtime.block_on(until_terminated(run(args, client), is_server)));
     match result {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => report(&failure, (!show_source).then_some(&source)),
+        Err(failure) => report_failure(&failure, (!show_source).then_some(&source)),
     }
 }
 
@@ -102,8 +102,8 @@ fn parse() -> Args {
     Args::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut Args::command()).exit())
 }
 
-fn report(failure: &Failure, source: Option<&String>) -> ExitCode {
-    terminal::note(&format!("regentctl: {}", failure.tagged()));
+fn report_failure(failure: &Failure, source: Option<&String>) -> ExitCode {
+    terminal::note(&format!("regentctl: {}", failure.message_with_reason()));
     if let Some(hint) = terminal::details_hint(&failure.to_string()) {
         terminal::note(hint);
     }
@@ -123,7 +123,7 @@ async fn until_terminated(command: impl Future<Output = Result<(), Failure>>, is
     };
     tokio::select! {
         result = command => result,
-        () = sigterm => if is_server { Ok(()) } else { Err(Failure::Unknown("interrupted by a signal".to_owned())) },
+        () = sigterm => if is_server { Ok(()) } else { Err(Failure::OutcomeUnknown("interrupted by a signal".to_owned())) },
     }
 }
 
@@ -157,11 +157,13 @@ async fn run(args: Args, client: Client) -> Result<(), Failure> {
         Command::Restore(options) => restore::run(&client, &options, output).await,
         Command::Upgrade(options) => upgrade::run(&client, &options, output).await,
         Command::Passwords { command: PasswordsCommand::Rotate(options) } => passwords::rotate(&client, &options, output).await,
-        Command::Passwords { command: PasswordsCommand::Change(options) } => account::change(&client, &options, output).await,
+        Command::Passwords { command: PasswordsCommand::Change(options) } => {
+            account::change_password(&client, &options, output).await
+        }
         Command::Certs { command } => certs::run(&client, command.as_ref(), output).await,
         Command::Member { command } => member::run(&client, &command, output).await,
-        Command::Audit(selection) => audit::log(&client, &selection, output).await,
-        Command::Report(args) => audit::report(&client, &args, output).await,
+        Command::Audit(selection) => audit::print_audit_log(&client, &selection, output).await,
+        Command::Report(args) => audit::print_sla_report(&client, &args, output).await,
         Command::Notifications { command } => notifications::run(&client, command, output).await,
         Command::Console(args) => console::run(client.verbatim(), &args, output).await,
         Command::Completion { .. } | Command::Manpages { .. } | Command::Token { .. } => Ok(()), // handled in `main`
@@ -183,7 +185,7 @@ fn print_status(
     let text = match output {
         Output::Table => table(),
         Output::Json => serde_json::to_string_pretty(value)
-            .map(|text| terminal::json(&regent_core::status_keys::with_standard_keys(root, &text)))
+            .map(|text| terminal::escape_json(&regent_core::status_keys::with_standard_keys(root, &text)))
             .map_err(|error| Failure::Usage(format!("cannot encode the output: {error}")))?,
     };
     let _ = writeln!(std::io::stdout(), "{}", text.trim_end());

@@ -85,11 +85,11 @@ impl Removal<'_> {
         let (id, name) = (member.id, member.name.clone());
         let path = format!("/members/{}?force={}&dry_run={}", id.0, self.force, self.dry_run);
         if self.dry_run {
-            let plan = client.change(Method::DELETE, &path, &json!({})).await?;
+            let plan = client.send_change(Method::DELETE, &path, &json!({})).await?;
             return crate::print(output, &plan, || plan["message"].as_str().unwrap_or("it would be removed").to_owned());
         }
         confirm(self.yes, &format!("Remove {name} ({id}) from {} permanently? Its server will stop.", view.name))?;
-        let value = client.change(Method::DELETE, &path, &json!({})).await?;
+        let value = client.send_change(Method::DELETE, &path, &json!({})).await?;
         let deadline = Instant::now() + self.wait;
         let mut status = String::new();
         // Poll the others too: the connected member may be the removed one, which never learns of its removal.
@@ -107,7 +107,10 @@ impl Removal<'_> {
             }
             sleep(POLL_INTERVAL).await;
         }
-        Err(Failure::Unknown(format!("{name} ({id}) was not removed within {:?}: {status}: see 'regentctl list'", self.wait)))
+        Err(Failure::OutcomeUnknown(format!(
+            "{name} ({id}) was not removed within {:?}: {status}: see 'regentctl list'",
+            self.wait
+        )))
     }
 }
 

@@ -1,4 +1,4 @@
-//! `regentctl notifications`. It asks every member, because any of them may be the one that sends.
+//! `regentctl notifications`. Queries every member, because any member may send notifications.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::failure::Failure;
 use crate::journal::{Agent, agents};
 use crate::tables;
 
-/// An agent gives up after 10 s.
+/// Just above the 10 s after which an agent gives up on a delivery.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(11);
 
 #[derive(Clone, Copy, Debug, clap::Subcommand)]

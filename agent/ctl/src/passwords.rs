@@ -1,4 +1,4 @@
-//! Starts a password rotation for Regent's own accounts by updating the files. The members complete it and report their progress.
+//! Starts rotating the passwords of Regent's own accounts by editing the password files. The members do the rest.
 
 use std::fs::{self};
 use std::io::Write as _;
@@ -17,7 +17,7 @@ use crate::secret::Secret;
 use crate::terminal;
 
 /// The longest password that MySQL replication accepts.
-const LENGTH: usize = 32;
+const PASSWORD_LENGTH: usize = 32;
 /// Common password policies require both letter cases, a digit and a symbol.
 const POLICY_SUFFIX: &str = "-aA1";
 /// Passwords per file. Former ones are kept for members that were offline during a rotation.
@@ -61,7 +61,7 @@ pub(crate) async fn rotate(client: &Client, args: &RotatePasswords, output: Outp
 pub(crate) fn generate_password() -> String {
     rand::rng()
         .sample_iter(Alphanumeric)
-        .take(LENGTH - POLICY_SUFFIX.len())
+        .take(PASSWORD_LENGTH - POLICY_SUFFIX.len())
         .map(char::from)
         .chain(POLICY_SUFFIX.chars())
         .collect()
@@ -73,12 +73,12 @@ fn prepend_password(text: &str) -> String {
     std::iter::once(new.as_str()).chain(former).map(|line| format!("{line}\n")).collect()
 }
 
-/// Keeps the owner and the mode: an agent may read the file at any time.
+/// Replaces the file atomically and keeps its owner and mode, because an agent may read it at any time.
 fn replace(path: &Path, text: &str) -> std::io::Result<()> {
     use std::os::unix::fs::{MetadataExt as _, fchown};
     let before = fs::metadata(path)?;
     regent_sys::file::replace(path, regent_sys::file::PRIVATE, |file| {
-        // Only root may change the owner. Any other user already owns the file.
+        // Ignore a failure: only root may change the owner, and any other caller already owns the file.
         let _best_effort = fchown(&*file, Some(before.uid()), Some(before.gid()));
         file.set_permissions(before.permissions())?;
         file.write_all(text.as_bytes())

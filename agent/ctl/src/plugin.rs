@@ -11,9 +11,9 @@ use clap::{Arg, ArgMatches, Command, CommandFactory, FromArgMatches};
 use crate::args::Args;
 
 /// The name by which `kubectl` finds its plugin.
-const NAME: &str = "kubectl-regent";
+const PLUGIN_NAME: &str = "kubectl-regent";
 /// The ID of the positional argument that names the database.
-const DATABASE: &str = "database";
+const DATABASE_ARG: &str = "database";
 /// Options that are passed to `kubectl` unchanged.
 const KUBECTL_OPTIONS: [(&str, Option<char>, &str, &str); 3] = [
     ("namespace", Some('n'), "NAMESPACE", "Use this namespace instead of kubectl's current one"),
@@ -34,7 +34,7 @@ pub(crate) struct KubeTarget {
 
 /// Whether this program was called as `kubectl regent`.
 pub(crate) fn is_invoked(argv0: Option<&OsStr>) -> bool {
-    argv0.and_then(|argv0| Path::new(argv0).file_stem()).is_some_and(|name| name == NAME)
+    argv0.and_then(|argv0| Path::new(argv0).file_stem()).is_some_and(|name| name == PLUGIN_NAME)
 }
 
 /// Parses the plugin's command line. Exits the process if it is invalid.
@@ -53,17 +53,17 @@ fn command() -> Command {
         let arg = Arg::new(id).long(id).short(short).value_name(value).help(help).help_heading("Connection").global(true);
         command = command.arg(arg);
     }
-    with_database(command)
+    with_database_arg(command)
 }
 
 /// Adds the database as the first positional argument of each command that contacts a cluster.
-fn with_database(command: Command) -> Command {
+fn with_database_arg(command: Command) -> Command {
     if matches!(command.get_name(), "completion" | "manpages" | "token") {
         return command;
     }
     let subcommands: Vec<String> = command.get_subcommands().map(|one| one.get_name().to_owned()).collect();
     if !subcommands.is_empty() {
-        return subcommands.into_iter().fold(command, |command, name| command.mut_subcommand(name, with_database));
+        return subcommands.into_iter().fold(command, |command, name| command.mut_subcommand(name, with_database_arg));
     }
     let positionals: Vec<_> = command.get_positionals().map(|arg| (arg.get_id().clone(), arg.is_required_set())).collect();
     let needed = positionals.iter().any(|(_, required)| *required);
@@ -75,7 +75,7 @@ fn with_database(command: Command) -> Command {
         command = command.mut_arg("interval", |arg| arg.short(None::<char>));
     }
     let help = "Select the database. Optional if the namespace has only one and no other positional argument follows";
-    command.arg(Arg::new(DATABASE).value_name("DATABASE").index(1).required(needed).help(help))
+    command.arg(Arg::new(DATABASE_ARG).value_name("DATABASE").index(1).required(needed).help(help))
 }
 
 fn kube_target(matches: &ArgMatches) -> KubeTarget {
@@ -86,7 +86,7 @@ fn kube_target(matches: &ArgMatches) -> KubeTarget {
     while let Some((_, child)) = leaf.subcommand() {
         leaf = child;
     }
-    KubeTarget { database: leaf.try_get_one::<String>(DATABASE).ok().flatten().cloned(), options }
+    KubeTarget { database: leaf.try_get_one::<String>(DATABASE_ARG).ok().flatten().cloned(), options }
 }
 
 #[cfg(test)]

@@ -10,13 +10,13 @@ pub(crate) fn describe(plan: &Value) -> String {
 }
 
 fn describe_proxy(proxy: &Value) -> String {
-    let [name, sessions, unmovable] = ["name", "sessions", "unmovable"].map(|field| text(&proxy[field]));
+    let [name, sessions, unmovable] = ["name", "sessions", "unmovable"].map(|field| sanitized_text(&proxy[field]));
     if proxy["answered"] != true {
         return format!("\nproxy {name}: did not answer, so its sessions may be closed");
     }
     let plural = if sessions == "1" { "" } else { "s" };
     let mut lines = format!("\nproxy {name}: {sessions} session{plural}, {unmovable} cannot move");
-    let row = |session: &Value| ["id", "user", "client", "reason", "detail"].map(|field| text(&session[field]));
+    let row = |session: &Value| ["id", "user", "client", "reason", "detail"].map(|field| sanitized_text(&session[field]));
     let rows: Vec<_> = proxy["listed"].as_array().into_iter().flatten().map(row).collect();
     if !rows.is_empty() {
         lines += &format!("\n{}", tables::plain(["SESSION", "USER", "CLIENT", "REASON", "DETAIL"], &rows));
@@ -28,7 +28,7 @@ fn describe_proxy(proxy: &Value) -> String {
 }
 
 /// Proxies and their clients choose this text, so control characters are removed.
-fn text(value: &Value) -> String {
+fn sanitized_text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), |text| text.replace(char::is_control, " "))
 }
 

@@ -15,7 +15,7 @@ use crate::client::Client;
 use crate::failure::Failure;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The agent may restart during a restore.
+/// How long to keep polling an unreachable agent, which may restart during a restore.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) async fn run(client: &Client, args: &Restore, output: Output) -> Result<(), Failure> {
@@ -24,15 +24,15 @@ pub(crate) async fn run(client: &Client, args: &Restore, output: Output) -> Resu
     let runner = match (&args.member, &to) {
         (Some(member), _) => crate::member::find(&view, member)?,
         (None, Some(RestoreAction::At(_) | RestoreAction::Before(_) | RestoreAction::Latest)) => {
-            // Prefer a member that still has pre-restore data, so that it can report them.
-            let runner = match rollback_holder(client, &view).await {
+            // Prefer a member that still holds the data replaced by an earlier restore, so that its reply can report that data.
+            let runner = match find_rollback_member(client, &view).await {
                 Some(holder) => Some(holder),
                 None => choose_member(&view).and_then(|id| view.members.iter().find(|member| member.id == id)),
             };
             runner.ok_or_else(|| Failure::Refused("no member can run a restore".to_owned()))?
         }
         (None, Some(RestoreAction::Done)) => return finalize(client, &view, args, output).await,
-        (None, _) => find_involved(client, &view, to.as_ref()).await?,
+        (None, _) => find_restoring_member(client, &view, to.as_ref()).await?,
     };
     let agent = client.for_members(&[&runner.api_address]);
     let Some(to) = to else {
@@ -45,11 +45,11 @@ pub(crate) async fn run(client: &Client, args: &Restore, output: Output) -> Resu
         json!(requests::Restore { to: to.clone(), founding: history_id, backup, hold_events: args.hold_events, dry_run })
     };
     if !is_done_or_undo {
-        let plan = agent.change(Method::POST, "/restore", &request(true)).await?;
+        let plan = agent.send_change(Method::POST, "/restore", &request(true)).await?;
         if args.dry_run {
             return crate::print(output, &plan, || message_of(&plan));
         }
-        // The restore itself prints the plan again.
+        // The restore prints the plan too, so print it here only before a prompt or with `--no-wait`.
         if output == Output::Table && (!args.yes || args.no_wait) {
             println!("{}", plan_of(&plan));
         }
@@ -60,11 +60,11 @@ pub(crate) async fn run(client: &Client, args: &Restore, output: Output) -> Resu
         _ => format!("Restore {} to this target? Later writes are kept on {} until --done.", view.name, runner.name),
     };
     confirm(args.yes, &question)?;
-    let reply = agent.change(Method::POST, "/restore", &request(false)).await?;
+    let reply = agent.send_change(Method::POST, "/restore", &request(false)).await?;
     if args.no_wait || to == RestoreAction::Done || reply["result"].is_null() {
         return crate::print(output, &reply, || message_of(&reply));
     }
-    let status = follow(&agent, output).await?;
+    let status = follow_progress(&agent, output).await?;
     if output == Output::Table {
         let next = match to {
             RestoreAction::Undo => "`regentctl restore --done` deletes the data of the undone restore",
@@ -75,14 +75,15 @@ pub(crate) async fn run(client: &Client, args: &Restore, output: Output) -> Resu
     Ok(())
 }
 
-/// A replica spares the primary the work, but needs a switchover. An unreachable member of the sync set may block that.
+/// Prefers a replica, to spare the primary the work. That needs a switchover, so picks the primary if an unreachable synchronous
+/// replica could block it.
 fn choose_member(view: &ClusterView) -> Option<regent_core::MemberId> {
     let blocks = |member: &MemberView| member.in_sync_set && Reason::MemberUnreachable.is_in(&member.why_not);
     if view.members.iter().any(blocks) { view.primary } else { backup_member(view) }
 }
 
 /// Polls until the restore ends, and prints its progress or its final status as JSON. Fails if the restore failed.
-pub(crate) async fn follow(agent: &Client, output: Output) -> Result<RestoreStatus, Failure> {
+pub(crate) async fn follow_progress(agent: &Client, output: Output) -> Result<RestoreStatus, Failure> {
     let (mut last_reply, mut printed, mut step) = (Instant::now(), String::new(), String::new());
     loop {
         match agent.get::<RestoreStatus>("/restore").await {
@@ -106,7 +107,7 @@ pub(crate) async fn follow(agent: &Client, output: Output) -> Result<RestoreStat
                 (printed, step) = (status.said, status.doing);
             }
             Err(failure) if last_reply.elapsed() > UNREACHABLE_TIMEOUT => {
-                return Err(Failure::Unknown(format!("{failure}: `regentctl restore --status` shows the result")));
+                return Err(Failure::OutcomeUnknown(format!("{failure}: `regentctl restore --status` shows the result")));
             }
             Err(_) => {}
         }
@@ -115,7 +116,7 @@ pub(crate) async fn follow(agent: &Client, output: Output) -> Result<RestoreStat
 }
 
 /// The member that runs a restore or has pre-restore data. For `--status`, also one whose restore has ended.
-async fn find_involved<'v>(
+async fn find_restoring_member<'v>(
     client: &Client,
     view: &'v ClusterView,
     to: Option<&RestoreAction>,
@@ -131,11 +132,11 @@ async fn find_involved<'v>(
     }
     let holder = view.kept_by.and_then(|id| view.members.iter().find(|member| member.id == id));
     let found = if to.is_some() { holder } else { ended };
-    found.ok_or_else(|| no_rollback_data("there are no pre-restore data, and no restore is in progress"))
+    found.ok_or_else(|| no_rollback_data_error("there are no pre-restore data, and no restore is in progress"))
 }
 
-/// Agents do not know what an offline restore has kept.
-fn no_rollback_data(finding: &str) -> Failure {
+/// Builds the error, with a hint on offline restores: agents do not know about the data that those keep.
+fn no_rollback_data_error(finding: &str) -> Failure {
     let hint =
         "a restore of a stopped cluster is not listed here: end it with `regent restore --done` or `--undo` on each member";
     Failure::Refused(Reason::NoRollbackData.tag(format!("{finding}; {hint}")))
@@ -143,14 +144,14 @@ fn no_rollback_data(finding: &str) -> Failure {
 
 /// `--done`: each member deletes its pre-restore data.
 async fn finalize(client: &Client, view: &ClusterView, args: &Restore, output: Output) -> Result<(), Failure> {
-    let Some(first) = rollback_holder(client, view).await else {
-        return Err(no_rollback_data("there are no pre-restore data"));
+    let Some(first) = find_rollback_member(client, view).await else {
+        return Err(no_rollback_data_error("there are no pre-restore data"));
     };
     confirm(args.yes, &format!("Delete the replaced data on {} and the other members?", first.name))?;
     for member in &view.members {
         let agent = client.for_members(&[&member.api_address]);
         if has_rollback_data(&agent).await {
-            let reply = agent.change(Method::POST, "/restore", &json!(requests::Restore::from(RestoreAction::Done))).await?;
+            let reply = agent.send_change(Method::POST, "/restore", &json!(requests::Restore::from(RestoreAction::Done))).await?;
             crate::print(output, &reply, || format!("{}: {}", member.name, message_of(&reply)))?;
         }
     }
@@ -158,7 +159,7 @@ async fn finalize(client: &Client, view: &ClusterView, args: &Restore, output: O
 }
 
 /// The first member that has pre-restore data.
-async fn rollback_holder<'v>(client: &Client, view: &'v ClusterView) -> Option<&'v MemberView> {
+async fn find_rollback_member<'v>(client: &Client, view: &'v ClusterView) -> Option<&'v MemberView> {
     for member in &view.members {
         if has_rollback_data(&client.for_members(&[&member.api_address])).await {
             return Some(member);
@@ -169,7 +170,7 @@ async fn rollback_holder<'v>(client: &Client, view: &'v ClusterView) -> Option<&
 
 async fn has_rollback_data(member: &Client) -> bool {
     let Ok(backups) = member.get::<BackupStatus>("/backups").await else { return false };
-    // The archiver's report may be older than a restore that has just ended.
+    // The archiver's report may predate a restore that has just ended, so also check the restore's status.
     backups.kept
         || member.get::<RestoreStatus>("/restore").await.is_ok_and(|last| last.kept && last.over && last.error.is_empty())
 }
@@ -178,7 +179,7 @@ pub(crate) fn message_of(value: &Value) -> String {
     value["message"].as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
-/// What a dry run printed, for use before the real run.
+/// The dry run's message without its "nothing was changed" ending, to print before the real run.
 pub(crate) fn plan_of(dry_run: &Value) -> String {
     message_of(dry_run).trim_end_matches("Nothing was changed: this was a dry run.").trim_end().to_owned()
 }

@@ -17,26 +17,26 @@ pub(crate) async fn show(client: &Client, output: Output) -> Result<(), Failure>
 
 /// Applies all assignments in one request. A dry run only prints the changes.
 pub(crate) async fn set(client: &Client, assignments: &[String], dry_run: bool, output: Output) -> Result<(), Failure> {
-    let patch = patch(assignments)?;
+    let patch = build_patch(assignments)?;
     let before: Value = client.get("/config").await?;
-    let preview = client.change(Method::PATCH, "/config?dry_run=true", &patch).await?;
+    let preview = client.send_change(Method::PATCH, "/config?dry_run=true", &patch).await?;
     if dry_run {
         return crate::print(output, &preview, || {
-            let changes = difference(&before, &preview["settings"]);
+            let changes = format_changes(&before, &preview["settings"]);
             if changes.is_empty() { "nothing would change".to_owned() } else { format!("would change:\n{changes}") }
         });
     }
-    client.change(Method::PATCH, "/config", &patch).await?;
-    // The member that answers may not have applied the change yet, so reading the settings again could show the old ones.
+    client.send_change(Method::PATCH, "/config", &patch).await?;
+    // Show the dry run's result: the answering member may not have applied the change yet, so a new read could be stale.
     let after = &preview["settings"];
     crate::print(output, after, || {
-        let changes = difference(&before, after);
+        let changes = format_changes(&before, after);
         if changes.is_empty() { "nothing changed".to_owned() } else { changes }
     })
 }
 
 /// `failover.max_lag=7` as `{"failover":{"max_lag":7}}`.
-fn patch(assignments: &[String]) -> Result<Value, Failure> {
+fn build_patch(assignments: &[String]) -> Result<Value, Failure> {
     let mut root = Map::new();
     for assignment in assignments {
         let invalid = || {
@@ -71,13 +71,13 @@ fn flatten(settings: &Value) -> BTreeMap<String, String> {
             other => drop(lines.insert(prefix.to_owned(), other.to_string())),
         }
     }
-    // The API omits it while it is 0.
+    // The API omits `stall_tolerance_ms` while it is 0, so start with that default.
     let mut found = BTreeMap::from([("stall_tolerance_ms".to_owned(), "0".to_owned())]);
     walk("", settings, &mut found);
     found
 }
 
-fn difference(before: &Value, after: &Value) -> String {
+fn format_changes(before: &Value, after: &Value) -> String {
     let (before, after) = (flatten(before), flatten(after));
     let changed = after.iter().filter(|(name, value)| before.get(*name) != Some(*value));
     changed.map(|(name, value)| format!("{name}: {} -> {value}\n", before.get(name).map_or("unset", String::as_str))).collect()
@@ -93,9 +93,9 @@ mod tests {
     fn assignments_become_one_patch() {
         let texts = ["durability=strict", "failover.max_lag=7", "failover.min_interval_ms=null"].map(str::to_owned);
         let expected = json!({ "durability": "strict", "failover": { "max_lag": 7, "min_interval_ms": null } });
-        assert_eq!(patch(&texts).expect("a patch"), expected);
+        assert_eq!(build_patch(&texts).expect("a patch"), expected);
         for invalid in ["durability", "=1", "failover..x=1", ".x=1"] {
-            assert!(matches!(patch(&[invalid.to_owned()]), Err(Failure::Usage(_))), "{invalid}");
+            assert!(matches!(build_patch(&[invalid.to_owned()]), Err(Failure::Usage(_))), "{invalid}");
         }
     }
 }

@@ -13,14 +13,14 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use crate::args::{Output, duration};
+use crate::args::{Output, parse_duration};
 use crate::change::confirm;
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::terminal;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long the archiver gets after a stop, and the replicas after a start.
+/// How long to wait for the archiver to catch up after a stop, and for the replicas after a start.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, clap::Args)]
@@ -29,11 +29,11 @@ pub(crate) struct Options {
     #[arg(long)]
     dry_run: bool,
     /// Wait up to this long for the result. The agents continue afterwards.
-    #[arg(long, default_value = "10m", value_parser = duration)]
+    #[arg(long, default_value = "10m", value_parser = parse_duration)]
     wait: Duration,
 }
 
-/// The output of both commands.
+/// The output of `regentctl stop` and `regentctl start`.
 #[derive(Default, Serialize)]
 struct Summary {
     message: String,
@@ -48,17 +48,17 @@ struct Summary {
 }
 
 pub(crate) async fn stop(client: &Client, options: &Options, yes: bool, output: Output) -> Result<(), Failure> {
-    client.change(Method::POST, "/stop", &json!({ "dry_run": true })).await?;
+    client.send_change(Method::POST, "/stop", &json!({ "dry_run": true })).await?;
     let view = client.cluster().await?;
     if options.dry_run {
-        let plan = format!("would close all client sessions and shut down {}", names(reachable(&view)));
+        let plan = format!("would close all client sessions and shut down {}", names(reachable_members(&view)));
         return Summary { dry_run: true, ..Summary::of(&view, if view.stopped { "already stopped" } else { &plan }) }
             .print(output);
     }
     confirm(yes || view.stopped, &format!("Close all client sessions and stop every database server of {}?", view.name))?;
-    client.change(Method::POST, "/stop", &json!({})).await?;
+    client.send_change(Method::POST, "/stop", &json!({})).await?;
     let deadline = Instant::now() + options.wait;
-    let view = follow(client, deadline, output, pending_stop).await?;
+    let view = poll_until_done(client, deadline, output, pending_stop_step).await?;
     let mut summary = Summary::of(&view, "stopped. `regentctl start` starts it again");
     let mut archive = Ok(());
     if let (Some(primary), Some(Phase::Vacated { position: Some(position), .. })) = (primary(&view), &view.phase) {
@@ -80,16 +80,17 @@ pub(crate) async fn stop(client: &Client, options: &Options, yes: bool, output: 
 }
 
 pub(crate) async fn start(client: &Client, options: &Options, output: Output) -> Result<(), Failure> {
-    client.change(Method::POST, "/start", &json!({ "dry_run": options.dry_run })).await?;
+    client.send_change(Method::POST, "/start", &json!({ "dry_run": options.dry_run })).await?;
     if options.dry_run {
         let view = client.cluster().await?;
-        let plan = format!("would start {}", names(reachable(&view)));
+        let plan = format!("would start {}", names(reachable_members(&view)));
         return Summary { dry_run: true, ..Summary::of(&view, if view.stopped { &plan } else { "not stopped" }) }.print(output);
     }
     let deadline = Instant::now() + options.wait;
-    let view = follow(client, deadline, output, pending_primary).await?;
+    let view = poll_until_done(client, deadline, output, pending_primary_step).await?;
     // A broken replica causes a warning, but does not fail the start.
-    let view = match follow(client, deadline.min(Instant::now() + CATCH_UP_TIMEOUT), output, pending_replicas).await {
+    let view = match poll_until_done(client, deadline.min(Instant::now() + CATCH_UP_TIMEOUT), output, pending_replica_step).await
+    {
         Ok(view) => view,
         Err(_) => client.cluster().await.unwrap_or(view),
     };
@@ -97,7 +98,7 @@ pub(crate) async fn start(client: &Client, options: &Options, output: Output) ->
 }
 
 /// Polls until nothing is `pending`, and prints each new step.
-async fn follow(
+async fn poll_until_done(
     client: &Client,
     deadline: Instant,
     output: Output,
@@ -114,7 +115,9 @@ async fn follow(
             Err(failure) => failure.to_string(),
         };
         if Instant::now() >= deadline {
-            return Err(Failure::Unknown(format!("not finished in time ({step}). The agents continue: see `regentctl list`")));
+            return Err(Failure::OutcomeUnknown(format!(
+                "not finished in time ({step}). The agents continue: see `regentctl list`"
+            )));
         }
         if output == Output::Table && step != shown {
             terminal::note(&step);
@@ -124,27 +127,27 @@ async fn follow(
     }
 }
 
-fn pending_stop(view: &ClusterView) -> Option<String> {
+fn pending_stop_step(view: &ClusterView) -> Option<String> {
     if !view.stopped {
         return Some("waiting for the agents to begin".to_owned());
     }
     let has_stepped_down = matches!(view.phase, Some(Phase::Vacated { .. }));
     if let Some(primary) =
-        reachable(view).find(|member| Some(member.id) == view.primary && member.epoch == view.epoch && !has_stepped_down)
+        reachable_members(view).find(|member| Some(member.id) == view.primary && member.epoch == view.epoch && !has_stepped_down)
     {
         return Some(format!("{}: closing client sessions, and waiting for the replicas to catch up", primary.name));
     }
-    let running = names(reachable(view).filter(|member| member.server != ServerStatus::Stopped));
+    let running = names(reachable_members(view).filter(|member| member.server != ServerStatus::Stopped));
     (!running.is_empty()).then(|| format!("shutting down {running}"))
 }
 
-fn pending_primary(view: &ClusterView) -> Option<String> {
+fn pending_primary_step(view: &ClusterView) -> Option<String> {
     let is_serving = Serving::of(view).ok;
     (!is_serving).then(|| view.status.clone())
 }
 
-fn pending_replicas(view: &ClusterView) -> Option<String> {
-    let detached = names(reachable(view).filter(|member| !matches!(member.role, Role::Primary | Role::Replica)));
+fn pending_replica_step(view: &ClusterView) -> Option<String> {
+    let detached = names(reachable_members(view).filter(|member| !matches!(member.role, Role::Primary | Role::Replica)));
     (!detached.is_empty()).then(|| format!("waiting for {detached} to replicate"))
 }
 
@@ -177,13 +180,13 @@ fn primary(view: &ClusterView) -> Option<&MemberView> {
     view.members.iter().find(|member| Some(member.id) == view.primary)
 }
 
-/// Whether its agent or its supervisor is down. A member that a new leader has yet to hear from has no `why_not`.
+/// Whether the member's agent or supervisor is down. `Unknown` without `why_not` only means that a new leader has no report yet.
 fn is_unreachable(member: &MemberView) -> bool {
     Reason::MemberUnreachable.is_in(&member.why_not) || (member.server == ServerStatus::Unknown && !member.why_not.is_empty())
 }
 
 /// The members whose servers can be stopped and started now.
-fn reachable(view: &ClusterView) -> impl Iterator<Item = &MemberView> {
+fn reachable_members(view: &ClusterView) -> impl Iterator<Item = &MemberView> {
     view.members.iter().filter(|member| member.server != ServerStatus::Witness && !is_unreachable(member))
 }
 

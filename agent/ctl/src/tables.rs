@@ -9,14 +9,14 @@ use regent_core::state::{HistoryEntry, Outcome, Phase, SyncMode};
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{EngineKind, MemberId};
 
-/// All phases in their order.
+/// The phases of a failover or switchover, in order. In `freeze`, replicas stop receiving from the old primary.
 const PHASES: [&str; 6] = ["detect", "fence", "freeze", "choose", "promote", "publish"];
 
 /// The output of `regentctl list`: a headline, the members and any warnings.
 pub(crate) fn cluster(view: &ClusterView) -> String {
     let mut table = new_table(&["MEMBER", "ROLE", "EPOCH", "POSITION", "LAG", "LEASE", "SYNC", "WHY NOT"]);
     for member in &view.members {
-        table.add_row(row(member, view));
+        table.add_row(member_row(member, view));
     }
     let estimate = view.estimated_failover_ms().map(|ms| format!("estimated failover time: {:.1} s\n", ms as f64 / 1000.0));
     format!("{}\n{table}\n{}{}{}", headline(view), estimate.unwrap_or_default(), warnings(view), ca_rotation_note(view))
@@ -84,31 +84,31 @@ pub(crate) fn history(view: &ClusterView) -> String {
         let time = i64::try_from(entry.at_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
         let color = if matches!(entry.outcome, Outcome::Failed | Outcome::GivenUp) { Color::Red } else { Color::Reset };
         table.add_row([
-            number(entry.epoch.0.to_string()),
+            number_cell(entry.epoch.0.to_string()),
             Cell::new(time.map_or_else(String::new, |time| time.to_string())),
             Cell::new(name(view, entry.member)),
             Cell::new(entry.former.map_or_else(String::new, |former| name(view, former))),
             Cell::new(variant_name(&entry.reason)),
             Cell::new(variant_name(&entry.outcome)).fg(color),
-            number(milliseconds(entry.until_writable_ms())),
+            number_cell(milliseconds(entry.until_writable_ms())),
             Cell::new(phases(entry)),
-            number(if entry.lost == 0 { "0".to_owned() } else { log_amount(entry.lost, view) }),
+            number_cell(if entry.lost == 0 { "0".to_owned() } else { format_log_amount(entry.lost, view) }),
             Cell::new(&entry.why),
         ]);
     }
     format!("{table}\n")
 }
 
-/// `fence 12.5 ms, promote 21 ms`.
+/// Formats the phase durations as `fence 12.5 ms, promote 21 ms`.
 pub(crate) fn phases(entry: &HistoryEntry) -> String {
-    // After `regentctl stop` nothing was detected. The first phase is the time that the cluster was stopped.
+    // After `regentctl stop` there is no failure to detect, so label the first phase as the time spent stopped.
     let label = |phase: &'static str| if phase == "detect" && entry.is_planned_start() { "stopped" } else { phase };
     let known =
         PHASES.iter().filter_map(|phase| Some(format!("{} {}", label(phase), milliseconds(*entry.phases_ms.get(*phase)?))));
     known.collect::<Vec<_>>().join(", ")
 }
 
-/// `12.5 ms`, `3.2 s`.
+/// Formats a duration as `12.5 ms` or `3.2 s`.
 pub(crate) fn milliseconds(ms: f64) -> String {
     match ms {
         ms if ms >= 1000.0 => format!("{:.1} s", ms / 1000.0),
@@ -171,8 +171,8 @@ pub(crate) fn backups(bases: &[BaseStatus], are_dumps: bool) -> String {
             // Not rounded: without the archive, a backup can be restored only to exactly this time.
             Cell::new(at.map_or_else(String::new, |at| format!("{at:.3}"))),
             Cell::new(&base.member),
-            number(bytes(base.bytes)),
-            number(bytes(base.stored)),
+            number_cell(bytes(base.bytes)),
+            number_cell(bytes(base.stored)),
             Cell::new(if base.verified { "yes" } else { unverified }),
             Cell::new(&base.founding),
         ]);
@@ -182,7 +182,7 @@ pub(crate) fn backups(bases: &[BaseStatus], are_dumps: bool) -> String {
 }
 
 /// The results of the replicas' consistency checks.
-pub(crate) fn verify<'a>(members: impl Iterator<Item = &'a MemberView>) -> String {
+pub(crate) fn consistency_checks<'a>(members: impl Iterator<Item = &'a MemberView>) -> String {
     let mut table = new_table(&["MEMBER", "LAST MATCH", "CURRENT PASS", "REMARKS"]);
     for member in members {
         let Some(verify) = &member.verify else {
@@ -203,7 +203,7 @@ pub(crate) fn verify<'a>(members: impl Iterator<Item = &'a MemberView>) -> Strin
     format!("{table}\n")
 }
 
-fn row(member: &MemberView, view: &ClusterView) -> Vec<Cell> {
+fn member_row(member: &MemberView, view: &ClusterView) -> Vec<Cell> {
     let (role, color) = match (member.role, member.server) {
         (Role::Witness, _) => ("witness".to_owned(), Color::Reset),
         (role, ServerStatus::Running) if role == Role::Primary && view.primary == Some(member.id) => {
@@ -213,8 +213,8 @@ fn row(member: &MemberView, view: &ClusterView) -> Vec<Cell> {
         (role, server) => (format!("{} ({})", role.as_str(), variant_name(&server)), Color::Red),
     };
     let lag = match (member.lag, member.lag_ms) {
-        (Some(lag), Some(ms)) => format!("{}, {}", log_amount(lag, view), milliseconds(ms as f64)),
-        (Some(lag), None) => log_amount(lag, view),
+        (Some(lag), Some(ms)) => format!("{}, {}", format_log_amount(lag, view), milliseconds(ms as f64)),
+        (Some(lag), None) => format_log_amount(lag, view),
         (None, Some(ms)) => milliseconds(ms as f64),
         (None, None) => String::new(),
     };
@@ -227,23 +227,24 @@ fn row(member: &MemberView, view: &ClusterView) -> Vec<Cell> {
     vec![
         Cell::new(&member.name),
         Cell::new(role).fg(color),
-        number(member.epoch.0.to_string()),
+        number_cell(member.epoch.0.to_string()),
         Cell::new(member.position.as_deref().unwrap_or_default()),
-        number(lag),
-        number(member.lease_ms.map(|ms| milliseconds(ms as f64)).unwrap_or_default()),
+        number_cell(lag),
+        number_cell(member.lease_ms.map(|ms| milliseconds(ms as f64)).unwrap_or_default()),
         Cell::new(if member.in_sync_set { "yes" } else { "" }),
         Cell::new(&reason).fg(if reason.is_empty() { Color::Reset } else { Color::Yellow }),
     ]
 }
 
-fn log_amount(amount: u64, view: &ClusterView) -> String {
+/// Formats an amount of WAL in bytes, or of binlog in transactions.
+fn format_log_amount(amount: u64, view: &ClusterView) -> String {
     if view.engine != Some(EngineKind::Postgres) {
         return format!("{amount} txn");
     }
     bytes(amount)
 }
 
-/// `3.2 MB`.
+/// Formats a size as `3.2 MB`.
 pub(crate) fn bytes(amount: u64) -> String {
     const UNITS: [&str; 5] = ["B", "kB", "MB", "GB", "TB"];
     let mut value = amount as f64;
@@ -255,14 +256,14 @@ pub(crate) fn bytes(amount: u64) -> String {
     if unit == 0 { format!("{amount} B") } else { format!("{value:.1} {}", UNITS[unit]) }
 }
 
-fn number(text: String) -> Cell {
+fn number_cell(text: String) -> Cell {
     Cell::new(text).set_alignment(CellAlignment::Right)
 }
 
 /// A table of untrusted text. Control characters become spaces, so that it cannot inject escape sequences.
 pub(crate) fn plain<const N: usize>(header: [&str; N], rows: &[[String; N]]) -> String {
     let mut table = new_table(&header);
-    table.add_rows(rows.iter().map(|row| row.iter().map(|cell| crate::terminal::line(cell))));
+    table.add_rows(rows.iter().map(|row| row.iter().map(|cell| crate::terminal::clean_line(cell))));
     table.trim_fmt()
 }
 

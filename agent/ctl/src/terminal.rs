@@ -6,26 +6,26 @@
 use regent_access::WITHHELD;
 use serde_json::Value;
 
-/// Plans, program output and certificates. A line break in any other field could forge a row.
-const MULTILINE: [&str; 4] = ["message", "error", "said", "database_ca"];
+/// The fields that keep line breaks: plans, program output and certificates. Elsewhere a line break could forge a row.
+const MULTILINE_FIELDS: [&str; 4] = ["message", "error", "said", "database_ca"];
 
 /// Replaces control characters with spaces.
-pub(crate) fn line(text: &str) -> String {
+pub(crate) fn clean_line(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 
 /// Like [`line()`], but keeps line breaks.
-pub(crate) fn lines(text: &str) -> String {
+pub(crate) fn clean_lines(text: &str) -> String {
     text.replace(|c: char| c.is_control() && c != '\n', " ")
 }
 
 pub(crate) fn clean_reply(reply: Value) -> Value {
     fn clean(field: &str, value: Value) -> Value {
         match value {
-            Value::String(text) if MULTILINE.contains(&field) => lines(&text).into(),
-            Value::String(text) => line(&text).into(),
+            Value::String(text) if MULTILINE_FIELDS.contains(&field) => clean_lines(&text).into(),
+            Value::String(text) => clean_line(&text).into(),
             Value::Array(items) => items.into_iter().map(|item| clean(field, item)).collect(),
-            Value::Object(fields) => fields.into_iter().map(|(name, value)| (line(&name), clean(&name, value))).collect(),
+            Value::Object(fields) => fields.into_iter().map(|(name, value)| (clean_line(&name), clean(&name, value))).collect(),
             other => other,
         }
     }
@@ -33,7 +33,7 @@ pub(crate) fn clean_reply(reply: Value) -> Value {
 }
 
 /// Escapes DEL and the C1 controls, which JSON encoders leave alone.
-pub(crate) fn json(encoded: &str) -> String {
+pub(crate) fn escape_json(encoded: &str) -> String {
     let mut escaped = String::with_capacity(encoded.len());
     for c in encoded.chars() {
         match c {
@@ -47,10 +47,10 @@ pub(crate) fn json(encoded: &str) -> String {
 /// Prints a line to stderr.
 #[expect(clippy::print_stderr, reason = "the text is filtered")]
 pub(crate) fn note(text: &str) {
-    eprintln!("{}", lines(text));
+    eprintln!("{}", clean_lines(text));
 }
 
-/// How to see the details, if `output` lacks any.
+/// A hint on how to authenticate, if the agent withheld details from `output`.
 pub(crate) fn details_hint(output: &str) -> Option<&'static str> {
     output.contains(WITHHELD).then_some(
         "hint: details need valid credentials. Use sudo on a member, or pass --cacert with --token-file or with --cert and --key. \

@@ -80,7 +80,7 @@ impl TokenFile {
     /// Adds `new`, or removes the token of `name`. Comments stay.
     fn edit(&self, name: &str, new: Option<&NamedToken>) -> io::Result<()> {
         let path = self.file.canonicalize().or_else(|_| std::path::absolute(&self.file))?;
-        // Two edits at once could bring a revoked token back.
+        // Lock the directory, because two concurrent edits could restore a revoked token.
         let directory = File::open(path.with_file_name("."))?;
         directory.try_lock().map_err(|_| io::Error::other("another command is changing it: try again"))?;
         let text = match fs::read_to_string(&path) {

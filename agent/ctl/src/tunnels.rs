@@ -26,11 +26,11 @@ const ERROR_BYTES_MAX: u64 = 2000;
 
 /// The pods of one cluster.
 pub(crate) struct Tunnels {
-    options: Vec<String>,
+    kubectl_options: Vec<String>,
     pub(crate) cluster: String,
     /// The running pods.
     pub(crate) pods: Vec<String>,
-    open: Mutex<BTreeMap<String, Tunnel>>,
+    open_tunnels: Mutex<BTreeMap<String, Tunnel>>,
     tokens: OnceCell<Vec<String>>,
 }
 
@@ -74,28 +74,34 @@ impl Tunnels {
             )));
         }
         let options = target.options.clone();
-        Ok(Arc::new(Self { options, cluster, pods: names, open: Mutex::default(), tokens: OnceCell::new() }))
+        Ok(Arc::new(Self {
+            kubectl_options: options,
+            cluster,
+            pods: names,
+            open_tunnels: Mutex::default(),
+            tokens: OnceCell::new(),
+        }))
     }
 
     /// The local address that is forwarded to `pod`. Opens the tunnel if needed.
     pub(crate) async fn local_address(&self, pod: &str) -> Result<String, String> {
-        let mut open = self.open.lock().await;
+        let mut open = self.open_tunnels.lock().await;
         if let Some(tunnel) = open.get_mut(pod) {
             if matches!(tunnel.child.try_wait(), Ok(None)) {
                 return Ok(tunnel.address.clone());
             }
-            // The pod was recreated.
+            // `kubectl` exited because the pod was recreated, so open a new tunnel.
             open.remove(pod);
         }
-        let tunnel = Tunnel::open(&self.options, pod).await?;
+        let tunnel = Tunnel::open(&self.kubectl_options, pod).await?;
         let address = tunnel.address.clone();
         open.insert(pod.to_owned(), tunnel);
         Ok(address)
     }
 
     /// Whether a `Database` resource manages the cluster.
-    pub(crate) async fn is_database(&self) -> bool {
-        let (options, name) = (self.options.clone(), self.cluster.clone());
+    pub(crate) async fn has_database_resource(&self) -> bool {
+        let (options, name) = (self.kubectl_options.clone(), self.cluster.clone());
         let found = tokio::task::spawn_blocking(move || kubectl_json(&options, &["get", "databases.regent.dev", &name]));
         found.await.is_ok_and(|found| found.is_ok())
     }
@@ -103,7 +109,7 @@ impl Tunnels {
     /// The API tokens from the cluster's Secret. They are read on demand, so a status read works without access to it.
     pub(crate) async fn tokens(&self) -> Result<&[String], Failure> {
         let read = async {
-            let (options, name) = (self.options.clone(), format!("{}-regent", self.cluster));
+            let (options, name) = (self.kubectl_options.clone(), format!("{}-regent", self.cluster));
             let secret = tokio::task::spawn_blocking(move || kubectl_json(&options, &["get", "secret", &name]));
             let secret = secret.await.map_err(|error| Failure::Usage(error.to_string()))??;
             let text = Secret::from_json(secret)?.get("token")?;
@@ -152,7 +158,7 @@ impl Tunnel {
             std::thread::spawn(move || {
                 let mut lines = BufReader::new(output).lines().map_while(Result::ok);
                 let _receiver_gone = sender.send(lines.next());
-                // `kubectl` prints a line per connection, and would block on a full pipe.
+                // Drain stdout: `kubectl` prints a line per connection, and would block on a full pipe.
                 lines.for_each(drop);
             });
         }

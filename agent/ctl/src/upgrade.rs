@@ -10,7 +10,7 @@ use crate::args::{Output, Upgrade};
 use crate::change::confirm;
 use crate::client::Client;
 use crate::failure::Failure;
-use crate::restore::{follow, message_of, plan_of};
+use crate::restore::{follow_progress, message_of, plan_of};
 
 pub(crate) async fn run(client: &Client, args: &Upgrade, output: Output) -> Result<(), Failure> {
     let view = client.cluster().await?;
@@ -24,7 +24,7 @@ pub(crate) async fn run(client: &Client, args: &Upgrade, output: Output) -> Resu
     let agent = client.for_members(&[&runner.api_address]);
     let to = RestoreAction::Upgrade(if args.rehearse { UpgradeStep::Rehearse } else { UpgradeStep::Begin });
     let request = |dry_run| json!(Restore { dry_run, ..to.clone().into() });
-    let plan = agent.change(Method::POST, "/restore", &request(true)).await?;
+    let plan = agent.send_change(Method::POST, "/restore", &request(true)).await?;
     if args.dry_run {
         return crate::print(output, &plan, || message_of(&plan));
     }
@@ -35,11 +35,11 @@ pub(crate) async fn run(client: &Client, args: &Upgrade, output: Output) -> Resu
         let question = format!("Upgrade {} on {} now? Writes are unavailable meanwhile.", view.name, runner.name);
         confirm(args.yes, &question)?;
     }
-    let reply = agent.change(Method::POST, "/restore", &request(false)).await?;
+    let reply = agent.send_change(Method::POST, "/restore", &request(false)).await?;
     if args.no_wait {
         return crate::print(output, &reply, || message_of(&reply));
     }
-    let status = follow(&agent, output).await?;
+    let status = follow_progress(&agent, output).await?;
     if output == Output::Table && !args.rehearse {
         println!(
             "{} now has {}, and the replicas are being recloned. Run ANALYZE in each database. Check the data, then confirm \

@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 struct ReplicaResult<'a> {
     id: MemberId,
     name: &'a str,
-    /// `None` if its agent does not report it.
+    /// The consistency status. `None` if the replica's agent reports none.
     verify: Option<&'a VerifyView>,
 }
 
@@ -42,7 +42,7 @@ pub(crate) async fn run(
     if now || wait.is_some() {
         let before = view;
         let reply = client
-            .change(Method::POST, "/verify", &json!(requests::Verify { member: only.map(|only| only.to_string()) }))
+            .send_change(Method::POST, "/verify", &json!(requests::Verify { member: only.map(|only| only.to_string()) }))
             .await?;
         for failed in reply["failed"].as_array().into_iter().flatten() {
             terminal::note(&format!("regentctl: {}", failed.as_str().unwrap_or_default()));
@@ -53,7 +53,7 @@ pub(crate) async fn run(
         };
     }
     let results: Vec<ReplicaResult<'_>> = replicas(&view, only).map(ReplicaResult::of).collect();
-    crate::print(output, &results, || tables::verify(replicas(&view, only)))?;
+    crate::print(output, &results, || tables::consistency_checks(replicas(&view, only)))?;
     let mismatched =
         replicas(&view, only).filter(|member| verify_status(member).is_some_and(|verify| !verify.differences.is_empty()));
     let names: Vec<&str> = mismatched.map(|member| member.name.as_str()).collect();
@@ -87,7 +87,7 @@ async fn wait_for_results(
             }
         }
         if Instant::now() >= deadline {
-            return Err(Failure::Unknown(format!(
+            return Err(Failure::OutcomeUnknown(format!(
                 "the check did not finish within {timeout:?} and continues: see 'regentctl verify'"
             )));
         }

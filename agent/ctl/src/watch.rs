@@ -22,7 +22,7 @@ use crate::{tables, terminal};
 /// Reads key presses without line buffering or echo. Restores the terminal when dropped.
 struct Keyboard {
     saved_modes: Option<Termios>,
-    pressed: mpsc::Receiver<u8>,
+    key_presses: mpsc::Receiver<u8>,
 }
 
 /// Runs until the user presses q or Ctrl-C, or stdout is closed.
@@ -49,7 +49,7 @@ pub(crate) async fn watch(client: &Client, interval: Duration, output: Output) -
 async fn wait_for_quit(keys: Option<&mut Keyboard>) {
     let quit = async {
         match keys {
-            Some(keys) => while !matches!(keys.pressed.recv().await, Some(b'q' | b'Q' | 3) | None) {},
+            Some(keys) => while !matches!(keys.key_presses.recv().await, Some(b'q' | b'Q' | 3) | None) {},
             None => std::future::pending().await,
         }
     };
@@ -62,7 +62,7 @@ async fn wait_for_quit(keys: Option<&mut Keyboard>) {
 fn refresh(status: &Result<ClusterView, Failure>, interval: Duration) -> std::io::Result<()> {
     let text = match status {
         Ok(view) => tables::cluster(view),
-        Err(failure) => terminal::lines(&format!("{failure}\n")),
+        Err(failure) => terminal::clean_lines(&format!("{failure}\n")),
     };
     let text = format!("{text}{}", terminal::details_hint(&text).unwrap_or_default());
     let mut out = std::io::stdout().lock();
@@ -74,7 +74,7 @@ fn refresh(status: &Result<ClusterView, Failure>, interval: Duration) -> std::io
 fn print_if_changed(status: &Result<ClusterView, Failure>, last: &mut String, output: Output) -> std::io::Result<()> {
     let text = match status {
         Ok(view) => state_line(view),
-        Err(failure) => terminal::line(&failure.to_string()),
+        Err(failure) => terminal::clean_line(&failure.to_string()),
     };
     if text == *last {
         return Ok(());
@@ -82,7 +82,7 @@ fn print_if_changed(status: &Result<ClusterView, Failure>, last: &mut String, ou
     let mut out = std::io::stdout().lock();
     match (output, status) {
         (Output::Json, Ok(view)) => {
-            writeln!(out, "{}", terminal::json(&with_standard_keys("/cluster", &serde_json::json!(view).to_string())))?
+            writeln!(out, "{}", terminal::escape_json(&with_standard_keys("/cluster", &serde_json::json!(view).to_string())))?
         }
         (Output::Json, Err(_)) => writeln!(out, "{}", serde_json::json!({ "error": text }))?,
         (Output::Table, _) => writeln!(out, "{} {text}", jiff::Timestamp::now())?,
@@ -143,7 +143,7 @@ impl Keyboard {
             // Keep the sender alive, so that a closed stdin does not quit the command.
             std::thread::park();
         });
-        Self { saved_modes, pressed }
+        Self { saved_modes, key_presses: pressed }
     }
 }
 

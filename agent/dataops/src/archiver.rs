@@ -49,16 +49,16 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep_until};
 
-const LOCK_RETRY: Duration = Duration::from_secs(1);
+const LOCK_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Between two attempts to reach an agent that has never answered.
-const AGENT_RETRY: Duration = Duration::from_secs(1);
+const AGENT_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Between two attempts to upload the last commits before a shutdown.
-const TAIL_RETRY: Duration = Duration::from_secs(5);
+const FINAL_UPLOAD_RETRY: Duration = Duration::from_secs(5);
 /// Between two attempts to load an unusable configuration in a pod.
-const CONFIG_RETRY: Duration = Duration::from_secs(15);
+const CONFIG_RETRY_DELAY: Duration = Duration::from_secs(15);
 
 /// How often a replica's archiver polls the primary's backup status.
-const PRIMARY_POLL: Duration = Duration::from_secs(10);
+const PRIMARY_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Assumed age of a position from an older agent, which does not report when it queried its server.
 const MAX_POSITION_AGE: SignedDuration = SignedDuration::from_secs(3);
 
@@ -77,7 +77,7 @@ pub struct Args {
 
 struct Archiver {
     config: Config,
-    data: PathBuf,
+    data_dir: PathBuf,
     backup: Backup,
     /// Modification times of the repository's options file and key file.
     mtimes: Vec<Option<SystemTime>>,
@@ -87,9 +87,9 @@ struct Archiver {
     primary: Option<PrimaryTasks>,
     /// The backup history of the last round. A restore or a fork changes it.
     last_history: Option<String>,
-    /// The agent's last answer. The final upload may come after the agent has exited.
+    /// The agent's last cluster view, kept because the final upload may come after the agent has exited.
     last_view: Option<ClusterView>,
-    source: ConfigSource,
+    config_source: ConfigSource,
     /// When the primary's backup status was last polled.
     polled_at: Option<Instant>,
     backups: BaseBackups,
@@ -115,7 +115,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     let orphaned = || args.beside && rustix::process::getppid() != parent;
     logs::start(args.log_format);
     regent_consensus::tls::install_provider();
-    // One thread, and a few that read files and compress: memory stays the same.
+    // One thread, plus a bounded pool that reads files and compresses, so that memory use stays constant.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(8).build()?;
     LocalSet::new().block_on(&runtime, async {
         let mut signals = StopSignals::listen()?;
@@ -138,7 +138,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
                     tracing::error!("{error:#}");
                     status::record_failure(exchange, &format!("{error:#}")).await;
                     tokio::select! {
-                        () = tokio::time::sleep(CONFIG_RETRY) => {}
+                        () = tokio::time::sleep(CONFIG_RETRY_DELAY) => {}
                         () = signals.recv() => return Ok(()),
                     }
                 }
@@ -168,7 +168,7 @@ async fn lock_archiver(directory: &Path) -> anyhow::Result<fs::File> {
         if !std::mem::replace(&mut warned, true) {
             tracing::warn!(path = %path.display(), "Waiting for another `regent archive` of this member to exit");
         }
-        tokio::time::sleep(LOCK_RETRY).await;
+        tokio::time::sleep(LOCK_RETRY_DELAY).await;
     }
     Ok(file)
 }
@@ -206,7 +206,7 @@ impl Archiver {
         let mtimes = option_mtimes(&backup);
         let store = Repository::open(&backup.settings());
         if let Err(error) = &store {
-            // Otherwise an archiver that cannot start would look like none at all.
+            // Report the failure, or an archiver that cannot start would look as if none were configured.
             status::record_failure(config.exchange(), &error.to_string()).await;
         }
         let store = store?;
@@ -219,10 +219,10 @@ impl Archiver {
             primary: None,
             last_history: None,
             last_view: None,
-            source: source.clone(),
+            config_source: source.clone(),
             polled_at: None,
             config,
-            data,
+            data_dir: data,
             backup,
             mtimes,
             store,
@@ -232,11 +232,11 @@ impl Archiver {
     async fn run(mut self, signals: &mut StopSignals, orphaned: impl Fn() -> bool) -> anyhow::Result<StopCause> {
         tracing::info!(store = self.store.url(), "Archiving the WAL or binlog whenever this member is primary");
         let mut cause = StopCause::Shutdown;
-        let _restores = restores::RestoreWorker::start(&self.source, self.config.exchange());
+        let _restores = restores::RestoreWorker::start(&self.config_source, self.config.exchange());
         let journal = JournalArchive::open(&self.store, &self.config.cluster);
         let journal = tokio::task::spawn_local(crate::journal::keep_archiving(journal, self.config.exchange().to_owned()));
         while !orphaned() {
-            // A running backup or restore has loaded its own copy of the options.
+            // Reload only when idle. A running backup or restore has loaded its own copy of the options.
             if !self.backups.is_busy() && option_mtimes(&self.backup) != self.mtimes {
                 tracing::info!("Reloading the changed repository options");
                 cause = StopCause::Reload;
@@ -247,7 +247,7 @@ impl Archiver {
             let round = async {
                 let result = self.round().await;
                 self.status.check_permissions(&self.config.cluster);
-                self.status.set_log_error(result.err().map(|error| format!("{error:#}")));
+                self.status.set_archiving_error(result.err().map(|error| format!("{error:#}")));
                 self.status.write().await;
                 self.idle_until(next).await;
             };
@@ -266,10 +266,10 @@ impl Archiver {
 
     /// Sleeps until the next round. Retention reports that arrive meanwhile are published at once.
     async fn idle_until(&mut self, next: Instant) {
-        // With a long `interval_s`, neither the first contact with the agent nor a failed final upload may wait for it.
+        // `interval_s` may be long, so wake earlier to retry the first contact with the agent or a failed final upload.
         let (has_tail, has_view) = (self.final_position().is_some(), self.last_view.is_some());
         let is_urgent = has_tail || self.primary.as_ref().is_some_and(PrimaryTasks::suspects_fork);
-        let retry = if has_view { is_urgent.then_some(TAIL_RETRY) } else { Some(AGENT_RETRY) };
+        let retry = if has_view { is_urgent.then_some(FINAL_UPLOAD_RETRY) } else { Some(AGENT_RETRY_DELAY) };
         let next = retry.map_or(next, |pause| next.min(Instant::now() + pause));
         loop {
             let report = async {
@@ -290,7 +290,7 @@ impl Archiver {
     async fn round(&mut self) -> anyhow::Result<()> {
         let polled_at = Timestamp::now();
         let view = self.fetch_view().await;
-        if self.upload_tail().await? {
+        if self.upload_last_commits().await? {
             return Ok(());
         }
         let view = view?;
@@ -312,7 +312,7 @@ impl Archiver {
         let primary = me
             .and_then(|me| primary_position(&view, me, polled_at))
             .map(|(position, at)| self.primary_info(&view, view.epoch, position, at));
-        self.record_unreported(&view).await;
+        self.record_unreported_failures(&view).await;
         if !view.stopped {
             self.backups.tick(&view, me.map(|me| me.id), &mut self.status).await;
         }
@@ -323,7 +323,7 @@ impl Archiver {
             return Ok(());
         };
         if let Some(tasks) = &mut self.primary {
-            self.status.set_host_problem(tasks.host.check(&view).await);
+            self.status.set_host_problem(tasks.backup_host_monitor.check(&view).await);
             if fs::remove_file(self.config.exchange().join(backup_status::RESCAN_FILE)).is_ok() {
                 tasks.rescan();
             }
@@ -339,11 +339,11 @@ impl Archiver {
         Ok(view)
     }
 
-    /// Records the drills, dumps and scrubs that failed before they could do so themselves, or were killed.
-    async fn record_unreported(&mut self, view: &ClusterView) {
+    /// Records the failure of drills, dumps and scrubs that were killed, or failed before they could record it themselves.
+    async fn record_unreported_failures(&mut self, view: &ClusterView) {
         let history = BackupHistory::open(&self.store, &view.name, &self.history_id(view));
         for (task, reason) in [self.backups.dumps.reap(), self.backups.scrubs.reap()].into_iter().flatten() {
-            crate::backup::report::record(&history, task, &self.config, Some(&anyhow::Error::msg(reason))).await;
+            crate::backup::report::record_outcome(&history, task, &self.config, Some(&anyhow::Error::msg(reason))).await;
         }
         let Some(failed) = self.backups.drills.reap() else { return };
         if history.last_drill().await.ok().flatten().is_none_or(|last| last.at_ms < failed.at_ms) {
@@ -354,7 +354,7 @@ impl Archiver {
 
     /// Polls the primary's archive position. A replica retains unarchived WAL or binlog because it may be promoted.
     async fn poll_primary(&mut self, view: &ClusterView) {
-        if self.polled_at.is_some_and(|at| at.elapsed() < PRIMARY_POLL) {
+        if self.polled_at.is_some_and(|at| at.elapsed() < PRIMARY_POLL_INTERVAL) {
             return;
         }
         self.polled_at = Some(Instant::now());
@@ -364,11 +364,11 @@ impl Archiver {
         let (Ok(report), own) = (agent.backups().await, self.history_id(view)) else { return };
         if report.history != own
             && fork::is_fork_of(&report.history, fork::root(&own))
-            && let Err(error) = backup_history::enter(self.config.exchange(), &report.history)
+            && let Err(error) = backup_history::switch_to_fork(self.config.exchange(), &report.history)
         {
             tracing::warn!(%error, "Cannot record the primary's new backup history");
         }
-        self.status.follow(report);
+        self.status.copy_from_primary(report);
     }
 }
 

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use regent_sys::fs;
 
-/// The machine, or a cgroup with a memory limit.
+/// Memory of the machine, or of a cgroup with a memory limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Memory {
     pub(crate) total: u64,
@@ -15,7 +15,7 @@ pub(crate) struct Memory {
 /// Zero if `/proc` cannot be read.
 pub(crate) fn of_machine() -> Memory {
     let text = read(Path::new("/proc/meminfo"));
-    Memory { total: sum(&text, &["MemTotal:"]) >> 10, available: sum(&text, &["MemAvailable:"]) >> 10 }
+    Memory { total: sum_fields(&text, &["MemTotal:"]) >> 10, available: sum_fields(&text, &["MemAvailable:"]) >> 10 }
 }
 
 /// This process's cgroup (v1 or v2) and its ancestors.
@@ -30,14 +30,14 @@ fn cgroups(mount: &Path, membership: &str) -> Vec<Memory> {
         let limits = ["memory.max", "memory.high", "memory.limit_in_bytes"].map(|file| read(&group.join(file)));
         let limit = limits.iter().filter_map(|text| text.trim().parse::<u64>().ok()).min()?;
         let stat = read(&group.join("memory.stat"));
-        let used = sum(&stat, &["anon", "shmem"]).max(sum(&stat, &["total_rss", "total_shmem"]));
+        let used = sum_fields(&stat, &["anon", "shmem"]).max(sum_fields(&stat, &["total_rss", "total_shmem"]));
         Some(Memory { total: limit >> 20, available: limit.saturating_sub(used) >> 20 })
     })
     .collect()
 }
 
 /// Sums the numbers in the lines `name number …` that have one of these names.
-fn sum(text: &str, names: &[&str]) -> u64 {
+fn sum_fields(text: &str, names: &[&str]) -> u64 {
     let named = text.lines().filter_map(|line| line.split_once(' ')).filter(|(name, _)| names.contains(name));
     named.filter_map(|(_, rest)| rest.split_whitespace().next()?.parse::<u64>().ok()).sum()
 }
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_ancestors_limit_counts_and_page_cache_is_available() -> std::io::Result<()> {
+    fn parent_cgroup_limit_applies_and_page_cache_counts_as_available() -> std::io::Result<()> {
         let mount = tempfile::tempdir()?;
         std::fs::create_dir_all(mount.path().join("pod/archiver"))?;
         std::fs::write(mount.path().join("pod/archiver/memory.max"), "max\n")?;

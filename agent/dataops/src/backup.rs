@@ -1,4 +1,4 @@
-//! `regent backup`: takes a base backup of the local server, or on a backup host of a replica's.
+//! `regent backup`: takes a base backup of the local server. On a dedicated backup host, it backs up a replica.
 
 pub(crate) mod base;
 mod copy_limits;
@@ -49,18 +49,19 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     })
 }
 
-/// What a base backup or a dump reads, and where it goes.
+/// The source server and the destination of a base backup or a dump.
 struct Endpoints {
     store: Repository,
     history_id: String,
     history: BackupHistory,
     donor: Donor,
-    me: MemberId,
+    member_id: MemberId,
 }
 
 async fn backup(args: &Args, config: &Config) -> anyhow::Result<()> {
-    let Endpoints { store, history_id, history, donor, me } = endpoints(&args.store.settings(config)?, config).await?;
-    scratch::check_unused(config, scratch::BASE)?;
+    let Endpoints { store, history_id, history, donor, member_id: me } =
+        resolve_endpoints(&args.store.settings(config)?, config).await?;
+    scratch::check_unused(config, scratch::BACKUP_SUFFIX)?;
     let result = base::create(config, me, &donor, &history).await;
     report::save_requests(config.exchange(), &store);
     let current = identity::current_history(config).await.filter(|current| *current != history_id);
@@ -68,7 +69,7 @@ async fn backup(args: &Args, config: &Config) -> anyhow::Result<()> {
         history.delete_base(base).await?;
         anyhow::bail!(Reason::BackupForked.tag(format!("the cluster moved to the backup history {fork} meanwhile: try again")));
     }
-    report::record(&history, Task::Backup, config, result.as_ref().err()).await;
+    report::record_outcome(&history, Task::Backup, config, result.as_ref().err()).await;
     result.map(drop)
 }
 
@@ -76,16 +77,16 @@ async fn backup(args: &Args, config: &Config) -> anyhow::Result<()> {
 pub(crate) async fn dump(source: &ConfigSource) -> anyhow::Result<()> {
     let config = &source.load_for_backups()?;
     let backup = config.backup.as_ref().with_context(|| Reason::ConfigInvalid.tag("a dump needs the `backup` section"))?;
-    let Endpoints { history, donor, me, .. } = endpoints(&backup.settings(), config).await?;
-    scratch::check_unused(config, scratch::BASE)?;
+    let Endpoints { history, donor, member_id: me, .. } = resolve_endpoints(&backup.settings(), config).await?;
+    scratch::check_unused(config, scratch::BACKUP_SUFFIX)?;
     let result = logical::create(config, me, &donor, &history).await;
     if !result.as_ref().is_err_and(anyhow::Error::is::<Cancelled>) {
-        report::record(&history, Task::Dump, config, result.as_ref().err()).await;
+        report::record_outcome(&history, Task::Dump, config, result.as_ref().err()).await;
     }
     result
 }
 
-async fn endpoints(settings: &StoreSettings, config: &Config) -> anyhow::Result<Endpoints> {
+async fn resolve_endpoints(settings: &StoreSettings, config: &Config) -> anyhow::Result<Endpoints> {
     if let Some(reason) = config.base_backup_refusal().filter(|_| config.witness) {
         anyhow::bail!(Reason::WrongMember.tag(reason));
     }
@@ -101,12 +102,12 @@ async fn endpoints(settings: &StoreSettings, config: &Config) -> anyhow::Result<
     let history = BackupHistory::open(&store, &record.cluster, &record.id);
     history.initialize(&record).await?;
     let (donor, me) = if config.witness {
-        remote::donor(&view, config.engine, me)?
+        remote::select_donor(&view, config.engine, me)?
     } else {
         let bytes = free_space::copy_size(&database.data_dir, config.engine).ok();
         (Donor { member: me, host: "127.0.0.1".to_owned(), port: database.port, bytes, keeps_log: true, stream: None }, me)
     };
-    Ok(Endpoints { store, history_id: record.id, history, donor, me })
+    Ok(Endpoints { store, history_id: record.id, history, donor, member_id: me })
 }
 
 fn cluster_id(data: &std::path::Path) -> anyhow::Result<String> {

@@ -1,4 +1,4 @@
-//! Applies the disposal deadline to one cluster's backups, for `regent dispose` and the archiver.
+//! Disposal: deletes one cluster's backups that exceed the maximum age. Used by `regent dispose` and the archiver.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use regent_journal::{Entry, Event};
 use regent_node::clock::unix_ms;
 
 const DAY_MS: u64 = 86_400_000;
-/// A daily run reaches the last backup within this time after its deadline. A larger delay suggests a clock jump.
+/// A daily run deletes the last backup within this time of its expiry. A longer delay suggests a clock jump.
 const MAX_OVERDUE: SignedDuration = SignedDuration::from_hours(48);
 
 // Arguments of `regent dispose`.
@@ -53,10 +53,10 @@ pub(crate) struct DisposalRun<'a> {
     pub(crate) cluster: &'a str,
     pub(crate) histories: &'a [String],
     /// The backup history to which this process archives.
-    pub(crate) archiving: Option<&'a str>,
+    pub(crate) active_history: Option<&'a str>,
     /// Recorded as the member name in the disposal records.
     pub(crate) author: &'a str,
-    pub(crate) after_days: u32,
+    pub(crate) max_age_days: u32,
     pub(crate) dry_run: bool,
     pub(crate) with_dependents: bool,
     pub(crate) trusts_clock: bool,
@@ -70,10 +70,10 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         let run = DisposalRun {
             store,
             cluster: &args.cluster,
-            histories: &Vec::from_iter(select(all, args.cluster_id.as_deref())?),
-            archiving: None,
+            histories: &Vec::from_iter(select_histories(all, args.cluster_id.as_deref())?),
+            active_history: None,
             author: "regent dispose",
-            after_days: args.older_than,
+            max_age_days: args.older_than,
             dry_run: args.dry_run,
             with_dependents: args.with_dependents,
             trusts_clock: args.trust_clock || !store.is_directory(),
@@ -96,22 +96,22 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
 }
 
 impl DisposalRun<'_> {
-    /// Returns the disposals, and whether they leave no backup.
+    /// Returns what was deleted from each backup history, and whether no backup remains.
     pub(crate) async fn apply(&self, now: Timestamp) -> anyhow::Result<(Vec<Disposal>, bool)> {
         // The deadline must have passed on both the local and the repository's clock. Reading the latter requires a write.
         let now = if self.dry_run { now } else { now.min(self.store.clock(self.cluster).await?) };
-        let cutoff = now.checked_sub(SignedDuration::from_hours(24 * i64::from(self.after_days))).unwrap_or(Timestamp::MIN);
+        let cutoff = now.checked_sub(SignedDuration::from_hours(24 * i64::from(self.max_age_days))).unwrap_or(Timestamp::MIN);
         let mut planned = Vec::new();
         for history in self.histories {
             let backups = BackupHistory::open(self.store, self.cluster, history);
-            planned.push(Box::pin(backups.disposable(cutoff, self.archiving == Some(history))).await);
+            planned.push(Box::pin(backups.disposable(cutoff, self.active_history == Some(history))).await);
         }
-        self.check(&planned.iter().flatten().collect::<Vec<_>>(), cutoff, now)?;
+        self.check_safeguards(&planned.iter().flatten().collect::<Vec<_>>(), cutoff, now)?;
         let is_empty = planned.iter().flatten().all(|plan| !plan.leaves_bases && plan.log_since.is_none());
         let (mut disposals, mut failure) = (Vec::new(), None);
         for (history, plan) in self.histories.iter().zip(planned) {
-            // A damaged history must not keep the others beyond the deadline.
-            match async { self.apply_to(history, &plan?, cutoff, now).await }.await {
+            // Continue after an error, so that a damaged history does not keep the other histories' backups past the maximum age.
+            match async { self.apply_to_history(history, &plan?, cutoff, now).await }.await {
                 Ok(disposal) => disposals.extend(disposal),
                 Err(error) => failure = Some(anyhow::Error::from(error).context(format!("backup history {history}"))),
             }
@@ -119,9 +119,9 @@ impl DisposalRun<'_> {
         failure.map_or(Ok((disposals, is_empty)), Err)
     }
 
-    /// Refuses what the operator is unlikely to mean, before anything is deleted.
-    fn check(&self, planned: &[&Disposable], cutoff: Timestamp, now: Timestamp) -> anyhow::Result<()> {
-        let (days, mut reasons) = (self.after_days, Vec::new());
+    /// Refuses, unless a flag allows it, to delete younger incremental backups, or the last backup after a suspected clock jump.
+    fn check_safeguards(&self, planned: &[&Disposable], cutoff: Timestamp, now: Timestamp) -> anyhow::Result<()> {
+        let (days, mut reasons) = (self.max_age_days, Vec::new());
         let dependents: Vec<String> = planned.iter().flat_map(|plan| &plan.dependents).map(ToString::to_string).collect();
         if !dependents.is_empty() && !self.with_dependents {
             reasons.push(format!(
@@ -130,7 +130,7 @@ impl DisposalRun<'_> {
                 dependents.join(", ")
             ));
         }
-        let newest = planned.iter().filter_map(|plan| plan.newest).max().filter(|_| !self.trusts_clock);
+        let newest = planned.iter().filter_map(|plan| plan.newest_backup_time).max().filter(|_| !self.trusts_clock);
         if let Some(newest) = newest.filter(|newest| cutoff.duration_since(*newest) > MAX_OVERDUE) {
             reasons.push(format!(
                 "this would delete the last backup, of {newest:.0}, and a directory cannot confirm this host's clock. If it is \
@@ -141,7 +141,7 @@ impl DisposalRun<'_> {
         Ok(())
     }
 
-    async fn apply_to(
+    async fn apply_to_history(
         &self,
         history: &str,
         plan: &Disposable,
@@ -152,7 +152,7 @@ impl DisposalRun<'_> {
             (BackupHistory::open(self.store, self.cluster, history), DisposalLog::open(self.store, self.cluster));
         let mut disposal = Disposal {
             history: history.to_owned(),
-            after_days: self.after_days,
+            after_days: self.max_age_days,
             bases: plan.bases.iter().map(ToString::to_string).collect(),
             dumps: plan.dumps.iter().map(ToString::to_string).collect(),
             log_objects: plan.log_objects,
@@ -163,27 +163,27 @@ impl DisposalRun<'_> {
         let is_notable = !plan.is_empty() || disposal.overdue_ms.is_some();
         if is_notable && !self.dry_run {
             if !plan.is_empty() {
-                self.record(&log, unix_ms(now), &disposal).await?;
+                self.write_record(&log, unix_ms(now), &disposal).await?;
                 backups.dispose(plan).await?;
             }
             disposal.finished = true;
-            // An overdue log alone is recorded once a day.
+            // If nothing was deleted but expired WAL or binlog remains, record that at most daily.
             if !plan.is_empty() || log.list(unix_ms(now).saturating_sub(DAY_MS) * 1000).await?.is_empty() {
-                self.record(&log, unix_ms(now), &disposal).await?;
+                self.write_record(&log, unix_ms(now), &disposal).await?;
             }
         }
         Ok(is_notable.then_some(disposal))
     }
 
-    async fn record(&self, log: &DisposalLog, at_ms: u64, disposal: &Disposal) -> Result<(), Error> {
+    async fn write_record(&self, log: &DisposalLog, at_ms: u64, disposal: &Disposal) -> Result<(), Error> {
         let seq = log.list(at_ms * 1000).await?.pop().unwrap_or(at_ms * 1000).saturating_add(1);
         let event = Event::Disposal(disposal.clone());
         log.put(seq, &Entry { member: self.author.to_owned(), seq, at_ms, summary: event.summary(), event }).await
     }
 }
 
-/// The backup histories of one cluster, out of all with its name.
-fn select(mut histories: BTreeSet<String>, cluster_id: Option<&str>) -> anyhow::Result<BTreeSet<String>> {
+/// Selects one cluster's backup histories. Several clusters may have used the same name.
+fn select_histories(mut histories: BTreeSet<String>, cluster_id: Option<&str>) -> anyhow::Result<BTreeSet<String>> {
     histories.retain(|history| cluster_id.is_none_or(|id| split_history_id(history).0 == id));
     let ids: BTreeSet<&str> = histories.iter().map(|history| split_history_id(history).0).collect();
     let ids = Vec::from_iter(ids);
@@ -220,16 +220,16 @@ mod tests {
             store,
             cluster: "shop",
             histories: &["id".to_owned()],
-            archiving: None,
+            active_history: None,
             author: "",
-            after_days: 90,
+            max_age_days: 90,
             dry_run: false,
             with_dependents: false,
             trusts_clock: false,
         };
         assert_eq!(run.apply(day(365)).await.unwrap().0[0].bases, bases[..1]);
-        // On a local disk both clocks are the same one.
-        let shorter = DisposalRun { after_days: 30, ..run };
+        // On a local disk the repository's clock is the host's, so it cannot reveal a clock jump.
+        let shorter = DisposalRun { max_age_days: 30, ..run };
         assert!(shorter.apply(day(0)).await.unwrap_err().to_string().contains("--trust-clock"));
         assert_eq!(DisposalRun { trusts_clock: true, ..shorter }.apply(day(0)).await.unwrap().0[0].bases, bases[1..]);
     }
@@ -239,8 +239,8 @@ mod tests {
         let [own, other] = ["4f0c", "91ab"].map(|start| format!("{start}0000-0000-4000-8000-000000000001"));
         let mine = BTreeSet::from([own.clone(), format!("{own}-1")]);
         let all: BTreeSet<String> = mine.iter().cloned().chain([other]).collect();
-        assert_eq!(select(mine.clone(), None).unwrap(), mine);
-        assert_eq!(select(all.clone(), Some(&own)).unwrap(), mine);
-        assert!(select(all.clone(), None).is_err() && select(all, Some("4f0c")).is_err());
+        assert_eq!(select_histories(mine.clone(), None).unwrap(), mine);
+        assert_eq!(select_histories(all.clone(), Some(&own)).unwrap(), mine);
+        assert!(select_histories(all.clone(), None).is_err() && select_histories(all, Some("4f0c")).is_err());
     }
 }

@@ -78,9 +78,9 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
 }
 
 /// The dumps of the selected histories, oldest first.
-async fn dumps(location: &Location, history: Option<&str>) -> anyhow::Result<Vec<BaseStatus>> {
+async fn list_dumps(location: &Location, history: Option<&str>) -> anyhow::Result<Vec<BaseStatus>> {
     let mut all = Vec::new();
-    for history in location.select(history).await? {
+    for history in location.select_histories(history).await? {
         let backups = location.history(&history);
         let overview = backups.dumps().overview(&backups.last_scrub().await?.damage).await?;
         overview.damage.iter().filter(|damage| !damage.harmless).for_each(|damage| eprintln!("WARNING: {damage}"));
@@ -91,7 +91,7 @@ async fn dumps(location: &Location, history: Option<&str>) -> anyhow::Result<Vec
 }
 
 async fn list(location: &LocationArgs, json: bool) -> anyhow::Result<()> {
-    let all = dumps(&location.open().await?, None).await?;
+    let all = list_dumps(&location.open().await?, None).await?;
     if json {
         println!("{:#}", serde_json::json!({ "dumps": all }));
     } else if all.is_empty() {
@@ -109,18 +109,18 @@ async fn export(args: &ExportArgs) -> anyhow::Result<()> {
         Reason::InvalidRequest.tag("a dump is not written to a terminal: add --output FILE, or redirect the output")
     );
     let location = args.location.open().await?;
-    let dump = choose(args, &location).await?;
+    let dump = select_dump(args, &location).await?;
     eprintln!("Exporting {}", summary_line(&dump));
     let (backups, id) = (location.history(&dump.founding), dump.id.parse().map_err(anyhow::Error::msg)?);
     match output {
-        Some(file) => to_file(&backups, &id, file).await,
-        None => write(&backups, &id, std::io::stdout().as_fd().try_clone_to_owned()?.into()).await,
+        Some(file) => export_to_file(&backups, &id, file).await,
+        None => write_dump(&backups, &id, std::io::stdout().as_fd().try_clone_to_owned()?.into()).await,
     }
 }
 
-async fn choose(args: &ExportArgs, location: &Location) -> anyhow::Result<BaseStatus> {
+async fn select_dump(args: &ExportArgs, location: &Location) -> anyhow::Result<BaseStatus> {
     let refusal = |reason: &str| Reason::InvalidRequest.tag(format!("{reason}: see `regent dump list`"));
-    let mut all = dumps(location, args.backup_history.as_deref()).await?;
+    let mut all = list_dumps(location, args.backup_history.as_deref()).await?;
     if let Some(id) = &args.dump {
         return all
             .into_iter()
@@ -128,9 +128,13 @@ async fn choose(args: &ExportArgs, location: &Location) -> anyhow::Result<BaseSt
             .with_context(|| refusal(&format!("there is no dump {id}")));
     }
     if let Some(newest) = all.last().filter(|_| args.backup_history.is_none()) {
-        let current =
-            forks::surviving(&location.store, &location.cluster, location.own.as_ref().unwrap_or(&newest.founding)).await?;
-        let is_unique = location.own.is_some() || all.iter().all(|dump| dump.founding == current);
+        let current = forks::surviving_fork(
+            &location.store,
+            &location.cluster,
+            location.own_history_id.as_ref().unwrap_or(&newest.founding),
+        )
+        .await?;
+        let is_unique = location.own_history_id.is_some() || all.iter().all(|dump| dump.founding == current);
         all.retain(|dump| dump.founding == current);
         ensure!(is_unique && !all.is_empty(), refusal("there are dumps in other backup histories, so select one with --dump"));
     }
@@ -140,24 +144,24 @@ async fn choose(args: &ExportArgs, location: &Location) -> anyhow::Result<BaseSt
     all.pop().with_context(|| refusal("there is no usable dump"))
 }
 
-/// The file gets its name when it is complete, and only its owner can read it.
-async fn to_file(backups: &BackupHistory, id: &BaseId, file: &Path) -> anyhow::Result<()> {
+/// Writes a temporary file that only its owner can read, and renames it to `file` when it is complete.
+async fn export_to_file(backups: &BackupHistory, id: &BaseId, file: &Path) -> anyhow::Result<()> {
     ensure!(!file.exists(), Reason::InvalidRequest.tag(format!("{} already exists: choose another file", file.display())));
     let (path, context) = (std::path::absolute(file)?, || format!("cannot write {}", file.display()));
     let (parent, name) = path.parent().zip(path.file_name()).with_context(context)?;
     let directory = regent_sys::fs::pin(parent).with_context(context)?;
     let partial = tempfile::NamedTempFile::new_in(&directory).with_context(context)?;
-    write(backups, id, partial.as_file().try_clone()?).await?;
+    write_dump(backups, id, partial.as_file().try_clone()?).await?;
     partial.as_file().sync_all().with_context(context)?;
     let target = partial.path().with_file_name(name);
     partial.persist_noclobber(target).map_err(|failed| failed.error).with_context(context)?;
     Ok(())
 }
 
-async fn write(backups: &BackupHistory, id: &BaseId, output: std::fs::File) -> anyhow::Result<()> {
+async fn write_dump(backups: &BackupHistory, id: &BaseId, output: std::fs::File) -> anyhow::Result<()> {
     let report = ProgressReport::new("exporting the dump");
     let exported = backups.dumps().export(id, tokio::fs::File::from_std(output), &|progress| report.update(progress)).await;
-    if let Some(damage) = exported.as_ref().err().and_then(Damage::of) {
+    if let Some(damage) = exported.as_ref().err().and_then(Damage::from_error) {
         let _needs_write_access = backups.record_damage(&damage).await;
         return exported.with_context(|| format!("cannot export {id} (--dump selects another)"));
     }

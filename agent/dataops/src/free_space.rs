@@ -1,4 +1,4 @@
-//! Checks free disk space for a copy on a running member. Its database and agent keep writing, and have priority.
+//! Checks free disk space for a copy of the data on a running member, whose server and agent must not run out of space.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ pub(crate) fn copy_size(data: &Path, engine: EngineKind) -> anyhow::Result<u64> 
     };
     let mut log = 0;
     for entry in fs::read_dir(data).with_context(|| format!("cannot read {}", data.display()))?.flatten() {
-        // The server may delete old logs meanwhile.
+        // Ignore metadata errors, because the server may delete old logs meanwhile.
         let meta = entry.metadata().ok().filter(|_| entry.file_name().to_str().is_some_and(is_log));
         log += match meta {
             Some(meta) if meta.is_dir() => used_bytes(&entry.path())?,
@@ -47,13 +47,13 @@ impl SpaceBudget {
         let dir = nearest_directory(copy).to_owned();
         let device = |path: &Path| fs::metadata(path).ok().map(|meta| meta.dev());
         let is_shared = live_dirs.iter().any(|own| device(own) == device(&dir));
-        let (_, size) = measure(&dir)?;
+        let (_, size) = volume_space(&dir)?;
         Ok(Self { reserve: if is_shared { (size / 20).clamp(RESERVE_RANGE[0], RESERVE_RANGE[1]) } else { 0 }, dir })
     }
 
     /// Fails unless `bytes` and the reserve are free.
     pub(crate) fn require(&self, bytes: u64) -> anyhow::Result<()> {
-        let (free, needed) = (measure(&self.dir)?.0, bytes.saturating_add(self.reserve));
+        let (free, needed) = (volume_space(&self.dir)?.0, bytes.saturating_add(self.reserve));
         let note = if self.reserve > 0 {
             format!(", {} of them reserved for the running member", self.reserve >> 20)
         } else {
@@ -68,8 +68,8 @@ impl SpaceBudget {
     }
 
     /// The usable space that remains after a copy of `bytes`.
-    pub(crate) fn spare(&self, bytes: u64) -> u64 {
-        measure(&self.dir).map_or(0, |(free, _)| free.saturating_sub(bytes).saturating_sub(self.reserve))
+    pub(crate) fn remaining_after(&self, bytes: u64) -> u64 {
+        volume_space(&self.dir).map_or(0, |(free, _)| free.saturating_sub(bytes).saturating_sub(self.reserve))
     }
 
     /// Runs `work`, and cancels it if it eats into the member's reserve.
@@ -85,8 +85,8 @@ impl SpaceBudget {
     async fn wait_until_low(&self) -> anyhow::Error {
         loop {
             sleep(POLL_INTERVAL).await;
-            // Only half: the initial check required the full reserve.
-            if let Ok((free, _)) = measure(&self.dir)
+            // Abort only below half the reserve. The check before the copy required all of it.
+            if let Ok((free, _)) = volume_space(&self.dir)
                 && free < self.reserve / 2
             {
                 let (dir, free) = (self.dir.display(), free >> 20);
@@ -104,8 +104,8 @@ fn nearest_directory(path: &Path) -> &Path {
 }
 
 /// Free and total bytes of a directory's volume.
-fn measure(dir: &Path) -> anyhow::Result<(u64, u64)> {
-    // The directory may be a leftover of an interrupted run that has been removed since.
+fn volume_space(dir: &Path) -> anyhow::Result<(u64, u64)> {
+    // Fall back to an ancestor: the directory may be a leftover of an interrupted run that has been removed since.
     let dir = nearest_directory(dir);
     let meta = rustix::fs::statvfs(dir).with_context(|| format!("cannot measure {}", dir.display()))?;
     Ok((meta.f_bavail.saturating_mul(meta.f_frsize), meta.f_blocks.saturating_mul(meta.f_frsize)))

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::command::StoreArgs;
 
-const INTERVAL: Duration = Duration::from_secs(15);
+const UPLOAD_INTERVAL: Duration = Duration::from_secs(15);
 const DAY: Duration = Duration::from_secs(86_400);
 /// Long enough for a yearly audit.
 const RETENTION_DAYS: u32 = 400;
@@ -61,13 +61,13 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     })
 }
 
-/// Uploads the agent's pending entries in `exchange`, and applies the retention once a day.
+/// Uploads the entries that the agent queues in the shared directory `exchange`, and applies the retention once a day.
 pub(crate) async fn keep_archiving(archive: JournalArchive, exchange: PathBuf) -> Infallible {
     // Age follows the monotonic clock, so a forward jump of the wall clock deletes nothing.
     let (started_at, started) = (Duration::from_millis(clock::wall_ms()), Instant::now());
     let (mut expired, mut was_failing) = (started, false);
     loop {
-        sleep(INTERVAL).await;
+        sleep(UPLOAD_INTERVAL).await;
         let mut result = upload(&archive, &exchange).await;
         if result.is_ok() && expired.elapsed() > DAY {
             expired = Instant::now();

@@ -16,7 +16,7 @@ pub(crate) struct BinaryDirs {
 }
 
 impl BinaryDirs {
-    /// Checks that both exist and that `new` is a newer major version. `new` is a path inside the server's root.
+    /// Checks that both versions' binaries exist and that `new` is a newer major version. `new` is a path inside the server's root.
     pub(crate) fn find(config: &Config, new: &Path) -> anyhow::Result<Self> {
         let supervisor = config
             .supervisor
@@ -32,7 +32,7 @@ impl BinaryDirs {
         Ok(Self::check(supervisor, old, new)?.0)
     }
 
-    /// For a pod with old binaries copied from an older image and new ones in its own. Also returns both major versions.
+    /// Finds the binaries in a pod: the old version's were copied from an older image. Also returns both major versions.
     ///
     /// # Errors
     /// The old binaries are missing or cannot run here, or the data directory is not of their version.
@@ -62,7 +62,7 @@ impl BinaryDirs {
     }
 
     fn check(supervisor: &Supervisor, old: &Path, new: &Path) -> anyhow::Result<(Self, [u32; 2])> {
-        let (from, to) = (version(supervisor, old)?.0, version(supervisor, new)?.0);
+        let (from, to) = (binary_version(supervisor, old)?.0, binary_version(supervisor, new)?.0);
         ensure!(
             to > from,
             Reason::VersionMismatch.tag(format!("{} has PostgreSQL {to}, and the data directory is from {from}", new.display()))
@@ -78,15 +78,16 @@ impl BinaryDirs {
     }
 }
 
-/// Checks that binaries exist for the `retained` data directory, if its major version differs from that of `data`.
-pub(crate) fn check_can_serve(config: &Config, retained: &Path, data: &Path) -> anyhow::Result<()> {
+/// Checks that binaries exist for the data directory `retained` for rollback, if its major version differs from that of `data`.
+pub(crate) fn check_rollback_binaries(config: &Config, retained: &Path, data: &Path) -> anyhow::Result<()> {
     let major_of = |dir: &Path| fs::read_to_string(dir.join("PG_VERSION")).map(|text| text.trim().to_owned()).ok();
     let Some((supervisor, version)) = config.supervisor.as_ref().zip(major_of(retained)) else { return Ok(()) };
     if major_of(data).as_ref() == Some(&version) {
         return Ok(());
     }
     ensure!(
-        has_old_binaries(config, &version) || self::version(supervisor, &configured_dir(supervisor)?)?.0.to_string() == version,
+        has_old_binaries(config, &version)
+            || self::binary_version(supervisor, &configured_dir(supervisor)?)?.0.to_string() == version,
         Reason::VersionMismatch.tag(format!(
             "the retained data are from PostgreSQL {version}, whose binaries this pod lacks: use that image, or add it to a \
              newer one with the annotation regent.dev/older-image"
@@ -111,7 +112,7 @@ fn configured_dir(supervisor: &Supervisor) -> anyhow::Result<PathBuf> {
     }
 }
 
-fn version(supervisor: &Supervisor, dir: &Path) -> anyhow::Result<Version> {
+fn binary_version(supervisor: &Supervisor, dir: &Path) -> anyhow::Result<Version> {
     let binary = dir.join("postgres");
     let mut command = crate::server_user::server_binary(supervisor, &binary)?;
     let output = command.arg("--version").output().with_context(|| format!("cannot run {}", binary.display()))?;

@@ -8,24 +8,24 @@ use regent_archive::Progress;
 use regent_core::Position;
 
 /// Minimum time between two lines: on a terminal, and otherwise.
-const INTERVALS: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(10)];
+const PRINT_INTERVALS: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(10)];
 
 /// Reports the progress of one step.
 pub(crate) struct ProgressReport {
     step: &'static str,
     started: Instant,
     is_terminal: bool,
-    last: Mutex<Option<Instant>>,
+    last_printed: Mutex<Option<Instant>>,
 }
 
 impl ProgressReport {
     pub(crate) fn new(step: &'static str) -> Self {
-        Self { step, started: Instant::now(), is_terminal: std::io::stderr().is_terminal(), last: Mutex::default() }
+        Self { step, started: Instant::now(), is_terminal: std::io::stderr().is_terminal(), last_printed: Mutex::default() }
     }
 
     /// Reports progress in bytes. Rate-limited.
     pub(crate) fn update(&self, progress: Progress) {
-        self.print_throttled(|elapsed| line(self.step, progress, elapsed));
+        self.print_throttled(|elapsed| format_line(self.step, progress, elapsed));
     }
 
     /// Reports progress in the unit of `position`: bytes of WAL, or transactions.
@@ -40,8 +40,8 @@ impl ProgressReport {
     }
 
     fn print_throttled(&self, line: impl FnOnce(Duration) -> String) {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        let pause = INTERVALS[usize::from(!self.is_terminal)];
+        let mut last = self.last_printed.lock().unwrap_or_else(PoisonError::into_inner);
+        let pause = PRINT_INTERVALS[usize::from(!self.is_terminal)];
         if last.unwrap_or(self.started).elapsed() < pause {
             return;
         }
@@ -66,7 +66,7 @@ fn rate_and_eta(Progress { done, total }: Progress, elapsed: Duration) -> (f64, 
     (rate, left)
 }
 
-fn line(step: &str, progress: Progress, elapsed: Duration) -> String {
+fn format_line(step: &str, progress: Progress, elapsed: Duration) -> String {
     let (rate, left) = rate_and_eta(progress, elapsed);
     format!("{step}: {} of {} MiB, {:.0} MiB/s{left}", progress.done >> 20, progress.total >> 20, rate / f64::from(1 << 20))
 }
@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn remaining_time_is_estimated_from_the_rate() {
         let half = Progress { done: 50 << 20, total: 100 << 20 };
-        assert_eq!(line("copy", half, Duration::from_secs(5)), "copy: 50 of 100 MiB, 10 MiB/s, about 5 s left");
-        assert_eq!(line("copy", Progress { done: 0, total: 1 << 20 }, Duration::ZERO), "copy: 0 of 1 MiB, 0 MiB/s");
+        assert_eq!(format_line("copy", half, Duration::from_secs(5)), "copy: 50 of 100 MiB, 10 MiB/s, about 5 s left");
+        assert_eq!(format_line("copy", Progress { done: 0, total: 1 << 20 }, Duration::ZERO), "copy: 0 of 1 MiB, 0 MiB/s");
     }
 }

@@ -24,7 +24,7 @@ use anyhow::{Context as _, bail, ensure};
 pub(crate) use drill::record_failure;
 pub(crate) use online::{check_preconditions, discard, has_retained_data, ready_dir};
 use partial::{OnlyArgs, PartialRequest};
-use plan::{Request, RestorePlan};
+use plan::{RestorePlan, SearchRequest};
 use regent_archive::layout::split_history_id;
 use regent_archive::{BaseId, RecoveryTarget, Repository};
 use regent_core::backup::UpgradeStep;
@@ -160,8 +160,9 @@ async fn restore(args: &Args) -> anyhow::Result<()> {
         !(config.witness && args.in_place),
         Reason::WrongMember.tag("a witness has no database: restore on a database member, then run --follow here")
     );
-    let only = args.only.read(&config, args.hold_events)?;
-    let mut request = Request { only_verified: args.verified, backup: args.backup.clone(), ..Request::of(recovery_target) };
+    let only = args.only.to_request(&config, args.hold_events)?;
+    let mut request =
+        SearchRequest { only_verified: args.verified, backup: args.backup.clone(), ..SearchRequest::of(recovery_target) };
     if args.wish.drill {
         let drilled = Box::pin(run_drill(args, &config, me, &request)).await;
         return drilled.inspect_err(|error| crate::backup::report::save_failure(config.exchange(), error));
@@ -177,10 +178,10 @@ async fn restore(args: &Args) -> anyhow::Result<()> {
     }
 }
 
-async fn run_drill(args: &Args, config: &Config, me: MemberId, request: &Request) -> anyhow::Result<()> {
+async fn run_drill(args: &Args, config: &Config, me: MemberId, request: &SearchRequest) -> anyhow::Result<()> {
     let plan = plan_restore(args, config, request).await;
     if let Err(error) = &plan {
-        drill::record_refusal(&config.member.name, error).await;
+        drill::record_unrestorable(&config.member.name, error).await;
     }
     println!("{}", drill::run(config, me, &plan?).await?);
     Ok(())
@@ -208,13 +209,13 @@ async fn execute(
     }
     let target = target::check(config, plan, args).await;
     if args.dry_run {
-        let checked = target.and_then(|_| target::check_binary(config, &plan.base.manifest.server_version));
+        let checked = target.and_then(|_| target::check_binary_version(config, &plan.base.manifest.server_version));
         checked.and(plan.check_last_failure().await).context("this was a dry run, and the restore would fail")?;
         println!("Nothing was changed: this was a dry run.");
         return Ok(());
     }
     let replaced = history::local_cluster_id(config).filter(|_| args.in_place).map(|cluster_id| (cluster_id, true));
-    let position = target?.restore(config, me, plan, &app_password(config, me)?).await?.report();
+    let position = target?.restore(config, me, plan, &app_password(config, me)?).await?.print_notes();
     let (predecessor, is_replaced) = replaced.unwrap_or_else(|| (split_history_id(&plan.record.id).0.to_owned(), false));
     let data = &config.database.as_ref().context("a witness has no database")?.data_dir;
     if let Err(error) = crate::repository::related::write_predecessor(data, predecessor, is_replaced) {
@@ -230,11 +231,11 @@ async fn execute(
 }
 
 /// Finds the backup for a recovery target, and prints it.
-async fn plan_restore(args: &Args, config: &Config, request: &Request) -> anyhow::Result<RestorePlan> {
+async fn plan_restore(args: &Args, config: &Config, request: &SearchRequest) -> anyhow::Result<RestorePlan> {
     let limits = if args.wish.drill { config.backup_limits() } else { config.restore_limits() };
     let store = Repository::open(&args.store.settings(config)?)?.with_limits(limits);
     let cluster = args.from.as_deref().unwrap_or(&config.cluster);
-    // A drill tests what this member writes, also while a fork is open.
+    // A drill tests the backup history that this member writes to, even if that history has an unresolved fork.
     let own = if args.wish.drill && args.from.is_none() { current_history(config).await } else { None };
     let selector = history::selector(config, args.from.as_deref(), args.founding.as_deref().or(own.as_deref())).await;
     let mut plan = RestorePlan::create(&store, cluster, &selector, request).await?;
@@ -266,14 +267,14 @@ impl TargetArgs {
     }
 }
 
-// A major upgrade retains the previous data in the same way.
+// A major upgrade also uses these, because it keeps the previous data for rollback as an in-place restore does.
 pub(crate) use rollback::{BEFORE_SUFFIX, RollbackData, check_all_stopped, check_stopped};
 
 /// `--follow`: sets this member's data aside, so that it clones the new database.
 ///
 /// # Errors
 /// Regent runs on this member, or rollback data already exists.
-pub(crate) async fn follow(config: &Config) -> anyhow::Result<()> {
+pub(crate) async fn set_aside_data(config: &Config) -> anyhow::Result<()> {
     rollback::run(config, config.configured_id().unwrap_or(MemberId(1)), &TargetArgs { follow: true, ..TargetArgs::default() })
         .await
 }

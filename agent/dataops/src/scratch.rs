@@ -20,18 +20,16 @@ use crate::free_space::SpaceBudget;
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Suffix for a base backup or dump.
-pub(crate) const BASE: &str = ".base";
-/// Suffix for a partial restore (`--only`).
-pub(crate) const ONLY: &str = ".only";
-/// Suffix for a restore drill.
-pub(crate) const DRILL: &str = ".drill";
+/// For a base backup or a dump.
+pub(crate) const BACKUP_SUFFIX: &str = ".base";
+pub(crate) const PARTIAL_RESTORE_SUFFIX: &str = ".only";
+pub(crate) const DRILL_SUFFIX: &str = ".drill";
 /// A scratch directory itself, and the siblings that servers and copy jobs create.
 const SIBLING_SUFFIXES: [&str; 8] = ["", ".new", ".old", ".scratch", ".log", ".tmp", ".swap", ".unfinished"];
 /// Held by the supervisor that works on a copy.
-const LOCK: &str = ".supervisor.lock";
-/// A partial restore starts several servers in turn, and holds no supervisor lock in between.
-const LOCK_GAP: Duration = Duration::from_secs(2);
+const LOCK_SUFFIX: &str = ".supervisor.lock";
+/// A copy counts as abandoned only if it is still unlocked after this time: a partial restore holds no lock between its servers.
+const LOCK_RECHECK_DELAY: Duration = Duration::from_secs(2);
 
 /// The scratch directory with this suffix, and the space budget of its volume.
 ///
@@ -51,7 +49,7 @@ pub(crate) fn locate(config: &Config, suffix: &str) -> anyhow::Result<(PathBuf, 
                 Reason::ConfigInvalid
                     .tag(format!("backup.scratch: there is no directory {}: create or mount it first", dir.display()))
             );
-            // Members on one machine may share the directory, and their names may contain any character.
+            // Name the copy after the member, because members may share the directory. Replace slashes, which names may contain.
             dir.join(format!("{}-{}", config.cluster, config.member.name).replace('/', "-") + suffix)
         }
     };
@@ -69,7 +67,7 @@ pub(crate) async fn clear(server: &TemporaryServer, scratch: &Path) -> anyhow::R
         scratch.display()
     );
     for job in [Job::RemoveNew, Job::RemoveScratch] {
-        server.host().ask(Rpc::Run(job), REMOVE_TIMEOUT).await?;
+        server.host().call_supervisor(Rpc::Run(job), REMOVE_TIMEOUT).await?;
     }
     let data = scratch.to_owned();
     tokio::task::spawn_blocking(move || remove_all(&data)).await?.context("cannot remove an earlier copy")
@@ -79,7 +77,7 @@ pub(crate) async fn clear(server: &TemporaryServer, scratch: &Path) -> anyhow::R
 pub(crate) async fn remove(server: TemporaryServer, scratch: &Path, data: &Path) -> anyhow::Result<()> {
     // No clean shutdown is needed, because the copy is discarded.
     for request in [Rpc::CancelJob, Rpc::Kill] {
-        let _ended = server.host().ask(request, REQUEST_TIMEOUT).await;
+        let _ended = server.host().call_supervisor(request, REQUEST_TIMEOUT).await;
     }
     clear(&server, scratch).await?;
     server.close().await?;
@@ -89,8 +87,8 @@ pub(crate) async fn remove(server: TemporaryServer, scratch: &Path, data: &Path)
 
 /// Removes the files that temporary servers leave next to `scratch`, and that tools leave next to `data`.
 pub(crate) fn remove_siblings(scratch: &Path, data: &Path) {
-    let siblings = [".tmp", ".swap", ".unfinished", LOCK].map(|suffix| with_suffix(scratch, suffix));
-    let others = [".from", ".into"].map(|suffix| with_suffix(&with_suffix(data, suffix), LOCK));
+    let siblings = [".tmp", ".swap", ".unfinished", LOCK_SUFFIX].map(|suffix| with_suffix(scratch, suffix));
+    let others = [".from", ".into"].map(|suffix| with_suffix(&with_suffix(data, suffix), LOCK_SUFFIX));
     for path in siblings.into_iter().chain(others) {
         if let Err(error) = remove_all(&path) {
             tracing::warn!(%error, path = %path.display(), "Cannot remove a temporary backup file; it remains until the next backup");
@@ -98,12 +96,12 @@ pub(crate) fn remove_siblings(scratch: &Path, data: &Path) {
     }
 }
 
-/// Removes the copies of killed runs, but not of active ones. Each may be as large as the database, and this member may never run
-/// another backup. Blocks.
+/// Removes the copies that killed runs left. Each may be as large as the database, and no later backup may come to remove it.
+/// Blocking I/O.
 pub(crate) fn clear_leftovers(config: &Config) {
     let Some(database) = &config.database else { return };
-    for suffix in [BASE, ONLY, DRILL] {
-        // `backup.scratch` may have been set since the run.
+    for suffix in [BACKUP_SUFFIX, PARTIAL_RESTORE_SUFFIX, DRILL_SUFFIX] {
+        // Check the default location too, because `backup.scratch` may have been set after the killed run.
         let default = with_suffix(&database.data_dir, suffix);
         let configured = locate(config, suffix).ok().map(|(path, _)| path).filter(|path| *path != default);
         for scratch in configured.into_iter().chain([default]) {
@@ -122,52 +120,52 @@ fn clear_leftover(scratch: &Path) -> anyhow::Result<()> {
     if !all.iter().any(|path| path.symlink_metadata().is_ok()) {
         return Ok(());
     }
-    let path = with_suffix(scratch, LOCK);
-    if lock(&path)?.is_none() {
+    let path = with_suffix(scratch, LOCK_SUFFIX);
+    if try_lock(&path)?.is_none() {
         return Ok(());
     }
-    thread::sleep(LOCK_GAP);
-    let Some(_lock) = lock(&path)? else { return Ok(()) };
+    thread::sleep(LOCK_RECHECK_DELAY);
+    let Some(_lock) = try_lock(&path)? else { return Ok(()) };
     tracing::info!(path = %scratch.display(), "Removing the temporary files of an interrupted backup");
     all.iter().try_for_each(|path| remove_all(path).with_context(|| format!("cannot remove {}", path.display())))
 }
 
-/// Fails while another run uses this copy. That is not recorded as a backup failure.
+/// Fails while another backup or dump uses this scratch directory. This error is not recorded as a backup failure.
 pub(crate) fn check_unused(config: &Config, suffix: &str) -> anyhow::Result<()> {
-    let file = locate(config, suffix).ok().and_then(|(copy, _)| fs::open(with_suffix(&copy, LOCK)).ok());
+    let file = locate(config, suffix).ok().and_then(|(copy, _)| fs::open(with_suffix(&copy, LOCK_SUFFIX)).ok());
     let is_used = file.is_some_and(|file| flock(&file, FlockOperation::NonBlockingLockShared).is_err());
     ensure!(!is_used, Reason::OperationPending.tag("a base backup or a dump is running on this member: wait for it to finish"));
     Ok(())
 }
 
-/// An exclusive lock for one kind of task on this member. It covers the gaps between the locks of the task's servers.
-pub(crate) struct Claim {
+/// An exclusive lock for one kind of task on this member. Unlike a supervisor's lock, it is also held between the task's servers.
+pub(crate) struct TaskLock {
     path: PathBuf,
     _lock: File,
 }
 
-impl Claim {
-    pub(crate) fn take(config: &Config, suffix: &str) -> anyhow::Result<Option<Self>> {
+impl TaskLock {
+    pub(crate) fn acquire(config: &Config, suffix: &str) -> anyhow::Result<Option<Self>> {
         let path = with_suffix(&locate(config, suffix)?.0, ".lock");
-        // On a new machine the supervisor creates that directory, for the server's user.
+        // Skip the lock if the parent directory is missing: on a new machine the supervisor must create it, for the server's user.
         if !path.with_file_name("").exists() {
             return Ok(None);
         }
-        let lock = lock(&path)?.with_context(|| {
+        let lock = try_lock(&path)?.with_context(|| {
             format!("another `regent restore --{}` is running on this member: wait for it to finish", &suffix[1..])
         })?;
         Ok(Some(Self { path, _lock: lock }))
     }
 }
 
-impl Drop for Claim {
+impl Drop for TaskLock {
     fn drop(&mut self) {
         let _removed = fs::remove_file(&self.path);
     }
 }
 
 /// Returns `None` if another process holds the lock.
-fn lock(path: &Path) -> anyhow::Result<Option<File>> {
+fn try_lock(path: &Path) -> anyhow::Result<Option<File>> {
     let mut options = OpenOptions::new();
     // NOFOLLOW keeps a user who can write to this directory from redirecting the open.
     options.write(true).create(true).truncate(false).mode(0o600).custom_flags(OFlags::NOFOLLOW.bits().cast_signed());
@@ -200,7 +198,7 @@ mod tests {
             fs::create_dir(path).expect("made");
             fs::write(path.join("table"), "rows").expect("written");
         }
-        let held_lock = File::create(with_suffix(&base, LOCK)).expect("a lock");
+        let held_lock = File::create(with_suffix(&base, LOCK_SUFFIX)).expect("a lock");
         flock(&held_lock, FlockOperation::LockExclusive).expect("locked");
         clear_leftover(&base).expect("left alone");
         assert!(with_suffix(&base, ".new").exists());

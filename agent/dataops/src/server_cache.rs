@@ -6,7 +6,7 @@ use regent_node::config::Config;
 
 use crate::available_memory::{self, Memory};
 
-/// Parameters that give a server memory for its clients. A temporary server has no clients.
+/// Memory parameters sized for client load. They are removed for a temporary server, which has no clients.
 const MEMORY_PARAMETERS: [&str; 13] = [
     "aria_pagecache_buffer_size",
     "huge_pages",
@@ -22,14 +22,14 @@ const MEMORY_PARAMETERS: [&str; 13] = [
     "shared_buffers",
     "wal_buffers",
 ];
-const SMALL_MB: u64 = 64;
+const SMALL_CACHE_MB: u64 = 64;
 /// What a temporary server and this process need besides the cache.
 const OVERHEAD_MB: u64 = 480;
 
 /// The inputs for sizing the cache of a WAL or binlog replay.
-pub(crate) struct Replay {
+pub(crate) struct ReplaySizing {
     /// A live server may be running on this machine.
-    pub(crate) is_beside_server: bool,
+    pub(crate) has_live_server: bool,
     /// Size of the data and the log. A larger cache would not help.
     pub(crate) bytes: u64,
     /// Disk space that remains after the download.
@@ -38,7 +38,7 @@ pub(crate) struct Replay {
 
 /// The configuration for a server that reads everything once.
 pub(crate) fn with_small_cache(config: &Config) -> Config {
-    with_cache(config, config.database.as_ref().map_or(SMALL_MB, |database| database.cache_mb.min(SMALL_MB)))
+    with_cache(config, config.database.as_ref().map_or(SMALL_CACHE_MB, |database| database.cache_mb.min(SMALL_CACHE_MB)))
 }
 
 fn with_cache(config: &Config, cache_mb: u64) -> Config {
@@ -50,18 +50,18 @@ fn with_cache(config: &Config, cache_mb: u64) -> Config {
     config
 }
 
-impl Replay {
+impl ReplaySizing {
     /// The configuration for the server that replays.
     pub(crate) fn configure(&self, config: &Config) -> Config {
-        self.at_least(config, 0)
+        self.configure_with_minimum(config, 0)
     }
 
-    /// The same for a replay that runs instead of the member's own server, so at least that server's cache fits.
-    pub(crate) fn configure_own(&self, config: &Config) -> Config {
-        self.at_least(config, live_cache_mb(config, 0))
+    /// Like [`Self::configure`], for a replay while the member's server is stopped. Uses at least that server's cache size.
+    pub(crate) fn configure_offline(&self, config: &Config) -> Config {
+        self.configure_with_minimum(config, live_cache_mb(config, 0))
     }
 
-    fn at_least(&self, config: &Config, min_mb: u64) -> Config {
+    fn configure_with_minimum(&self, config: &Config, min_mb: u64) -> Config {
         let given = config.backup.as_ref().and_then(|backup| backup.replay_cache_mb);
         let cache_mb = given.unwrap_or_else(|| self.cache_mb(config.engine, self.free_mb(config)).max(min_mb));
         eprintln!("replay cache: {cache_mb} MiB");
@@ -70,30 +70,30 @@ impl Replay {
 
     fn free_mb(&self, config: &Config) -> u64 {
         let machine = available_memory::of_machine();
-        let live = if self.is_beside_server { live_cache_mb(config, machine.total) } else { 0 };
-        // In a pod, the live server has another container.
+        let live = if self.has_live_server { live_cache_mb(config, machine.total) } else { 0 };
+        // In a pod, the live server runs in another container, so its cache does not count against this cgroup.
         let in_cgroup = if config.namespace.is_some() { 0 } else { live };
         available_memory::of_cgroups().into_iter().map(|group| free_mb(group, in_cgroup)).fold(free_mb(machine, live), u64::min)
     }
 
     fn cache_mb(&self, engine: EngineKind, free_mb: u64) -> u64 {
-        let share = free_mb.saturating_sub(OVERHEAD_MB) / if self.is_beside_server { 4 } else { 2 };
+        let share = free_mb.saturating_sub(OVERHEAD_MB) / if self.has_live_server { 4 } else { 2 };
         let mut cache = share.min((self.bytes >> 20).next_power_of_two());
-        // MySQL's redo log is half as large as its cache, up to 4 GiB.
+        // MySQL's redo log takes half the cache size on disk, up to 4 GiB, so limit the cache if disk space is short.
         if engine == EngineKind::Mysql && self.spare_bytes < 8 << 30 {
             cache = cache.min(self.spare_bytes >> 20);
         }
-        // InnoDB would round other sizes up.
-        1 << cache.max(SMALL_MB).ilog2()
+        // Round down to a power of two, because InnoDB would round other sizes up.
+        1 << cache.max(SMALL_CACHE_MB).ilog2()
     }
 }
 
-/// A server that started recently has not touched its cache yet, so the kernel still counts that as available.
+/// Available memory, excluding the live server's whole cache. The kernel counts cache that is still untouched as available.
 fn free_mb(memory: Memory, live_cache_mb: u64) -> u64 {
     memory.available.min(memory.total.saturating_sub(live_cache_mb))
 }
 
-/// The whole machine if the size is unknown.
+/// The cache size of the member's own server. Returns `machine_mb` if the configured size cannot be parsed.
 fn live_cache_mb(config: &Config, machine_mb: u64) -> u64 {
     let Some(database) = &config.database else { return 0 };
     let given = database.server_settings.iter().filter_map(|(name, value)| match variable_name(name).as_str() {
@@ -121,17 +121,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_cache_fits_the_memory_the_data_and_the_disk() {
-        let beside = Replay { is_beside_server: true, bytes: 1 << 40, spare_bytes: 1 << 40 };
+    fn replay_cache_is_limited_by_free_memory_data_size_and_disk_space() {
+        let beside = ReplaySizing { has_live_server: true, bytes: 1 << 40, spare_bytes: 1 << 40 };
         assert_eq!([0, 500, 1010, 17_000].map(|free| beside.cache_mb(EngineKind::Mysql, free)), [64, 64, 128, 4096]);
-        let cache = |replay: Replay| replay.cache_mb(EngineKind::Mysql, 17_000);
-        assert_eq!(cache(Replay { is_beside_server: false, ..beside }), 8192);
-        assert_eq!(cache(Replay { bytes: 200 << 20, ..beside }), 256);
-        assert_eq!(cache(Replay { spare_bytes: 600 << 20, ..beside }), 512);
+        let cache = |replay: ReplaySizing| replay.cache_mb(EngineKind::Mysql, 17_000);
+        assert_eq!(cache(ReplaySizing { has_live_server: false, ..beside }), 8192);
+        assert_eq!(cache(ReplaySizing { bytes: 200 << 20, ..beside }), 256);
+        assert_eq!(cache(ReplaySizing { spare_bytes: 600 << 20, ..beside }), 512);
     }
 
     #[test]
-    fn the_untouched_cache_of_a_live_server_is_not_free() {
+    fn untouched_cache_of_a_live_server_does_not_count_as_free_memory() {
         assert_eq!(["12G", "12288 MB", "1572864"].map(|size| parse_mb(size, 8192)), [Some(12_288); 3]);
         assert_eq!(parse_mb("1.5GB", 1), None);
         assert_eq!(free_mb(Memory { total: 16_384, available: 15_000 }, 12_288), 4096);

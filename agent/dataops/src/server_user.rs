@@ -1,4 +1,4 @@
-//! Starts processes as the server's user. That user may own the server's binaries, and controls every path in the data directory.
+//! Starts processes as the server's user, not as root, because that user may own the binaries and controls the data directory.
 
 use std::path::Path;
 use std::process::Command;

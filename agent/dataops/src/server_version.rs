@@ -11,12 +11,12 @@ use regent_node::config::{Config, Supervisor};
 /// How the source server's data reaches the members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TransferMethod {
-    /// Its files, as they are.
-    Files,
+    /// The source's data directory is used in place.
+    InPlace,
     /// A physical copy if the source supports it, otherwise a dump.
-    Copy,
+    CloneOrDump,
     /// Definitions and rows, by logical replication.
-    Rows,
+    Logical,
 }
 
 /// Skips the comparison if the source's version is unknown.
@@ -29,8 +29,8 @@ pub(crate) fn compare(config: &Config, old: &SourceProfile, method: TransferMeth
     };
     let binary = &supervisor.command[0];
     match version_output(supervisor, binary) {
-        Ok(output) => evaluate(config.engine, binary, &output, old, method),
-        Err(error) => vec![missing(binary, &error)],
+        Ok(output) => check_compatibility(config.engine, binary, &output, old, method),
+        Err(error) => vec![missing_binary_finding(binary, &error)],
     }
 }
 
@@ -42,11 +42,17 @@ pub(crate) fn version_output(supervisor: &Supervisor, binary: &str) -> Result<St
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }
 
-fn missing(binary: &str, error: &str) -> Finding {
+fn missing_binary_finding(binary: &str, error: &str) -> Finding {
     Finding::blocker(format!("{binary} --version: {error}"), "install the server's package, or correct `supervisor.command`")
 }
 
-fn evaluate(engine: EngineKind, binary: &str, output: &str, source: &SourceProfile, method: TransferMethod) -> Vec<Finding> {
+fn check_compatibility(
+    engine: EngineKind,
+    binary: &str,
+    output: &str,
+    source: &SourceProfile,
+    method: TransferMethod,
+) -> Vec<Finding> {
     let verdict = versions::check_version(engine, output);
     let refuses = verdict.refuses(true);
     let mut all = Vec::new();
@@ -55,22 +61,22 @@ fn evaluate(engine: EngineKind, binary: &str, output: &str, source: &SourceProfi
     }
     let (Some(new), Some(old)) = (Version::of(output), Version::of(&source.version)) else { return all };
     let fits = match method {
-        TransferMethod::Files => !new.is_newer_major(old, engine) && !old.is_newer_major(new, engine),
-        TransferMethod::Copy => new.reads_dump_of(old, engine),
-        TransferMethod::Rows => !old.is_newer_major(new, engine),
+        TransferMethod::InPlace => !new.is_newer_major(old, engine) && !old.is_newer_major(new, engine),
+        TransferMethod::CloneOrDump => new.reads_dump_of(old, engine),
+        TransferMethod::Logical => !old.is_newer_major(new, engine),
     };
     // Only MySQL also rejects a patch-level downgrade.
     if !fits || (engine == EngineKind::Mysql && new < old) {
         all.push(Finding::blocker(
             format!("the old server is {}, {binary} is {}", old.display(engine), new.display(engine)),
             match (method, engine) {
-                (TransferMethod::Copy, EngineKind::Mariadb) | (TransferMethod::Rows, _) => {
+                (TransferMethod::CloneOrDump, EngineKind::Mariadb) | (TransferMethod::Logical, _) => {
                     "install the same major version, or a later one"
                 }
-                (TransferMethod::Copy, EngineKind::Postgres) if new > old => {
+                (TransferMethod::CloneOrDump, EngineKind::Postgres) if new > old => {
                     "install the same version, or set `logical: true` in `source`"
                 }
-                (TransferMethod::Copy, EngineKind::Mysql) => {
+                (TransferMethod::CloneOrDump, EngineKind::Mysql) => {
                     "install the same major version, or the next one with long-term support"
                 }
                 _ => "install the same version; or upgrade the old server first, as its manual says",
@@ -94,8 +100,8 @@ fn evaluate(engine: EngineKind, binary: &str, output: &str, source: &SourceProfi
 mod tests {
     use super::*;
 
-    fn refused(engine: EngineKind, output: &str, old: &str) -> bool {
-        evaluate(engine, "mysqld", output, &source(old), TransferMethod::Files).iter().any(|finding| finding.refuses)
+    fn is_refused(engine: EngineKind, output: &str, old: &str) -> bool {
+        check_compatibility(engine, "mysqld", output, &source(old), TransferMethod::InPlace).iter().any(|finding| finding.refuses)
     }
 
     fn source(version: &str) -> SourceProfile {
@@ -105,28 +111,29 @@ mod tests {
     #[test]
     fn other_major_version_is_rejected_and_newer_patch_is_accepted() {
         let mysql =
-            |output: &str, old: &str| refused(EngineKind::Mysql, &format!("/usr/sbin/mysqld  Ver {output} for Linux"), old);
+            |output: &str, old: &str| is_refused(EngineKind::Mysql, &format!("/usr/sbin/mysqld  Ver {output} for Linux"), old);
         assert!(mysql("9.7.0", "8.4.2") && mysql("8.4.2", "9.7.0") && mysql("8.4.2", "8.4.5"));
         assert!(!mysql("8.4.5", "8.4.2") && !mysql("8.4.2", "8.4.2") && !mysql("8.4.2", ""));
-        let postgres = |output: &str, old: &str| refused(EngineKind::Postgres, &format!("postgres (PostgreSQL) {output}"), old);
+        let postgres =
+            |output: &str, old: &str| is_refused(EngineKind::Postgres, &format!("postgres (PostgreSQL) {output}"), old);
         assert!(postgres("17.2", "15.13 (Debian 15.13-0+deb12u1)") && !postgres("15.10", "15.13"));
     }
 
     #[test]
     fn newer_major_version_can_load_a_dump_but_not_data_files() {
         let mariadb = |output: &str, method| {
-            let all = evaluate(EngineKind::Mariadb, "mariadbd", output, &source("10.11.14-MariaDB"), method);
+            let all = check_compatibility(EngineKind::Mariadb, "mariadbd", output, &source("10.11.14-MariaDB"), method);
             all.iter().any(|finding| finding.refuses)
         };
         assert!(
-            !mariadb("mariadbd  Ver 11.8.9-MariaDB", TransferMethod::Copy)
-                && mariadb("mariadbd  Ver 11.8.9-MariaDB", TransferMethod::Files)
+            !mariadb("mariadbd  Ver 11.8.9-MariaDB", TransferMethod::CloneOrDump)
+                && mariadb("mariadbd  Ver 11.8.9-MariaDB", TransferMethod::InPlace)
         );
-        assert!(mariadb("mariadbd  Ver 10.10.7-MariaDB", TransferMethod::Copy));
+        assert!(mariadb("mariadbd  Ver 10.10.7-MariaDB", TransferMethod::CloneOrDump));
         let mysql = |output: &str, can_clone| {
             let dump_findings = vec![Finding::blocker("columns of type FLOAT", "")];
             let old = SourceProfile { of_a_dump: dump_findings, gives_clones: can_clone, ..source("8.4.5") };
-            evaluate(EngineKind::Mysql, "mysqld", output, &old, TransferMethod::Copy)
+            check_compatibility(EngineKind::Mysql, "mysqld", output, &old, TransferMethod::CloneOrDump)
                 .iter()
                 .map(|finding| finding.refuses)
                 .collect::<Vec<_>>()
@@ -138,6 +145,6 @@ mod tests {
 
     #[test]
     fn binary_of_another_engine_is_rejected() {
-        assert!(refused(EngineKind::Mysql, "mariadbd  Ver 10.11.14-MariaDB for debian-linux-gnu", ""));
+        assert!(is_refused(EngineKind::Mysql, "mariadbd  Ver 10.11.14-MariaDB for debian-linux-gnu", ""));
     }
 }

@@ -1,10 +1,10 @@
 //! `regent upgrade`: PostgreSQL major version upgrades.
 //!
 //! The upgrade always works on a copy. `--rehearse` copies the running server and reports timings. A real upgrade copies the
-//! stopped data directory, moves the result into place and keeps the original. In both, the old binaries first detach the copy
-//! from its history. The new binaries then run `pg_upgrade`, and the result is started and checked.
+//! stopped data directory, moves the result into place and keeps the original. In both modes, the old binaries first make the
+//! copy a standalone server. The new binaries then run `pg_upgrade`, and the result is started and checked.
 //!
-//! The other members are given the last epoch that the upgraded member served, so one that may hold later writes keeps its data.
+//! `--follow` takes the last epoch in which the upgraded member was primary. A member that knows a later epoch keeps its data.
 
 mod incremental_copy;
 mod online;
@@ -75,7 +75,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
                 let me = own_id(&config)?;
                 if args.rehearse { rehearse(&config, me, &binaries).await } else { upgrade(&config, me, &binaries).await }
             }
-            UpgradeAction { follow: Some(epoch), .. } => follow(&config, *epoch).await,
+            UpgradeAction { follow: Some(epoch), .. } => set_aside_data(&config, *epoch).await,
             UpgradeAction { done: confirm, .. } => crate::restore::confirm_or_undo(&config, *confirm).await,
         }
     })
@@ -116,7 +116,7 @@ async fn upgrade(config: &Config, me: MemberId, binaries: &BinaryDirs) -> anyhow
     check_all_stopped(config).await?;
     let rollback = RollbackData::of(config)?;
     let record = RecordFile::new(&config.directory, &config.cluster, me.0).read().map_err(anyhow::Error::msg)?;
-    let epoch = last_epoch(&record)?;
+    let epoch = last_primary_epoch(&record)?;
     check_raft_state(config, me).await?;
     let work = Workspace::new(config, me, binaries)?;
     // The supervisor's lock gives exclusive access to the data.
@@ -165,7 +165,7 @@ fn own_id(config: &Config) -> anyhow::Result<MemberId> {
 }
 
 /// The epoch in which this member was primary. Fails if it knows of a later primary.
-fn last_epoch(record: &Record) -> anyhow::Result<u64> {
+fn last_primary_epoch(record: &Record) -> anyhow::Result<u64> {
     match record.appointed {
         Some((epoch, _)) if epoch == record.newest => Ok(epoch.0),
         _ => bail!(Reason::WrongMember.tag(format!(
@@ -176,10 +176,10 @@ fn last_epoch(record: &Record) -> anyhow::Result<u64> {
     }
 }
 
-/// The new cluster bootstraps from the configuration file, so that must have the current durability settings. All members in the
-/// Raft state must be stopped.
+/// Checks that all members in the Raft state are stopped, and that the configuration file, from which the new cluster bootstraps,
+/// has the current durability settings.
 async fn check_raft_state(config: &Config, me: MemberId) -> anyhow::Result<()> {
-    // The log store opens its files by path, and they belong to the agent's user.
+    // Read the Raft log as the agent's user, because that user owns its files and the log store opens them by path.
     let raft = fs::pin(config.directory.join("raft")).context("cannot open the Raft log")?;
     let state = fs::as_owner_of(&fs::metadata(&raft)?, || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -201,7 +201,7 @@ fn check_durability(config: &Config, durability: Durability, required_acks: u32)
     Ok(())
 }
 
-async fn follow(config: &Config, epoch: u64) -> anyhow::Result<()> {
+async fn set_aside_data(config: &Config, epoch: u64) -> anyhow::Result<()> {
     let me = own_id(config)?;
     let record = RecordFile::new(&config.directory, &config.cluster, me.0).read().map_err(anyhow::Error::msg)?;
     ensure!(
@@ -210,7 +210,7 @@ async fn follow(config: &Config, epoch: u64) -> anyhow::Result<()> {
          upgrade on the last primary",
         record.newest.0
     );
-    crate::restore::follow(config).await
+    crate::restore::set_aside_data(config).await
 }
 
 #[cfg(test)]
@@ -226,8 +226,8 @@ mod tests {
             appointed: served.map(|epoch| (Epoch(epoch), Nonce(1))),
             ..Record::default()
         };
-        assert_eq!(last_epoch(&record(7, Some(7))).ok(), Some(7));
-        assert!(last_epoch(&record(8, Some(7))).is_err_and(|error| error.to_string().contains("epoch 8")));
-        assert!(last_epoch(&record(3, None)).is_err());
+        assert_eq!(last_primary_epoch(&record(7, Some(7))).ok(), Some(7));
+        assert!(last_primary_epoch(&record(8, Some(7))).is_err_and(|error| error.to_string().contains("epoch 8")));
+        assert!(last_primary_epoch(&record(3, None)).is_err());
     }
 }

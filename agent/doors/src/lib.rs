@@ -1,3 +1,3 @@
-//! The released names of [`regent_connlimit`], for programs written against `2485ba03`.
+//! Re-exports [`regent_connlimit`] under its old names, for programs written against the release at commit `2485ba03`.
 
 pub use regent_connlimit::{Limiter as Doors, Slot as Place, *};

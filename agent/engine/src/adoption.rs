@@ -13,7 +13,7 @@ use crate::error::{EngineError, Fault, last_lines};
 use crate::host::Host;
 use crate::traits::*;
 
-/// The server was stopped cleanly, but a large one still takes a while to start.
+/// Generous, because a large database takes a while to start even after a clean shutdown.
 const START_TIMEOUT: Duration = Duration::from_secs(3600);
 const STOP_TIMEOUT: Duration = Duration::from_secs(1800);
 /// For all statements together.
@@ -39,7 +39,7 @@ pub(crate) async fn wait_until_up(engine: &dyn DatabaseEngine, host: &dyn Host, 
             Err(error) => return Err(error),
         }
         // The supervisor refuses this request once the server has exited.
-        if host.ask(Rpc::Listen, RPC_TIMEOUT).await.is_err_and(|error| error.fault == Fault::Tool) {
+        if host.call_supervisor(Rpc::Listen, RPC_TIMEOUT).await.is_err_and(|error| error.fault == Fault::Tool) {
             return Err(EngineError::new(action, Fault::Server, format!("the server exited: {}", exit_cause(host).await)));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -51,17 +51,17 @@ pub(crate) async fn wait_until_up(engine: &dyn DatabaseEngine, host: &dyn Host, 
 /// # Errors
 /// The server had to be killed, or exited with an error.
 pub(crate) async fn stop(engine: &dyn DatabaseEngine, host: &dyn Host, action: &'static str) -> Result<(), EngineError> {
-    // A server that shuts down waits for its clients.
+    // A shutdown waits for connected clients, so close the agent's connections first.
     engine.disconnect();
     let kill_after_ms = u64::try_from(STOP_TIMEOUT.as_millis()).unwrap_or(u64::MAX);
-    match host.ask(Rpc::Stop { how: StopMode::Term, kill_after_ms }, STOP_TIMEOUT + RPC_TIMEOUT).await? {
+    match host.call_supervisor(Rpc::Stop { how: StopMode::Term, kill_after_ms }, STOP_TIMEOUT + RPC_TIMEOUT).await? {
         RpcReply::Stopped(Some(exit)) if exit.code == Some(0) => Ok(()),
         other => Err(EngineError::new(action, Fault::Server, format!("the server did not stop cleanly: {other:?}"))),
     }
 }
 
 async fn exit_cause(host: &dyn Host) -> String {
-    let Ok(RpcReply::Hello(Hello { last_exit: Some(exit), .. })) = host.ask(Rpc::hello(), RPC_TIMEOUT).await else {
+    let Ok(RpcReply::Hello(Hello { last_exit: Some(exit), .. })) = host.call_supervisor(Rpc::hello(), RPC_TIMEOUT).await else {
         return "see the server log".to_owned();
     };
     let cause =
@@ -70,5 +70,5 @@ async fn exit_cause(host: &dyn Host) -> String {
 }
 
 /// Lists Regent's accounts on a MySQL or MariaDB server.
-pub(crate) const OWN_ACCOUNTS: &str = "SELECT CONCAT(QUOTE(user), '@', QUOTE(host)) AS name FROM mysql.user \
+pub(crate) const REGENT_ACCOUNTS_SQL: &str = "SELECT CONCAT(QUOTE(user), '@', QUOTE(host)) AS name FROM mysql.user \
     WHERE user = 'regent' OR user REGEXP '^regent_(check|clone|m[0-9]+(_async)?)$'";

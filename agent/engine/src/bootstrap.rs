@@ -19,7 +19,7 @@ use crate::mysql_family::session::literal;
 
 const ACTION: &str = "run the bootstrap scripts";
 
-/// Scripts may load a dump.
+/// Long, because scripts may load a dump.
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 const SHORT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -33,13 +33,13 @@ pub(crate) struct BootstrapScripts {
     /// The user's scripts.
     pub(crate) dir: Option<PathBuf>,
     /// The system's time zone files, which MySQL and MariaDB load into their tables.
-    pub(crate) zones: Option<PathBuf>,
+    pub(crate) timezone_dir: Option<PathBuf>,
 }
 
 impl BootstrapScripts {
     /// Whether MySQL or MariaDB must be started, to run scripts or load time zones.
     pub(crate) fn needs_server(&self) -> bool {
-        self.dir.is_some() || self.zones.is_some()
+        self.dir.is_some() || self.timezone_dir.is_some()
     }
 }
 
@@ -56,41 +56,41 @@ pub(crate) struct ScriptContext {
 }
 
 /// Starts initializing the data directory ([`Job::BeginData`]). Refused if it already has data.
-pub(crate) async fn begin(host: &dyn Host) -> Result<(), EngineError> {
-    host.ask(Rpc::Run(Job::BeginData), SHORT_TIMEOUT).await.map(|_| ()).map_err(|error| match error.fault {
+pub(crate) async fn begin_init(host: &dyn Host) -> Result<(), EngineError> {
+    host.call_supervisor(Rpc::Run(Job::BeginData), SHORT_TIMEOUT).await.map(|_| ()).map_err(|error| match error.fault {
         Fault::Tool => EngineError::new("initialise", Fault::Refused, error.detail),
         _ => error,
     })
 }
 
 /// Flushes the new data directory and marks it complete.
-pub(crate) async fn end(host: &dyn Host) -> Result<(), EngineError> {
-    host.ask(Rpc::Run(Job::EndData), SYNC_TIMEOUT).await.map(|_| ())
+pub(crate) async fn finish_init(host: &dyn Host) -> Result<(), EngineError> {
+    host.call_supervisor(Rpc::Run(Job::EndData), SYNC_TIMEOUT).await.map(|_| ())
 }
 
 /// Looks for scripts and time zones.
-pub(crate) async fn find(host: &dyn Host, config: &Config) -> Result<BootstrapScripts, EngineError> {
+pub(crate) async fn find_scripts(host: &dyn Host, config: &Config) -> Result<BootstrapScripts, EngineError> {
     let dir = config.init_scripts.clone();
-    match host.ask(Rpc::Run(Job::FindScripts { folder: dir.clone() }), SHORT_TIMEOUT).await? {
-        RpcReply::Found { scripts, zones } => Ok(BootstrapScripts { dir: dir.filter(|_| scripts > 0), zones }),
+    match host.call_supervisor(Rpc::Run(Job::FindScripts { folder: dir.clone() }), SHORT_TIMEOUT).await? {
+        RpcReply::Found { scripts, zones } => Ok(BootstrapScripts { dir: dir.filter(|_| scripts > 0), timezone_dir: zones }),
         other => Err(job_error(&other)),
     }
 }
 
 /// Runs the scripts, starting and stopping a temporary server if necessary.
 pub(crate) async fn run_scripts(host: &dyn Host, found: &BootstrapScripts, context: ScriptContext) -> Result<(), EngineError> {
-    host.progress(0.8, "running the bootstrap scripts");
+    host.report_progress(0.8, "running the bootstrap scripts");
     let owns_server = context.start.is_some();
     if let Some(start) = context.start {
-        host.ask(Rpc::Start(start), SHORT_TIMEOUT).await?;
+        host.call_supervisor(Rpc::Start(start), SHORT_TIMEOUT).await?;
     }
     let path_arg = |path: &Option<PathBuf>| path.as_deref().map(path_text).unwrap_or_default();
-    let args = vec![context.engine.to_owned(), path_arg(&found.dir), path_arg(&found.zones)];
+    let args = vec![context.engine.to_owned(), path_arg(&found.dir), path_arg(&found.timezone_dir)];
     let job = script_job(args, context.env, context.secrets, SCRIPT_TIMEOUT);
-    let outcome = host.ask(Rpc::Run(job), SCRIPT_TIMEOUT + SHORT_TIMEOUT).await;
+    let outcome = host.call_supervisor(Rpc::Run(job), SCRIPT_TIMEOUT + SHORT_TIMEOUT).await;
     if owns_server {
         let kill_after_ms = u64::try_from(STOP_TIMEOUT.as_millis()).unwrap_or(u64::MAX);
-        match host.ask(Rpc::Stop { how: StopMode::Term, kill_after_ms }, STOP_TIMEOUT + SHORT_TIMEOUT).await? {
+        match host.call_supervisor(Rpc::Stop { how: StopMode::Term, kill_after_ms }, STOP_TIMEOUT + SHORT_TIMEOUT).await? {
             RpcReply::Stopped(Some(exit)) if exit.code == Some(0) || outcome.is_err() => {}
             other => return Err(EngineError::new(ACTION, Fault::Server, format!("the server did not stop cleanly: {other:?}"))),
         }
@@ -102,39 +102,40 @@ pub(crate) async fn run_scripts(host: &dyn Host, found: &BootstrapScripts, conte
     }
 }
 
-/// Anybody can read this error in the member's status. A script's output can quote rows and passwords, so only the log gets it.
+/// Builds the error without the script's output, which goes only to the log. The output can quote rows and passwords, and anybody
+/// can read the error in the member's status.
 fn script_failed(code: i32, output: &str) -> EngineError {
-    // The support bundle removes quoted text.
+    // Quote the output, so that the support bundle redacts it.
     tracing::error!("A bootstrap script failed: {:?}", last_lines(output, 12));
-    // The runner's last lines name the script.
+    // Keep only the script runner's last lines, which name the failed script.
     let summary = output.rfind("failed: ").map(|start| last_lines(&output[start..], 4) + "; ").unwrap_or_default();
     EngineError::new(ACTION, Fault::Tool, format!("exit code {code}: {summary}see the agent's log"))
 }
 
-/// Overrides user parameters that are meant for clients and could abort a dump or leave it uncommitted.
+/// Overrides user parameters that are meant for clients, and could abort the loading of a dump or leave it uncommitted.
 const SCRIPT_OPTIONS: [&str; 3] = ["autocommit=ON", "completion-type=NO_CHAIN", "loose-max-statement-time=0"];
 
 /// The script context for MySQL and MariaDB. `start` with `extra_options` starts the temporary server. If the database has an
-/// owner account, user scripts run as that account, and `owner` is its password.
+/// owner account, user scripts run as that account.
 pub(crate) fn mysql_family_context(
     config: &Config,
     engine: &'static str,
     socket: &Path,
     mut start: Start,
     extra_options: &[&str],
-    owner: &Secret,
+    owner_password: &Secret,
 ) -> ScriptContext {
     start.args.extend(extra_options.iter().chain(&SCRIPT_OPTIONS).map(|arg| format!("--{arg}")));
     let (file, socket) = (config.run_dir.join("init-scripts.cnf"), path_text(socket));
-    let database = config.first_database().unwrap_or_default().to_owned();
-    // The last one is for clients that a script calls itself.
+    let database = config.initial_database().unwrap_or_default().to_owned();
+    // `MYSQL_UNIX_PORT` is for clients that a script calls itself.
     let mut env = vec![("REGENT_CLIENT", path_text(&file)), ("REGENT_DATABASE", database), ("MYSQL_UNIX_PORT", socket.clone())];
     let mut secrets = vec![FileContent { path: file, text: option_file(config, "client", &socket) }];
     if let Some(ExtraAccount { user: name, .. }) = config.application.as_ref().and_then(|application| application.owner.as_ref())
     {
         let (file, (grant, revoke)) = (config.run_dir.join("init-owner.cnf"), script_role_sql(name, engine));
         env.extend([("REGENT_OWNER_CLIENT", path_text(&file)), ("REGENT_LEND", grant), ("REGENT_TAKE_BACK", revoke)]);
-        secrets.push(FileContent { path: file, text: login_options("client", name, owner, &socket) });
+        secrets.push(FileContent { path: file, text: login_options("client", name, owner_password, &socket) });
     }
     ScriptContext {
         engine,
@@ -144,7 +145,8 @@ pub(crate) fn mysql_family_context(
     }
 }
 
-/// The SQL that grants and revokes a temporary role. It gives only the scripts all privileges, as they have in the images.
+/// The SQL that grants and revokes a temporary role. The owner has all privileges only while the scripts run, because scripts for
+/// the official images expect them.
 fn script_role_sql(owner: &str, engine: &str) -> (String, String) {
     const ROLE: &str = "regent_scripts";
     let (account, to) = (format!("{}@'%'", literal(owner)), if engine == "mysql" { "TO" } else { "FOR" });

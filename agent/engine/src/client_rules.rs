@@ -1,7 +1,8 @@
 //! Custom client authentication rules for PostgreSQL: their source, contents and validation.
 //!
-//! They have the format of `pg_hba.conf` and `pg_ident.conf`. Regent's own lines precede them ([`crate::postgres`]), so they
-//! cannot admit a client as Regent. Rules that name Regent's accounts are still rejected here, before a server sees them.
+//! The rules have the format of `pg_hba.conf` and `pg_ident.conf`. Regent's own lines come first ([`crate::postgres`]), so a
+//! custom rule cannot admit a client to Regent's accounts. Rules that name those accounts are still rejected here, before a
+//! server sees them.
 
 pub(crate) mod account_hosts;
 mod addresses;
@@ -18,7 +19,7 @@ pub use crate::compat::names::client_rules::*;
 pub use account_hosts::account_rule;
 pub use inherit::{Inherited, inherit};
 
-/// Ample for real rules. A request to the supervisor cannot be much larger.
+/// The size limit of each file. It is ample for real rules, and a request to the supervisor cannot be much larger.
 const MAX_BYTES: usize = 256 << 10;
 
 /// The source of the `pg_hba.conf` or `pg_ident.conf` text.
@@ -54,12 +55,12 @@ impl RulesSource {
     /// A file is unreadable or partly written, or a rule is unsupported. The error gives the line and the remedy.
     pub fn read(&self) -> Result<ClientRules, String> {
         let rules = self.rules.read("client_rules")?;
-        let problems = check::rules(&rules);
+        let problems = check::hba_problems(&rules);
         if !problems.is_empty() {
             return Err(format!("{}: {}", self.rules.name("client_rules"), problems.join("; ")));
         }
         let maps = self.maps.as_ref().map(|maps| maps.read("client_maps")).transpose()?.unwrap_or_default();
-        let problems = check::maps(&maps);
+        let problems = check::ident_problems(&maps);
         if !problems.is_empty() {
             return Err(format!("{}: {}", self.maps_name(), problems.join("; ")));
         }
@@ -108,7 +109,7 @@ fn decode_text(bytes: &[u8]) -> Result<String, String> {
     if text.contains('\0') {
         return Err("is not a text file".to_owned());
     }
-    // Windows editors add a byte order mark.
+    // Strip the byte order mark that Windows editors add.
     Ok(text.strip_prefix('\u{feff}').unwrap_or(text).to_owned())
 }
 
@@ -118,8 +119,10 @@ impl ClientRules {
     /// # Errors
     /// The error gives the file, the line and the remedy.
     pub fn check(&self) -> Result<(), String> {
-        let files =
-            [("pg_hba.conf", &self.rules, check::rules(&self.rules)), ("pg_ident.conf", &self.maps, check::maps(&self.maps))];
+        let files = [
+            ("pg_hba.conf", &self.rules, check::hba_problems(&self.rules)),
+            ("pg_ident.conf", &self.maps, check::ident_problems(&self.maps)),
+        ];
         for (name, text, problems) in files {
             decode_text(text.as_bytes()).map_err(|reason| format!("{name} {reason}"))?;
             if !problems.is_empty() {

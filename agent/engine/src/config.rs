@@ -11,7 +11,7 @@ use crate::error::{EngineError, Fault};
 use crate::replication_tls::ReplicationTls;
 pub use crate::secret::Secret;
 
-/// `CHANGE REPLICATION SOURCE TO` refuses a longer one (error 3056).
+/// `CHANGE REPLICATION SOURCE TO` refuses a longer password (error 3056).
 pub(crate) const MYSQL_PASSWORD_MAX: usize = 32;
 
 /// The local server's paths, ports and accounts.
@@ -37,7 +37,7 @@ pub struct Config {
     pub replication_password: Secret,
     /// The application's account and database, created at initialisation.
     pub application: Option<Application>,
-    /// Password of the users' superuser (`root`, `postgres`), created at initialisation. `None` creates no such account.
+    /// Password of the superuser (`root`, `postgres`), created at initialisation. `None` creates no such account.
     pub root_password: Option<Secret>,
     /// The host part of the `root` account (MySQL, MariaDB); `%` for any host. `root` can always use the socket.
     pub root_host: String,
@@ -47,13 +47,13 @@ pub struct Config {
     pub initdb_args: Vec<String>,
     /// The directory of scripts that run once at bootstrap, as the server sees it.
     pub init_scripts: Option<PathBuf>,
-    /// Memory for the server's main cache, MiB. Default 64.
+    /// The size of the InnoDB buffer pool or of `shared_buffers`, MiB. Default 64.
     pub cache_mb: u64,
     /// The user's database parameters. Those that Regent manages are refused ([`server_settings`]).
     pub server_settings: Vec<(String, String)>,
     /// The user's client authentication rules (PostgreSQL). `None` admits any client with a valid password.
     pub client_rules: Option<RulesSource>,
-    /// Replication TLS: the identities by which this server and those of other members verify each other.
+    /// Replication TLS: the certificates with which this server and the other members' servers verify each other.
     pub wire: Arc<ReplicationTls>,
 }
 
@@ -123,12 +123,12 @@ impl Config {
     }
 
     /// The database that is created at bootstrap. The bootstrap scripts run in it.
-    pub(crate) fn first_database(&self) -> Option<&str> {
+    pub(crate) fn initial_database(&self) -> Option<&str> {
         self.application.as_ref().map(|application| application.database.as_str()).or(self.database.as_deref())
     }
 
     /// `bind-address` for MySQL and MariaDB: the client address, and loopback for the agent.
-    pub(crate) fn family_bind_address(&self) -> String {
+    pub(crate) fn mysql_bind_address(&self) -> String {
         bind_address(&self.listen)
     }
 }
@@ -148,7 +148,7 @@ pub(crate) fn bind_address(listen: &str) -> String {
 }
 
 /// Marker files that identify the data directory of an engine other than `own`.
-pub(crate) fn foreign_files(own: EngineKind) -> Vec<PathBuf> {
+pub(crate) fn other_engine_files(own: EngineKind) -> Vec<PathBuf> {
     let markers =
         [(EngineKind::Mysql, "mysql.ibd"), (EngineKind::Mariadb, "aria_log_control"), (EngineKind::Postgres, "PG_VERSION")];
     markers.into_iter().filter(|(kind, _)| *kind != own).map(|(_, file)| file.into()).collect()
@@ -183,7 +183,7 @@ pub(crate) mod tests {
         }
     }
 
-    /// The cluster would bootstrap, but no replica could ever connect.
+    /// Otherwise the cluster would bootstrap, but no replica could ever connect.
     #[test]
     fn overlong_mysql_replication_password_is_refused() {
         let with_length = |length| Config { admin_port: 1, replication_password: Secret::new("p".repeat(length)), ..config(&[]) };

@@ -7,8 +7,9 @@ use regent_core::Reason;
 /// A failed engine call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EngineError {
-    /// The attempted action, as a verb phrase ("freeze", "open a connection").
+    /// The attempted action, as a verb phrase ("promote", "open a connection").
     pub doing: &'static str,
+    /// The error category.
     pub fault: Fault,
     /// The message from the server or the operating system.
     pub detail: String,
@@ -34,7 +35,7 @@ pub enum Fault {
     Locked,
     /// PostgreSQL has run out of transaction IDs. Reads and VACUUM still work.
     Wraparound,
-    /// PostgreSQL: the collation has changed since the indexes were built. They miss rows, and unique ones allow duplicates.
+    /// PostgreSQL: the collation has changed since the indexes were built. Indexes miss rows, and unique indexes allow duplicates.
     Collation,
     /// PostgreSQL: the server runs without `postgresql.conf`, which it could not read.
     SettingsFile,
@@ -146,12 +147,13 @@ impl Fault {
 }
 
 impl EngineError {
-    /// The same error, naming the object that it is about.
-    pub(crate) fn about(self, object: impl std::fmt::Display) -> Self {
+    /// Prefixes the message with the affected object.
+    pub(crate) fn with_object(self, object: impl std::fmt::Display) -> Self {
         Self { detail: format!("{object}: {}", self.detail), ..self }
     }
 
-    /// The SQLSTATE of a PostgreSQL error. It ends the detail, because a new field would break released struct literals.
+    /// The SQLSTATE of a PostgreSQL error. It is parsed from the end of `detail`, because a new field would break released struct
+    /// literals.
     pub(crate) fn sqlstate(&self) -> Option<&str> {
         Some(self.detail.strip_suffix(')')?.rsplit_once('(')?.1).filter(|code| code.len() == 5)
     }

@@ -1,25 +1,25 @@
-//! Removes row values from a server's error message, because the role `view` can read a member's status. Pure.
+//! Removes row values from a server's error message, because even the read-only API role `view` sees it in a member's status.
 
-/// A quotation after one of these words is a name. After `error`, it is a nested message.
-const BEFORE_NAMES: &str = "collation column constraint database engine error extension file function in index log plugin relation \
+/// Quoted text after one of these words is an object name (after `error`, a nested message), so it is kept.
+const WORDS_BEFORE_NAMES: &str = "collation column constraint database engine error extension file function in index log plugin relation \
                             role schema table tablespace transaction user view";
-/// The only values that servers do not quote.
-const BEFORE_BARE_VALUE: &str = "partition for value";
+/// Precedes the only values that servers do not quote.
+const UNQUOTED_VALUE_PREFIX: &str = "partition for value";
 
-/// Ends the message at its first value. A value has no reliable end, because servers truncate it and do not escape it.
+/// Truncates the message at its first value. A value has no reliable end, because servers truncate it and do not escape it.
 pub(crate) fn without_values(message: &str) -> String {
-    let quoted = message.match_indices(['\'', '"']).map(|(at, _)| at).find(|at| opens_value(&message[..*at]));
-    let bare = message.find(BEFORE_BARE_VALUE).map(|at| at + BEFORE_BARE_VALUE.len());
+    let quoted = message.match_indices(['\'', '"']).map(|(at, _)| at).find(|at| quote_starts_value(&message[..*at]));
+    let bare = message.find(UNQUOTED_VALUE_PREFIX).map(|at| at + UNQUOTED_VALUE_PREFIX.len());
     match quoted.into_iter().chain(bare).min() {
         Some(end) => format!("{} … (see the log)", message[..end].trim_end()),
         None => message.to_owned(),
     }
 }
 
-fn opens_value(before: &str) -> bool {
-    let word = before.trim_end_matches([' ', ':']).rsplit([' ', '\'']).next().unwrap_or_default();
-    let opens = before.is_empty() || before.ends_with([' ', '(', ',', '=']);
-    opens && !BEFORE_NAMES.split(' ').any(|known| known.eq_ignore_ascii_case(word))
+fn quote_starts_value(preceding_text: &str) -> bool {
+    let word = preceding_text.trim_end_matches([' ', ':']).rsplit([' ', '\'']).next().unwrap_or_default();
+    let opens = preceding_text.is_empty() || preceding_text.ends_with([' ', '(', ',', '=']);
+    opens && !WORDS_BEFORE_NAMES.split(' ').any(|known| known.eq_ignore_ascii_case(word))
 }
 
 #[cfg(test)]

@@ -59,11 +59,11 @@ pub struct SourceProfile {
     pub superuser: String,
     /// `gtid_binlog_state`, which a new binlog would otherwise lose (MariaDB).
     pub gtid_state: String,
-    /// The host that it replicates from. Empty if no receiver is running, even if a source is configured.
+    /// The host that the server replicates from. Empty if no receiver is running, even if a source is configured.
     pub upstream: String,
     /// Whether clients can write.
     pub writable: bool,
-    /// The server's position.
+    /// The server's replication position.
     pub held: ServerPosition,
     /// Its replicas.
     pub followers: Vec<String>,
@@ -80,7 +80,7 @@ pub struct SourceProfile {
     /// Blockers that apply only to members of a later major version, which load a dump because they cannot clone (MySQL).
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub of_a_dump: Vec<Finding>,
-    /// Whether the clone plugin is loaded (MySQL). Only loading it shows whether it is available.
+    /// Whether the clone plugin is loaded (MySQL). If not, it may still be available: only an attempt to load it can tell.
     #[serde(skip)]
     pub gives_clones: bool,
     /// Whether members of any version need a dump, because the source is a managed database or has no GTIDs (MySQL).
@@ -104,13 +104,14 @@ pub struct PreflightReport {
     pub findings: Vec<Finding>,
     /// A summary of the server's contents, for display.
     pub holds: String,
+    /// The old server's version, position and parameters.
     pub heritage: SourceProfile,
 }
 
 /// Runs the preflight checks on the old server. Changes nothing.
 pub async fn examine(kind: EngineKind, login: &SocketLogin) -> Result<PreflightReport, EngineError> {
     let mut report = match kind {
-        EngineKind::Postgres => postgres::examine(login).await?,
+        EngineKind::Postgres => postgres::run_preflight(login).await?,
         EngineKind::Mysql | EngineKind::Mariadb => family::examine(kind, login).await?,
     };
     report.findings.sort_by_key(|finding| !finding.refuses);
@@ -153,7 +154,7 @@ impl Finding {
     }
 
     /// A finding that lists the affected objects. `None` if `names` is empty.
-    pub(crate) fn about(is_blocker: bool, names: &[String], what: &str, remedy: &str) -> Option<Self> {
+    pub(crate) fn for_objects(is_blocker: bool, names: &[String], what: &str, remedy: &str) -> Option<Self> {
         let finding = || Self { refuses: is_blocker, what: format!("{what}: {}", short_list(names)), remedy: remedy.to_owned() };
         (!names.is_empty()).then(finding)
     }
@@ -175,11 +176,11 @@ mod tests {
         let names: Vec<String> = (1..=7).map(|number| format!("t{number}")).collect();
         assert_eq!(short_list(&names), "t1, t2, t3, t4, t5 and 2 more");
         assert_eq!(short_list(&names[..1]), "t1");
-        assert_eq!(Finding::about(true, &[], "tables", ""), None);
+        assert_eq!(Finding::for_objects(true, &[], "tables", ""), None);
     }
 
     #[test]
-    fn containment_needs_known_positions_and_the_same_system_id() {
+    fn comparing_servers_needs_known_positions_and_the_same_system_id() {
         let server =
             |gtids: &str| ServerPosition { position: gtids.parse().ok().map(Position::Mariadb), ..ServerPosition::default() };
         assert_eq!(server("0-1-9").contains(&server("0-1-7")), Some(true));

@@ -1,11 +1,11 @@
 //! The source server: an external primary that takes the writes until the cutover.
 //!
 //! ```text
-//!   examine ──► admit: create Regent's accounts, which reach all members with the data ──► look: poll the status
-//!   close: block writes ──► final position ──► writes stay blocked; or open: unblock them
+//!   preflight ──► create Regent's accounts, which reach all members with the data ──► poll the status
+//!   block writes ──► final position ──► writes stay blocked, or are unblocked on a rollback
 //! ```
 //!
-//! Members replicate from it as from any primary, with the accounts that Regent creates there.
+//! Members replicate from the source as from any primary, with the accounts that Regent creates there.
 
 use std::time::Duration;
 
@@ -26,8 +26,8 @@ pub struct SourceEndpoint {
     /// A user account with all privileges.
     pub login: String,
     pub password: Secret,
-    /// Whether it belongs to another Regent cluster. New accounts then replicate to all servers there, and that cluster's agents
-    /// block its writes.
+    /// Whether the source belongs to another Regent cluster. New accounts then replicate to all servers there, and that cluster's
+    /// agents block its writes.
     pub is_site: bool,
     /// Whether the operator blocks its writes manually before the cutover (MySQL, MariaDB).
     pub closed_by_hand: bool,
@@ -41,37 +41,43 @@ pub struct SourceStatus {
     pub system_id: String,
     /// As the server reports it.
     pub version: String,
-    /// Whether [`ExternalServer::close`] has started to block writes, and [`ExternalServer::open`] has not undone that.
+    /// Whether [`ExternalServer::block_source_writes`] has started to block writes, and [`ExternalServer::unblock_source_writes`] has not undone that.
     pub closed: bool,
     /// Whether its clients can write.
     pub writable: bool,
-    /// The problem that prevents replication from it, with the remedy. Empty if there is none.
+    /// The problem that prevents replication from the source, with the remedy. Empty if there is none.
     pub trouble: String,
     /// The operator's remaining steps before the cutover. Empty if Regent performs them.
     pub to_do: String,
 }
 
-/// The authority to block or unblock the source's writes, which may have passed to another agent. It is checked after connecting,
-/// because an agent that blocks writes ends all other sessions.
+/// The authority to block or unblock the source's writes, which may have passed to another agent. Check it after connecting: if
+/// another agent takes over later and blocks writes, that ends this agent's session.
+#[regent_compat::released_names]
 #[async_trait]
 pub trait Permit: Send + Sync {
     /// Whether this agent still has the authority.
-    async fn holds(&self) -> bool;
+    #[released_as(holds)]
+    async fn is_still_valid(&self) -> bool;
 }
 
+#[regent_compat::released_names]
 #[async_trait]
 pub trait ExternalServer: Send + Sync {
     /// Runs the preflight checks: what members need, and what cannot be migrated. Changes nothing.
-    async fn examine(&self, members: &[MemberId]) -> Result<PreflightReport, EngineError>;
+    #[released_as(examine)]
+    async fn run_preflight(&self, members: &[MemberId]) -> Result<PreflightReport, EngineError>;
 
-    /// Creates the members' replication accounts on the source, and the objects that they need in the data. Keeps existing ones.
-    async fn admit(&self, members: &[MemberId]) -> Result<(), EngineError>;
+    /// Creates the members' replication accounts on the source, and the schema objects that members need. Keeps those that exist.
+    #[released_as(admit)]
+    async fn create_member_accounts(&self, members: &[MemberId]) -> Result<(), EngineError>;
 
     /// Reads the source's status.
     ///
     /// # Errors
     /// The source is unreachable, or rejects the login.
-    async fn look(&self, deadline: Duration) -> Result<SourceStatus, EngineError>;
+    #[released_as(look)]
+    async fn source_status(&self, deadline: Duration) -> Result<SourceStatus, EngineError>;
 
     /// Always succeeds: [`ExternalServer::copy`] compares each table with its source.
     #[deprecated(note = "the copy is checked while it is made")]
@@ -79,19 +85,20 @@ pub trait ExternalServer: Send + Sync {
         Ok(())
     }
 
-    /// Takes the place of [`crate::traits::Reclone::reclone`] if the source cannot serve a clone. Returns whether it created a
-    /// copy.
+    /// Makes a logical copy instead of [`crate::traits::Reclone::reclone`] if the source cannot serve a clone. Returns whether it
+    /// created a copy.
     async fn copy(&self, _host: &dyn Host, _members: &[MemberId]) -> Result<bool, EngineError> {
         Ok(false)
     }
 
     /// After a copy of the source is swapped in, adds the user's settings that are stored outside the data directory.
-    async fn inherit(&self, host: &dyn Host) -> Result<(), EngineError>;
+    #[released_as(inherit)]
+    async fn import_settings(&self, host: &dyn Host) -> Result<(), EngineError>;
 
-    /// Shortens the shutdown of another site's primary. Called while that still takes writes.
+    /// Prepares another Regent cluster's primary for a fast shutdown. Called while that primary still takes writes.
     ///
     /// # Errors
-    /// The shutdown may take longer.
+    /// The preparation failed, so the shutdown may take longer.
     async fn prepare(&self, _deadline: Duration) -> Result<(), EngineError> {
         Ok(())
     }
@@ -99,8 +106,9 @@ pub trait ExternalServer: Send + Sync {
     /// Blocks all writes, even across a restart. The returned position covers every acknowledged write. Safe to repeat.
     ///
     /// # Errors
-    /// Writes may be blocked anyway: call `open`.
-    async fn close(&self, permit: &dyn Permit, deadline: Duration) -> Result<Position, EngineError>;
+    /// Writes may be blocked anyway: call [`ExternalServer::unblock_source_writes`].
+    #[released_as(close)]
+    async fn block_source_writes(&self, permit: &dyn Permit, deadline: Duration) -> Result<Position, EngineError>;
 
     /// Verifies that the operator has blocked writes ([`SourceEndpoint::closed_by_hand`]), and returns the final position.
     /// Changes nothing.
@@ -116,11 +124,13 @@ pub trait ExternalServer: Send + Sync {
     }
 
     /// While writes are blocked, ends the sessions of clients that have connected anyway.
-    async fn keep_out(&self, deadline: Duration) -> Result<(), EngineError>;
+    #[released_as(keep_out)]
+    async fn enforce_write_block(&self, deadline: Duration) -> Result<(), EngineError>;
 
-    /// Unblocks writes by undoing [`ExternalServer::close`]. Does nothing if that had no effect.
+    /// Undoes [`ExternalServer::block_source_writes`]. Does nothing if that call had no effect.
     ///
     /// # Errors
     /// Writes may still be blocked.
-    async fn open(&self, permit: &dyn Permit, deadline: Duration) -> Result<(), EngineError>;
+    #[released_as(open)]
+    async fn unblock_source_writes(&self, permit: &dyn Permit, deadline: Duration) -> Result<(), EngineError>;
 }

@@ -64,5 +64,5 @@ pub use types::*;
 pub use user_accounts::{Login, NewPassword, UserAccounts};
 pub use verify::Contents;
 
-/// For a start before which the supervisor reads the newest binary log: up to a GiB, from a cold disk.
+/// The timeout of a server start that first scans the newest binlog: up to a GiB, from a cold disk.
 const LOG_SCAN_TIMEOUT: Duration = Duration::from_secs(60);

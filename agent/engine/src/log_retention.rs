@@ -1,7 +1,7 @@
-//! Retention of WAL or binlog that is not archived yet. Pure.
+//! Retention of WAL or binlog that is not archived yet.
 //!
-//! Replicas retain it too, because a new primary archives from its own log. A log that would take more than a third of the
-//! available disk space is released: the archive then has a gap, but the database keeps running.
+//! Replicas retain unarchived log too, because after a promotion they archive from their own log. A log that would take more than
+//! a third of the available disk space is released: the archive then has a gap, but the database keeps running.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ pub struct ArchivedLog {
 }
 
 impl ArchivedLog {
-    /// Whether the server can afford to keep `bytes`: a third of what would be free without them.
+    /// Whether `bytes` of log are at most a third of the space that would be free without them.
     pub(crate) fn can_retain(&self, bytes: u64) -> bool {
         self.room.is_none_or(|free| bytes.saturating_mul(2) <= free)
     }

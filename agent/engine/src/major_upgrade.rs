@@ -31,32 +31,38 @@ pub struct OldInstallation {
     pub data_dir: PathBuf,
     /// The directory of its binaries.
     pub programs: PathBuf,
-    /// See [`MajorUpgrade::part`].
+    /// The properties that the new data directory must match, from [`MajorUpgrade::prepare_old_cluster`].
     pub lineage: UpgradeProfile,
 }
 
 /// The steps of an upgrade, on temporary servers of the old and the new version.
+#[regent_compat::released_names]
 #[async_trait]
 pub trait MajorUpgrade: Send + Sync {
     /// Prepares the running old server: promotes it to a new timeline, and reads its profile.
     ///
     /// # Errors
     /// The error names what cannot be upgraded.
-    async fn part(&self, deadline: Duration) -> Result<UpgradeProfile, EngineError>;
+    #[released_as(part)]
+    async fn prepare_old_cluster(&self, deadline: Duration) -> Result<UpgradeProfile, EngineError>;
 
-    /// Allows logins without a password on the stopped old server, because `pg_upgrade` has none.
-    async fn unlock(&self, host: &dyn Host) -> Result<(), EngineError>;
+    /// Allows logins without a password on the stopped old server, because `pg_upgrade` is given no password.
+    #[released_as(unlock)]
+    async fn allow_trust_auth(&self, host: &dyn Host) -> Result<(), EngineError>;
 
     /// Upgrades `old` into the new server's empty data directory. `old` is unusable afterwards. `bin_dir` has the new binaries.
     ///
     /// # Errors
     /// The data are incompatible with the new version. The error quotes the tool.
-    async fn inherit(&self, host: &dyn Host, bin_dir: &Path, old: &OldInstallation) -> Result<(), EngineError>;
+    #[released_as(inherit)]
+    async fn run_pg_upgrade(&self, host: &dyn Host, bin_dir: &Path, old: &OldInstallation) -> Result<(), EngineError>;
 
     /// Finishes the upgrade on the running new server: promotes it, and gathers rough table statistics.
-    async fn look_around(&self, deadline: Duration) -> Result<(), EngineError>;
+    #[released_as(look_around)]
+    async fn finish_upgrade(&self, deadline: Duration) -> Result<(), EngineError>;
 
-    /// After [`MajorUpgrade::look_around`]: runs the statements of [`UpgradeProfile::carried`].
+    /// Restores the subscriptions that `pg_upgrade` drops ([`UpgradeProfile::carried`]). Call it after
+    /// [`MajorUpgrade::finish_upgrade`].
     async fn restore_carried(&self, _profile: &UpgradeProfile, _deadline: Duration) -> Result<(), EngineError> {
         Err(EngineError::unsupported("restore the subscriptions"))
     }

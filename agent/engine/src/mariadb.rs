@@ -1,7 +1,7 @@
 //! MariaDB 10.11 and newer.
 //!
 //! The agent connects to `extra_port`, so exhausted client connections never lock it out. Its sessions write no binlog, except
-//! for the marker of [`crate::traits::SyncReplication::confirm_rule`].
+//! for the marker write that proves semi-sync is in force ([`crate::traits::SyncReplication::confirm_sync_rule`]).
 //!
 //! There is no `offline_mode`: clients are kept out by `init_connect` ([`launch`]), which every server starts with.
 
@@ -26,11 +26,11 @@ mod receive;
 mod receiver_activity;
 mod recover;
 mod relay;
-mod review;
 mod role;
 mod stale_connection;
 mod state;
 mod sync;
+mod table_checks;
 mod temporary;
 mod upgrade;
 mod user_accounts;
@@ -64,30 +64,30 @@ pub struct Mariadb {
     /// For `regent proxy`.
     lookups: PersistentConnection,
     /// Connects to the client port.
-    client: Target,
+    client_target: Target,
     /// Connects to the admin port, with binary logging enabled.
-    logged: Target,
-    /// A marker write that missed its deadline. It cannot be cancelled, and keeps waiting for a replica. At most one.
-    marker: Mutex<Option<JoinHandle<Result<(), SqlError>>>>,
+    binlog_target: Target,
+    /// A semi-sync marker write that missed its deadline. It cannot be cancelled, and keeps waiting for a replica. At most one.
+    pending_marker: Mutex<Option<JoinHandle<Result<(), SqlError>>>>,
     /// Serializes the agent's binlogged writes with a demotion. The agent bypasses `read_only`, so such a write after a demotion
     /// would make this server diverge from the next primary.
-    logged_write: Arc<Mutex<()>>,
+    binlog_write_mutex: Arc<Mutex<()>>,
     /// Blocks the writes that bypass `read_only`, from a demotion until the server replicates or is promoted.
     write_lock: Mutex<Option<Session>>,
-    activity: StdMutex<ReceiverActivity>,
-    /// Whether the relay logs from before the server's start are applied. A restarted agent does not know, and no position shows
-    /// it.
-    replayed: AtomicBool,
-    /// Whether the MEMORY tables, which a restart empties, have been opened since.
+    receiver_activity: StdMutex<ReceiverActivity>,
+    /// Whether the relay logs from before the server's start are applied. A restarted agent starts with `false`, because no
+    /// replication position shows this.
+    relay_logs_replayed: AtomicBool,
+    /// Whether the MEMORY tables, which a restart empties, have been opened since the server's start.
     memory_tables_open: AtomicBool,
     /// Whether the system tables were checked since the server's start.
     upgrade_checked: AtomicBool,
     log_expiry: log_retention::ConfiguredExpiry,
-    reserve: connection_reserve::ConnectionReserve,
+    connection_reserve: connection_reserve::ConnectionReserve,
     throttle: commit_throttle::CommitThrottle,
     events: events::Events,
     restorer: crate::mysql_family::partial_restore::Restorer,
-    review_state: StdMutex<review::ReviewState>,
+    table_check_state: StdMutex<table_checks::TableCheckState>,
 }
 
 impl Mariadb {
@@ -97,7 +97,7 @@ impl Mariadb {
     /// [`Fault::Refused`]: the user has set a parameter that Regent manages, or a name is reserved.
     pub fn new(config: Config) -> Result<Self, EngineError> {
         config.check(EngineKind::Mariadb)?;
-        external_files::check(&config)?;
+        external_files::check_layout(&config)?;
         if config.application.as_ref().is_some_and(|application| application.user.starts_with(accounts::ADMIN)) {
             let detail = "the application's account must not begin with 'regent'";
             return Err(EngineError::new("read the configuration", Fault::Refused, detail));
@@ -109,23 +109,23 @@ impl Mariadb {
             control: Arc::new(persistent()),
             monitor: persistent(),
             probe: persistent(),
-            // The few connections of the admin port are kept for failovers.
+            // Use the client port, because the few connections of the admin port are kept for failovers.
             lookups: PersistentConnection::new(target(config.port)),
-            client: target(config.port),
-            logged: target(config.admin_port),
-            marker: Mutex::new(None),
+            client_target: target(config.port),
+            binlog_target: target(config.admin_port),
+            pending_marker: Mutex::new(None),
             events: events::Events::new(target(config.admin_port), Arc::clone(&logged_write)),
-            logged_write,
+            binlog_write_mutex: logged_write,
             write_lock: Mutex::default(),
-            activity: StdMutex::default(),
-            replayed: AtomicBool::new(false),
+            receiver_activity: StdMutex::default(),
+            relay_logs_replayed: AtomicBool::new(false),
             memory_tables_open: AtomicBool::new(false),
             upgrade_checked: AtomicBool::new(false),
             log_expiry: log_retention::ConfiguredExpiry::default(),
-            reserve: connection_reserve::ConnectionReserve::new(EngineKind::Mariadb),
+            connection_reserve: connection_reserve::ConnectionReserve::new(EngineKind::Mariadb),
             throttle: commit_throttle::CommitThrottle::new(EngineKind::Mariadb, &config),
             restorer: crate::mysql_family::partial_restore::Restorer::new(EngineKind::Mariadb, &config),
-            review_state: StdMutex::default(),
+            table_check_state: StdMutex::default(),
             config,
         })
     }

@@ -9,7 +9,8 @@
 //!   probe_connect ────────┘ clients' port
 //! ```
 //!
-//! Only `set_rule(none)` releases a waiting commit. Nothing else here sends SIGTERM or switches semi-sync off.
+//! Only an explicit request to wait for no replicas releases a waiting commit. Nothing else here sends SIGTERM or switches
+//! semi-sync off.
 
 mod accounts;
 mod adopt;
@@ -53,14 +54,14 @@ use regent_core::settings::Acknowledge;
 use regent_core::{EngineKind, MemberId, Position, server_settings};
 use regent_supervisor::protocol::{Job, Rpc, Start, StopMode};
 
-use crate::config::{Config, Secret, foreign_files};
+use crate::config::{Config, Secret, other_engine_files};
 use crate::error::{EngineError, Fault};
 use crate::examine::SourceProfile;
 use crate::host::Host;
 use crate::mysql_family::profiler::MysqlProfiler;
 use crate::mysql_family::session::{Call, PersistentConnection, SessionGuard, Target};
 use crate::mysql_family::{
-    blockers, clients, commit_throttle, connection_reserve, events, external_files, lock, log_retention, tls,
+    blockers, clients, commit_throttle, connection_reserve, events, external_files, lock_diagnosis, log_retention, tls,
 };
 use crate::password_recovery::PasswordReset;
 use crate::profiler::Profiler;
@@ -83,6 +84,7 @@ pub struct Mysql {
     unlogged: PersistentConnection,
     /// For the write probe, because an account change on `unlogged` may wait for a backup's lock.
     probe: PersistentConnection,
+    /// For the binlogged marker write, whose acknowledgement proves that semi-sync is in force.
     marker: PersistentConnection,
     /// For `regent proxy`.
     lookups: PersistentConnection,
@@ -98,7 +100,7 @@ pub struct Mysql {
     /// The acknowledgement mode for the next start.
     acknowledge: Mutex<Acknowledge>,
     log_expiry: log_retention::ConfiguredExpiry,
-    reserve: connection_reserve::ConnectionReserve,
+    connection_reserve: connection_reserve::ConnectionReserve,
     throttle: commit_throttle::CommitThrottle,
     events: events::Events,
     restorer: crate::mysql_family::partial_restore::Restorer,
@@ -111,7 +113,7 @@ impl Mysql {
     /// [`crate::Fault::Refused`]: the user has set a parameter that Regent manages, or an ID or port is missing.
     pub fn new(config: Config) -> Result<Self, EngineError> {
         config.check(EngineKind::Mysql)?;
-        external_files::check(&config)?;
+        external_files::check_layout(&config)?;
         let admin_port = Target::new("127.0.0.1", config.admin_port, AGENT, &config.admin_password);
         let unlogged = admin_port.clone().unlogged();
         Ok(Self {
@@ -123,7 +125,7 @@ impl Mysql {
             lookups: PersistentConnection::new(admin_port.clone().with_setup("SET SESSION max_execution_time = 2000")),
             needs_tls: false.into(),
             client_port: Target::new("127.0.0.1", config.port, AGENT, &config.admin_password),
-            // `super_read_only` applies to the agent too, so it cannot write after a demotion.
+            // No lock is shared with demotions: `super_read_only` applies to the agent too, so it cannot write after one.
             events: events::Events::new(admin_port.clone(), Arc::default()),
             admin_port,
             auth_cache: auth_cache::AuthCache::new(&config),
@@ -131,7 +133,7 @@ impl Mysql {
             members: Mutex::default(),
             acknowledge: Mutex::default(),
             log_expiry: log_retention::ConfiguredExpiry::default(),
-            reserve: connection_reserve::ConnectionReserve::new(EngineKind::Mysql),
+            connection_reserve: connection_reserve::ConnectionReserve::new(EngineKind::Mysql),
             throttle: commit_throttle::CommitThrottle::new(EngineKind::Mysql, &config),
             restorer: crate::mysql_family::partial_restore::Restorer::new(EngineKind::Mysql, &config),
             config,
@@ -181,19 +183,19 @@ impl DatabaseEngine for Mysql {
 
 #[async_trait]
 impl Lifecycle for Mysql {
-    /// The start does not depend on the server version.
+    /// Nothing to prepare: the startup options do not depend on the server version.
     async fn prepare_start(&self, _host: &dyn Host) -> Result<(), EngineError> {
         Ok(())
     }
 
-    fn note_acknowledge(&self, acknowledge: Acknowledge) {
+    fn set_ack_mode(&self, acknowledge: Acknowledge) {
         *self.acknowledge.lock().unwrap_or_else(PoisonError::into_inner) = acknowledge;
     }
 
-    fn start(&self) -> Start {
+    fn start_request(&self) -> Start {
         let args = settings::arguments(&self.config, *self.acknowledge.lock().unwrap_or_else(PoisonError::into_inner));
         let env = vec![("MALLOC_ARENA_MAX".into(), "4".into())];
-        let foreign = foreign_files(EngineKind::Mysql);
+        let foreign = other_engine_files(EngineKind::Mysql);
         let mut remove = self.stale_files();
         remove.push(password_recovery::INIT_FILE.into());
         let owned = server_settings::managed_mysql_family(EngineKind::Mysql);
@@ -201,8 +203,10 @@ impl Lifecycle for Mysql {
         Start { args, env, files, remove, foreign, owned, cut_relay_log: true, ..Start::default() }
     }
 
-    async fn start_behind(&self, host: &dyn Host, start: Start, successor: &Position) -> Result<(), EngineError> {
-        host.ask(Rpc::Start(Start { successor: Some(successor.to_string()), ..start }), LOG_SCAN_TIMEOUT).await.map(drop)
+    async fn start_as_former_primary(&self, host: &dyn Host, start: Start, successor: &Position) -> Result<(), EngineError> {
+        host.call_supervisor(Rpc::Start(Start { successor: Some(successor.to_string()), ..start }), LOG_SCAN_TIMEOUT)
+            .await
+            .map(drop)
     }
 
     fn stop_mode(&self) -> StopMode {
@@ -240,16 +244,16 @@ impl Health for Mysql {
         let call = Call::new("read the status", deadline);
         let mut session = self.status.lock(&call).await?;
         let mut status = state::State::read(&mut session, &call).await?.status();
-        // The performance schema has no sizes. Only a backlog is worth the second query.
+        // The performance schema lacks the backlog's size in bytes, so query it separately, but only if there is a backlog.
         if let Some(receiver) = status.receiver.as_mut().filter(|receiver| receiver.unapplied > Some(0)) {
             let row = session.row(&call, "SHOW REPLICA STATUS").await?;
-            receiver.unapplied_bytes = row.and_then(|row| crate::mysql_family::relay::unapplied_bytes(&row, "Source"));
+            receiver.unapplied_bytes = row.and_then(|row| crate::mysql_family::relay_log::unapplied_bytes(&row, "Source"));
         }
         Ok(status)
     }
 
-    /// MySQL has no such checks.
-    async fn review(&self, _deadline: Duration) -> Result<(), EngineError> {
+    /// MySQL needs no periodic table checks.
+    async fn check_latent_faults(&self, _deadline: Duration) -> Result<(), EngineError> {
         Ok(())
     }
 
@@ -260,10 +264,10 @@ impl Health for Mysql {
     }
 
     /// Skips TLS on this loopback connection, because an idle agent would pay for a handshake every second.
-    async fn knock(&self, deadline: Duration) -> Result<(), EngineError> {
+    async fn probe_liveness(&self, deadline: Duration) -> Result<(), EngineError> {
         if !self.needs_tls.load(Ordering::Relaxed) {
             let call = Call::new("open a connection", deadline);
-            match self.client_port.clone().without_tls().bare().connect(&call).await.map_err(EngineError::from) {
+            match self.client_port.clone().without_tls().without_setup().connect(&call).await.map_err(EngineError::from) {
                 Err(error) if !matches!(error.fault, Fault::Timeout | Fault::Unreachable | Fault::TooManyConnections) => {
                     self.needs_tls.store(true, Ordering::Relaxed);
                 }
@@ -280,27 +284,33 @@ impl Health for Mysql {
             Err(failed) => Err(failed),
         };
         let Err(failed) = result else { return Ok(()) };
-        Err(lock::explain(failed.into(), accounts::PROBE, &self.status, "performance_schema.processlist").await)
+        Err(lock_diagnosis::explain_slow_probe(failed.into(), accounts::PROBE, &self.status, "performance_schema.processlist")
+            .await)
     }
 
-    async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::ServerCounters, EngineError> {
+    async fn server_counters(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::ServerCounters, EngineError> {
         let call = Call::new("count", deadline);
-        crate::mysql_family::counters::counts(&self.admin_port, "performance_schema.processlist", sizes, &call).await
+        crate::mysql_family::counters::read_counters(&self.admin_port, "performance_schema.processlist", sizes, &call).await
     }
 
     fn profiler(&self) -> Box<dyn Profiler> {
         Box::new(MysqlProfiler::new(EngineKind::Mysql, self.admin_port.clone()))
     }
 
-    fn contents(&self) -> Option<Box<dyn crate::Contents>> {
+    fn checksum_reader(&self) -> Option<Box<dyn crate::Contents>> {
         Some(Box::new(crate::verify::Mysql::new(self.admin_port.clone())))
     }
 }
 
 #[async_trait]
 impl Replication for Mysql {
-    async fn freeze(&self, _host: &dyn Host, reach: Option<&Position>, deadline: Duration) -> Result<FrozenState, EngineError> {
-        self.stop_receiving(reach, &Call::new("freeze", deadline)).await
+    async fn freeze_receiver(
+        &self,
+        _host: &dyn Host,
+        catch_up_to: Option<&Position>,
+        deadline: Duration,
+    ) -> Result<FrozenState, EngineError> {
+        self.stop_receiving(catch_up_to, &Call::new("freeze", deadline)).await
     }
 
     async fn follow(&self, upstream: &Upstream, deadline: Duration) -> Result<(), EngineError> {
@@ -314,7 +324,7 @@ impl Replication for Mysql {
 
     async fn promote(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError> {
         self.become_writable(rule, &Call::new("promote", deadline)).await?;
-        self.events.resume_later();
+        self.events.spawn_restore_statuses();
         self.auth_cache.warm();
         Ok(())
     }
@@ -330,7 +340,7 @@ impl Replication for Mysql {
     async fn admit_clients(&self, open: bool, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("admit clients", deadline);
         let sql = match open {
-            true => format!("SET GLOBAL offline_mode = OFF; {}", xa::admit_sql(&self.config)),
+            true => format!("SET GLOBAL offline_mode = OFF; {}", xa::admit_clients_sql(&self.config)),
             false => "SET GLOBAL offline_mode = ON".to_owned(),
         };
         self.control(&call).await?.run(&call, &sql).await?;
@@ -342,15 +352,15 @@ impl Replication for Mysql {
     }
 
     async fn close_clients(&self, deadline: Duration) -> Result<(), EngineError> {
-        clients::close_remote(EngineKind::Mysql, &self.control, deadline).await
+        clients::close_tcp_clients(EngineKind::Mysql, &self.control, deadline).await
     }
 
     async fn close_blockers(&self, deadline: Duration) -> Result<(), EngineError> {
         clients::close_blockers(EngineKind::Mysql, &self.control, deadline).await
     }
 
-    async fn writers(&self, deadline: Duration) -> Result<Vec<Writer>, EngineError> {
-        blockers::writers(EngineKind::Mysql, &self.status, deadline).await
+    async fn demotion_blockers(&self, deadline: Duration) -> Result<Vec<Writer>, EngineError> {
+        blockers::list_writers(EngineKind::Mysql, &self.status, deadline).await
     }
 
     async fn replay_blockers(&self, deadline: Duration) -> Result<Vec<String>, EngineError> {
@@ -360,24 +370,24 @@ impl Replication for Mysql {
 
 #[async_trait]
 impl SyncReplication for Mysql {
-    async fn attached(&self, deadline: Duration) -> Result<Vec<Attached>, EngineError> {
-        self.list_attached(&Call::new("list the replicas", deadline)).await
+    async fn connected_replicas(&self, deadline: Duration) -> Result<Vec<Attached>, EngineError> {
+        self.list_replicas(&Call::new("list the replicas", deadline)).await
     }
 
-    async fn set_rule(&self, rule: &types::SyncRule, deadline: Duration) -> Result<(), EngineError> {
-        self.apply_rule(rule, &Call::new("set the sync rule", deadline)).await
+    async fn set_sync_rule(&self, rule: &types::SyncRule, deadline: Duration) -> Result<(), EngineError> {
+        self.apply_sync_rule(rule, &Call::new("set the sync rule", deadline)).await
     }
 
-    async fn confirm_rule(&self, deadline: Duration) -> Result<Position, EngineError> {
+    async fn confirm_sync_rule(&self, deadline: Duration) -> Result<Position, EngineError> {
         self.commit_marker(&Call::new("confirm the sync rule", deadline)).await
     }
 
-    async fn exclude(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError> {
-        self.lock_member(member, &Call::new("exclude a member", deadline)).await
+    async fn exclude_replica(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError> {
+        self.lock_member_account(member, &Call::new("exclude a member", deadline)).await
     }
 
-    async fn include(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError> {
-        self.unlock_member(member, &Call::new("include a member", deadline)).await
+    async fn include_replica(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError> {
+        self.unlock_member_account(member, &Call::new("include a member", deadline)).await
     }
 }
 
@@ -387,13 +397,13 @@ impl Reclone for Mysql {
         self.clone_donor(host, donor).await
     }
 
-    fn donation(&self, _stdout: &Path) -> Option<Job> {
+    fn clone_donor_job(&self, _stdout: &Path) -> Option<Job> {
         // The donor's server serves clones itself (`CLONE INSTANCE FROM`).
         None
     }
 
     /// A MySQL donor needs no preparation.
-    async fn donates(&self, _begins: bool, _deadline: Duration) -> Result<(), EngineError> {
+    async fn set_serving_clone(&self, _is_starting: bool, _deadline: Duration) -> Result<(), EngineError> {
         Ok(())
     }
 }
@@ -404,18 +414,18 @@ impl Backup for Mysql {
         &self.restorer
     }
 
-    fn alone(&self) -> Option<&dyn crate::TemporaryOps> {
+    fn temporary_server_ops(&self) -> Option<&dyn crate::TemporaryOps> {
         Some(self)
     }
 
-    /// A newer server opens the data as they are.
-    fn successor(&self) -> Option<&dyn crate::MajorUpgrade> {
+    /// No upgrade step is needed: a newer server opens the data as they are.
+    fn major_upgrade(&self) -> Option<&dyn crate::MajorUpgrade> {
         None
     }
 
-    async fn keep_log(&self, archived: Option<&crate::ArchivedLog>, deadline: Duration) -> Result<(), EngineError> {
+    async fn retain_unarchived_log(&self, archived: Option<&crate::ArchivedLog>, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("retain the binary logs for archiving", deadline);
-        // Uses a separate connection, so that health probes never wait for this.
+        // Use a separate connection, so that health probes never wait for binlog retention.
         log_retention::retain(&mut self.admin_port.connect(&call).await?, &call, &self.config, &self.log_expiry, archived).await
     }
 }
@@ -426,41 +436,41 @@ impl Import for Mysql {
         self.adopt_data(host, members).await
     }
 
-    async fn give_back(&self, host: &dyn Host, _old: &SourceProfile) -> Result<(), EngineError> {
+    async fn revert_adoption(&self, host: &dyn Host, _old: &SourceProfile) -> Result<(), EngineError> {
         self.undo_adoption(host).await
     }
 
-    fn outside(&self, source: &crate::SourceEndpoint) -> Option<Box<dyn crate::ExternalServer>> {
+    fn external_server(&self, source: &crate::SourceEndpoint) -> Option<Box<dyn crate::ExternalServer>> {
         Some(Box::new(external::SourceServer::new(&self.config, source)))
     }
 
-    /// Migration uses binlog replication.
-    fn logical(&self, _source: &crate::SourceEndpoint, _cluster_id: &str) -> Option<crate::postgres::LogicalMigration> {
+    /// Not needed: migration uses binlog replication.
+    fn logical_migration(&self, _source: &crate::SourceEndpoint, _cluster_id: &str) -> Option<crate::postgres::LogicalMigration> {
         None
     }
 }
 
 impl Accounts for Mysql {
-    fn renew(&self, generated: &Secret) -> PasswordReset {
-        accounts::DIALECT.password_reset(&self.config, generated, self.start())
+    fn password_reset_start(&self, generated: &Secret) -> PasswordReset {
+        accounts::PASSWORD_RESET_DIALECT.password_reset(&self.config, generated, self.start_request())
     }
 
-    fn passwords(&self) -> &dyn crate::Passwords {
+    fn password_rotation(&self) -> &dyn crate::Passwords {
         self
     }
 
-    fn people(&self) -> &dyn crate::UserAccounts {
+    fn user_accounts(&self) -> &dyn crate::UserAccounts {
         self
     }
 }
 
 #[async_trait]
 impl Tls for Mysql {
-    fn wire(&self) -> &ReplicationTls {
+    fn replication_tls(&self) -> &ReplicationTls {
         &self.config.wire
     }
 
-    async fn shown(&self, _host: &dyn Host, deadline: Duration) -> Result<ServerChain, EngineError> {
+    async fn served_certificate_chain(&self, _host: &dyn Host, deadline: Duration) -> Result<ServerChain, EngineError> {
         crate::replication_tls::read_chain(EngineKind::Mysql, self.config.port, deadline).await
     }
 
@@ -477,7 +487,7 @@ impl Tls for Mysql {
         self.install_chain(host, chain, &Call::new("replace the server's certificate chain", deadline)).await
     }
 
-    async fn demand_tls(&self, _host: &dyn Host, required: bool, deadline: Duration) -> Result<(), EngineError> {
+    async fn set_tls_required(&self, _host: &dyn Host, required: bool, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("change member authentication", deadline);
         Ok(tls::set_required(&mut *self.unlogged.lock(&call).await?, &call, required).await?)
     }
@@ -485,33 +495,33 @@ impl Tls for Mysql {
 
 #[async_trait]
 impl BinlogReplication for Mysql {
-    fn errant(&self) -> Option<&dyn ErrantTransactions> {
+    fn errant_transactions(&self) -> Option<&dyn ErrantTransactions> {
         Some(self)
     }
 
-    async fn keep_places(&self, disconnected: usize, deadline: Duration) -> Result<(), EngineError> {
+    async fn reserve_replica_connections(&self, disconnected: usize, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("reserve connection slots for replicas", deadline);
         if disconnected > 0 {
             self.repair_init_connect(&call).await?;
         }
-        self.reserve.adjust(&self.control, disconnected, &call).await
+        self.connection_reserve.adjust(&self.control, disconnected, &call).await
     }
 
     async fn delay_commits(&self, delay: Duration, deadline: Duration) -> Result<(), EngineError> {
         self.throttle.set(&self.control, delay, &Call::new("delay commits", deadline)).await
     }
 
-    async fn record_events(&self, deadline: Duration) -> Result<(), EngineError> {
-        self.events.record(&self.status, deadline).await
+    async fn record_disabled_events(&self, deadline: Duration) -> Result<(), EngineError> {
+        self.events.record_disabled(&self.status, deadline).await
     }
 
-    async fn hand_on(&self, keeps_running: bool, deadline: Duration) -> Result<(), EngineError> {
+    async fn prepare_agent_handover(&self, keeps_running: bool, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("hand the server over to another agent", deadline);
         self.clear_source_ca(keeps_running, &call).await?;
         if !keeps_running {
             return Ok(());
         }
         self.throttle.set(&self.control, Duration::ZERO, &call).await?;
-        self.reserve.adjust(&self.control, 0, &call).await
+        self.connection_reserve.adjust(&self.control, 0, &call).await
     }
 }

@@ -14,9 +14,9 @@ use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
 
-/// The named pipe that the caller creates in the run directory of each [`Host`].
+/// The named pipe that streams the SQL. The caller creates it in the run directory of each [`Host`].
 pub const FIFO: &str = "part.fifo";
-/// The database that holds a copy until it has been compared.
+/// The database that holds a copy until it has been checked against its source.
 pub const STAGING: &str = "regent_restore";
 /// The maximum number of existing names that a "not found" error lists.
 const MAX_SUGGESTIONS: usize = 20;
@@ -31,7 +31,7 @@ pub struct Part {
     pub table: Option<String>,
 }
 
-/// Where a part is restored to.
+/// Where the database or table is restored to.
 pub enum Destination<'a> {
     /// SQL in a file.
     File(Script<'a>),
@@ -46,11 +46,11 @@ pub struct Primary<'a> {
     pub loader: &'a dyn Host,
     /// That supervisor's run directory.
     pub loader_dir: &'a Path,
-    /// Only read the primary.
+    /// Runs the checks, but changes nothing on the primary.
     pub dry_run: bool,
 }
 
-/// A stream of SQL.
+/// The output stream that an SQL script is written to.
 pub struct Script<'a>(pub &'a mut (dyn AsyncWrite + Send + Sync + Unpin));
 
 /// What a partial restore copied.
@@ -58,32 +58,35 @@ pub struct Script<'a>(pub &'a mut (dyn AsyncWrite + Send + Sync + Unpin));
 pub struct Report {
     pub tables: usize,
     pub rows: u64,
-    /// Objects that the part depends on, and that were restored with it.
+    /// Objects that the database or table depends on, and that were restored with it.
     pub also_restored: Vec<String>,
-    /// Live objects that the copy uses.
+    /// Existing objects on the primary that the restored copy refers to.
     pub shared: Vec<String>,
-    /// What belongs to the part or depends on it, and was not restored.
+    /// Objects that belong to the database or table, or depend on it, and were not restored.
     pub left_out: Vec<String>,
-    /// The scheduled events that would run, and what became of each.
+    /// A message for each enabled scheduled event, saying whether it will run or was disabled.
     pub notes: Vec<String>,
 }
 
-/// The steps of a partial restore. `into` names a database, or the schema of a PostgreSQL table.
+/// The steps of a partial restore. `into` names the target database, or the target schema of a PostgreSQL table.
+#[regent_compat::released_names]
 #[async_trait]
 pub trait PartialRestore: Send + Sync {
-    /// On the primary: checks that the name is free. Changes nothing.
+    /// On the primary: checks that the target database or table does not exist yet. Changes nothing.
     ///
     /// # Errors
     /// [`Fault::Refused`]: the name is in use.
-    async fn check_free(&self, part: &Part, into: &str) -> Result<(), EngineError>;
+    #[released_as(check_free)]
+    async fn check_target_absent(&self, part: &Part, into: &str) -> Result<(), EngineError>;
 
-    /// On the temporary server: makes it writable, and returns the size of the part in bytes.
+    /// On the temporary server: makes it writable, and returns the size of the database or table in bytes.
     ///
     /// # Errors
-    /// [`Fault::Refused`]: the part did not exist at the recovery target.
-    async fn find(&self, part: &Part) -> Result<u64, EngineError>;
+    /// [`Fault::Refused`]: the database or table did not exist at the recovery target.
+    #[released_as(find)]
+    async fn prepare_source(&self, part: &Part) -> Result<u64, EngineError>;
 
-    /// On the temporary server: copies the part, and compares the copy. The server is of no other use afterwards.
+    /// On the temporary server: copies the database or table, and verifies the copy. The server must be discarded afterwards.
     ///
     /// # Errors
     /// An object cannot be copied, or its copy differs. The error names it.
@@ -104,7 +107,7 @@ pub trait PartialRestore: Send + Sync {
         Err(EngineError::new("dump", Fault::Refused, "this engine has no logical dump"))
     }
 
-    /// Removes from the primary what [`PartialRestore::restore`] needed there, also after it failed or was cancelled.
+    /// Removes the temporary objects of [`PartialRestore::restore`] from the primary, also after a failure or cancellation.
     ///
     /// # Errors
     /// The server is unreachable, or no longer the primary.
@@ -112,7 +115,7 @@ pub trait PartialRestore: Send + Sync {
 }
 
 impl Report {
-    /// Adds one database of a dump.
+    /// Adds one database's report to that of a whole-server dump.
     pub(crate) fn add(&mut self, database: Self) {
         self.tables += database.tables;
         self.rows += database.rows;

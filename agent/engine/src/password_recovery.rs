@@ -21,39 +21,39 @@ pub(crate) const MEMBER_ACCOUNTS: &str = "^regent_(clone|m[0-9]+(_async)?)$";
 pub struct PasswordReset {
     /// Replaces the normal start request.
     pub start: Start,
-    /// Written into the data directory once the server answers.
+    /// Files to write into the data directory after startup, once the server accepts connections.
     pub after: Vec<FileContent>,
 }
 
 /// The SQL that differs between MySQL and MariaDB when passwords are reset.
 pub(crate) struct Dialect {
     /// The authentication clause for Regent's accounts.
-    pub(crate) auth: fn(&Secret) -> String,
+    pub(crate) auth_clause: fn(&Secret) -> String,
     /// The authentication clause for user accounts.
-    pub(crate) user_auth: fn(&Secret) -> String,
+    pub(crate) user_auth_clause: fn(&Secret) -> String,
     /// The read-only variable that also blocks the agent's writes.
-    pub(crate) read_only: &'static str,
+    pub(crate) read_only_variable: &'static str,
     /// Statements to run before and after the reset, so that password policies do not reject a password.
-    pub(crate) policies: [&'static str; 2],
+    pub(crate) policy_bypass_sql: [&'static str; 2],
 }
 
 impl Dialect {
     /// Adds the init file to `start`. `generated` is the generated application password: see
-    /// [`crate::object_checks::Accounts::renew`].
+    /// [`crate::traits::Accounts::password_reset_start`].
     pub(crate) fn password_reset(&self, config: &Config, generated: &Secret, mut start: Start) -> PasswordReset {
-        start.files.push(FileContent { path: INIT_FILE.into(), text: self.statements(config, generated) });
+        start.files.push(FileContent { path: INIT_FILE.into(), text: self.init_file_sql(config, generated) });
         start.args.push(format!("--init-file={}", config.data_dir.join(INIT_FILE).display()));
         PasswordReset { start, after: vec![FileContent { path: INIT_FILE.into(), text: String::new() }] }
     }
 
-    /// One statement per line. An error would stop the server, so none assumes that an account exists.
-    fn statements(&self, config: &Config, generated: &Secret) -> String {
-        let auth = (self.auth)(&config.admin_password);
+    /// The init file, one statement per line. An error would stop the server, so no statement assumes that an account exists.
+    fn init_file_sql(&self, config: &Config, generated: &Secret) -> String {
+        let auth = (self.auth_clause)(&config.admin_password);
         let mut lines = vec![
             "SET SESSION sql_mode = '', sql_log_bin = 0, group_concat_max_len = 1048576".to_owned(),
-            format!("SET GLOBAL {} = OFF", self.read_only),
+            format!("SET GLOBAL {} = OFF", self.read_only_variable),
             "SET GLOBAL read_only = OFF".to_owned(),
-            self.policies[0].to_owned(),
+            self.policy_bypass_sql[0].to_owned(),
         ];
         for host in ["127.0.0.1", "localhost"] {
             lines.push(format!("CREATE USER IF NOT EXISTS 'regent'@'{host}' {auth}"));
@@ -61,18 +61,18 @@ impl Dialect {
             lines.push(format!("GRANT ALL ON *.* TO 'regent'@'{host}' WITH GRANT OPTION"));
         }
         lines.push(format!("ALTER USER IF EXISTS 'regent_check'@'127.0.0.1' {auth}"));
-        let member_auth = literal(&format!(" {}", (self.auth)(&config.replication_password)));
+        let member_auth = literal(&format!(" {}", (self.auth_clause)(&config.replication_password)));
         lines.push(format!(
             "SET @members = (SELECT GROUP_CONCAT(QUOTE(user), '@', QUOTE(host), {member_auth}) FROM mysql.user WHERE user REGEXP '{MEMBER_ACCOUNTS}')"
         ));
         lines.push("SET @members = COALESCE(CONCAT('ALTER USER ', @members, ' PASSWORD EXPIRE NEVER'), 'DO 0')".to_owned());
         lines.extend(["PREPARE members FROM @members", "EXECUTE members", "DEALLOCATE PREPARE members"].map(str::to_owned));
         for (user, host, password) in user_accounts(config).filter(|(_, _, password)| *password == generated) {
-            let (name, auth) = (format!("{}@{}", literal(user), literal(host)), (self.user_auth)(password));
+            let (name, auth) = (format!("{}@{}", literal(user), literal(host)), (self.user_auth_clause)(password));
             lines.push(format!("ALTER USER IF EXISTS {name} {auth}"));
         }
-        lines.push(self.policies[1].to_owned());
-        lines.push(format!("SET GLOBAL {} = ON", self.read_only));
+        lines.push(self.policy_bypass_sql[1].to_owned());
+        lines.push(format!("SET GLOBAL {} = ON", self.read_only_variable));
         lines.iter().map(|line| line.replace('\r', "\\r") + ";\n").collect()
     }
 }
@@ -93,10 +93,10 @@ mod tests {
     use crate::config::tests::config;
 
     const PLAIN: Dialect = Dialect {
-        auth: |password| format!("BY {}", literal(password.reveal())),
-        user_auth: |password| format!("BY {}", literal(password.reveal())),
-        read_only: "super_read_only",
-        policies: ["DO 0"; 2],
+        auth_clause: |password| format!("BY {}", literal(password.reveal())),
+        user_auth_clause: |password| format!("BY {}", literal(password.reveal())),
+        read_only_variable: "super_read_only",
+        policy_bypass_sql: ["DO 0"; 2],
     };
 
     #[test]
@@ -110,7 +110,7 @@ mod tests {
         };
         let sql_for = |password| {
             let config = Config { application: Some(application(password)), ..config(&[]) };
-            PLAIN.statements(&config, &Secret::new("made"))
+            PLAIN.init_file_sql(&config, &Secret::new("made"))
         };
         assert!(sql_for("made").contains("ALTER USER IF EXISTS 'o''neil'@'%' BY 'made';"));
         assert!(!sql_for("their own").contains("neil"));

@@ -10,19 +10,23 @@ use crate::config::{Config, MYSQL_PASSWORD_MAX, Secret};
 use crate::error::EngineError;
 
 /// Changes the passwords of Regent's accounts on a running server. Every call is idempotent.
+#[regent_compat::released_names]
 #[async_trait]
 pub trait Passwords: Send + Sync {
     /// The admin and replication passwords currently in use.
-    fn own(&self) -> [&Secret; 2];
+    #[released_as(own)]
+    fn current_passwords(&self) -> [&Secret; 2];
 
     /// Sets the admin and replication passwords on the primary. The change replicates, and open connections are unaffected.
     ///
     /// # Errors
     /// The server rejected the change, or the outcome is unknown.
-    async fn change(&self, to: [&str; 2], deadline: Duration) -> Result<(), EngineError>;
+    #[released_as(change)]
+    async fn change_passwords(&self, to: [&str; 2], deadline: Duration) -> Result<(), EngineError>;
 
     /// Whether the local server accepts this admin password yet.
-    async fn takes(&self, admin: &str, deadline: Duration) -> Result<bool, EngineError>;
+    #[released_as(takes)]
+    async fn accepts_admin_password(&self, admin: &str, deadline: Duration) -> Result<bool, EngineError>;
 
     /// Whether the old passwords remain valid alongside the new ones until [`Passwords::forget`].
     fn keeps_old(&self) -> bool {
@@ -32,7 +36,7 @@ pub trait Passwords: Send + Sync {
     /// Discards the old passwords. Runs on the primary.
     ///
     /// # Errors
-    /// As [`Passwords::change`].
+    /// As [`Passwords::change_passwords`].
     async fn forget(&self, _deadline: Duration) -> Result<(), EngineError> {
         Ok(())
     }

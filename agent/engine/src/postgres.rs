@@ -2,9 +2,9 @@
 //!
 //! ```text
 //!             start: standby, detached, closed (settings)
-//!                 │                            ┌─ follow ──► receives (receiver)
+//!             start: standby, no upstream, no clients (settings)
 //!                 └──► in recovery ◄── freeze ─┘
-//!                          │ promote (promotion): rule first, then a new timeline, then clients
+//!                          │ promote (promotion): synchronous_standby_names, then a new timeline, then clients
 //!                          ▼
 //!                       primary ──► stop fast ──► stopped_position (directory) ──► start …
 //! ```
@@ -16,8 +16,8 @@
 //! shutdown, and [`crate::traits::Replication::soft_fence`] refuses. A fast or immediate shutdown acknowledges no waiting commit:
 //! its backend exits without answering the client.
 //!
-//! Three persistent connections use superuser-reserved slots: for commands, for status queries, and for commits that must wait.
-//! The failover path opens no other, because `follow` opens them in advance.
+//! Three persistent connections use superuser-reserved slots: for commands, for status queries, and for commits that wait for
+//! replicas. A replica opens them in advance, so a failover needs no new connection.
 
 mod adopt;
 mod archiving;
@@ -78,7 +78,7 @@ use async_trait::async_trait;
 pub use cdc::CdcHealth;
 pub use clients::ClientRulesStatus;
 use diagnosis::Diagnosis;
-pub(crate) use examine::examine;
+pub(crate) use examine::run_preflight;
 pub use initdb::InitdbArgs;
 pub use logical::{CompareProgress, LogicalMigration, Survey};
 pub use online_backup::OnlineBackup;
@@ -105,7 +105,7 @@ pub struct Postgres {
     pub(crate) control: PersistentConnection,
     /// For status queries and probes, so that they never wait for a command.
     status: PersistentConnection,
-    /// For commits that wait for replicas.
+    /// For marker commits: test transactions that wait for the replicas' acknowledgements.
     marker: PersistentConnection,
     /// For `regent proxy`.
     lookups: PersistentConnection,
@@ -118,7 +118,7 @@ pub struct Postgres {
 #[derive(Default)]
 struct RunState {
     /// How many times this agent has started the server.
-    starts: u64,
+    start_count: u64,
     /// The host and port that this server replicates from.
     upstream: Option<(String, u16)>,
     /// When the receiver was last seen streaming, or first seen not streaming.
@@ -129,17 +129,17 @@ struct RunState {
     paused_since: Option<Instant>,
     diagnosed_at: Option<Instant>,
     diagnosis: Option<Diagnosis>,
-    /// Why the last `follow` was refused.
-    diverged: Option<String>,
+    /// Why the last attempt to follow a primary was refused.
+    divergence_reason: Option<String>,
     /// The desired `synchronous_standby_names`, whether or not applying it succeeded.
     desired_rule: Option<String>,
-    /// [`crate::tcp_table::retries`] at the last check for dead clients.
+    /// The kernel's TCP retransmission count at the last check for dead clients.
     tcp_retries: Option<u64>,
-    /// The sync rule that all walsenders have loaded.
+    /// The `synchronous_standby_names` that all walsenders have loaded.
     active_rule: Option<String>,
-    /// The sync rule that a commit was observed to wait for.
+    /// The `synchronous_standby_names` that a commit was observed to wait for.
     proven_rule: Option<String>,
-    /// Cached with its history, which cannot be read once the server is stopped.
+    /// The newest timeline and its history, cached because they cannot be read once the server is stopped.
     latest_timeline: Option<(u32, wal::Ancestors)>,
     /// The timeline that the next promotion must create, if it skips timeline IDs.
     next_timeline: Option<u32>,
@@ -158,7 +158,7 @@ struct RunState {
     /// until a promotion has written the configured ones.
     pending_reset: Option<Secret>,
     archive: archiving::ArchiveState,
-    /// As of the last status query.
+    /// Whether `archive_mode` was off at the last status query.
     archive_is_off: bool,
     cdc: cdc::CdcState,
 }
@@ -173,10 +173,14 @@ impl Postgres {
         let target = Target::new("127.0.0.1", config.port, "regent", &config.admin_password)
             .with_socket(config.run_dir.clone())
             .for_superuser();
-        let marker = PersistentConnection::new(target.clone().with("synchronous_commit", "on").with("statement_timeout", "0"));
-        let lookups = PersistentConnection::new(target.clone().with("statement_timeout", "2000"));
-        let (control, status) =
-            (PersistentConnection::new(target.clone()), PersistentConnection::new(target.with("statement_timeout", "5000")));
+        let marker = PersistentConnection::new(
+            target.clone().with_setting("synchronous_commit", "on").with_setting("statement_timeout", "0"),
+        );
+        let lookups = PersistentConnection::new(target.clone().with_setting("statement_timeout", "2000"));
+        let (control, status) = (
+            PersistentConnection::new(target.clone()),
+            PersistentConnection::new(target.with_setting("statement_timeout", "5000")),
+        );
         Ok(Self { config, control, status, marker, lookups, state: Arc::default(), hba: tokio::sync::Mutex::default() })
     }
 
@@ -208,7 +212,7 @@ impl RunState {
         self.latest_timeline.as_ref().filter(|(known, _)| *known == timeline).map(|(_, ancestors)| ancestors.clone())
     }
 
-    fn reset_rule(&mut self) {
+    fn reset_sync_rule(&mut self) {
         self.active_rule = None;
         self.proven_rule = None;
     }
@@ -219,7 +223,7 @@ impl RunState {
         self.paused_since = None;
         self.diagnosed_at = None;
         self.diagnosis = None;
-        self.diverged = None;
+        self.divergence_reason = None;
     }
 }
 
@@ -257,21 +261,21 @@ impl Lifecycle for Postgres {
         Ok(())
     }
 
-    /// No start option depends on it.
-    fn note_acknowledge(&self, _acknowledge: regent_core::settings::Acknowledge) {}
+    /// No startup option depends on the acknowledgement mode.
+    fn set_ack_mode(&self, _acknowledge: regent_core::settings::Acknowledge) {}
 
-    fn start(&self) -> Start {
+    fn start_request(&self) -> Start {
         let mut state = self.state();
-        state.reset_rule();
+        state.reset_sync_rule();
         state.reset_stream();
         state.upstream = None;
         state.archive = archiving::ArchiveState::default();
         state.stall = stalled_standby::StallState::default();
         state.pending_reset = None;
-        state.starts += 1;
+        state.start_count += 1;
         state.cdc.on_start();
-        let mut start = settings::standby(&self.config, state.major);
-        settings::raise(&mut start, &state.min_settings);
+        let mut start = settings::standby_start(&self.config, state.major);
+        settings::apply_minimums(&mut start, &state.min_settings);
         if std::mem::take(&mut state.has_config_error) {
             tracing::error!("the server cannot read its configuration file: starting without it");
             settings::skip_user_config(&mut start);
@@ -281,9 +285,9 @@ impl Lifecycle for Postgres {
         start
     }
 
-    /// Ignores the successor's position: a former primary is rewound later instead.
-    async fn start_behind(&self, host: &dyn Host, start: Start, _successor: &Position) -> Result<(), EngineError> {
-        host.ask(regent_supervisor::protocol::Rpc::Start(start), crate::LOG_SCAN_TIMEOUT).await.map(drop)
+    /// Ignores the new primary's position: a former primary is rewound later instead.
+    async fn start_as_former_primary(&self, host: &dyn Host, start: Start, _successor: &Position) -> Result<(), EngineError> {
+        host.call_supervisor(regent_supervisor::protocol::Rpc::Start(start), crate::LOG_SCAN_TIMEOUT).await.map(drop)
     }
 
     fn stop_mode(&self) -> StopMode {
@@ -299,12 +303,12 @@ impl Lifecycle for Postgres {
     }
 
     async fn recover(&self, host: &dyn Host, deadline: Duration) -> Result<(), EngineError> {
-        self.detach_now(host, Call::new("detach", deadline)).await?;
+        self.stop_startup_streaming(host, Call::new("detach", deadline)).await?;
         self.init_client_rules(host).await;
         Ok(())
     }
 
-    /// Idle connections do not delay a shutdown.
+    /// Nothing to do, because idle connections do not delay a shutdown.
     fn disconnect(&self) {}
 
     async fn prepare_stop(&self, deadline: Duration) -> Result<(), EngineError> {
@@ -319,41 +323,46 @@ impl Health for Postgres {
         session::retry_on_conflict(|| self.status_now(call)).await
     }
 
-    async fn review(&self, deadline: Duration) -> Result<(), EngineError> {
-        self.review_now(Call::new("inspect the databases", deadline)).await
+    async fn check_latent_faults(&self, deadline: Duration) -> Result<(), EngineError> {
+        self.report_latent_problems(Call::new("inspect the databases", deadline)).await
     }
 
     async fn probe_connect(&self, deadline: Duration) -> Result<(), EngineError> {
-        let target = self.status.target().clone().by_tcp();
+        let target = self.status.target().clone().tcp_only();
         target.connect(Call::new("open a connection", deadline)).await?.run("SELECT 1").await
     }
 
-    /// Skips authentication. A login hashes the password 4096 times, which is a quarter of an idle agent's work.
-    async fn knock(&self, deadline: Duration) -> Result<(), EngineError> {
-        self.status.target().clone().by_tcp().probe(Call::new("open a connection", deadline)).await
+    /// Skips authentication, because a login hashes the password 4096 times, which would be a quarter of an idle agent's work.
+    async fn probe_liveness(&self, deadline: Duration) -> Result<(), EngineError> {
+        self.status.target().clone().tcp_only().probe(Call::new("open a connection", deadline)).await
     }
 
     async fn probe_write(&self, deadline: Duration) -> Result<(), EngineError> {
         self.probe_write_now(Call::new("write a probe", deadline)).await
     }
 
-    async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::ServerCounters, EngineError> {
-        self.counts_now(sizes, Call::new("count", deadline)).await
+    async fn server_counters(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::ServerCounters, EngineError> {
+        self.query_counters(sizes, Call::new("count", deadline)).await
     }
 
     fn profiler(&self) -> Box<dyn Profiler> {
         Box::new(profiler::PostgresProfiler::new(self.status.target().clone()))
     }
 
-    fn contents(&self) -> Option<Box<dyn crate::Contents>> {
+    fn checksum_reader(&self) -> Option<Box<dyn crate::Contents>> {
         Some(Box::new(consistency::Reader::new(self.control.target().clone())))
     }
 }
 
 #[async_trait]
 impl Replication for Postgres {
-    async fn freeze(&self, host: &dyn Host, wait_for: Option<&Position>, deadline: Duration) -> Result<FrozenState, EngineError> {
-        self.freeze_now(host, wait_for, Call::new("freeze", deadline)).await
+    async fn freeze_receiver(
+        &self,
+        host: &dyn Host,
+        wait_for: Option<&Position>,
+        deadline: Duration,
+    ) -> Result<FrozenState, EngineError> {
+        self.stop_streaming_now(host, wait_for, Call::new("freeze", deadline)).await
     }
 
     async fn follow(&self, upstream: &Upstream, deadline: Duration) -> Result<(), EngineError> {
@@ -364,10 +373,11 @@ impl Replication for Postgres {
         self.promote_now(rule, Call::new("promote", deadline)).await
     }
 
-    /// Only the shutdown fences: sessions cannot be made read-only. Call [`crate::traits::Lifecycle::prepare_stop`] before.
+    /// Asks the caller to stop the server, because sessions cannot be made read-only. Call
+    /// [`crate::traits::Lifecycle::prepare_stop`] first.
     async fn demote(&self, deadline: Duration) -> Result<Demoted, EngineError> {
         self.disconnect_consumers(deadline).await;
-        // The history of this timeline is needed once the server is stopped, and cannot be read then.
+        // Cache the timeline history now: it is needed once the server is stopped, and cannot be read then.
         self.status_now(Call::new("demote", deadline)).await?;
         if let Err(error) = self.drain_clients().await {
             tracing::warn!(%error, "The shutdown terminates the remaining client sessions");
@@ -386,15 +396,15 @@ impl Replication for Postgres {
     }
 
     async fn admit_clients(&self, open: bool, deadline: Duration) -> Result<(), EngineError> {
-        self.admit_now(open, Call::new("admit clients", deadline)).await
+        self.admit_clients_now(open, Call::new("admit clients", deadline)).await
     }
 
     async fn close_clients(&self, deadline: Duration) -> Result<(), EngineError> {
         self.close_remote_clients(Call::new("close client sessions", deadline)).await
     }
 
-    /// A fast shutdown waits for no statement or lock.
-    async fn writers(&self, _deadline: Duration) -> Result<Vec<Writer>, EngineError> {
+    /// Always empty, because a fast shutdown waits for no statement or lock.
+    async fn demotion_blockers(&self, _deadline: Duration) -> Result<Vec<Writer>, EngineError> {
         Ok(Vec::new())
     }
 
@@ -405,24 +415,24 @@ impl Replication for Postgres {
 
 #[async_trait]
 impl SyncReplication for Postgres {
-    async fn attached(&self, deadline: Duration) -> Result<Vec<Attached>, EngineError> {
-        self.attached_now(Call::new("read the attached replicas", deadline)).await
+    async fn connected_replicas(&self, deadline: Duration) -> Result<Vec<Attached>, EngineError> {
+        self.query_connected_replicas(Call::new("read the attached replicas", deadline)).await
     }
 
-    async fn set_rule(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError> {
+    async fn set_sync_rule(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError> {
         self.set_rule_now(rule, Call::new("set the sync rule", deadline)).await
     }
 
-    async fn confirm_rule(&self, deadline: Duration) -> Result<Position, EngineError> {
+    async fn confirm_sync_rule(&self, deadline: Duration) -> Result<Position, EngineError> {
         self.confirm_rule_now(Call::new("confirm the sync rule", deadline)).await
     }
 
-    async fn exclude(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError> {
-        self.exclude_now(member, Call::new("exclude a member", deadline)).await
+    async fn exclude_replica(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError> {
+        self.disable_member_login(member, Call::new("exclude a member", deadline)).await
     }
 
-    async fn include(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError> {
-        self.include_now(member, Call::new("include a member", deadline)).await
+    async fn include_replica(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError> {
+        self.enable_member_login(member, Call::new("include a member", deadline)).await
     }
 }
 
@@ -432,12 +442,12 @@ impl Reclone for Postgres {
         self.reclone_now(host, donor).await
     }
 
-    fn donation(&self, _stdout: &Path) -> Option<Job> {
+    fn clone_donor_job(&self, _stdout: &Path) -> Option<Job> {
         None
     }
 
     /// Nothing to do: the server itself streams base backups.
-    async fn donates(&self, _begins: bool, _deadline: Duration) -> Result<(), EngineError> {
+    async fn set_serving_clone(&self, _begins: bool, _deadline: Duration) -> Result<(), EngineError> {
         Ok(())
     }
 }
@@ -448,15 +458,15 @@ impl Backup for Postgres {
         self
     }
 
-    fn alone(&self) -> Option<&dyn crate::TemporaryOps> {
+    fn temporary_server_ops(&self) -> Option<&dyn crate::TemporaryOps> {
         Some(self)
     }
 
-    fn successor(&self) -> Option<&dyn crate::MajorUpgrade> {
+    fn major_upgrade(&self) -> Option<&dyn crate::MajorUpgrade> {
         Some(self)
     }
 
-    async fn keep_log(&self, archived: Option<&crate::ArchivedLog>, deadline: Duration) -> Result<(), EngineError> {
+    async fn retain_unarchived_log(&self, archived: Option<&crate::ArchivedLog>, deadline: Duration) -> Result<(), EngineError> {
         self.retain_wal(archived, Call::new("retain the WAL for archiving", deadline)).await
     }
 }
@@ -467,40 +477,40 @@ impl Import for Postgres {
         self.adopt_data(host, members, old).await
     }
 
-    async fn give_back(&self, host: &dyn Host, old: &SourceProfile) -> Result<(), EngineError> {
+    async fn revert_adoption(&self, host: &dyn Host, old: &SourceProfile) -> Result<(), EngineError> {
         self.undo_adoption(host, old).await
     }
 
-    fn outside(&self, endpoint: &crate::SourceEndpoint) -> Option<Box<dyn crate::ExternalServer>> {
+    fn external_server(&self, endpoint: &crate::SourceEndpoint) -> Option<Box<dyn crate::ExternalServer>> {
         Some(Box::new(external::Server::new(&self.config, endpoint)))
     }
 
-    fn logical(&self, endpoint: &crate::SourceEndpoint, cluster_id: &str) -> Option<LogicalMigration> {
+    fn logical_migration(&self, endpoint: &crate::SourceEndpoint, cluster_id: &str) -> Option<LogicalMigration> {
         Some(LogicalMigration::new(&self.config, self.control.target(), endpoint, cluster_id))
     }
 }
 
 impl Accounts for Postgres {
-    fn renew(&self, generated: &Secret) -> PasswordReset {
-        self.without_password(generated, self.start())
+    fn password_reset_start(&self, generated: &Secret) -> PasswordReset {
+        self.with_trust_auth(generated, self.start_request())
     }
 
-    fn passwords(&self) -> &dyn crate::Passwords {
+    fn password_rotation(&self) -> &dyn crate::Passwords {
         self
     }
 
-    fn people(&self) -> &dyn crate::UserAccounts {
+    fn user_accounts(&self) -> &dyn crate::UserAccounts {
         self
     }
 }
 
 #[async_trait]
 impl Tls for Postgres {
-    fn wire(&self) -> &ReplicationTls {
+    fn replication_tls(&self) -> &ReplicationTls {
         &self.config.wire
     }
 
-    async fn shown(&self, host: &dyn Host, deadline: Duration) -> Result<ServerChain, EngineError> {
+    async fn served_certificate_chain(&self, host: &dyn Host, deadline: Duration) -> Result<ServerChain, EngineError> {
         self.offer_tls(host, Call::new("offer TLS", deadline)).await?;
         crate::replication_tls::read_chain(EngineKind::Postgres, self.config.port, deadline).await
     }
@@ -509,30 +519,30 @@ impl Tls for Postgres {
         self.renew_certificate_now(host, new, Call::new("renew the server's certificate", deadline)).await
     }
 
-    /// The agent issues the certificate together with its chain.
+    /// Nothing to do, because the agent issues the certificate together with its chain.
     async fn replace_chain(&self, _host: &dyn Host, _chain: String, _deadline: Duration) -> Result<(), EngineError> {
         Ok(())
     }
 
-    async fn demand_tls(&self, host: &dyn Host, required: bool, deadline: Duration) -> Result<(), EngineError> {
+    async fn set_tls_required(&self, host: &dyn Host, required: bool, deadline: Duration) -> Result<(), EngineError> {
         self.require_tls(host, required, Call::new("change member authentication", deadline)).await
     }
 }
 
 #[async_trait]
 impl WalRecovery for Postgres {
-    fn heed(&self, log_tail: &str) {
+    fn record_start_failure(&self, log_tail: &str) {
         if settings::is_config_error(log_tail) {
             self.state().has_config_error = true;
         }
         self.state().cdc.on_exit(log_tail);
-        for (name, minimum) in settings::too_low(log_tail) {
+        for (name, minimum) in settings::parse_required_minimums(log_tail) {
             tracing::warn!(name, minimum, "a standby needs at least its primary's value: the lower setting is not applied");
             self.state().min_settings.insert(name, minimum);
         }
     }
 
-    async fn assist(&self, host: &dyn Host, source: Option<(&str, u16)>) -> Result<bool, EngineError> {
+    async fn assist_recovery(&self, host: &dyn Host, source: Option<(&str, u16)>) -> Result<bool, EngineError> {
         self.unblock_standby(host, source).await
     }
 
@@ -544,37 +554,37 @@ impl WalRecovery for Postgres {
         self.rewind_now(host, donor).await
     }
 
-    async fn pass_timelines(&self, host: &dyn Host, next: u32, deadline: Duration) -> Result<(), EngineError> {
+    async fn skip_timeline_ids(&self, host: &dyn Host, next: u32, deadline: Duration) -> Result<(), EngineError> {
         self.skip_timelines(host, next, Call::new("choose the next timeline", deadline)).await
     }
 }
 
 #[async_trait]
 impl WalRetention for Postgres {
-    async fn tend_archive(&self, host: &dyn Host, deadline: Duration) -> Result<ArchiveReport, EngineError> {
+    async fn maintain_wal_archive(&self, host: &dyn Host, deadline: Duration) -> Result<ArchiveReport, EngineError> {
         self.maintain_archive(host, Call::new("maintain the WAL archive", deadline)).await
     }
 
-    fn want_changes(&self, enabled: bool) {
+    fn set_cdc_enabled(&self, enabled: bool) {
         self.state().cdc.set_enabled(enabled);
     }
 
-    async fn changes(&self, deadline: Duration) -> Result<Option<CdcHealth>, EngineError> {
+    async fn check_cdc_consumers(&self, deadline: Duration) -> Result<Option<CdcHealth>, EngineError> {
         self.check_cdc(Call::new("check the CDC consumers", deadline)).await.map(Some)
     }
 
-    fn note_room(&self, free_bytes: u64) {
+    fn set_free_space(&self, free_bytes: u64) {
         self.state().free_space = Some(free_bytes);
     }
 
-    fn note_replicas_room(&self, free_bytes: Option<u64>) {
+    fn set_replica_free_space(&self, free_bytes: Option<u64>) {
         self.state().cdc.set_replica_space(free_bytes);
     }
 }
 
 #[async_trait]
 impl ClientControl for Postgres {
-    async fn tend_clients(&self, host: &dyn Host, deadline: Duration) -> Result<ClientRulesStatus, EngineError> {
+    async fn apply_client_rules(&self, host: &dyn Host, deadline: Duration) -> Result<ClientRulesStatus, EngineError> {
         self.sync_client_rules(host, Call::new("load the client rules", deadline)).await
     }
 

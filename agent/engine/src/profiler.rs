@@ -23,7 +23,7 @@ pub trait Profiler: Send + Sync {
     /// The active sessions and the counters at this instant.
     async fn sample(&self, deadline: Duration) -> Result<Sample, EngineError>;
 
-    /// The sessions that block `waiting`, which must not be empty. It takes the server's lock table, so call it sparingly.
+    /// The sessions that block `waiting`, which must not be empty. This locks the server's lock table, so call it sparingly.
     async fn blockers(&self, waiting: &[u64], deadline: Duration) -> Result<Vec<Blocker>, EngineError>;
 
     /// Non-unique indexes that this server has not read.
@@ -53,7 +53,7 @@ pub struct Session {
     pub statement: Statement,
     /// How long the statement has run at least.
     pub elapsed_ms: u64,
-    /// The class of `state`.
+    /// The wait category that `state` belongs to.
     pub wait: Wait,
     /// The wait event or thread state, as the server names it.
     pub state: String,
@@ -80,9 +80,9 @@ pub enum Wait {
 /// A session that holds a lock, or is ahead in the queue for it.
 #[derive(Debug)]
 pub struct Blocker {
-    /// The ID of the session that waits.
+    /// The ID of the blocked session.
     pub blocks: u64,
-    /// It may be idle.
+    /// The blocking session, which may be idle.
     pub session: Session,
 }
 
@@ -91,14 +91,14 @@ pub struct Blocker {
 pub struct UnusedIndexes {
     /// The largest first.
     pub indexes: Vec<Index>,
-    /// Why some or all may be missing.
+    /// Why the list may be incomplete.
     pub incomplete: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
 pub struct Index {
     pub database: String,
-    /// Its table, on PostgreSQL with the schema.
+    /// The indexed table, schema-qualified on PostgreSQL.
     pub table: String,
     pub name: String,
     /// Its size according to the optimizer's statistics.

@@ -27,7 +27,7 @@ use std::{fmt, io};
 pub use authority::Authority;
 pub use database_ca::DatabaseCa;
 use forwarder::{Destination, Forwarder};
-pub(crate) use greeting::POSTGRES_REQUEST;
+pub(crate) use greeting::POSTGRES_SSL_REQUEST;
 use regent_core::server_settings::canonical_name;
 use regent_core::{EngineKind, MemberId, ServerTls};
 use regent_supervisor::protocol::{FileContent, Rpc};
@@ -45,9 +45,10 @@ use crate::error::{EngineError, Fault};
 use crate::host::Host;
 
 /// The error message when a server must be verified and cannot be.
-pub(crate) const UNVERIFIED: &str = "this server cannot be verified yet, and no password is sent to an unverified server";
+pub(crate) const UNVERIFIED_SERVER_MESSAGE: &str =
+    "this server cannot be verified yet, and no password is sent to an unverified server";
 
-/// Includes the wait for another small supervisor request.
+/// Timeout for writing files through the supervisor, including the wait while it handles another small request.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 const WRITE_RETRY_DELAY: Duration = Duration::from_millis(20);
 
@@ -68,18 +69,18 @@ pub struct ReplicationTls {
 
 #[derive(Default)]
 struct Inner {
-    own: Option<Certificate>,
+    local_certificate: Option<Certificate>,
     /// `None`: the peer's agent replied, but is too old to publish a TLS identity.
     peers: BTreeMap<MemberId, Option<ServerTls>>,
     /// The TLS identity of all servers at another site, for the agent's own sessions.
-    site: Option<ServerTls>,
+    other_site_identity: Option<ServerTls>,
     /// The trust anchors that are already in the running server's files.
-    written: BTreeMap<MemberId, String>,
+    written_anchors: BTreeMap<MemberId, String>,
     source: Option<Source>,
     /// Whether member accounts require TLS. `None` until it is set.
     requires_tls: Option<bool>,
     /// The member whose server is reached by IP address because DNS is down.
-    by_ip: Option<MemberId>,
+    ip_fallback_member: Option<MemberId>,
     /// The tunnel for a receiver that cannot verify its primary by itself.
     forwarder: Option<Forwarder>,
     /// The runtime of the forwarder.
@@ -91,7 +92,7 @@ struct Inner {
 struct Source {
     member: MemberId,
     trust: Trust,
-    by_ip: bool,
+    connects_by_ip: bool,
 }
 
 /// How to connect to and verify another member's server.
@@ -113,12 +114,12 @@ pub(crate) struct Trust {
 impl ReplicationTls {
     /// Sets the certificate that the server presents from its next start, unless the user has configured one.
     pub fn set_certificate(&self, certificate: Certificate) {
-        self.inner().own = Some(certificate);
+        self.inner().local_certificate = Some(certificate);
     }
 
     #[must_use]
     pub fn certificate(&self) -> Option<Certificate> {
-        self.inner().own.clone()
+        self.inner().local_certificate.clone()
     }
 
     /// Records the TLS identity of the server of `member`. `None`: its agent is too old to publish one.
@@ -132,10 +133,10 @@ impl ReplicationTls {
         }
     }
 
-    /// Records the TLS identity of another site's servers, for the agent's own sessions. The replication source is set separately
-    /// with [`ReplicationTls::set_peer`], because the local server has one anchor file for it.
+    /// Records the TLS identity of another site's servers, for the agent's own sessions. Set the replication source separately
+    /// with [`ReplicationTls::set_peer`], because the local server has only one CA file for its source.
     pub fn set_site(&self, identity: ServerTls) {
-        self.inner().site = Some(identity);
+        self.inner().other_site_identity = Some(identity);
     }
 
     /// Whether [`ReplicationTls::set_peer`] has recorded anything for the member.
@@ -154,15 +155,15 @@ impl ReplicationTls {
     pub fn set_source(&self, member: MemberId) {
         let trust = self.trust(member);
         let mut inner = self.inner();
-        inner.source = Some(Source { member, trust, by_ip: inner.by_ip == Some(member) });
+        inner.source = Some(Source { member, trust, connects_by_ip: inner.ip_fallback_member == Some(member) });
     }
 
     /// Whether the receiver must be reconfigured, because the trust in its source has changed or DNS is back.
     #[must_use]
     pub fn is_outdated(&self) -> bool {
         let Some(source) = self.inner().source else { return false };
-        let by_ip = self.inner().by_ip == Some(source.member);
-        self.trust(source.member) != source.trust || source.by_ip && !by_ip
+        let by_ip = self.inner().ip_fallback_member == Some(source.member);
+        self.trust(source.member) != source.trust || source.connects_by_ip && !by_ip
     }
 
     /// Writes new and changed trust anchors to the running server's files.
@@ -172,30 +173,30 @@ impl ReplicationTls {
     pub async fn write_anchors(&self, host: &dyn Host) -> Result<(), EngineError> {
         let missing: Vec<(MemberId, String)> = {
             let inner = self.inner();
-            let known = inner.anchors().filter(|(member, anchors)| inner.written.get(member) != Some(*anchors));
+            let known = inner.anchors().filter(|(member, anchors)| inner.written_anchors.get(member) != Some(*anchors));
             known.map(|(member, anchors)| (member, anchors.clone())).collect()
         };
         if missing.is_empty() {
             return Ok(());
         }
         write(host, missing.iter().map(|(member, anchors)| anchors_file(*member, anchors)).collect()).await?;
-        self.inner().written.extend(missing);
+        self.inner().written_anchors.extend(missing);
         Ok(())
     }
 
-    /// For [`regent_supervisor::protocol::Start::files`].
+    /// The certificate, key and trust anchor files to write before a start ([`regent_supervisor::protocol::Start::files`]).
     pub(crate) fn start_files(&self, kind: EngineKind) -> Vec<FileContent> {
         let mut inner = self.inner();
         let known: BTreeMap<MemberId, String> = inner.anchors().map(|(member, anchors)| (member, anchors.clone())).collect();
-        let own = inner.own.iter().flat_map(|own| own_files(kind, own));
+        let own = inner.local_certificate.iter().flat_map(|own| certificate_files(kind, own));
         let files = own.chain(known.iter().map(|(member, anchors)| anchors_file(*member, anchors))).collect();
-        inner.written = known;
+        inner.written_anchors = known;
         files
     }
 
     /// Writes a new certificate to the running server's files. The server uses it after a reload.
     pub(crate) async fn renew(&self, host: &dyn Host, kind: EngineKind, certificate: Certificate) -> Result<(), EngineError> {
-        write(host, own_files(kind, &certificate)).await?;
+        write(host, certificate_files(kind, &certificate)).await?;
         self.set_certificate(certificate);
         Ok(())
     }
@@ -205,7 +206,7 @@ impl ReplicationTls {
         let Some(Some(tls)) = inner.peers.get(&member) else { return Trust::default() };
         let verified = tls.speaks && !tls.anchors.is_empty();
         let matches_host = verified && tls.named;
-        let lacks_ip = matches_host && !tls.numbered && inner.by_ip == Some(member);
+        let lacks_ip = matches_host && !tls.numbered && inner.ip_fallback_member == Some(member);
         let pinned = tls.speaks && !tls.pin.is_empty();
         Trust {
             tls: tls.speaks,
@@ -219,13 +220,13 @@ impl ReplicationTls {
 
     /// Connects to this member's server by IP address, because DNS is down. `None` returns to host names.
     pub fn set_ip_fallback(&self, member: Option<MemberId>) {
-        self.inner().by_ip = member;
+        self.inner().ip_fallback_member = member;
     }
 
     /// The member whose server is reached by IP address.
     #[must_use]
     pub fn ip_fallback(&self) -> Option<MemberId> {
-        self.inner().by_ip
+        self.inner().ip_fallback_member
     }
 
     /// Returns a local port that forwards to a server which the agent verifies on the receiver's behalf. `None` if the receiver
@@ -275,7 +276,7 @@ impl ReplicationTls {
 
     fn trust_policy(&self, member: MemberId) -> Option<TrustPolicy> {
         let inner = self.inner();
-        let site = inner.site.as_ref().filter(|_| member.is_source());
+        let site = inner.other_site_identity.as_ref().filter(|_| member.is_source());
         let tls = site.or_else(|| inner.peers.get(&member)?.as_ref())?;
         if tls.anchors.is_empty() {
             return CertificateDer::from_pem_slice(tls.pin.as_bytes()).ok().map(TrustPolicy::Pinned);
@@ -317,12 +318,12 @@ impl Inner {
     }
 }
 
-/// Certificate and key in the data directory. A key is never cloned: PostgreSQL skips files with this prefix, and MariaDB copies
-/// only its own files.
+/// Certificate and key in the data directory. A key is never cloned: PostgreSQL skips `pgsql_tmp*` files, and MariaDB copies only
+/// its own files.
 pub(crate) const POSTGRES_FILES: [&str; 2] = ["pgsql_tmp.regent.pem", "pgsql_tmp.regent.key"];
 const MARIADB_FILES: [&str; 2] = ["regent-server.pem", "regent-server.key"];
 
-fn own_files(kind: EngineKind, own: &Certificate) -> Vec<FileContent> {
+fn certificate_files(kind: EngineKind, own: &Certificate) -> Vec<FileContent> {
     let [chain, key] = match kind {
         EngineKind::Postgres => POSTGRES_FILES,
         EngineKind::Mariadb => MARIADB_FILES,
@@ -375,7 +376,7 @@ pub(crate) async fn read_chain(kind: EngineKind, port: u16, deadline: Duration) 
 pub(crate) async fn write(host: &dyn Host, files: Vec<FileContent>) -> Result<(), EngineError> {
     let until = Instant::now() + WRITE_TIMEOUT;
     loop {
-        match host.ask(Rpc::Write { files: files.clone() }, WRITE_TIMEOUT).await {
+        match host.call_supervisor(Rpc::Write { files: files.clone() }, WRITE_TIMEOUT).await {
             Ok(_) => return Ok(()),
             Err(error) if error.fault == Fault::Tool && Instant::now() < until => sleep(WRITE_RETRY_DELAY).await,
             Err(error) => return Err(EngineError { doing: "write a certificate", fault: Fault::Refused, ..error }),

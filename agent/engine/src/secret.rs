@@ -5,8 +5,8 @@
 //!                    old     the password that they may still have
 //! ```
 //!
-//! All clones change together. A login that is refused with one line tries the others, so members, accounts and replicas may
-//! learn of a change in any order.
+//! All clones of a `Secret` change together. If one password is refused, a login tries the other known passwords, so members,
+//! accounts and replicas may learn of a change in any order.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -15,20 +15,20 @@ use std::sync::{Arc, OnceLock};
 
 use ring::digest::{SHA256, digest};
 
-/// A password. Never printed, never in an argument.
+/// A password. Never printed, and never passed on a command line.
 #[derive(Clone)]
 pub struct Secret(Arc<SecretState>);
 
 struct SecretState {
-    first: Node,
+    first_node: Node,
     /// The index of the password that a server accepted last.
-    current: AtomicUsize,
-    /// The index of the password that the local receiver was configured with.
-    on_receiver: AtomicUsize,
+    current_index: AtomicUsize,
+    /// The index of the password that the local server's replication receiver was configured with.
+    receiver_index: AtomicUsize,
     file: Option<PathBuf>,
 }
 
-/// A node in the append-only list of known passwords, which keeps revealed references valid.
+/// A node in the list of known passwords. The list is append-only, so references from [`Secret::reveal`] stay valid.
 struct Node {
     text: String,
     next: OnceLock<Box<Node>>,
@@ -52,25 +52,30 @@ impl Secret {
     /// Wraps a constant password.
     #[must_use]
     pub fn new(password: impl Into<String>) -> Self {
-        Self::with(password.into(), None)
+        Self::from_parts(password.into(), None)
     }
 
     /// A password that is `text` now, and whose file may be changed at any time.
     #[must_use]
     pub fn in_file(text: impl Into<String>, file: &Path) -> Self {
-        Self::with(text.into(), Some(file.to_owned()))
+        Self::from_parts(text.into(), Some(file.to_owned()))
     }
 
-    fn with(text: String, file: Option<PathBuf>) -> Self {
+    fn from_parts(text: String, file: Option<PathBuf>) -> Self {
         let first = Node { text, next: OnceLock::new() };
-        Self(Arc::new(SecretState { first, current: AtomicUsize::new(0), on_receiver: AtomicUsize::new(0), file }))
+        Self(Arc::new(SecretState {
+            first_node: first,
+            current_index: AtomicUsize::new(0),
+            receiver_index: AtomicUsize::new(0),
+            file,
+        }))
     }
 
     /// The plaintext that a server accepted last. Use it only to send it to a server.
     #[must_use]
     pub fn reveal(&self) -> &str {
-        let current = self.0.current.load(Ordering::Acquire);
-        self.nodes().nth(current).map_or(&self.0.first.text, |node| &node.text)
+        let current = self.0.current_index.load(Ordering::Acquire);
+        self.nodes().nth(current).map_or(&self.0.first_node.text, |node| &node.text)
     }
 
     /// Reads from the file the password that the accounts should have. `None` if it is unreadable. Blocks.
@@ -89,7 +94,7 @@ impl Secret {
             Err(refused) if is_refusal(&refused) => refused,
             other => return other,
         };
-        for other in self.others() {
+        for other in self.other_passwords() {
             if let Ok(opened) = open(other.clone()).await {
                 self.prefer(&other);
                 return Ok(opened);
@@ -99,7 +104,7 @@ impl Secret {
     }
 
     /// The other passwords that a server may accept: all lines of the file, and all earlier passwords. Blocks.
-    pub(crate) fn others(&self) -> Vec<String> {
+    pub(crate) fn other_passwords(&self) -> Vec<String> {
         for line in self.0.file.iter().flat_map(|file| read_passwords(file)) {
             self.intern(&line);
         }
@@ -109,39 +114,39 @@ impl Secret {
 
     /// Makes `text` the current password, because a server has accepted it.
     pub fn prefer(&self, text: &str) {
-        self.0.current.store(self.intern(text), Ordering::Release);
+        self.0.current_index.store(self.intern(text), Ordering::Release);
     }
 
     /// Whether the local receiver has the current password.
     #[must_use]
     pub fn is_on_receiver(&self) -> bool {
-        self.0.on_receiver.load(Ordering::Acquire) == self.0.current.load(Ordering::Acquire)
+        self.0.receiver_index.load(Ordering::Acquire) == self.0.current_index.load(Ordering::Acquire)
     }
 
-    /// Marks the local receiver's password as unknown, so that the next order to follow sets the current one.
+    /// Marks the local receiver's password as unknown, so that the next `follow` call configures the current password.
     pub fn mark_receiver_stale(&self) {
-        self.0.on_receiver.store(usize::MAX, Ordering::Release);
+        self.0.receiver_index.store(usize::MAX, Ordering::Release);
     }
 
     /// All known passwords, the current one first. Blocks to read a small file.
     #[must_use]
     pub fn known(&self) -> Vec<String> {
-        let others = self.others();
+        let others = self.other_passwords();
         std::iter::once(self.reveal().to_owned()).chain(others).collect()
     }
 
     /// Records that the local receiver has the current password.
     pub(crate) fn mark_on_receiver(&self) {
-        self.0.on_receiver.store(self.0.current.load(Ordering::Acquire), Ordering::Release);
+        self.0.receiver_index.store(self.0.current_index.load(Ordering::Acquire), Ordering::Release);
     }
 
     fn nodes(&self) -> impl Iterator<Item = &Node> {
-        std::iter::successors(Some(&self.0.first), |node| node.next.get().map(|next| &**next))
+        std::iter::successors(Some(&self.0.first_node), |node| node.next.get().map(|next| &**next))
     }
 
     /// Returns the index of a password, appending it if it is new.
     fn intern(&self, text: &str) -> usize {
-        let (mut node, mut index) = (&self.0.first, 0);
+        let (mut node, mut index) = (&self.0.first_node, 0);
         while node.text != text {
             node = node.next.get_or_init(|| Box::new(Node { text: text.to_owned(), next: OnceLock::new() }));
             index += 1;
@@ -175,11 +180,11 @@ mod tests {
         let secret = Secret::in_file("old", file.path());
         let clone = secret.clone();
         let revealed = clone.reveal();
-        assert_eq!((secret.others(), secret.wanted().as_deref()), (vec![], Some("old")));
+        assert_eq!((secret.other_passwords(), secret.wanted().as_deref()), (vec![], Some("old")));
         std::fs::write(file.path(), "new\nold\n").expect("written");
-        assert_eq!((clone.others(), clone.wanted().as_deref()), (vec!["new".to_owned()], Some("new")));
+        assert_eq!((clone.other_passwords(), clone.wanted().as_deref()), (vec!["new".to_owned()], Some("new")));
         secret.prefer("new");
-        assert_eq!((clone.reveal(), revealed, clone.others()), ("new", "old", vec!["old".to_owned()]));
+        assert_eq!((clone.reveal(), revealed, clone.other_passwords()), ("new", "old", vec!["old".to_owned()]));
         assert!(!clone.is_on_receiver());
         clone.mark_on_receiver();
         assert!(secret.is_on_receiver());

@@ -5,21 +5,23 @@ use std::net::{IpAddr, SocketAddr};
 
 use regent_sys::fs;
 
-/// Retransmissions without an acknowledgement. They back off from 200 ms, so the eighth is the first after 30 s without a network.
+/// A peer is dead after this many unacknowledged retransmissions. They back off from 200 ms, so the eighth is the first after a
+/// 30 s outage.
 const MAX_RETRANSMISSIONS: u32 = 8;
-/// Window probes without an answer. A slow reader's kernel answers them. They back off in the same way.
+/// A peer is dead after this many unanswered window probes, which back off like retransmissions. A slow reader's kernel still
+/// answers them.
 const MAX_PROBES: u32 = 8;
 /// How the field `tr:tm->when` begins while the peer's window is closed.
 const WINDOW_PROBE_TIMER: &str = "04:";
 
-/// How many retransmissions and window probes the kernel has sent. While it stays the same, no further peer counts as dead.
-pub(crate) fn retries() -> Option<u64> {
-    let read = |path, name| counter(&fs::read_to_string(path).ok()?, name);
+/// How many retransmissions and window probes the kernel has sent. While this count is unchanged, no new peer can count as dead.
+pub(crate) fn retry_count() -> Option<u64> {
+    let read = |path, name| parse_counter(&fs::read_to_string(path).ok()?, name);
     Some(read("/proc/self/net/snmp", "RetransSegs")?.wrapping_add(read("/proc/self/net/netstat", "TCPWinProbe")?))
 }
 
-/// Each line of names is followed by a line of values.
-fn counter(text: &str, wanted: &str) -> Option<u64> {
+/// Reads a counter from a `/proc/net` file, in which each line of names is followed by a line of values.
+fn parse_counter(text: &str, wanted: &str) -> Option<u64> {
     let mut counters = text.lines().zip(text.lines().skip(1)).flat_map(|(names, values)| names.split(' ').zip(values.split(' ')));
     counters.find(|(name, _)| *name == wanted)?.1.parse().ok()
 }
@@ -40,11 +42,11 @@ fn dead_peer(line: &str, port: u16) -> Option<SocketAddr> {
     } else {
         u32::from_str_radix(retransmissions, 16).ok()? >= MAX_RETRANSMISSIONS
     };
-    if is_dead && address(local)?.port() == port { address(peer) } else { None }
+    if is_dead && parse_address(local)?.port() == port { parse_address(peer) } else { None }
 }
 
 /// The kernel prints an IP address as 32-bit words in host byte order.
-fn address(text: &str) -> Option<SocketAddr> {
+fn parse_address(text: &str) -> Option<SocketAddr> {
     let (ip, port) = text.split_once(':')?;
     let word = |at| u32::from_str_radix(ip.get(at..at + 8)?, 16).ok().map(u32::to_ne_bytes);
     let ip = match ip.len() {
@@ -71,6 +73,6 @@ mod tests {
             assert_eq!(dead_peer(&line, 5432), "10.0.0.2:50000".parse().ok().filter(|_| is_dead), "{timers}");
             assert_eq!(dead_peer(&line, 5433), None);
         }
-        assert_eq!(address("B80D0120000000000000000001000000:0050"), "[2001:db8::1]:80".parse().ok());
+        assert_eq!(parse_address("B80D0120000000000000000001000000:0050"), "[2001:db8::1]:80".parse().ok());
     }
 }

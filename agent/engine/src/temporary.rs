@@ -1,8 +1,8 @@
 //! A temporary server that only this process can reach. It prepares a base backup, or replays archived WAL or binlog.
 //!
 //! ```text
-//!   base backup   copy ─► start ─► detach ─► read_all ─► stop ─► (upload) ─► start ─► try_out ─► stop
-//!   restore       [ base backup, log ] ─► start with `replay` ─► begin ─► poll `replayed` ─► finish ─► stop
+//!   base backup   copy_for_backup ─► start ─► detach ─► scan_all_tables ─► stop ─► (upload) ─► start ─► smoke_test ─► stop
+//!   restore       [ base backup, log ] ─► configure_replay ─► start ─► begin ─► poll replay_progress ─► finish_replay ─► stop
 //! ```
 //!
 //! The log is already cut at the recovery target, so a replay applies all of it. The caller checks success by position, because a
@@ -19,7 +19,7 @@ use crate::error::EngineError;
 use crate::host::Host;
 use crate::types::Donor;
 
-/// PostgreSQL: the directory inside a copy into which [`TemporaryOps::copy`] writes its tablespaces.
+/// PostgreSQL: the directory inside a copy into which [`TemporaryOps::copy_for_backup`] writes its tablespaces.
 pub const COPIED_TABLESPACES: &str = "regent_tablespaces.new";
 
 #[derive(Clone, Debug, PartialEq)]
@@ -27,7 +27,8 @@ pub struct ReplayProgress {
     pub position: Position,
     /// The server is idle at the end of the WAL or binlog. May briefly be true between two files.
     pub is_over: bool,
-    /// An activity counter that grows with reads and writes, even within one long statement. 0 if the position already does.
+    /// An activity counter that grows with reads and writes, even within one long statement. 0 if `position` already shows such
+    /// progress.
     pub work: u64,
 }
 
@@ -43,10 +44,12 @@ pub struct Handover {
 }
 
 /// Operations on a temporary server, in addition to [`crate::traits`].
+#[regent_compat::released_names]
 #[async_trait]
 pub trait TemporaryOps: Send + Sync {
     /// Like [`crate::traits::Reclone::reclone`], but the donor retains nothing for the copy, which will never replicate.
-    async fn copy(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError>;
+    #[released_as(copy)]
+    async fn copy_for_backup(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError>;
 
     /// Removes the donor's replication settings without logging a transaction.
     async fn detach(&self, _deadline: Duration) -> Result<(), EngineError> {
@@ -57,10 +60,12 @@ pub trait TemporaryOps: Send + Sync {
     ///
     /// # Errors
     /// The error names the unreadable table.
-    async fn read_all(&self, deadline: Duration) -> Result<u64, EngineError>;
+    #[released_as(read_all)]
+    async fn scan_all_tables(&self, deadline: Duration) -> Result<u64, EngineError>;
 
     /// Smoke test: promotes the server, then creates, writes, reads and drops a table. The copy has diverged afterwards.
-    async fn try_out(&self, deadline: Duration) -> Result<(), EngineError>;
+    #[released_as(try_out)]
+    async fn smoke_test(&self, deadline: Duration) -> Result<(), EngineError>;
 
     /// Makes a streamed backup in the data directory ready for its first start.
     ///
@@ -79,7 +84,8 @@ pub trait TemporaryOps: Send + Sync {
     }
 
     /// Extends `start` to replay the WAL or binlog next to the data, which ends at `end`.
-    fn replay(&self, start: Start, end: &Position) -> Start;
+    #[released_as(replay)]
+    fn configure_replay(&self, start: Start, end: &Position) -> Start;
 
     /// Starts the replay, if starting the server has not already done so. May block until everything is applied.
     async fn begin(&self, _deadline: Duration) -> Result<(), EngineError> {
@@ -89,12 +95,15 @@ pub trait TemporaryOps: Send + Sync {
     /// Reads the progress of the replay.
     ///
     /// # Errors
-    /// [`crate::Fault::Refused`]: restart the server with what it has reported that it needs. Any other error is fatal.
-    async fn replayed(&self, host: &dyn Host, deadline: Duration) -> Result<ReplayProgress, EngineError>;
+    /// [`crate::Fault::Refused`]: the server has reported that it needs other settings, so restart it with those. Any other error
+    /// is fatal.
+    #[released_as(replayed)]
+    async fn replay_progress(&self, host: &dyn Host, deadline: Duration) -> Result<ReplayProgress, EngineError>;
 
-    /// Ends the replay of the log up to `end`, and clears the previous incarnation's replication source, log retention and
-    /// archive status. Later writes cannot be confused with anything archived before.
-    async fn finish(&self, host: &dyn Host, end: &Position, deadline: Duration) -> Result<(), EngineError>;
+    /// Ends the replay of the log up to `end`, and clears the replication source, log retention and archive status from before
+    /// the restore. Later writes cannot be confused with anything archived before.
+    #[released_as(finish)]
+    async fn finish_replay(&self, host: &dyn Host, end: &Position, deadline: Duration) -> Result<(), EngineError>;
 
     /// PostgreSQL: OIDs of the databases that an unfinished `DROP DATABASE` has made invalid.
     async fn invalid_databases(&self, _deadline: Duration) -> Result<Vec<u32>, EngineError> {

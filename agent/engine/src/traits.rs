@@ -1,7 +1,7 @@
 //! The interface to a database server, with one trait for each consumer.
 //!
-//! Most methods have no default, so that an engine cannot lack one unnoticed. A capability that only some engines have is an
-//! `Option`.
+//! Most methods have no default, so that a missing implementation fails to compile. A capability that only some engines have is
+//! an `Option`.
 
 mod data;
 mod health;

@@ -38,7 +38,7 @@ pub struct ReceiverStatus {
     pub acknowledges: bool,
     /// Time since the last transaction or heartbeat arrived.
     pub silent_ms: u64,
-    /// Whether a transaction is partly received (MySQL family: a replica acknowledges only complete ones).
+    /// Whether a transaction is partly received (MySQL family: a replica acknowledges only complete transactions).
     pub receives: bool,
     /// Age of the newest transaction that was applied, ms; 0 when all is applied.
     pub lag_ms: u64,
@@ -70,7 +70,7 @@ pub struct Upstream {
     /// A member address, never a Kubernetes Service.
     pub host: String,
     pub port: u16,
-    /// Whether this member may acknowledge: only while it is in the sync set.
+    /// Whether this member may acknowledge commits: only while it is in the sync set (the synchronous replicas).
     pub acknowledges: bool,
     /// Whether the relay log may be synced only periodically (MySQL, MariaDB).
     pub unsynced: bool,
@@ -82,7 +82,7 @@ pub struct Upstream {
     pub primary_position: Option<Position>,
     /// The interval of the primary's replication heartbeats.
     pub heartbeat_ms: u64,
-    /// Cancelled when a newer order is queued. It ends waits for the stream, but never interrupts a statement.
+    /// Cancelled when a newer command for the server is queued. That ends waits for the stream, but never interrupts a statement.
     pub superseded: CancellationToken,
 }
 
@@ -95,7 +95,7 @@ pub struct SyncRule {
     pub others: Vec<MemberId>,
 }
 
-/// A replica as the primary sees it.
+/// A connected replica, as the primary sees it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Attached {
     pub member: MemberId,
@@ -111,9 +111,9 @@ pub struct Attached {
 /// A statement or table lock for which a demotion would wait.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Writer {
-    /// The same for as long as this statement or lock lasts.
+    /// An identifier that stays the same for as long as this statement or lock lasts.
     pub key: String,
-    /// Whether it is a table lock, or has run for a second.
+    /// Whether this is a table lock, or a statement that has run for at least a second.
     pub is_lasting: bool,
     /// Shown to operators. It never contains statement text, which may hold users' data.
     pub description: String,
@@ -138,7 +138,7 @@ pub struct Donor {
     pub bytes: Option<u64>,
     /// Whether the donor's agent manages the log retained for the clone. True if the donor is the primary.
     pub keeps_log: bool,
-    /// The FIFO with the streamed clone, if the engine has a [`crate::traits::Reclone::donation`] job.
+    /// The FIFO with the streamed clone, if the engine has a [`crate::traits::Reclone::clone_donor_job`] job.
     pub stream: Option<std::path::PathBuf>,
 }
 

@@ -11,7 +11,7 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 use crate::config::{Application, Config, ExtraAccount, Secret};
 use crate::error::{EngineError, Fault};
 
-/// The action that errors name.
+/// The operation named in error messages.
 pub(crate) const ACTION: &str = "change the password";
 
 /// A request to change an account's password.
@@ -94,13 +94,13 @@ pub(crate) fn no_such_account(account: &str) -> EngineError {
     EngineError::new(ACTION, Fault::Missing, format!("there is no account '{account}'"))
 }
 
-/// Access to the agents' API must not be enough to set an administrator's password.
+/// The error for an administrator's account, whose password must not be changeable with mere access to the agents' API.
 pub(crate) fn admin_refused(account: &str) -> EngineError {
     refused(format!("'{account}' has administrative privileges: change its password with SQL"))
 }
 
-/// A second rotation would revoke a password before its promised expiry.
-pub(crate) fn old_still_valid(account: &str) -> EngineError {
+/// The error for a second rotation, which would revoke the old password before its promised expiry.
+pub(crate) fn old_password_valid_error(account: &str) -> EngineError {
     refused(format!(
         "the previous password of '{account}' is still valid, and only one can be kept: retry after it expires, or expire \
          the current one immediately"

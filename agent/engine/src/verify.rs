@@ -5,7 +5,7 @@
 //! ```
 //!
 //! PostgreSQL's reader is in that engine's module. Readers use separate sessions without locks, and each statement also has a
-//! server-side limit. Rows are read by a read-only account, because a user can make a query on a table call a function.
+//! server-side timeout. A read-only account reads the rows, because a query on a user's table can run that user's functions.
 
 mod account;
 mod mariadb;
@@ -30,7 +30,7 @@ pub(crate) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The error of a replica whose login as [`ACCOUNT`] was `refused`.
-pub(crate) fn waits_for_account(refused: &EngineError) -> EngineError {
+pub(crate) fn missing_account_error(refused: &EngineError) -> EngineError {
     let reason =
         format!("waiting for the primary to create the account {ACCOUNT}, which an older agent does not do: {}", refused.detail);
     EngineError::new(refused.doing, Fault::Refused, reason)
@@ -40,7 +40,8 @@ pub(crate) fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Reads the contents of the local server.
+/// Reads and checksums the tables of the local server.
+#[regent_compat::released_names]
 #[async_trait]
 pub trait Contents: Send + Sync {
     /// Lists up to `limit` tables that follow `after` in the order of [`Table`], including all that might be comparable.
@@ -50,7 +51,8 @@ pub trait Contents: Send + Sync {
     ///
     /// # Errors
     /// [`crate::Fault::Timeout`]: it takes too long, ask for fewer rows. [`crate::Fault::Server`]: this table cannot be compared.
-    async fn look(&self, chunk: &TableChunk, deadline: Duration) -> Result<ChunkRead, EngineError>;
+    #[released_as(look)]
+    async fn checksum_chunk(&self, chunk: &TableChunk, deadline: Duration) -> Result<ChunkRead, EngineError>;
 
     /// Whether all transactions up to the primary's `position` are visible on this replica.
     async fn has_applied(&self, position: &str, deadline: Duration) -> Result<bool, EngineError>;
@@ -60,7 +62,8 @@ pub trait Contents: Send + Sync {
     ///
     /// # Errors
     /// [`crate::Fault::Timeout`]: commits are still waiting.
-    async fn settle(&self, deadline: Duration) -> Result<(), EngineError>;
+    #[released_as(settle)]
+    async fn wait_commits_visible(&self, deadline: Duration) -> Result<(), EngineError>;
 
     /// See [`ChunkRead::digest_version`].
     fn digest_version(&self) -> u8 {

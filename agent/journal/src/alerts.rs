@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// An alert that returns within this time is flapping. It must then stay clear this long before its end is notified.
-const STABLE_MS: u64 = 300_000;
+/// An alert that fires again within this time is flapping. Its resolution is notified only after it stays clear this long.
+const FLAP_WINDOW_MS: u64 = 300_000;
 
 /// A problem that triggers a notification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -31,11 +31,11 @@ pub enum Condition {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alert {
     pub condition: Condition,
-    /// `false` when it has ended.
+    /// `true` when the problem starts, `false` when it is resolved.
     pub firing: bool,
-    /// The facts and the next step.
+    /// A description of the problem and the remedy.
     pub detail: String,
-    /// Recorded without a notification, because the alert flaps.
+    /// Whether the notification is suppressed because the alert is flapping. The alert is still recorded.
     pub folded: bool,
 }
 
@@ -44,7 +44,7 @@ pub struct Alert {
 pub struct Delivery {
     /// The target's name.
     pub target: String,
-    /// When it last accepted a message from this agent.
+    /// When the target last accepted a message from this agent.
     pub delivered_ms: Option<u64>,
     /// Why the last attempt failed. Empty if it succeeded.
     pub error: String,
@@ -53,11 +53,11 @@ pub struct Delivery {
 /// The result of evaluating a condition on this member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
-    /// It holds, with this detail.
+    /// The condition holds. The text describes the problem.
     Present(String),
-    /// It does not hold.
+    /// The condition does not hold.
     Absent,
-    /// This member cannot tell, or another member reports it. An alert stays as it is.
+    /// This member cannot tell, or another member reports the condition. The alert's state does not change.
     Unknown,
 }
 
@@ -70,13 +70,13 @@ struct State {
     #[serde(skip)]
     present_since_ms: Option<u64>,
     firing: bool,
-    /// When it last ended, until it has been stable.
+    /// When the alert last ended. Cleared once it has stayed clear long enough not to count as flapping.
     ended_ms: Option<u64>,
     recurrences: u32,
 }
 
 impl Condition {
-    /// How long it must hold. An ordinary failover or restart causes these for a moment.
+    /// How long the condition must hold before it alerts, since an ordinary failover or restart causes some briefly.
     fn hold_ms(self) -> u64 {
         match self {
             Self::NotWritable => 2_000,
@@ -130,9 +130,9 @@ impl Alerts {
                 alert(false, String::new(), state.recurrences > 0)
             }
             Finding::Absent | Finding::Unknown => {
-                state.ended_ms.take_if(|ended_ms| now_ms.abs_diff(*ended_ms) >= STABLE_MS)?;
+                state.ended_ms.take_if(|ended_ms| now_ms.abs_diff(*ended_ms) >= FLAP_WINDOW_MS)?;
                 let recurrences = Some(std::mem::take(&mut state.recurrences)).filter(|count| *count > 0)?;
-                alert(false, format!("stable for {} min after {} occurrences", STABLE_MS / 60_000, recurrences + 1), false)
+                alert(false, format!("stable for {} min after {} occurrences", FLAP_WINDOW_MS / 60_000, recurrences + 1), false)
             }
         }
     }

@@ -10,7 +10,7 @@ use crate::export::{self, AUDIT_COLUMNS, REPORT_COLUMNS, csv};
 use crate::report::{Report, Targets};
 use crate::{Entry, Event, Page, merge};
 
-/// More than a full journal has.
+/// Limits the pages read from one member. A full journal has fewer.
 const PAGES_MAX: usize = 1000;
 
 /// A member whose journal could not be read.
@@ -20,7 +20,7 @@ pub struct Missing {
     pub error: String,
 }
 
-/// What the members returned.
+/// The journals collected from all members.
 #[derive(Debug, Default, Serialize)]
 pub struct Journals {
     /// The entries of the members that replied.
@@ -48,7 +48,7 @@ pub struct Query {
     targets: Targets,
 }
 
-/// Reads one member's entries since `from_ms`. `get` fetches a path of its API. `None` if the pages do not end.
+/// Reads one member's entries since `from_ms`. `get` fetches an API path. `None` if there are more than `PAGES_MAX` pages.
 pub async fn read_pages<E, F>(from_ms: u64, get: impl Fn(String) -> F) -> Result<Option<Vec<Entry>>, E>
 where
     F: Future<Output = Result<Page, E>>,
@@ -72,7 +72,7 @@ impl Journals {
         }
     }
 
-    /// The events of `period`, without the evidence that only the report needs.
+    /// The audit log of `period`. Omits writable spans and backup due times, which only the SLA report needs.
     #[must_use]
     pub fn audit(self, period: &Range<u64>) -> Self {
         let mut entries = merge(self.entries);
@@ -92,7 +92,7 @@ impl Journals {
         export::audit_rows(&self.entries).into_iter().chain(missing).collect()
     }
 
-    /// `requested_ms` is the time before the journals were collected.
+    /// Builds the SLA report. `requested_ms` is the time just before the journals were collected.
     #[must_use]
     pub fn report(self, period: Range<u64>, requested_ms: u64, targets: Targets) -> ClusterReport {
         ClusterReport { report: Report::new(&merge(self.entries), period, requested_ms, targets), missing: self.missing }
@@ -112,7 +112,7 @@ impl ClusterReport {
 }
 
 impl Query {
-    /// `page` is `audit` or `report`, and `query` is that of the URL.
+    /// Parses a request. `page` is `audit` or `report`, and `query` is the URL's query string.
     pub fn parse(page: &str, query: &str) -> Result<Self, String> {
         let default = Targets::default();
         Ok(Self {

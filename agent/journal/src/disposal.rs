@@ -1,4 +1,4 @@
-//! The disposal deadline for backups: its valid values, and the record of a disposal.
+//! Disposal is the deletion of backups that exceed a maximum age (the deadline). Validates that age and records deletions.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,7 +20,7 @@ pub struct Disposal {
     pub log_objects: u64,
     /// The total size of these backups and objects.
     pub bytes: u64,
-    /// The time of WAL or binlog that stays although it is more than a day past the deadline.
+    /// The start time of WAL or binlog that is kept for newer backups, although it is over a day past the maximum age.
     pub overdue_ms: Option<u64>,
     /// Whether everything listed here was deleted.
     pub finished: bool,
@@ -50,15 +50,15 @@ impl Disposal {
     }
 }
 
-/// Reads `90d`. One day is too short for any retention.
+/// Parses a maximum backup age such as `90d`. Requires 2 days or more, as one day is too short for any retention.
 pub fn parse_deadline(text: &str) -> Result<u32, String> {
     let days = text.strip_suffix('d').and_then(|days| days.parse::<u32>().ok());
     days.filter(|days| *days >= 2).ok_or_else(|| "give at least 2 days, for example 90d".to_owned())
 }
 
-/// Refuses a deadline that would delete what the retention keeps.
+/// Rejects a maximum age that would delete backups that the retention policy keeps.
 pub fn check_deadline(after_days: u32, [days, weeks, months]: [u64; 3]) -> Result<(), String> {
-    // The first day of the recovery window needs the base backup of the day before.
+    // Add a day, because the first day of the recovery window needs the base backup of the day before.
     let min_days = (days + 1).max(7 * weeks).max(30 * months);
     if u64::from(after_days) >= min_days {
         return Ok(());
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deadline_is_in_days_and_covers_the_retention() {
+    fn maximum_backup_age_is_in_days_and_must_cover_the_retention() {
         assert_eq!(["90d", "90", "3m", "1d", "-9d"].map(|text| parse_deadline(text).ok()), [Some(90), None, None, None, None]);
         let fits = [[89, 12, 3], [90, 0, 0], [7, 13, 0], [7, 4, 12]].map(|keep| check_deadline(90, keep).is_ok());
         assert_eq!(fits, [true, false, false, false]);

@@ -16,7 +16,7 @@ use crate::uptime::Span;
 pub struct Entry {
     /// The member that recorded it.
     pub member: String,
-    /// Increases with each entry, and is at least the Unix time of writing in µs. So a new disk does not repeat a number.
+    /// The sequence number. At least the Unix time of writing in µs, so numbers do not repeat after a disk is replaced.
     pub seq: u64,
     /// When it happened.
     pub at_ms: u64,
@@ -40,7 +40,7 @@ pub enum Event {
     Writable(Span),
     /// A scheduled base backup became due.
     BackupDue {
-        /// When the next one is due.
+        /// When the next base backup is due.
         until_ms: u64,
     },
     /// A base backup is in the repository.
@@ -50,7 +50,7 @@ pub enum Event {
     },
     /// A restore or restore drill ended.
     Restore(Restore),
-    /// Backups reached the disposal deadline.
+    /// Backups were deleted because they exceeded the maximum age.
     Disposal(Disposal),
     /// Events were counted and not recorded, because of the rate limit, a full queue or a failing disk.
     Dropped { count: u64 },
@@ -59,10 +59,10 @@ pub enum Event {
     Other,
 }
 
-/// The agent records an accepted request twice: before it acts, and with the result.
+/// An audited API request. The agent records an accepted one twice: before it acts, and with the result.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
-    /// The same in both entries.
+    /// The request ID, which links the request's two entries.
     pub id: String,
     /// The name of the token or certificate. `None` if the caller did not authenticate.
     pub actor: Option<String>,
@@ -83,7 +83,7 @@ pub struct Request {
 pub struct Reported {
     /// When it was made.
     pub at_ms: u64,
-    /// Readers show it once, however often it is reported.
+    /// The audit log shows the request once, however often it is reported.
     #[serde(flatten)]
     pub request: Request,
 }
@@ -95,7 +95,7 @@ pub struct Promotion {
     pub epoch: Epoch,
     /// The promoted member.
     pub primary: String,
-    /// The primary before it.
+    /// The former primary.
     pub former: Option<String>,
     /// The kind of promotion.
     pub reason: PromotionReason,
@@ -129,7 +129,7 @@ pub struct Restore {
 pub struct Page {
     /// In the order of writing.
     pub entries: Vec<Entry>,
-    /// The `after` of the next page, if there is one.
+    /// The value of the `after` query parameter that fetches the next page, if there is one.
     pub next: Option<u64>,
 }
 
@@ -205,7 +205,7 @@ impl Restore {
 }
 
 impl Promotion {
-    /// The failover history has no reason of its own for a data swap, so a restore is known by its stored cause.
+    /// The failover history has no promotion reason for a restore, so detect a restore by the prefix of `why`.
     pub(crate) fn is_restore(&self) -> bool {
         self.why.starts_with("restored: ")
     }
@@ -233,7 +233,7 @@ impl Promotion {
 
 impl Entry {
     /// Equal for entries that describe one event.
-    fn identity(&self) -> String {
+    fn dedup_key(&self) -> String {
         let Self { member, seq, at_ms, .. } = self;
         match &self.event {
             Event::Request(Request { id, actor, action, parameters, .. }) => {
@@ -253,10 +253,10 @@ impl Entry {
 #[must_use]
 pub fn merge(mut entries: Vec<Entry>) -> Vec<Entry> {
     let mut seen = BTreeSet::new();
-    // A member may copy the start of a disposal from the repository after its end was recorded there.
+    // Prefer a backup deletion's end record: its start record may be copied from the repository later, with a higher `seq`.
     let is_unfinished = |entry: &Entry| matches!(&entry.event, Event::Disposal(disposal) if !disposal.finished);
     entries.sort_by_key(|entry| (is_unfinished(entry), std::cmp::Reverse(entry.seq)));
-    entries.retain(|entry| seen.insert(entry.identity()));
+    entries.retain(|entry| seen.insert(entry.dedup_key()));
     entries.sort_by_key(|entry| (entry.at_ms, entry.seq));
     entries
 }

@@ -16,7 +16,7 @@ pub fn time(ms: u64) -> String {
     Timestamp::from_second((ms / 1000).cast_signed()).map_or_else(|_| ms.to_string(), |time| time.to_string())
 }
 
-/// `250ms`, `1m 5s`.
+/// Formats a duration as `250ms` or `1m 5s`.
 #[must_use]
 pub fn duration(ms: u64) -> String {
     let rounded = if ms < 1000 { ms } else { ms / 1000 * 1000 };
@@ -36,7 +36,7 @@ pub fn audit_rows(entries: &[Entry]) -> Vec<[String; 5]> {
     entries.iter().map(row).collect()
 }
 
-/// The totals, and then one row for each outage, restore, missed backup and disposal.
+/// The totals, then one row for each outage, restore, missed backup and deletion of expired backups (disposal).
 #[must_use]
 pub fn report_rows(report: &Report) -> Vec<[String; 6]> {
     let seconds = |ms: u64| format!("{:.3}", ms as f64 / 1000.0);
@@ -62,7 +62,7 @@ pub fn report_rows(report: &Report) -> Vec<[String; 6]> {
     let target = format!("target {}%, {} due", report.targets.backup_percent, report.backups_due);
     add(["backup compliance", "", &percent(report.backup_percent), "%", verdict(report.backup_target_met), &target]);
     for outage in &report.outages {
-        add(["outage", &time(outage.from_ms), &seconds(outage.duration_ms), "s", cause(outage.cause), &outage.detail]);
+        add(["outage", &time(outage.from_ms), &seconds(outage.duration_ms), "s", cause_label(outage.cause), &outage.detail]);
     }
     for timed in &report.restores {
         let (value, detail) = (seconds(timed.restore.duration_ms), Event::Restore(timed.restore.clone()).summary());
@@ -77,7 +77,7 @@ pub fn report_rows(report: &Report) -> Vec<[String; 6]> {
     rows
 }
 
-fn cause(cause: Cause) -> &'static str {
+fn cause_label(cause: Cause) -> &'static str {
     match cause {
         Cause::NoEvidence => "no evidence",
         Cause::NotWritable => "not writable",

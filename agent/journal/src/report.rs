@@ -15,7 +15,7 @@ use crate::{Entry, Event, Restore};
 /// Tolerance for clock skew between members, and for imprecise event times.
 const SLACK_MS: u64 = 1000;
 /// Evidence of writes reaches the journal with up to this delay.
-const PENDING_MS: u64 = 3000;
+const EVIDENCE_DELAY_MS: u64 = 3000;
 /// After a failover, commits may wait this long for a replica.
 const RECOVERY_MS: u64 = 60_000;
 /// A new cluster may take this long to accept its first write.
@@ -41,23 +41,23 @@ pub struct Report {
     pub availability_percent: Option<f64>,
     /// The total of all outages.
     pub downtime_ms: u64,
-    /// The part of it that switchovers and restores caused.
+    /// The part of `downtime_ms` that switchovers and restores caused.
     pub planned_downtime_ms: u64,
     /// Oldest first.
     pub outages: Vec<Outage>,
     /// Restores and drills, oldest first.
     pub restores: Vec<TimedRestore>,
-    /// Whether all of them succeeded in time. `None` if there was none.
+    /// Whether all restores succeeded within the target time. `None` if there was none.
     pub restore_target_met: Option<bool>,
-    /// Scheduled base backups, without one that can still be taken in time.
+    /// The number of scheduled base backups, excluding any that is still pending and not yet late.
     pub backups_due: usize,
-    /// The scheduled times after which no base backup was taken before the next one.
+    /// The scheduled times of missed base backups: none was taken before the next scheduled time.
     pub backups_missed_ms: Vec<u64>,
-    /// `None` if none was due.
+    /// The share of due base backups that were taken. `None` if none was due.
     pub backup_percent: Option<f64>,
-    /// `None` if none was due.
+    /// Whether `backup_percent` meets the target. `None` if no backup was due.
     pub backup_target_met: Option<bool>,
-    /// What the disposal deadline deleted, oldest first.
+    /// The deletions of backups that exceeded the maximum age, oldest first.
     pub disposals: Vec<TimedDisposal>,
     pub targets: Targets,
 }
@@ -69,7 +69,7 @@ pub struct Outage {
     pub duration_ms: u64,
     /// The most severe cause that was recorded during the outage.
     pub cause: Cause,
-    /// The summary of that entry.
+    /// The summary of the journal entry that gave the cause.
     pub detail: String,
 }
 
@@ -92,7 +92,7 @@ pub enum Cause {
     NoQuorum,
 }
 
-/// A restore, compared with the target.
+/// A restore, compared with the SLA's restore time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct TimedRestore {
     /// When it ended.
@@ -104,12 +104,12 @@ pub struct TimedRestore {
     pub target_met: bool,
 }
 
-/// A disposal, with its time.
+/// A deletion of expired backups, with its time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct TimedDisposal {
     /// When it began.
     pub at_ms: u64,
-    /// What it covered.
+    /// The affected backups and the outcome.
     #[serde(flatten)]
     pub disposal: Disposal,
 }
@@ -124,19 +124,19 @@ impl Report {
     /// `entries` are [merged](crate::merge), and include everything recorded since the start of `period`.
     #[must_use]
     pub fn new(entries: &[Entry], period: Range<u64>, now_ms: u64, targets: Targets) -> Self {
-        let spans = evidence(entries);
+        let spans = writable_ranges(entries);
         let disposals = disposals(entries, &period);
         let period = measured_period(entries, &spans, period, now_ms);
         let outages: Vec<Outage> = gaps(&spans, &period).into_iter().map(|gap| outage(entries, &gap)).collect();
         let downtime_ms: u64 = outages.iter().map(|outage| outage.duration_ms).sum();
         let planned = outages.iter().filter(|outage| matches!(outage.cause, Cause::Switchover | Cause::Restore));
         let restores = restores(entries, &period, targets);
-        let (backups_due, backups_missed_ms) = backups(entries, &period, now_ms);
-        let backup_percent = percent_without(backups_missed_ms.len() as u64, backups_due as u64);
+        let (backups_due, backups_missed_ms) = backup_compliance(entries, &period, now_ms);
+        let backup_percent = remaining_percent(backups_missed_ms.len() as u64, backups_due as u64);
         Self {
             from_ms: period.start,
             to_ms: period.end,
-            availability_percent: percent_without(downtime_ms, period.end - period.start),
+            availability_percent: remaining_percent(downtime_ms, period.end - period.start),
             downtime_ms,
             planned_downtime_ms: planned.map(|outage| outage.duration_ms).sum(),
             outages,
@@ -152,12 +152,12 @@ impl Report {
     }
 }
 
-fn percent_without(part: u64, whole: u64) -> Option<f64> {
+fn remaining_percent(part: u64, whole: u64) -> Option<f64> {
     (whole > 0).then(|| (whole - part) as f64 * 100.0 / whole as f64)
 }
 
 /// The writable times, sorted. Other members' evidence counts only before and after what the primary itself recorded.
-fn evidence(entries: &[Entry]) -> Vec<Range<u64>> {
+fn writable_ranges(entries: &[Entry]) -> Vec<Range<u64>> {
     let spans = entries.iter().filter_map(|entry| if let Event::Writable(span) = entry.event { Some(span) } else { None });
     let (direct, indirect): (Vec<Span>, Vec<Span>) = spans.partition(|span| span.direct);
     let mut covered: BTreeMap<Epoch, Range<u64>> = BTreeMap::new();
@@ -176,14 +176,14 @@ fn evidence(entries: &[Entry]) -> Vec<Range<u64>> {
 }
 
 fn measured_period(entries: &[Entry], spans: &[Range<u64>], period: Range<u64>, now_ms: u64) -> Range<u64> {
-    let newest_ms = spans.iter().map(|span| span.end).max().filter(|end| end.abs_diff(now_ms) < PENDING_MS);
+    let newest_ms = spans.iter().map(|span| span.end).max().filter(|end| end.abs_diff(now_ms) < EVIDENCE_DELAY_MS);
     let end = period.end.min(newest_ms.unwrap_or(now_ms));
     let bootstrap_ms = entries.iter().find_map(|entry| match &entry.event {
         Event::Promotion(promotion) if promotion.reason == PromotionReason::Bootstrap => Some(entry.at_ms),
         _ => None,
     });
     let start = match (bootstrap_ms, spans.first()) {
-        // Evidence from before it means that the cluster was bootstrapped again, and was down in between.
+        // Writes before the bootstrap mean that the cluster was bootstrapped again, so measure the whole period.
         (Some(at_ms), Some(first)) if first.start + SLACK_MS < at_ms => 0,
         (Some(at_ms), Some(first)) if first.start < at_ms + BOOTSTRAP_MS => first.start,
         (at_ms, _) => at_ms.unwrap_or(0),
@@ -220,9 +220,9 @@ fn is_stall(entries: &[Entry], gap: &Range<u64>) -> bool {
 }
 
 fn cause(entry: &Entry, gap: &Range<u64>) -> Option<Cause> {
-    // An operation explains only a gap of about its own length, and not weeks without a journal.
+    // An operation explains only a gap of about its own length. Otherwise it could be blamed for weeks without a journal.
     let explains =
-        |duration_ms: u64| [gap.start, gap.end].iter().all(|edge| edge.abs_diff(entry.at_ms) <= duration_ms + PENDING_MS);
+        |duration_ms: u64| [gap.start, gap.end].iter().all(|edge| edge.abs_diff(entry.at_ms) <= duration_ms + EVIDENCE_DELAY_MS);
     match &entry.event {
         Event::Promotion(promotion) => {
             let duration_ms = promotion.phases_ms.values().sum::<f64>() as u64;
@@ -259,7 +259,8 @@ fn disposals(entries: &[Entry], period: &Range<u64>) -> Vec<TimedDisposal> {
     entries.iter().filter(|entry| period.contains(&entry.at_ms)).filter_map(timed).collect()
 }
 
-fn backups(entries: &[Entry], period: &Range<u64>, now_ms: u64) -> (usize, Vec<u64>) {
+/// Returns the number of base backups that were due, and the scheduled times of the missed ones.
+fn backup_compliance(entries: &[Entry], period: &Range<u64>, now_ms: u64) -> (usize, Vec<u64>) {
     let taken: Vec<u64> =
         entries.iter().filter(|entry| matches!(entry.event, Event::Backup { .. })).map(|entry| entry.at_ms).collect();
     let (mut met, mut missed) = (0, Vec::new());

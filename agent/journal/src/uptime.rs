@@ -5,7 +5,7 @@ use std::time::Duration;
 use regent_core::Epoch;
 use serde::{Deserialize, Serialize};
 
-/// A span is recorded after this long, so that it reaches the backup repository.
+/// A span is closed and recorded after this long, so that it gets copied to the backup repository with the journal.
 const SPAN_MAX_MS: u64 = 3_600_000;
 
 /// A time during which the cluster accepted writes.
@@ -31,16 +31,16 @@ pub struct Observation {
     pub epoch: Epoch,
     /// See [`Span::direct`].
     pub direct: bool,
-    /// The total of this member's write stalls. A change ends the span.
+    /// The total duration of this member's write stalls. A change ends the span.
     pub stalled: Duration,
-    /// Moments further apart are not joined.
+    /// The longest interval between writable moments within one span.
     pub tolerance_ms: u64,
 }
 
-/// The span that is still growing.
+/// Builds writable spans from observations, and holds the current one.
 #[derive(Debug, Default)]
 pub struct Uptime {
-    open: Option<Span>,
+    open_span: Option<Span>,
     /// The current epoch, and when it was first seen. Earlier moments belong to the former primary.
     epoch: Option<(Epoch, u64)>,
     stalled: Duration,
@@ -57,7 +57,7 @@ impl Uptime {
     /// The span that has not been recorded yet.
     #[must_use]
     pub fn open(&self) -> Option<Span> {
-        self.open
+        self.open_span
     }
 
     /// Returns the span that this observation ends.
@@ -67,18 +67,18 @@ impl Uptime {
         self.epoch = Some((epoch, since_ms));
         self.is_overdue = now_ms.saturating_sub(writable_ms) > tolerance_ms;
         if writable_ms < since_ms || self.is_overdue {
-            return self.open.take();
+            return self.open_span.take();
         }
         let has_stalled = std::mem::replace(&mut self.stalled, stalled) != stalled;
         let continues = |open: &&mut Span| {
             (open.epoch, open.direct) == (epoch, direct) && !has_stalled && writable_ms.abs_diff(open.to_ms) <= tolerance_ms
         };
-        if let Some(open) = self.open.as_mut().filter(continues) {
+        if let Some(open) = self.open_span.as_mut().filter(continues) {
             open.to_ms = open.to_ms.max(writable_ms);
             if open.to_ms - open.from_ms < SPAN_MAX_MS {
                 return None;
             }
         }
-        self.open.replace(Span { from_ms: writable_ms, to_ms: writable_ms, epoch, direct, after_stall: has_stalled })
+        self.open_span.replace(Span { from_ms: writable_ms, to_ms: writable_ms, epoch, direct, after_stall: has_stalled })
     }
 }

@@ -14,7 +14,7 @@ use crate::alerts::{Alerts, Condition};
 use crate::{Entry, Event, Promotion, Restore};
 
 /// One step records at most this many missed backup times.
-const DUE_MAX: usize = 100;
+const DUE_BACKUPS_MAX: usize = 100;
 /// A cluster that is unavailable this long after `regentctl start` raises alerts again.
 const START_GRACE_MS: u64 = 60_000;
 
@@ -29,7 +29,7 @@ pub struct BackupPlan {
 }
 
 impl BackupPlan {
-    /// The agent's environment variable with this as JSON.
+    /// The agent's environment variable that holds the plan as JSON.
     pub const VARIABLE: &str = "REGENT_BACKUP_PLAN";
 }
 
@@ -51,29 +51,34 @@ pub struct Status<'a> {
     pub backups: Option<&'a BackupStatus>,
     /// How often the archiver reports.
     pub archive_interval_ms: u64,
-    /// The restore in place on this member.
+    /// The status of this member's in-place restore.
     pub restore: Option<&'a RestoreStatus>,
     /// The first scheduled base backup after a time.
     pub next_backup_ms: &'a dyn Fn(u64) -> Option<u64>,
 }
 
-/// What has been recorded already. It is saved, so that a restart repeats nothing.
+/// Tracks which events are already recorded. It is persisted, so that a restart records no duplicates.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Watch {
     /// The time of the first step. Earlier history is imported without notifications.
     started_ms: Option<u64>,
-    /// A new cluster is degraded until its replicas are cloned, which must not raise an alert.
+    /// Whether replication was ever synchronous. A new cluster is degraded until its replicas are cloned, and must not alert.
     was_synchronous: bool,
     alerts: Alerts,
     /// When the cluster was last seen stopped, until it accepts writes again.
     #[serde(skip)]
     stopped_ms: Option<u64>,
+    /// The epoch and time of the last recorded promotion.
     promotion: Option<(Epoch, u64)>,
     backup_due_ms: Option<u64>,
+    /// The time of the last recorded base backup.
     backup_ms: u64,
+    /// The time of the last recorded restore drill.
     drill_ms: u64,
+    /// The end time of the last finished restore.
     restore_ms: u64,
+    /// The `seq` of the last imported record of a deletion of expired backups.
     disposal_seq: u64,
     /// The ID and start of the running restore.
     restore: Option<(String, u64)>,
@@ -87,19 +92,19 @@ impl Watch {
         }
         self.started_ms.get_or_insert(status.now_ms);
         self.was_synchronous |= status.cluster.sync.mode == SyncMode::Sync && !status.cluster.sync.members.is_empty();
-        let mut events = self.promotions(status);
+        let mut events = self.promotion_events(status);
         let is_planned = self.is_planned_downtime(status);
         for (condition, finding) in conditions::evaluate(status, self.was_synchronous) {
-            let finding = if is_planned { conditions::during_downtime(condition, finding) } else { finding };
+            let finding = if is_planned { conditions::mute_availability_alerts(condition, finding) } else { finding };
             events.extend(self.alerts.step(status.now_ms, condition, finding).map(|alert| (status.now_ms, Event::Alert(alert))));
         }
-        events.extend(std::iter::from_fn(|| self.backup_due(status)).take(DUE_MAX));
-        events.extend(status.backups.into_iter().flat_map(|backups| self.backups(backups)));
-        events.extend(status.restore.and_then(|restore| self.restore(status.now_ms, restore)));
+        events.extend(std::iter::from_fn(|| self.backup_due(status)).take(DUE_BACKUPS_MAX));
+        events.extend(status.backups.into_iter().flat_map(|backups| self.backup_events(backups)));
+        events.extend(status.restore.and_then(|restore| self.restore_event(status.now_ms, restore)));
         events
     }
 
-    /// Returns the repository's new disposal records. Other kinds are ignored, so the archiver cannot inject events.
+    /// Returns the repository's new records of expired-backup deletions. Ignores other kinds, so the archiver cannot inject events.
     pub fn disposals(&mut self, mut records: Vec<Entry>) -> Vec<(u64, Event)> {
         records.retain(|record| record.seq > self.disposal_seq && matches!(record.event, Event::Disposal(_)));
         self.disposal_seq = records.last().map_or(self.disposal_seq, |record| record.seq);
@@ -121,7 +126,7 @@ impl Watch {
         status.member.leaving || self.stopped_ms.is_some_and(|at_ms| status.now_ms.abs_diff(at_ms) < START_GRACE_MS)
     }
 
-    fn promotions(&mut self, status: Status<'_>) -> Vec<(u64, Event)> {
+    fn promotion_events(&mut self, status: Status<'_>) -> Vec<(u64, Event)> {
         let key = |entry: &HistoryEntry| Some((entry.epoch, entry.at_ms));
         let recorded = status.history.iter().rposition(|entry| key(entry) == self.promotion);
         let name = |id: MemberId| {
@@ -138,7 +143,7 @@ impl Watch {
             if entry.outcome == Outcome::Pending && Some(entry.epoch) == newest {
                 break;
             }
-            // A restarted agent replays its Raft log, and shows an older history meanwhile.
+            // A restarted agent shows an older history while it replays its Raft log, so skip entries that are already recorded.
             if recorded.is_none() && self.promotion.is_some_and(|(_, at_ms)| entry.at_ms <= at_ms) {
                 continue;
             }
@@ -166,7 +171,7 @@ impl Watch {
         Some((passed?, Event::BackupDue { until_ms: self.backup_due_ms? }))
     }
 
-    fn backups(&mut self, backups: &BackupStatus) -> Vec<(u64, Event)> {
+    fn backup_events(&mut self, backups: &BackupStatus) -> Vec<(u64, Event)> {
         let all = backups.bases.iter().map(|base| (taken_ms(base), base));
         let new = all.filter(|(at_ms, _)| *at_ms > self.backup_ms);
         let mut events: Vec<_> = new.map(|(at_ms, base)| (at_ms, Event::Backup { id: base.id.clone() })).collect();
@@ -179,7 +184,7 @@ impl Watch {
         events
     }
 
-    fn restore(&mut self, now_ms: u64, restore: &RestoreStatus) -> Option<(u64, Event)> {
+    fn restore_event(&mut self, now_ms: u64, restore: &RestoreStatus) -> Option<(u64, Event)> {
         let started_ms = self.restore.take().filter(|(id, _)| *id == restore.id).map(|(_, started_ms)| started_ms);
         if !restore.over {
             self.restore = Some((restore.id.clone(), started_ms.unwrap_or(now_ms)));
@@ -189,14 +194,14 @@ impl Watch {
         if !is_new || restore.upgrade.is_some() || Some(restore.ended_ms) < self.started_ms {
             return None;
         }
-        // Without a start, it began and ended between two steps.
+        // No start time means that the restore began and ended between two steps, so record a duration of 0.
         let duration_ms = started_ms.map_or(0, |started_ms| restore.ended_ms.saturating_sub(started_ms));
         let (target, error) = (restore.wish.clone(), restore.error.clone());
         Some((restore.ended_ms, Event::Restore(Restore { drill: false, target, duration_ms, error })))
     }
 }
 
-/// The time in the backup's name. Its `at_ms` is that of its last transaction, which can precede the scheduled time.
+/// When the backup was taken, from its name. `at_ms` is the time of its last transaction, which can precede the scheduled time.
 fn taken_ms(base: &BaseStatus) -> u64 {
     let named = base.id.split_once('-').and_then(|(time, _)| time.parse::<Timestamp>().ok()?.as_millisecond().try_into().ok());
     named.unwrap_or(base.at_ms)

@@ -1,4 +1,4 @@
-//! The journal's decisions and its files.
+//! Tests the SLA report, alerts, event detection and the journal's storage.
 
 #![allow(clippy::disallowed_methods)]
 
@@ -35,7 +35,7 @@ fn report(events: Vec<(u64, Event)>) -> Report {
 }
 
 #[test]
-fn time_without_evidence_is_downtime() {
+fn time_without_a_writable_span_counts_as_downtime() {
     assert_eq!(report(Vec::new()).availability_percent, Some(0.0));
     let report = report(vec![writable(10, 50, 1, true), writable(60, 150, 2, true)]);
     assert_eq!(report.availability_percent, Some(80.0));
@@ -43,7 +43,7 @@ fn time_without_evidence_is_downtime() {
 }
 
 #[test]
-fn replica_evidence_covers_a_lost_journal_but_hides_no_stall() {
+fn replica_spans_replace_a_lost_primary_journal_but_do_not_hide_its_stalls() {
     assert_eq!(report(vec![writable(0, 100, 1, false)]).downtime_ms, 0);
     assert_eq!(report(vec![writable(0, 100, 1, false), writable(0, 40, 1, true), writable(42, 90, 1, true)]).downtime_ms, 2000);
 }
@@ -63,7 +63,7 @@ fn backups_and_restores_are_compared_with_their_targets() {
 #[test]
 fn span_ends_at_a_new_epoch_a_stall_or_missing_evidence() {
     let mut uptime = Uptime::default();
-    // The third moment is the former primary's.
+    // The third observation is in epoch 2, but its writable time still belongs to the former primary.
     let observations =
         [(0, 0, 1, 0), (5, 5, 1, 0), (6, 5, 2, 0), (8, 8, 2, 0), (9, 9, 2, 0), (12, 12, 2, 3), (14, 14, 2, 3), (30, 14, 2, 3)];
     let ended = observations.into_iter().filter_map(|(now_ms, writable_ms, epoch, stalled)| {
@@ -104,7 +104,7 @@ fn status<'a>(member: &'a MemberView, cluster: &'a ClusterView) -> Status<'a> {
 }
 
 #[test]
-fn problems_and_their_recovery_are_alerts() {
+fn alerts_fire_on_problems_and_resolve_on_recovery() {
     let member = |free_bytes, ends| MemberView {
         volume: Some(VolumeView { size_bytes: 1000, free_bytes }),
         certificate: Some(Box::new(CertificateView { ends, ..CertificateView::default() })),
@@ -164,7 +164,7 @@ fn backups_that_were_due_during_an_outage_are_recorded() {
 }
 
 #[test]
-fn a_backup_of_a_lagging_replica_counts_when_it_was_taken() {
+fn backup_of_lagging_replica_is_dated_by_its_id_not_its_last_transaction() {
     let bases = vec![BaseStatus { id: "19700101T000105Z-00c0ffee".to_owned(), at_ms: 58_000, ..BaseStatus::default() }];
     let (member, cluster, backups) = (MemberView::default(), cluster(), BackupStatus { bases, ..BackupStatus::default() });
     assert_eq!(Watch::default().step(Status { backups: Some(&backups), ..status(&member, &cluster) })[0].0, 65_000);
@@ -186,13 +186,13 @@ fn a_short_restore_does_not_make_a_long_outage_planned() {
 }
 
 #[test]
-fn a_cancelled_restore_misses_no_target() {
+fn cancelled_restore_does_not_count_against_the_sla() {
     let restore = Restore { drill: false, target: String::new(), duration_ms: 2000, error: Restore::CANCELLED.to_owned() };
     assert_eq!(report(vec![(11_000, Event::Restore(restore))]).restore_target_met, None);
 }
 
 #[test]
-fn the_promotion_of_a_restore_is_named_and_planned() {
+fn promotion_after_a_restore_is_titled_restore_and_counts_as_planned_downtime() {
     let promotion = Event::Promotion(Promotion {
         epoch: Epoch(2),
         primary: "m1".to_owned(),
@@ -209,7 +209,7 @@ fn the_promotion_of_a_restore_is_named_and_planned() {
 }
 
 #[test]
-fn a_short_stall_has_a_cause() {
+fn outage_during_a_commit_stall_has_the_cause_not_writable() {
     let causes = [true, false].map(|after_stall| {
         let after = Span { from_ms: 11_000, to_ms: 100_000, epoch: Epoch(1), direct: true, after_stall };
         report(vec![writable(0, 10, 1, true), (after.to_ms, Event::Writable(after))]).outages[0].cause
@@ -218,7 +218,7 @@ fn a_short_stall_has_a_cause() {
 }
 
 #[test]
-fn a_disposal_is_reported_once_with_its_outcome() {
+fn deletion_of_expired_backups_is_reported_once_with_its_outcome() {
     let disposal = |at_ms, finished| (at_ms, Event::Disposal(Disposal { finished, ..Disposal::default() }));
     let rows = export::report_rows(&report(vec![disposal(1, false), disposal(2, true), disposal(2, false)]));
     let results: Vec<&str> = rows.iter().filter(|row| row[0] == "disposal").map(|row| row[4].as_str()).collect();
@@ -247,7 +247,7 @@ fn merge_replaces_a_pending_request_with_its_result() {
 }
 
 #[test]
-fn a_flood_of_refusals_is_limited() {
+fn throttle_admits_a_burst_and_then_one_event_per_minute() {
     let mut throttle = Throttle::default();
     assert_eq!((0..=120_000).filter(|now_ms| throttle.admits(*now_ms)).count(), 32);
 }
@@ -271,7 +271,7 @@ fn a_torn_line_and_a_clock_step_lose_no_other_entry() {
 }
 
 #[test]
-fn entries_outlast_a_failing_disk_in_bounded_memory() {
+fn entries_wait_in_a_bounded_backlog_while_the_disk_fails() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = Store::open(&dir.path().join("volume/journal"), "m1");
     (0..1005).for_each(|count| store.append(0, 0, Event::Dropped { count }));
@@ -285,7 +285,7 @@ fn entries_outlast_a_failing_disk_in_bounded_memory() {
 }
 
 #[test]
-fn the_oldest_segment_is_deleted() {
+fn oldest_segment_is_deleted_at_the_segment_limit() {
     let dir = tempfile::tempdir().unwrap();
     for first in 1..=128 {
         std::fs::File::create(dir.path().join(format!("{first}.jsonl"))).unwrap().set_len(256 << 10).unwrap();

@@ -1,4 +1,5 @@
-//! Selects the bootstrap member: the first to claim the record, once per cluster, even if volumes are lost.
+//! Selects the bootstrap member: the first to claim a record in the cluster's ConfigMap. That happens once, even if volumes are
+//! lost.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ pub use crate::compat::bootstrap::*;
 use crate::target::EPOCH;
 
 /// The ConfigMap key of the bootstrap record.
-const KEY: &str = "founded";
+const BOOTSTRAP_KEY: &str = "founded";
 /// Attempts before giving up on write conflicts. The controller also writes the ConfigMap at startup.
 const ATTEMPTS_MAX: u32 = 10;
 
@@ -62,7 +63,7 @@ pub async fn claim(
             return Ok(outcome);
         }
         let exists = had_primary(client, target_paths).await?;
-        record["data"][KEY] = if exists { json!(format!("before {nonce}")) } else { json!(nonce) };
+        record["data"][BOOTSTRAP_KEY] = if exists { json!(format!("before {nonce}")) } else { json!(nonce) };
         match client.put(&path, &record, timeout).await {
             Ok(_) if exists => return Ok(BootstrapClaim::Taken),
             Ok(_) => return Ok(BootstrapClaim::Ours),
@@ -85,7 +86,7 @@ async fn had_primary(client: &KubeClient, target_paths: &[String]) -> Result<boo
     Ok(false)
 }
 
-/// The controller creates these objects with epoch 0.
+/// Whether the object has ever named a primary. The controller creates it with epoch 0.
 fn has_epoch(object: &Value) -> bool {
     object["metadata"]["annotations"][EPOCH].as_str().is_some_and(|epoch| !matches!(epoch, "" | "0"))
 }
@@ -129,7 +130,7 @@ impl AdoptedConfig {
         [("server-settings", settings), ("adopted", held), ("client-rules", rules), ("client-maps", maps)]
     }
 
-    /// Older agents stored only the settings.
+    /// Older agents stored only the settings, so the other keys are optional.
     fn from_record(record: &Value) -> Option<Self> {
         let text = |key: &str| record["data"][key].as_str().map(str::to_owned);
         let optional = |key| text(key).unwrap_or_default();
@@ -143,7 +144,7 @@ impl AdoptedConfig {
 }
 
 fn next_step(record: &Value, nonce: &str) -> Step {
-    match record["data"][KEY].as_str() {
+    match record["data"][BOOTSTRAP_KEY].as_str() {
         None | Some("") => Step::Claim,
         Some(claimant) if claimant == nonce => Step::Done(BootstrapClaim::Ours),
         Some(_) => Step::Done(BootstrapClaim::Taken),

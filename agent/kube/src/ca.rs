@@ -7,9 +7,9 @@ use serde_json::json;
 use crate::client::{ApiError, KubeClient};
 
 /// The ConfigMap key of the cluster's CA.
-const KEY: &str = "ca.crt";
+const CLUSTER_CA_KEY: &str = "ca.crt";
 /// The key of the CA that verifies the database servers. Applications mount it.
-const DATABASE_KEY: &str = "database-ca.crt";
+const DATABASE_CA_KEY: &str = "database-ca.crt";
 /// Attempts before giving up on write conflicts.
 const ATTEMPTS_MAX: u32 = 10;
 
@@ -23,7 +23,7 @@ pub async fn publish_cluster_ca(
     certificates: &str,
     timeout: Duration,
 ) -> Result<bool, ApiError> {
-    publish(client, KEY, cluster, certificates, timeout).await
+    publish(client, CLUSTER_CA_KEY, cluster, certificates, timeout).await
 }
 
 /// Like [`publish_cluster_ca`], for the database CA.
@@ -33,7 +33,7 @@ pub async fn publish_database_ca(
     certificate: &str,
     timeout: Duration,
 ) -> Result<bool, ApiError> {
-    publish(client, DATABASE_KEY, cluster, certificate, timeout).await
+    publish(client, DATABASE_CA_KEY, cluster, certificate, timeout).await
 }
 
 async fn publish(

@@ -15,12 +15,12 @@ use serde_json::Value;
 use tokio::time::timeout;
 use tower::ServiceBuilder;
 
-/// After this many consecutive connection failures the client is recreated, which reloads a changed CA. A replica's first request
-/// may be the one that publishes it as primary.
-const RECONNECT_AFTER: u32 = 2;
+/// After this many consecutive connection failures the client is recreated, which reloads a changed CA. The limit is low, because
+/// a replica's first request may be the one that publishes it as primary.
+const RECONNECT_AFTER_FAILURES: u32 = 2;
 /// The connect timeout is the request timeout divided by this. A slower connect means that the API server was lost, perhaps with
 /// the former primary's node. The next attempt may reach another one.
-const CONNECT_DIVISOR: u32 = 4;
+const CONNECT_TIMEOUT_DIVISOR: u32 = 4;
 /// Idle connections are closed before most load balancers drop them.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(50);
 
@@ -136,7 +136,7 @@ impl KubeClient {
             self.failures.store(0, Ordering::Relaxed);
             return;
         }
-        if self.failures.fetch_add(1, Ordering::Relaxed) + 1 < RECONNECT_AFTER {
+        if self.failures.fetch_add(1, Ordering::Relaxed) + 1 < RECONNECT_AFTER_FAILURES {
             return;
         }
         self.failures.store(0, Ordering::Relaxed);
@@ -166,7 +166,7 @@ impl ApiError {
     }
 }
 
-/// Omits the retry and logging layers. The callers do both, because they know how important a request is.
+/// Builds a client without retry and logging layers. Callers retry and log, as they know how important a request is.
 fn connect(source: &Source, request_timeout: Duration) -> Result<Client, AccessError> {
     let config = match source {
         Source::InCluster => Config::incluster_env()?,
@@ -175,7 +175,7 @@ fn connect(source: &Source, request_timeout: Duration) -> Result<Client, AccessE
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
-    tcp.set_connect_timeout(Some(request_timeout / CONNECT_DIVISOR));
+    tcp.set_connect_timeout(Some(request_timeout / CONNECT_TIMEOUT_DIVISOR));
     let tls = config.rustls_https_connector_with_connector(tcp)?;
     let mut builder = legacy::Client::builder(TokioExecutor::new());
     builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_TIMEOUT).pool_max_idle_per_host(1);

@@ -60,7 +60,7 @@ impl Target {
         self.describe()
     }
     pub fn written(&self, object: Value, claim: &Claim, pod: &Pod) -> Value {
-        self.desired(object, claim, pod)
+        self.desired_object(object, claim, pod)
     }
     pub fn named(object: &Value) -> Option<(String, String)> {
         Self::endpoint_pod(object)

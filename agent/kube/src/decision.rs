@@ -1,4 +1,4 @@
-//! Decides how to update an API object from its current state. No I/O, so every case has a test.
+//! Decides whether to update the EndpointSlice or Service that routes clients to the primary. Does no I/O.
 
 pub use crate::compat::decision::*;
 use regent_core::Epoch;
@@ -123,12 +123,12 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_that_was_emptied_in_our_epoch_is_written_again() {
+    fn endpoint_emptied_in_the_current_epoch_is_written_again() {
         assert_eq!(decide(&state("9", "db-1", false), &claim()), Decision::Write);
     }
 
     #[test]
-    fn a_foreign_object_is_left_alone() {
+    fn object_not_managed_by_regent_is_not_modified() {
         let foreign = ObjectState { ours: false, ..state("0", "", false) };
         assert!(matches!(decide(&foreign, &claim()), Decision::Unusable(reason) if reason.contains("managed-by=regent")));
     }

@@ -40,7 +40,7 @@ pub struct PodEvent {
     reason: &'static str,
     action: &'static str,
     note: String,
-    at: Timestamp,
+    event_time: Timestamp,
 }
 
 /// Queues Events without blocking.
@@ -57,7 +57,7 @@ struct Sender {
     metrics: KubeMetrics,
     series: Vec<Series>,
     tokens: u32,
-    refilled: Instant,
+    last_refill: Instant,
     sequence: u64,
 }
 
@@ -73,7 +73,7 @@ struct Series {
 
 /// Creates an Event without queueing it, for a process that is about to exit.
 pub async fn send_event(client: &KubeClient, pod: &Pod, event: &PodEvent) -> Result<(), ApiError> {
-    let name = format!("{}.{:x}", pod.name, event.at.as_microsecond());
+    let name = format!("{}.{:x}", pod.name, event.event_time.as_microsecond());
     client.post(&events_path(pod), &event.to_object(pod, &name)).await.map(drop)
 }
 
@@ -85,7 +85,7 @@ impl PodEvent {
     /// An Event of type `Normal`. `reason` is one CamelCase word, `action` is what was done, and `note` is a sentence.
     #[must_use]
     pub fn normal(reason: &'static str, action: &'static str, note: String) -> Self {
-        Self { warning: false, reason, action, note: truncate(note), at: Timestamp::now() }
+        Self { warning: false, reason, action, note: truncate(note), event_time: Timestamp::now() }
     }
 
     /// An Event of type `Warning`, which needs an operator's attention.
@@ -103,7 +103,7 @@ impl PodEvent {
         json!({
             "apiVersion": "events.k8s.io/v1", "kind": "Event",
             "metadata": { "name": name, "namespace": pod.namespace },
-            "eventTime": micro_time(self.at),
+            "eventTime": micro_time(self.event_time),
             "reportingController": "regent.dev/agent", "reportingInstance": pod.name,
             "type": if self.warning { "Warning" } else { "Normal" },
             "reason": self.reason, "action": self.action, "note": self.note,
@@ -123,7 +123,7 @@ impl Recorder {
             metrics: metrics.clone(),
             series: Vec::new(),
             tokens: BURST,
-            refilled: Instant::now(),
+            last_refill: Instant::now(),
             sequence: 0,
         };
         tokio::spawn(async move {
@@ -154,7 +154,7 @@ impl Sender {
                 return;
             }
             series.last_sent = now;
-            let patch = json!({ "series": { "count": series.count, "lastObservedTime": micro_time(event.at) } });
+            let patch = json!({ "series": { "count": series.count, "lastObservedTime": micro_time(event.event_time) } });
             let name = series.name.clone();
             let path = format!("{}/{name}", self.path());
             self.send(&path, &patch, true, queued_at).await;
@@ -202,12 +202,12 @@ impl Sender {
     }
 
     fn take_token(&mut self, now: Instant) -> bool {
-        while self.tokens < BURST && now.duration_since(self.refilled) >= REFILL_INTERVAL {
-            self.refilled += REFILL_INTERVAL;
+        while self.tokens < BURST && now.duration_since(self.last_refill) >= REFILL_INTERVAL {
+            self.last_refill += REFILL_INTERVAL;
             self.tokens += 1;
         }
         if self.tokens == BURST {
-            self.refilled = now;
+            self.last_refill = now;
         }
         let has_token = self.tokens > 0;
         self.tokens = self.tokens.saturating_sub(1);
@@ -217,7 +217,7 @@ impl Sender {
     /// The sequence number separates Events of the same microsecond.
     fn unique_name(&mut self, event: &PodEvent) -> String {
         self.sequence += 1;
-        format!("{}.{:x}.{:x}", self.pod.name, event.at.as_microsecond(), self.sequence)
+        format!("{}.{:x}.{:x}", self.pod.name, event.event_time.as_microsecond(), self.sequence)
     }
 }
 

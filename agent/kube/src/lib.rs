@@ -1,4 +1,4 @@
-//! The agent's writes to Kubernetes: the primary's endpoint, Events and the bootstrap record.
+//! The agent's writes to Kubernetes: the primary's endpoint, Events and the bootstrap record. `c` below is the cluster name.
 //!
 //! ```text
 //!   event loop ── PublishState (watch) ──────► Publisher ── GET, PUT with resourceVersion ──► c-primary-v4, c-primary-v6

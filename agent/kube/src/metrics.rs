@@ -5,8 +5,8 @@ use std::time::Duration;
 use prometheus::{Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry};
 use regent_core::Epoch;
 
-/// The `reason` labels of failed publications. All are exported from the start.
-const REASONS: [&str; 6] = ["conflict", "timeout", "denied", "error", "newer_epoch", "unusable"];
+/// The `reason` labels of failures to point the primary Service to this pod. All are exported from the start.
+const ERROR_REASONS: [&str; 6] = ["conflict", "timeout", "denied", "error", "newer_epoch", "unusable"];
 
 /// The metrics of the publisher and the Event recorder.
 #[derive(Clone, Debug)]
@@ -45,7 +45,7 @@ impl KubeMetrics {
         registry.register(Box::new(metrics.published.clone()))?;
         registry.register(Box::new(metrics.events.clone()))?;
         registry.register(Box::new(metrics.dropped.clone()))?;
-        for reason in REASONS {
+        for reason in ERROR_REASONS {
             metrics.errors.with_label_values(&[reason]);
         }
         for result in ["ok", "failed"] {

@@ -1,7 +1,7 @@
 //! Points the primary Service to this member while it is primary, with one compare-and-swap per epoch.
 //!
-//! Each object has a task that watches only the latest [`PublishState`]. A slow API server therefore never blocks the agent, and
-//! gets the newest epoch when it recovers.
+//! Each routing object (EndpointSlice or Service) has a task that watches only the latest [`PublishState`]. A slow API server
+//! therefore never blocks the agent, and gets the newest epoch when it recovers.
 
 mod worker;
 
@@ -27,11 +27,11 @@ pub struct PublisherOptions {
     pub repoint: Repoint,
     /// The target port of the EndpointSlices: the server's or the router's.
     pub port: u16,
-    /// Reads the two clocks that measure the lease.
+    /// Reads `CLOCK_BOOTTIME` and `CLOCK_MONOTONIC_RAW`, which time the lease.
     pub clock: fn() -> Clocks,
 }
 
-/// All objects point to this member in `epoch`.
+/// Confirms that all routing objects point to this member in `epoch`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Published {
     pub epoch: Epoch,
@@ -51,7 +51,7 @@ struct Shared {
     metrics: KubeMetrics,
     recorder: Recorder,
     /// For each object: the epoch in which it points to this member, and whether this process wrote that.
-    epochs: Mutex<Vec<Option<(Epoch, bool)>>>,
+    published_epochs: Mutex<Vec<Option<(Epoch, bool)>>>,
     published: watch::Sender<Option<Published>>,
 }
 
@@ -68,7 +68,7 @@ impl Publisher {
         let targets = options.repoint.targets(&options.cluster, &options.pod, options.port);
         let (sender, published) = watch::channel(None);
         let epochs = Mutex::new(vec![None; targets.len()]);
-        let shared = Arc::new(Shared { client, options, metrics, recorder, epochs, published: sender });
+        let shared = Arc::new(Shared { client, options, metrics, recorder, published_epochs: epochs, published: sender });
         for (index, target) in targets.into_iter().enumerate() {
             tokio::spawn(Worker::new(Arc::clone(&shared), index, target, state.clone()).run());
         }
@@ -89,7 +89,7 @@ impl Shared {
 
     /// Records that object `index` points to this member in `epoch`. `wrote` is set if that needed a write.
     fn mark_published(&self, index: usize, epoch: Epoch, wrote: bool, state: PublishState) {
-        let mut epochs = self.epochs.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut epochs = self.published_epochs.lock().unwrap_or_else(PoisonError::into_inner);
         let before = epochs[index].filter(|(stored, _)| *stored == epoch);
         epochs[index] = Some((epoch, wrote || before.is_some_and(|(_, wrote)| wrote)));
         let all_published = epochs.iter().all(|epochs| epochs.is_some_and(|(stored, _)| stored == epoch));
@@ -121,7 +121,7 @@ impl Shared {
     }
 
     fn clear(&self, index: usize) {
-        self.epochs.lock().unwrap_or_else(PoisonError::into_inner)[index] = None;
+        self.published_epochs.lock().unwrap_or_else(PoisonError::into_inner)[index] = None;
         self.published.send_if_modified(|published| published.take().is_some());
     }
 }

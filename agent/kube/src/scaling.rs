@@ -13,13 +13,13 @@ pub async fn is_scaled_down(client: &KubeClient, pod: &Pod) -> Result<bool, ApiE
     let Ok(ordinal) = ordinal.parse() else { return Ok(false) };
     match client.get(&format!("/apis/apps/v1/namespaces/{}/statefulsets/{name}", pod.namespace)).await {
         Ok(set) => Ok(is_surplus(&set, ordinal)),
-        // The StatefulSet was deleted or its pods were orphaned. The remaining members decide about membership.
+        // The StatefulSet was deleted or its pods were orphaned. That is no scale-down, so leave membership to the other members.
         Err(ApiError::NotFound) => Ok(false),
         Err(error) => Err(error),
     }
 }
 
-/// A StatefulSet scaled to zero is only hibernating, and the members of a deleted one may return with their volumes.
+/// Whether `ordinal` is out of range. Never for a hibernating (zero replicas) or deleted StatefulSet, whose members may return.
 fn is_surplus(set: &Value, ordinal: i64) -> bool {
     let spec = &set["spec"];
     let (replicas, first) = (spec["replicas"].as_i64().unwrap_or(1), spec["ordinals"]["start"].as_i64().unwrap_or(0));

@@ -1,4 +1,4 @@
-//! This member's current right to be published as primary.
+//! Whether this member may currently point the primary Service to itself (publish).
 
 pub use crate::compat::state::*;
 use regent_core::{Clocks, Deadline, Epoch};
@@ -11,7 +11,7 @@ pub enum PublishState {
     Other,
     /// Being promoted in this epoch. The publisher connects and prefetches the objects.
     Coming(Epoch),
-    /// It is writable under a lease.
+    /// Primary, and writable under a lease.
     Primary {
         epoch: Epoch,
         /// When the lease expires. Each renewal extends it.

@@ -15,8 +15,8 @@ pub const HOLDER: &str = "regent.dev/holder";
 pub const ROLE: &str = "regent.dev/role";
 /// The label of every object that Regent manages.
 const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
-/// Selects one pod of a StatefulSet.
-const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
+/// The label that selects one pod of a StatefulSet.
+const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
 /// Name of the Service's port.
 const PORT_NAME: &str = "db";
 
@@ -163,14 +163,14 @@ impl Target {
                 let ready = endpoint["conditions"]["ready"] != false && endpoint["targetRef"]["uid"] == pod.uid;
                 is_single(&object["endpoints"]) && is_single(ports) && same_address && ready
             }
-            Self::Selector { .. } => object["spec"]["selector"][POD_NAME] == pod.name,
+            Self::Selector { .. } => object["spec"]["selector"][POD_NAME_LABEL] == pod.name,
         }
     }
 
     /// Returns `object` changed to point to this member. All other fields stay, including `resourceVersion`, so that the write
     /// fails after a concurrent change.
     #[must_use]
-    pub fn desired(&self, mut object: Value, claim: &Claim, pod: &Pod) -> Value {
+    pub fn desired_object(&self, mut object: Value, claim: &Claim, pod: &Pod) -> Value {
         object["metadata"]["annotations"][EPOCH] = json!(claim.epoch.0.to_string());
         object["metadata"]["annotations"][HOLDER] = json!(claim.holder);
         match self {
@@ -186,7 +186,7 @@ impl Target {
                 object["endpoints"] = json!([endpoint]);
                 object["ports"] = json!([{ "name": PORT_NAME, "port": port, "protocol": "TCP" }]);
             }
-            Self::Selector { .. } => object["spec"]["selector"] = json!({ POD_NAME: pod.name }),
+            Self::Selector { .. } => object["spec"]["selector"] = json!({ POD_NAME_LABEL: pod.name }),
         }
         object
     }
@@ -204,7 +204,7 @@ pub fn pod_path(namespace: &str, name: &str) -> String {
     format!("/api/v1/namespaces/{namespace}/pods/{name}")
 }
 
-/// The patch that labels exactly the pod with this uid, and no later one of its name.
+/// The patch that sets a pod's role label. It includes `uid`, so it cannot apply to a recreated pod of the same name.
 #[must_use]
 pub fn role_patch(uid: &str, role: &str) -> Value {
     json!({ "metadata": { "uid": uid, "labels": { ROLE: role } } })
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_one_slice_for_each_family_of_the_pod() {
+    fn each_ip_family_of_the_pod_gets_one_endpoint_slice() {
         let targets = Repoint::EndpointSlice.targets("db", &pod(), 3306);
         let names: Vec<&str> = targets.iter().map(Target::name).collect();
         assert_eq!(names, ["db-primary-v4", "db-primary-v6"]);
@@ -253,13 +253,13 @@ mod tests {
     #[test]
     fn written_object_is_up_to_date() {
         let (target, pod) = (slice(), pod());
-        let written = target.desired(new_slice(), &claim(3), &pod);
+        let written = target.desired_object(new_slice(), &claim(3), &pod);
         assert_eq!(decide(&target.read(&written, &pod), &claim(3)), Decision::Settled);
     }
 
     #[test]
     fn write_preserves_unrelated_fields() {
-        let (original, written) = (new_slice(), slice().desired(new_slice(), &claim(3), &pod()));
+        let (original, written) = (new_slice(), slice().desired_object(new_slice(), &claim(3), &pod()));
         for key in ["name", "resourceVersion", "labels", "ownerReferences"] {
             assert_eq!(written["metadata"][key], original["metadata"][key], "{key}");
         }
@@ -269,7 +269,7 @@ mod tests {
     #[test]
     fn endpoint_with_same_address_but_another_uid_does_not_match() {
         let (target, pod) = (slice(), pod());
-        let mut object = target.desired(new_slice(), &claim(3), &pod);
+        let mut object = target.desired_object(new_slice(), &claim(3), &pod);
         object["endpoints"][0]["targetRef"]["uid"] = json!("another");
         assert!(!target.read(&object, &pod).leads_here);
     }
@@ -277,7 +277,7 @@ mod tests {
     #[test]
     fn extra_endpoint_wrong_port_or_unready_endpoint_does_not_match() {
         let (target, pod) = (slice(), pod());
-        let good = target.desired(new_slice(), &claim(3), &pod);
+        let good = target.desired_object(new_slice(), &claim(3), &pod);
         let endpoint = good["endpoints"][0].clone();
         let mut changes = vec![good.clone(), good.clone(), good.clone(), good];
         changes[0]["endpoints"] = json!([endpoint, endpoint]);
@@ -290,10 +290,10 @@ mod tests {
     }
 
     #[test]
-    fn an_object_without_annotations_gets_them() {
+    fn epoch_annotation_is_added_to_an_object_without_annotations() {
         let mut bare = new_slice();
         bare["metadata"].as_object_mut().unwrap().remove("annotations");
-        let written = slice().desired(bare, &claim(3), &pod());
+        let written = slice().desired_object(bare, &claim(3), &pod());
         assert_eq!(written["metadata"]["annotations"][EPOCH], "3");
     }
 
@@ -305,8 +305,8 @@ mod tests {
             "spec": { "clusterIP": "10.96.0.9", "selector": { "statefulset.kubernetes.io/pod-name": "db-0" } },
         });
         assert_eq!(decide(&target.read(&service, &pod()), &claim(1)), Decision::Write);
-        let written = target.desired(service, &claim(1), &pod());
-        assert_eq!(written["spec"], json!({ "clusterIP": "10.96.0.9", "selector": { POD_NAME: "db-1" } }));
+        let written = target.desired_object(service, &claim(1), &pod());
+        assert_eq!(written["spec"], json!({ "clusterIP": "10.96.0.9", "selector": { POD_NAME_LABEL: "db-1" } }));
         assert_eq!(decide(&target.read(&written, &pod()), &claim(1)), Decision::Settled);
     }
 

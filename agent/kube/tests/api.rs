@@ -1,4 +1,4 @@
-//! Tests the publisher, the bootstrap record and Events against a real Kubernetes API server.
+//! Tests Service updates (publishing), the bootstrap record and Events against a real Kubernetes API server.
 
 #[path = "support/server.rs"]
 mod support;
@@ -95,7 +95,7 @@ async fn agent_resuming_after_a_freeze_does_not_reclaim_the_service() {
         new.promote(epoch + 1, LEASE);
         new.wait_published(epoch + 1).await;
         let before = server.slice().await;
-        // It resumes with an expired lease, and attempts no write.
+        // The old primary resumes with an expired lease, and attempts no write.
         old.promote(epoch, Duration::ZERO);
         tokio::time::sleep(Duration::from_millis(300)).await;
         assert_eq!(errors(None), total);
@@ -121,7 +121,7 @@ async fn admission_policy_lets_the_epoch_only_increase() {
     agent.wait_published(9).await;
     server.install_policy().await;
     agent.set_state(PublishState::Other);
-    let account = kube_client(&server.account("agent", rules(Repoint::EndpointSlice)).await);
+    let account = kube_client(&server.create_account("agent", rules(Repoint::EndpointSlice)).await);
     let path = server.slice_path();
     wait_for("the Role is in force", || async { account.get(&path).await.ok() }).await;
     let changes: [(&str, bool, Mutation); 8] = [
@@ -149,7 +149,7 @@ async fn publisher_works_under_the_admission_policy() {
     let Some(server) = server().await else { return };
     server.create_cluster().await;
     server.install_policy().await;
-    let config = server.account("agent", rules(Repoint::EndpointSlice)).await;
+    let config = server.create_account("agent", rules(Repoint::EndpointSlice)).await;
     let agents: Vec<Agent> = (0..2).map(|i| Agent::start(&config, pod(&server.namespace, i), Repoint::EndpointSlice)).collect();
     for epoch in [1, 2, 9, 10] {
         let agent = &agents[usize::from(epoch % 2 == 0)];
@@ -210,7 +210,7 @@ async fn emptied_endpoint_is_repaired() {
 }
 
 #[tokio::test]
-async fn foreign_object_is_not_modified() {
+async fn endpoint_slice_not_managed_by_regent_is_not_modified() {
     let Some(server) = server().await else { return };
     let before = server.create(&server.slices_path(), support::Server::new_slice("db-primary-v4", "somebody")).await;
     let agent = Agent::start(&server.config, pod(&server.namespace, 0), Repoint::EndpointSlice);
@@ -237,10 +237,10 @@ async fn service_selector_points_to_the_primary_pod() {
 }
 
 #[tokio::test]
-async fn labels_follow_the_slice() {
+async fn pod_role_labels_follow_the_endpoint_slice() {
     let Some(server) = server().await else { return };
     server.create_cluster().await;
-    // A full Kubernetes cluster creates this account automatically.
+    // A bare API server has no `default` service account, so create it. A full cluster has it already.
     let _may_exist = server.admin.post(&server.core_path("serviceaccounts"), &json!({ "metadata": { "name": "default" } })).await;
     let mut agents = Vec::new();
     for number in 0..2 {
@@ -300,7 +300,7 @@ async fn exactly_one_concurrent_bootstrap_claim_wins_and_is_repeatable() {
 }
 
 #[tokio::test]
-async fn lost_record_allows_no_bootstrap_once_a_primary_was_published() {
+async fn lost_bootstrap_record_allows_no_second_bootstrap_once_a_primary_was_published() {
     let Some(server) = server().await else { return };
     server.create_cluster().await;
     let pod = pod(&server.namespace, 0);
@@ -369,10 +369,13 @@ async fn agent_permissions_are_minimal_for_each_repoint_method() {
                 rules.retain(|rule| rule["verbs"] != json!([]));
             }
             number += 1;
-            let account = kube_client(&server.account(&format!("agent-{number}"), rules).await);
+            let account = kube_client(&server.create_account(&format!("agent-{number}"), rules).await);
             let expected: Vec<&Grant> = without.into_iter().collect();
             let condition = format!("{repoint:?} without {without:?}: exactly that is denied");
-            wait_for(&condition, || async { (denied(&server, &account, &grants, number).await == expected).then_some(()) }).await;
+            wait_for(&condition, || async {
+                (denied_grants(&server, &account, &grants, number).await == expected).then_some(())
+            })
+            .await;
             assert!(is_denied(&account.get(&server.core_path("secrets/db-regent")).await), "no Secret is readable");
             assert!(is_denied(&account.get(&server.core_path("pods/db-0")).await), "no pod is readable");
         }
@@ -393,7 +396,7 @@ fn grants_of(rules: &Value) -> Vec<Grant> {
 }
 
 /// The grants that `account` lacks. Each is probed with a request that needs it.
-async fn denied<'r>(
+async fn denied_grants<'r>(
     server: &support::Server,
     account: &regent_kube::KubeClient,
     grants: &'r [Grant],
@@ -456,7 +459,7 @@ async fn may_create_restricted(server: &support::Server, account: &regent_kube::
 #[tokio::test]
 async fn agent_detects_that_its_pod_was_scaled_down() {
     let Some(server) = server().await else { return };
-    let account = kube_client(&server.account("agent", rules(Repoint::EndpointSlice)).await);
+    let account = kube_client(&server.create_account("agent", rules(Repoint::EndpointSlice)).await);
     let last = pod(&server.namespace, 2);
     wait_for("the Role is in force", || async { regent_kube::is_scaled_down(&account, &last).await.ok() }).await;
     assert_eq!(regent_kube::is_scaled_down(&account, &last).await, Ok(false), "there is no set");

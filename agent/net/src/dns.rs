@@ -16,8 +16,8 @@ use tokio::time::{Instant, timeout_at};
 /// An answer is used without a new query for this long.
 const FRESH_TTL: Duration = Duration::from_secs(1);
 /// How long a query may run before callers take an older answer.
-const STALE_WAIT: Duration = Duration::from_millis(100);
-/// An older address may belong to another pod by now.
+const STALE_FALLBACK_DELAY: Duration = Duration::from_millis(100);
+/// Answers older than this are not used, because the address may belong to another pod by now.
 const EXPIRY: Duration = Duration::from_secs(600);
 
 type Answer = Result<Vec<IpAddr>, String>;
@@ -27,14 +27,14 @@ type Lookup = fn(String) -> Pin<Box<dyn Future<Output = Answer> + Send>>;
 #[derive(Debug)]
 pub struct DnsCache {
     lookup: Lookup,
-    fresh: Duration,
+    fresh_ttl: Duration,
     hosts: Mutex<BTreeMap<String, Entry>>,
     changed: Notify,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Entry {
-    last: Option<CachedAnswer>,
+    last_answer: Option<CachedAnswer>,
     /// The running query, and when it began.
     query: Option<(Instant, watch::Receiver<Option<Answer>>)>,
 }
@@ -42,15 +42,15 @@ struct Entry {
 #[derive(Clone, Debug)]
 struct CachedAnswer {
     addresses: Vec<IpAddr>,
-    /// Saved for the next process. This process measures ages on the monotonic clock.
-    resolved: SystemTime,
-    stored: Instant,
+    /// The wall-clock time of the answer, saved for use after a restart. This process measures ages on the monotonic clock.
+    resolved_at: SystemTime,
+    stored_at: Instant,
     age_when_stored: Duration,
 }
 
 impl CachedAnswer {
     fn age(&self) -> Duration {
-        self.age_when_stored.saturating_add(self.stored.elapsed())
+        self.age_when_stored.saturating_add(self.stored_at.elapsed())
     }
 }
 
@@ -62,7 +62,7 @@ impl DnsCache {
     }
 
     fn with_lookup(lookup: Lookup, fresh: Duration) -> Arc<Self> {
-        Arc::new(Self { lookup, fresh, hosts: Mutex::default(), changed: Notify::new() })
+        Arc::new(Self { lookup, fresh_ttl: fresh, hosts: Mutex::default(), changed: Notify::new() })
     }
 
     /// Resolves `host:port`. The caller's deadline bounds the first query for a host.
@@ -70,7 +70,7 @@ impl DnsCache {
     /// # Errors
     /// If the query fails and there is no recent answer.
     pub async fn resolve(self: &Arc<Self>, address: &str) -> io::Result<Vec<SocketAddr>> {
-        self.resolve_with(address, self.fresh, EXPIRY).await
+        self.resolve_with(address, self.fresh_ttl, EXPIRY).await
     }
 
     /// Always queries DNS, and falls back to an answer of any age. The caller must authenticate the peer.
@@ -86,10 +86,10 @@ impl DnsCache {
             return Ok(vec![literal]);
         }
         let failed = |reason: &str| io::Error::other(format!("resolve {address}: {reason}"));
-        let (host, port) = split(address).ok_or_else(|| failed("expected HOST:PORT"))?;
-        let Entry { last, query } = self.refresh(host, fresh);
+        let (host, port) = split_host_port(address).ok_or_else(|| failed("expected HOST:PORT"))?;
+        let Entry { last_answer: last, query } = self.refresh(host, fresh);
         // Counted from the start of the query, so that a hung DNS server does not delay every connection.
-        let deadline = query.as_ref().map_or_else(Instant::now, |(started, _)| *started + STALE_WAIT);
+        let deadline = query.as_ref().map_or_else(Instant::now, |(started, _)| *started + STALE_FALLBACK_DELAY);
         let answer = async { query?.1.wait_for(Option::is_some).await.ok()?.clone() };
         let found = match last.filter(|last| last.age() < expiry) {
             None => answer.await.ok_or_else(|| failed("the DNS lookup was cancelled"))?.map_err(|reason| failed(&reason))?,
@@ -101,8 +101,8 @@ impl DnsCache {
 
     /// Resolves `host:port` in the background.
     pub fn prefetch(self: &Arc<Self>, address: &str) {
-        if let Some((host, _)) = split(address).filter(|_| address.parse::<SocketAddr>().is_err()) {
-            self.refresh(host, self.fresh);
+        if let Some((host, _)) = split_host_port(address).filter(|_| address.parse::<SocketAddr>().is_err()) {
+            self.refresh(host, self.fresh_ttl);
         }
     }
 
@@ -110,15 +110,18 @@ impl DnsCache {
     #[must_use]
     pub fn answers(&self) -> Vec<(String, Vec<IpAddr>, SystemTime)> {
         let hosts = self.hosts().clone();
-        hosts.into_iter().filter_map(|(host, entry)| entry.last.map(|last| (host, last.addresses, last.resolved))).collect()
+        hosts
+            .into_iter()
+            .filter_map(|(host, entry)| entry.last_answer.map(|last| (host, last.addresses, last.resolved_at)))
+            .collect()
     }
 
     /// Takes one of the [`Self::answers`] of an earlier process, for use while DNS fails.
     pub fn restore(&self, host: String, addresses: Vec<IpAddr>, resolved: SystemTime) {
-        // If the clock was set back, the age is unknown.
-        let age_when_stored = resolved.elapsed().unwrap_or(EXPIRY).max(self.fresh);
-        let answer = CachedAnswer { addresses, resolved, stored: Instant::now(), age_when_stored };
-        self.hosts().entry(host).or_default().last.get_or_insert(answer);
+        // If the clock was set back, the age is unknown, so treat the answer as expired.
+        let age_when_stored = resolved.elapsed().unwrap_or(EXPIRY).max(self.fresh_ttl);
+        let answer = CachedAnswer { addresses, resolved_at: resolved, stored_at: Instant::now(), age_when_stored };
+        self.hosts().entry(host).or_default().last_answer.get_or_insert(answer);
     }
 
     /// Returns once a host has a new address. It serves a single waiter.
@@ -130,7 +133,7 @@ impl DnsCache {
     fn refresh(self: &Arc<Self>, host: &str, fresh: Duration) -> Entry {
         let mut hosts = self.hosts();
         let entry = hosts.entry(host.to_owned()).or_default();
-        if entry.query.is_none() && entry.last.as_ref().is_none_or(|last| last.age() >= fresh) {
+        if entry.query.is_none() && entry.last_answer.as_ref().is_none_or(|last| last.age() >= fresh) {
             let (sender, receiver) = watch::channel(None);
             tokio::spawn(Arc::clone(self).query(host.to_owned(), sender));
             entry.query = Some((Instant::now(), receiver));
@@ -143,11 +146,12 @@ impl DnsCache {
         if let Some(entry) = self.hosts().get_mut(&host) {
             entry.query = None;
             if let Ok(addresses) = answer.clone() {
-                if entry.last.as_ref().is_none_or(|last| addresses.iter().any(|ip| !last.addresses.contains(ip))) {
+                if entry.last_answer.as_ref().is_none_or(|last| addresses.iter().any(|ip| !last.addresses.contains(ip))) {
                     self.changed.notify_one();
                 }
                 let (resolved, stored) = (SystemTime::now(), Instant::now());
-                entry.last = Some(CachedAnswer { addresses, resolved, stored, age_when_stored: Duration::ZERO });
+                entry.last_answer =
+                    Some(CachedAnswer { addresses, resolved_at: resolved, stored_at: stored, age_when_stored: Duration::ZERO });
             }
         }
         waiters.send_replace(Some(answer));
@@ -158,7 +162,7 @@ impl DnsCache {
     }
 }
 
-fn split(address: &str) -> Option<(&str, u16)> {
+fn split_host_port(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
     Some((host, port.parse().ok()?))
 }

@@ -18,14 +18,14 @@ pub const REVIEW_INTERVAL: Duration = Duration::from_secs(5);
 /// The state of the timeout on one socket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum UserTimeout {
-    /// It applies, and nothing was written since the last review.
+    /// The timeout is active, and nothing was written since the last review (check for unsent data).
     #[default]
     Idle,
-    /// It applies, and the socket may hold unsent data.
+    /// The timeout is active, and the socket may hold unsent data.
     Written,
-    /// The last review found unsent data.
+    /// The timeout is off, because the last review found unsent data.
     Suspended,
-    /// It no longer changes, because a socket that is shut down always polls as writable.
+    /// The timeout no longer changes: a shut-down socket always polls as writable, which hides unsent data.
     Final,
 }
 

@@ -1,4 +1,4 @@
-//! The only place where the agent reads the two clocks of the lease.
+//! The agent's only reader of `CLOCK_BOOTTIME` and `CLOCK_MONOTONIC_RAW`, which time the primary's lease.
 
 use std::time::Duration;
 

@@ -71,7 +71,7 @@ pub(crate) mod pod_old_binaries {
 }
 
 pub(crate) mod pod_ownership {
-    pub use crate::pod::ownership::{SNAPSHOT_ID_FILE as COPIED, make_private as close, remove_foreign as clear};
+    pub use crate::pod::ownership::{SNAPSHOT_ID_FILE as COPIED, make_private as close, remove_source_dir as clear};
 }
 
 pub(crate) mod pod {

@@ -98,14 +98,14 @@ pub struct Config {
     /// List of the addresses and networks (CIDR) from which the router
     /// [accepts clients](../security/authentication.md#address-rules). Use the same list on all members, including witnesses.
     /// Default: all addresses.
-    #[serde(default = "Network::everywhere")]
+    #[serde(default = "Network::all_addresses")]
     pub router_allow: Vec<Network>,
     /// How long the router holds a new connection while there is no writable primary. Default: `10000`.
-    #[serde(default = "default_hold")]
+    #[serde(default = "default_hold_ms")]
     pub router_hold_ms: u64,
     /// The [drain period](../operate/switchover.md#drain-period), during which a former primary keeps no client sessions. Pods
     /// use the chart's `agent.proxiesSyncSeconds` plus 3 s. Default: `4000`.
-    #[serde(default = "default_drain")]
+    #[serde(default = "default_drain_ms")]
     pub drain_ms: u64,
     /// MariaDB only. The router passes each [client's address](../connect/connection-strings.md) to the server and prevents
     /// clients from supplying their own. Must be the same on all members, including witnesses. Default: `false`.
@@ -117,7 +117,7 @@ pub struct Config {
     pub hand_over_delay_ms: u64,
     /// The service manager's time between SIGTERM and SIGKILL (`TimeoutStopSec`). A primary has 60% of it to switch over. A
     /// server then has 30% to shut down cleanly. Pods use `terminationGracePeriodSeconds`. Default: `30000`.
-    #[serde(default = "default_grace")]
+    #[serde(default = "default_grace_ms")]
     pub(crate) grace_ms: u64,
     /// Percentage of one CPU that [consistency checks](../operate/consistency-checks.md) may use on this member's server, up
     /// to 50. `0` disables them. Default: `2`.
@@ -256,12 +256,12 @@ pub enum ConfigError {
     },
 }
 
-fn default_hold() -> u64 {
+fn default_hold_ms() -> u64 {
     10_000
 }
 
-/// kube-proxy needs a second, and a load balancer a few failed checks.
-pub(crate) fn default_drain() -> u64 {
+/// Long enough for kube-proxy, which needs a second, and for a load balancer, which needs a few failed health checks.
+pub(crate) fn default_drain_ms() -> u64 {
     4_000
 }
 
@@ -270,7 +270,7 @@ pub(crate) fn default_verify_percent() -> f64 {
     2.0
 }
 
-fn default_grace() -> u64 {
+fn default_grace_ms() -> u64 {
     30_000
 }
 
@@ -298,10 +298,10 @@ impl Config {
 
     /// Reads and validates a configuration file.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        Self::load_for_backups(path).map(Self::without_backup_server)
+        Self::load_for_backups(path).map(Self::strip_witness_server)
     }
 
-    /// The same, but a backup host keeps `database` and `supervisor`, which describe its temporary servers.
+    /// Like [`Config::load`], but a backup host keeps `database` and `supervisor`, which describe its temporary servers.
     pub fn load_for_backups(path: &Path) -> Result<Self, ConfigError> {
         let mut config = Self::parse(path)?;
         config.merge_settings_file().map_err(|message| ConfigError::Invalid { path: path.to_owned(), message })?;
@@ -310,10 +310,10 @@ impl Config {
 
     /// [`Config::load`] without `server_settings_file`, which may not exist yet.
     pub fn load_unmerged(path: &Path) -> Result<Self, ConfigError> {
-        Self::parse(path).map(Self::without_backup_server)
+        Self::parse(path).map(Self::strip_witness_server)
     }
 
-    fn without_backup_server(self) -> Self {
+    fn strip_witness_server(self) -> Self {
         if self.witness { Self { database: None, supervisor: None, ..self } } else { self }
     }
 

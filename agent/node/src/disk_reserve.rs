@@ -1,8 +1,8 @@
 //! Disk space reserved for the agent on its volume, which the database server may fill.
 //!
-//! Without free space, the agent cannot write its Raft log or its record, and exits. It then stops reporting the disk usage that
-//! triggers volume expansion. An agent that starts on a full volume releases the reserve and delays the server's start, because
-//! the server would fill it.
+//! Without free space, the agent cannot write its Raft log or state file, and exits. It then stops reporting the disk usage that
+//! triggers volume expansion. An agent that starts on a full volume therefore releases the reserve, and delays the start of the
+//! server, which would fill the freed space.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,12 +17,12 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use tokio::time::sleep;
 
 const FILE: &str = "reserve";
-/// Bytes for a few hours of Raft log and record writes.
-const SIZE: u64 = 16 << 20;
-/// With fewer free bytes, the next write may fail.
+/// Enough for a few hours of writes to the Raft log and the agent's state file.
+const RESERVE_BYTES: u64 = 16 << 20;
+/// The reserve is released below this many free bytes, because the next write may fail.
 const MIN_FREE: u64 = 4 << 20;
 /// The reserve is allocated only if this many bytes are free.
-const ALLOCATE_ABOVE: u64 = 8 * SIZE;
+const ALLOCATE_ABOVE: u64 = 8 * RESERVE_BYTES;
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// How long the server's start waits for the volume to be expanded.
 const EXPANSION_TIMEOUT: Duration = Duration::from_secs(300);
@@ -54,7 +54,7 @@ pub async fn maintain(directory: PathBuf) {
 /// # Errors
 /// The volume is still full.
 pub fn check_start(volume: Option<VolumeView>) -> Result<(), EngineError> {
-    let is_full = volume.is_none_or(|volume| volume.free_bytes < 2 * SIZE);
+    let is_full = volume.is_none_or(|volume| volume.free_bytes < 2 * RESERVE_BYTES);
     if !is_full || RELEASED_AT.get().is_none_or(|at| at.elapsed() > EXPANSION_TIMEOUT) {
         return Ok(());
     }
@@ -65,12 +65,12 @@ pub fn check_start(volume: Option<VolumeView>) -> Result<(), EngineError> {
 
 fn allocate(directory: &Path) -> io::Result<()> {
     let path = directory.join(FILE);
-    // An interrupted allocation reserves nothing.
-    let exists = fs::metadata(&path).is_ok_and(|reserve| reserve.len() == SIZE);
+    // Check the size too, because an interrupted allocation leaves a file that reserves nothing.
+    let exists = fs::metadata(&path).is_ok_and(|reserve| reserve.len() == RESERVE_BYTES);
     if exists || free(directory)? < ALLOCATE_ABOVE {
         return Ok(());
     }
-    let reserve = fs::create(&path).and_then(|file| Ok(fallocate(&file, FallocateFlags::empty(), 0, SIZE)?));
+    let reserve = fs::create(&path).and_then(|file| Ok(fallocate(&file, FallocateFlags::empty(), 0, RESERVE_BYTES)?));
     if reserve.is_err() {
         fs::remove_file(&path)?;
     }
@@ -99,7 +99,7 @@ mod tests {
             return;
         }
         let allocated = fs::metadata(&file).unwrap().blocks() * 512;
-        assert!(allocated >= SIZE, "{allocated}");
+        assert!(allocated >= RESERVE_BYTES, "{allocated}");
         release_if_full(directory.path());
         assert!(file.exists() && RELEASED_AT.get().is_none());
     }

@@ -1,4 +1,5 @@
-//! The address and connection settings of the external primary or the other site, which every member has.
+//! Connects a member to the source that its cluster replicates from: an external primary, or another Regent cluster (a "site"). A
+//! lineage identifies the history of the source's data, so that divergence can be detected.
 
 pub mod lineage;
 pub mod site;
@@ -53,7 +54,7 @@ impl ExternalPrimary {
         Ok(external)
     }
 
-    /// Returns `None` if its files are unreadable. They may be deleted after the cutover, which must not stop the database.
+    /// Returns `None` if the files that `move_in` names are unreadable. Deleting them after the cutover must not stop the database.
     pub fn new(move_in: &MoveIn, directory: &Path) -> Option<Self> {
         let warn = |why: &String| {
             tracing::warn!(
@@ -69,7 +70,7 @@ impl ExternalPrimary {
         self.site.as_ref().map_or_else(|| self.address.clone(), |site| site.primary().unwrap_or_default())
     }
 
-    /// Its address with the administrative login.
+    /// The external primary's address, with the administrative login.
     pub fn endpoint(&self) -> Option<SourceEndpoint> {
         if self.site.is_none() { Some(self.endpoint.clone()) } else { self.endpoint_at(&self.address()) }
     }
@@ -87,7 +88,7 @@ impl ExternalPrimary {
         self.trusted_endpoint_at(engine, &self.address())
     }
 
-    /// The same for any server of the other site.
+    /// Like [`Self::trusted_endpoint`], for any server of the other site.
     pub fn trusted_endpoint_at(&self, engine: &dyn DatabaseEngine, address: &str) -> Result<SourceEndpoint, EngineError> {
         let no_primary = || {
             let reason = "the other site has no writable primary: run `regentctl list` there";
@@ -103,7 +104,7 @@ impl ExternalPrimary {
     fn trust_server(&self, engine: &dyn DatabaseEngine, address: &str) -> Result<(), EngineError> {
         let Some(site) = self.site.as_ref().filter(|_| !self.has_ca) else { return Ok(()) };
         let refused = |reason: String| EngineError::new("verify the other site's server", Fault::Refused, reason);
-        engine.wire().set_site(site.trust(address).map_err(refused)?);
+        engine.replication_tls().set_site(site.trust(address).map_err(refused)?);
         Ok(())
     }
 
@@ -114,19 +115,19 @@ impl ExternalPrimary {
         let Some(site) = self.site.as_ref().filter(|_| !self.has_ca) else { return Ok(()) };
         let refused = |reason: String| EngineError::new("verify the other site's server", Fault::Refused, reason);
         let tls = match engine.kind() {
-            EngineKind::Mysql => site.trust_one(&source),
+            EngineKind::Mysql => site.server_anchors(&source),
             EngineKind::Mariadb | EngineKind::Postgres => site.trust(&source),
         };
-        engine.wire().set_peer(MemberId::SOURCE, Some(tls.map_err(refused)?));
+        engine.replication_tls().set_peer(MemberId::SOURCE, Some(tls.map_err(refused)?));
         Ok(())
     }
 
-    /// Whether the user has configured a CA for its servers.
+    /// Whether the user has configured a CA for the source's servers.
     pub fn has_ca(&self) -> bool {
         self.has_ca
     }
 
-    /// Whether it is another Regent cluster rather than a single server.
+    /// Whether the source is another Regent cluster rather than a single server.
     pub fn is_site(&self) -> bool {
         self.site.is_some()
     }
@@ -144,7 +145,7 @@ impl ExternalPrimary {
         }
     }
 
-    /// Whether the local server must switch its upstream, or compare its data again.
+    /// Whether the local server must switch its upstream, or be checked again for divergence from it.
     pub fn upstream_changed(&self) -> bool {
         self.site.as_ref().is_some_and(Site::upstream_changed)
     }
@@ -154,12 +155,12 @@ impl ExternalPrimary {
         self.site.as_ref().is_none_or(Site::is_followed)
     }
 
-    /// See [`Site::is_continuous`].
+    /// Whether this agent has observed every primary of the other site since it configured replication.
     pub fn is_continuous(&self) -> bool {
         self.site.as_ref().is_none_or(Site::is_continuous)
     }
 
-    /// See [`Site::branch_points`].
+    /// The position of each of the other site's primaries at its promotion.
     pub async fn branch_points(&self) -> Option<BranchPoints> {
         self.site.as_ref()?.branch_points().await
     }
@@ -182,7 +183,7 @@ impl ExternalPrimary {
         self.lineage.get()
     }
 
-    /// The lineage that it would receive now.
+    /// The lineage of the other site's current data.
     pub fn remote_lineage(&self, own: &ClusterState) -> Option<Lineage> {
         self.site.as_ref()?.lineage().map(|lineage| lineage.in_cluster(own))
     }
@@ -202,12 +203,13 @@ impl ExternalPrimary {
         self.lineage.save(lineage).await;
     }
 
-    /// See [`Site::track_behind`].
+    /// Records whether the other site's primary lacks transactions of the local server. Returns how long that has lasted.
     pub fn track_behind(&self, is_behind: bool) -> Duration {
         self.site.as_ref().map_or(Duration::ZERO, |site| site.track_behind(is_behind))
     }
 
-    /// Makes the local server trust the configured CA. If that is unreadable, there is no [`ExternalPrimary`] and no connection.
+    /// Makes the local server trust the configured CA. A read error is ignored, because [`Self::new`] then fails and nothing
+    /// connects.
     pub(crate) fn trust_configured_ca(engine: &dyn DatabaseEngine, move_in: &MoveIn) {
         let anchors = move_in.trust_anchors().ok().flatten();
         if move_in.site.is_some() && anchors.as_ref().is_none_or(|anchors| anchors.trim().is_empty()) {
@@ -218,7 +220,7 @@ impl ExternalPrimary {
             let named = !anchors.is_empty();
             ServerTls { known: true, speaks: true, named, anchors, ..ServerTls::default() }
         });
-        engine.wire().set_peer(MemberId::SOURCE, tls);
+        engine.replication_tls().set_peer(MemberId::SOURCE, tls);
     }
 
     pub fn warnings(&self) -> Option<String> {

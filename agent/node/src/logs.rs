@@ -12,7 +12,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
 
-static RECENT: LazyLock<Mutex<Tail>> = LazyLock::new(|| Mutex::new(Tail::new(64 << 10)));
+static RECENT_OUTPUT: LazyLock<Mutex<Tail>> = LazyLock::new(|| Mutex::new(Tail::new(64 << 10)));
 
 /// Changes what is logged, in the syntax of `RUST_LOG`.
 pub type LogControl = Arc<dyn Fn(&str) -> Result<(), String> + Send + Sync>;
@@ -28,7 +28,7 @@ pub enum LogFormat {
 
 pub fn start(format: LogFormat) -> LogControl {
     let (filter, control) = filter(&std::env::var("RUST_LOG").unwrap_or_else(|_| "info".to_owned()));
-    let lines = fmt::layer().with_writer(io::stderr.and(|| Recent));
+    let lines = fmt::layer().with_writer(io::stderr.and(|| RecentOutputWriter));
     let colours = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
     let lines = match format {
         LogFormat::Text => lines.with_target(false).with_ansi(colours).boxed(),
@@ -40,16 +40,16 @@ pub fn start(format: LogFormat) -> LogControl {
 
 /// The last 64 KiB that this process logged, without a terminal's colours.
 pub fn recent() -> String {
-    let text = RECENT.lock().unwrap_or_else(PoisonError::into_inner).whole_lines();
+    let text = RECENT_OUTPUT.lock().unwrap_or_else(PoisonError::into_inner).whole_lines();
     let mut parts = text.split("\x1b[");
     parts.next().into_iter().chain(parts.map(|part| part.split_once('m').map_or(part, |(_, rest)| rest))).collect()
 }
 
-struct Recent;
+struct RecentOutputWriter;
 
-impl Write for Recent {
+impl Write for RecentOutputWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        RECENT.lock().unwrap_or_else(PoisonError::into_inner).push(bytes);
+        RECENT_OUTPUT.lock().unwrap_or_else(PoisonError::into_inner).push(bytes);
         Ok(bytes.len())
     }
 
@@ -58,7 +58,8 @@ impl Write for Recent {
     }
 }
 
-/// The log filter and its reload handle. openraft logs every message at `info`, and Regent logs the relevant ones itself.
+/// The log filter and its reload handle. Limits openraft to warnings: it logs every message at `info`, and Regent logs what
+/// matters.
 fn filter(directives: &str) -> (reload::Layer<EnvFilter, Registry>, LogControl) {
     let quiet = |directives: &str| format!("openraft=warn,{directives}");
     let (filter, handle) = reload::Layer::new(EnvFilter::new(quiet(directives)));

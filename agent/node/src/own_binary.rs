@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-/// Works after a package upgrade too, when `current_exe` names a deleted file.
+/// Falls back to `/proc/self/exe` after a package upgrade, when `current_exe` names a deleted file.
 ///
-/// The real path comes first, because `ps` calls a child of `/proc/self/exe` only "exe".
+/// The real path is preferred, because `ps` shows a process started from `/proc/self/exe` as just "exe".
 #[must_use]
 pub fn path() -> PathBuf {
     std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or_else(|| "/proc/self/exe".into())

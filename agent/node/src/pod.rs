@@ -38,7 +38,7 @@ use crate::state::exchange;
 
 /// For requests about the primary Service. Short, so that a dead connection is abandoned quickly.
 const SERVICE_TIMEOUT: Duration = Duration::from_secs(2);
-/// For Events and the bootstrap record.
+/// For Events and the bootstrap record, a ConfigMap that records whether the cluster was bootstrapped.
 const API_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -49,6 +49,7 @@ const NAMESPACE_FILE: &str = "namespace";
 pub struct PodContext {
     pub pod: Pod,
     pub cluster: String,
+    /// How the primary Service is pointed at a new primary.
     pub repoint: Repoint,
     /// The primary Service's target port.
     pub port: u16,
@@ -61,14 +62,14 @@ pub struct PodContext {
 /// Checks whether a scale-down is removing this pod.
 pub struct ScaleDownCheck {
     pod: Pod,
-    access: Arc<KubeClient>,
+    client: Arc<KubeClient>,
 }
 
 /// Builds the pod's configuration and API server clients. Waits for the API server only if this member might bootstrap.
 pub async fn start() -> anyhow::Result<(Config, PodContext)> {
     init::set_undumpable();
     let environment = Environment::read(&|name| std::env::var(name).ok())?;
-    // Before the first connection to the API server.
+    // Reserve the server's ports first, so that no connection to the API server gets one as its ephemeral port.
     if !environment.witness {
         ports::reserve([environment.port, environment.admin_port]);
     }
@@ -105,7 +106,7 @@ async fn member_config(environment: Environment, context: &PodContext) -> anyhow
     if !bootstraps && !bootstrap::is_member(&environment.state_dir)? {
         inherited::fetch(&environment, &context.other).await?;
     }
-    let move_in = environment.move_in(bootstraps)?;
+    let move_in = environment.migration_source(bootstraps)?;
     let mut config = environment.config(bootstraps, passwords);
     config.move_in = move_in;
     inherited::apply(&mut config)?;
@@ -138,7 +139,7 @@ impl PodContext {
     }
 
     pub fn scale_down_check(&self) -> ScaleDownCheck {
-        ScaleDownCheck { pod: self.pod.clone(), access: Arc::clone(&self.other) }
+        ScaleDownCheck { pod: self.pod.clone(), client: Arc::clone(&self.other) }
     }
 }
 
@@ -146,7 +147,7 @@ impl ScaleDownCheck {
     /// Whether the StatefulSet was scaled below this pod's ordinal. Retries transient errors, so the caller sets the timeout.
     pub async fn is_scaled_away(&self) -> bool {
         loop {
-            match regent_kube::is_scaled_down(&self.access, &self.pod).await {
+            match regent_kube::is_scaled_down(&self.client, &self.pod).await {
                 Ok(is_surplus) => return is_surplus,
                 Err(error) => {
                     tracing::warn!(%error, "Cannot determine whether this pod will be recreated");

@@ -2,7 +2,7 @@
 //!
 //! Linux picks ephemeral ports from 32768 up, which includes MySQL's 33062. A server cannot listen on such a port until a minute
 //! after the connection closes. Even a probe of a starting server may get that port and connect to itself. Linux skips bound
-//! ports, however. A bound socket that never listens refuses connections and does not block the server.
+//! ports, so the agent binds them without listening. Such a socket refuses connections and does not block the server.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -60,7 +60,7 @@ mod tests {
 
     #[test]
     fn reserved_port_stays_available_despite_many_probes() {
-        // Outgoing connections get even port numbers.
+        // Test an even port, because Linux gives outgoing connections even port numbers.
         let port = (33_062..34_000).step_by(2).find_map(|number| Port::bind(number).ok()).expect("a free port");
         let address = (Ipv4Addr::LOCALHOST, port.number);
         assert_eq!((0..ATTEMPTS).find(|_| TcpStream::connect(address).is_ok()), None, "a knock was connected to itself");

@@ -39,21 +39,22 @@ pub(crate) struct Agents {
     dns: Arc<DnsCache>,
     ca_file: PathBuf,
     token_file: PathBuf,
-    /// A stale entry admits no client, because the server checks the key too.
+    /// Cached password verifiers by account. A stale entry admits no client, because the server checks the login too.
     verifiers: Mutex<HashMap<String, Verifier>>,
-    lookups: Semaphore,
+    lookup_permits: Semaphore,
 }
 
 impl Agents {
     /// Fails if the token or the CA cannot be read.
     pub(crate) fn new(args: &Args, dns: Arc<DnsCache>) -> anyhow::Result<Self> {
         let (ca_file, token_file) = (args.cacert.clone(), args.token_file.clone());
-        let agents = Self { dns, ca_file, token_file, verifiers: Mutex::default(), lookups: Semaphore::new(CONCURRENT_LOOKUPS) };
+        let agents =
+            Self { dns, ca_file, token_file, verifiers: Mutex::default(), lookup_permits: Semaphore::new(CONCURRENT_LOOKUPS) };
         agents.credentials()?;
         Ok(agents)
     }
 
-    /// Read for each request, so a rotation needs no restart.
+    /// Reads the CA and the token. Called for each request, so a rotation needs no restart.
     fn credentials(&self) -> anyhow::Result<(Arc<ClientConfig>, String)> {
         let config = tls::agent_config(&tls::read_text(&self.ca_file).context("--cacert")?)
             .with_context(|| self.ca_file.display().to_string())?;
@@ -72,7 +73,7 @@ impl Agents {
         let ((config, token), body) = (self.credentials()?, serde_json::to_value(body)?);
         let resolved = timeout(REQUEST_TIMEOUT, self.dns.resolve(address)).await.context("cannot resolve the name")??;
         let connecting = Connection::open(&*resolved, Some((config.into(), tls::unchecked_name())));
-        let connection = timeout(REQUEST_TIMEOUT, connecting).await.context("cannot connect")?.map_err(explain)?;
+        let connection = timeout(REQUEST_TIMEOUT, connecting).await.context("cannot connect")?.map_err(add_tls_hint)?;
         let request = Request { method: Method::POST, path, token: Some(&token), body: Some(&body) };
         let reply = timeout(max_wait, connection.send(address, request)).await.context("no reply")??;
         match reply.status.as_u16() {
@@ -103,7 +104,8 @@ impl Agents {
         Err(first_error.unwrap_or_else(|| anyhow!("no agent answers")))
     }
 
-    /// The key in a client's proof, with the account's verifier. `None` if the proof matches no verifier.
+    /// Recovers the password-derived key from a client's login proof, and returns it with the account's verifier. `None` if the
+    /// proof does not match.
     pub(crate) async fn recover_key(
         &self,
         route: &Route,
@@ -116,8 +118,8 @@ impl Agents {
         if let Some(found) = cached() {
             return Ok(Some(found));
         }
-        let _permit = self.lookups.acquire().await?;
-        // A pool opens many connections at once, and one lookup serves them all.
+        let _permit = self.lookup_permits.acquire().await?;
+        // Check the cache again: a pool opens many connections at once, and one lookup serves them all.
         if let Some(found) = cached() {
             return Ok(Some(found));
         }
@@ -133,8 +135,8 @@ impl Agents {
     }
 }
 
-/// The client reports a failed TLS handshake as `Other`.
-fn explain(error: io::Error) -> anyhow::Error {
+/// Adds a hint to a failed TLS handshake, which the HTTP client reports as `ErrorKind::Other`.
+fn add_tls_hint(error: io::Error) -> anyhow::Error {
     match error.kind() {
         io::ErrorKind::Other => anyhow!("{error}. Check that --agent names an API port, and that --cacert is the agents' CA"),
         _ => error.into(),

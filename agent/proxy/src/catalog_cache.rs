@@ -1,4 +1,5 @@
-//! Shares a slow catalog query among the sessions of one drain or survey. No account relies on another's session.
+//! Shares a slow catalog query among the sessions of one switchover drain or dry run (survey). Each account has its own entry, so
+//! it never trusts another account's result.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};

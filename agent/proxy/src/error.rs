@@ -1,4 +1,4 @@
-//! Why a session ends or cannot move.
+//! Why a session ends, or cannot move to the new primary in a switchover.
 
 use std::io;
 

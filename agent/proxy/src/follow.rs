@@ -16,7 +16,7 @@ use crate::shared::{Shared, Survey, lock};
 use crate::topology::{Drain, Task, Topology};
 
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// A session answers a survey once its transaction has ended or has outlasted the budget.
+/// A session answers a survey once its transaction has ended or has run longer than a drain may take.
 const SURVEY_TIMEOUT: Duration = DRAIN_BUDGET.saturating_add(Duration::from_millis(200));
 
 struct Follower {
@@ -75,7 +75,7 @@ impl Follower {
         }
     }
 
-    /// Publishes under the lock, so routes appear in order.
+    /// Changes the topology and publishes the new route under the lock, so routes appear in order.
     fn update<T>(&self, change: impl FnOnce(&mut Topology) -> T) -> T {
         let mut topology = lock(&self.topology);
         let result = change(&mut topology);
@@ -95,7 +95,7 @@ impl Follower {
             tracing::info!(ms = drain.started.elapsed().as_millis(), "All sessions are held for a switchover");
             self.report(&agent, Report { id: drain.id, ..Report::default() }).await;
         } else {
-            let (sessions, held) = (self.shared.metrics.sessions.get(), self.shared.metrics.held.get());
+            let (sessions, held) = (self.shared.metrics.sessions.get(), self.shared.metrics.held_sessions.get());
             tracing::warn!(
                 sessions,
                 held,
@@ -120,7 +120,7 @@ impl Follower {
                 }
                 Ok(None) => break,
                 Err(_) => {
-                    // A session that is too slow for a survey is too slow for a drain.
+                    // Count sessions that did not answer as unmovable: they would be too slow for a drain too.
                     report.unmovable += receiver.sender_strong_count() as u64;
                     break;
                 }

@@ -6,11 +6,11 @@
 //!   client ◄──► relay + Tracker ◄──► server    session: hold, capture, log in again, restore
 //! ```
 //!
-//! * No request is sent twice, and no outcome is invented.
+//! * No request is sent twice, and the proxy never reports an outcome that it does not know.
 //! * A session moves only with no open transaction, outstanding reply or partly sent message.
 //! * A session whose state cannot be restored is closed with a [`Cause`].
 //! * The server decides every login.
-//! * The proxy does no fencing. Every hold expires by the proxy's own clock.
+//! * The proxy does no fencing. Held sessions time out by the proxy's own clock.
 //!
 //! The trackers and `topology` do no I/O.
 

@@ -9,11 +9,11 @@ use crate::topology::Route;
 pub(crate) struct Metrics {
     registry: Registry,
     pub(crate) sessions: IntGauge,
-    pub(crate) held: IntGauge,
-    pub(crate) moved: IntCounter,
-    pub(crate) refused: IntCounter,
-    pub(crate) denied: IntCounter,
-    closed: IntCounterVec,
+    pub(crate) held_sessions: IntGauge,
+    pub(crate) moved_sessions: IntCounter,
+    pub(crate) refused_connections: IntCounter,
+    pub(crate) denied_connections: IntCounter,
+    closed_sessions: IntCounterVec,
     agents: IntGauge,
     epoch: IntGauge,
 }
@@ -30,19 +30,19 @@ impl Metrics {
         }
         Ok(Self {
             sessions: gauge("regent_proxy_sessions", "Sessions that are logged in.")?,
-            held: gauge("regent_proxy_held_sessions", "Sessions that wait for a primary.")?,
-            moved: counter("regent_proxy_moved_sessions_total", "Sessions that continued on a new connection.")?,
-            refused: counter("regent_proxy_refused_connections_total", "Connections beyond --max-connections.")?,
-            denied: counter("regent_proxy_denied_connections_total", "Connections from addresses outside --allow.")?,
+            held_sessions: gauge("regent_proxy_held_sessions", "Sessions that wait for a primary.")?,
+            moved_sessions: counter("regent_proxy_moved_sessions_total", "Sessions that continued on a new connection.")?,
+            refused_connections: counter("regent_proxy_refused_connections_total", "Connections beyond --max-connections.")?,
+            denied_connections: counter("regent_proxy_denied_connections_total", "Connections from addresses outside --allow.")?,
             agents: gauge("regent_proxy_agents", "Agents that answer.")?,
             epoch: gauge("regent_proxy_epoch", "The newest epoch.")?,
-            closed,
+            closed_sessions: closed,
             registry,
         })
     }
 
     pub(crate) fn count_closed(&self, cause: Cause) {
-        self.closed.with_label_values(&[cause.label()]).inc();
+        self.closed_sessions.with_label_values(&[cause.label()]).inc();
     }
 
     pub(crate) fn record_route(&self, route: &Route) {

@@ -39,14 +39,14 @@ use crate::relay::Relay;
 use crate::shared::{Attachment, Shared};
 use crate::topology::Target;
 
-/// The server sends its greeting first, so a client occupies a server connection even before it sends its handshake.
+/// Limits pending handshakes: the server greets first, so even a silent client occupies a server connection.
 const HANDSHAKES_MAX: usize = 32;
 /// After this time without a handshake, a client loses its slot to a waiting one.
 const HANDSHAKE_GRACE: Duration = Duration::from_secs(3);
 
 /// What all MySQL and MariaDB sessions share.
 pub(crate) struct Common {
-    slots: Arc<LoginSlots>,
+    handshake_slots: Arc<LoginSlots>,
     connection_ids: kill::ConnectionIds,
     user_variables: variables::NameCache,
     system_variables: CatalogCache<variables::Catalog>,
@@ -63,20 +63,26 @@ pub(crate) struct Mysql {
     /// `None` if the login cannot be repeated.
     credential: Option<Credential>,
     registration: Registration,
-    /// Set from a capture until the session runs again.
-    lookup: Option<Lookup>,
+    /// The lookup of stored programs. Set from the capture of the session's state until the session runs again.
+    program_lookup: Option<Lookup>,
 }
 
 impl Default for Common {
     fn default() -> Self {
         let (connection_ids, user_variables, system_variables, stored_programs) = Default::default();
-        Self { slots: LoginSlots::new(HANDSHAKES_MAX), connection_ids, user_variables, system_variables, stored_programs }
+        Self {
+            handshake_slots: LoginSlots::new(HANDSHAKES_MAX),
+            connection_ids,
+            user_variables,
+            system_variables,
+            stored_programs,
+        }
     }
 }
 
 impl Mysql {
     async fn connect(shared: &Arc<Shared>, client: &mut Packets<'_>, from: IpAddr) -> Result<(Self, Attachment, Peer)> {
-        let (slot, deadline) = (shared.mysql.slots.request(from), shared.hold_deadline());
+        let (slot, deadline) = (shared.mysql.handshake_slots.request(from), shared.hold_deadline());
         let connecting = async {
             timeout_at(deadline, slot.granted()).await.map_err(|_| Cause::NoPrimary)?;
             shared.connect(None, deadline).await
@@ -110,9 +116,18 @@ impl Mysql {
         let (credential, ok) =
             login::authenticate_client(shared, client, &mut server, &user, &mut handshake, greeting.nonce()).await?;
         let mut tracker = MysqlTracker::new(&handshake, &greeting, &ok)?;
-        tracker.resolve_id = Some(registration.point_to(target.token, greeting.connection_id()));
+        tracker.resolve_id = Some(registration.map_to_server(target.token, greeting.connection_id()));
         client.write(&ok);
-        Ok(Self { shared: Arc::clone(shared), tracker, greeting, handshake, user, credential, registration, lookup: None })
+        Ok(Self {
+            shared: Arc::clone(shared),
+            tracker,
+            greeting,
+            handshake,
+            user,
+            credential,
+            registration,
+            program_lookup: None,
+        })
     }
 
     fn connection<'a>(&self, relay: &'a mut Relay) -> Connection<'a> {
@@ -139,21 +154,21 @@ impl Protocol for Mysql {
         &mut self.tracker
     }
 
-    fn identity(&self) -> (&str, u64) {
+    fn user_and_id(&self) -> (&str, u64) {
         (&self.user, self.greeting.connection_id().into())
     }
 
     /// Any query would change `ROW_COUNT()` and the warnings, so this asks only the tracker.
-    async fn inspect(&mut self, _: &mut Relay, _: u64) -> Result<()> {
-        let blocker = self.credential.as_ref().map_or(Some(Cause::Login), |_| self.tracker.obstacle());
+    async fn ensure_movable(&mut self, _: &mut Relay, _: u64) -> Result<()> {
+        let blocker = self.credential.as_ref().map_or(Some(Cause::Login), |_| self.tracker.move_blocker());
         blocker.map_or(Ok(()), |cause| Err(Error::Unmovable(cause)))
     }
 
     async fn capture(&mut self, relay: &mut Relay, round: u64) -> Result<Self::State> {
-        self.inspect(relay, round).await?;
-        self.lookup = Some(Lookup::start(&self.shared, round));
+        self.ensure_movable(relay, round).await?;
+        self.program_lookup = Some(Lookup::start(&self.shared, round));
         let mut connection = self.connection(relay);
-        // MariaDB keeps warnings until a statement uses a table, so the last reply does not show whether there are any.
+        // Ask for the count: MariaDB keeps warnings until a statement uses a table, so the last reply may not show them.
         let warnings = connection.query_number("SELECT @@warning_count LIMIT 1").await;
         self.tracker.ledger.lose_previous_result(!matches!(warnings, Ok(Some(0))));
         warnings?;
@@ -161,10 +176,10 @@ impl Protocol for Mysql {
     }
 
     async fn resume(&mut self) {
-        if let Some(lookup) = &self.lookup {
+        if let Some(lookup) = &self.program_lookup {
             self.tracker.ledger.programs = lookup.result(&self.shared).await;
         }
-        self.lookup = None;
+        self.program_lookup = None;
     }
 
     async fn restore(&mut self, relay: &mut Relay, target: &Arc<Target>, state: &Self::State) -> Result<()> {
@@ -180,7 +195,7 @@ impl Protocol for Mysql {
         login::authenticate_again(&mut server, credential).await?;
         self.tracker.ledger.check_programs()?;
         state.restore(&mut self.connection(relay), &mut self.tracker).await?;
-        self.tracker.resolve_id = Some(self.registration.point_to(target.token, greeting.connection_id()));
+        self.tracker.resolve_id = Some(self.registration.map_to_server(target.token, greeting.connection_id()));
         self.greeting = greeting;
         Ok(())
     }
@@ -189,7 +204,7 @@ impl Protocol for Mysql {
         wire::write_error(0, message, output);
     }
 
-    /// Numbered as the reply to the client's next command.
+    /// Uses sequence number 1, so the client reads the error as the reply to its next command.
     fn write_retryable_error(message: &str, output: &mut BytesMut) {
         wire::write_error(1, message, output);
     }

@@ -22,7 +22,7 @@ use crate::tracker::HEAD_MAX;
 pub(crate) const LOGIN_MAX: usize = 128 << 10;
 const SMALL_READ: usize = 2 << 10;
 const LARGE_READ: usize = 32 << 10;
-/// An idle session frees a buffer of this size.
+/// An idle session frees buffers of at least this capacity.
 const IDLE_BUFFER_MAX: usize = 6 << 10;
 /// How long a client has to read its last message.
 const LINGER: Duration = Duration::from_secs(1);
@@ -48,10 +48,10 @@ pub(crate) struct Peer {
     pub(crate) input: BytesMut,
     pub(crate) output: BytesMut,
     read_size: usize,
-    /// TLS may hold bytes that have left `output`.
+    /// Whether the TLS layer may still buffer bytes that have left `output`.
     unflushed: bool,
     user_timeout: UserTimeout,
-    next_review: Pin<Box<Sleep>>,
+    next_timeout_check: Pin<Box<Sleep>>,
 }
 
 impl Stream {
@@ -83,7 +83,7 @@ impl Side {
 
 impl Peer {
     pub(crate) fn new(side: Side, stream: TcpStream) -> Self {
-        // A client whose host has died must lose its session and its locks.
+        // Enable dead peer detection, so that a client whose host has died loses its session and its locks.
         socket::prepare(&stream);
         let (input, output, user_timeout) = Default::default();
         let next_review = Box::pin(sleep(REVIEW_INTERVAL));
@@ -95,7 +95,7 @@ impl Peer {
             read_size: SMALL_READ,
             unflushed: false,
             user_timeout,
-            next_review,
+            next_timeout_check: next_review,
         }
     }
 
@@ -142,11 +142,11 @@ impl Peer {
         }
         let flushed = self.poll_write(context);
         while self.user_timeout.needs_review()
-            && self.next_review.as_mut().poll(context).is_ready()
+            && self.next_timeout_check.as_mut().poll(context).is_ready()
             && let Some(socket) = self.stream.socket()
         {
             self.user_timeout.review(socket);
-            self.next_review.as_mut().reset(Instant::now() + REVIEW_INTERVAL);
+            self.next_timeout_check.as_mut().reset(Instant::now() + REVIEW_INTERVAL);
         }
         flushed
     }

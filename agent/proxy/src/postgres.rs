@@ -49,7 +49,7 @@ pub(crate) struct Postgres {
     startup: Startup,
     /// `None` if the login cannot be repeated.
     credential: Option<Credential>,
-    cancel: Registration,
+    cancel_registration: Registration,
 }
 
 impl Postgres {
@@ -74,7 +74,7 @@ impl Postgres {
         let mut tracker = PostgresTracker::new(&startup);
         tracker.parameters = reply.parameters;
         let cancel = Registration::new(shared, Backend { target, key: reply.cancel_key, held: false });
-        Ok((Self { shared: Arc::clone(shared), tracker, startup, credential, cancel }, attachment, server))
+        Ok((Self { shared: Arc::clone(shared), tracker, startup, credential, cancel_registration: cancel }, attachment, server))
     }
 }
 
@@ -96,15 +96,15 @@ impl Protocol for Postgres {
         &mut self.tracker
     }
 
-    fn identity(&self) -> (&str, u64) {
-        (&self.startup.user, self.cancel.backend_pid().into())
+    fn user_and_id(&self) -> (&str, u64) {
+        (&self.startup.user, self.cancel_registration.backend_pid().into())
     }
 
     fn set_held(&self, held: bool) {
-        self.cancel.backend.send_modify(|backend| backend.held = held);
+        self.cancel_registration.backend.send_modify(|backend| backend.held = held);
     }
 
-    async fn inspect(&mut self, relay: &mut Relay, round: u64) -> Result<()> {
+    async fn ensure_movable(&mut self, relay: &mut Relay, round: u64) -> Result<()> {
         self.check_movable(relay, round).await.map(drop)
     }
 
@@ -122,7 +122,7 @@ impl Protocol for Postgres {
         }
         state.restore(&mut relay.server, &mut reply.parameters, &mut self.tracker).await?;
         self.tracker.parameters.update(reply.parameters, &mut relay.client.output);
-        self.cancel.backend.send_replace(Backend { target: Arc::clone(target), key: reply.cancel_key, held: true });
+        self.cancel_registration.backend.send_replace(Backend { target: Arc::clone(target), key: reply.cancel_key, held: true });
         Ok(())
     }
 

@@ -25,14 +25,14 @@ pub(crate) trait Protocol: Sized {
     fn tracker(&mut self) -> &mut Self::Tracker;
 
     /// The account, and the server's ID for the session.
-    fn identity(&self) -> (&str, u64);
+    fn user_and_id(&self) -> (&str, u64);
 
     /// Records whether the client's requests are held in the proxy.
     fn set_held(&self, _held: bool) {}
 
-    /// Fails if the idle session could not move. The check is invisible to the client. Sessions may share lookups within one
-    /// drain or survey, which `round` identifies.
-    async fn inspect(&mut self, relay: &mut Relay, round: u64) -> Result<()>;
+    /// Fails if the idle session could not move to a new primary. The check is invisible to the client. `round` identifies the
+    /// switchover or dry run, within which sessions may share lookups.
+    async fn ensure_movable(&mut self, relay: &mut Relay, round: u64) -> Result<()>;
 
     /// Reads the state of the idle session.
     async fn capture(&mut self, relay: &mut Relay, round: u64) -> Result<Self::State>;

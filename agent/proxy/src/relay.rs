@@ -26,16 +26,16 @@ impl Relay {
     fn poll(&mut self, context: &mut Context<'_>, tracker: &mut impl Tracker, gate: Gate) -> Poll<Result<()>> {
         let Self { client, server, busy_since } = self;
         loop {
-            tracker.server_data(&mut server.input, &mut client.output)?;
+            tracker.forward_server_data(&mut server.input, &mut client.output)?;
             if tracker.phase() == Phase::Idle {
                 *busy_since = None;
             }
-            tracker.client_data(&mut client.input, &mut server.output, gate)?;
+            tracker.forward_client_data(&mut client.input, &mut server.output, gate)?;
             let phase = tracker.phase();
             if phase != Phase::Idle {
                 busy_since.get_or_insert_with(Instant::now);
             }
-            // After a failed write, the server's error message may still be waiting to be read.
+            // Ignore a write error here, because the server's error message may still be waiting to be read.
             let requests_sent = matches!(server.poll_flush(context), Poll::Ready(Ok(())));
             let replies_sent = client.poll_flush(context)?.is_ready();
             if requests_sent && replies_sent && gate.is_reached(phase) {
@@ -56,7 +56,7 @@ impl Relay {
     /// Forwards a reply that has already arrived, because it may acknowledge a commit.
     pub(crate) fn take_last_reply(&mut self, tracker: &mut impl Tracker) {
         if self.server.poll_read(&mut Context::from_waker(Waker::noop())).is_ready() {
-            let _closes_anyway = tracker.server_data(&mut self.server.input, &mut self.client.output);
+            let _closes_anyway = tracker.forward_server_data(&mut self.server.input, &mut self.client.output);
         }
     }
 }

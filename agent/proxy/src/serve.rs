@@ -27,7 +27,7 @@ use crate::shared::Shared;
 use crate::{follow, session, status, tls};
 
 const THREADS_MAX: usize = 4;
-/// For the agents, the status port and files.
+/// File descriptors reserved for connections to the agents, the status port and files.
 const RESERVED_DESCRIPTORS: u64 = 128;
 const BACKLOG: i32 = 4096;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -72,7 +72,7 @@ async fn serve(shared: Arc<Shared>) -> anyhow::Result<()> {
 
 async fn announce_start(shared: Arc<Shared>, started: CancellationToken) {
     if !shared.wait_for_route(|route| route.target.as_ref().map(|_| route.server_lacks_tls)).await {
-        shared.identity().await;
+        shared.tls_identity().await;
     }
     tracing::info!(address = %shared.args.listen, "Ready for clients");
     started.cancel();
@@ -102,7 +102,7 @@ async fn accept_clients(shared: &Arc<Shared>, listener: TcpListener, sessions: &
     loop {
         let (stream, from) = accept(&listener).await;
         if !allowed.admits(from.ip()) {
-            shared.metrics.denied.inc();
+            shared.metrics.denied_connections.inc();
             regent_net::socket::reset(stream);
             continue;
         }
@@ -115,7 +115,7 @@ async fn accept_clients(shared: &Arc<Shared>, listener: TcpListener, sessions: &
 
 fn refuse(shared: &Shared, stream: &TcpStream) {
     const MESSAGE: &str = "regent proxy has reached --max-connections";
-    shared.metrics.refused.inc();
+    shared.metrics.refused_connections.inc();
     let mut error = BytesMut::new();
     match shared.route.borrow().engine {
         Some(EngineKind::Postgres) => Postgres::write_refusal(MESSAGE, &mut error),
@@ -128,7 +128,7 @@ fn refuse(shared: &Shared, stream: &TcpStream) {
 async fn serve_client(shared: Arc<Shared>, client: Peer, from: SocketAddr, slot: Slot) {
     let engine = tokio::select! {
         engine = timeout(shared.args.hold_timeout, shared.wait_for_route(|route| route.engine)) => engine,
-        () = slot.evicted() => return shared.metrics.refused.inc(),
+        () = slot.evicted() => return shared.metrics.refused_connections.inc(),
         () = shared.stop.cancelled() => return,
     };
     match engine {
@@ -138,7 +138,7 @@ async fn serve_client(shared: Arc<Shared>, client: Peer, from: SocketAddr, slot:
     }
 }
 
-/// Raises the limit on open files. A session needs two.
+/// Raises the open file limit, and returns how many of the `wanted` sessions fit. Each needs two descriptors.
 fn connection_limit(wanted: u32) -> usize {
     let maximum = getrlimit(Resource::Nofile).maximum;
     let _checked_below = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });

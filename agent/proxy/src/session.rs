@@ -27,9 +27,9 @@ struct Session<'a, P> {
     shared: &'a Shared,
     protocol: P,
     relay: Relay,
-    from: SocketAddr,
+    client_address: SocketAddr,
     /// The epoch in which the server is primary.
-    token: Token,
+    epoch_token: Token,
     attachment: Option<Attachment>,
 }
 
@@ -38,15 +38,16 @@ pub(crate) async fn serve<P: Protocol>(shared: &Arc<Shared>, mut client: Peer, f
     let login = timeout(shared.args.hold_timeout + LOGIN_TIMEOUT, Box::pin(P::log_in(shared, &mut client, from.ip())));
     let login = tokio::select! {
         login = login => login.unwrap_or(Err(Error::ClientGone)),
-        () = slot.evicted() => return shared.metrics.refused.inc(),
+        () = slot.evicted() => return shared.metrics.refused_connections.inc(),
         () = shared.stop.cancelled() => return,
     };
     match login {
-        Ok(_) if !slot.try_set_active() => return shared.metrics.refused.inc(),
+        Ok(_) if !slot.try_set_active() => return shared.metrics.refused_connections.inc(),
         Ok((protocol, attachment, server)) => {
             let _counted = Gauged::new(&shared.metrics.sessions);
             let (relay, token) = (Relay { client, server, busy_since: None }, attachment.target.token);
-            let mut session = Session { shared, protocol, relay, from, token, attachment: Some(attachment) };
+            let mut session =
+                Session { shared, protocol, relay, client_address: from, epoch_token: token, attachment: Some(attachment) };
             let Err(error) = session.run().await;
             client = session.end(&error);
         }
@@ -64,13 +65,13 @@ impl<P: Protocol> Session<'_, P> {
         let shared = self.shared;
         let mut surveys = shared.surveys.subscribe();
         loop {
-            let token = self.token;
+            let token = self.epoch_token;
             let change = shared
                 .wait_for_route(|route| if route.token == token { route.drain.map(Ok) } else { Some(Err(Cause::Failover)) });
             tokio::select! {
                 biased;
                 drain = change => {
-                    // No survey should wait for a session that is moving.
+                    // Unsubscribe, so that no switchover dry run (survey) waits for this session while it moves.
                     drop(surveys);
                     Box::pin(self.switch_over(drain?)).await?;
                     surveys = shared.surveys.subscribe();
@@ -95,19 +96,19 @@ impl<P: Protocol> Session<'_, P> {
     async fn shut_down(&mut self) -> Result<Infallible> {
         let shared = self.shared;
         if self.phase() != Phase::Replication {
-            let finishing = shared.within_epoch(self.token, self.relay_until(Gate::FinishTransaction));
+            let finishing = shared.within_epoch(self.epoch_token, self.relay_until(Gate::FinishTransaction));
             timeout(shared.args.drain_timeout, finishing).await.unwrap_or(Ok(()))?;
         }
         Err(Cause::Shutdown.into())
     }
 
-    /// Separates a session that cannot move from one that cannot continue.
-    fn classify<T>(&self, result: Result<T>) -> Result<Result<T, Cause>> {
+    /// Splits errors: the inner `Err` means that the session cannot move to a new primary, the outer that it must end.
+    fn split_unmovable<T>(&self, result: Result<T>) -> Result<Result<T, Cause>> {
         match result {
             Ok(value) => Ok(Ok(value)),
             Err(Error::Unmovable(cause)) => Ok(Err(cause)),
             Err(error @ Error::Rejected { .. }) => {
-                tracing::warn!(client = %self.from, %error, "Cannot read the session's state");
+                tracing::warn!(client = %self.client_address, %error, "Cannot read the session's state");
                 Ok(Err(Cause::UnknownState))
             }
             Err(error) => Err(error),
@@ -123,8 +124,8 @@ impl<P: Protocol> Session<'_, P> {
                 self.relay.take_last_reply(self.protocol.tracker());
             }
             self.shared.metrics.count_closed(cause);
-            tracing::info!(client = %self.from, user = self.protocol.identity().0, reason = cause.label(), "Closed a session: {error}");
-            // An error in place of an outstanding reply would claim that the request has failed.
+            tracing::info!(client = %self.client_address, user = self.protocol.user_and_id().0, reason = cause.label(), "Closed a session: {error}");
+            // Send an error only if no reply is outstanding. Otherwise it would claim that the running request has failed.
             if matches!(self.phase(), Phase::Idle | Phase::InTransaction) {
                 P::write_retryable_error(&cause.message(), &mut self.relay.client.output);
             }

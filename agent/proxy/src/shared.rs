@@ -22,7 +22,7 @@ use crate::{mysql, postgres};
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 const SURVEYS_MAX: usize = 4;
-/// Limits concurrency so that, if a drain is too short for all sessions, most of them finish rather than none.
+/// Limits concurrent reads of session state, so that most sessions finish rather than none if a drain is too short.
 const CONCURRENT_CAPTURES: usize = 32;
 
 pub(crate) struct Shared {
@@ -30,19 +30,19 @@ pub(crate) struct Shared {
     pub(crate) agents: Agents,
     pub(crate) metrics: Metrics,
     pub(crate) route: watch::Sender<Route>,
-    pub(crate) identity: watch::Sender<Option<Arc<Identity>>>,
+    pub(crate) tls_identity: watch::Sender<Option<Arc<Identity>>>,
     pub(crate) surveys: broadcast::Sender<Survey>,
     pub(crate) stop: CancellationToken,
     pub(crate) postgres: postgres::Common,
     pub(crate) mysql: mysql::Common,
-    pub(crate) captures: Semaphore,
+    pub(crate) capture_permits: Semaphore,
     /// Watching an agent keeps its host name cached, which also covers the server on that host.
     dns: Arc<DnsCache>,
     /// Each [`Attachment`] holds a receiver.
-    attached: watch::Sender<()>,
+    attachments: watch::Sender<()>,
 }
 
-/// Asks each session whether it could move.
+/// Asks each session whether it could move to a new primary, for a switchover's dry run.
 #[derive(Clone)]
 pub(crate) struct Survey {
     pub(crate) id: u64,
@@ -62,14 +62,14 @@ impl Shared {
             agents: Agents::new(&args, Arc::clone(&dns))?,
             metrics: Metrics::new()?,
             route: watch::Sender::default(),
-            identity: watch::Sender::new(Identity::from_files(&args).transpose()?.map(Arc::new)),
+            tls_identity: watch::Sender::new(Identity::from_files(&args).transpose()?.map(Arc::new)),
             surveys: broadcast::Sender::new(SURVEYS_MAX),
             stop: CancellationToken::new(),
             postgres: postgres::Common::default(),
             mysql: mysql::Common::default(),
-            captures: Semaphore::new(CONCURRENT_CAPTURES),
+            capture_permits: Semaphore::new(CONCURRENT_CAPTURES),
             dns,
-            attached: watch::Sender::new(()),
+            attachments: watch::Sender::new(()),
             args,
         })
     }
@@ -82,25 +82,25 @@ impl Shared {
         wait_for(&self.route, find).await
     }
 
-    pub(crate) async fn identity(&self) -> Arc<Identity> {
-        wait_for(&self.identity, Option::clone).await
+    pub(crate) async fn tls_identity(&self) -> Arc<Identity> {
+        wait_for(&self.tls_identity, Option::clone).await
     }
 
-    pub(crate) async fn superseded(&self, token: Token) {
+    pub(crate) async fn wait_until_superseded(&self, token: Token) {
         self.wait_for_route(|route| (route.token != token).then_some(())).await;
     }
 
-    /// Abandons `work` when a newer epoch begins, because a lost host closes no connection.
+    /// Abandons `work` when a newer epoch begins. A dead host does not close its connections, so `work` could hang.
     pub(crate) async fn within_epoch<T>(&self, token: Token, work: impl Future<Output = Result<T>>) -> Result<T> {
         tokio::select! {
             biased;
-            () = self.superseded(token) => Err(Cause::Failover.into()),
+            () = self.wait_until_superseded(token) => Err(Cause::Failover.into()),
             result = work => result,
         }
     }
 
     pub(crate) async fn wait_until_drained(&self) {
-        self.attached.closed().await;
+        self.attachments.closed().await;
     }
 
     pub(crate) fn hold_deadline(&self) -> Instant {
@@ -113,7 +113,7 @@ impl Shared {
         let attaching = self.wait_for_route(|route| {
             let target = route.target.clone()?;
             let is_lossless = previous.map_or(Some(true), |token| route.is_lossless_since(token))?;
-            Some(is_lossless.then(|| Attachment { target, _counted: self.attached.subscribe() }).ok_or(Cause::DataLoss))
+            Some(is_lossless.then(|| Attachment { target, _counted: self.attachments.subscribe() }).ok_or(Cause::DataLoss))
         });
         tokio::select! {
             biased;
@@ -122,7 +122,7 @@ impl Shared {
         }
     }
 
-    /// Like [`Self::attach`], with a connection. The route may lead to a crashed server for a moment.
+    /// Like [`Self::attach`], and also connects. Retries, because the route may briefly point to a crashed server.
     pub(crate) async fn connect(&self, previous: Option<Token>, deadline: Instant) -> Result<(Attachment, Peer)> {
         let mut last_error = None;
         while Instant::now() < deadline {
@@ -130,7 +130,7 @@ impl Shared {
             let target = Arc::clone(&attachment.target);
             let connecting = async { TcpStream::connect(&*self.dns.resolve(&target.address).await?).await };
             tokio::select! {
-                () = self.superseded(target.token) => continue,
+                () = self.wait_until_superseded(target.token) => continue,
                 connected = timeout(CONNECT_TIMEOUT, connecting) => match connected {
                     Ok(Ok(stream)) => return Ok((attachment, Peer::new(Side::Server, stream))),
                     Ok(Err(error)) => last_error = Some(format!("{}: {error}", target.address)),

@@ -86,7 +86,7 @@ pub(crate) async fn renew(shared: Arc<Shared>) {
         };
         match identity {
             Ok(identity) => {
-                shared.identity.send_replace(Some(Arc::new(identity)));
+                shared.tls_identity.send_replace(Some(Arc::new(identity)));
                 backoff = RETRY_DELAY;
                 sleep(pause).await;
             }
@@ -122,7 +122,7 @@ pub(crate) fn agent_config(ca: &str) -> anyhow::Result<Arc<ClientConfig>> {
     client_config(signed_by(ca, |certificate| PeerName::of(certificate).is_none_or(|name| name.member().is_some()))?)
 }
 
-/// The CA identifies an agent or a server, so names are not compared.
+/// A placeholder server name. The CA identifies an agent or a server, so names are not compared.
 pub(crate) fn unchecked_name() -> ServerName<'static> {
     Ipv4Addr::UNSPECIFIED.into()
 }

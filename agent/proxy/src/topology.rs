@@ -8,7 +8,7 @@ use regent_core::{EngineKind, Epoch};
 use regent_proxyapi::{DRAIN_BUDGET, Trust, View};
 use tokio::time::Instant;
 
-/// A demotion has ended or failed within this time after the drain's budget.
+/// A demotion ends or fails within this time after a drain's time limit. Held sessions are then released.
 const DEMOTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The fencing token: generation and epoch.
@@ -22,6 +22,7 @@ pub(crate) struct Target {
     pub(crate) trust: Trust,
 }
 
+/// A request to hold all sessions at a transaction boundary before a switchover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Drain {
     pub(crate) id: u64,
@@ -48,12 +49,13 @@ pub(crate) struct Route {
 pub(crate) enum Task {
     Watch(String),
     Drain(Drain),
+    /// List the sessions that could not move to a new primary, for a switchover's dry run.
     Survey(u64),
 }
 
 #[derive(Default)]
 pub(crate) struct Topology {
-    watched: BTreeSet<String>,
+    watched_agents: BTreeSet<String>,
     /// Keyed by agent address. A member may be reachable at several addresses.
     views: BTreeMap<String, View>,
     token: Token,
@@ -81,7 +83,7 @@ impl Route {
 
 impl Topology {
     pub(crate) fn new(seeds: &[String]) -> Self {
-        Self { watched: seeds.iter().cloned().collect(), ..Self::default() }
+        Self { watched_agents: seeds.iter().cloned().collect(), ..Self::default() }
     }
 
     pub(crate) fn observe(&mut self, now: Instant, address: &str, mut view: View) -> Vec<Task> {
@@ -93,7 +95,7 @@ impl Topology {
             view = newer.clone();
         }
         let mut tasks: Vec<_> =
-            view.agents.iter().filter(|agent| self.watched.insert((*agent).clone())).cloned().map(Task::Watch).collect();
+            view.agents.iter().filter(|agent| self.watched_agents.insert((*agent).clone())).cloned().map(Task::Watch).collect();
         tasks.extend(view.survey.filter(|id| Some(*id) != known_survey).map(Task::Survey));
         if token(&view) > self.token {
             (self.token, self.drain, self.trust) = (token(&view), None, None);
@@ -131,13 +133,13 @@ impl Topology {
     /// Stops watching `address`, and returns true, if its member has left the cluster.
     pub(crate) fn forget_if_removed(&mut self, address: &str) -> bool {
         let is_listed = self.views.values().flat_map(|view| &view.agents).any(|agent| agent == address);
-        !is_listed && !self.views.is_empty() && self.watched.remove(address)
+        !is_listed && !self.views.is_empty() && self.watched_agents.remove(address)
     }
 
     pub(crate) fn route(&self, now: Instant) -> Route {
         let current = || self.views.iter().filter(|(_, view)| token(view) == self.token && !view.cut_off);
         let primary_view = current().find(|(_, view)| is_primary(view));
-        // The other agents learn of a demotion later than the primary's agent.
+        // Prefer the view of the primary's own agent, because the other agents learn of a demotion later.
         let writable = current()
             .filter(|(_, view)| primary_view.is_none() || is_primary(view))
             .find_map(|(_, view)| view.primary.as_ref().filter(|primary| primary.writable));

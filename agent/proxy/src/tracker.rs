@@ -8,7 +8,7 @@ use crate::error::Cause;
 pub(crate) const HEAD_MAX: usize = 1 << 20;
 /// The most state that the proxy keeps for one session.
 pub(crate) const STATE_MAX: usize = 16 << 20;
-/// How many follow-up requests may pass a closed gate.
+/// How many follow-ups (requests that read the previous request's result) may pass while new requests are held.
 const FOLLOW_UPS_MAX: u8 = 8;
 
 /// Which of a client's requests go to the server.
@@ -22,7 +22,7 @@ pub enum Gate {
     FinishRequest,
 }
 
-/// How far a session is from a point where it can move.
+/// How far a session is from a point where it can move to a new primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     /// Between transactions.
@@ -38,11 +38,14 @@ pub enum Phase {
 }
 
 /// Tracks the messages of one session. It moves the bytes that may be forwarded from `input` to `output`, and leaves the rest.
+#[regent_compat::released_names]
 pub trait Tracker {
     /// Handles bytes from the client.
-    fn client_data(&mut self, input: &mut BytesMut, output: &mut BytesMut, gate: Gate) -> Result<(), Cause>;
+    #[released_as(client_data)]
+    fn forward_client_data(&mut self, input: &mut BytesMut, output: &mut BytesMut, gate: Gate) -> Result<(), Cause>;
     /// Handles bytes from the server.
-    fn server_data(&mut self, input: &mut BytesMut, output: &mut BytesMut) -> Result<(), Cause>;
+    #[released_as(server_data)]
+    fn forward_server_data(&mut self, input: &mut BytesMut, output: &mut BytesMut) -> Result<(), Cause>;
     /// The session's phase after the bytes forwarded so far.
     fn phase(&self) -> Phase;
     /// Whether the next request may read a result of the previous one, as `SELECT lastval()` does.
@@ -78,16 +81,16 @@ pub(crate) fn forward<'a>(remaining: &mut usize, input: &mut BytesMut, output: &
     &output[start..]
 }
 
-/// Overlapping pieces of a statement that is too long to buffer, so that a search finds text that spans two pieces.
+/// Overlapping chunks of a statement that is too long to buffer, so that a search finds text that spans two chunks.
 #[derive(Default)]
 pub(crate) struct Window(Vec<u8>);
 
 impl Window {
     const OVERLAP: usize = 1024;
 
-    pub(crate) fn slide(&mut self, piece: &[u8]) -> &[u8] {
+    pub(crate) fn slide(&mut self, chunk: &[u8]) -> &[u8] {
         self.0.drain(..self.0.len().saturating_sub(Self::OVERLAP));
-        self.0.extend_from_slice(piece);
+        self.0.extend_from_slice(chunk);
         &self.0
     }
 }

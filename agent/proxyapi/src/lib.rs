@@ -15,24 +15,24 @@ use regent_core::{EngineKind, Epoch, MemberId};
 use serde::{Deserialize, Serialize};
 pub use verifier::{Method, Proof, Verifier};
 
-/// [`Watch`] returns a [`View`].
+/// Takes a [`Watch`] and returns a [`View`].
 pub const WATCH: &str = "/proxy/watch";
-/// [`Report`] returns nothing.
+/// Takes a [`Report`] and returns nothing.
 pub const REPORT: &str = "/proxy/report";
-/// [`Login`] returns the account's [`Verifier`] if the proof matches it, and `null` otherwise.
+/// Takes a [`Login`]. Returns the account's [`Verifier`] if the proof matches it, and `null` otherwise.
 pub const LOGIN: &str = "/proxy/login";
-/// An empty object returns [`UserVariables`]. MySQL only.
+/// Takes an empty object and returns [`UserVariables`]. MySQL only.
 pub const USER_VARIABLES: &str = "/proxy/user-variables";
-/// An empty object returns [`programs::StoredPrograms`]. MySQL and MariaDB only.
+/// Takes an empty object and returns [`programs::StoredPrograms`]. MySQL and MariaDB only.
 pub const STORED_PROGRAMS: &str = "/proxy/stored-programs";
-/// [`CertificateRequest`] returns a [`Certificate`].
+/// Takes a [`CertificateRequest`] and returns a [`Certificate`].
 pub const CERTIFICATE: &str = "/proxy/certificate";
 
 /// An agent answers a [`Watch`] after this time, even if nothing has changed.
 pub const WATCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest time that a switchover waits for open transactions.
 pub const DRAIN_BUDGET: Duration = Duration::from_secs(2);
-/// A proxy answers a survey within this time.
+/// A proxy answers a survey (a request to list the sessions that a switchover would close) within this time.
 pub const SURVEY_TIMEOUT: Duration = Duration::from_millis(2500);
 /// An agent reads the stored programs within this time.
 pub const STORED_PROGRAMS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,14 +42,14 @@ pub const LISTED_MAX: usize = 50;
 /// Registers a proxy, and waits until the agent's view differs from the proxy's version.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Watch {
-    /// A random number for each run of the proxy. It may watch one agent under two addresses.
+    /// A random ID of the proxy process, so that an agent watched under two addresses counts it once.
     pub proxy: u64,
     /// The proxy's name in messages.
     pub name: String,
     /// The last view version that the proxy has received.
     pub seen: Option<Version>,
-    /// The networks of remote clients that the proxy admits. An older proxy has no allow list.
-    #[serde(default = "Network::everywhere")]
+    /// The networks of remote clients that the proxy admits. Defaults to all, because an older proxy has no allow list.
+    #[serde(default = "Network::all_addresses")]
     pub clients: Vec<Network>,
     /// The source of the request, which the agent fills in.
     #[serde(skip)]
@@ -75,7 +75,7 @@ pub struct View {
     pub engine: EngineKind,
     /// `host:port` of each member's API.
     pub agents: Vec<String>,
-    /// The first half of the fencing token.
+    /// Increases with each forced recovery from quorum loss. With `epoch`, it forms the fencing token.
     pub generation: u64,
     /// The newest epoch that the agent knows.
     pub epoch: Epoch,
@@ -100,7 +100,7 @@ pub struct Primary {
     pub address: String,
     /// The server admits clients and accepts writes.
     pub writable: bool,
-    /// `None` if this agent does not know.
+    /// How to verify the server's TLS certificate. `None` if this agent does not know.
     pub trust: Option<Trust>,
 }
 
@@ -134,9 +134,9 @@ pub struct Report {
     pub id: u64,
     /// How many sessions the proxy has.
     pub sessions: u64,
-    /// How many of them a switchover would close. Surveys only.
+    /// How many sessions a switchover would close. Surveys only.
     pub unmovable: u64,
-    /// The first [`LISTED_MAX`] of those.
+    /// The first [`LISTED_MAX`] sessions that a switchover would close.
     pub listed: Vec<UnmovableSession>,
 }
 

@@ -27,11 +27,11 @@ pub const SETS_PREPARE_VARIABLE: u16 = 1 << 6;
 pub const KEEPS_STATE: u16 = 1 << 7;
 /// Assigns `time_zone`.
 pub const SETS_TIME_ZONE: u16 = 1 << 8;
-/// What unknown SQL can do without the help of a stored program.
-pub const DYNAMIC: u16 = !(USES_SEQUENCE | KEEPS_STATE);
+/// All effects that unknown dynamic SQL can have without calling a stored program.
+pub const DYNAMIC_SQL_EFFECTS: u16 = !(USES_SEQUENCE | KEEPS_STATE);
 
-/// A statement keeps the values that these variables had when it was prepared. That also holds for `sql_mode` and the character
-/// set, which the server restores when a program returns.
+/// Variables whose values a statement keeps from when it was prepared. `sql_mode` and the character set are not listed, because
+/// the server restores them when a program returns.
 pub const PREPARE_VARIABLES: &[&str] = &[
     "character_set_collations",
     "default_collation_for_utf8mb4",
@@ -89,7 +89,7 @@ impl Definition {
 }
 
 impl StoredPrograms {
-    /// Takes time in proportion to the size of the definitions.
+    /// Computes each name's direct and transitive effects, in time linear in the size of the definitions.
     pub fn summarize(definitions: &[Definition]) -> Self {
         let mut callers: HashMap<NameKey, Vec<(NameKey, u16)>> = HashMap::new();
         let (mut pending, mut dynamic) = (Vec::new(), Vec::new());
@@ -101,14 +101,14 @@ impl StoredPrograms {
                 "SEQUENCE" => USES_SEQUENCE,
                 "DEFAULT" if body.is_none() => USES_SEQUENCE | SEQUENCE_VALUE,
                 "PROCEDURE" | "FUNCTION" | "TRIGGER" | "VIEW" | "DEFAULT" => 0,
-                _ => KEEPS_STATE | DYNAMIC,
+                _ => KEEPS_STATE | DYNAMIC_SQL_EFFECTS,
             };
             pending.push((key, findings.effects | inherent));
-            // The server refuses dynamic SQL in functions and triggers.
-            dynamic.extend((body.is_none() && kind != "DEFAULT" || is_procedure && findings.executes).then_some(key));
+            // Count `EXECUTE` only in procedures, because the server refuses dynamic SQL in functions and triggers.
+            dynamic.extend((body.is_none() && kind != "DEFAULT" || is_procedure && findings.has_dynamic_sql).then_some(key));
             findings.names.into_iter().for_each(|(callee, mask)| callers.entry(callee).or_default().push((key, mask)));
         }
-        let all_effects = pending.iter().fold(DYNAMIC, |all, (_, effects)| all | effects);
+        let all_effects = pending.iter().fold(DYNAMIC_SQL_EFFECTS, |all, (_, effects)| all | effects);
         pending.extend(dynamic.into_iter().map(|key| (key, all_effects)));
         let mut programs = Self::default();
         while let Some((key, effects)) = pending.pop() {

@@ -31,7 +31,7 @@ use crate::metrics::{PortMetrics, Refusal};
 use crate::pending_login::{FirstMessage, FirstSender, await_first_message};
 use crate::proxy_protocol::ProxyHeaders;
 use crate::session::{Session, Upstream};
-use crate::table::Table;
+use crate::table::RouteTable;
 use crate::worker_pool::WorkerPool;
 
 /// Initial and maximum connect timeout. Releasing many held connections at once may overflow the server's backlog. The kernel
@@ -41,7 +41,7 @@ const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 /// Initial and maximum delay between connection attempts to the same address.
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(200);
-/// A client with less hold time left is admitted even while a new primary waits for its first replica.
+/// A client this close to its hold timeout is admitted even while a new primary waits for its first replica.
 const HOLD_MARGIN: Duration = Duration::from_secs(1);
 
 /// Which servers a port routes to.
@@ -57,10 +57,10 @@ pub(crate) enum PortKind {
 #[derive(Debug)]
 pub(crate) struct Port {
     /// Shared by both ports.
-    pub(crate) allowed: Arc<AllowList>,
+    pub(crate) allow_list: Arc<AllowList>,
     pub(crate) kind: PortKind,
     /// The current route.
-    pub(crate) table: watch::Receiver<Arc<Table>>,
+    pub(crate) table: watch::Receiver<Arc<RouteTable>>,
     pub(crate) dns: Arc<DnsCache>,
     /// The servers that get a PROXY header.
     pub(crate) proxy_headers: Arc<ProxyHeaders>,
@@ -206,7 +206,7 @@ impl Port {
                 () = slot_granted(queued_slot.as_ref()) => {}
                 () = slot.evicted() => return Err(Abort::Refused(Refusal::TooMany)),
                 () = hold.evicted() => return Err(Abort::Refused(Refusal::TooManyHeld)),
-                () = abandoned(client, needs_client) => return Err(Abort::ClientGone),
+                () = wait_for_disconnect(client, needs_client) => return Err(Abort::ClientGone),
                 () = sleep_until(wake_at) => {
                     if Instant::now() >= hold.deadline {
                         return Err(Abort::Refused(if is_queued { Refusal::QueueTimeout } else { Refusal::HoldTimeout }));
@@ -220,7 +220,7 @@ impl Port {
     async fn try_targets(
         &self,
         (client, needs_client): (&TcpStream, bool),
-        table: &Table,
+        table: &RouteTable,
         is_routable: bool,
         max_wait: Duration,
     ) -> Attempt {
@@ -236,7 +236,7 @@ impl Port {
                 () = self.stop.cancelled() => return Attempt::Wait,
                 () = target.cancel.cancelled() => return Attempt::Wait,
                 outcome = timeout(max_wait, self.connect(client, &target.address)) => outcome,
-                () = abandoned(client, needs_client) => return Attempt::ClientGone,
+                () = wait_for_disconnect(client, needs_client) => return Attempt::ClientGone,
             };
             match outcome {
                 Ok(Ok(server)) => return Attempt::Connected(Upstream { server, cancel: target.cancel }),
@@ -259,12 +259,12 @@ impl Port {
         Ok(server)
     }
 
-    fn has_target(&self, table: &Table) -> bool {
+    fn has_target(&self, table: &RouteTable) -> bool {
         table.route.writable_address().is_some() || self.kind == PortKind::ReadOnly && !table.replica_cancels.is_empty()
     }
 
     /// The candidate servers in `table`, best first.
-    fn targets(&self, table: &Table) -> Vec<Target> {
+    fn targets(&self, table: &RouteTable) -> Vec<Target> {
         let primary = table
             .route
             .writable_address()
@@ -282,7 +282,7 @@ impl Port {
 }
 
 /// Returns when the client disconnects. Never returns unless `needs_client` is set.
-async fn abandoned(client: &TcpStream, needs_client: bool) {
+async fn wait_for_disconnect(client: &TcpStream, needs_client: bool) {
     match needs_client {
         true => client_gone(client).await,
         false => pending().await,

@@ -14,12 +14,12 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use crate::pending_login::PendingLogin;
 use crate::proxy_protocol::HeaderDetector;
 
-/// The maximum number of packets to a client that may belong to its login.
+/// The first packets to a client, up to this many, count as its login and re-enable `TCP_QUICKACK`.
 const LOGIN_PACKETS: u8 = 16;
 
-pub(crate) struct Counted<S> {
+pub(crate) struct CountingStream<S> {
     pub(crate) stream: S,
-    written: IntCounter,
+    bytes_written: IntCounter,
     /// Remaining packets to the client that count as part of its login. Always 0 on the server side.
     login_packets: u8,
     /// Set until the server has greeted the client (client side), or the client has started to log in (server side).
@@ -29,11 +29,11 @@ pub(crate) struct Counted<S> {
     timeout: UserTimeout,
 }
 
-impl<S: AsFd> Counted<S> {
+impl<S: AsFd> CountingStream<S> {
     pub(crate) fn to_client(stream: S, written: &IntCounter, login: &Arc<PendingLogin>) -> Self {
         Self {
             stream,
-            written: written.clone(),
+            bytes_written: written.clone(),
             login_packets: LOGIN_PACKETS,
             login: Some(Arc::clone(login)),
             detector: None,
@@ -52,18 +52,18 @@ impl<S: AsFd> Counted<S> {
     }
 
     /// Converts the stream to another type, keeping all other state.
-    pub(crate) fn try_map<T>(self, convert: impl FnOnce(S) -> io::Result<T>) -> io::Result<Counted<T>> {
-        let Self { stream, written, login_packets, login, detector, timeout } = self;
-        Ok(Counted { stream: convert(stream)?, written, login_packets, login, detector, timeout })
+    pub(crate) fn try_map<T>(self, convert: impl FnOnce(S) -> io::Result<T>) -> io::Result<CountingStream<T>> {
+        let Self { stream, bytes_written: written, login_packets, login, detector, timeout } = self;
+        Ok(CountingStream { stream: convert(stream)?, bytes_written: written, login_packets, login, detector, timeout })
     }
 
-    pub(crate) fn review_timeout(&mut self) {
+    pub(crate) fn update_user_timeout(&mut self) {
         self.timeout.review(&self.stream);
     }
 
     fn record_write(&mut self, bytes: usize) {
         self.timeout.after_write();
-        self.written.inc_by(bytes as u64);
+        self.bytes_written.inc_by(bytes as u64);
         if self.login_packets > 0 {
             self.login_packets -= 1;
             acknowledge_at_once(&self.stream);
@@ -76,13 +76,13 @@ impl<S: AsFd> Counted<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Counted<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for CountingStream<S> {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_read(context, buffer)
     }
 }
 
-impl<S: AsyncWrite + AsFd + Unpin> AsyncWrite for Counted<S> {
+impl<S: AsyncWrite + AsFd + Unpin> AsyncWrite for CountingStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         if self.detector.as_ref().is_some_and(|detector| detector.is_header(bytes)) {
             return Poll::Ready(Err(io::ErrorKind::InvalidData.into()));
@@ -120,7 +120,7 @@ mod tests {
     /// More than the client's receive window holds, and less than the router's send buffer.
     const LONG_REPLY: usize = 64 << 10;
 
-    async fn connect() -> io::Result<(TcpStream, Counted<TcpStream>)> {
+    async fn connect() -> io::Result<(TcpStream, CountingStream<TcpStream>)> {
         let (listener, client) = (TcpListener::bind("127.0.0.1:0").await?, TcpSocket::new_v4()?);
         client.set_recv_buffer_size(8 << 10)?;
         let client = client.connect(listener.local_addr()?).await?;
@@ -128,11 +128,11 @@ mod tests {
         regent_net::socket::prepare(&stream);
         set_socket_send_buffer_size(&stream, 2 * LONG_REPLY)?;
         let written = IntCounter::new("written", "Bytes.").expect("a counter");
-        Ok((client, Counted::to_client(stream, &written, &Arc::new(PendingLogin::new(FirstSender::Server)))))
+        Ok((client, CountingStream::to_client(stream, &written, &Arc::new(PendingLogin::new(FirstSender::Server)))))
     }
 
-    fn can_time_out(side: &mut Counted<TcpStream>) -> bool {
-        side.review_timeout();
+    fn can_time_out(side: &mut CountingStream<TcpStream>) -> bool {
+        side.update_user_timeout();
         tcp_user_timeout(&side.stream).expect("a TCP socket") > 0
     }
 

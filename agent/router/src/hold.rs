@@ -20,14 +20,14 @@ use crate::metrics::PortMetrics;
 /// A connection's hold deadline and hold slot. The slot is acquired when the connection first has to wait.
 pub(crate) struct Hold {
     limiter: Arc<Limiter>,
-    from: IpAddr,
+    client_ip: IpAddr,
     slot: Option<(Slot, Gauged)>,
     pub(crate) deadline: Instant,
 }
 
 impl Hold {
     pub(crate) fn new(limiter: Arc<Limiter>, from: IpAddr, timeout: Duration) -> Self {
-        Self { limiter, from, slot: None, deadline: Instant::now() + timeout }
+        Self { limiter, client_ip: from, slot: None, deadline: Instant::now() + timeout }
     }
 
     pub(crate) fn remaining(&self) -> Duration {
@@ -39,7 +39,7 @@ impl Hold {
         if self.slot.is_some() {
             return true;
         }
-        let Some(slot) = self.limiter.acquire(self.from) else { return false };
+        let Some(slot) = self.limiter.acquire(self.client_ip) else { return false };
         metrics.held_total.inc();
         self.slot = Some((slot, Gauged::new(&metrics.held)));
         true

@@ -8,8 +8,8 @@
 //! ```
 //!
 //! The router never returns to an older fencing token. When the primary changes or stops being writable, its connections are
-//! reset, so that clients notice at once. New connections are held for a bounded time instead of being refused. The router is not
-//! a fence: a server is safe without it.
+//! reset, so that clients notice at once. New connections are held for a bounded time instead of being refused. Fencing does not
+//! depend on the router.
 
 mod compat;
 mod connection;

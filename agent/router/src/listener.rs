@@ -50,8 +50,8 @@ pub(crate) async fn accept(
                 continue;
             }
         };
-        port.metrics.total.inc();
-        if !port.allowed.admits(from) {
+        port.metrics.accepted.inc();
+        if !port.allow_list.admits(from) {
             port.metrics.count_refused(Refusal::NotAllowed);
             reset(client);
             continue;

@@ -1,5 +1,5 @@
 //! Derives the connection limit from the memory and file descriptor limits. Refusing a connection is better than an OOM kill, or
-//! than having no descriptor left for a lease promise or a probe.
+//! than having no descriptor left for a lease renewal or a health probe.
 
 use std::path::Path;
 

@@ -6,12 +6,12 @@ use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registr
 #[derive(Clone, Debug)]
 pub struct RouterMetrics {
     open: IntGaugeVec,
-    total: IntCounterVec,
+    accepted: IntCounterVec,
     held: IntGaugeVec,
     held_total: IntCounterVec,
     queued: IntGaugeVec,
     refused: IntCounterVec,
-    cut: IntCounterVec,
+    closed_by_route: IntCounterVec,
     connect_failures: IntCounterVec,
     bytes: IntCounterVec,
 }
@@ -23,7 +23,7 @@ pub(crate) struct PortMetrics {
     /// Connections currently forwarded.
     pub(crate) open: IntGauge,
     /// Connections accepted.
-    pub(crate) total: IntCounter,
+    pub(crate) accepted: IntCounter,
     /// Connections currently held.
     pub(crate) held: IntGauge,
     /// Connections that were held.
@@ -31,7 +31,7 @@ pub(crate) struct PortMetrics {
     /// Connections queued for a login slot.
     pub(crate) queued: IntGauge,
     /// Connections closed because the route changed.
-    pub(crate) cut: IntCounter,
+    pub(crate) closed_by_route: IntCounter,
     /// Failed attempts to connect to a server.
     pub(crate) connect_failures: IntCounter,
     /// Bytes from clients.
@@ -76,12 +76,16 @@ impl RouterMetrics {
         };
         Ok(Self {
             open: gauge("regent_router_connections", "Connections forwarded now.")?,
-            total: counter("regent_router_connections_total", "Connections accepted.", &["port"])?,
+            accepted: counter("regent_router_connections_total", "Connections accepted.", &["port"])?,
             held: gauge("regent_router_held_connections", "Connections currently held until a server is available.")?,
             held_total: counter("regent_router_held_connections_total", "Connections that were held.", &["port"])?,
             queued: gauge("regent_router_queued_connections", "Connections currently queued to log in.")?,
             refused: counter("regent_router_refused_connections_total", "Connections refused.", &["port", "reason"])?,
-            cut: counter("regent_router_cut_connections_total", "Connections closed because the route changed.", &["port"])?,
+            closed_by_route: counter(
+                "regent_router_cut_connections_total",
+                "Connections closed because the route changed.",
+                &["port"],
+            )?,
             connect_failures: counter(
                 "regent_router_connect_failures_total",
                 "Failed attempts to connect to a server.",
@@ -107,11 +111,11 @@ impl RouterMetrics {
             port,
             all: self.clone(),
             open: self.open.with_label_values(&[port]),
-            total: self.total.with_label_values(&[port]),
+            accepted: self.accepted.with_label_values(&[port]),
             held: self.held.with_label_values(&[port]),
             held_total: self.held_total.with_label_values(&[port]),
             queued: self.queued.with_label_values(&[port]),
-            cut: self.cut.with_label_values(&[port]),
+            closed_by_route: self.closed_by_route.with_label_values(&[port]),
             connect_failures: self.connect_failures.with_label_values(&[port]),
             bytes_in: self.bytes.with_label_values(&[port, "in"]),
             bytes_out: self.bytes.with_label_values(&[port, "out"]),

@@ -5,8 +5,8 @@
 //! | PostgreSQL | the client | reaches no server |
 //! | MySQL, MariaDB | the server (its greeting) | keeps its login slot for three seconds, or longer if no client is queued |
 //!
-//! Only the number of bytes sent matters, not their content. A client that trickles bytes stays below the threshold for a long
-//! time.
+//! A login has started once the client has sent more bytes than a TLS request has, whatever their content. So a client that
+//! trickles bytes stays subject to these limits for a long time.
 
 use std::future::{pending, poll_fn};
 use std::io;
@@ -23,9 +23,9 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-/// Login slots per port. Each may use one of a server's 100 to 150 connections, and every member has a router.
+/// Pending logins per port. Kept low: each may use one of a server's 100 to 150 connections, and every member has a router.
 pub(crate) const LOGIN_SLOTS: usize = 32;
-/// A client needs one round trip to reply to a greeting, and longer if it has just opened many connections.
+/// How long a client may take to answer the greeting: one round trip, or more if it has just opened many connections.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 /// A healthy server sends its greeting within this time.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(1);

@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 const READ_BUDGET: u8 = 8;
 
 /// Events are edge-triggered, so the socket remembers whether data may be left to read.
-pub(crate) struct Polled {
+pub(crate) struct PolledSocket {
     socket: TcpStream,
     may_have_bytes: bool,
     /// An EOF or an error follows the last byte.
@@ -24,25 +24,25 @@ pub(crate) struct Polled {
     reads: u8,
 }
 
-impl Polled {
+impl PolledSocket {
     /// Detaches the socket from the Tokio runtime.
     pub(crate) fn new(stream: tokio::net::TcpStream) -> io::Result<Self> {
         Ok(Self { socket: TcpStream::from_std(stream.into_std()?), may_have_bytes: false, is_closed: false, reads: 0 })
     }
 
-    /// Data that arrived earlier triggers an event immediately.
+    /// Registers the socket for readiness events. Data that arrived earlier triggers an event immediately.
     pub(crate) fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
         registry.register(&mut self.socket, token, Interest::READABLE | Interest::WRITABLE)
     }
 
-    /// A spurious event costs only an empty read.
+    /// Records a readiness event. A spurious one costs only an empty read.
     pub(crate) fn on_event(&mut self, event: &Event) {
         self.is_closed |= event.is_read_closed() || event.is_error();
         self.may_have_bytes |= event.is_readable() || self.is_closed;
     }
 
     /// The next read asks the kernel, even if no event has announced data yet.
-    pub(crate) fn expect_bytes(&mut self) {
+    pub(crate) fn assume_readable(&mut self) {
         self.may_have_bytes = true;
     }
 
@@ -52,13 +52,13 @@ impl Polled {
     }
 }
 
-impl AsFd for Polled {
+impl AsFd for PolledSocket {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.socket.as_fd()
     }
 }
 
-impl AsyncRead for Polled {
+impl AsyncRead for PolledSocket {
     fn poll_read(mut self: Pin<&mut Self>, _: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         self.reads += u8::from(self.may_have_bytes);
         if !self.may_have_bytes || self.reads > READ_BUDGET {
@@ -71,7 +71,7 @@ impl AsyncRead for Polled {
     }
 }
 
-impl AsyncWrite for Polled {
+impl AsyncWrite for PolledSocket {
     fn poll_write(mut self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         to_poll(self.socket.write(bytes))
     }
@@ -82,7 +82,7 @@ impl AsyncWrite for Polled {
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(match self.socket.shutdown(Shutdown::Write) {
-            // The peer has fully disconnected. The opposite direction detects whether by a close or a reset.
+            // The peer is already gone, so succeed. The opposite direction detects whether it was a close or a reset.
             Err(error) if error.kind() == io::ErrorKind::NotConnected => Ok(()),
             result => result,
         })

@@ -1,7 +1,7 @@
 //! PROXY protocol version 1. Servers without it see the router's address instead of the client's.
 //!
-//! MariaDB accepts a second header after ours, because it also comes from the router, and uses the last one. So clients must not
-//! start with a header when the protocol is enabled.
+//! MariaDB would accept a client's own header after ours, since both arrive from the router, and use the last one. So a client
+//! that starts with a header is refused when the protocol is enabled.
 
 use std::collections::BTreeSet;
 use std::io;

@@ -23,7 +23,7 @@ use crate::pending_login::{FirstSender, LOGIN_SLOTS};
 use crate::prefetch;
 use crate::proxy_protocol::ProxyHeaders;
 use crate::route::Route;
-use crate::table::{Rejection, Table};
+use crate::table::{Rejection, RouteTable};
 use crate::worker_pool::WorkerPool;
 
 /// How long a stopping router waits for its tasks.
@@ -42,7 +42,7 @@ pub struct RouterOptions {
     /// Maximum connections on both ports together, including held ones. At the limit, clients that have not started to log in are
     /// evicted in favour of clients from other addresses.
     pub max_connections: usize,
-    /// Maximum held connections on both ports together. They are shared between addresses in the same way.
+    /// Maximum held connections on both ports together. At the limit, the address with the most loses one to another address.
     pub max_held: usize,
     /// Enables the PROXY protocol ([`RouterHandle::set_proxy_protocol_servers`]). Clients that send their own PROXY header are
     /// disconnected.
@@ -73,7 +73,7 @@ pub struct Router {
 /// Updates the route of a running router.
 #[derive(Clone, Debug)]
 pub struct RouterHandle {
-    table: Arc<watch::Sender<Arc<Table>>>,
+    table: Arc<watch::Sender<Arc<RouteTable>>>,
     proxy_headers: Arc<ProxyHeaders>,
     workers: Arc<WorkerPool>,
 }
@@ -98,7 +98,7 @@ impl Router {
 
     /// Like [`Self::start`], but resolves the servers' names through `dns`.
     pub fn start_with_dns(options: RouterOptions, registry: &Registry, dns: Arc<DnsCache>) -> Result<Self, RouterError> {
-        Self::start_for_clients(options, registry, dns, Network::everywhere())
+        Self::start_for_clients(options, registry, dns, Network::all_addresses())
     }
 
     /// Like [`Self::start_with_dns`], but accepts only clients in these networks.
@@ -110,7 +110,7 @@ impl Router {
     ) -> Result<Self, RouterError> {
         let allowed = Arc::new(AllowList::new(clients));
         let metrics = RouterMetrics::register(registry)?;
-        let (sender, table) = watch::channel(Arc::new(Table::default()));
+        let (sender, table) = watch::channel(Arc::new(RouteTable::default()));
         let stop = CancellationToken::new();
         let tasks = TaskTracker::new();
         let workers = Arc::new(WorkerPool::new(stop.clone(), tasks.clone()));
@@ -125,7 +125,7 @@ impl Router {
         });
         let port = |kind, name| {
             Arc::new(Port {
-                allowed: Arc::clone(&allowed),
+                allow_list: Arc::clone(&allowed),
                 kind,
                 table: table.clone(),
                 dns: Arc::clone(&dns),

@@ -14,10 +14,10 @@ use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
 use crate::connection::Port;
-use crate::counted::Counted;
+use crate::counted::CountingStream;
 use crate::metrics::Refusal;
 use crate::pending_login::PendingLogin;
-use crate::polled::Polled;
+use crate::polled::PolledSocket;
 use crate::proxy_protocol::HeaderDetector;
 use crate::relay::Relay;
 
@@ -31,10 +31,10 @@ pub(crate) struct Upstream {
 /// Dropping a session resets both connections, unless the peers have closed them cleanly.
 pub(crate) struct Session<S> {
     port: Arc<Port>,
-    relay: Relay<Counted<S>>,
+    relay: Relay<CountingStream<S>>,
     cancel: CancellationToken,
     slot: Slot,
-    open: Gauged,
+    open_gauge: Gauged,
 }
 
 /// The outcome of a session's turn on its worker.
@@ -59,15 +59,15 @@ impl Session<TcpStream> {
         mark_reset(&client);
         mark_reset(&server);
         let login = Arc::new(PendingLogin::new(port.first_sender));
-        let client = Counted::to_client(client, &port.metrics.bytes_out, &login);
+        let client = CountingStream::to_client(client, &port.metrics.bytes_out, &login);
         let server =
-            Counted::to_server(server, &port.metrics.bytes_in, &login, port.proxy_protocol.then(HeaderDetector::default));
+            CountingStream::to_server(server, &port.metrics.bytes_in, &login, port.proxy_protocol.then(HeaderDetector::default));
         let (relay, open) = (Relay::new(client, server), Gauged::new(&port.metrics.open));
-        let mut session = Self { port: Arc::clone(port), relay, cancel, slot, open };
+        let mut session = Self { port: Arc::clone(port), relay, cancel, slot, open_gauge: open };
         tokio::select! {
             biased;
             () = login.evicted(login_slot.as_ref()) => port.metrics.count_refused(Refusal::LoginTimeout),
-            () = session.cancel.cancelled() => port.metrics.cut.inc(),
+            () = session.cancel.cancelled() => port.metrics.closed_by_route.inc(),
             () = port.stop.cancelled() => {}
             () = session.slot.evicted() => port.metrics.count_refused(Refusal::TooMany),
             result = &mut session.relay => session.finish(result),
@@ -83,14 +83,14 @@ impl Session<TcpStream> {
     }
 
     /// Detaches the session from the Tokio runtime, keeping its buffered bytes.
-    pub(crate) fn into_polled(self) -> io::Result<Session<Polled>> {
-        let Self { port, relay, cancel, slot, open } = self;
-        Ok(Session { port, relay: relay.try_map(|side| side.try_map(Polled::new))?, cancel, slot, open })
+    pub(crate) fn into_polled(self) -> io::Result<Session<PolledSocket>> {
+        let Self { port, relay, cancel, slot, open_gauge: open } = self;
+        Ok(Session { port, relay: relay.try_map(|side| side.try_map(PolledSocket::new))?, cancel, slot, open_gauge: open })
     }
 }
 
-impl Session<Polled> {
-    pub(crate) fn sockets(&mut self) -> [&mut Polled; 2] {
+impl Session<PolledSocket> {
+    pub(crate) fn sockets(&mut self) -> [&mut PolledSocket; 2] {
         [&mut self.relay.client.stream, &mut self.relay.server.stream]
     }
 
@@ -100,22 +100,22 @@ impl Session<Polled> {
             self.finish(result);
             return Turn::Closed;
         }
-        if self.sockets().map(Polled::end_turn).contains(&true) { Turn::Unfinished } else { Turn::Blocked }
+        if self.sockets().map(PolledSocket::end_turn).contains(&true) { Turn::Unfinished } else { Turn::Blocked }
     }
 
-    pub(crate) fn review_timeouts(&mut self) {
-        self.relay.client.review_timeout();
-        self.relay.server.review_timeout();
+    pub(crate) fn update_user_timeouts(&mut self) {
+        self.relay.client.update_user_timeout();
+        self.relay.server.update_user_timeout();
     }
 
     /// Returns whether the route still includes the server. If not, counts the session as closed, and the caller must drop it.
     pub(crate) fn check_route(&mut self) -> bool {
         let is_cancelled = self.cancel.is_cancelled();
         if is_cancelled {
-            // The reply to a last commit may still be in the server's socket.
-            self.relay.server.stream.expect_bytes();
+            // Read from the server once more, because the reply to a last commit may still be in its socket.
+            self.relay.server.stream.assume_readable();
             let _closes_anyway = self.relay.poll_to_client(&mut Context::from_waker(Waker::noop()));
-            self.port.metrics.cut.inc();
+            self.port.metrics.closed_by_route.inc();
         }
         !is_cancelled
     }

@@ -8,12 +8,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::route::Route;
 
-/// Clients admitted while a new primary waits for its first replica. A few writers see no delay, and once the server has verified
-/// a password, later logins with it are cheap.
+/// Clients admitted while a new primary waits for its first replica. They see no delay, and their logins fill the server's
+/// password cache, which makes later logins cheap.
 const EARLY_CLIENTS_MAX: usize = 2;
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Table {
+pub(crate) struct RouteTable {
     pub(crate) route: Route,
     /// Cancels the connections to the primary of this epoch.
     pub(crate) primary_cancel: CancellationToken,
@@ -31,7 +31,7 @@ pub(crate) enum Rejection {
     OtherPrimary,
 }
 
-impl Table {
+impl RouteTable {
     /// Returns the table for `route`, and the tokens to cancel once that table is visible.
     pub(crate) fn with_route(&self, route: Route) -> Result<(Self, Vec<CancellationToken>), Rejection> {
         let old = &self.route;
@@ -101,8 +101,8 @@ mod tests {
         }
     }
 
-    fn table(start: Route) -> Table {
-        Table::default().with_route(start).expect("first route").0
+    fn table(start: Route) -> RouteTable {
+        RouteTable::default().with_route(start).expect("first route").0
     }
 
     #[test]
@@ -115,14 +115,14 @@ mod tests {
     }
 
     #[test]
-    fn an_older_token_is_refused() {
+    fn route_with_an_older_fencing_token_is_refused() {
         assert_eq!(table(route(5, 1, true)).with_route(route(4, 2, true)).expect_err("older"), Rejection::OlderToken);
         let older_generation = Route { token: Token { generation: 0, epoch: Epoch(9) }, ..route(9, 2, true) };
         assert_eq!(table(route(5, 1, true)).with_route(older_generation).expect_err("older"), Rejection::OlderToken);
     }
 
     #[test]
-    fn an_epoch_has_one_primary() {
+    fn second_primary_for_the_same_epoch_is_refused() {
         assert_eq!(table(route(5, 1, true)).with_route(route(5, 2, true)).expect_err("two primaries"), Rejection::OtherPrimary);
     }
 

@@ -1,5 +1,5 @@
-//! A relay thread with its own poll loop. Its sessions share one timer and wait only for their two sockets: a task and the
-//! runtime's bookkeeping would be four fifths of their memory.
+//! A relay thread with its own poll loop. Its sessions share one timer and are not Tokio tasks, because a task and the runtime's
+//! bookkeeping would make up four fifths of a session's memory.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -13,7 +13,7 @@ use slab::Slab;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use crate::polled::Polled;
+use crate::polled::PolledSocket;
 use crate::session::{Session, Turn};
 
 /// The waker's token. The sockets of session `n` have the tokens `2 n` and `2 n + 1`.
@@ -25,25 +25,25 @@ const EVENTS_MAX: usize = 256;
 #[derive(Debug)]
 pub(crate) struct Worker {
     /// Bounded by the router's connection limit, because each session holds a slot.
-    incoming: mpsc::Sender<Session<Polled>>,
+    incoming: mpsc::Sender<Session<PolledSocket>>,
     notifier: Arc<Notifier>,
 }
 
-/// The thread holds a reference too, because closing the waker would discard a pending wake-up.
+/// Wakes the relay thread, which holds a reference too, because closing the waker would discard a pending wake-up.
 #[derive(Debug)]
 struct Notifier {
     waker: Waker,
-    has_cancelled: AtomicBool,
+    has_cancelled_sessions: AtomicBool,
 }
 
 struct EventLoop {
     poll: Poll,
-    incoming: mpsc::Receiver<Session<Polled>>,
+    incoming: mpsc::Receiver<Session<PolledSocket>>,
     notifier: Arc<Notifier>,
-    sessions: Slab<Session<Polled>>,
+    sessions: Slab<Session<PolledSocket>>,
     /// Sessions that used up their read budget and may have more data.
     unfinished: BTreeSet<usize>,
-    next_review: Instant,
+    next_timeout_check: Instant,
 }
 
 impl Worker {
@@ -52,8 +52,10 @@ impl Worker {
     pub(crate) fn start(index: usize, stop: CancellationToken, task: TaskTrackerToken) -> io::Result<Self> {
         let poll = Poll::new()?;
         let (sender, incoming) = mpsc::channel();
-        let notifier =
-            Arc::new(Notifier { waker: Waker::new(poll.registry(), WAKE_TOKEN)?, has_cancelled: AtomicBool::new(false) });
+        let notifier = Arc::new(Notifier {
+            waker: Waker::new(poll.registry(), WAKE_TOKEN)?,
+            has_cancelled_sessions: AtomicBool::new(false),
+        });
         let worker = Self { incoming: sender, notifier: Arc::clone(&notifier) };
         let event_loop = EventLoop {
             poll,
@@ -61,7 +63,7 @@ impl Worker {
             notifier,
             sessions: Slab::new(),
             unfinished: BTreeSet::new(),
-            next_review: Instant::now(),
+            next_timeout_check: Instant::now(),
         };
         std::thread::Builder::new().name(format!("router-{index}")).spawn(move || {
             if let Err(error) = event_loop.run(&stop) {
@@ -73,7 +75,7 @@ impl Worker {
     }
 
     /// Hands a session to the thread. If the thread has exited, the session is reset.
-    pub(crate) fn assign(&self, session: Session<Polled>) {
+    pub(crate) fn assign(&self, session: Session<PolledSocket>) {
         if self.incoming.send(session).is_ok() {
             self.wake();
         }
@@ -81,7 +83,7 @@ impl Worker {
 
     /// Makes the thread drop the sessions cancelled so far, before it relays for them again.
     pub(crate) fn close_cancelled(&self) {
-        self.notifier.has_cancelled.store(true, Ordering::SeqCst);
+        self.notifier.has_cancelled_sessions.store(true, Ordering::SeqCst);
         self.wake();
     }
 
@@ -96,7 +98,7 @@ impl EventLoop {
     fn run(mut self, stop: &CancellationToken) -> io::Result<()> {
         let mut events = Events::with_capacity(EVENTS_MAX);
         loop {
-            let until_review = self.review_timeouts();
+            let until_review = self.update_user_timeouts();
             match self.poll.poll(&mut events, if self.unfinished.is_empty() { until_review } else { Some(Duration::ZERO) }) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 polled => polled?,
@@ -117,14 +119,14 @@ impl EventLoop {
         }
     }
 
-    /// Reviews the sessions' TCP timeouts if that is due. Returns the time until the next review, if there are sessions.
-    fn review_timeouts(&mut self) -> Option<Duration> {
+    /// Suspends or restores each session's `TCP_USER_TIMEOUT` when due. Returns the time to the next check, if there are sessions.
+    fn update_user_timeouts(&mut self) -> Option<Duration> {
         let now = Instant::now();
-        if now >= self.next_review {
-            self.sessions.iter_mut().for_each(|(_, session)| session.review_timeouts());
-            self.next_review = now + REVIEW_INTERVAL;
+        if now >= self.next_timeout_check {
+            self.sessions.iter_mut().for_each(|(_, session)| session.update_user_timeouts());
+            self.next_timeout_check = now + REVIEW_INTERVAL;
         }
-        (!self.sessions.is_empty()).then(|| self.next_review - now)
+        (!self.sessions.is_empty()).then(|| self.next_timeout_check - now)
     }
 
     fn on_wake(&mut self) {
@@ -134,10 +136,10 @@ impl EventLoop {
                 continue;
             }
             let first_token = 2 * self.sessions.vacant_key();
-            let register = |(token, socket): (usize, &mut Polled)| socket.register(self.poll.registry(), Token(token));
+            let register = |(token, socket): (usize, &mut PolledSocket)| socket.register(self.poll.registry(), Token(token));
             let registered = (first_token..).zip(session.sockets()).try_for_each(register);
             match registered {
-                // The session may already have buffered bytes.
+                // Run the session without waiting for an event, because it may already have buffered bytes.
                 Ok(()) => _ = self.unfinished.insert(self.sessions.insert(session)),
                 Err(error) => tracing::warn!(%error, "connection lost: cannot poll its socket"),
             }
@@ -154,7 +156,7 @@ impl EventLoop {
     }
 
     fn drop_cancelled(&mut self) {
-        if self.notifier.has_cancelled.swap(false, Ordering::SeqCst) {
+        if self.notifier.has_cancelled_sessions.swap(false, Ordering::SeqCst) {
             self.sessions.retain(|_, session| session.check_route());
         }
     }

@@ -12,11 +12,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::polled::Polled;
+use crate::polled::PolledSocket;
 use crate::session::Session;
 use crate::worker::Worker;
 
-/// More threads could relay more traffic than one server can handle.
+/// More threads would not help: they could relay more traffic than one server can handle.
 const WORKERS_MAX: usize = 4;
 
 #[derive(Debug)]
@@ -36,7 +36,7 @@ impl WorkerPool {
     }
 
     /// Hands a session to the next worker. Fails only if the first thread cannot be started.
-    pub(crate) fn assign(&self, session: Session<Polled>) -> io::Result<()> {
+    pub(crate) fn assign(&self, session: Session<PolledSocket>) -> io::Result<()> {
         let index = self.next_worker.fetch_add(1, Ordering::Relaxed) % self.max_workers;
         let mut workers = self.workers();
         if index >= workers.len() {

@@ -9,9 +9,9 @@ use regent_sys::build;
 
 use crate::shared::Shared;
 
-const INTERVAL: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-pub(crate) fn at_start() -> Builds {
+pub(crate) fn initial_builds() -> Builds {
     let mut builds = Builds::default();
     builds.agent = Build::new(build::VERSION, build::commit());
     builds
@@ -24,11 +24,11 @@ pub(crate) fn note_supervisor(shared: &Shared, hello: &Hello) {
 
 pub(crate) async fn watch(shared: Arc<Shared>) {
     loop {
-        crate::tick::sleep(INTERVAL).await;
+        crate::tick::sleep(CHECK_INTERVAL).await;
         let is_replaced = build::is_replaced(std::process::id());
         shared.builds.send_modify(|builds| builds.agent_replaced = is_replaced);
         if let Some(host) = shared.host.get()
-            && let Ok(RpcReply::Hello(hello)) = host.ask(Rpc::hello(), INTERVAL).await
+            && let Ok(RpcReply::Hello(hello)) = host.call_supervisor(Rpc::hello(), CHECK_INTERVAL).await
         {
             note_supervisor(&shared, &hello);
         }

@@ -13,7 +13,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 const FILE: &str = "dns-cache.json";
-/// New addresses are saved at once. Confirmed ones are saved this often, because the router distrusts old answers.
+/// New addresses are saved at once. Unchanged ones are saved this often to renew their timestamp, as the router distrusts old
+/// answers.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
 type Hosts = BTreeMap<String, Host>;

@@ -46,9 +46,9 @@ use crate::standby;
 /// The most self-sent events handled in one loop iteration.
 const LOCAL_BATCH: usize = 64;
 const QUEUE_LEN: usize = 1024;
-/// The most orders, and the most renewals, that may await a reply.
+/// The most coordinator commands ("orders"), and the most lease renewals, that may await a reply.
 const PENDING_MAX: usize = 256;
-/// The loop ticks at least twice in this time while the process runs.
+/// A longer gap between steps means that the process was stalled, because the loop normally ticks at least twice in this time.
 const STALL_THRESHOLD: Duration = pace::IDLE_TICK.saturating_mul(3);
 
 /// The loop's own state.
@@ -56,40 +56,41 @@ pub(crate) struct Runtime {
     shared: Arc<Shared>,
     config: Arc<regent_node::config::Config>,
     member: Member,
+    /// The Raft term and the coordinator, while this agent is the Raft leader.
     coordinator: Option<(u64, Coordinator)>,
     engine: Option<Arc<dyn DatabaseEngine>>,
     standby: Option<Arc<standby::Standby>>,
     state: watch::Receiver<regent_consensus::AppliedState>,
     state_tx: watch::Sender<Arc<regent_core::ClusterState>>,
     leadership: watch::Receiver<regent_consensus::Leadership>,
-    records: watch::Sender<(u64, Record)>,
-    switch: mpsc::Sender<execute::SwitchRequest>,
+    record_tx: watch::Sender<(u64, Record)>,
+    dead_man_tx: mpsc::Sender<execute::SwitchRequest>,
     local_events: VecDeque<Event>,
     next_token: u64,
     pending_orders: BTreeMap<u64, OrderCaller>,
-    renewals: BTreeMap<u64, RenewCaller>,
+    pending_renewals: BTreeMap<u64, RenewCaller>,
     /// Renewals that arrived before this leader's coordinator started.
     early_renewals: Vec<(Box<Renew>, RenewCaller)>,
     /// The Raft leader and term last passed to the member state machine.
     leader: Option<(MemberId, u64)>,
-    exited: CancellationToken,
+    server_exited: CancellationToken,
     /// Cancelled when the running operation's goal is superseded.
-    superseded: CancellationToken,
+    op_superseded: CancellationToken,
     routing: Routing,
     proxy_view: proxy_view::ProxyView,
     router: regent_router::RouterHandle,
     probes: BTreeMap<String, ProbeView>,
-    /// See [`regent_core::view::MemberView::held_ms`].
+    /// The Unix time at which the server's position was last queried.
     position_at_ms: Option<u64>,
     reclone_progress: Option<f64>,
     leader_view: Option<ClusterView>,
-    create_proposed: Option<Clocks>,
-    info_proposed: Option<Clocks>,
-    /// Since when Raft has run with other timings than the cluster's.
-    raft_timings_differ: Option<Clocks>,
-    last_step: Clocks,
-    published: Option<Epoch>,
-    /// Only in a pod.
+    bootstrap_proposed_at: Option<Clocks>,
+    info_proposed_at: Option<Clocks>,
+    /// Since when the local Raft timings have differed from the cluster settings.
+    timings_differ_since: Option<Clocks>,
+    last_step_at: Clocks,
+    published_epoch: Option<Epoch>,
+    /// Handles this member's shutdown or removal from the cluster. Only in a pod.
     departure: Option<Arc<leaving::Departure>>,
     kube: Option<crate::kubernetes::KubernetesReporter>,
     metrics: Arc<Metrics>,
@@ -101,13 +102,13 @@ pub(crate) struct Runtime {
     done: bool,
 }
 
-/// Where the reply to an order goes.
+/// Where the reply to a coordinator command goes.
 enum OrderCaller {
     Peer(oneshot::Sender<Answer>),
     Local(Ballot),
 }
 
-/// Where the reply to a renewal goes.
+/// Where the reply to a lease renewal goes.
 enum RenewCaller {
     Peer(oneshot::Sender<RenewReply>),
     Local(Instant),
@@ -119,7 +120,7 @@ impl Runtime {
         let mut next_tick = tokio::time::Instant::now();
         self.on_state();
         self.on_leadership();
-        // The loop continues until the member has left the cluster, because a leader without it would renew no lease.
+        // Keep running until the member has left the cluster, because a Raft leader renews no lease once its loop has stopped.
         while !self.done || self.departure.as_ref().is_some_and(|departure| !departure.may_exit()) {
             // Events never postpone a tick.
             next_tick = next_tick.min(tokio::time::Instant::now() + self.tick_interval());
@@ -137,7 +138,7 @@ impl Runtime {
                 Ok(()) = self.leadership.changed() => self.on_leadership(),
                 () = tokio::time::sleep_until(next_tick) => next_tick = self.tick(),
             }
-            // Bounded, so that self-sent events cannot starve the others.
+            // Bounded, so that self-sent events cannot starve events from other sources.
             for _ in 0..LOCAL_BATCH {
                 let Some(event) = self.local_events.pop_front() else { break };
                 self.handle(event);
@@ -164,21 +165,21 @@ impl Runtime {
         }
         self.outage.update(&self.member, &self.metrics);
         self.fetch_leader_view();
-        self.propose_info();
+        self.propose_member_info();
         self.update_raft_timings();
         tokio::time::Instant::now() + pace::IDLE_TICK
     }
 
     pub(crate) fn member_step(&mut self, input: member::Input) {
         let now = clock::now();
-        let gap = now.at_most_since(std::mem::replace(&mut self.last_step, now));
+        let gap = now.at_most_since(std::mem::replace(&mut self.last_step_at, now));
         if gap > STALL_THRESHOLD {
             tracing::warn!(ms = gap.as_millis(), "The agent did not run for a while: the host was paused or is overloaded");
             self.member_step(member::Input::AgentResumed);
         }
         if self.member.is_server_exit(&input) {
-            self.exited.cancel();
-            self.exited = CancellationToken::new();
+            self.server_exited.cancel();
+            self.server_exited = CancellationToken::new();
         }
         self.proxy_view.note_input(self.member.state(), &input);
         let before = self.member.pending_epoch();
@@ -199,7 +200,7 @@ impl Runtime {
         let span = self.span.for_epoch(coordinator.pending_epoch().or(before));
         let _entered = span.enter();
         for output in outputs {
-            self.coordinate(term, output);
+            self.execute_coordinator_output(term, output);
         }
     }
 
@@ -208,8 +209,8 @@ impl Runtime {
         while self.pending_orders.len() > PENDING_MAX {
             self.pending_orders.pop_first();
         }
-        while self.renewals.len() > PENDING_MAX {
-            self.renewals.pop_first();
+        while self.pending_renewals.len() > PENDING_MAX {
+            self.pending_renewals.pop_first();
         }
         self.next_token
     }
@@ -233,15 +234,15 @@ impl Runtime {
         self.shared.commit_delay.send_if_modified(|before| std::mem::replace(before, delay) != delay);
         let draining = up && self.member.is_draining();
         self.shared.draining.send_if_modified(|before| std::mem::replace(before, draining) != draining);
-        self.shared.unattached.store(self.member.unattached_replicas(now), Ordering::Relaxed);
+        self.shared.unattached_replicas.store(self.member.unattached_replicas(now), Ordering::Relaxed);
         self.shared.may_add_voter.store(self.member.may_add_voter(), Ordering::Relaxed);
         self.shared.wrote_last.store(self.member.record().wrote_last, Ordering::Relaxed);
-        self.shared.startup_aid.send_replace(self.member.startup_aid());
+        self.shared.startup_aid.send_replace(self.member.startup_action());
         self.update_route(now);
         if let Some(kube) = &self.kube {
-            kube.on_member(&self.member, now);
+            kube.update_role(&self.member, now);
         }
-        self.journal.observe(&self.member, now);
+        self.journal.observe_writability(&self.member, now);
         self.refresh_snapshot(now);
     }
 }

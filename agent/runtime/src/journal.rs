@@ -1,4 +1,4 @@
-//! The agent's side of the event journal. Callers only queue events. A thread of its own does all writing.
+//! The agent's event journal. Callers only queue events, and a dedicated thread writes them to disk.
 
 mod recorder;
 
@@ -25,20 +25,20 @@ const QUEUE_LEN: usize = 1024;
 
 pub(crate) struct Journal {
     pub(crate) directory: PathBuf,
-    /// The `seq` of the newest entry.
-    pub(crate) newest: watch::Sender<u64>,
-    /// The same before this agent recorded anything.
+    /// The sequence number of the newest entry.
+    pub(crate) newest_seq: watch::Sender<u64>,
+    /// The sequence number of the newest entry when this agent started.
     pub(crate) initial_seq: u64,
     member: String,
     /// Held during disk I/O. The event loop never takes it.
     store: Mutex<Store>,
-    /// One read at a time, so that a hung disk collects no threads.
-    reader: Arc<Semaphore>,
+    /// Allows one read at a time, so that blocked threads do not pile up on a hung disk.
+    read_permit: Arc<Semaphore>,
     queue: SyncSender<(u64, Event)>,
-    dropped: AtomicU64,
+    dropped_events: AtomicU64,
     uptime: Mutex<Uptime>,
-    /// For anonymous and for known callers, so that a flood of the first hides none of the second.
-    refusals: [Mutex<Throttle>; 2],
+    /// Separate rate limits for refused anonymous and authenticated requests, so that an anonymous flood hides nothing else.
+    refusal_throttles: [Mutex<Throttle>; 2],
     started: Instant,
 }
 
@@ -53,15 +53,15 @@ impl Journal {
         let (queue, events) = sync_channel(QUEUE_LEN);
         let journal = Arc::new(Self {
             directory,
-            newest: watch::Sender::new(store.last_seq()),
+            newest_seq: watch::Sender::new(store.last_seq()),
             initial_seq: store.last_seq(),
             member: config.member.name.clone(),
             store: Mutex::new(store),
-            reader: Arc::new(Semaphore::new(1)),
+            read_permit: Arc::new(Semaphore::new(1)),
             queue,
-            dropped: AtomicU64::new(0),
+            dropped_events: AtomicU64::new(0),
             uptime: Mutex::default(),
-            refusals: Default::default(),
+            refusal_throttles: Default::default(),
             started: Instant::now(),
         });
         let recorder = recorder::Recorder::new(&journal, config, shared);
@@ -71,16 +71,16 @@ impl Journal {
 
     pub(crate) fn record_request(&self, request: Request, at_ms: Option<u64>) {
         let is_refusal = request.actor.is_none() || request.status == Some(403);
-        let throttle = &self.refusals[usize::from(request.actor.is_some())];
+        let throttle = &self.refusal_throttles[usize::from(request.actor.is_some())];
         if is_refusal && !lock(throttle).admits(self.started.elapsed().as_secs() * 1000) {
-            self.dropped.fetch_add(1, Ordering::Relaxed);
+            self.dropped_events.fetch_add(1, Ordering::Relaxed);
         } else {
             self.record(at_ms.unwrap_or_else(clock::wall_ms), Event::Request(request));
         }
     }
 
-    /// Records the member's evidence of writability. The event loop calls it in every iteration.
-    pub(crate) fn observe(&self, member: &Member, now: Clocks) {
+    /// Tracks the time spans in which the cluster was writable. The event loop calls it in every iteration.
+    pub(crate) fn observe_writability(&self, member: &Member, now: Clocks) {
         let Some(last) = member.last_writable(now) else { return };
         let now_ms = clock::wall_ms();
         let ended = lock(&self.uptime).observe(Observation {
@@ -98,7 +98,7 @@ impl Journal {
 
     fn record(&self, at_ms: u64, event: Event) {
         if self.queue.try_send((at_ms, event)).is_err() {
-            self.dropped.fetch_add(1, Ordering::Relaxed);
+            self.dropped_events.fetch_add(1, Ordering::Relaxed);
         }
     }
 
@@ -106,19 +106,19 @@ impl Journal {
         lock(&self.uptime).open()
     }
 
-    pub(crate) async fn read(self: &Arc<Self>, after: u64) -> io::Result<Page> {
-        let (journal, permit) = (Arc::clone(self), Arc::clone(&self.reader).acquire_owned().await);
+    pub(crate) async fn read(self: &Arc<Self>, after_seq: u64) -> io::Result<Page> {
+        let (journal, permit) = (Arc::clone(self), Arc::clone(&self.read_permit).acquire_owned().await);
         tokio::task::spawn_blocking(move || {
             let _permit = permit;
-            lock(&journal.store).read(after)
+            lock(&journal.store).read(after_seq)
         })
         .await?
     }
 
-    /// Like `read`, but the last page ends with the open span, whose `seq` is 0.
-    pub(crate) async fn read_to_present(self: &Arc<Self>, after: u64) -> io::Result<Page> {
+    /// Like `read`, but the last page ends with the still ongoing writable span, whose `seq` is 0.
+    pub(crate) async fn read_to_present(self: &Arc<Self>, after_seq: u64) -> io::Result<Page> {
         let open = self.open_span();
-        let mut page = self.read(after).await?;
+        let mut page = self.read(after_seq).await?;
         if let Some(span) = open.filter(|_| page.next.is_none()) {
             let event = Event::Writable(span);
             page.entries.push(Entry { member: self.member.clone(), seq: 0, at_ms: span.to_ms, summary: event.summary(), event });

@@ -1,4 +1,4 @@
-//! Passes updates from the event loop to the Kubernetes publisher and Event recorder. Never blocks.
+//! Passes updates from the event loop to the Event recorder and the publisher, which updates the primary Service. Never blocks.
 
 pub(crate) mod events;
 
@@ -17,8 +17,8 @@ use tokio::sync::watch;
 use crate::event_loop::Event;
 use crate::shared::Shared;
 
-/// A smaller change of the lease deadline does not wake the publisher. The epoch guards its write anyway.
-const TOLERANCE: Duration = Duration::from_millis(20);
+/// A smaller change of the lease deadline does not wake the publisher, whose update is also guarded by the epoch.
+const DEADLINE_TOLERANCE: Duration = Duration::from_millis(20);
 
 pub(crate) struct KubernetesReporter {
     role: watch::Sender<PublishState>,
@@ -48,7 +48,7 @@ impl KubernetesReporter {
             clock: regent_node::clock::now,
         };
         let publisher = Publisher::start(options, in_pod.service, &receiver, metrics, recorder.clone());
-        tokio::spawn(report(publisher.published(), Arc::clone(shared)));
+        tokio::spawn(report_service_updates(publisher.published(), Arc::clone(shared)));
         Ok(Self {
             role,
             published: publisher.published(),
@@ -64,10 +64,10 @@ impl KubernetesReporter {
     }
 
     /// Passes the member's current role and lease to the publisher.
-    pub(crate) fn on_member(&self, member: &Member, now: Clocks) {
-        let new = role_of(member, now);
+    pub(crate) fn update_role(&self, member: &Member, now: Clocks) {
+        let new = publish_state_of(member, now);
         self.role.send_if_modified(|old| {
-            let changed = !is_same(*old, new);
+            let changed = !is_equivalent(*old, new);
             if changed {
                 *old = new;
             }
@@ -95,17 +95,17 @@ impl KubernetesReporter {
     }
 }
 
-/// Notifies the event loop of each epoch that this member published, for the metrics and the history.
-async fn report(mut published: watch::Receiver<Option<Published>>, shared: Arc<Shared>) {
+/// Notifies the event loop whenever the primary Service is pointed at this member, for the metrics and the history.
+async fn report_service_updates(mut published: watch::Receiver<Option<Published>>, shared: Arc<Shared>) {
     while published.changed().await.is_ok() {
         let latest = *published.borrow_and_update();
         if let Some(Published { epoch, took: Some(took) }) = latest {
-            shared.send(Event::Published(epoch, took)).await;
+            shared.send(Event::ServicePublished(epoch, took)).await;
         }
     }
 }
 
-fn role_of(member: &Member, now: Clocks) -> PublishState {
+fn publish_state_of(member: &Member, now: Clocks) -> PublishState {
     match (member.writable_epoch(), member.serving_since()) {
         (Some(epoch), Some(since)) if member.may_write(now) => {
             let left = Duration::from_millis(member.lease_left_ms(now).unwrap_or(0));
@@ -116,10 +116,12 @@ fn role_of(member: &Member, now: Clocks) -> PublishState {
     }
 }
 
-fn is_same(old: PublishState, new: PublishState) -> bool {
+fn is_equivalent(old: PublishState, new: PublishState) -> bool {
     match (old, new) {
         (PublishState::Primary { epoch, until, .. }, PublishState::Primary { epoch: new_epoch, until: end, .. }) => {
-            epoch == new_epoch && until.0.boot.abs_diff(end.0.boot) < TOLERANCE && until.0.raw.abs_diff(end.0.raw) < TOLERANCE
+            epoch == new_epoch
+                && until.0.boot.abs_diff(end.0.boot) < DEADLINE_TOLERANCE
+                && until.0.raw.abs_diff(end.0.raw) < DEADLINE_TOLERANCE
         }
         (old, new) => old == new,
     }
@@ -137,14 +139,14 @@ mod tests {
 
     #[test]
     fn deadline_jitter_does_not_wake_the_publisher() {
-        assert!(is_same(primary(3, 2000), primary(3, 1999)));
+        assert!(is_equivalent(primary(3, 2000), primary(3, 1999)));
     }
 
     #[test]
     fn renewal_new_epoch_or_role_change_wakes_the_publisher() {
-        assert!(!is_same(primary(3, 2000), primary(3, 2500)));
-        assert!(!is_same(primary(3, 2000), primary(4, 2000)));
-        assert!(!is_same(PublishState::Coming(Epoch(3)), primary(3, 2000)));
-        assert!(!is_same(primary(3, 2000), PublishState::Other));
+        assert!(!is_equivalent(primary(3, 2000), primary(3, 2500)));
+        assert!(!is_equivalent(primary(3, 2000), primary(4, 2000)));
+        assert!(!is_equivalent(PublishState::Coming(Epoch(3)), primary(3, 2000)));
+        assert!(!is_equivalent(primary(3, 2000), PublishState::Other));
     }
 }

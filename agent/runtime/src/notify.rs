@@ -23,12 +23,12 @@ use tokio::time::sleep;
 
 use crate::journal::Journal;
 
-/// Below the API's own limit, so that a test reports a slow receiver.
+/// Shorter than the API's request timeout, so that a test notification can report a slow receiver.
 const TIMEOUT: Duration = Duration::from_secs(8);
-/// A receiver that recovers gets its messages within 5 s.
-const RETRY: Duration = Duration::from_secs(3);
-/// After a refusal that an operator must fix, such as 404.
-const RETRY_REFUSED: Duration = Duration::from_secs(30);
+/// Short enough that a receiver that recovers gets its messages within 5 s.
+const RETRY_DELAY: Duration = Duration::from_secs(3);
+/// The retry delay after a refusal that an operator must fix, such as HTTP 404.
+const REFUSED_RETRY_DELAY: Duration = Duration::from_secs(30);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 
 /// Sends to one target.
@@ -40,22 +40,22 @@ pub(crate) struct Notifier {
 
 struct Failure {
     error: String,
-    pause: Duration,
+    retry_delay: Duration,
 }
 
 impl From<String> for Failure {
     fn from(error: String) -> Self {
-        Self { error, pause: RETRY }
+        Self { error, retry_delay: RETRY_DELAY }
     }
 }
 
 impl Notifier {
-    /// The tasks run on `traffic`, away from lease renewals.
+    /// Starts one task per target on the runtime for client traffic, where it cannot delay lease renewals.
     pub(crate) fn start_all(config: &Arc<Config>, journal: &Arc<Journal>, traffic: &Handle) -> Vec<Arc<Self>> {
         let start = |target: &NotificationTarget| {
             let status = watch::Sender::new(Delivery { target: target.name.clone(), ..Delivery::default() });
             let notifier = Arc::new(Self { config: Arc::clone(config), target: target.clone(), status });
-            traffic.spawn(Arc::clone(&notifier).follow(Arc::clone(journal)));
+            traffic.spawn(Arc::clone(&notifier).follow_journal(Arc::clone(journal)));
             notifier
         };
         config.notifications.iter().map(start).collect()
@@ -65,28 +65,29 @@ impl Notifier {
         self.status.borrow().clone()
     }
 
-    /// Clusters in different namespaces can have the same name.
-    fn cluster(&self) -> String {
+    /// Prefixes the namespace, because clusters in different namespaces can have the same name.
+    fn qualified_cluster_name(&self) -> String {
         let Config { namespace, cluster, .. } = &*self.config;
         namespace.as_ref().map_or_else(|| cluster.clone(), |namespace| format!("{namespace}/{cluster}"))
     }
 
-    /// One attempt, ahead of any waiting message.
-    pub(crate) async fn test(&self, actor: &str) -> Delivery {
-        let message = Message::test(&self.cluster(), &self.config.member.name, actor, clock::wall_ms());
-        let _shown_in_the_status = self.attempt(&message).await;
+    /// Sends a test notification once, ahead of any queued message.
+    pub(crate) async fn send_test(&self, actor: &str) -> Delivery {
+        let message =
+            Message::test_notification(&self.qualified_cluster_name(), &self.config.member.name, actor, clock::wall_ms());
+        let _shown_in_the_status = self.try_deliver(&message).await;
         self.status()
     }
 
-    async fn follow(self: Arc<Self>, journal: Arc<Journal>) {
+    async fn follow_journal(self: Arc<Self>, journal: Arc<Journal>) {
         let file = journal.directory.join(format!("{}.cursor", self.target.name));
         let path = file.clone();
         let read = move || regent_sys::fs::read_to_string(path).ok()?.parse().ok();
         let saved: Option<u64> = tokio::task::spawn_blocking(read).await.unwrap_or_default();
         // A new target does not receive earlier entries.
-        let (mut cursor, mut newest) = (saved.unwrap_or(journal.initial_seq), journal.newest.subscribe());
+        let (mut cursor, mut newest) = (saved.unwrap_or(journal.initial_seq), journal.newest_seq.subscribe());
         if saved.is_none() {
-            save(file.clone(), cursor).await;
+            save_cursor(file.clone(), cursor).await;
         }
         while newest.wait_for(|newest| *newest > cursor).await.is_ok() {
             let entries = journal.read(cursor).await.map(|page| page.entries).unwrap_or_else(|error| {
@@ -94,12 +95,12 @@ impl Notifier {
                 Vec::new()
             });
             if entries.is_empty() {
-                sleep(RETRY).await;
+                sleep(RETRY_DELAY).await;
             }
             for entry in entries {
                 if entry.event.notifies() {
-                    self.deliver(&Message::from_entry(&self.cluster(), &entry)).await;
-                    save(file.clone(), entry.seq).await;
+                    self.deliver(&Message::from_entry(&self.qualified_cluster_name(), &entry)).await;
+                    save_cursor(file.clone(), entry.seq).await;
                 }
                 cursor = entry.seq;
             }
@@ -107,12 +108,12 @@ impl Notifier {
     }
 
     async fn deliver(&self, message: &Message) {
-        while let Err(failure) = self.attempt(message).await {
-            sleep(failure.pause).await;
+        while let Err(failure) = self.try_deliver(message).await {
+            sleep(failure.retry_delay).await;
         }
     }
 
-    async fn attempt(&self, message: &Message) -> Result<(), Failure> {
+    async fn try_deliver(&self, message: &Message) -> Result<(), Failure> {
         self.send(message).await.inspect_err(|failure| self.report_failure(&failure.error))?;
         self.status.send_modify(|status| (status.delivered_ms, status.error) = (Some(clock::wall_ms()), String::new()));
         Ok(())
@@ -127,7 +128,7 @@ impl Notifier {
 
     async fn send(&self, message: &Message) -> Result<(), Failure> {
         let (target, message) = (self.target.clone(), message.clone());
-        let request = spawn_blocking(move || request(&target, &message)).await.map_err(|error| error.to_string())??;
+        let request = spawn_blocking(move || build_request(&target, &message)).await.map_err(|error| error.to_string())??;
         let reply = request.send().await.map_err(|error| format!("{:#}", anyhow::Error::new(error.without_url())))?;
         let status = reply.status();
         if status.is_success() {
@@ -136,15 +137,15 @@ impl Notifier {
         let retry_after =
             reply.headers().get(RETRY_AFTER).and_then(|seconds| seconds.to_str().ok()?.parse().ok()).map(Duration::from_secs);
         let pause = retry_after
-            .unwrap_or_else(|| if status.is_server_error() { RETRY } else { RETRY_REFUSED })
-            .clamp(RETRY, RETRY_AFTER_MAX);
-        Err(Failure { error: format!("the receiver answered {status}"), pause })
+            .unwrap_or_else(|| if status.is_server_error() { RETRY_DELAY } else { REFUSED_RETRY_DELAY })
+            .clamp(RETRY_DELAY, RETRY_AFTER_MAX);
+        Err(Failure { error: format!("the receiver answered {status}"), retry_delay: pause })
     }
 }
 
 /// Reads the target's files again, so that a corrected URL or key needs no restart. Blocks.
-fn request(target: &NotificationTarget, message: &Message) -> Result<RequestBuilder, String> {
-    // In a pod, the file is an optional key of a Secret.
+fn build_request(target: &NotificationTarget, message: &Message) -> Result<RequestBuilder, String> {
+    // Ignore a missing CA file: in a pod, it is an optional key of a Secret.
     let ca_file = target.ca_file.as_deref().filter(|file| file.exists());
     let trust = regent_archive::system_trust(ca_file).map_err(|error| error.to_string())?;
     let client = Client::builder().tls_backend_preconfigured(trust).redirect(Policy::none()).timeout(TIMEOUT);
@@ -157,7 +158,7 @@ fn request(target: &NotificationTarget, message: &Message) -> Result<RequestBuil
     Ok(request.body(body))
 }
 
-async fn save(file: PathBuf, seq: u64) {
+async fn save_cursor(file: PathBuf, seq: u64) {
     if let Ok(Err(error)) = spawn_blocking(move || write_private(&file, seq.to_string())).await {
         tracing::warn!(%error, "Cannot save which notifications were delivered");
     }

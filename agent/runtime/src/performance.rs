@@ -20,15 +20,15 @@ use crate::tick;
 
 const PERIOD: Duration = Duration::from_secs(1);
 const DEADLINE: Duration = Duration::from_secs(5);
-/// A query that timed out may still occupy a connection, so the pause doubles up to this.
+/// A timed-out query may still occupy a connection, so the delay between samples doubles up to this limit.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
-const INDEX_PERIOD_MS: u64 = 60_000;
+const INDEX_SEARCH_INTERVAL_MS: u64 = 60_000;
 const LOCK_WAITS_MAX: usize = 20;
 const BLOCKERS_MAX: usize = 3;
 
 pub(crate) struct Sampler {
     profiler: Box<dyn Profiler>,
-    /// Indexes are searched only after a request.
+    /// Set by a request to trigger a search for unused indexes, which never runs otherwise.
     wants_indexes: AtomicBool,
     state: Mutex<State>,
 }
@@ -56,11 +56,11 @@ impl Sampler {
         sampler
     }
 
-    /// A `window_s` of 0 selects the shortest.
+    /// Reports on the last `window_s` seconds. 0 selects the shortest window.
     pub(crate) fn report(&self, window_s: u64) -> Result<Value, ActError> {
         let (state, now_ms) = (self.state(), wall_ms());
         let history = state.history.report(window_s, now_ms).map_err(ActError::Invalid)?;
-        self.wants_indexes.store(now_ms.abs_diff(state.indexes_at_ms) >= INDEX_PERIOD_MS, Ordering::Relaxed);
+        self.wants_indexes.store(now_ms.abs_diff(state.indexes_at_ms) >= INDEX_SEARCH_INTERVAL_MS, Ordering::Relaxed);
         Ok(json!({
             "enabled": true, "error": state.error, "history": history, "locks": state.locks,
             "unused_indexes": state.indexes, "indexes_at_ms": state.indexes_at_ms,
@@ -79,9 +79,9 @@ impl Sampler {
             let is_overloaded = result.as_ref().is_err_and(|error| error.fault != Fault::Unreachable);
             pause = if is_overloaded { BACKOFF_MAX.min(pause * 2) } else { PERIOD };
             if result.is_ok() && self.wants_indexes.load(Ordering::Relaxed) {
-                self.search_indexes().await;
+                self.find_unused_indexes().await;
             }
-            let error = result.as_ref().err().map(explain);
+            let error = result.as_ref().err().map(redact_error);
             let mut state = self.state();
             (state.error, state.locks) = (error, result.unwrap_or_default());
         }
@@ -100,7 +100,7 @@ impl Sampler {
         Ok(waiting.into_iter().map(|waiting| LockWait { blockers: blockers(waiting.id), waiting }).collect())
     }
 
-    async fn search_indexes(&self) {
+    async fn find_unused_indexes(&self) {
         let found = self.profiler.unused_indexes(DEADLINE).await;
         let found = found.unwrap_or_else(|error| UnusedIndexes {
             indexes: Vec::new(),
@@ -117,7 +117,7 @@ impl Sampler {
 }
 
 /// An unexpected error may quote a sampled statement, so its text goes only to the log, which a viewer cannot read.
-fn explain(error: &EngineError) -> String {
+fn redact_error(error: &EngineError) -> String {
     if error.fault != Fault::Server {
         return error.detail.clone();
     }

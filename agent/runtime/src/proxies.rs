@@ -1,4 +1,5 @@
-//! The proxies that watch this agent. They learn of a drain or survey from the view, and answer with a report.
+//! Tracks the proxies that long-poll ("watch") this agent's view of the cluster. The view can ask them to drain (hold their
+//! sessions) or for a survey (list the sessions that cannot move). They answer with a report.
 
 pub(crate) mod backend;
 pub(crate) mod lossless;
@@ -19,8 +20,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 const PROXIES_MAX: usize = 1000;
 const NAME_MAX: usize = 253;
 /// A proxy stays registered for this long between two watches.
-const LINGER: Duration = Duration::from_secs(1);
-/// For a survey to reach a proxy, and for its report to come back.
+const REGISTRATION_GRACE: Duration = Duration::from_secs(1);
+/// Time allowed for a survey request to reach a proxy and for its report to come back.
 const ROUND_TRIP: Duration = Duration::from_millis(500);
 
 pub(crate) struct Proxies {
@@ -40,7 +41,7 @@ struct Proxy {
     reports: BTreeMap<u64, Report>,
 }
 
-/// Runs even if the request is cancelled.
+/// Runs a closure when dropped, so that cleanup happens even if the request is cancelled.
 struct OnDrop<F: FnMut()>(F);
 
 impl Proxies {
@@ -83,15 +84,16 @@ impl Proxies {
         self.view.borrow().drain.is_some()
     }
 
-    /// Asks proxies to hold their sessions, and waits until they do. Returns whether there were any. The event loop ends the drain.
+    /// Asks proxies to hold their sessions, and waits until they do. Returns whether any proxy is registered. The event loop ends
+    /// the drain.
     pub(crate) async fn drain(&self, budget: Duration) -> bool {
         let (id, started) = (random::number(), Instant::now());
         let drain = Drain { id, budget_ms: u64::try_from(budget.as_millis()).unwrap_or(u64::MAX) };
-        // A failover may have overtaken the switchover.
+        // Drain only if this member is still the primary: a failover may have happened since the switchover began.
         self.publish(|view| {
             view.drain = view.primary.as_ref().is_some_and(|primary| primary.member == view.member).then_some(drain)
         });
-        let proxies = if self.is_draining() { self.collect(id, budget).await } else { Vec::new() };
+        let proxies = if self.is_draining() { self.collect_reports(id, budget).await } else { Vec::new() };
         if proxies.is_empty() {
             return false;
         }
@@ -103,18 +105,18 @@ impl Proxies {
         true
     }
 
-    async fn survey(&self) -> Vec<ProxySessions> {
+    async fn survey_sessions(&self) -> Vec<ProxySessions> {
         // Concurrent dry runs share one survey.
         let mut id = random::number();
         self.publish(|view| id = *view.survey.get_or_insert(id));
         let _end = OnDrop(|| self.publish(|view| view.survey = view.survey.filter(|running| *running != id)));
-        let mut proxies = self.collect(id, SURVEY_TIMEOUT + ROUND_TRIP).await;
+        let mut proxies = self.collect_reports(id, SURVEY_TIMEOUT + ROUND_TRIP).await;
         proxies.sort_by(|a, b| a.name.cmp(&b.name));
         proxies
     }
 
     /// Waits until every proxy has reported `id` or is gone, but at most for `limit`.
-    async fn collect(&self, id: u64, limit: Duration) -> Vec<ProxySessions> {
+    async fn collect_reports(&self, id: u64, limit: Duration) -> Vec<ProxySessions> {
         let (deadline, mut registry, mut pending) = (Instant::now() + limit, self.registry.subscribe(), BTreeMap::new());
         loop {
             let (now, mut wait_until) = (Instant::now(), None);
@@ -142,14 +144,14 @@ impl Proxies {
         let _end = OnDrop(|| {
             self.update(watch.proxy, |proxy| {
                 proxy.open_watches -= 1;
-                proxy.expires = (proxy.open_watches == 0).then(|| Instant::now() + LINGER);
+                proxy.expires = (proxy.open_watches == 0).then(|| Instant::now() + REGISTRATION_GRACE);
             });
         });
         drop(timeout(WATCH_TIMEOUT, self.view.subscribe().wait_for(|view| Some(view.version) != watch.seen)).await);
         Ok(self.view.borrow().clone())
     }
 
-    fn report(&self, mut report: Report) {
+    fn record_report(&self, mut report: Report) {
         let running = {
             let view = self.view.borrow();
             [view.drain.map(|drain| drain.id), view.survey]
@@ -221,7 +223,7 @@ mod tests {
         }));
         let mut drain = pin!(proxies.drain(budget));
         assert!(watch.as_mut().now_or_never().is_none() && drain.as_mut().now_or_never().is_none());
-        let report = |view: &View| proxies.report(Report { proxy: 7, id: view.drain.unwrap().id, ..Report::default() });
+        let report = |view: &View| proxies.record_report(Report { proxy: 7, id: view.drain.unwrap().id, ..Report::default() });
         report(&earlier);
         assert_eq!(drain.as_mut().now_or_never(), None);
         report(&watch.await.unwrap());

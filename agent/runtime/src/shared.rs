@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use regent_consensus::{CallError, Consensus};
 use regent_core::lineage::Lineage;
-use regent_core::member::StartupAid;
+use regent_core::member::StartupAction;
 use regent_core::member_names::MemberNames;
 use regent_core::message::{PeerReply, PeerRequest};
 use regent_core::view::{ClusterView, MemberView, VolumeView};
@@ -29,8 +29,8 @@ pub(crate) struct Shared {
     /// The random ID of this member's Raft directory.
     pub(crate) directory_id: u64,
     pub(crate) agent_dir: PathBuf,
-    /// See [`regent_node::state::exchange`].
-    pub(crate) exchange: PathBuf,
+    /// The directory shared with the archiver. See [`regent_node::state::exchange`].
+    pub(crate) exchange_dir: PathBuf,
     pub(crate) run_dir: PathBuf,
     /// The members' StatefulSet. `None` outside Kubernetes.
     pub(crate) stateful_set: Option<String>,
@@ -40,19 +40,20 @@ pub(crate) struct Shared {
     pub(crate) suspended: AtomicBool,
     /// As a number (see [`regent_api::ServerFacts`]); 0 while it is not known.
     pub(crate) server_version: AtomicU32,
+    /// Whether this member is the serving primary.
     pub(crate) serving: AtomicBool,
-    /// See [`regent_core::member::Record::wrote_last`].
+    /// Whether this member's server last ran as primary. See [`regent_core::member::Record::wrote_last`].
     pub(crate) wrote_last: AtomicBool,
     /// See [`regent_core::member::Member::may_add_voter`].
     pub(crate) may_add_voter: AtomicBool,
     /// See [`regent_core::member::Member::unattached_replicas`].
-    pub(crate) unattached: AtomicUsize,
+    pub(crate) unattached_replicas: AtomicUsize,
     /// Whether the data volume answered the last probe in time.
     pub(crate) disk_responds: AtomicBool,
     /// The data volume, as the last probe found it.
     pub(crate) volume: watch::Sender<Option<VolumeView>>,
     /// Increases whenever an operation begins or ends, which invalidates status queries in flight.
-    pub(crate) generation: AtomicU64,
+    pub(crate) operation_counter: AtomicU64,
     pub(crate) probe_now: Notify,
     pub(crate) saturation: crate::server::cpu_saturation::CpuSaturation,
     /// See [`regent_core::member::Member::poll_interval`].
@@ -66,18 +67,19 @@ pub(crate) struct Shared {
     /// Set if the server is older than its data, and no reclone will fix that.
     pub(crate) downgrade_warning: watch::Sender<Option<String>>,
     /// Why other members cannot connect to this server.
-    pub(crate) unreachable: watch::Sender<Option<String>>,
+    pub(crate) unreachable_reason: watch::Sender<Option<String>>,
     /// Why the data volume cannot be used.
-    pub(crate) unmounted: watch::Sender<Option<String>>,
-    pub(crate) errant: watch::Sender<Option<crate::server::errant::Suspects>>,
-    /// MariaDB: the [amount](regent_core::Position::amount) at which the last repair of errant transactions reset the binlog.
+    pub(crate) mount_error: watch::Sender<Option<String>>,
+    pub(crate) errant_suspects: watch::Sender<Option<crate::server::errant::Suspects>>,
+    /// MariaDB: the [transaction count](regent_core::Position::amount) at which the last repair of errant transactions reset the
+    /// binlog.
     pub(crate) binlog_reset_at: AtomicU64,
-    /// How to assist the server start that is in progress.
-    pub(crate) startup_aid: watch::Sender<StartupAid>,
+    /// How to help a starting server finish its WAL recovery.
+    pub(crate) startup_aid: watch::Sender<StartupAction>,
     /// No quorum was confirmed for a whole lease.
-    pub(crate) cut_off: AtomicBool,
+    pub(crate) quorum_lost: AtomicBool,
     /// Unix time of the last request for the cluster status.
-    pub(crate) watched_ms: AtomicU64,
+    pub(crate) status_requested_ms: AtomicU64,
     /// Unix time of the last health check or metrics scrape.
     pub(crate) scraped_ms: AtomicU64,
     /// The time of the event loop's last iteration, by `CLOCK_MONOTONIC_RAW`.
@@ -85,27 +87,28 @@ pub(crate) struct Shared {
     /// The cached status, without the history.
     pub(crate) snapshot: RwLock<Arc<(MemberView, ClusterView)>>,
     pub(crate) consensus: OnceLock<Consensus>,
+    /// The connection to the supervisor.
     pub(crate) host: OnceLock<Arc<dyn Host>>,
     /// How this member last rejoined: `follow`, `rewind` or `reclone`.
-    pub(crate) rejoin: RwLock<String>,
+    pub(crate) rejoin_method: RwLock<String>,
     pub(crate) builds: watch::Sender<regent_core::builds::Builds>,
     /// The data directory that a reclone replaced still exists.
     pub(crate) has_old_data: AtomicBool,
     /// A clone is being streamed to another member.
-    pub(crate) donating: AtomicBool,
+    pub(crate) serving_clone: AtomicBool,
     /// Describes a blocked membership change and missing members. Empty if there are none.
-    pub(crate) membership: RwLock<String>,
+    pub(crate) membership_status: RwLock<String>,
     pub(crate) conditions: Conditions,
     pub(crate) tls: regent_consensus::Tls,
-    pub(crate) rotation: passwords::RotationStatus,
-    pub(crate) passwords: password_recovery::PasswordRecovery,
+    pub(crate) password_rotation: passwords::RotationStatus,
+    pub(crate) password_recovery: password_recovery::PasswordRecovery,
     pub(crate) accounts: user_accounts::UserAccounts,
-    pub(crate) barrier: snapshot_barrier::SnapshotBarrier,
+    pub(crate) snapshot_barrier: snapshot_barrier::SnapshotBarrier,
     pub(crate) verify: verify::VerifyState,
     /// Whether the supervisor can swap in a restored data directory.
-    pub(crate) can_swap: AtomicBool,
+    pub(crate) can_swap_data: AtomicBool,
     /// Whether the supervisor removes another cluster's ID marker from cloned data.
-    pub(crate) clears_marker: AtomicBool,
+    pub(crate) clears_cluster_marker: AtomicBool,
     pub(crate) db_tls: replication_tls::TlsStatus,
     pub(crate) client_rules: client_rules::RulesStatus,
     pub(crate) cdc: cdc::CdcStatus,
@@ -114,7 +117,7 @@ pub(crate) struct Shared {
     pub(crate) migration: logical::MigrationHandle,
     pub(crate) proxies: Proxies,
     /// How long the last demotion's preparation took, drain included. Zero without proxies.
-    pub(crate) prepare_time: watch::Sender<Duration>,
+    pub(crate) demotion_prepare_time: watch::Sender<Duration>,
 }
 
 impl Shared {
@@ -176,8 +179,8 @@ impl Shared {
         Some(Box::new((*self.tls.view()).clone()))
     }
 
-    pub(crate) fn followed(&self) {
-        let mut rejoin = self.rejoin.write().unwrap_or_else(std::sync::PoisonError::into_inner);
+    pub(crate) fn record_plain_rejoin(&self) {
+        let mut rejoin = self.rejoin_method.write().unwrap_or_else(std::sync::PoisonError::into_inner);
         if rejoin.is_empty() {
             "follow".clone_into(&mut rejoin);
         }
@@ -188,21 +191,21 @@ impl Shared {
         self.has_old_data.swap(false, Ordering::Relaxed)
     }
 
-    pub(crate) fn recloned(&self) {
+    pub(crate) fn record_reclone(&self) {
         self.has_old_data.store(true, Ordering::Relaxed);
-        self.rejoined_by("reclone");
+        self.record_rejoin("reclone");
     }
 
-    pub(crate) fn rejoined_by(&self, method: &str) {
+    pub(crate) fn record_rejoin(&self, method: &str) {
         self.verify.invalidate();
-        method.clone_into(&mut self.rejoin.write().unwrap_or_else(std::sync::PoisonError::into_inner));
+        method.clone_into(&mut self.rejoin_method.write().unwrap_or_else(std::sync::PoisonError::into_inner));
     }
 
-    pub(crate) fn rejoin(&self) -> String {
-        self.rejoin.read().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
+    pub(crate) fn rejoin_method(&self) -> String {
+        self.rejoin_method.read().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
     }
 
-    pub(crate) fn forget_rejoin(&self) {
-        self.rejoin.write().unwrap_or_else(std::sync::PoisonError::into_inner).clear();
+    pub(crate) fn clear_rejoin_method(&self) {
+        self.rejoin_method.write().unwrap_or_else(std::sync::PoisonError::into_inner).clear();
     }
 }

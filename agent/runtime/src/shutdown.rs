@@ -1,4 +1,4 @@
-//! Times this member's shutdown against those of the others ([`regent_core::shutdown`]).
+//! Coordinates this member's shutdown with those of the other members ([`regent_core::shutdown`]).
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
@@ -17,26 +17,26 @@ use crate::shared::Shared;
 
 const RPC_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) const POLL: Duration = Duration::from_millis(100);
-/// One unanswered round is no reason to give up a switchover.
+/// A switchover is abandoned only after this many consecutive polls without a candidate, since one may just go unanswered.
 const NO_TARGET_ROUNDS: u32 = 3;
-/// How long a primary delays a switchover that appears impossible. It covers the rounds above.
-const SIGNAL_SPREAD: Duration = Duration::from_secs(1);
+/// How long a primary delays a switchover that appears impossible. Long enough for `NO_TARGET_ROUNDS` polls.
+const SWITCHOVER_WAIT: Duration = Duration::from_secs(1);
 
-/// Makes the member leave within `budget`.
+/// Shuts the member down within `budget`, after a switchover if it is the primary and one is possible.
 pub(crate) async fn leave(preflight: Preflight, budget: Duration) {
     let (shared, started) = (Arc::clone(&preflight.shared), Instant::now());
     let send_leave = |budget| shared.send(Event::Member(Box::new(Input::Leave { patience: budget })));
     let ordinary = async {
         if own_role(&shared) == Role::Primary {
-            let _timed_out = timeout(SIGNAL_SPREAD.min(budget / 4), until_switchover_is_possible(&shared)).await;
-            return preflight.leave(budget.saturating_sub(started.elapsed())).await;
+            let _timed_out = timeout(SWITCHOVER_WAIT.min(budget / 4), until_switchover_is_possible(&shared)).await;
+            return preflight.leave_when_ready(budget.saturating_sub(started.elapsed())).await;
         }
-        let _timed_out = timeout(budget, let_primary_go_first(&shared)).await;
+        let _timed_out = timeout(budget, await_primary_shutdown(&shared)).await;
         send_leave(budget.saturating_sub(started.elapsed())).await;
     };
-    // Also on a replica, whose promotion may be under way.
+    // Skip the switchover if no member can take over. This also runs on a replica, whose promotion may be under way.
     let shortcut = async {
-        if timeout(budget, until_no_switchover(&shared)).await.is_ok() {
+        if timeout(budget, until_no_candidate(&shared)).await.is_ok() {
             tracing::info!("No member can take over: shutting the primary down without a switchover");
             send_leave(Duration::ZERO).await;
         }
@@ -44,34 +44,34 @@ pub(crate) async fn leave(preflight: Preflight, budget: Duration) {
     tokio::join!(ordinary, shortcut);
 }
 
-async fn let_primary_go_first(shared: &Arc<Shared>) {
+async fn await_primary_shutdown(shared: &Arc<Shared>) {
     let started = Instant::now();
-    while waits_for_primary(&shared.state(), own_role(shared), &peers(shared).await, started.elapsed()) {
+    while waits_for_primary(&shared.state(), own_role(shared), &peer_statuses(shared).await, started.elapsed()) {
         sleep(POLL).await;
     }
 }
 
-/// When all hosts power off, the replicas get their signals moments later. A switchover would then end the primary without a
-/// successor, and without archiving its last commit.
+/// Waits briefly first, because when all hosts power off, the replicas get their signals moments later. A switchover would then
+/// stop the primary without a successor, and without archiving its last commit.
 async fn until_switchover_is_possible(shared: &Arc<Shared>) {
     sleep(POLL).await;
-    while !can_switch_over(&shared.state(), shared.me, &peers(shared).await) {
+    while !can_switch_over(&shared.state(), shared.me, &peer_statuses(shared).await) {
         sleep(POLL).await;
     }
 }
 
-async fn until_no_switchover(shared: &Arc<Shared>) {
+async fn until_no_candidate(shared: &Arc<Shared>) {
     let mut rounds = 0;
     while rounds < NO_TARGET_ROUNDS {
         sleep(POLL).await;
         let no_target =
-            shared.serving.load(Ordering::Relaxed) && !can_switch_over(&shared.state(), shared.me, &peers(shared).await);
+            shared.serving.load(Ordering::Relaxed) && !can_switch_over(&shared.state(), shared.me, &peer_statuses(shared).await);
         rounds = if no_target { rounds + 1 } else { 0 };
     }
 }
 
 /// The status of each other member that answers.
-pub(crate) async fn peers(shared: &Arc<Shared>) -> Vec<MemberView> {
+pub(crate) async fn peer_statuses(shared: &Arc<Shared>) -> Vec<MemberView> {
     let mut calls = JoinSet::new();
     for id in shared.state().members.keys().copied().filter(|id| *id != shared.me) {
         let shared = Arc::clone(shared);

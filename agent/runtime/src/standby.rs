@@ -1,11 +1,11 @@
-//! Manages the external primary of a standby cluster. The Raft leader acts as its agent.
+//! Manages the external primary of a standby cluster. That server has no agent, so the Raft leader acts for it.
 //!
-//! After the cutover, the cluster's primary keeps it fenced, because the leader may then be a witness, which connects to no
-//! server.
+//! After the cutover, this cluster's primary keeps that server fenced, because the leader may then be a witness, which connects
+//! to no server.
 //!
 //! ```text
 //!   poll ──► report its position and problems to the coordinator
-//!   Demote ──► fence ──► Vacate{its last position}, committed ──► the coordinator promotes a member
+//!   demote ──► fence ──► commit its final position in Raft ──► the coordinator promotes a member
 //!   it should accept writes, but an agent fenced it ──► unfence
 //! ```
 //!
@@ -39,7 +39,7 @@ use crate::shared::Shared;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// For a confirmation by the quorum.
+/// The timeout for a confirmation by the quorum.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the other site is polled for its primary, and for the server to replicate from.
 const DISCOVERY_INTERVAL: Duration = Duration::from_millis(700);
@@ -61,10 +61,11 @@ pub(crate) struct Standby {
 /// What this agent has set up on the source. The accounts outlast changes of leader.
 #[derive(Default)]
 struct SourceSetup {
-    admitted: BTreeSet<MemberId>,
-    /// The lineage in which the accounts were created. Data restored from an earlier time may lack them.
+    /// The members that have been granted access.
+    granted_members: BTreeSet<MemberId>,
+    /// Which cluster and restore the source's data came from when the accounts were created. A later restore may remove them.
     lineage: Option<Lineage>,
-    refused: Option<(Instant, String)>,
+    last_failure: Option<(Instant, String)>,
 }
 
 impl Standby {
@@ -76,13 +77,13 @@ impl Standby {
             Arc::new(Self { shared, engine, source: RwLock::default(), started_ms: wall_ms(), fence_lock: Mutex::default() });
         tokio::spawn(Arc::clone(&this).run());
         if is_site {
-            tokio::spawn(Arc::clone(&this).discover());
+            tokio::spawn(Arc::clone(&this).track_site_servers());
         }
         Some(this)
     }
 
     /// Runs on each member. Tracks which server of the other site to replicate from, and which to route clients to.
-    async fn discover(self: Arc<Self>) {
+    async fn track_site_servers(self: Arc<Self>) {
         let mut routed = String::new();
         loop {
             sleep(DISCOVERY_INTERVAL).await;
@@ -94,7 +95,7 @@ impl Standby {
                 continue;
             }
             let local = self.shared.snapshot.read().unwrap_or_else(PoisonError::into_inner).0.position_amount;
-            // A position from before the site was restored exceeds that of every server there.
+            // Ignore a local position from before the site was restored: it would exceed that of every server there.
             let local = local.filter(|_| external.lineage_relation(&state) == LineageRelation::Near);
             site.refresh_trust().await;
             site.select_upstream(local.unwrap_or(0), external.has_ca()).await;
@@ -128,7 +129,7 @@ impl Standby {
         if let Some((_, source)) = slot.as_ref().filter(|(cached, _)| *cached == address) {
             return Ok(Arc::clone(source));
         }
-        let source: Arc<dyn ExternalServer> = self.engine.outside(&endpoint).ok_or_else(missing)?.into();
+        let source: Arc<dyn ExternalServer> = self.engine.external_server(&endpoint).ok_or_else(missing)?.into();
         *slot = Some((address, Arc::clone(&source)));
         Ok(source)
     }
@@ -152,7 +153,7 @@ impl Standby {
             let is_primary =
                 state.is_primary_in(self.shared.me, state.epoch) && state.phase_of(state.epoch) == Some(&Phase::Serving);
             if !is_leader {
-                setup.refused = None;
+                setup.last_failure = None;
             }
             if !is_primary && let Some(external) = &self.shared.external {
                 external.warn(None);
@@ -176,7 +177,7 @@ impl Standby {
     }
 
     /// Records that both clusters agree on which of them accepts writes.
-    async fn settle(&self, epoch: Epoch) {
+    async fn confirm_site_roles(&self, epoch: Epoch) {
         // After a failure, the next poll retries.
         let _best_effort = self.shared.consensus().propose(Command::Settle { epoch }, PROPOSE_TIMEOUT).await;
     }

@@ -21,11 +21,11 @@ pub(crate) fn align(cluster: &str) {
 
 /// Sleeps for about `period`, until a tick.
 pub(crate) async fn sleep(period: Duration) {
-    sleep_until(after(Instant::now(), period)).await;
+    sleep_until(nearest_after(Instant::now(), period)).await;
 }
 
 /// The tick closest to `from + period`. A period shorter than every tick is not rounded.
-pub(crate) fn after(from: Instant, period: Duration) -> Instant {
+pub(crate) fn nearest_after(from: Instant, period: Duration) -> Instant {
     let origin = *ORIGIN.get_or_init(|| from);
     origin + round_to_tick(from.saturating_duration_since(origin), period)
 }

@@ -31,7 +31,7 @@ pub(crate) fn dry_run(plan: &Plan, old: &Instance, options: &AdoptOptions) -> an
             regent_sys::file::write_private(&staging.path().join(name), &file.text)?;
         }
     }
-    // The CA does not exist yet, and development certificates are not checked.
+    // The CA does not exist yet, so use development TLS, whose certificates are not checked.
     let text = config_text::without_keys(&plan.config, &["tls"]) + &format!("tls: {{ development: {ETC} }}\n");
     let config = staging.path().join("regent.yaml");
     fs::write(&config, text.replace(ETC, &staging.path().to_string_lossy()))?;
@@ -42,7 +42,7 @@ pub(crate) fn run(plan: &Plan, old: &Instance, options: &AdoptOptions, lock: &Fi
     // The child inherits the lock, because it continues if this process is killed.
     execute(command(Path::new(CONFIG), old, options)?.stdin(lock.try_clone()?), false)?;
     apply::disable(old)?;
-    // The adoption has added files that the agent cannot read yet.
+    // Rewrite the files with the right group, because the agent cannot yet read those that the adoption added.
     apply::shared_files(&plan.config, false)?.iter().try_for_each(apply::write)
 }
 

@@ -43,7 +43,7 @@ pub(crate) fn progress() -> anyhow::Result<Progress> {
 /// Checks that nothing blocks the plan, and listens on the member's ports.
 pub(crate) fn preflight(plan: &Plan) -> anyhow::Result<Vec<TcpListener>> {
     let config = config_text::parse(&plan.config)?;
-    // A reclone deletes siblings of the data directory.
+    // Require an empty parent directory, because a reclone deletes the data directory's siblings.
     let remedy = "the data directory needs an empty parent. Move the contents away, or give `regent init` another --data-dir";
     data_parent(&config).map_or(Ok(()), |parent| host::require_empty(parent, remedy))?;
     plan.disable.iter().try_for_each(Instance::require_stoppable)?;
@@ -66,7 +66,7 @@ fn data_parent(config: &Config) -> Option<&Path> {
     config.database.as_ref()?.data_dir.parent()
 }
 
-/// Does everything up to the adoption.
+/// Saves the plan, writes directories and files, and disables empty instances. Runs before any adoption.
 pub(crate) fn prepare(plan: &Plan) -> anyhow::Result<()> {
     eprintln!("{}", plan.steps().join("\n"));
     fs::create_dir_all("/var/lib/regent")?;
@@ -75,7 +75,7 @@ pub(crate) fn prepare(plan: &Plan) -> anyhow::Result<()> {
     create_dir(Path::new(TLS_DIR), "regent", 0o750)?;
     let config = config_text::parse(&plan.config)?;
     config.exchange.iter().try_for_each(|exchange| create_dir(exchange, "regent-archive", 0o2770))?;
-    // A newly mounted volume belongs to root.
+    // Give the data directory's parent to the server's user, because a newly mounted volume belongs to root.
     if let Some((parent, user)) =
         data_parent(&config).zip(config.supervisor.as_ref().and_then(|supervisor| supervisor.user.as_ref()))
     {
@@ -83,7 +83,7 @@ pub(crate) fn prepare(plan: &Plan) -> anyhow::Result<()> {
         let id = |flag| anyhow::Ok(Some(host::run("id", &[flag, user])?.parse()?));
         fs::chown(parent, id("-u")?, id("-g")?).with_context(|| format!("cannot give {} to {user}", parent.display()))?;
     }
-    // The configuration comes last. Once it exists, the operator may have edited any of the files.
+    // The configuration is written last. If it exists, rewrite nothing: the operator may have edited any of the files.
     if !Path::new(CONFIG).exists() {
         plan.files.iter().try_for_each(write)?;
         write(&File::new(CONFIG, Readers::AgentAndArchiver, &plan.config))?;
@@ -99,7 +99,7 @@ pub(crate) fn start(plan: &Plan) -> anyhow::Result<()> {
     systemctl(&["enable", "--now"], plan)
 }
 
-/// The parameter would take precedence over `database.cache_mb`.
+/// Removes the cache size from the database parameters, where it would take precedence over `database.cache_mb`.
 fn remove_cache_parameter(config: &Config) -> anyhow::Result<()> {
     let file = config.database.as_ref().and_then(|database| database.server_settings_file.as_ref());
     let Some(path) = file.filter(|path| is_shareable(path)) else { return Ok(()) };
@@ -108,7 +108,7 @@ fn remove_cache_parameter(config: &Config) -> anyhow::Result<()> {
 }
 
 /// Stops the services and removes the configuration, so that a plan with another member ID can be applied.
-pub(crate) fn withdraw(plan: &Plan) -> anyhow::Result<()> {
+pub(crate) fn roll_back(plan: &Plan) -> anyhow::Result<()> {
     systemctl(&["disable", "--now"], plan)?;
     fs::remove_file(CONFIG).context(CONFIG)
 }
@@ -122,7 +122,7 @@ pub(crate) fn finish() -> anyhow::Result<()> {
     fs::remove_file(PENDING_PLAN).context(PENDING_PLAN)
 }
 
-/// An operator may have stopped the member for a restore or an upgrade, so a repeated command does not start it.
+/// Fails if the agent is stopped, instead of starting it: an operator may have stopped it for a restore or an upgrade.
 pub(crate) fn require_running() -> anyhow::Result<()> {
     let message = format!("{CONFIG} exists, but regent-agent is stopped: start Regent's services with `systemctl start`");
     ensure!(host::run("systemctl", &["is-active", "regent-agent"]).is_ok(), Reason::NotReady.tag(message));

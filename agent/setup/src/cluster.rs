@@ -21,7 +21,7 @@ pub(crate) async fn view(config: &Config) -> anyhow::Result<ClusterView> {
         roots.add(ca.certificate)?;
     }
     let roots = Arc::new(roots);
-    // Without the token, the status only lacks its messages.
+    // The token is optional: without it, the status only lacks its messages.
     let tokens = config.token_file.as_ref().and_then(|file| apply::read(file).ok()).unwrap_or_default();
     let request = Request { token: tokens.lines().next().map(str::trim), ..Request::get("/cluster") };
     for member in &config.members {

@@ -38,7 +38,7 @@ pub(crate) struct NewCluster<'a> {
     pub(crate) data_dir: &'a Path,
     pub(crate) port: Option<u16>,
     pub(crate) lease_ms: Option<u64>,
-    pub(crate) adopts: bool,
+    pub(crate) adopts_existing_data: bool,
 }
 
 impl Peer {
@@ -78,7 +78,7 @@ database:
     if !is_postgres {
         text += "  admin_port: 33062\n  root_host: localhost\n";
     }
-    if !cluster.adopts {
+    if !cluster.adopts_existing_data {
         text += &format!("  root_password_file: {ETC}/superuser\n");
         text += &format!("  application: {{ user: app, password_file: {ETC}/app, database: app }}\n");
     } else if is_postgres {
@@ -88,7 +88,7 @@ database:
     text
 }
 
-/// Adapts another member's configuration to `machine`. `members` includes it.
+/// Adapts another member's configuration to `machine`. `members` must include the new member.
 pub(crate) fn for_member(template: &str, id: MemberId, machine: &Machine, members: &[Peer]) -> anyhow::Result<String> {
     let listen = parse(template)?.listen;
     let (host, read_only) = (json!(machine.address), json!(listen.read_only));
@@ -160,8 +160,9 @@ mod tests {
 
     fn inherit(server: Option<Server>) -> String {
         let (engine, data_dir) = (EngineKind::Mysql, Path::new(crate::DATA_DIR));
-        let first = template(&NewCluster { name: "null", engine, data_dir, port: None, lease_ms: None, adopts: false })
-            + "tags:\n  nofailover: true\n# Nightly\nbackup:\n  store: s3://backups/regent\n  options_file: /etc/regent/s3";
+        let first =
+            template(&NewCluster { name: "null", engine, data_dir, port: None, lease_ms: None, adopts_existing_data: false })
+                + "tags:\n  nofailover: true\n# Nightly\nbackup:\n  store: s3://backups/regent\n  options_file: /etc/regent/s3";
         let machine = Machine { address: "fd00::2".parse().unwrap(), server, cache_mb: 512 };
         let me = Peer::new(MemberId(2), machine.address, machine.server.is_none(), &parse(&first).unwrap());
         for_member(&first, me.id, &machine, &[me]).unwrap()

@@ -24,12 +24,12 @@ pub(crate) fn lock() -> anyhow::Result<File> {
     Ok(file)
 }
 
-/// Returns the standard output. The deadline leaves time for a unit's own stop timeout.
+/// Runs a program and returns its stdout. The 300 s timeout leaves time for a systemd unit's own stop timeout.
 pub(crate) fn run(program: &str, arguments: &[&str]) -> anyhow::Result<String> {
     run_with(Command::new("timeout"), program, arguments)
 }
 
-/// Runs `binary --version`. If a user owns the binary or a directory above it, it runs as that user.
+/// Runs `binary --version`. If a non-root user owns the binary or a directory above it, it runs as that user.
 pub(crate) fn version(binary: &Path) -> anyhow::Result<String> {
     let (real, mut timeout) = (fs::canonicalize(binary)?, Command::new("timeout"));
     let mut owners = real.ancestors().filter_map(|ancestor| fs::symlink_metadata(ancestor).ok());
@@ -46,7 +46,7 @@ fn run_with(mut timeout: Command, program: &str, arguments: &[&str]) -> anyhow::
     Ok(text(&output.stdout))
 }
 
-/// False for an alias, which disappears when its unit is disabled.
+/// Whether systemd has loaded `unit`. False for an alias, which disappears when its unit is disabled.
 pub(crate) fn has_unit(unit: &str) -> bool {
     let output = run("systemctl", &["show", "--value", "--property=Id,LoadState", unit]);
     output.is_ok_and(|output| output.lines().eq([unit, "loaded"]))
@@ -57,7 +57,7 @@ pub(crate) fn group_id(name: &str) -> anyhow::Result<u32> {
     id.with_context(|| format!("the group {name} does not exist: run `systemd-sysusers`"))
 }
 
-pub(crate) fn paths(pattern: &str) -> impl Iterator<Item = PathBuf> + use<> {
+pub(crate) fn glob_paths(pattern: &str) -> impl Iterator<Item = PathBuf> + use<> {
     glob::glob(pattern).into_iter().flatten().flatten()
 }
 
@@ -85,7 +85,7 @@ pub(crate) fn address() -> anyhow::Result<IpAddr> {
     choose_address(interfaces.map(|interface| (interface.ip(), interface.name)).collect())
 }
 
-/// Does not guess among several: the default route often has the public address.
+/// Returns the only usable address. With several it fails rather than follow the default route, which is often public.
 fn choose_address(mut found: Vec<(IpAddr, String)>) -> anyhow::Result<IpAddr> {
     found.retain(|(_, interface)| !["docker", "podman", "virbr"].iter().any(|bridge| interface.starts_with(bridge)));
     if found.iter().any(|(address, _)| address.is_ipv4()) {
@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_address_is_derived_only_if_it_is_unambiguous() {
+    fn host_address_is_detected_only_if_it_is_unambiguous() {
         let choose = |all: &[(&str, &str)]| {
             let found = all.iter().map(|(address, name)| (address.parse().unwrap(), (*name).to_owned())).collect();
             choose_address(found).map_or_else(|error| error.to_string(), |address| address.to_string())

@@ -16,7 +16,7 @@ use crate::config_text::{self, Machine, NewCluster};
 use crate::plan::{self, File, Plan, Readers};
 use crate::{CA_DIR, CONFIG, DATA_DIR, ETC, Options, adopt, cluster, host, instance, join_service, server, token};
 
-const FIRST: MemberId = MemberId(1);
+const FIRST_MEMBER_ID: MemberId = MemberId(1);
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -62,7 +62,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         };
         let config =
             plan.as_ref().map_or_else(|| Ok(Config::load(Path::new(CONFIG))?), |plan| config_text::parse(&plan.config))?;
-        let has_ca = plan.as_ref().map_or_else(|| Path::new(CA_DIR).join("ca.key").exists(), |plan| plan.id == FIRST);
+        let has_ca = plan.as_ref().map_or_else(|| Path::new(CA_DIR).join("ca.key").exists(), |plan| plan.id == FIRST_MEMBER_ID);
         let message = format!("this host is already in cluster {}: run `regent init` where {CA_DIR} exists", config.cluster);
         ensure!(has_ca, Reason::AlreadyBootstrapped.tag(message));
         require_unchanged(args, &config)?;
@@ -71,7 +71,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
             return Ok(());
         }
         plan.as_ref().map_or_else(apply::require_running, |plan| bootstrap(args, plan, &config, &lock))?;
-        invite(args, &config, plan.is_some()).await
+        enable_joining(args, &config, plan.is_some()).await
     })
 }
 
@@ -95,10 +95,10 @@ fn plan(args: &Args) -> anyhow::Result<Plan> {
         data_dir: args.data_dir.as_deref().unwrap_or_else(|| Path::new(DATA_DIR)),
         port: args.port,
         lease_ms: args.lease_ms,
-        adopts: old.is_some(),
+        adopts_existing_data: old.is_some(),
     });
     let machine = Machine { address, server: Some(server), cache_mb };
-    let mut plan = Plan { disable: instances, adopt: old, ..Plan::new(&template, FIRST, &machine, &[])? };
+    let mut plan = Plan { disable: instances, adopt: old, ..Plan::new(&template, FIRST_MEMBER_ID, &machine, &[])? };
     plan.files.extend(initial_files(settings));
     plan.overrides_cache = args.options.cache_mb.is_some();
     let _listeners = (apply::preflight(&plan)?, host::listen(address, args.join_port)?);
@@ -106,9 +106,9 @@ fn plan(args: &Args) -> anyhow::Result<Plan> {
     Ok(plan)
 }
 
-/// An adopted server brings its own accounts and `settings`.
+/// The token and password files. `settings` is `None` for an adopted server, which has its own accounts and parameters.
 fn initial_files(settings: Option<String>) -> Vec<File> {
-    let secret = |name, readers| File::new(format!("{ETC}/{name}"), readers, token::secret() + "\n");
+    let secret = |name, readers| File::new(format!("{ETC}/{name}"), readers, token::random_secret() + "\n");
     let password = |name| secret(name, Readers::AgentAndArchiver);
     let mut files = vec![secret("token", Readers::Agent), password("admin"), password("replication")];
     if let Some(settings) = settings {
@@ -133,19 +133,23 @@ fn require_unchanged(args: &Args, config: &Config) -> anyhow::Result<()> {
 fn bootstrap(args: &Args, plan: &Plan, config: &Config, lock: &fs::File) -> anyhow::Result<()> {
     apply::prepare(plan)?;
     if !host::has_entries(Path::new(CA_DIR)) {
-        // The rename keeps an interrupted command from leaving half a CA.
+        // Create the CA in a temporary directory and rename it, so that an interrupted command leaves no partial CA.
         let staging = tempfile::tempdir_in("/var/lib/regent")?;
-        regent_certs::create(&staging.path().join("ca"), &config.cluster, &[(FIRST.0, config.listen.host.to_string())])?;
+        regent_certs::create(
+            &staging.path().join("ca"),
+            &config.cluster,
+            &[(FIRST_MEMBER_ID.0, config.listen.host.to_string())],
+        )?;
         fs::rename(staging.path().join("ca"), CA_DIR)?;
     }
-    apply::certificates(FIRST)?.iter().try_for_each(apply::write)?;
+    apply::certificates(FIRST_MEMBER_ID)?.iter().try_for_each(apply::write)?;
     plan.adopt.iter().try_for_each(|old| adopt::run(plan, old, &args.adoption, lock))?;
     apply::start(plan)?;
     apply::finish()
 }
 
 /// Waits for the member, starts the join service and prints the `regent join` command.
-async fn invite(args: &Args, config: &Config, changed: bool) -> anyhow::Result<()> {
+async fn enable_joining(args: &Args, config: &Config, changed: bool) -> anyhow::Result<()> {
     let view = cluster::wait_until_ready(config, args.options.timeout).await?;
     let address = SocketAddr::new(config.listen.host, args.join_port);
     let token = join_service::start(address, args.token_ttl).await?;

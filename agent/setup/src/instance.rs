@@ -39,8 +39,8 @@ impl Instance {
 
 pub(crate) fn find(engine: EngineKind) -> anyhow::Result<Vec<Instance>> {
     let running: BTreeMap<PathBuf, Option<String>> =
-        host::paths("/proc/[0-9]*").filter_map(|path| server_process(&path)).collect();
-    let packaged = DATA_DIRS.into_iter().flat_map(host::paths).filter_map(|path| fs::canonicalize(&path).ok());
+        host::glob_paths("/proc/[0-9]*").filter_map(|path| server_process(&path)).collect();
+    let packaged = DATA_DIRS.into_iter().flat_map(host::glob_paths).filter_map(|path| fs::canonicalize(&path).ok());
     let directories: BTreeSet<PathBuf> = packaged.chain(running.keys().cloned()).collect();
     let marker = if engine == EngineKind::Postgres { "global/pg_control" } else { "mysql" };
     let inspect = |directory: PathBuf| {
@@ -65,7 +65,7 @@ fn server_process(process: &Path) -> Option<(PathBuf, Option<String>)> {
     if !is_server || fs::read_link(process.join("ns/pid")).ok() != fs::read_link("/proc/self/ns/pid").ok() {
         return None;
     }
-    // A server that was started by hand may be in the cgroup of cron or sshd, which must not be disabled.
+    // Accept only database units: a server started by hand may be in the cgroup of cron or sshd, which must not be disabled.
     let groups = fs::read_to_string(process.join("cgroup")).ok()?;
     let unit = groups.split(['/', '\n']).find(|name| is_database(name) && name.ends_with(".service"));
     Some((fs::read_link(process.join("cwd")).ok()?, unit.map(str::to_owned)))
@@ -91,7 +91,7 @@ fn has_data(engine: EngineKind, directory: &Path) -> anyhow::Result<bool> {
             let is_user_data = match &*path.file_name().unwrap_or_default().to_string_lossy() {
                 name if engine == EngineKind::Postgres => name.parse().is_ok_and(|oid: u32| oid >= FIRST_USER_OID),
                 "mysql" | "sys" | "performance_schema" | "lost+found" => false,
-                // Some MariaDB packages create this database.
+                // Some MariaDB packages create this database, so it counts only if it has tables.
                 "test" => fs::read_dir(&path)?.flatten().any(|file| file.file_name() != "db.opt"),
                 name => path.is_dir() && !name.starts_with(['#', '.']),
             };

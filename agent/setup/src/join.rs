@@ -98,7 +98,7 @@ fn require_unchanged(args: &Args, token: &Token, config: &Config, ca: &str) -> a
 async fn negotiate(args: &Args, token: &Token) -> anyhow::Result<Plan> {
     let client = Client::open(&args.service, token).await?;
     let cluster: Description = client.call(Call::Describe).await?;
-    let candidate = Candidate { address: args.options.address.unwrap_or(client.local), witness: args.witness };
+    let candidate = Candidate { address: args.options.address.unwrap_or(client.local_ip), witness: args.witness };
     let (machine, disable) = inspect(&args.options, candidate, &cluster)?;
     let draft = Plan { disable, ..Plan::new(&cluster.config, cluster.next_id, &machine, &cluster.members)? };
     for file in config_text::named_files(&draft.config, args.witness)? {
@@ -155,12 +155,13 @@ async fn start_member(plan: &Plan, timeout: Duration) -> anyhow::Result<bool> {
         cluster::wait(&config, timeout, |view| (view.next_id <= plan.id).then(|| "it is not admitted yet".to_owned())).await?;
     let is_member = view.members.iter().any(|member| member.id == plan.id);
     if !is_member {
-        apply::withdraw(plan)?;
+        apply::roll_back(plan)?;
     }
     Ok(is_member)
 }
 
-/// An adoption extends address-specific rules to the first member's router only. Widening them is the operator's decision.
+/// Warns if `pg_hba.conf` rules may reject this host's router. Adoption extends address-specific rules only to the first member's
+/// router, and widening them is the operator's decision.
 fn warn_of_client_rules(config: &Config) {
     let rules = apply::read(CLIENT_RULES).unwrap_or_default();
     let has_rule = |address| rules.contains(&format!(" {address}/"));

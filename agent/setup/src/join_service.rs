@@ -29,7 +29,7 @@ use crate::{CA_DIR, CONFIG, CTL_CONFIG, ETC, apply, cluster, host};
 const UNIT: &str = "regent-join.service";
 const MAX_CONNECTIONS: usize = 64;
 /// How long other hosts wait for a host that has been given an ID, but has not started its agent.
-const ID_RESERVATION: Duration = Duration::from_secs(60);
+const ID_RESERVATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 // `start` passes these arguments to the service.
 #[derive(clap::Args)]
@@ -47,7 +47,7 @@ pub(crate) async fn start(listen: SocketAddr, lifetime: Duration) -> anyhow::Res
     }
     host::listen(listen.ip(), listen.port())?;
     let expires = Timestamp::from_second(Timestamp::now().as_second() + 1)? + lifetime;
-    let token = Token { secret: token::secret(), expires, pin };
+    let token = Token { secret: token::random_secret(), expires, pin };
     let unit = [
         &format!("--unit={UNIT}"),
         "--description=Regent: join service",
@@ -83,11 +83,11 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
 async fn accept(args: &Args, acceptor: &TlsAcceptor, listener: &TcpListener) {
     let limiter = Limiter::new(Limits { all: MAX_CONNECTIONS, each: MAX_CONNECTIONS, yields: Eviction::Oldest });
     let connections = stream::poll_fn(|context| listener.poll_accept(context).map(Some));
-    // The margin is for evicted connections that have yet to close.
+    // Allow twice the limit, because evicted connections may not have closed yet.
     let serving = connections.for_each_concurrent(2 * MAX_CONNECTIONS, async |accepted| {
         let Ok((stream, client)) = accepted else { return };
         let Some(slot) = limiter.acquire(client.ip()) else { return };
-        // The client reports a broken connection.
+        // Ignore errors here, because the joining host reports a broken connection.
         tokio::select! {
             () = slot.evicted() => {}
             _result = timeout(protocol::EXCHANGE_TIMEOUT, serve(args, acceptor, stream, &slot)) => {}
@@ -108,12 +108,12 @@ async fn handle(args: &Args, request: Request, slot: &Slot) -> anyhow::Result<Va
     let Request::Call { secret, call } = request else {
         return Ok(json!(Hello { version: protocol::VERSION.to_owned(), ca: apply::read(format!("{CA_DIR}/ca.pem"))? }));
     };
-    // The time that it takes to compare hashes reveals nothing about the secret.
+    // No constant-time comparison is needed: the time to compare hashes reveals nothing about the secret.
     let is_valid = token::sha256(secret) == args.secret_sha256 && Timestamp::now() < args.expires;
     ensure!(is_valid, Reason::AccessDenied.tag(format!("the join token is wrong, or a newer one has replaced it: {RENEW_HINT}")));
     ensure!(slot.try_set_active(), Reason::Unavailable.tag("the join service has too many connections: try again"));
     let config = Config::load_unmerged(Path::new(CONFIG))?;
-    // The Raft leader moves when the third member joins.
+    // Wait instead of failing, because the Raft leader moves when the third member joins.
     let view = cluster::wait(&config, protocol::EXCHANGE_TIMEOUT / 2, |view| {
         server_version(view).is_none().then(|| view.status.clone())
     });
@@ -164,7 +164,7 @@ fn admit(config: &Config, view: &ClusterView, candidate: Candidate) -> anyhow::R
     let Some(id) = next_id(view.next_id, last_issued()) else { return Ok(None) };
     let (text, others) = (apply::read(CONFIG)?, members(view));
     let mut files = apply::shared_files(&text, candidate.witness)?;
-    // If this host listed only itself, it would bootstrap a second cluster after losing its disk.
+    // Add the new member to this host's configuration. Listing only itself, it would bootstrap again after losing its disk.
     let all = plan::with_member(&others, Peer::new(id, candidate.address, candidate.witness, config));
     apply::write(&File::new(CONFIG, Readers::AgentAndArchiver, config_text::with_members(&text, &all)?))?;
     if let Ok(ctl) = apply::read(CTL_CONFIG) {
@@ -180,15 +180,15 @@ fn admit(config: &Config, view: &ClusterView, candidate: Candidate) -> anyhow::R
 fn last_issued() -> Option<(MemberId, Duration)> {
     let inspect = |path: &Path| {
         let id = path.file_stem()?.to_str()?.strip_prefix('m')?.parse().ok()?;
-        Some((MemberId(id), path.metadata().ok()?.modified().ok()?.elapsed().unwrap_or(ID_RESERVATION)))
+        Some((MemberId(id), path.metadata().ok()?.modified().ok()?.elapsed().unwrap_or(ID_RESERVATION_TIMEOUT)))
     };
-    host::paths(&format!("{CA_DIR}/m*.pem")).filter_map(|path| inspect(&path)).max()
+    host::glob_paths(&format!("{CA_DIR}/m*.pem")).filter_map(|path| inspect(&path)).max()
 }
 
 /// The cluster admits IDs only in ascending order, so hosts join one at a time. No ID is issued twice.
 fn next_id(cluster_next: MemberId, last_issued: Option<(MemberId, Duration)>) -> Option<MemberId> {
     match last_issued {
-        Some((pending, age)) if pending >= cluster_next => (age >= ID_RESERVATION).then_some(MemberId(pending.0 + 1)),
+        Some((pending, age)) if pending >= cluster_next => (age >= ID_RESERVATION_TIMEOUT).then_some(MemberId(pending.0 + 1)),
         _ => Some(cluster_next),
     }
 }
@@ -200,7 +200,7 @@ mod tests {
     #[test]
     fn hosts_join_one_at_a_time_and_an_abandoned_id_is_skipped() {
         let next = |issued, age| next_id(MemberId(3), Some((MemberId(issued), age))).map(|id| id.0);
-        assert_eq!([next(2, Duration::ZERO), next(3, Duration::ZERO), next(3, ID_RESERVATION)], [Some(3), None, Some(4)]);
+        assert_eq!([next(2, Duration::ZERO), next(3, Duration::ZERO), next(3, ID_RESERVATION_TIMEOUT)], [Some(3), None, Some(4)]);
     }
 
     #[test]
@@ -226,7 +226,7 @@ mod tests {
                 protocol::send(&mut stream, &Request::Call { secret: "wrong".to_owned(), call: Call::Describe }).await?;
                 protocol::receive::<Result<Value, String>>(&mut stream, 4096).await
             };
-            // Waiting for the idle connections to time out would take five rounds.
+            // Waiting for the idle connections would take five connect timeouts, so a reply within four proves eviction.
             tokio::select! {
                 () = accept(&args, &acceptor, &listener) => unreachable!("the service never stops"),
                 reply = timeout(4 * protocol::CONNECT_TIMEOUT, clients) => assert!(reply??.is_err_and(|error| Reason::AccessDenied.is_in(&error))),

@@ -43,7 +43,7 @@ const CA_DIR: &str = "/var/lib/regent/ca";
 const AGENT_DIR: &str = "/var/lib/regent/agent";
 const DATA_DIR: &str = "/var/lib/regent/db/data";
 
-// The options of both commands.
+// The options shared by `regent init` and `regent join`.
 #[derive(clap::Args)]
 struct Options {
     /// Use this IP address for members and clients. Needed if the host has several.
@@ -71,7 +71,7 @@ fn duration(text: &str) -> Result<Duration, &'static str> {
     regent_sys::duration::parse(text).filter(in_range).ok_or("write a time from 1s to 24h, such as 30m")
 }
 
-/// These paths go into systemd units, which expand `%`, `$` and quotes.
+/// Accepts only simple absolute paths, because they go into systemd units, which expand `%`, `$` and quotes.
 fn plain_path(text: &str) -> Result<PathBuf, &'static str> {
     let is_plain = text.starts_with('/') && text.chars().all(|c| c.is_ascii_alphanumeric() || "/._+-".contains(c));
     let path: PathBuf = Path::new(text).components().collect();

@@ -34,7 +34,7 @@ pub(crate) struct Plan {
     /// The text of `regent.yaml`.
     pub(crate) config: String,
     pub(crate) files: Vec<File>,
-    /// Empty instances, which would compete for the database port.
+    /// The empty database instances to disable, because they would compete for the database port.
     pub(crate) disable: Vec<Instance>,
     pub(crate) adopt: Option<Instance>,
     pub(crate) units: Vec<String>,
@@ -59,7 +59,7 @@ impl Plan {
         let mut files = vec![File::new(CTL_CONFIG, Readers::Agent, ctl)];
         let mut units = vec!["regent-agent".to_owned()];
         if let (Some(server), Some(database)) = (&machine.server, &base.database) {
-            files.extend(drop_ins(server, &database.data_dir)?);
+            files.extend(systemd_drop_ins(server, &database.data_dir)?);
             units.insert(0, "regent-supervisor".to_owned());
             units.extend(base.backup.is_some().then(|| "regent-archive".to_owned()));
         }
@@ -88,12 +88,12 @@ pub(crate) fn preview(plan: Option<&Plan>, json: bool) -> String {
     }
 }
 
-/// The JSON output that both commands share.
+/// The JSON output shared by `regent init` and `regent join`.
 pub(crate) fn outcome(config: &Config, changed: bool) -> Value {
     json!({ "changed": changed, "cluster": config.cluster, "engine": config.engine, "member": config.member.name })
 }
 
-/// A reinstalled host replaces the member that had its address.
+/// Adds `new` to the members. It replaces any member with the same address, as after a reinstall.
 pub(crate) fn with_member(others: &[Peer], new: Peer) -> Vec<Peer> {
     let mut members: Vec<Peer> = others.iter().filter(|other| other.peer != new.peer).cloned().collect();
     members.push(new);
@@ -105,7 +105,7 @@ pub(crate) fn is_shareable(path: &Path) -> bool {
     path.parent().is_some_and(|parent| parent.starts_with(ETC)) && !path.iter().any(|part| part == "..")
 }
 
-fn drop_ins(server: &Server, data_dir: &Path) -> anyhow::Result<[File; 2]> {
+fn systemd_drop_ins(server: &Server, data_dir: &Path) -> anyhow::Result<[File; 2]> {
     let mut supervisor = format!("[Service]\nEnvironment=SERVER_USER={} SERVER={}\n", server.user(), server.binary.display());
     if data_dir != Path::new(DATA_DIR) {
         let data_dir = data_dir.to_string_lossy();
@@ -115,7 +115,7 @@ fn drop_ins(server: &Server, data_dir: &Path) -> anyhow::Result<[File; 2]> {
              --user ${{SERVER_USER}} --data-dir {data_dir} --run-dir /run/regent/db -- ${{SERVER}}\n"
         );
     }
-    // Without its volume, the member would start on an empty directory.
+    // Require the data volume's mount, or the member would start on an empty directory.
     supervisor += &format!("[Unit]\nRequiresMountsFor={}\n", data_dir.display());
     let file = |unit, text| File::new(format!("/etc/systemd/system/{unit}.service.d/override.conf"), Readers::Everyone, text);
     Ok([file("regent-supervisor", supervisor), file("regent-archive", format!("[Service]\nUser={}\n", server.user()))])
@@ -134,7 +134,8 @@ pub(crate) fn to_adopt(instances: &[Instance], from: Option<&Path>) -> anyhow::R
     }
 }
 
-/// Less than a pod's share, because the host also runs the servers that verify backups. MySQL rounds up to 128 MiB.
+/// The cache size: a smaller share of memory than in a pod, because the host also runs the servers that verify backups. The
+/// default is a multiple of 128 MiB, to which MySQL would round up.
 pub(crate) fn cache_mb(engine: EngineKind, memory_mb: u64, requested: Option<u64>) -> anyhow::Result<u64> {
     let share = if engine == EngineKind::Postgres { memory_mb / 4 } else { memory_mb / 2 };
     match requested {
@@ -166,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn only_instance_with_data_is_adopted_and_several_require_from() {
+    fn sole_instance_with_data_is_adopted_and_several_need_the_from_option() {
         let all = [("/empty", false), ("/a", true), ("/b", true)].map(|(directory, has_data)| Instance {
             directory: directory.into(),
             has_data,

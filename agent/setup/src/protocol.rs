@@ -68,7 +68,7 @@ pub(crate) struct Description {
     pub(crate) server_version: String,
     pub(crate) members: Vec<Peer>,
     pub(crate) next_id: MemberId,
-    /// The members' ports that are open. A lost member must not block its replacement.
+    /// The members' ports that the new host must reach. Closed ones are left out, so a lost member cannot block its replacement.
     pub(crate) endpoints: Vec<String>,
 }
 
@@ -85,7 +85,7 @@ pub(crate) struct Client<'a> {
     token: &'a Token,
     tls: Tls,
     /// This host's address on the route to the service.
-    pub(crate) local: IpAddr,
+    pub(crate) local_ip: IpAddr,
 }
 
 impl<'a> Client<'a> {
@@ -104,7 +104,7 @@ impl<'a> Client<'a> {
         ensure!(hello.version == VERSION, Reason::VersionMismatch.tag(format!("{versions}: install the same version on both")));
         let mut roots = RootCertStore::empty();
         roots.add(ca.certificate)?;
-        Ok(Self { address, token, tls: verified_tls(roots.into(), SERVICE_ID)?, local })
+        Ok(Self { address, token, tls: verified_tls(roots.into(), SERVICE_ID)?, local_ip: local })
     }
 
     pub(crate) async fn call<T: DeserializeOwned>(&self, call: Call) -> anyhow::Result<T> {

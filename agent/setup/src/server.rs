@@ -39,7 +39,7 @@ impl Server {
         if self.engine == EngineKind::Postgres { "postgres" } else { "mysql" }
     }
 
-    pub(crate) fn title(&self) -> String {
+    pub(crate) fn display_name(&self) -> String {
         format!("{} {}", self.engine, self.version.display(self.engine))
     }
 
@@ -67,7 +67,7 @@ pub(crate) fn installed(explicit: Option<&Path>) -> anyhow::Result<Vec<Server>> 
         let message = || format!("{} is not a working postgres, mysqld or mariadbd: correct --server", binary.display());
         return Ok(vec![inspect(binary).with_context(|| Reason::ProgramMissing.tag(message()))?]);
     }
-    let mut found: Vec<Server> = BINARIES.into_iter().flat_map(host::paths).filter_map(|binary| inspect(&binary)).collect();
+    let mut found: Vec<Server> = BINARIES.into_iter().flat_map(host::glob_paths).filter_map(|binary| inspect(&binary)).collect();
     found.sort_by_key(|server| Reverse(server.version));
     Ok(found)
 }
@@ -76,7 +76,7 @@ pub(crate) fn only_engine(installed: &[Server]) -> anyhow::Result<EngineKind> {
     let missing = "no database server is installed: install PostgreSQL, MySQL or MariaDB, or specify its binary with --server";
     let engine = installed.first().with_context(|| Reason::ProgramMissing.tag(missing))?.engine;
     let is_only = installed.iter().all(|server| server.engine == engine);
-    ensure!(is_only, "this host has {}: choose one with --engine", titles(installed));
+    ensure!(is_only, "this host has {}: choose one with --engine", display_names(installed));
     Ok(engine)
 }
 
@@ -91,7 +91,7 @@ pub(crate) fn choose(installed: &[Server], engine: EngineKind, peer: Option<Vers
         let version = peer.map(|peer| format!(" {}", peer.display(engine))).unwrap_or_default();
         bail!(Reason::VersionMismatch.tag(format!(
             "the cluster needs {engine}{version}, but this host has {}: install that server, or specify it with --server",
-            titles(installed)
+            display_names(installed)
         )));
     };
     let verdict = versions::check_version(engine, &server.version.display(engine));
@@ -99,8 +99,8 @@ pub(crate) fn choose(installed: &[Server], engine: EngineKind, peer: Option<Vers
     Ok(server.clone())
 }
 
-fn titles(servers: &[Server]) -> String {
-    let mut titles: Vec<String> = servers.iter().map(Server::title).collect();
+fn display_names(servers: &[Server]) -> String {
+    let mut titles: Vec<String> = servers.iter().map(Server::display_name).collect();
     titles.dedup();
     if titles.is_empty() { "no database server".to_owned() } else { titles.join(" and ") }
 }
@@ -113,7 +113,7 @@ mod tests {
     fn a_member_gets_the_engine_and_major_version_of_its_cluster() {
         let banners = ["postgres (PostgreSQL) 18.1", "postgres (PostgreSQL) 17.2", "mysqld  Ver 11.8.3-MariaDB for Linux"];
         let installed = banners.map(|banner| Server::parse(Path::new("/server"), banner).unwrap());
-        let chosen = |engine, peer| choose(&installed, engine, Version::of(peer)).ok().map(|server| server.title());
+        let chosen = |engine, peer| choose(&installed, engine, Version::of(peer)).ok().map(|server| server.display_name());
         assert_eq!(chosen(EngineKind::Postgres, "").unwrap(), "postgres 18.1");
         assert_eq!(chosen(EngineKind::Postgres, "17.6").unwrap(), "postgres 17.2");
         assert_eq!(chosen(EngineKind::Mariadb, "11.4.3"), None);

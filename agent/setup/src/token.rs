@@ -31,7 +31,7 @@ impl Token {
 }
 
 /// 128 random bits in 32 characters, the most that MySQL allows in a replication password.
-pub(crate) fn secret() -> String {
+pub(crate) fn random_secret() -> String {
     format!("{:016x}{:016x}", random::number(), random::number())
 }
 

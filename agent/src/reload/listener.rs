@@ -13,7 +13,7 @@ use anyhow::{Context as _, bail, ensure};
 use regent_node::config::Config;
 use regent_sys::fs::{self, Permissions};
 
-use super::{ACCEPTED, POLL_INTERVAL, RELOAD, SOCKET, identity, ports, socket_in};
+use super::{ACCEPTED, POLL_INTERVAL, RELOAD_REQUEST, SOCKET, immutable_settings, ports, socket_in};
 use crate::children::Children;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -22,7 +22,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 struct Reloader {
     binary: PathBuf,
     config: PathBuf,
-    /// The flags that describe this agent to the check.
+    /// The flags that pass this agent's ports and fixed settings to the new binary's configuration check.
     check_args: Vec<String>,
     children: Children,
 }
@@ -32,7 +32,7 @@ pub(crate) fn listen(config: &Config, path: &Path, children: &Children) {
     // Prefer the path that the agent was started with: it may be a symlink that an upgrade repoints.
     let argv0 = std::env::args_os().next().map(PathBuf::from).filter(|path| path.is_absolute());
     let check_args =
-        ports(config).map(|port| format!("--running-on={port}")).chain([format!("--running-as={}", identity(config))]);
+        ports(config).map(|port| format!("--running-on={port}")).chain([format!("--running-as={}", immutable_settings(config))]);
     let reloader = Reloader {
         binary: argv0.unwrap_or_else(regent_node::own_binary::path),
         config: path.to_owned(),
@@ -78,7 +78,7 @@ impl Reloader {
         client.read_exact(&mut request)?;
         self.check()?;
         client.write_all(ACCEPTED.as_bytes())?;
-        if request != [RELOAD] {
+        if request != [RELOAD_REQUEST] {
             return Ok(());
         }
         let had_archiver = self.children.stop_archiver();

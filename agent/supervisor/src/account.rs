@@ -20,12 +20,12 @@ pub(crate) struct Account {
 }
 
 impl Account {
-    /// The server's account. `None` if the options name no user, or the current one.
-    pub(crate) fn of(options: &Options) -> Result<Option<Self>, Error> {
+    /// The server's account. `None` if the options name no user, or the user of this process.
+    pub(crate) fn of_server(options: &Options) -> Result<Option<Self>, Error> {
         Self::look_up(options.user.as_deref(), options.root.as_deref())
     }
 
-    /// Like [`Account::of`], for `user` in the root directory `root`.
+    /// Like [`Account::of_server`], for `user` in the root directory `root`.
     pub(crate) fn look_up(user: Option<&str>, root: Option<&Path>) -> Result<Option<Self>, Error> {
         let Some(user) = user else { return Ok(None) };
         let read = |path: &str| fs::read_to_string(root.unwrap_or_else(|| Path::new("/")).join(path)).unwrap_or_default();

@@ -1,8 +1,8 @@
 //! MySQL and MariaDB: truncates unacknowledged transactions from a former primary's binlog.
 //!
-//! Commits that were waiting at the crash are prepared in the engine and present in the last binlog. Crash recovery commits those
-//! in the binlog and rolls back the rest, and a server that is ahead of its successor must be recloned. So the binlog is
-//! truncated before the start.
+//! Commits that awaited an acknowledgement at the crash are prepared in the engine and present in the last binlog. Crash recovery
+//! commits those in the binlog and rolls back the rest, and a server that is ahead of its successor must be recloned. So the
+//! binlog is truncated before the start.
 //!
 //! ```text
 //!   binlog.000007   … 41 | 42 │ 43 | 44      the successor holds the first 42
@@ -28,7 +28,7 @@ pub use crate::compat::binlog::*;
 pub use mariadb::{record_start, truncate_prepared};
 pub use mysql::truncate;
 
-/// Lists the binlogs: `--log-bin`.
+/// The binlog index. Its base name comes from `--log-bin`.
 const INDEX: &str = "binlog.index";
 /// The most recently removed transactions, as a binlog that `mysqlbinlog` can read.
 const SAVED_TAIL: &str = "unacknowledged.binlog";
@@ -39,18 +39,18 @@ const BUFFER_SIZE: usize = 64 << 10;
 /// The header fields and body prefix of an event.
 struct Event<'a> {
     kind: u8,
-    server: u32,
+    server_id: u32,
     /// At most [`BODY_PREFIX_LEN`] bytes.
     body: &'a [u8],
 }
 
 /// How an event affects the truncation.
 enum Action {
-    /// It is removed or kept with its transaction.
+    /// The event is removed or kept with its transaction.
     Neutral,
-    /// It must be kept, and so must all earlier events.
+    /// The event must be kept, and so must all earlier events.
     Keep,
-    /// It starts one of this server's transactions that the successor lacks.
+    /// The event starts one of this server's transactions that the successor lacks.
     Remove,
     /// This binlog must not be truncated.
     Abort,
@@ -62,16 +62,16 @@ struct UnackedTail {
     /// The file name as listed in the index.
     name: String,
     file: File,
-    cut: CutPoint,
+    truncation: TruncationPoint,
 }
 
 /// Where a binlog is truncated.
 #[derive(Debug, Default, PartialEq)]
-struct CutPoint {
+struct TruncationPoint {
     /// The end offset of the format description event.
-    head: u64,
+    header_end: u64,
     /// The offset of the first transaction to remove.
-    at: u64,
+    offset: u64,
     /// The number of transactions to remove.
     transactions: u64,
 }
@@ -85,8 +85,8 @@ impl UnackedTail {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(Error::path("open", &path)(error)),
         };
-        let cut = find_cut(&file, classify).map_err(Error::path("read", &path))?;
-        Ok(cut.map(|cut| Self { name, file, cut }))
+        let cut = find_truncation_point(&file, classify).map_err(Error::path("read", &path))?;
+        Ok(cut.map(|cut| Self { name, file, truncation: cut }))
     }
 
     /// Saves the transactions to remove, after the format description event that is needed to read them.
@@ -97,8 +97,8 @@ impl UnackedTail {
             let owner = fs::metadata(data_dir)?;
             fchown(&saved, Some(owner.uid()), Some(owner.gid()))?;
             self.file.rewind()?;
-            io::copy(&mut (&self.file).take(self.cut.head), &mut saved)?;
-            self.file.seek(SeekFrom::Start(self.cut.at))?;
+            io::copy(&mut (&self.file).take(self.truncation.header_end), &mut saved)?;
+            self.file.seek(SeekFrom::Start(self.truncation.offset))?;
             io::copy(&mut self.file, &mut saved)?;
             saved.sync_all()
         });
@@ -108,9 +108,9 @@ impl UnackedTail {
     /// Returns the number of removed transactions.
     fn truncate(self, data_dir: &Path) -> Result<u64, Error> {
         sync_dir(data_dir)?;
-        let cut = self.file.set_len(self.cut.at).and_then(|()| self.file.sync_all());
+        let cut = self.file.set_len(self.truncation.offset).and_then(|()| self.file.sync_all());
         cut.map_err(Error::path("truncate", &data_dir.join(&self.name)))?;
-        Ok(self.cut.transactions)
+        Ok(self.truncation.transactions)
     }
 }
 
@@ -128,7 +128,7 @@ fn read(path: &Path) -> Result<Option<String>, Error> {
     }
 }
 
-fn find_cut(file: &File, mut classify: impl FnMut(&Event<'_>) -> Action) -> io::Result<Option<CutPoint>> {
+fn find_truncation_point(file: &File, mut classify: impl FnMut(&Event<'_>) -> Action) -> io::Result<Option<TruncationPoint>> {
     let size = file.metadata()?.len();
     let mut reader = BufReader::with_capacity(BUFFER_SIZE, file);
     let mut magic = [0; MAGIC.len()];
@@ -136,32 +136,32 @@ fn find_cut(file: &File, mut classify: impl FnMut(&Event<'_>) -> Action) -> io::
         return Ok(None);
     }
     reader.read_exact(&mut magic)?;
-    let (mut at, mut cut) = (MAGIC.len() as u64, CutPoint::default());
-    while magic == *MAGIC && size - at >= HEADER as u64 {
+    let (mut position, mut cut) = (MAGIC.len() as u64, TruncationPoint::default());
+    while magic == *MAGIC && size - position >= HEADER as u64 {
         let (mut header, mut body) = ([0; HEADER], [0; BODY_PREFIX_LEN]);
         reader.read_exact(&mut header)?;
         let Header { kind, server, length, is_in_use } = Header::parse(&header);
-        let is_first = at == MAGIC.len() as u64;
-        // A cleanly closed binlog has no transaction that is merely prepared.
+        let is_first = position == MAGIC.len() as u64;
+        // A cleanly closed binlog has only committed transactions, so leave it unchanged.
         if is_first && (kind != FORMAT || !is_in_use) {
             return Ok(None);
         }
-        if length < HEADER as u64 || length > size - at {
+        if length < HEADER as u64 || length > size - position {
             break; // A torn last event, which the server truncates itself.
         }
         let rest = length - HEADER as u64;
         let body = &mut body[..usize::try_from(rest).unwrap_or(usize::MAX).min(BODY_PREFIX_LEN)];
         reader.read_exact(body)?;
-        match (classify(&Event { kind, server, body }), cut.transactions) {
-            (Action::Remove, 0) => (cut.at, cut.transactions) = (at, 1),
+        match (classify(&Event { kind, server_id: server, body }), cut.transactions) {
+            (Action::Remove, 0) => (cut.offset, cut.transactions) = (position, 1),
             (Action::Remove, _) => cut.transactions += 1,
             (Action::Neutral, _) | (Action::Keep, 0) => {}
             (Action::Keep | Action::Abort, _) => return Ok(None),
         }
         reader.seek_relative(i64::try_from(rest - body.len() as u64).unwrap_or(i64::MAX))?;
-        at += length;
+        position += length;
         if is_first {
-            cut.head = at;
+            cut.header_end = position;
         }
     }
     Ok(Some(cut).filter(|cut| cut.transactions > 0))
@@ -172,23 +172,23 @@ mod fixtures {
     use super::*;
 
     /// The binlog's name, and the offset of its first transaction.
-    pub(super) const NEWEST: (&str, u64) = ("./binlog.000002", 103);
+    pub(super) const NEWEST_BINLOG: (&str, u64) = ("./binlog.000002", 103);
 
     pub(super) fn event(kind: u8, server: u8, flags: u8, body: &[u8]) -> Vec<u8> {
         let length = u32::try_from(HEADER + body.len()).unwrap().to_le_bytes();
         [&[0, 0, 0, 0, kind, server, 0, 0, 0], &length[..], &[0, 0, 0, 0, flags, 0], body].concat()
     }
 
-    /// Runs `cut` on a directory with this binlog. Returns its result and the remaining bytes of transactions.
-    pub(super) fn run_cut<T>(flags: u8, log: &[Vec<u8>], cut: impl FnOnce(&Path) -> T) -> (T, usize) {
+    /// Runs `truncate` on a directory with this binlog. Returns its result and the size of the remaining transactions.
+    pub(super) fn run_truncation<T>(flags: u8, log: &[Vec<u8>], truncate: impl FnOnce(&Path) -> T) -> (T, usize) {
         let dir = tempfile::tempdir().unwrap();
         let at = |name: &str| dir.path().join(name);
-        fs::write(at(INDEX), format!("./binlog.000001\n{}\n", NEWEST.0)).unwrap();
+        fs::write(at(INDEX), format!("./binlog.000001\n{}\n", NEWEST_BINLOG.0)).unwrap();
         let head = [MAGIC.to_vec(), event(FORMAT, 1, flags, &[1; 80])].concat();
         let whole = [head.clone(), log.concat()].concat();
-        fs::write(at(NEWEST.0), &whole).unwrap();
-        let result = cut(dir.path());
-        let left = fs::read(at(NEWEST.0)).unwrap();
+        fs::write(at(NEWEST_BINLOG.0), &whole).unwrap();
+        let result = truncate(dir.path());
+        let left = fs::read(at(NEWEST_BINLOG.0)).unwrap();
         assert_eq!(left, whole[..left.len()]);
         if left != whole {
             assert_eq!(fs::read(at(SAVED_TAIL)).unwrap(), [&head, &whole[left.len()..]].concat(), "what goes is kept");

@@ -1,10 +1,10 @@
-//! The lease holder's two clocks. The one that is further ahead applies.
+//! The two clocks that time the lease, `CLOCK_BOOTTIME` and `CLOCK_MONOTONIC_RAW`. A deadline expires when either reaches it.
 
 use std::time::Duration;
 
 use rustix::time::{ClockId, DynamicClockId, Timespec, clock_gettime_dynamic};
 
-/// One reading, or a deadline, on both clocks, nanoseconds.
+/// A reading or a deadline on both clocks, in nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Clocks {
     /// `CLOCK_BOOTTIME`: counts while the machine is suspended.
@@ -26,7 +26,6 @@ impl Clocks {
         Self { boot_ns: to_ns(boot), raw_ns: to_ns(rustix::time::clock_gettime(ClockId::MonotonicRaw)) }
     }
 
-    /// This deadline, `by` earlier.
     pub(crate) fn earlier_by(self, by: Duration) -> Self {
         let ns = u64::try_from(by.as_nanos()).unwrap_or(u64::MAX);
         Self { boot_ns: self.boot_ns.saturating_sub(ns), raw_ns: self.raw_ns.saturating_sub(ns) }
@@ -38,7 +37,7 @@ impl Clocks {
     }
 
     /// The time until this deadline on the clock that is further ahead. Zero if it has passed on either.
-    pub(crate) fn left(self, now: Self) -> Duration {
+    pub(crate) fn time_left(self, now: Self) -> Duration {
         Duration::from_nanos(self.boot_ns.saturating_sub(now.boot_ns).min(self.raw_ns.saturating_sub(now.raw_ns)))
     }
 
@@ -63,9 +62,9 @@ mod tests {
     #[test]
     fn deadline_follows_the_clock_that_is_further_ahead() {
         let deadline = Clocks { boot_ns: 100, raw_ns: 200 };
-        assert_eq!(deadline.left(Clocks { boot_ns: 90, raw_ns: 0 }), Duration::from_nanos(10));
-        assert_eq!(deadline.left(Clocks { boot_ns: 0, raw_ns: 195 }), Duration::from_nanos(5));
-        assert_eq!(deadline.left(Clocks { boot_ns: 101, raw_ns: 0 }), Duration::ZERO);
-        assert_eq!(deadline.left(Clocks { boot_ns: 0, raw_ns: 201 }), Duration::ZERO);
+        assert_eq!(deadline.time_left(Clocks { boot_ns: 90, raw_ns: 0 }), Duration::from_nanos(10));
+        assert_eq!(deadline.time_left(Clocks { boot_ns: 0, raw_ns: 195 }), Duration::from_nanos(5));
+        assert_eq!(deadline.time_left(Clocks { boot_ns: 101, raw_ns: 0 }), Duration::ZERO);
+        assert_eq!(deadline.time_left(Clocks { boot_ns: 0, raw_ns: 201 }), Duration::ZERO);
     }
 }

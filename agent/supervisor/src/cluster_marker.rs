@@ -1,4 +1,5 @@
-//! The file in a data directory that names its cluster. The server's user can write it, so only an ID ever leaves this module.
+//! The file in a data directory that names its cluster. The server's user can write it, so only a valid UUID is returned, and
+//! errors never quote its content.
 
 use std::io::{self, ErrorKind, Read as _};
 use std::path::Path;
@@ -6,7 +7,7 @@ use std::path::Path;
 use regent_sys::fs;
 
 pub(crate) const FILE: &str = ".regent-cluster";
-/// More than a UUID and its line end.
+/// The read limit in bytes: enough for a UUID and a line end.
 const READ_MAX: u64 = 64;
 
 /// The ID of the cluster that `data` belongs to. `None` if the file is missing, or empty as an interrupted rewind leaves it.

@@ -36,7 +36,7 @@ pub(crate) fn unshare_as_user() -> Result<(), Error> {
 }
 
 /// Sets up the server's mounts in a private mount namespace.
-pub(crate) fn set_up_mounts(options: &Options, is_own_namespace: bool, refused: &mut Vec<String>) -> Result<(), Error> {
+pub(crate) fn set_up_mounts(options: &Options, is_own_namespace: bool, denied_features: &mut Vec<String>) -> Result<(), Error> {
     let is_root = rustix::process::geteuid().is_root();
     if options.root.is_none() && !(is_own_namespace && is_root) {
         return Ok(());
@@ -49,12 +49,12 @@ pub(crate) fn set_up_mounts(options: &Options, is_own_namespace: bool, refused: 
         (Ok(()), _) => {}
         (Err(error), Some(_)) => return Err(Error::system("create a mount namespace for --root")(error)),
         (Err(error), None) => {
-            refused.push(format!("a mount namespace: {error}"));
+            denied_features.push(format!("a mount namespace: {error}"));
             return Ok(());
         }
     }
     if is_own_namespace && let Err(error) = mount_proc(Path::new("/proc")) {
-        refused.push(format!("a /proc of the PID namespace: {error}"));
+        denied_features.push(format!("a /proc of the PID namespace: {error}"));
     }
     match &options.root {
         Some(root) => mount_in_root(options, root),
@@ -63,7 +63,7 @@ pub(crate) fn set_up_mounts(options: &Options, is_own_namespace: bool, refused: 
 }
 
 fn mount_in_root(options: &Options, root: &Path) -> Result<(), Error> {
-    for dir in [options.parent(), &options.run_dir] {
+    for dir in [options.data_parent(), &options.run_dir] {
         let target = options.host_path(dir);
         fs::create_dir_all(&target).map_err(Error::path("create the mount point", &target))?;
         let (from, to) =

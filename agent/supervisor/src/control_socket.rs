@@ -6,9 +6,9 @@
 //!               cannot be taken while the container's first process lives
 //! ```
 //!
-//! All containers of a pod see the abstract socket, and some may run as the same user. So its clients must present a token that
-//! only the agent's and the server's containers can read. An agent with its own user connects through a shared group and is
-//! identified by its user.
+//! All containers of a pod see the abstract socket, and some may run as the same user. So clients of that socket must present a
+//! token that only the agent's and the server's containers can read. An agent with its own user connects through a shared group
+//! and is identified by its uid.
 
 use std::ffi::OsString;
 use std::io::{ErrorKind, Read as _, Write as _};
@@ -36,9 +36,9 @@ const WARN_INTERVAL: Duration = Duration::from_secs(60);
 /// Listens for the agent.
 #[derive(Debug)]
 pub(crate) struct ControlSocket {
-    file: UnixListener,
+    file_listener: UnixListener,
     /// The abstract socket, which the server's user cannot replace.
-    protected: Option<UnixListener>,
+    abstract_listener: Option<UnixListener>,
     token: Option<Token>,
     /// The agent's user, if the socket file's mode does not exclude other users.
     agent_uid: Option<u32>,
@@ -67,8 +67,8 @@ pub fn token_file(socket: &Path) -> PathBuf {
     socket.with_extension("pass")
 }
 
-/// The abstract socket's name, with its leading NUL byte for `connect`. The directory's owner cannot replace it. The supervisor
-/// listens on it only as PID 1 of a container. `None`: the directory does not exist.
+/// The abstract socket's name, with its leading NUL byte for `connect`. Unlike the socket file, the directory's owner cannot
+/// replace this socket. The supervisor listens on it only as PID 1 of a container. `None`: the directory does not exist.
 #[must_use]
 pub fn abstract_name(socket: &Path) -> Option<PathBuf> {
     let dir_id = DirectoryId::of(socket.parent()?)?.text();
@@ -77,12 +77,12 @@ pub fn abstract_name(socket: &Path) -> Option<PathBuf> {
 
 impl ControlSocket {
     /// Starts listening, also on the abstract socket if `protected` (as PID 1 of a container). Features that the OS denies are
-    /// appended to `refused`.
+    /// appended to `denied_features`.
     pub(crate) fn open(
         options: &Options,
         protected: bool,
         own_namespace: bool,
-        refused: &mut Vec<String>,
+        denied_features: &mut Vec<String>,
     ) -> Result<Self, Error> {
         let path = &options.socket;
         let file = listen(path)?;
@@ -101,7 +101,7 @@ impl ControlSocket {
         let protected = match protected.then(|| bind_abstract(path)) {
             Some(Ok(listener)) => Some(listener),
             Some(Err(error)) => {
-                refused.push(format!("a protected name for the agent's socket: {error}"));
+                denied_features.push(format!("a protected name for the agent's socket: {error}"));
                 None
             }
             None => None,
@@ -110,21 +110,22 @@ impl ControlSocket {
         let token = protected.is_some().then(|| Token::generate(path, readers)).and_then(|result| match result {
             Ok(token) => Some(token),
             Err(error) => {
-                refused.push(format!("a token for the agent: {error}"));
+                denied_features.push(format!("a token for the agent: {error}"));
                 None
             }
         });
-        Ok(Self { file, protected, token, agent_uid, own_namespace, warned_at: None })
+        Ok(Self { file_listener: file, abstract_listener: protected, token, agent_uid, own_namespace, warned_at: None })
     }
 
     pub(crate) fn poll_fds(&self) -> [BorrowedFd<'_>; 2] {
-        [self.file.as_fd(), self.protected.as_ref().unwrap_or(&self.file).as_fd()]
+        [self.file_listener.as_fd(), self.abstract_listener.as_ref().unwrap_or(&self.file_listener).as_fd()]
     }
 
     /// Accepts a pending connection. `Err` is the rate-limited log line about a rejected peer.
     pub(crate) fn accept(&mut self) -> Option<Result<AcceptedClient, String>> {
-        let protected = self.protected.as_ref().and_then(|listener| listener.accept().ok()).map(|(stream, _)| (stream, true));
-        let (stream, protected) = protected.or_else(|| Some((self.file.accept().ok()?.0, false)))?;
+        let protected =
+            self.abstract_listener.as_ref().and_then(|listener| listener.accept().ok()).map(|(stream, _)| (stream, true));
+        let (stream, protected) = protected.or_else(|| Some((self.file_listener.accept().ok()?.0, false)))?;
         let Some(reason) = self.reject_reason(&stream, protected) else {
             return Some(Ok(AcceptedClient { stream, needs_token: protected && self.token.is_some() }));
         };
@@ -152,13 +153,13 @@ impl ControlSocket {
     }
 
     /// Why the peer must be rejected. The socket file's mode restricts the user, but the abstract socket has only peer credentials.
-    fn reject_reason(&self, stream: &UnixStream, protected: bool) -> Option<String> {
+    fn reject_reason(&self, stream: &UnixStream, is_abstract: bool) -> Option<String> {
         let peer = match getsockopt(stream, PeerCredentials) {
             Ok(peer) => peer,
             Err(error) => return Some(format!("cannot identify the peer: {error}")),
         };
         let wanted = self.agent_uid.unwrap_or_else(|| rustix::process::geteuid().as_raw());
-        let by_file = !protected && (self.agent_uid.is_none() || peer.uid() == 0);
+        let by_file = !is_abstract && (self.agent_uid.is_none() || peer.uid() == 0);
         if peer.uid() != wanted && !by_file {
             return Some(format!("rejected a process of user {}", peer.uid()));
         }
@@ -211,7 +212,7 @@ fn bind_abstract(path: &Path) -> Result<UnixListener, Error> {
     Ok(listener)
 }
 
-/// Replaces a stale socket file, and fails on a live one.
+/// Binds the socket file. Replaces a stale file, and fails if another process still listens on it.
 fn listen(path: &Path) -> Result<UnixListener, Error> {
     if let Some(dir) = path.parent() {
         fs::create_dir_all(dir).map_err(Error::path("create", dir))?;

@@ -1,7 +1,7 @@
 //! CPU saturation check: whether the server's threads are waiting for a CPU. A hung server has no runnable threads.
 //!
-//! The supervisor competes for the same CPUs, and lease renewals wait during the check. So under saturation it reads only a few
-//! small files.
+//! The supervisor competes for the same CPUs, and lease renewals wait during the check. So the check stops reading `/proc` as
+//! soon as it has found enough runnable threads.
 
 use std::path::{Path, PathBuf};
 
@@ -17,7 +17,7 @@ const MIN_RUNNABLE: usize = 8;
 /// The maximum number of tasks to inspect.
 const MAX_TASKS: usize = 10_000;
 
-/// Samples the current instant. The CPU count respects affinity and quota.
+/// Whether the server has too many runnable threads right now. The CPU count respects affinity and quota.
 pub(crate) fn is_saturated(server: Pid) -> bool {
     if !proc_fs::is_own_namespace() {
         return false;
@@ -31,12 +31,12 @@ pub(crate) fn is_saturated(server: Pid) -> bool {
 
 /// The server's context switches so far, if none of its tasks runs or waits for a processor or a disk. The same number twice means that
 /// the server did nothing in between.
-pub(crate) fn idle_mark(server: Pid) -> Option<u64> {
+pub(crate) fn idle_context_switches(server: Pid) -> Option<u64> {
     if !proc_fs::is_own_namespace() {
         return None;
     }
     let (state, switches) = activity(proc_fs::path(server, "status"))?;
-    // The children of a stopped postmaster keep running, but no client can log in.
+    // The children of a stopped postmaster keep running, but no client can log in, so ignore the children.
     if matches!(state, 'T' | 't') {
         return Some(switches);
     }

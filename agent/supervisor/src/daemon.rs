@@ -1,5 +1,5 @@
 //! The supervisor's main loop: it polls all event sources, then handles them. It never blocks on a disk, a pipe or the agent.
-//! Even if it did, the dead-man's switch has its own thread and would still kill in time.
+//! Even if it did, the dead-man's switch has its own thread and would still kill the server before its lease expires.
 
 mod canary;
 mod children;
@@ -20,20 +20,20 @@ use rustix::mm::MlockAllFlags;
 use signal_hook::consts::{SIGCHLD, SIGINT, SIGTERM};
 
 use crate::account::Account;
+use crate::agent_link::{AgentLink, Ticket};
 use crate::block_device::BlockDevice;
 use crate::clock::to_timespec;
 use crate::control_socket::ControlSocket;
 use crate::error::Error;
-use crate::link::{Link, Ticket};
 use crate::log::Log;
 use crate::options::Options;
 use crate::outer::{is_pipe_broken, take_signal};
 use crate::probe::Probe;
+use crate::process_tree::KillScope;
 use crate::protocol::{Event, Exited, RpcReply};
-use crate::switch::Switch;
-use crate::tree::KillScope;
-use crate::usage::Meter;
-use crate::wake::Wake;
+use crate::switch::DeadManSwitch;
+use crate::usage::UsageMeter;
+use crate::wake::Waker;
 use crate::worker::Worker;
 
 use children::Server;
@@ -42,7 +42,7 @@ use jobs::Job;
 /// The interval between SIGKILL passes while processes remain.
 const KILL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// How long the agent has to switch over after the first SIGTERM, before a second one kills the server.
+/// How long the agent has to switch over after the first SIGTERM, before a second SIGTERM kills the server.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(30);
 
 /// The maximum number of requests that wait for the process tree to be empty.
@@ -53,12 +53,12 @@ const WAITERS_MAX: usize = 64;
 pub(crate) struct Setup {
     pub(crate) options: Options,
     pub(crate) account: Option<Account>,
-    pub(crate) scope: KillScope,
+    pub(crate) kill_scope: KillScope,
     /// Optional features that the operating system denied.
-    pub(crate) refused: Vec<String>,
+    pub(crate) denied_features: Vec<String>,
     pub(crate) oom_score_adj: Option<i32>,
-    /// Whether there is an outer process; standard output breaks when it dies.
-    pub(crate) has_outer: bool,
+    /// Whether a parent supervisor process runs outside the PID namespace. Standard output breaks when that parent dies.
+    pub(crate) has_outer_process: bool,
     /// Whether this is the first process of a container, as the server's own user.
     pub(crate) in_container: bool,
 }
@@ -72,28 +72,28 @@ struct Daemon {
     setup: Setup,
     nonce: u64,
     socket: ControlSocket,
-    link: Option<Link>,
+    agent_link: Option<AgentLink>,
     /// The newest connections that have not authenticated yet.
-    pending: [Option<Link>; PENDING_MAX],
+    unauthenticated: [Option<AgentLink>; PENDING_MAX],
     link_count: u64,
     signals: UnixStream,
     sigchld: UnixStream,
-    wake: Wake,
-    switch: Arc<Switch>,
+    wake: Waker,
+    switch: Arc<DeadManSwitch>,
     worker: Worker,
     probe: Probe,
     probe_ticket: Option<Ticket>,
-    meter: Meter,
+    usage_meter: UsageMeter,
     device: Option<BlockDevice>,
     log: Log,
     server: Option<Server>,
     job: Option<Job>,
     /// How many times the server was started.
-    runs: u64,
+    start_count: u64,
     last_exit: Option<Exited>,
     /// The pending `Kill` and `Stop` requests.
-    waiters: Vec<Ticket>,
-    shutdown: Option<Instant>,
+    exit_waiters: Vec<Ticket>,
+    shutdown_requested_at: Option<Instant>,
     disconnected_at: Instant,
     /// Set to kill all processes and then exit.
     exiting: bool,
@@ -130,28 +130,29 @@ impl Daemon {
         let signals = signal_pipe(&[SIGTERM, SIGINT])?;
         let sigchld = signal_pipe(&[SIGCHLD])?;
         let log = Log::start()?;
-        let wake = Wake::new()?;
-        let switch = Switch::start(setup.scope, wake.clone(), &mut setup.refused)?;
+        let wake = Waker::new()?;
+        let switch = DeadManSwitch::start(setup.kill_scope, wake.clone(), &mut setup.denied_features)?;
         let worker = Worker::start(setup.options.clone(), setup.account.clone(), wake.clone())?;
         let probe = Probe::start(setup.options.clone(), setup.account.clone(), wake.clone())?;
-        let meter = Meter::start(wake.clone())?;
-        // Pages that are in memory now stay there: the kill must not wait for the disk that hangs.
+        let meter = UsageMeter::start(wake.clone())?;
+        // Lock the supervisor's memory, so that killing the server never waits for a page from a hung disk.
         let flags = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
         if let Err(error) = rustix::mm::mlockall(flags) {
-            setup.refused.push(format!("memory locking (mlockall): {error}"));
+            setup.denied_features.push(format!("memory locking (mlockall): {error}"));
         }
-        let socket = ControlSocket::open(&setup.options, setup.in_container, setup.has_outer, &mut setup.refused)?;
-        for refused in &setup.refused {
+        let socket =
+            ControlSocket::open(&setup.options, setup.in_container, setup.has_outer_process, &mut setup.denied_features)?;
+        for refused in &setup.denied_features {
             log.info(&format!("the operating system refused {refused}"));
         }
         log.info(&format!("listens on {}", setup.options.socket.display()));
         Ok(Self {
-            device: BlockDevice::of(setup.options.parent()),
+            device: BlockDevice::of(setup.options.data_parent()),
             setup,
             nonce: random_nonce()?,
             socket,
-            link: None,
-            pending: [const { None }; PENDING_MAX],
+            agent_link: None,
+            unauthenticated: [const { None }; PENDING_MAX],
             link_count: 0,
             signals,
             sigchld,
@@ -160,14 +161,14 @@ impl Daemon {
             worker,
             probe,
             probe_ticket: None,
-            meter,
+            usage_meter: meter,
             log,
             server: None,
             job: None,
-            runs: 0,
+            start_count: 0,
             last_exit: None,
-            waiters: Vec::new(),
-            shutdown: None,
+            exit_waiters: Vec::new(),
+            shutdown_requested_at: None,
             disconnected_at: Instant::now(),
             exiting: false,
         })
@@ -177,13 +178,13 @@ impl Daemon {
     fn wait(&self) {
         let timeout = self.next_timeout().map(to_timespec);
         let [listener, protected] = self.socket.poll_fds();
-        let link = self.link.as_ref();
+        let link = self.agent_link.as_ref();
         let link_flags = match link {
             Some(link) if link.has_output() => PollFlags::IN | PollFlags::OUT,
             Some(_) => PollFlags::IN,
             None => PollFlags::empty(),
         };
-        let pending = [0, 1, 2, 3].map(|slot: usize| self.pending[slot].as_ref().map(AsFd::as_fd));
+        let pending = [0, 1, 2, 3].map(|slot: usize| self.unauthenticated[slot].as_ref().map(AsFd::as_fd));
         let server = self.server.as_ref();
         let pidfd = server.filter(|server| server.exit.is_none()).map(|server| server.pidfd.as_fd());
         let canary = server.filter(|server| server.exit.is_none()).and_then(|server| server.canary.as_ref());
@@ -192,7 +193,7 @@ impl Daemon {
         let job_output = self.job.as_ref().and_then(Job::output).map(AsFd::as_fd);
         let interest = |fd: Option<std::os::fd::BorrowedFd<'_>>| if fd.is_some() { PollFlags::IN } else { PollFlags::empty() };
         let stdout = std::io::stdout();
-        let outer = if self.setup.has_outer { stdout.as_fd() } else { listener };
+        let outer = if self.setup.has_outer_process { stdout.as_fd() } else { listener };
         let mut fds = [
             PollFd::from_borrowed_fd(listener, PollFlags::IN),
             PollFd::from_borrowed_fd(protected, PollFlags::IN),
@@ -222,7 +223,7 @@ impl Daemon {
         take_signal(&mut self.sigchld);
         self.watch_children();
         self.confirm_suspension();
-        if self.setup.has_outer && is_pipe_broken() {
+        if self.setup.has_outer_process && is_pipe_broken() {
             self.begin_exit("the outer process is dead");
         }
         if take_signal(&mut self.signals) {
@@ -233,7 +234,7 @@ impl Daemon {
         self.authenticate_pending();
         self.serve();
         self.watch_children();
-        if self.shutdown.is_some() && self.link.is_none() {
+        if self.shutdown_requested_at.is_some() && self.agent_link.is_none() {
             self.exit_without_agent();
         }
     }
@@ -242,7 +243,7 @@ impl Daemon {
         let now = Instant::now();
         let server = self.server.as_ref().and_then(|server| server.next_timeout(now, KILL_INTERVAL));
         let job = self.job.as_ref().and_then(|job| job.next_timeout(now, KILL_INTERVAL));
-        let shutdown = self.shutdown.map(|_| Duration::from_secs(1));
+        let shutdown = self.shutdown_requested_at.map(|_| Duration::from_secs(1));
         let suspension = self.is_suspending().then_some(KILL_INTERVAL);
         [server, job, shutdown, suspension].into_iter().flatten().min()
     }
@@ -261,7 +262,8 @@ impl Daemon {
         self.kill_all();
     }
 
-    /// The agent has switched over and exited, or has died. If anything still runs, waits a while for an agent to reconnect.
+    /// Exits during a shutdown once the agent has disconnected. If a server or job still runs, first waits a while for an agent
+    /// to reconnect.
     fn exit_without_agent(&mut self) {
         if self.is_idle() && self.job.is_none() {
             self.begin_exit("signal received, the agent has disconnected, and nothing is running");
@@ -272,11 +274,11 @@ impl Daemon {
 
     /// SIGTERM or SIGINT requests a switchover. It is never forwarded to the server.
     fn on_signal(&mut self) {
-        let first = *self.shutdown.get_or_insert_with(Instant::now);
+        let first = *self.shutdown_requested_at.get_or_insert_with(Instant::now);
         if self.is_idle() && self.job.is_none() {
             self.notify(&Event::ShutdownRequested);
             self.begin_exit("signal received, and nothing is running");
-        } else if !self.link.as_ref().is_some_and(|link| link.greeted) {
+        } else if !self.agent_link.as_ref().is_some_and(|link| link.hello_received) {
             self.begin_exit("signal received, and there is no agent to switch over");
         } else if first.elapsed() >= SHUTDOWN_GRACE {
             self.begin_exit("second signal received");
@@ -286,7 +288,7 @@ impl Daemon {
         }
     }
 
-    /// A new connection replaces the old one.
+    /// Accepts a connection. Unless it must present the token first, it replaces the agent's current connection.
     fn accept(&mut self) {
         let client = match self.socket.accept() {
             Some(Ok(client)) => client,
@@ -294,24 +296,24 @@ impl Daemon {
             None => return,
         };
         self.link_count += 1;
-        match Link::new(client.stream, self.link_count) {
+        match AgentLink::new(client.stream, self.link_count) {
             Ok(link) if client.needs_token => {
-                self.pending.rotate_right(1);
-                self.pending[0] = Some(link);
+                self.unauthenticated.rotate_right(1);
+                self.unauthenticated[0] = Some(link);
             }
-            Ok(link) => self.link = Some(link),
+            Ok(link) => self.agent_link = Some(link),
             Err(error) => self.log.info(&error.to_string()),
         }
     }
 
-    /// A connection that presents the token is the agent, and replaces the previous one.
+    /// A connection that presents the token comes from the agent, so it replaces the agent's current connection.
     fn authenticate_pending(&mut self) {
         for slot in 0..PENDING_MAX {
-            let Some(mut client) = self.pending[slot].take() else { continue };
-            match client.read().and_then(|()| client.next()) {
-                Ok(None) => self.pending[slot] = Some(client),
+            let Some(mut client) = self.unauthenticated[slot].take() else { continue };
+            match client.read().and_then(|()| client.next_request()) {
+                Ok(None) => self.unauthenticated[slot] = Some(client),
                 Ok(Some(hello)) if self.socket.authenticate(&hello.what) => {
-                    self.link = Some(client);
+                    self.agent_link = Some(client);
                     self.handle(hello);
                 }
                 Ok(Some(_)) => {
@@ -326,11 +328,11 @@ impl Daemon {
 
     /// Reads and handles the agent's requests.
     fn serve(&mut self) {
-        let Some(link) = &mut self.link else { return };
+        let Some(link) = &mut self.agent_link else { return };
         let mut alive = link.write().and_then(|()| link.read());
         while alive.is_ok() {
-            let Some(link) = &mut self.link else { return };
-            match link.next() {
+            let Some(link) = &mut self.agent_link else { return };
+            match link.next_request() {
                 Ok(Some(request)) => self.handle(request),
                 Ok(None) => return,
                 Err(error) => alive = Err(error),
@@ -342,7 +344,7 @@ impl Daemon {
     }
 
     fn drop_link(&mut self, error: &Error) {
-        if self.link.take().is_some() {
+        if self.agent_link.take().is_some() {
             self.disconnected_at = Instant::now();
             self.log.info(&format!("closing the agent's connection: {error}"));
         }
@@ -350,21 +352,21 @@ impl Daemon {
 
     /// Collects the results of the background threads.
     fn take_results(&mut self) {
-        if let Some(result) = self.probe.result()
+        if let Some(result) = self.probe.take_result()
             && let Some(ticket) = self.probe_ticket.take()
         {
             self.reply(ticket, result);
         }
-        if let Some((ticket, result)) = self.meter.result() {
+        if let Some((ticket, result)) = self.usage_meter.take_result() {
             self.reply(ticket, result);
         }
-        if let Some(result) = self.worker.result() {
-            self.on_files_done(result);
+        if let Some(result) = self.worker.take_result() {
+            self.on_worker_done(result);
         }
     }
 
     fn notify(&mut self, event: &Event) {
-        let Some(link) = self.link.as_mut().filter(|link| link.greeted) else { return };
+        let Some(link) = self.agent_link.as_mut().filter(|link| link.hello_received) else { return };
         if let Err(error) = link.send(event) {
             self.drop_link(&error);
         }
@@ -372,8 +374,8 @@ impl Daemon {
 
     /// Replies, if the requester is still connected.
     fn reply(&mut self, ticket: Ticket, result: Result<RpcReply, Error>) {
-        let Some(link) = self.link.as_mut().filter(|link| link.number == ticket.link) else { return };
-        let event = Event::Reply { id: ticket.id, result: result.map_err(|error| error.refusal()) };
+        let Some(link) = self.agent_link.as_mut().filter(|link| link.number == ticket.link_number) else { return };
+        let event = Event::Reply { id: ticket.request_id, result: result.map_err(|error| error.to_refusal()) };
         if let Err(error) = link.send(&event) {
             self.drop_link(&error);
         }

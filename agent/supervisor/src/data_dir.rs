@@ -22,8 +22,8 @@ use crate::protocol::RpcReply;
 pub(crate) use access::{restrict_mode, share_run_dir};
 pub use disk_usage::used_bytes;
 pub(crate) use disk_usage::{inspect, probe_file};
-pub(crate) use owner::{check_owner, claim};
-pub(crate) use swap::{place_external, prepare_new, prepare_tablespaces, remove_new, remove_old, swap_in};
+pub(crate) use owner::{check_or_mark, check_owner};
+pub(crate) use swap::{prepare_new, prepare_tablespaces, remove_new, remove_old, stage_external_files, swap_in};
 pub(crate) use unfinished::{begin_init, mark_finished, mark_unfinished};
 
 /// `<data>.new`: a copy, in progress or complete.
@@ -41,7 +41,7 @@ pub(crate) const UNFINISHED: &str = ".unfinished";
 
 /// Creates the data directory's parent and the run directory if they are missing.
 pub(crate) fn create_dirs(options: &Options, account: Option<&Account>) -> Result<(), Error> {
-    for dir in [options.parent(), &options.run_dir] {
+    for dir in [options.data_parent(), &options.run_dir] {
         if !exists(dir)? {
             fs::create_dir_all(dir).map_err(Error::path("create", dir))?;
             set_owner(dir, account)?;
@@ -60,7 +60,7 @@ pub(crate) fn reset_tmp(options: &Options, account: Option<&Account>) -> Result<
 
 pub(crate) fn remove_scratch(options: &Options) -> Result<RpcReply, Error> {
     remove_tree(&options.sibling(SCRATCH))?;
-    sync_dir(options.parent())?;
+    sync_dir(options.data_parent())?;
     Ok(RpcReply::Ok)
 }
 

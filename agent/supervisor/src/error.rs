@@ -46,7 +46,7 @@ impl Error {
     }
 
     /// Converts the error into a reply for the agent.
-    pub(crate) fn refusal(&self) -> Refusal {
+    pub(crate) fn to_refusal(&self) -> Refusal {
         let kind = match self {
             Self::Foreign(_) => RefusalKind::Foreign,
             Self::Missing(_) => RefusalKind::Missing,
@@ -56,7 +56,7 @@ impl Error {
         Refusal { kind, words: self.to_string() }
     }
 
-    /// For `map_err` on other calls.
+    /// For `map_err` on system calls that involve no path.
     pub(crate) fn system<E: Into<io::Error>>(doing: &'static str) -> impl FnOnce(E) -> Self {
         move |source| Self::System { doing, source: source.into() }
     }
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn full_and_failed_disks_are_distinguished_from_other_errors() {
-        let failed = |errno: Errno| Error::path::<io::Error>("write", Path::new("/data"))(errno.into()).refusal().kind;
+        let failed = |errno: Errno| Error::path::<io::Error>("write", Path::new("/data"))(errno.into()).to_refusal().kind;
         assert_eq!([Errno::NOSPC, Errno::DQUOT].map(failed), [RefusalKind::DiskFull; 2]);
         assert_eq!([Errno::IO, Errno::ROFS].map(failed), [RefusalKind::DiskFailed; 2]);
         assert_eq!([Errno::ACCESS, Errno::NOENT].map(failed), [RefusalKind::Other; 2]);

@@ -1,6 +1,7 @@
 //! Server files in external directories (`<home>` below): redo logs, undo logs or the system tablespace on separate volumes.
 //!
-//! A new data directory contains all of them. They move into place when it is swapped in, never earlier:
+//! A new data directory initially contains all these files. They move to their external directories when it is swapped in, never
+//! earlier:
 //!
 //! ```text
 //!   stage    1. write data.homes                       <home>/ib_…  (the old server's, untouched)
@@ -16,8 +17,8 @@
 //! A marker file identifies the owner of each directory, so another server's files are never replaced.
 //!
 //! PostgreSQL's tablespaces are external directories too. They may be larger than the data directory, so the copy tool writes
-//! directly to `.regent-new`. `data.old` is useless without the old tablespaces, so they are kept as long as it is: step 5 moves
-//! them to `.regent-old`, and `data.homes` becomes `data.homes.old`.
+//! directly to `.regent-new`. `data.old` is useless without the old tablespaces, so they are kept until `data.old` is removed:
+//! step 5 moves them to `.regent-old`, and `data.homes` becomes `data.homes.old`.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -40,11 +41,11 @@ use trees::{copy, create_dir, list_matching, remove_any};
 /// The subdirectory with the files staged for the next swap.
 pub const NEW: &str = ".regent-new";
 /// The staged files while a swap is moving them into place.
-const MOVING: &str = ".regent-go";
+const MOVING_DIR: &str = ".regent-go";
 /// The files that a swap replaced.
-const OLD: &str = ".regent-old";
+const REPLACED_DIR: &str = ".regent-old";
 /// The marker file, which contains the path of the owning data directory.
-const OWNER: &str = ".regent-home";
+const OWNER_FILE: &str = ".regent-home";
 
 /// The server that owns the files.
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +54,7 @@ pub struct Server<'a> {
     pub data: &'a Path,
     /// Its chroot directory, if any.
     pub root: Option<&'a Path>,
-    /// User and group.
+    /// The uid and gid of the server's user.
     pub owner: (u32, u32),
     /// The existing external files are known to belong to this data directory, regardless of the markers.
     pub known: bool,
@@ -61,7 +62,7 @@ pub struct Server<'a> {
 
 /// Checks that the directories exist, belong to the server's user and have no other server's files.
 pub fn check_all(server: Server<'_>, dirs: &[ExternalDir]) -> Result<(), Error> {
-    outside_data(server, dirs).iter().try_for_each(|external| check(server, external))
+    dirs_outside_data(server, dirs).iter().try_for_each(|external| check(server, external))
 }
 
 /// Stages the files of `from` that belong in `dirs`. The next [`install`] puts them in place.
@@ -73,10 +74,10 @@ pub fn stage_all(server: Server<'_>, from: &Path, dirs: &[ExternalDir]) -> Resul
     let (data, owner) = (server.data, &account(server.owner));
     for external in dirs {
         if let Some(relative) = relative_path(server, external) {
-            move_inside(from, relative, &external.files, owner)?;
+            move_to_subdir(from, relative, &external.files, owner)?;
         }
     }
-    let list = outside_data(server, dirs);
+    let list = dirs_outside_data(server, dirs);
     write_list(data, &list)?;
     for external in &list {
         stage(from, external, owner)?;
@@ -91,15 +92,15 @@ pub fn stage_all(server: Server<'_>, from: &Path, dirs: &[ExternalDir]) -> Resul
 
 /// Replaces the old files with those staged by [`stage_all`]. Must be retried until it succeeds.
 pub fn install(data: &Path) -> Result<(), Error> {
-    let list = read_list(&list_file(data))?;
+    let list = read_list(&staged_list_file(data))?;
     for external in &list {
         let owner = fs::metadata(&external.dir).map_err(Error::path("inspect", &external.dir))?;
         let owner = account((owner.uid(), owner.gid()));
-        let (new, moving) = (external.dir.join(NEW), external.dir.join(MOVING));
+        let (new, moving) = (external.dir.join(NEW), external.dir.join(MOVING_DIR));
         if new.exists() {
             for name in list_matching(&external.dir, &external.files)? {
                 match tablespaces::is_tablespace(external) {
-                    // Files of another major version belong to another server, which may share the directory.
+                    // Keep files of another major version: they belong to another server, which may share the directory.
                     true if !new.join(&name).exists() => {}
                     true => tablespaces::move_to_old(&external.dir, &name, &owner)?,
                     false => remove_any(&external.dir.join(name))?,
@@ -116,9 +117,9 @@ pub fn install(data: &Path) -> Result<(), Error> {
             sync_dir(&external.dir)?;
             remove_any(&moving)?;
         }
-        write_durably(&external.dir.join(OWNER), &format!("{}\n", data.display()), Some(&owner))?;
+        write_durably(&external.dir.join(OWNER_FILE), &format!("{}\n", data.display()), Some(&owner))?;
     }
-    let file = list_file(data);
+    let file = staged_list_file(data);
     match list.iter().any(tablespaces::is_tablespace) {
         true => fs::rename(&file, old_list_file(data)).map_err(Error::path("rename", &file)),
         false => remove(&file),
@@ -127,7 +128,7 @@ pub fn install(data: &Path) -> Result<(), Error> {
 
 /// Each directory outside the data directory, as this process sees it, with the names of the server's files in it.
 pub fn contents(data: &Path, root: Option<&Path>, dirs: &[ExternalDir]) -> Result<Vec<(PathBuf, Vec<String>)>, Error> {
-    let dirs = outside_data(Server { data, root, owner: (0, 0), known: true }, dirs);
+    let dirs = dirs_outside_data(Server { data, root, owner: (0, 0), known: true }, dirs);
     dirs.into_iter().map(|external| list_matching(&external.dir, &external.files).map(|names| (external.dir, names))).collect()
 }
 
@@ -135,7 +136,7 @@ pub fn contents(data: &Path, root: Option<&Path>, dirs: &[ExternalDir]) -> Resul
 pub fn remove_old(data: &Path) -> Result<(), Error> {
     let file = old_list_file(data);
     for external in &read_list(&file)? {
-        remove_any(&external.dir.join(OLD))?;
+        remove_any(&external.dir.join(REPLACED_DIR))?;
     }
     remove(&file)
 }
@@ -157,31 +158,31 @@ pub(crate) fn copy_keyring(data: &Path, new: &Path) -> Result<(), Error> {
 
 /// Removes what [`stage_all`] staged, when a clone is abandoned.
 pub(crate) fn discard_staged(data: &Path) -> Result<(), Error> {
-    for external in &read_list(&list_file(data))? {
+    for external in &read_list(&staged_list_file(data))? {
         remove_any(&external.dir.join(NEW))?;
     }
-    remove(&list_file(data))
+    remove(&staged_list_file(data))
 }
 
-fn list_file(data: &Path) -> PathBuf {
+fn staged_list_file(data: &Path) -> PathBuf {
     let mut name = data.as_os_str().to_owned();
     name.push(".homes");
     PathBuf::from(name)
 }
 
-/// Lists the directories that still have replaced files.
+/// The file that lists the directories that still have replaced files.
 fn old_list_file(data: &Path) -> PathBuf {
-    let mut name = list_file(data).into_os_string();
+    let mut name = staged_list_file(data).into_os_string();
     name.push(".old");
     PathBuf::from(name)
 }
 
 fn write_list(data: &Path, list: &[ExternalDir]) -> Result<(), Error> {
     let text = serde_json::to_string(list).map_err(|error| Error::Refused(format!("cannot serialize directories: {error}")))?;
-    write_durably(&list_file(data), &text, None)
+    write_durably(&staged_list_file(data), &text, None)
 }
 
-/// The server's user can replace the list, so its directories are checked like links.
+/// The server's user can replace the list file, so its paths are untrusted and are checked like symbolic link targets.
 fn read_list(file: &Path) -> Result<Vec<ExternalDir>, Error> {
     let text = match fs::read(file) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
@@ -191,7 +192,7 @@ fn read_list(file: &Path) -> Result<Vec<ExternalDir>, Error> {
         serde_json::from_slice(&text).map_err(|_| Error::Refused(format!("{} is damaged", file.display())))?;
     for external in &mut list {
         external.dir = fs::normalize(&external.dir);
-        // A directory that was removed since must not block the next clone.
+        // Skip the check for a directory that no longer exists, so that it does not block the next clone.
         if external.dir.exists() || external.dir.is_relative() || external.dir.starts_with("/proc") {
             external.dir = fs::resolve_untrusted(&file.with_file_name(""), &external.dir).map_err(Error::path("read", file))?;
         }
@@ -210,7 +211,7 @@ fn host_path(server: Server<'_>, external: &ExternalDir) -> PathBuf {
     }
 }
 
-/// The path relative to the data directory, if it is inside it.
+/// The path of `external` relative to the data directory. `None` if it is outside.
 fn relative_path<'a>(server: Server<'_>, external: &'a ExternalDir) -> Option<&'a Path> {
     let data = server.root.and_then(|root| server.data.strip_prefix(root).ok()).map(|data| Path::new("/").join(data));
     let by_path =
@@ -219,7 +220,7 @@ fn relative_path<'a>(server: Server<'_>, external: &'a ExternalDir) -> Option<&'
 }
 
 /// The directories outside the data directory, deduplicated, with their paths as this process sees them.
-fn outside_data(server: Server<'_>, dirs: &[ExternalDir]) -> Vec<ExternalDir> {
+fn dirs_outside_data(server: Server<'_>, dirs: &[ExternalDir]) -> Vec<ExternalDir> {
     let mut all: BTreeMap<PathBuf, Vec<String>> = BTreeMap::new();
     for external in dirs.iter().filter(|external| relative_path(server, external).is_none()) {
         all.entry(fs::normalize(&host_path(server, external))).or_default().extend(external.files.iter().cloned());
@@ -227,8 +228,8 @@ fn outside_data(server: Server<'_>, dirs: &[ExternalDir]) -> Vec<ExternalDir> {
     all.into_iter().map(|(dir, files)| ExternalDir { dir, files }).collect()
 }
 
-/// A subdirectory of the data directory needs no staging, because it is swapped in with it.
-fn move_inside(from: &Path, relative: &Path, files: &[String], owner: &Account) -> Result<(), Error> {
+/// Moves files into a subdirectory of the new data directory. They need no staging, because the swap moves the whole tree.
+fn move_to_subdir(from: &Path, relative: &Path, files: &[String], owner: &Account) -> Result<(), Error> {
     let target = fs::resolve_untrusted(from, relative).map_err(Error::path("move files to", relative))?;
     let parts: Vec<_> = relative.components().filter(|part| !matches!(part, std::path::Component::CurDir)).collect();
     if parts.is_empty() {
@@ -250,7 +251,7 @@ fn check(server: Server<'_>, ExternalDir { dir, files }: &ExternalDir) -> Result
     if !has_access {
         return Err(Error::Refused(format!("{} does not belong to the server's user: change its owner (chown)", dir.display())));
     }
-    let claimed = fs::read_to_string(dir.join(OWNER)).is_ok_and(|text| Path::new(text.trim_end()) == server.data);
+    let claimed = fs::read_to_string(dir.join(OWNER_FILE)).is_ok_and(|text| Path::new(text.trim_end()) == server.data);
     if let Some(name) = list_matching(dir, files)?.first()
         && !claimed
         && !server.known
@@ -266,7 +267,7 @@ fn check(server: Server<'_>, ExternalDir { dir, files }: &ExternalDir) -> Result
 fn stage(from: &Path, external: &ExternalDir, owner: &Account) -> Result<(), Error> {
     let new = external.dir.join(NEW);
     remove_any(&new)?;
-    remove_any(&external.dir.join(MOVING))?;
+    remove_any(&external.dir.join(MOVING_DIR))?;
     create_dir(&new, owner)?;
     for name in list_matching(from, &external.files)? {
         copy(&from.join(&name), &new.join(&name), owner)?;

@@ -48,7 +48,7 @@ pub(crate) fn prepare_start(options: &Options, account: Option<&Account>, start:
     }
 }
 
-/// See [`crate::binlog`]. Returns whether the server may start.
+/// Removes a former primary's unacknowledged transactions ([`crate::binlog`]). Returns whether the server may start.
 fn truncate_binlog(options: &Options, start: &Start) -> bool {
     let cut = match (&start.successor, &start.replaced) {
         (Some(gtids), _) => crate::binlog::truncate(&options.data_dir, gtids).map(Some),
@@ -79,10 +79,10 @@ const ZONEINFO_DIR: &str = "/usr/share/zoneinfo";
 /// The variables that tell the database images not to load the time zone tables.
 const SKIP_TZINFO_VARS: [&str; 2] = ["MYSQL_INITDB_SKIP_TZINFO", "MARIADB_INITDB_SKIP_TZINFO"];
 
-/// Finds the work for `init_scripts.sh`: the scripts in `dir`, recognized by name, and the time zone data.
+/// Finds the inputs of `init_scripts.sh`: the scripts in `dir`, recognized by name, and the time zone data.
 pub(crate) fn find_scripts(options: &Options, dir: Option<&Path>) -> Result<RpcReply, Error> {
     let unwanted = SKIP_TZINFO_VARS.iter().any(|name| std::env::var_os(name).is_some_and(|value| !value.is_empty()));
-    let wanted = !unwanted && crate::tools::can_load_zones(options);
+    let wanted = !unwanted && crate::tools::can_load_timezones(options);
     let zones = Some(PathBuf::from(ZONEINFO_DIR)).filter(|zones| wanted && options.host_path(zones).is_dir());
     let scripts = dir.map_or(Ok(0), |dir| count_scripts(&options.host_path(dir)))?;
     Ok(RpcReply::Found { scripts, zones })
@@ -100,15 +100,15 @@ fn count_scripts(dir: &Path) -> Result<usize, Error> {
     Ok(entries.flatten().filter(|entry| entry.file_name().to_str().is_some_and(is_script)).count())
 }
 
-/// See [`crate::wal`].
+/// Completes partly received WAL segments. See [`crate::wal`].
 pub(crate) fn repair_wal(options: &Options) -> Result<RpcReply, Error> {
     let parts = crate::wal::repair(&wal_dir(options))?;
     Ok(RpcReply::Mended { parts })
 }
 
-/// See [`crate::timelines`].
-pub(crate) fn skip_timelines(options: &Options, next: u32, archive: bool, withdraw: &[String]) -> Result<RpcReply, Error> {
-    crate::timelines::skip_archiving(&wal_dir(options), withdraw)?;
+/// Writes placeholder history files up to timeline `next`, and excludes `unarchived` from archiving. See [`crate::timelines`].
+pub(crate) fn skip_timelines(options: &Options, next: u32, archive: bool, unarchived: &[String]) -> Result<RpcReply, Error> {
+    crate::timelines::skip_archiving(&wal_dir(options), unarchived)?;
     let parts = crate::timelines::skip_to(&wal_dir(options), next, archive)?;
     Ok(RpcReply::Mended { parts })
 }

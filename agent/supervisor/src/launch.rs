@@ -15,21 +15,21 @@ use serde::{Deserialize, Serialize};
 use crate::account::Account;
 use crate::error::Error;
 
-/// The sub-command.
-pub(crate) const COMMAND: &str = "launch";
+pub(crate) const SUBCOMMAND: &str = "launch";
 
 /// The exit code if the binary could not be started, as in a shell.
-const NOT_STARTED: u8 = 127;
+const EXIT_NOT_STARTED: u8 = 127;
 
-/// Hides a variable from this process, which is still root: `LD_PRELOAD` would run the agent's code.
+/// Prefixed to environment variables until the final exec. This process is still root, and an `LD_PRELOAD` from the agent would
+/// otherwise run code in it.
 const DEFERRED_PREFIX: &str = "REGENT_DEFERRED_";
 
 /// The process to execute.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Spec {
+pub(crate) struct LaunchSpec {
     pub(crate) root: Option<PathBuf>,
     pub(crate) account: Option<Account>,
-    /// The supervisor's pid. If it is no longer the parent, it has died.
+    /// The supervisor's pid. If this process has another parent, the supervisor has died.
     pub(crate) parent: u32,
     /// What the supervisor's `oom_score_adj` was before it protected itself.
     pub(crate) oom_score_adj: Option<i32>,
@@ -44,13 +44,13 @@ pub(crate) struct Spec {
     pub(crate) owned: Vec<String>,
 }
 
-/// The name under which a variable passes through `regent launch`. Regent's own keep theirs, because the launcher reads them.
+/// The name under which a variable passes through `regent launch`. `REGENT_*` names are unchanged, because the launcher reads them.
 pub(crate) fn env_name(name: &str) -> String {
     if name.starts_with("REGENT_") { name.to_owned() } else { format!("{DEFERRED_PREFIX}{name}") }
 }
 
-/// A command that runs `program` as the server's `user`, who is looked up in `root`. With `chroot` it also runs in there.
-/// It is killed when the calling thread ends.
+/// A command that runs `program` as the server's `user`, who is looked up in `root`. With `chroot`, `root` is also its root
+/// directory. The process is killed when the calling thread ends.
 ///
 /// # Errors
 /// The user does not exist.
@@ -60,28 +60,34 @@ pub fn command_as(user: Option<&str>, root: Option<&Path>, chroot: bool, program
     if account.is_none() && root.is_none() {
         return Ok(Command::new(program));
     }
-    let spec =
-        Spec { root, account, parent: std::process::id(), cwd: "/".into(), program: program.to_owned(), ..Spec::default() };
+    let spec = LaunchSpec {
+        root,
+        account,
+        parent: std::process::id(),
+        cwd: "/".into(),
+        program: program.to_owned(),
+        ..LaunchSpec::default()
+    };
     let text = serde_json::to_string(&spec).map_err(|error| Error::Refused(format!("cannot serialize the program: {error}")))?;
     let mut command = Command::new("/proc/self/exe");
-    command.arg(COMMAND).arg(text);
+    command.arg(SUBCOMMAND).arg(text);
     Ok(command)
 }
 
 /// Runs the sub-command. Arguments after the first go to the program.
 pub(crate) fn main(args: &[OsString]) -> ExitCode {
-    let spec = args.first().and_then(|text| serde_json::from_str::<Spec>(text.to_str()?).ok());
+    let spec = args.first().and_then(|text| serde_json::from_str::<LaunchSpec>(text.to_str()?).ok());
     let Some(spec) = spec else {
         eprintln!("regent launch: this sub-command is used by the supervisor only");
-        return ExitCode::from(NOT_STARTED);
+        return ExitCode::from(EXIT_NOT_STARTED);
     };
     let Err(error) = exec_spec(&spec, &args[1..]);
     eprintln!("regent launch: cannot start {}: {error}", spec.program.display());
-    ExitCode::from(NOT_STARTED)
+    ExitCode::from(EXIT_NOT_STARTED)
 }
 
-fn exec_spec(spec: &Spec, more_args: &[OsString]) -> Result<std::convert::Infallible, Error> {
-    // A session, and with it a process group, that can be killed as one.
+fn exec_spec(spec: &LaunchSpec, more_args: &[OsString]) -> Result<std::convert::Infallible, Error> {
+    // Start a new session, so that the program and its children can be killed as one process group.
     rustix::process::setsid().map_err(Error::system("create a session"))?;
     if let Some(value) = spec.oom_score_adj {
         fs::write("/proc/self/oom_score_adj", value.to_string()).map_err(Error::system("reset oom_score_adj"))?;
@@ -98,7 +104,7 @@ fn exec_spec(spec: &Spec, more_args: &[OsString]) -> Result<std::convert::Infall
         drop_privileges(account).map_err(Error::system("change the user"))?;
     }
     rustix::process::chdir(&spec.cwd).map_err(Error::path("enter", &spec.cwd))?;
-    // Set this last, because changing the user clears it. Then check whether the parent has already died.
+    // Set the parent-death signal last, because changing the user clears it. Then check whether the parent has already died.
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL)).map_err(Error::system("bind to the supervisor"))?;
     let parent = rustix::process::getppid().map_or(0, |pid| pid.as_raw_nonzero().get().unsigned_abs());
     if parent != spec.parent {
@@ -128,7 +134,7 @@ fn exec_spec(spec: &Spec, more_args: &[OsString]) -> Result<std::convert::Infall
     Err(Error::path("run", &spec.program)(command.exec()))
 }
 
-/// Groups come first, because only root can change them. These calls affect only this thread, which is the only one.
+/// Sets the groups first, because only root can change them. These calls are per thread, but the process has only one thread.
 fn drop_privileges(account: &Account) -> rustix::io::Result<()> {
     let groups: Vec<_> = account.groups.iter().copied().map(rustix::fs::Gid::from_raw).collect();
     rustix::thread::set_thread_groups(&groups)?;

@@ -1,8 +1,8 @@
 //! Kills the processes that a previous supervisor left running on the data directory.
 //!
-//! A process is a leftover if a marker in its environment shows that a supervisor of this directory started it. It is also one if
-//! its working directory is the data directory, and it is a database server or the supervised binary. An operator's shell in that
-//! directory is not touched.
+//! A process is a leftover if a marker in its environment shows that a supervisor of this directory started it. So is a database
+//! server or the supervised binary whose working directory is the data directory. An operator's shell in that directory is not
+//! touched.
 
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -28,7 +28,7 @@ const SERVERS: [&str; 4] = ["mysqld", "mariadbd", "postgres", "postmaster"];
 /// The marker's value: the parent directory's device and inode, which are the same in every namespace, and the data directory's
 /// name.
 pub(crate) fn marker(options: &Options) -> String {
-    let parent = DirectoryId::of(options.parent()).map(DirectoryId::text).unwrap_or_default();
+    let parent = DirectoryId::of(options.data_parent()).map(DirectoryId::text).unwrap_or_default();
     format!("{parent}:{}", options.data_dir.file_name().unwrap_or_default().to_string_lossy())
 }
 
@@ -40,7 +40,7 @@ pub(crate) fn kill_all(options: &Options) -> Result<usize, Error> {
     let deadline = Instant::now() + WAIT_MAX;
     let mut killed = Vec::new();
     loop {
-        let found: Vec<Pid> = proc_fs::all()
+        let found: Vec<Pid> = proc_fs::all_processes()
             .into_iter()
             .filter(|process| !process.zombie && process.pid != rustix::process::getpid())
             .map(|process| process.pid)
@@ -69,7 +69,7 @@ fn is_server(pid: Pid, options: &Options) -> bool {
     let program = options.command.first().map(Path::new).and_then(Path::file_name).unwrap_or_default().as_bytes();
     let is_known = |name: &[u8]| name == program || SERVERS.iter().any(|server| server.as_bytes() == name);
     let exe = fs::read_link(proc_fs::path(pid, "exe")).ok();
-    // The program may have been replaced by an upgrade while it ran.
+    // An upgrade may have replaced the running binary, so ignore the kernel's " (deleted)" suffix.
     let exe_name = exe.as_deref().and_then(Path::file_name).map(|name| name.as_bytes()).unwrap_or_default();
     if is_known(exe_name.strip_suffix(b" (deleted)").unwrap_or(exe_name)) {
         return true;

@@ -1,4 +1,4 @@
-//! The supervisor: parent of the database server, and its dead-man's switch.
+//! The supervisor: parent of the database server, and the dead-man's switch that fences it when its lease expires.
 //!
 //! ```text
 //!   agent ── Request (unix socket, one JSON object a line) ──► supervisor ── signals ──► server's process tree
@@ -17,6 +17,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::disallowed_methods))]
 
 mod account;
+mod agent_link;
 pub mod binlog;
 mod block_device;
 mod clock;
@@ -32,7 +33,6 @@ pub mod external_dirs;
 mod files;
 mod launch;
 mod leftover;
-mod link;
 mod log;
 mod old_binaries;
 mod options;
@@ -40,6 +40,7 @@ mod outer;
 pub mod persisted;
 mod probe;
 mod proc_fs;
+mod process_tree;
 pub mod protocol;
 pub mod relay;
 mod restore_swap;
@@ -50,7 +51,6 @@ mod thread;
 pub mod timelines;
 mod tools;
 pub mod torn_relay;
-mod tree;
 mod usage;
 mod wake;
 pub mod wal;
@@ -83,15 +83,15 @@ pub fn launch(args: &[OsString]) -> ExitCode {
     launch::main(args)
 }
 
-/// The sub-commands that the supervisor uses to start itself. `args` are those of the process, its name included. `None`: not
-/// one of them. Must be the first thing that `main` does, before a runtime or a thread exists.
+/// Runs the internal sub-command in `args`, which include the program name. `None` if they name no such sub-command. Must be the
+/// first thing that `main` does, before a runtime or a thread exists.
 #[must_use]
 pub fn main_if_internal(args: impl IntoIterator<Item = OsString>) -> Option<ExitCode> {
     let args: Vec<OsString> = args.into_iter().collect();
     match args.get(1)?.to_str()? {
-        launch::COMMAND => Some(launch(args.get(2..)?)),
-        outer::INNER_COMMAND => Some(outer::inner(args.get(2..)?)),
-        outer::TRIAL_COMMAND => Some(outer::trial()),
+        launch::SUBCOMMAND => Some(launch(args.get(2..)?)),
+        outer::INNER_COMMAND => Some(outer::inner_main(args.get(2..)?)),
+        outer::NAMESPACE_TEST_COMMAND => Some(outer::test_user_namespace()),
         _ => None,
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::error::Error;
 use crate::tail::Tail;
 
-/// Bytes kept for the console. Even if JSON escapes each of them, they fit in one line of the protocol.
+/// Bytes of recent output kept for the web console. Even fully JSON-escaped, they fit in one line of the agent protocol.
 const RECENT_MAX: usize = 64 << 10;
 
 /// Chunks beyond this queue length are dropped.
@@ -20,7 +20,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub(crate) struct Log {
     chunks: SyncSender<Vec<u8>>,
-    ended: Receiver<()>,
+    writer_done: Receiver<()>,
     recent: RefCell<Tail>,
 }
 
@@ -35,7 +35,7 @@ impl Log {
             let _ = end.send(());
         };
         crate::thread::start("log", body)?;
-        Ok(Self { chunks, ended, recent: RefCell::new(Tail::new(RECENT_MAX)) })
+        Ok(Self { chunks, writer_done: ended, recent: RefCell::new(Tail::new(RECENT_MAX)) })
     }
 
     /// Logs one line from the supervisor.
@@ -57,6 +57,6 @@ impl Log {
     /// Waits briefly for the queued output to be written.
     pub(crate) fn close(self) {
         drop(self.chunks);
-        let _ = self.ended.recv_timeout(FLUSH_TIMEOUT);
+        let _ = self.writer_done.recv_timeout(FLUSH_TIMEOUT);
     }
 }

@@ -1,5 +1,5 @@
-//! Binaries of an older server version that were copied into the pod. They run data that the image's server cannot read, until it
-//! is upgraded.
+//! Binaries of an older server version that were copied into the pod. They run a data directory that the image's server cannot
+//! read, until the data are upgraded.
 //!
 //! ```text
 //!   /regent-older/version   17: compared with the data's PG_VERSION
@@ -13,10 +13,10 @@ use regent_sys::fs;
 use crate::options::Options;
 use crate::protocol::Tool;
 
-/// Their location, as the server sees it.
+/// The location of the old binaries, as the server sees it.
 pub const OLD_BINARIES_DIR: &str = "/regent-older";
 
-/// Their `bin` directory, if the data have their version.
+/// The `bin` directory of the old binaries, if their version matches the data directory's.
 pub(crate) fn bin_dir(options: &Options) -> Option<PathBuf> {
     let older = Path::new(OLD_BINARIES_DIR);
     let version = fs::read_to_string(options.host_path(&older.join("version"))).ok()?;
@@ -24,7 +24,8 @@ pub(crate) fn bin_dir(options: &Options) -> Option<PathBuf> {
     (version.trim() == data.trim()).then(|| older.join("bin"))
 }
 
-/// The same for a tool. Tools that create a data directory come from the image, and can also copy from older servers.
+/// Like [`bin_dir`], but `None` for tools that create a data directory. Those come from the image, and can also copy from older
+/// servers.
 pub(crate) fn tool_dir(options: &Options, tool: Tool) -> Option<PathBuf> {
     let creates_data = matches!(tool, Tool::Initdb | Tool::PgBasebackup | Tool::PgUpgrade);
     bin_dir(options).filter(|_| !creates_data)

@@ -60,7 +60,7 @@ impl Options {
     }
 
     /// The directory that holds the data directory and its copies.
-    pub(crate) fn parent(&self) -> &Path {
+    pub(crate) fn data_parent(&self) -> &Path {
         self.data_dir.parent().expect("check() has seen that the data directory has a parent")
     }
 

@@ -22,14 +22,14 @@ use crate::confine;
 use crate::daemon::{self, Setup};
 use crate::error::Error;
 use crate::options::{Namespace, Options};
-use crate::tree::KillScope;
+use crate::process_tree::KillScope;
 use crate::{control_socket, data_dir, files, leftover};
 
 /// The sub-command of the process inside the namespace.
 pub(crate) const INNER_COMMAND: &str = "supervise-inner";
 
-/// The subcommand that tests whether user namespaces work, because a partial failure cannot be undone.
-pub(crate) const TRIAL_COMMAND: &str = "supervise-trial";
+/// The subcommand that tests user namespaces in a throwaway process, because a partly failed setup cannot be undone.
+pub(crate) const NAMESPACE_TEST_COMMAND: &str = "supervise-trial";
 
 /// How long a supervisor that was just killed may still hold the lock and the socket.
 pub(crate) const EXIT_GRACE: Duration = Duration::from_secs(1);
@@ -38,6 +38,7 @@ pub(crate) const EXIT_GRACE: Duration = Duration::from_secs(1);
 #[derive(Debug, Serialize, Deserialize)]
 struct InnerSpec {
     options: Options,
+    /// Optional features that the operating system denied.
     refused: Vec<String>,
     oom_score_adj: Option<i32>,
 }
@@ -48,7 +49,7 @@ pub(crate) fn run(options: &Options) -> ExitCode {
 }
 
 /// `regent supervise-inner SPEC`: standard input is the lock, standard output a pipe that breaks when the outer process dies.
-pub(crate) fn inner(args: &[OsString]) -> ExitCode {
+pub(crate) fn inner_main(args: &[OsString]) -> ExitCode {
     let spec = args.first().and_then(|text| serde_json::from_str::<InnerSpec>(text.to_str()?).ok());
     let Some(InnerSpec { options, mut refused, oom_score_adj }) = spec else {
         eprintln!("regent-supervisor: the sub-command {INNER_COMMAND} is used by the supervisor only");
@@ -60,15 +61,23 @@ pub(crate) fn inner(args: &[OsString]) -> ExitCode {
         if is_pipe_broken() {
             return Err(Error::Refused("the outer process is dead".to_owned()));
         }
-        let account = Account::of(&options)?;
+        let account = Account::of_server(&options)?;
         confine::set_up_mounts(&options, true, &mut refused)?;
-        Ok(Setup { account, options, scope: KillScope::Namespace, refused, oom_score_adj, has_outer: true, in_container: false })
+        Ok(Setup {
+            account,
+            options,
+            kill_scope: KillScope::Namespace,
+            denied_features: refused,
+            oom_score_adj,
+            has_outer_process: true,
+            in_container: false,
+        })
     };
     prepare().and_then(daemon::run).unwrap_or_else(print_error)
 }
 
 /// `regent supervise-trial`.
-pub(crate) fn trial() -> ExitCode {
+pub(crate) fn test_user_namespace() -> ExitCode {
     confine::unshare_as_user().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
@@ -80,7 +89,7 @@ fn print_error(error: Error) -> ExitCode {
 
 fn supervise(options: &Options) -> Result<ExitCode, Error> {
     options.check()?;
-    let account = Account::of(options)?;
+    let account = Account::of_server(options)?;
     if options.root.is_some() && !rustix::process::geteuid().is_root() {
         return Err(Error::Options("only root can give the server another root directory (--root)".to_owned()));
     }
@@ -89,9 +98,9 @@ fn supervise(options: &Options) -> Result<ExitCode, Error> {
     if let Some(agent) = &agent {
         data_dir::share_run_dir(options, agent)?;
     }
-    // An unprivileged user namespace maps no other uid, so the agent could not be identified.
+    // An unprivileged user namespace maps no other uid, so the agent could not be identified. Use no namespace then.
     let no_namespace = agent.is_some() && !rustix::process::geteuid().is_root();
-    // A supervisor that is bound to its parent runs a temporary server, whose directory is private.
+    // A supervisor with a parent-death signal runs a temporary server, whose directory is private, so skip the warning.
     let bound = rustix::process::parent_process_death_signal().is_ok_and(|signal| signal.is_some());
     if let Some(dir) =
         account.as_ref().filter(|_| !bound).and_then(|server| control_socket::insecure_dir(&options.socket, server))
@@ -127,7 +136,15 @@ fn supervise(options: &Options) -> Result<ExitCode, Error> {
     if in_container && let Err(error) = rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable) {
         refused.push(format!("protection from debuggers of the server's user: {error}"));
     }
-    daemon::run(Setup { options: options.clone(), account, scope: reach, refused, oom_score_adj, has_outer: false, in_container })
+    daemon::run(Setup {
+        options: options.clone(),
+        account,
+        kill_scope: reach,
+        denied_features: refused,
+        oom_score_adj,
+        has_outer_process: false,
+        in_container,
+    })
 }
 
 /// Ensures one supervisor per data directory. The lock is released when its last holder exits, for any reason.
@@ -152,12 +169,12 @@ fn lock(options: &Options) -> Result<File, Error> {
 }
 
 /// Makes the supervisor the OOM killer's last victim. Returns the previous score, to restore for the server.
-fn protect_from_oom(refused: &mut Vec<String>) -> Option<i32> {
+fn protect_from_oom(denied_features: &mut Vec<String>) -> Option<i32> {
     let before = fs::read_to_string("/proc/self/oom_score_adj").ok()?.trim().parse().ok()?;
     match fs::write("/proc/self/oom_score_adj", "-1000") {
         Ok(()) => Some(before),
         Err(error) => {
-            refused.push(format!("protection from the OOM killer (oom_score_adj): {error}"));
+            denied_features.push(format!("protection from the OOM killer (oom_score_adj): {error}"));
             None
         }
     }
@@ -170,7 +187,7 @@ fn create_namespace(account: Option<&Account>) -> Result<(), Error> {
         return Err(Error::system("unshare")(error));
     }
     let mut probe = Command::new("/proc/self/exe");
-    probe.arg(TRIAL_COMMAND).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    probe.arg(NAMESPACE_TEST_COMMAND).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     let works = probe.status().is_ok_and(|status| status.success());
     if !works {
         return Err(Error::Refused(format!("{error}, and no user namespace either")));

@@ -41,7 +41,7 @@ pub fn arguments(data_dir: &Path, managed: &[String]) -> (Vec<String>, Option<St
     (allowed.iter().map(|(name, value)| format!("--loose-{name}={value}")).collect(), warning)
 }
 
-/// The grouping differs between versions, so any object with a `Value` counts as a parameter.
+/// Collects the (name, value) pairs. The JSON nesting differs between versions, so any object with a `Value` is a parameter.
 fn collect<'a>(group: &'a Value, all: &mut Vec<(&'a str, &'a str)>) {
     for (name, inner) in group.as_object().into_iter().flatten() {
         match inner.get("Value").and_then(Value::as_str) {

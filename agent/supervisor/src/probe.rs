@@ -14,7 +14,7 @@ use crate::account::Account;
 use crate::error::Error;
 use crate::options::Options;
 use crate::protocol::{FileContent, RpcReply};
-use crate::wake::Wake;
+use crate::wake::Waker;
 use crate::{data_dir, files};
 
 /// One page.
@@ -24,14 +24,14 @@ const PROBE_BYTES: usize = 4096;
 pub(crate) enum ProbeTask {
     /// Write and sync.
     Disk,
-    /// See [`data_dir::claim`].
-    Claim { cluster: String, proven: bool },
+    /// Checks or writes the file that names the data's cluster. See [`data_dir::check_or_mark`].
+    ClusterMarker { cluster: String, proven: bool },
     /// See [`crate::wal`].
-    Wal,
+    RepairWal,
     /// See [`crate::timelines`].
-    Timelines { next: u32, archive: bool, withdraw: Vec<String> },
+    SkipTimelines { next: u32, archive: bool, skip_archiving: Vec<String> },
     /// See [`files::write_all`].
-    Files(Vec<FileContent>),
+    WriteFiles(Vec<FileContent>),
 }
 
 /// The main loop's handle to the probe thread.
@@ -40,11 +40,11 @@ pub(crate) struct Probe {
     tasks: SyncSender<ProbeTask>,
     results: Receiver<Result<RpcReply, Error>>,
     /// When the task in flight was submitted.
-    since: Option<Instant>,
+    submitted_at: Option<Instant>,
 }
 
 impl Probe {
-    pub(crate) fn start(options: Options, account: Option<Account>, main: Wake) -> Result<Self, Error> {
+    pub(crate) fn start(options: Options, account: Option<Account>, main_waker: Waker) -> Result<Self, Error> {
         let (tasks, queue) = sync_channel(1);
         let (send, results) = sync_channel(1);
         crate::thread::start("probe", move || {
@@ -54,35 +54,37 @@ impl Probe {
                         let path = data_dir::probe_file(&options);
                         write(&path, account.as_ref()).map_err(Error::path("write and sync", &path))
                     }
-                    ProbeTask::Claim { cluster, proven } => {
-                        data_dir::claim(&options, account.as_ref(), &cluster, proven).map(|()| RpcReply::Ok)
+                    ProbeTask::ClusterMarker { cluster, proven } => {
+                        data_dir::check_or_mark(&options, account.as_ref(), &cluster, proven).map(|()| RpcReply::Ok)
                     }
-                    ProbeTask::Wal => files::repair_wal(&options),
-                    ProbeTask::Timelines { next, archive, withdraw } => files::skip_timelines(&options, next, archive, &withdraw),
-                    ProbeTask::Files(all) => files::write_all(&options, account.as_ref(), &all).map(|()| RpcReply::Ok),
+                    ProbeTask::RepairWal => files::repair_wal(&options),
+                    ProbeTask::SkipTimelines { next, archive, skip_archiving: withdraw } => {
+                        files::skip_timelines(&options, next, archive, &withdraw)
+                    }
+                    ProbeTask::WriteFiles(all) => files::write_all(&options, account.as_ref(), &all).map(|()| RpcReply::Ok),
                 };
                 if send.send(result).is_err() {
                     return;
                 }
-                main.wake();
+                main_waker.wake();
             }
         })?;
-        Ok(Self { tasks, results, since: None })
+        Ok(Self { tasks, results, submitted_at: None })
     }
 
     pub(crate) fn submit(&mut self, task: ProbeTask) -> Result<(), Error> {
-        if let Some(since) = self.since {
+        if let Some(since) = self.submitted_at {
             return Err(Error::Refused(format!("the previous probe has not returned for {:?}", since.elapsed())));
         }
         self.tasks.try_send(task).map_err(|_| Error::Refused("the probe thread has ended".to_owned()))?;
-        self.since = Some(Instant::now());
+        self.submitted_at = Some(Instant::now());
         Ok(())
     }
 
     /// Takes the result, if the task has finished.
-    pub(crate) fn result(&mut self) -> Option<Result<RpcReply, Error>> {
+    pub(crate) fn take_result(&mut self) -> Option<Result<RpcReply, Error>> {
         let result = self.results.try_recv().ok()?;
-        self.since = None;
+        self.submitted_at = None;
         Some(result)
     }
 }
@@ -91,7 +93,7 @@ fn write(path: &Path, account: Option<&Account>) -> io::Result<RpcReply> {
     let started = Instant::now();
     let file: File =
         OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).custom_flags(files::no_follow()).open(path)?;
-    // It may lie in the data directory, where a file that the server cannot read fails every base backup.
+    // Give the file to the server's user: it may be in the data directory, where an unreadable file fails every base backup.
     if let Some(account) = account
         && file.metadata()?.uid() != account.uid
     {

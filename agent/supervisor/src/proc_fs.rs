@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use regent_sys::fs;
 use rustix::process::Pid;
 
-/// A directory by device and inode: the same in every mount namespace and below every root.
+/// Identifies a directory by device and inode, which are the same in every mount namespace and chroot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DirectoryId {
     dev: u64,
@@ -43,13 +43,13 @@ pub(crate) fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
     status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim)
 }
 
-/// Whether `/proc` belongs to this process's PID namespace. It does not if the namespace may not mount its own.
+/// Whether `/proc` belongs to this process's PID namespace. False if the namespace was not allowed to mount its own `/proc`.
 pub(crate) fn is_own_namespace() -> bool {
     fs::read_link("/proc/self").is_ok_and(|me| me.to_str().and_then(|me| me.parse().ok()) == Some(std::process::id()))
 }
 
 /// All visible processes.
-pub(crate) fn all() -> Vec<ObservedProcess> {
+pub(crate) fn all_processes() -> Vec<ObservedProcess> {
     let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
     entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).filter_map(observe).collect()
 }
@@ -65,7 +65,7 @@ pub(crate) fn observe(pid: i32) -> Option<ObservedProcess> {
 
 /// All descendants of `root`, nearest first.
 pub(crate) fn descendants(root: Pid) -> Vec<ObservedProcess> {
-    let all = all();
+    let all = all_processes();
     let mut found: Vec<ObservedProcess> = Vec::new();
     let mut parents = vec![root.as_raw_nonzero().get()];
     while let Some(parent) = parents.pop() {
@@ -77,10 +77,10 @@ pub(crate) fn descendants(root: Pid) -> Vec<ObservedProcess> {
     found
 }
 
-/// Whether a process descends from `root`. One that exits during the check counts as a descendant.
+/// Whether a process descends from `root`. A process that exits during the check counts as a descendant.
 pub(crate) fn is_descendant(pid: i32, root: u32) -> bool {
     let mut next = Some(pid);
-    // Cycles are impossible, but parents can change during the walk, so bound it.
+    // Cycles are impossible, but parents can change during the walk, so limit the number of steps.
     for _ in 0..1000 {
         match next.map(observe) {
             Some(Some(process)) if u32::try_from(process.parent) == Ok(root) => return true,

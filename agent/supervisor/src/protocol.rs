@@ -27,6 +27,7 @@ pub const LINE_MAX: usize = 1 << 20;
 pub struct Request {
     /// Chosen by the agent, returned in the reply.
     pub id: u64,
+    /// The requested operation.
     pub what: Rpc,
 }
 
@@ -36,8 +37,8 @@ pub struct Request {
 pub enum Event {
     /// The reply to the request with this id.
     Reply { id: u64, result: Result<RpcReply, Refusal> },
-    /// The server is certain to exit, and [`Event::Exited`] follows. Sent if that takes a while, because the kernel is releasing
-    /// its memory and I/O or other server processes remain. This is not proof of an exit.
+    /// The server is certain to exit, and [`Event::Exited`] follows. Sent if the exit is slow, because the kernel is still
+    /// releasing memory and I/O, or because other server processes remain. This is not proof of an exit.
     Dying {
         /// The number of the server run.
         run: u64,

@@ -1,8 +1,9 @@
 //! MariaDB: repairs the relay log index after an interrupted purge.
 //!
 //! A purge removes the relay logs from first to last, then their index, and only then resets the applier's position. CHANGE
-//! MASTER, START SLAVE and RESET SLAVE purge, and Regent issues them only when everything is applied. A server that is killed
-//! meanwhile finds references to missing files. It then opens no relay log, and can neither replicate nor report its position.
+//! MASTER, START SLAVE and RESET SLAVE each cause a purge, and Regent issues them only when everything is applied. A server that
+//! is killed during a purge finds references to missing files. It then opens no relay log, and can neither replicate nor report
+//! its position.
 //!
 //! ```text
 //!   relay.index      relay.000002 ✗  relay.000003        leading entries for missing files are removed
@@ -30,7 +31,7 @@ pub const RELAY_LOG: &str = "relay";
 /// The applier's position: a line count, the relay log's name, …
 const INFO_FILE: &str = "relay-log.info";
 
-/// A newly created log may lack its magic bytes. The server then opens neither it nor any later log.
+/// The size of a log's magic bytes. A newly created log may lack them, and the server then opens neither it nor any later log.
 const MAGIC_LEN: u64 = 4;
 
 /// The size limit of a valid index, which has one line per 128 MiB log.
@@ -56,7 +57,7 @@ pub fn repair(data_dir: &Path) -> Result<usize, Error> {
         let owner = Account::owner_of(&meta);
         write_durably(&index, &kept.iter().map(|name| format!("{name}\n")).collect::<String>(), Some(&owner))?;
     }
-    // The file is empty if the power failed before it was written.
+    // Remove the info file unless it names a remaining log. It is empty if the power failed before it was written.
     if info.exists() && read_lines(&info)?.get(1).is_none_or(|current| !kept.contains(current)) {
         remove(&info)?;
         sync_dir(data_dir)?;
@@ -97,8 +98,8 @@ fn list_logs(data_dir: &Path) -> Result<Vec<String>, Error> {
 mod tests {
     use super::*;
 
-    /// Runs the repair. Returns its count, the index, and whether the applier's position was kept.
-    fn repaired(files: &[&str], index: Option<&str>, current: &str) -> (usize, String, bool) {
+    /// Runs the repair. Returns the number of stale references, the index, and whether the applier's position was kept.
+    fn run_repair(files: &[&str], index: Option<&str>, current: &str) -> (usize, String, bool) {
         let dir = tempfile::tempdir().unwrap();
         let at = |name: &str| dir.path().join(name);
         files.iter().for_each(|name| fs::write(at(name), "events").unwrap());
@@ -115,23 +116,23 @@ mod tests {
     #[test]
     fn intact_logs_are_unchanged() {
         let index = "./relay.000002\n./relay.000003\n";
-        assert_eq!(repaired(&["relay.000002", "relay.000003"], Some(index), "relay.000002"), (0, index.to_owned(), true));
+        assert_eq!(run_repair(&["relay.000002", "relay.000003"], Some(index), "relay.000002"), (0, index.to_owned(), true));
     }
 
     #[test]
     fn interrupted_purge_is_completed_from_any_step() {
         let index = "./relay.000002\n./relay.000003\n";
         let last = ("./relay.000003\n".to_owned(), false);
-        assert_eq!(repaired(&["relay.000003"], Some(index), "relay.000002"), (2, last.0, last.1));
-        assert_eq!(repaired(&[], Some(index), "relay.000002"), (3, String::new(), false));
-        assert_eq!(repaired(&[], None, "relay.000002"), (1, String::new(), false));
+        assert_eq!(run_repair(&["relay.000003"], Some(index), "relay.000002"), (2, last.0, last.1));
+        assert_eq!(run_repair(&[], Some(index), "relay.000002"), (3, String::new(), false));
+        assert_eq!(run_repair(&[], None, "relay.000002"), (1, String::new(), false));
         let first = ("./relay.000001\n".to_owned(), false);
-        assert_eq!(repaired(&["relay.000001"], Some("./relay.000001\n"), "relay.000002"), (1, first.0, first.1));
+        assert_eq!(run_repair(&["relay.000001"], Some("./relay.000001\n"), "relay.000002"), (1, first.0, first.1));
     }
 
     #[test]
     fn missing_index_is_rebuilt_because_logs_may_hold_acknowledged_writes() {
-        let found = repaired(&["relay.000009", "relay.000010"], None, "relay.000009");
+        let found = run_repair(&["relay.000009", "relay.000010"], None, "relay.000009");
         assert_eq!(found, (0, "./relay.000009\n./relay.000010\n".to_owned(), true));
     }
 
@@ -151,6 +152,6 @@ mod tests {
     #[test]
     fn logs_with_a_gap_are_left_for_the_server_to_reject() {
         let index = "./relay.000002\n./relay.000003\n./relay.000004\n";
-        assert_eq!(repaired(&["relay.000002", "relay.000004"], Some(index), "relay.000002"), (0, index.to_owned(), true));
+        assert_eq!(run_repair(&["relay.000002", "relay.000004"], Some(index), "relay.000002"), (0, index.to_owned(), true));
     }
 }

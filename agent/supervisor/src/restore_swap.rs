@@ -4,8 +4,8 @@
 //!   <data>.restored ──► <data>.life-2 ──► <data> ──► <data>.life-1
 //! ```
 //!
-//! Each directory records its data incarnation, so a retry after a crash between any two steps resumes without confusing them.
-//! Each step is durable before the next.
+//! Each directory records its data incarnation, a number that changes with each in-place restore. So a retry after a crash
+//! between any two steps can tell the directories apart. Each step is durable before the next.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -24,27 +24,28 @@ const RESTORED: &str = ".restored";
 /// Records a directory's data incarnation. A clone of another member may lack it.
 const INCARNATION_FILE: &str = ".regent-life";
 
-/// See [`crate::protocol::Job::TakeIn`].
+/// Replaces data incarnation `from` with `to`. See [`crate::protocol::Job::TakeIn`].
 pub(crate) fn swap_in(
     options: &Options,
     account: Option<&Account>,
     (from, to): (u64, u64),
-    new: bool,
+    use_restored: bool,
 ) -> Result<RpcReply, Error> {
     let data = &options.data_dir;
     let [old, next] = [from, to].map(|to| options.sibling(&format!(".life-{to}")));
-    // Another cluster's backup may record the same number, so the swap is complete only if no directory is pending.
-    let pending = exists(&next)? || (new && exists(&options.sibling(RESTORED))?);
+    // Data restored from another cluster's backup may already record `to`, so the swap is complete only if no directory is
+    // waiting to be swapped in.
+    let pending = exists(&next)? || (use_restored && exists(&options.sibling(RESTORED))?);
     if !pending && incarnation_of(data)? == Some(to) {
         return Ok(RpcReply::Ok);
     }
     if !exists(&next)? {
         let ready = options.sibling(RESTORED);
-        if !new || !exists(&ready)? || exists(&options.sibling(&format!("{RESTORED}{UNFINISHED}")))? {
+        if !use_restored || !exists(&ready)? || exists(&options.sibling(&format!("{RESTORED}{UNFINISHED}")))? {
             return Ok(RpcReply::Absent);
         }
         rename(&ready, &next)?;
-        sync_dir(options.parent())?;
+        sync_dir(options.data_parent())?;
     }
     write_durably(&next.join(INCARNATION_FILE), &format!("{to}\n"), account)?;
     if exists(data)? {
@@ -52,11 +53,11 @@ pub(crate) fn swap_in(
             return Err(Error::Refused(format!("{} already exists: `regentctl restore --done` removes it", old.display())));
         }
         rename(data, &old)?;
-        sync_dir(options.parent())?;
+        sync_dir(options.data_parent())?;
     }
     rename(&next, data)?;
     remove(&options.sibling(UNFINISHED))?;
-    sync_dir(options.parent())?;
+    sync_dir(options.data_parent())?;
     Ok(RpcReply::Ok)
 }
 
@@ -87,9 +88,9 @@ mod tests {
         }
 
         /// Runs the swap twice, as a caller that lost the reply would.
-        fn swap(&self, from_to: (u64, u64), new: bool) -> Option<RpcReply> {
-            let first = swap_in(&self.options, None, from_to, new).ok();
-            assert_eq!(swap_in(&self.options, None, from_to, new).ok(), first);
+        fn swap(&self, from_to: (u64, u64), use_restored: bool) -> Option<RpcReply> {
+            let first = swap_in(&self.options, None, from_to, use_restored).ok();
+            assert_eq!(swap_in(&self.options, None, from_to, use_restored).ok(), first);
             first
         }
 
@@ -99,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn each_incarnation_survives_repeated_undo_and_cancel() {
+    fn restored_and_pre_restore_data_survive_repeated_undo_and_cancel() {
         let env = Fixture::new(&[("", "old"), (".restored", "backup")]);
         let check = |from_to, new, expected: &str| {
             assert_eq!(env.swap(from_to, new), Some(RpcReply::Ok));

@@ -16,7 +16,7 @@ use crate::error::Error;
 /// Carries the sandbox from the requester to `regent launch`.
 const SANDBOX_VAR: &str = "REGENT_SANDBOX";
 /// The bits of a socket type that are not flags.
-const SOCKET_TYPE: u64 = 0xf;
+const SOCKET_TYPE_MASK: u64 = 0xf;
 
 /// What a process may do beyond reading files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,7 +40,7 @@ pub enum Network {
 
 /// Whether this kernel enforces [`Sandbox::writable`].
 ///
-/// The first Landlock version forbids every rename between directories, which `RENAME TABLE` needs. Linux 5.19 has the second.
+/// Requires Landlock ABI 2 (Linux 5.19), because ABI 1 forbids the renames between directories that `RENAME TABLE` needs.
 #[must_use]
 pub fn limits_writes() -> bool {
     let required = Ruleset::default().set_compatibility(CompatLevel::HardRequirement);
@@ -57,7 +57,7 @@ impl Sandbox {
     /// The environment variable that requests this sandbox for a start or a tool.
     #[must_use]
     pub fn variable(&self) -> (String, String) {
-        // An empty value makes the launch fail.
+        // If serialization fails, the empty value makes the launch fail rather than run without a sandbox.
         (SANDBOX_VAR.to_owned(), serde_json::to_string(self).unwrap_or_default())
     }
 
@@ -89,10 +89,10 @@ impl Sandbox {
         let (mut denied, socket_type) = match self.network {
             Network::Open => return Ok(()),
             Network::UnixOnly => (BTreeMap::new(), None),
-            // Datagrams need no `connect`.
+            // Datagrams can be sent without `connect`, so deny UDP sockets too.
             Network::AcceptOnly => (
                 BTreeMap::from([(libc::SYS_connect, Vec::new())]),
-                Some(argument(1, SeccompCmpOp::MaskedEq(SOCKET_TYPE), libc::SOCK_DGRAM)?),
+                Some(argument(1, SeccompCmpOp::MaskedEq(SOCKET_TYPE_MASK), libc::SOCK_DGRAM)?),
             ),
         };
         for family in [libc::AF_INET, libc::AF_INET6] {
@@ -113,7 +113,7 @@ mod tests {
 
     use super::*;
 
-    fn inside<T: Send>(sandbox: &Sandbox, work: impl FnOnce() -> T + Send) -> T {
+    fn run_sandboxed<T: Send>(sandbox: &Sandbox, work: impl FnOnce() -> T + Send) -> T {
         std::thread::scope(|scope| scope.spawn(|| sandbox.enter().map(|()| work())).join().unwrap().unwrap())
     }
 
@@ -122,7 +122,8 @@ mod tests {
         let (own, live) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         std::os::unix::fs::symlink(live.path(), own.path().join("link")).unwrap();
         let sandbox = Sandbox { writable: vec![own.path().to_owned()], network: Network::Open };
-        let written = inside(&sandbox, || ["page", "link/page"].map(|name| fs::write(own.path().join(name), "old").is_ok()));
+        let written =
+            run_sandboxed(&sandbox, || ["page", "link/page"].map(|name| fs::write(own.path().join(name), "old").is_ok()));
         assert_eq!(written, [true, !limits_writes()]);
     }
 
@@ -132,7 +133,7 @@ mod tests {
         let socket = dir.path().join("live.sock");
         let (tcp, _unix) = (TcpListener::bind("127.0.0.1:0").unwrap(), UnixListener::bind(&socket).unwrap());
         let allowed = |network| {
-            inside(&Sandbox { writable: Vec::new(), network }, || {
+            run_sandboxed(&Sandbox { writable: Vec::new(), network }, || {
                 let tried = [
                     ("listen", TcpListener::bind("127.0.0.1:0").is_ok()),
                     ("tcp", TcpStream::connect(tcp.local_addr().unwrap()).is_ok()),

@@ -1,4 +1,5 @@
-//! The dead-man's switch: a thread that sleeps until the deadline and then fences, whatever the rest of the process does.
+//! The dead-man's switch: a thread that sleeps until the lease deadline and then fences the server, whatever the rest of the
+//! process does.
 //!
 //! ```text
 //!   Arm(e, d)     d - 2 x kill budget     d - kill budget          d        suspension limit
@@ -9,8 +10,8 @@
 //! A new deadline for the same epoch resumes a suspended server.
 //!
 //! Epochs only increase. Once the switch has fired for an epoch, it is never armed for that epoch again, because an epoch is one
-//! uninterrupted writable run. A server exit does not disarm it, because the agent that starts the next server may rely on it
-//! being armed.
+//! uninterrupted writable run. A server exit does not disarm the switch, because the agent that starts the next server may rely
+//! on it being armed.
 //!
 //! Architecture invariant: between the deadline and the kill this thread allocates nothing, takes one short lock and makes two
 //! system calls; the same lock is held elsewhere only around a few assignments and non-blocking calls.
@@ -27,15 +28,15 @@ use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, 
 
 use crate::clock::{Clocks, to_timespec};
 use crate::error::Error;
+use crate::process_tree::{self, KillScope, Reaped};
 use crate::protocol::Expiry;
-use crate::tree::{self, KillScope, Reaped};
-use crate::wake::Wake;
+use crate::wake::Waker;
 
-pub(crate) use state::Arm;
+pub(crate) use state::ArmRequest;
 use state::{State, Suspension};
 
 /// With at most this much time left, the thread sleeps until the kill is due. Before that it wakes after three quarters of the
-/// remaining time, so it is on time even if a lease clock runs a third faster than its own.
+/// remaining time, so it is on time even if a lease clock runs a third faster than the clock that times the sleep.
 const FINAL_SLEEP: Duration = Duration::from_millis(50);
 
 /// Without a PID namespace: how many kill passes over `/proc` the switch makes itself.
@@ -44,50 +45,51 @@ const KILL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The switch, shared by its thread and the main loop.
 #[derive(Debug)]
-pub(crate) struct Switch {
+pub(crate) struct DeadManSwitch {
     scope: KillScope,
     state: Mutex<State>,
     /// On `CLOCK_BOOTTIME`: also ends the wait when the machine wakes from a suspend.
     timer: OwnedFd,
     /// Wakes the switch's thread.
-    kick: Wake,
+    thread_waker: Waker,
     /// Wakes the main loop.
-    main: Wake,
+    main_waker: Waker,
 }
 
-impl Switch {
+impl DeadManSwitch {
     /// Creates the switch and starts its thread.
-    pub(crate) fn start(scope: KillScope, main: Wake, refused: &mut Vec<String>) -> Result<Arc<Self>, Error> {
+    pub(crate) fn start(scope: KillScope, main_waker: Waker, denied_features: &mut Vec<String>) -> Result<Arc<Self>, Error> {
         let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK)
             .map_err(Error::system("create a timer"))?;
-        let switch = Arc::new(Self { scope, state: Mutex::default(), timer, kick: Wake::new()?, main });
+        let switch = Arc::new(Self { scope, state: Mutex::default(), timer, thread_waker: Waker::new()?, main_waker });
         let (nice_tx, nice_rx) = std::sync::mpsc::sync_channel(1);
         let shared = Arc::clone(&switch);
         crate::thread::start("switch", move || {
-            // Despite its name, this call affects only this thread. A busy machine must not delay the kill.
+            // Raise the priority, so that a busy machine cannot delay the kill. Despite its name, the call affects only this
+            // thread.
             let _ = nice_tx.send(rustix::process::setpriority_process(None, -20));
             shared.scope.prefault();
             shared.watch();
         })?;
         if let Ok(Err(error)) = nice_rx.recv() {
-            refused.push(format!("a higher priority for the dead-man's switch: {error}"));
+            denied_features.push(format!("a higher priority for the dead-man's switch: {error}"));
         }
         Ok(switch)
     }
 
-    pub(crate) fn arm(&self, new: Arm) -> Result<(), Error> {
+    pub(crate) fn arm(&self, new: ArmRequest) -> Result<(), Error> {
         let mut state = self.lock();
         let before = *state;
         state.arm(new, Clocks::now())?;
-        let due = state.due();
+        let due = state.next_action_at();
         let set = self.set_timer(due);
         if before.suspension.is_some() {
-            tree::signal_namespace(Signal::CONT);
+            process_tree::signal_namespace(Signal::CONT);
         }
         drop(state);
-        // Wake the thread only for an earlier deadline. It sees a later one at its next wake-up.
-        if due.is_some_and(|due| before.due().is_none_or(|old| due.is_before(old))) {
-            self.kick.wake();
+        // Wake the thread only for an earlier deadline. It sees a later deadline at its next wake-up.
+        if due.is_some_and(|due| before.next_action_at().is_none_or(|old| due.is_before(old))) {
+            self.thread_waker.wake();
         }
         set
     }
@@ -95,7 +97,7 @@ impl Switch {
     /// Suspends the server before its deadline.
     pub(crate) fn suspend(&self, epoch: u64) -> Result<(), Error> {
         let mut state = self.lock();
-        if state.newest != epoch || !(state.suspends_next() || state.suspension.is_some()) {
+        if state.newest_epoch != epoch || !(state.suspends_next() || state.suspension.is_some()) {
             return Err(Error::Refused(format!("the switch is not armed to suspend a server in epoch {epoch}")));
         }
         self.stop_processes(&mut state);
@@ -148,23 +150,24 @@ impl Switch {
         self.lock().group = group;
     }
 
-    /// Reaps one exited child. Clears the process group under the same lock, because its id can be reused afterwards.
+    /// Reaps one exited child. If that is the server, forgets its process group under the same lock, because the id can now be
+    /// reused.
     pub(crate) fn reap(&self) -> Reaped {
         let mut state = self.lock();
-        let reaped = tree::reap();
+        let reaped = process_tree::reap();
         if let Reaped::Child(pid, _) = &reaped
             && state.group == Some(*pid)
         {
             state.group = None;
-            // The deadline outlives the server, but the next run has no sessions to preserve.
+            // The deadline stays armed, but the next server run has no sessions to preserve, so kill it rather than suspend it.
             state.suspension = None;
-            state.armed = state.armed.map(|arm| Arm { expiry: Expiry::Kill, ..arm });
-            self.kick.wake();
+            state.armed = state.armed.map(|arm| ArmRequest { expiry: Expiry::Kill, ..arm });
+            self.thread_waker.wake();
         }
         reaped
     }
 
-    /// One pass of SIGKILL over the tree.
+    /// Sends one round of SIGKILL to the process tree. Returns the number of live processes found.
     pub(crate) fn kill_pass(&self) -> usize {
         let state = self.lock();
         self.scope.kill_fast(state.group);
@@ -177,7 +180,7 @@ impl Switch {
         loop {
             let wait = {
                 let mut state = self.lock();
-                match state.left(Clocks::now()) {
+                match state.time_left(Clocks::now()) {
                     Some(Duration::ZERO) if state.suspends_next() => {
                         self.stop_processes(&mut state);
                         continue;
@@ -190,28 +193,28 @@ impl Switch {
                     None => None,
                 }
             };
-            let mut fds = [PollFd::new(&self.timer, PollFlags::IN), PollFd::new(&self.kick, PollFlags::IN)];
+            let mut fds = [PollFd::new(&self.timer, PollFlags::IN), PollFd::new(&self.thread_waker, PollFlags::IN)];
             let _ = poll(&mut fds, wait.as_ref());
             let _ = rustix::io::read(&self.timer, &mut [0_u8; 8]);
-            self.kick.clear();
+            self.thread_waker.clear();
         }
     }
 
     fn stop_processes(&self, state: &mut State) {
-        tree::signal_namespace(Signal::STOP);
-        state.suspension.get_or_insert_with(|| Suspension { since: Clocks::now(), confirmed: false });
-        self.main.wake();
+        process_tree::signal_namespace(Signal::STOP);
+        state.suspension.get_or_insert_with(|| Suspension { started_at: Clocks::now(), confirmed: false });
+        self.main_waker.wake();
     }
 
     /// Kills the server. The lock is held until the first signals are sent, so that nothing is started in between.
     fn fire(&self, mut state: MutexGuard<'_, State>) {
         self.scope.kill_fast(state.group);
         let epoch = state.armed.take().map_or(0, |arm| arm.epoch);
-        state.fired = state.fired.max(Some(epoch));
+        state.fired_epoch = state.fired_epoch.max(Some(epoch));
         state.suspension = None;
         state.newly_fired = true;
         drop(state);
-        self.main.wake();
+        self.main_waker.wake();
         if self.scope == KillScope::Descendants {
             for _pass in 0..KILL_PASSES {
                 if self.kill_pass() == 0 {
@@ -220,7 +223,7 @@ impl Switch {
                 std::thread::sleep(KILL_INTERVAL);
             }
         }
-        self.main.wake();
+        self.main_waker.wake();
     }
 
     /// Without its timer the switch would sleep through a suspend of the machine.

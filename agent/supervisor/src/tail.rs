@@ -24,7 +24,7 @@ impl Tail {
         self.bytes.extend(chunk);
     }
 
-    /// The text without its first line, if that may have lost its beginning and is not the only one.
+    /// The text without its first line if that line may be truncated, unless it is the only line.
     #[must_use]
     pub fn whole_lines(&self) -> String {
         let text = self.text();

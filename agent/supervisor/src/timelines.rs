@@ -9,9 +9,9 @@
 //!   timeline   8           9  a comment, "1 <tab> 0/1 …"        10  "8 <tab> 0/3000000 …"
 //! ```
 //!
-//! To the server, a placeholder is a timeline that forked from the first one before any record. It never switches to it, and must
-//! not find it as the newest one at startup. So placeholders that no real timeline follows are removed before a start. A
-//! placeholder has one entry, because archive tools treat a history without entries as corrupt.
+//! To the server, a placeholder is a timeline that forked from timeline 1 before any record. The server never switches to a
+//! placeholder, and must not find one as the newest timeline at startup. So placeholders that no real timeline follows are
+//! removed before a start. A placeholder has one entry, because archive tools treat a history without entries as corrupt.
 //!
 //! The history file of a timeline without any received WAL is removed too. A receiver fetches that file first. At the next start
 //! the server would target that timeline, even if its own history has diverged from it. It would then fail to start, or replay
@@ -34,19 +34,19 @@ const MARKER_LINE: &str = "# no timeline: Regent gives each epoch a number of it
 
 const DUMMY_ENTRY: &str = "1\t0/1\tno timeline\n";
 
-/// The limit on consecutive placeholders: a second of work, and more epochs without a primary than is realistic.
+/// The limit on consecutive placeholders. Writing this many takes a second, and so many epochs without a primary are unrealistic.
 const MAX_SKIPPED: u32 = 100_000;
 
 /// Writes placeholders between the newest timeline and `next`, so that a promotion takes `next`. Returns their number. With
 /// `archive`, they are marked as ready for archiving.
 ///
 /// # Errors
-/// There are too many of them, or a file cannot be written or synced.
+/// Too many placeholders are needed, or a file cannot be written or synced.
 pub fn skip_to(pg_wal: &Path, next: u32, archive: bool) -> Result<usize, Error> {
     let owner = fs::metadata(pg_wal).map_err(Error::path("inspect", pg_wal))?;
     let owner = Account::owner_of(&owner);
-    // Ignore segments: a promotion creates the first one before the history file, and may have been interrupted in between.
-    let newest = wal::histories(pg_wal)?.last().copied().unwrap_or(1);
+    // Count history files, not segments: an interrupted promotion may have created a segment but no history file.
+    let newest = wal::timelines_with_history(pg_wal)?.last().copied().unwrap_or(1);
     if next.saturating_sub(newest) > MAX_SKIPPED {
         return Err(Error::Refused(format!(
             "timeline {next} is too far beyond the newest one here, {newest}: reclone this member"
@@ -94,7 +94,7 @@ fn write_linked(paths: &[PathBuf], text: &str, owner: &Account) -> Result<(), Er
     let Some((mut written, others)) = paths.split_first() else { return Ok(()) };
     write_durably(written, text, Some(owner))?;
     for path in others {
-        // Some file systems have no hard links, or limit their number.
+        // Some file systems have no hard links, or limit their number, so fall back to writing a new file.
         if fs::hard_link(written, path).is_err() {
             write_durably(path, text, Some(owner))?;
             written = path;
@@ -107,7 +107,7 @@ fn write_linked(paths: &[PathBuf], text: &str, owner: &Account) -> Result<(), Er
 pub fn remove_unused(pg_wal: &Path) -> Result<usize, Error> {
     let mut removed = 0;
     let received = wal::timelines_with_wal(pg_wal)?;
-    for timeline in wal::histories(pg_wal)?.into_iter().rev() {
+    for timeline in wal::timelines_with_history(pg_wal)?.into_iter().rev() {
         let path = path_of(pg_wal, timeline);
         if received.contains(&timeline) && !is_placeholder(&path)? {
             break;
@@ -124,7 +124,7 @@ pub fn remove_unused(pg_wal: &Path) -> Result<usize, Error> {
 /// Breaks the hard links between placeholders before a rewind. `pg_rewind` overwrites files in place, and the source may have a
 /// real history file for one of these IDs, which would change all linked files.
 pub(crate) fn unshare_placeholders(pg_wal: &Path) -> Result<(), Error> {
-    for timeline in wal::histories(pg_wal)? {
+    for timeline in wal::timelines_with_history(pg_wal)? {
         let path = path_of(pg_wal, timeline);
         let file = fs::symlink_metadata(&path).map_err(Error::path("inspect", &path))?;
         if file.nlink() > 1 && is_placeholder(&path)? {

@@ -10,7 +10,7 @@ use crate::old_binaries;
 use crate::options::Options;
 use crate::protocol::Tool;
 
-/// Searched after PATH: images often have a short one.
+/// Searched after PATH, because container images often have an incomplete PATH.
 const FALLBACK_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Each version has its directory here, with `bin` in it.
@@ -19,7 +19,7 @@ const DEBIAN_POSTGRES: &str = "/usr/lib/postgresql";
 /// The shell script that runs the user's init scripts.
 pub const INIT_SCRIPTS: &str = include_str!("init_scripts.sh");
 
-/// The shell script that makes a logical copy of a server that allows no physical one.
+/// The shell script that makes a logical copy of a server that cannot be copied physically.
 pub const COPY_BY_SQL: &str = include_str!("copy_by_sql.sh");
 
 /// The tool's arguments. Shell code is always built in, and never comes from the agent.
@@ -40,7 +40,7 @@ pub(crate) fn path(options: &Options, tool: Tool) -> String {
 
 /// The tool's path, as the server sees it.
 pub(crate) fn find(options: &Options, tool: Tool) -> Result<PathBuf, Error> {
-    let (names, dirs) = (names(tool), dirs(options, tool));
+    let (names, dirs) = (binary_names(tool), dirs(options, tool));
     search(options, &dirs, names).ok_or_else(|| {
         let searched = dirs.iter().map(|dir| dir.display().to_string()).collect::<Vec<_>>().join(", ");
         Error::Missing(format!("the tool {} is missing; looked in {searched}", names.join(" or ")))
@@ -48,9 +48,9 @@ pub(crate) fn find(options: &Options, tool: Tool) -> Result<PathBuf, Error> {
 }
 
 /// Whether the tools exist that `init_scripts.sh` needs to load time zones.
-pub(crate) fn can_load_zones(options: &Options) -> bool {
+pub(crate) fn can_load_timezones(options: &Options) -> bool {
     let dirs = dirs(options, Tool::InitScripts);
-    let needed: [&[&str]; 3] = [&["bash"], names(Tool::MariadbClient), &["mariadb-tzinfo-to-sql", "mysql_tzinfo_to_sql"]];
+    let needed: [&[&str]; 3] = [&["bash"], binary_names(Tool::MariadbClient), &["mariadb-tzinfo-to-sql", "mysql_tzinfo_to_sql"]];
     needed.iter().all(|names| search(options, &dirs, names).is_some())
 }
 
@@ -69,7 +69,7 @@ fn dirs(options: &Options, tool: Tool) -> Vec<PathBuf> {
     dirs
 }
 
-fn names(tool: Tool) -> &'static [&'static str] {
+fn binary_names(tool: Tool) -> &'static [&'static str] {
     match tool {
         Tool::Mysqld => &["mysqld"],
         Tool::Mariadbd => &["mariadbd", "mysqld"],

@@ -40,39 +40,39 @@ pub fn truncate(data_dir: &Path) -> Result<u64, Error> {
         Err(error) => return Err(Error::path("open", &path)(error)),
     };
     let size = file.metadata().map_err(Error::path("inspect", &path))?.len();
-    let Some(end) = torn_at(&file, size).map_err(Error::path("read", &path))? else { return Ok(0) };
+    let Some(end) = torn_event_offset(&file, size).map_err(Error::path("read", &path))? else { return Ok(0) };
     file.set_len(end).and_then(|()| file.sync_all()).map_err(Error::path("truncate", &path))?;
     Ok(size - end)
 }
 
 /// The offset of the event that extends beyond the end of the file.
-fn torn_at(file: &File, size: u64) -> std::io::Result<Option<u64>> {
+fn torn_event_offset(file: &File, size: u64) -> std::io::Result<Option<u64>> {
     let mut reader = BufReader::with_capacity(BUFFER_SIZE, file);
     let mut magic = [0; MAGIC.len()];
     if size <= MAGIC.len() as u64 || reader.read_exact(&mut magic).is_err() || magic != *MAGIC {
         return Ok(None);
     }
-    let mut at = MAGIC.len() as u64;
-    while at < size {
+    let mut offset = MAGIC.len() as u64;
+    while offset < size {
         let mut header = [0; HEADER];
-        if size - at < HEADER as u64 {
-            return Ok(Some(at));
+        if size - offset < HEADER as u64 {
+            return Ok(Some(offset));
         }
         reader.read_exact(&mut header)?;
         let Header { kind, length, .. } = Header::parse(&header);
-        let is_first = at == MAGIC.len() as u64;
+        let is_first = offset == MAGIC.len() as u64;
         if (is_first && kind != FORMAT) || length > EVENT_MAX {
             return Ok(None);
         }
         if length < HEADER as u64 {
-            // The file size reached the disk before the last pages did.
-            return Ok((header == [0; HEADER] && only_zeros_follow(&mut reader)?).then_some(at));
+            // Trailing zeros mean that the file size reached the disk before the last pages did, so truncate them too.
+            return Ok((header == [0; HEADER] && only_zeros_follow(&mut reader)?).then_some(offset));
         }
-        if length > size - at {
-            return Ok(Some(at));
+        if length > size - offset {
+            return Ok(Some(offset));
         }
         reader.seek_relative(i64::try_from(length).unwrap_or(i64::MAX) - HEADER as i64)?;
-        at += length;
+        offset += length;
     }
     Ok(None)
 }

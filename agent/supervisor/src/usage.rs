@@ -1,6 +1,6 @@
 //! Measures the CPU time and memory of the server's process tree, on request.
 //!
-//! It reads several files per process, so it has its own thread: lease renewals pass through the main loop.
+//! Measuring reads several files per process, so it runs on its own thread and cannot delay lease renewals in the main loop.
 
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -8,31 +8,31 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use regent_sys::fs;
 use rustix::process::Pid;
 
+use crate::agent_link::Ticket;
 use crate::clock::Clocks;
 use crate::error::Error;
-use crate::link::Ticket;
 use crate::proc_fs;
 use crate::protocol::{RpcReply, Usage};
-use crate::wake::Wake;
+use crate::wake::Waker;
 
 /// `/proc` counts in `USER_HZ`, which is 100 regardless of the kernel's tick.
 const MS_PER_TICK: u64 = 10;
 
 #[derive(Debug)]
-pub(crate) struct Meter {
+pub(crate) struct UsageMeter {
     requests: SyncSender<Ticket>,
     results: Receiver<(Ticket, Result<RpcReply, Error>)>,
 }
 
-impl Meter {
-    pub(crate) fn start(main: Wake) -> Result<Self, Error> {
+impl UsageMeter {
+    pub(crate) fn start(main_waker: Waker) -> Result<Self, Error> {
         let (requests, queue) = sync_channel(1);
         let (send, results) = sync_channel(1);
         crate::thread::start("usage", move || {
             for ticket in queue {
                 let result = measure().map(RpcReply::Usage).ok_or_else(|| Error::Refused("cannot read /proc".to_owned()));
                 let _ = send.send((ticket, result));
-                main.wake();
+                main_waker.wake();
             }
         })?;
         Ok(Self { requests, results })
@@ -42,7 +42,7 @@ impl Meter {
         self.requests.try_send(ticket).map_err(|_| Error::Refused("an earlier measurement is still running".to_owned()))
     }
 
-    pub(crate) fn result(&self) -> Option<(Ticket, Result<RpcReply, Error>)> {
+    pub(crate) fn take_result(&self) -> Option<(Ticket, Result<RpcReply, Error>)> {
         self.results.try_recv().ok()
     }
 }
@@ -53,13 +53,14 @@ fn measure() -> Option<Usage> {
     let (mut ticks, mut private, mut shared) = (cpu_ticks(own), 0, 0);
     for process in proc_fs::descendants(own) {
         ticks += cpu_ticks(process.pid);
-        // PostgreSQL's processes map the same buffers. PSS would be exact, but walks their page tables under a lock.
+        // PostgreSQL's processes map the same buffers, so count only the largest shared size. PSS would be exact, but reading it
+        // walks the page tables under a lock.
         let status = read(proc_fs::path(process.pid, "status"));
-        private += bytes(&status, &["RssAnon"]);
-        shared = bytes(&status, &["RssShmem", "RssFile", "HugetlbPages"]).max(shared);
+        private += sum_memory_fields(&status, &["RssAnon"]);
+        shared = sum_memory_fields(&status, &["RssShmem", "RssFile", "HugetlbPages"]).max(shared);
     }
-    let host_memory_bytes = bytes(&read("/proc/meminfo"), &["MemTotal"]);
-    let (cpu_limit, memory_limit) = limits(Path::new("/sys/fs/cgroup"), &read("/proc/self/cgroup"));
+    let host_memory_bytes = sum_memory_fields(&read("/proc/meminfo"), &["MemTotal"]);
+    let (cpu_limit, memory_limit) = cgroup_limits(Path::new("/sys/fs/cgroup"), &read("/proc/self/cgroup"));
     Some(Usage {
         at_ms: Clocks::now().boot_ns / 1_000_000,
         cpu_ms: ticks * MS_PER_TICK,
@@ -72,21 +73,21 @@ fn measure() -> Option<Usage> {
     })
 }
 
-/// `utime`, `stime`, `cutime` and `cstime`, so that sessions still count after they have ended.
+/// The sum of `utime`, `stime`, `cutime` and `cstime`, so that exited child processes (ended sessions) still count.
 fn cpu_ticks(pid: Pid) -> u64 {
     let stat = read(proc_fs::path(pid, "stat"));
     let fields = stat.rsplit(')').next().unwrap_or_default().split_ascii_whitespace();
     fields.skip(11).take(4).filter_map(|field| field.parse::<u64>().ok()).sum()
 }
 
-/// The sum of lines like `RssAnon:  12 kB`.
-fn bytes(text: &str, names: &[&str]) -> u64 {
+/// Sums the named lines, such as `RssAnon:  12 kB`, in bytes.
+fn sum_memory_fields(text: &str, names: &[&str]) -> u64 {
     let lines = text.lines().filter_map(|line| line.split_once(':')).filter(|(name, _)| names.contains(name));
     lines.filter_map(|(_, value)| value.trim_end_matches("kB").trim().parse::<u64>().ok()).sum::<u64>() * 1024
 }
 
 /// The lowest limits, in cores and bytes, of these cgroups (v1 or v2) and their ancestors.
-fn limits(mount: &Path, membership: &str) -> (Option<f64>, Option<u64>) {
+fn cgroup_limits(mount: &Path, membership: &str) -> (Option<f64>, Option<u64>) {
     let groups: Vec<PathBuf> = membership
         .lines()
         .filter_map(|line| line.split_once(':')?.1.split_once(":/"))
@@ -105,7 +106,7 @@ fn limits(mount: &Path, membership: &str) -> (Option<f64>, Option<u64>) {
     (cpu.reduce(f64::min), memory.min())
 }
 
-/// Empty if the process has ended or the controller is absent.
+/// Empty if the process has ended or the cgroup controller is absent.
 fn read(path: impl AsRef<Path>) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
@@ -115,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lowest_limit_on_the_path_counts_in_both_cgroup_versions() {
+    fn lowest_limit_among_ancestor_cgroups_applies_in_v1_and_v2() {
         let mount = tempfile::tempdir().unwrap();
         for (file, text) in [
             ("pod/cpu.max", "50000 100000\n"),
@@ -130,8 +131,8 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
-        assert_eq!(limits(mount.path(), "0::/pod/db\n"), (Some(0.5), Some(1024)));
-        assert_eq!(limits(mount.path(), "4:memory:/docker/a\n2:cpu,cpuacct:/docker/a\n"), (Some(1.5), Some(4096)));
-        assert_eq!(limits(mount.path(), "0::/\n"), (None, None));
+        assert_eq!(cgroup_limits(mount.path(), "0::/pod/db\n"), (Some(0.5), Some(1024)));
+        assert_eq!(cgroup_limits(mount.path(), "4:memory:/docker/a\n2:cpu,cpuacct:/docker/a\n"), (Some(1.5), Some(4096)));
+        assert_eq!(cgroup_limits(mount.path(), "0::/\n"), (None, None));
     }
 }

@@ -7,11 +7,11 @@ use rustix::event::{EventfdFlags, eventfd};
 
 use crate::error::Error;
 
-/// An event descriptor that several threads share.
+/// An eventfd that several threads share.
 #[derive(Clone, Debug)]
-pub(crate) struct Wake(Arc<OwnedFd>);
+pub(crate) struct Waker(Arc<OwnedFd>);
 
-impl Wake {
+impl Waker {
     pub(crate) fn new() -> Result<Self, Error> {
         let fd = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK).map_err(Error::system("create an eventfd"))?;
         Ok(Self(Arc::new(fd)))
@@ -22,13 +22,13 @@ impl Wake {
         let _ = rustix::io::write(&*self.0, &1_u64.to_ne_bytes());
     }
 
-    /// Makes it unreadable until the next [`Wake::wake`].
+    /// Makes the descriptor unreadable until the next [`Waker::wake`].
     pub(crate) fn clear(&self) {
         let _ = rustix::io::read(&*self.0, &mut [0_u8; 8]);
     }
 }
 
-impl AsFd for Wake {
+impl AsFd for Waker {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.0.as_fd()
     }

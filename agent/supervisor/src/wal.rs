@@ -12,10 +12,10 @@
 //!                 ██████▓▓▓▓▓▓▓▓▓▓│             repaired: up to the fork the two are the same by definition
 //! ```
 //!
-//! Only the newest timeline can be affected, because a later one is received only beyond the fork. The repair writes what the
-//! primary would have sent, and nothing beyond the fork, so a concurrent receiver writes the same bytes. It fills only pages
-//! without a header, and sectors that a power failure left empty because the receiver syncs late. The older file must be
-//! complete, and is not changed.
+//! Only the newest timeline can be affected, because a later timeline is received only once the fork is passed. The repair writes
+//! what the primary would have sent, and nothing beyond the fork, so a concurrent receiver writes the same bytes. It fills only
+//! pages without a header, and sectors that a power failure left empty because the receiver syncs late. The old timeline's
+//! segment must be complete, and is not changed.
 
 mod boundary;
 
@@ -44,8 +44,8 @@ const HEADER: u64 = 16;
 /// The unit that a disk writes atomically.
 const SECTOR: usize = 512;
 
-/// Completes the newest timeline's first segment if it was partly received, and starts the segment in which a torn record
-/// continues. Returns the number of pages written, 0 if the directory does not exist.
+/// Completes the newest timeline's first segment if it was partly received. If a record is cut off at a segment boundary, also
+/// writes the next segment's header. Returns the number of pages written, 0 if the directory does not exist.
 pub fn repair(pg_wal: &Path) -> Result<usize, Error> {
     let (segments, histories) = list(pg_wal)?;
     let newest = segments.iter().map(|segment| segment.timeline).filter(|timeline| histories.contains(timeline)).max();
@@ -53,7 +53,8 @@ pub fn repair(pg_wal: &Path) -> Result<usize, Error> {
     let (newest, fork) = (newest.unwrap_or(1), ancestors.last().map_or(0, |(_, fork)| *fork));
     let completed = repair_fork(pg_wal, &segments, newest, &ancestors)?;
     let last = segments.iter().copied().filter(|segment| segment.timeline == newest);
-    // Ignore errors: this step only avoids a wait, and a full volume must not prevent a start or a failover.
+    // Ignore errors: the boundary repair only keeps replication from stalling, and a full volume must not prevent a start or a
+    // failover.
     Ok(completed + usize::from(boundary::repair(pg_wal, last, fork).unwrap_or(false)))
 }
 
@@ -64,7 +65,8 @@ fn repair_fork(pg_wal: &Path, segments: &BTreeSet<SegmentName>, newest: u32, anc
             segments.contains(&parent).then_some((parent, *fork))
         });
         if let Some((parent, fork)) = parent
-            && let Some(pages) = complete(*child, &pg_wal.join(child.to_string()), &pg_wal.join(parent.to_string()), fork)?
+            && let Some(pages) =
+                complete_segment(*child, &pg_wal.join(child.to_string()), &pg_wal.join(parent.to_string()), fork)?
         {
             return Ok(pages);
         }
@@ -75,14 +77,14 @@ fn repair_fork(pg_wal: &Path, segments: &BTreeSet<SegmentName>, newest: u32, anc
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct SegmentName {
     timeline: u32,
-    /// LSN / segment size, in two parts.
+    /// The segment number (LSN / segment size), split into `high` and `low` as in the file name.
     high: u32,
     low: u32,
 }
 
 impl SegmentName {
     /// The segment of `size` bytes that contains `lsn`.
-    fn at(timeline: u32, lsn: u64, size: u64) -> Self {
+    fn containing(timeline: u32, lsn: u64, size: u64) -> Self {
         let part = |number: u64| u32::try_from(number).expect("half of an LSN");
         Self { timeline, high: part(lsn >> 32), low: part((lsn & 0xFFFF_FFFF) / size) }
     }
@@ -101,7 +103,7 @@ impl fmt::Display for SegmentName {
 }
 
 /// The timelines that have a history file. Empty if the directory does not exist.
-pub(crate) fn histories(pg_wal: &Path) -> Result<BTreeSet<u32>, Error> {
+pub(crate) fn timelines_with_history(pg_wal: &Path) -> Result<BTreeSet<u32>, Error> {
     Ok(list(pg_wal)?.1)
 }
 
@@ -146,15 +148,16 @@ pub fn parse_history(text: &str) -> Result<Vec<(u32, u64)>, String> {
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     let mut ancestors: Vec<(u32, u64)> =
         lines.map(|line| ancestor(line).ok_or_else(|| line.to_owned())).collect::<Result<_, _>>()?;
-    // A server that fetched only a timeline's history, and is promoted before that timeline's fork, records both. That timeline
-    // then ends before it begins, and its parent's WAL beyond that point is not part of this history.
+    // A server that fetched only a timeline's history file, and is promoted before that timeline's fork, records both forks. That
+    // timeline then ends before it begins, and its parent's WAL beyond that point is not part of this history. So cap each fork
+    // LSN at the next one.
     for at in (1..ancestors.len()).rev() {
         ancestors[at - 1].1 = ancestors[at - 1].1.min(ancestors[at].1);
     }
     Ok(ancestors)
 }
 
-/// The ancestors of a timeline. Empty if the file cannot be parsed, in which case nothing is completed.
+/// The ancestors of a timeline. Empty if the file cannot be parsed, in which case no segment is completed.
 fn read_history(path: &Path) -> Result<Vec<(u32, u64)>, Error> {
     let mut bytes = Vec::new();
     open(path, false)?.take(HISTORY_MAX).read_to_end(&mut bytes).map_err(Error::path("read", path))?;
@@ -164,22 +167,24 @@ fn read_history(path: &Path) -> Result<Vec<(u32, u64)>, Error> {
 
 /// Copies the bytes that `child` lacks before `fork` from `parent`, and returns the number of pages changed. `None`: the fork is
 /// in another segment.
-fn complete(name: SegmentName, child: &Path, parent: &Path, fork: u64) -> Result<Option<usize>, Error> {
+fn complete_segment(name: SegmentName, child: &Path, parent: &Path, fork: u64) -> Result<Option<usize>, Error> {
     let Some(source) = Segment::open(parent, name, false)? else { return Ok(None) };
-    let Some(shared) = fork.checked_sub(source.begin).filter(|shared| (1..source.size).contains(shared)) else { return Ok(None) };
+    let Some(shared) = fork.checked_sub(source.start_lsn).filter(|shared| (1..source.size).contains(shared)) else {
+        return Ok(None);
+    };
     let Some(target) = Segment::open(child, name, true)?.filter(|target| target.size == source.size) else { return Ok(Some(0)) };
     let Some(layout) = source.layout()? else { return Ok(Some(0)) };
-    let pages = shared.div_ceil(layout.page);
+    let pages = shared.div_ceil(layout.page_size);
     for page in 0..pages {
-        if !layout.is_written(&source, page, &source.read(page * layout.page, HEADER)?) {
+        if !layout.is_written(&source, page, &source.read(page * layout.page_size, HEADER)?) {
             return Ok(Some(0));
         }
     }
     let mut completed = 0;
     for page in 0..pages {
-        let at = page * layout.page;
-        // Beyond the fork, the older timeline is not part of this history.
-        let bytes = layout.page.min(shared - at);
+        let at = page * layout.page_size;
+        // Copy only up to the fork: the older timeline's later WAL is not part of this history.
+        let bytes = layout.page_size.min(shared - at);
         let (wanted, actual) = (source.read(at, bytes)?, target.read(at, bytes)?);
         let gaps = missing_ranges(&wanted, &actual, layout.is_written(&target, page, &actual));
         for range in &gaps {
@@ -217,7 +222,7 @@ struct Segment<'p> {
     /// Bytes.
     size: u64,
     /// The LSN of its first byte.
-    begin: u64,
+    start_lsn: u64,
 }
 
 /// What all pages of a segment have in common.
@@ -225,7 +230,7 @@ struct Segment<'p> {
 struct Layout {
     magic: [u8; 2],
     /// The page size in bytes.
-    page: u64,
+    page_size: u64,
 }
 
 impl<'p> Segment<'p> {
@@ -236,24 +241,24 @@ impl<'p> Segment<'p> {
         let size = meta.len();
         let begin = (u64::from(name.high) << 32) + u64::from(name.low) * size;
         let is_segment = meta.is_file() && size.is_power_of_two() && (1 << 20..=1 << 30).contains(&size);
-        Ok(is_segment.then_some(Self { path, file, size, begin }))
+        Ok(is_segment.then_some(Self { path, file, size, start_lsn: begin }))
     }
 
-    fn read(&self, at: u64, bytes: u64) -> Result<Vec<u8>, Error> {
+    fn read(&self, offset: u64, bytes: u64) -> Result<Vec<u8>, Error> {
         let mut buffer = vec![0; usize::try_from(bytes).expect("a page is small")];
-        self.file.read_exact_at(&mut buffer, at).map_err(Error::path("read", self.path))?;
+        self.file.read_exact_at(&mut buffer, offset).map_err(Error::path("read", self.path))?;
         Ok(buffer)
     }
 
-    /// Reads the layout from the first page. `None` if that was never written.
+    /// Reads the layout from the first page. `None` if that page was never written.
     fn layout(&self) -> Result<Option<Layout>, Error> {
         let header = self.read(0, LONG_HEADER)?;
         let number = |at: usize| u64::from(u32::from_ne_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]));
-        let layout = Layout { magic: [header[0], header[1]], page: number(36) };
+        let layout = Layout { magic: [header[0], header[1]], page_size: number(36) };
         let is_valid = layout.magic != [0, 0]
             && number(32) == self.size
-            && layout.page.is_power_of_two()
-            && (1024..=65536).contains(&layout.page);
+            && layout.page_size.is_power_of_two()
+            && (1024..=65536).contains(&layout.page_size);
         Ok(is_valid.then_some(layout))
     }
 }
@@ -261,7 +266,7 @@ impl<'p> Segment<'p> {
 impl Layout {
     /// Whether the page that starts with `bytes` has the expected header. A recycled segment has pages with other addresses.
     fn is_written(self, segment: &Segment<'_>, page: u64, bytes: &[u8]) -> bool {
-        let address = (segment.begin + page * self.page).to_ne_bytes();
+        let address = (segment.start_lsn + page * self.page_size).to_ne_bytes();
         bytes.get(..2) == Some(&self.magic) && bytes.get(8..16) == Some(&address)
     }
 }
@@ -272,9 +277,9 @@ mod tests {
 
     const SIZE: usize = 1 << 20;
     const PAGE: usize = 8192;
-    const BEGIN: u64 = 3 * SIZE as u64;
+    const START_LSN: u64 = 3 * SIZE as u64;
     /// In the middle of the tenth page.
-    const FORK: usize = 9 * PAGE + 1000;
+    const FORK_OFFSET: usize = 9 * PAGE + 1000;
 
     /// A segment written up to `end`, with the content that both timelines share before the fork.
     fn segment(end: usize, garbage: u8) -> Vec<u8> {
@@ -284,7 +289,7 @@ mod tests {
             bytes[at..at + PAGE].fill(0);
             bytes[at..end.min(at + PAGE)].fill(u8::try_from(page).unwrap() + 1);
             bytes[at..at + 2].copy_from_slice(&0xD116_u16.to_ne_bytes());
-            bytes[at + 8..at + 16].copy_from_slice(&(BEGIN + at as u64).to_ne_bytes());
+            bytes[at + 8..at + 16].copy_from_slice(&(START_LSN + at as u64).to_ne_bytes());
         }
         bytes[32..36].copy_from_slice(&u32::try_from(SIZE).unwrap().to_ne_bytes());
         bytes[36..40].copy_from_slice(&u32::try_from(PAGE).unwrap().to_ne_bytes());
@@ -296,16 +301,16 @@ mod tests {
     }
 
     /// A WAL directory in which timeline 8 forks from 7.
-    fn forked(parent: &[u8], child: &[u8]) -> tempfile::TempDir {
+    fn forked_wal_dir(parent: &[u8], child: &[u8]) -> tempfile::TempDir {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join(name(7)), parent).unwrap();
         fs::write(dir.path().join(name(8)), child).unwrap();
-        let fork = format!("{:X}", BEGIN + FORK as u64);
+        let fork = format!("{:X}", START_LSN + FORK_OFFSET as u64);
         fs::write(dir.path().join("00000008.history"), format!("# c\n6\t0/100\tx\n\n7\t0/{fork}\tx\n")).unwrap();
         dir
     }
 
-    fn repaired(dir: &tempfile::TempDir) -> (usize, Vec<u8>) {
+    fn run_repair(dir: &tempfile::TempDir) -> (usize, Vec<u8>) {
         let pages = repair(dir.path()).unwrap();
         assert_eq!(repair(dir.path()).unwrap(), 0, "once is enough");
         (pages, fs::read(dir.path().join(name(8))).unwrap())
@@ -321,48 +326,48 @@ mod tests {
                 child.fill(0);
             }
             // A concurrent receiver has written beyond the fork.
-            child[FORK..10 * PAGE].fill(9);
-            let parent = segment(FORK, 0);
-            let (pages, bytes) = repaired(&forked(&parent, &child));
+            child[FORK_OFFSET..10 * PAGE].fill(9);
+            let parent = segment(FORK_OFFSET, 0);
+            let (pages, bytes) = run_repair(&forked_wal_dir(&parent, &child));
             assert_eq!(pages, 10 - received / PAGE, "{received}");
-            assert!(bytes[..FORK] == parent[..FORK], "{received}");
-            assert!(bytes[FORK..] == child[FORK..], "{received}");
+            assert!(bytes[..FORK_OFFSET] == parent[..FORK_OFFSET], "{received}");
+            assert!(bytes[FORK_OFFSET..] == child[FORK_OFFSET..], "{received}");
         }
     }
 
     #[test]
     fn sectors_that_a_power_cut_left_empty_are_completed() {
-        let (parent, mut child) = (segment(FORK, 0), segment(FORK, 0));
+        let (parent, mut child) = (segment(FORK_OFFSET, 0), segment(FORK_OFFSET, 0));
         child[2 * PAGE + 4096..3 * PAGE].fill(0);
-        child[9 * PAGE + SECTOR..FORK].fill(0);
-        let (pages, bytes) = repaired(&forked(&parent, &child));
-        assert!(pages == 2 && bytes[..FORK] == parent[..FORK]);
+        child[9 * PAGE + SECTOR..FORK_OFFSET].fill(0);
+        let (pages, bytes) = run_repair(&forked_wal_dir(&parent, &child));
+        assert!(pages == 2 && bytes[..FORK_OFFSET] == parent[..FORK_OFFSET]);
     }
 
     #[test]
     fn timeline_that_ends_before_it_begins_lowers_the_fork_of_its_parent() {
-        let dir = forked(&segment(FORK, 0), &segment(2 * PAGE, 0));
-        let history = format!("7\t0/{:X}\tx\n9\t0/{:X}\tx\n", BEGIN + FORK as u64, BEGIN + 4 * PAGE as u64);
+        let dir = forked_wal_dir(&segment(FORK_OFFSET, 0), &segment(2 * PAGE, 0));
+        let history = format!("7\t0/{:X}\tx\n9\t0/{:X}\tx\n", START_LSN + FORK_OFFSET as u64, START_LSN + 4 * PAGE as u64);
         fs::write(dir.path().join("00000008.history"), history).unwrap();
-        let (pages, bytes) = repaired(&dir);
+        let (pages, bytes) = run_repair(&dir);
         assert_eq!(pages, 2);
         assert!(bytes[4 * PAGE..].iter().all(|byte| *byte == 0));
     }
 
     #[test]
     fn complete_segment_is_unchanged() {
-        for end in [FORK, FORK + 1, 20 * PAGE] {
+        for end in [FORK_OFFSET, FORK_OFFSET + 1, 20 * PAGE] {
             let child = segment(end, 0);
-            let (pages, bytes) = repaired(&forked(&segment(FORK, 0), &child));
+            let (pages, bytes) = run_repair(&forked_wal_dir(&segment(FORK_OFFSET, 0), &child));
             assert!(pages == 0 && bytes == child, "{end}");
         }
     }
 
     #[test]
     fn nothing_is_copied_from_an_incomplete_parent_segment() {
-        for parent in [segment(5 * PAGE, 0), vec![0; SIZE], Vec::new(), segment(FORK, 0)[..SIZE / 2].to_vec()] {
+        for parent in [segment(5 * PAGE, 0), vec![0; SIZE], Vec::new(), segment(FORK_OFFSET, 0)[..SIZE / 2].to_vec()] {
             let child = segment(2 * PAGE, 0);
-            let (pages, bytes) = repaired(&forked(&parent, &child));
+            let (pages, bytes) = run_repair(&forked_wal_dir(&parent, &child));
             assert!(pages == 0 && bytes == child);
         }
     }
@@ -371,19 +376,19 @@ mod tests {
     fn segment_is_unchanged_if_the_fork_is_elsewhere_or_unknown() {
         let child = segment(2 * PAGE, 0);
         for history in ["7\t0/200\tx\n", "7\t0/300000\tx\n", "7\t0/FF0000\tx\n", "6\t0/300100\tx\n", "nonsense"] {
-            let dir = forked(&segment(FORK, 0), &child);
+            let dir = forked_wal_dir(&segment(FORK_OFFSET, 0), &child);
             fs::write(dir.path().join("00000008.history"), history).unwrap();
-            assert!(repaired(&dir).1 == child, "{history}");
+            assert!(run_repair(&dir).1 == child, "{history}");
         }
-        let dir = forked(&segment(FORK, 0), &child);
+        let dir = forked_wal_dir(&segment(FORK_OFFSET, 0), &child);
         fs::remove_file(dir.path().join("00000008.history")).unwrap();
-        assert!(repaired(&dir).1 == child);
+        assert!(run_repair(&dir).1 == child);
         assert_eq!(repair(&dir.path().join("nowhere")).unwrap(), 0);
     }
 
     #[test]
-    fn a_link_is_not_followed() {
-        let dir = forked(&segment(FORK, 0), &[]);
+    fn repair_does_not_follow_a_symlinked_segment() {
+        let dir = forked_wal_dir(&segment(FORK_OFFSET, 0), &[]);
         let target = dir.path().join("precious");
         fs::write(&target, segment(PAGE, 0)).unwrap();
         fs::remove_file(dir.path().join(name(8))).unwrap();

@@ -7,7 +7,7 @@ use crate::account::Account;
 use crate::error::Error;
 use crate::options::Options;
 use crate::protocol::{ExternalDir, FileContent, RpcReply, Start};
-use crate::wake::Wake;
+use crate::wake::Waker;
 use crate::{data_dir, files, restore_swap};
 
 #[derive(Debug)]
@@ -20,10 +20,10 @@ pub(crate) enum Task {
     MarkFinished,
     PrepareNew,
     RemoveNew,
-    PlaceExternal { dirs: Vec<ExternalDir>, dry_run: bool },
+    StageExternalFiles { dirs: Vec<ExternalDir>, dry_run: bool },
     PrepareTablespaces { dirs: Vec<PathBuf> },
     SwapIn,
-    SwapIncarnation { from: u64, to: u64, new: bool },
+    SwapRestoredData { from: u64, to: u64, use_restored: bool },
     RemoveOld,
     RemoveScratch,
     FindScripts { dir: Option<PathBuf> },
@@ -38,7 +38,7 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    pub(crate) fn start(options: Options, account: Option<Account>, main: Wake) -> Result<Self, Error> {
+    pub(crate) fn start(options: Options, account: Option<Account>, main_waker: Waker) -> Result<Self, Error> {
         let (tasks, queue) = sync_channel(1);
         let (send, results) = sync_channel(1);
         crate::thread::start("files", move || {
@@ -47,7 +47,7 @@ impl Worker {
                 if send.send(result).is_err() {
                     return;
                 }
-                main.wake();
+                main_waker.wake();
             }
         })?;
         Ok(Self { tasks, results })
@@ -59,7 +59,7 @@ impl Worker {
     }
 
     /// The result of the task, if it has ended.
-    pub(crate) fn result(&self) -> Option<Result<RpcReply, Error>> {
+    pub(crate) fn take_result(&self) -> Option<Result<RpcReply, Error>> {
         self.results.try_recv().ok()
     }
 }
@@ -74,10 +74,10 @@ fn perform(task: Task, options: &Options, account: Option<&Account>) -> Result<R
         Task::MarkFinished => data_dir::mark_finished(options),
         Task::PrepareNew => data_dir::prepare_new(options, account),
         Task::RemoveNew => data_dir::remove_new(options),
-        Task::PlaceExternal { dirs, dry_run } => data_dir::place_external(options, account, &dirs, dry_run),
+        Task::StageExternalFiles { dirs, dry_run } => data_dir::stage_external_files(options, account, &dirs, dry_run),
         Task::PrepareTablespaces { dirs } => data_dir::prepare_tablespaces(options, account, &dirs),
         Task::SwapIn => data_dir::swap_in(options),
-        Task::SwapIncarnation { from, to, new } => restore_swap::swap_in(options, account, (from, to), new),
+        Task::SwapRestoredData { from, to, use_restored: new } => restore_swap::swap_in(options, account, (from, to), new),
         Task::RemoveOld => data_dir::remove_old(options),
         Task::RemoveScratch => data_dir::remove_scratch(options),
         Task::FindScripts { dir } => files::find_scripts(options, dir.as_deref()),

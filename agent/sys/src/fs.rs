@@ -147,7 +147,7 @@ pub fn hard_link(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()>
     std::fs::hard_link(pin_name(from.as_ref())?, pin_name(to.as_ref())?)
 }
 
-/// Creates a symlink as the owner of its directory. That user could move a root-owned link to a place where it is trusted.
+/// Creates a symlink as the directory's owner, who could otherwise move a root-owned link to where root trusts it.
 pub fn symlink(target: impl AsRef<Path>, link: impl AsRef<Path>) -> io::Result<()> {
     let (target, link) = (target.as_ref(), pin_name(link.as_ref())?);
     as_owner_of(&metadata(link.as_ref().with_file_name("."))?, || std::os::unix::fs::symlink(target, &link))?
@@ -168,7 +168,7 @@ pub fn lchown(path: impl AsRef<Path>, uid: Option<u32>, gid: Option<u32>) -> io:
     if !is_root() {
         return std::os::unix::fs::lchown(path, uid, gid);
     }
-    // The kernel stops at the file that a descriptor names, even if that is a link.
+    // `chown` through a descriptor of the link changes the link itself, not its target.
     std::os::unix::fs::chown(pin_link(path.as_ref())?, uid, gid)
 }
 

@@ -23,7 +23,7 @@ impl Volume {
     fn new() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let binary = dir.path().join("regent");
-        // A child copies it. If this process did, another test's fork could hold the descriptor and keep the binary busy.
+        // Copy with `cp`: if this process wrote the binary, another test's fork could inherit the descriptor and cause ETXTBSY.
         let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_regent")).arg(&binary).status().expect("cp");
         assert!(copied.success());
         let volume = Self { dir, binary };

@@ -189,7 +189,7 @@ fn duplicate_member_id_is_reported() {
 }
 
 #[test]
-fn wrong_ca_is_reported_with_both_files() {
+fn wrong_ca_error_names_the_certificate_and_ca_files() {
     let mut member = Member::new();
     create_certs(&member.path("other"), "shop");
     member.replace("tls/ca.pem", "other/ca.pem");
@@ -277,7 +277,7 @@ impl Drop for ChildGuard {
 }
 
 /// Starts a member that bootstraps a single-member cluster. Its server binary is missing.
-fn start_single(api: u16) -> (Member, ChildGuard) {
+fn start_single_member(api: u16) -> (Member, ChildGuard) {
     start_single_with(Member::new(), api)
 }
 
@@ -317,7 +317,7 @@ fn wait_for(expected: &str, poll: impl Fn() -> String) -> String {
 #[test]
 fn missing_server_binary_is_reported_while_the_agent_keeps_running() {
     let api = fixed_port(28_800);
-    let (member, _running) = start_single(api);
+    let (member, _running) = start_single_member(api);
     let response = wait_for("the tool mysqld is missing; looked in /nonexistent", || get(api, "/cluster"));
     assert!(response.contains("correct `supervisor.command`"), "no remedy: {response}");
     wait_for("regent_errors{what=\"missing_program\"", || get(api, "/metrics"));
@@ -342,7 +342,7 @@ fn port_of_a_stopped_server_stays_reserved() {
 #[test]
 fn config_change_updates_raft_timings_at_runtime() {
     let api = fixed_port(28_900);
-    let (_member, _running) = start_single(api);
+    let (_member, _running) = start_single_member(api);
     wait_for("\"stall_tolerance_ms\":5000", || get(api, "/config"));
     let refused = request(api, "PATCH", "/config", r#"{"stall_tolerance_ms":5}"#);
     assert!(refused.contains("use 1000 to 120000"), "{refused}");

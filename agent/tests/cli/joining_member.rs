@@ -64,14 +64,14 @@ fn wait_for(port: u16, path: &str, expected: &str) {
 #[test]
 fn joining_member_is_live_before_bootstrap_and_is_admitted_afterwards() {
     let dir = tempfile::tempdir().expect("directory");
-    // Below the ephemeral range, so that no outgoing connection takes them.
+    // Use ports below the ephemeral range, so that no outgoing connection takes them.
     let mut free = (29_000..29_200).filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
     let [api, peer, m1_api, m1_peer] = std::array::from_fn(|_| free.next().expect("a free port"));
     let listen = |peer: u16, api: u16| format!("listen: {{ host: 127.0.0.1, peer: {peer}, api: {api}, read_write: 0 }}\n");
     let member = format!("member: {{ name: m2, peer: \"127.0.0.1:{peer}\", api: \"127.0.0.1:{api}\" }}\n");
     let join = format!("join: [\"127.0.0.1:{m1_peer}\"]\n");
     let _joining = start(dir.path(), "m2", &(member + &join + &listen(peer, api)));
-    // If the kubelet's probe failed, a rollout would wait for this pod while this pod waits for the others.
+    // Liveness must pass, or a rollout would wait for this pod while this pod waits for the other members.
     wait_for(api, "/liveness", "HTTP/1.1 200");
     for path in ["/readiness", "/health", "/primary", "/replica"] {
         assert!(get(api, path).starts_with("HTTP/1.1 503"), "{path}");

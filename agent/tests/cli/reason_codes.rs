@@ -17,7 +17,7 @@ fn assert_fails(args: &[&str], status: i32, reason: Reason) {
 }
 
 #[test]
-fn an_unusable_configuration_has_the_same_code_in_every_command() {
+fn invalid_configuration_has_the_same_reason_code_in_every_command() {
     for file in ["missing.yaml", "broken.yaml"] {
         for command in ["agent", "run", "check", "backup", "migrate", "move-in"] {
             assert_fails(&[command, "--config", file], 1, Reason::ConfigInvalid);
@@ -35,6 +35,6 @@ fn wrong_usage_is_an_invalid_request() {
 }
 
 #[test]
-fn an_error_without_a_code_gets_that_of_its_command() {
+fn error_without_a_reason_code_gets_the_default_of_its_command() {
     assert_fails(&["certs", "--dir", "broken.yaml/tls", "--cluster", "shop", "--member", "1=m1"], 1, Reason::SetupFailed);
 }

@@ -10,10 +10,10 @@ use regent_archive::{BackupHistory, HistoryRecord, Manifest, Repository, StoreSe
 use regent_core::EngineKind;
 use tempfile::TempDir;
 
-const HISTORY: &str = "11111111-1111-4111-8111-111111111111";
+const HISTORY_ID: &str = "11111111-1111-4111-8111-111111111111";
 /// An `age` key pair.
-const SECRET: &str = "AGE-SECRET-KEY-1GQ9778VQXMMJVE8SK7J6VT8UJ4HDQAJUVSFCWCM02D8GEWQ72PVQ2Y5J33";
-const PUBLIC: &str = "age1t7rxyev2z3rw82stdlrrepyc39nvn86l5078zqkf5uasdy86jp6svpy7pa";
+const SECRET_KEY: &str = "AGE-SECRET-KEY-1GQ9778VQXMMJVE8SK7J6VT8UJ4HDQAJUVSFCWCM02D8GEWQ72PVQ2Y5J33";
+const PUBLIC_KEY: &str = "age1t7rxyev2z3rw82stdlrrepyc39nvn86l5078zqkf5uasdy86jp6svpy7pa";
 
 /// A member's files, and a repository with one backup of `shop`.
 struct Fixture {
@@ -32,11 +32,11 @@ impl Fixture {
             fs::write(base.join(name), "a password\n").expect("password");
         }
         fs::write(base.join("copy/file"), "rows").expect("a copy");
-        // Even a dry run asks the server for its version.
+        // Provide a stub server, because even a dry run asks the server for its version.
         fs::write(base.join("mariadbd"), "#!/bin/sh\necho 'mariadbd  Ver 11.8.2-MariaDB'\n").expect("a program");
         fs::set_permissions(base.join("mariadbd"), PermissionsExt::from_mode(0o755)).expect("a mode");
         let fixture = Self { backup_time: "2026-11-21T10:00:00Z".parse().expect("an instant"), dir };
-        fixture.back_up(HISTORY, None);
+        fixture.back_up(HISTORY_ID, None);
         fixture
     }
 
@@ -161,8 +161,8 @@ fn restore_request_is_validated_before_anything_is_changed() {
 fn incomplete_backup_is_reported_and_an_older_one_is_used() {
     let mut fixture = Fixture::new();
     fixture.backup_time = "2026-11-22T10:00:00Z".parse().expect("an instant");
-    fixture.add_base_backup(HISTORY);
-    let backups = fixture.path(&format!("store/shop/{HISTORY}/base"));
+    fixture.add_base_backup(HISTORY_ID);
+    let backups = fixture.path(&format!("store/shop/{HISTORY_ID}/base"));
     let remove_part = |day: &str| {
         let is_of_day = |name: &String| fs::read_to_string(backups.join(name).join("manifest.json")).expect("read").contains(day);
         let name = file_names(&backups).into_iter().find(is_of_day).expect("a base");
@@ -186,23 +186,23 @@ fn ambiguous_cluster_name_requires_a_backup_history_id() {
     let latest = ["--latest", "--dry-run"];
     fixture.assert_refused(
         &latest,
-        &["more than one backup history", "[TargetAmbiguous]", "--backup-history", &format!("{HISTORY} (since"), "two (since"],
+        &["more than one backup history", "[TargetAmbiguous]", "--backup-history", &format!("{HISTORY_ID} (since"), "two (since"],
     );
     let (ok, text) = fixture.run("mariadb", &["--latest", "--dry-run", "--backup-history=two"]);
     assert!(ok && text.contains("history  two"), "{text}");
     // The marker in the data directory selects the backup history.
     fs::create_dir(fixture.path("data/db")).expect("a data directory");
-    fs::write(fixture.path("data/db/.regent-cluster"), HISTORY).expect("written");
+    fs::write(fixture.path("data/db/.regent-cluster"), HISTORY_ID).expect("written");
     fixture.assert_refused(&latest, &["the restore would fail", "--in-place"]);
     let (ok, text) = fixture.run("mariadb", &["--latest", "--dry-run", "--in-place"]);
-    assert!(ok && text.contains(&format!("history  {HISTORY}")), "{text}");
+    assert!(ok && text.contains(&format!("history  {HISTORY_ID}")), "{text}");
     fixture.assert_refused(&["--at", "2026-11-20T10:00:00Z"], &["nearest restorable time", "--backup-history", "two (since"]);
 }
 
 #[test]
 fn dry_run_detects_a_key_that_cannot_decrypt() {
     let fixture = Fixture::new();
-    let (public, secret) = (write_key(fixture.path("public"), PUBLIC), write_key(fixture.path("secret"), SECRET));
+    let (public, secret) = (write_key(fixture.path("public"), PUBLIC_KEY), write_key(fixture.path("secret"), SECRET_KEY));
     fixture.back_up("two", Some(&public));
     let repo = format!("file://{}", fixture.path("store").display());
     let run_with_key = |key: &Path| {

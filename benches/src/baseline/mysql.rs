@@ -8,7 +8,7 @@ use regent_core::EngineKind;
 
 use super::servers::Servers;
 
-/// Creates the script's account. It bypasses the binlog, because each server creates its own.
+/// Creates the script's account without writing to the binlog, because each server runs this SQL itself.
 const INIT_SQL: &str = "SET SESSION sql_log_bin=0;\n\
     CREATE DATABASE IF NOT EXISTS floor;\n\
     CREATE USER IF NOT EXISTS floor@'%' IDENTIFIED BY 'floor';\n\
@@ -59,7 +59,7 @@ pub(super) fn arguments(servers: &Servers, index: usize) -> Vec<String> {
                 "--rpl-semi-sync-slave-enabled=ON",
                 "--log-slave-updates=ON",
                 "--skip-slave-start",
-                // A killed primary must be rolled back by its own recovery, not by hand.
+                // Makes a killed primary roll back its unacknowledged transactions during crash recovery, with no manual step.
                 "--init-rpl-role=SLAVE",
                 "--read-only=ON",
             ],

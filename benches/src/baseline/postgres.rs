@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::servers::Servers;
 use super::{POLL_INTERVAL, STEP_TIMEOUT};
 
-/// The first promotion request may be lost while the startup process sleeps.
+/// The promotion request is repeated after this time, because it may be lost while PostgreSQL's startup process sleeps.
 const PROMOTE_RETRY_DELAY: Duration = Duration::from_millis(30);
 
 /// Initializes the first server's data directory.
@@ -75,7 +75,7 @@ pub(super) async fn promote(session: &mut Session) -> Result<()> {
             promoted = session.execute("SELECT pg_promote(false)".to_owned()).await;
             requested_at = Some(Instant::now());
         }
-        if session.number("SELECT CASE WHEN pg_is_in_recovery() THEN 1 ELSE 0 END::bigint", STEP_TIMEOUT).await? == 0 {
+        if session.query_number("SELECT CASE WHEN pg_is_in_recovery() THEN 1 ELSE 0 END::bigint", STEP_TIMEOUT).await? == 0 {
             return Ok(());
         }
         if let Err(error) = promoted {

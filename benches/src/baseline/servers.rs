@@ -8,8 +8,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use regent_chaos::cluster::{Binaries, Scratch};
-use regent_chaos::workload::{Identity, Session, Target, Targets};
+use regent_chaos::cluster::{Binaries, ScratchDir};
+use regent_chaos::workload::{IdentifyBy, Session, Target, Targets};
 use regent_core::EngineKind;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
@@ -20,7 +20,7 @@ use super::{POLL_INTERVAL, STEP_TIMEOUT};
 const SERVER_UID: u32 = 999;
 
 /// Runs as root in new namespaces, which end with their first process. The server's directory is mounted at `/regent`. Linux
-/// divides CPU time among sessions first, so each server gets its own session, as under Regent.
+/// divides CPU time among process sessions first, so `setsid` gives each server its own, as under Regent.
 const CHROOT_SCRIPT: &str = r#"set -e
 root=$1 dir=$2; shift 2
 mount --bind "$dir" "$root/regent"
@@ -29,7 +29,7 @@ mount -t tmpfs -o mode=1777 floor "$root/dev/shm"
 mount -t proc proc "$root/proc"
 exec setsid chroot --userspec=999:999 "$root" "$@""#;
 
-/// Options in addition to the script's own settings.
+/// Server options in addition to the baseline's fixed settings.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Setup {
     /// Size of a tmpfs volume for each server. Requires this process to have its own mount namespace.
@@ -42,11 +42,10 @@ pub(crate) struct Setup {
     pub(crate) checksums: bool,
 }
 
-/// Three servers.
 pub(crate) struct Servers {
     pub(super) engine: EngineKind,
     pub(super) root: PathBuf,
-    scratch: Scratch,
+    scratch: ScratchDir,
     servers: Vec<Server>,
     pub(super) setup: Setup,
 }
@@ -63,7 +62,7 @@ impl Servers {
         let Binaries::Rootfs(root) = Binaries::for_this_machine(engine)? else {
             bail!("servers run in the engine's root file system, which needs root");
         };
-        let scratch = Scratch::new()?;
+        let scratch = ScratchDir::new()?;
         let mut servers = Vec::new();
         // Keep all three ports bound until all are chosen.
         let ports = (0..3).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect::<Result<Vec<_>, _>>()?;
@@ -154,7 +153,7 @@ impl Servers {
             password: "floor".to_owned(),
             database: database.to_owned(),
             members: vec![Target { member: index as u64 + 1, router: address, database: address }],
-            identity: Identity::Port,
+            identify_by: IdentifyBy::Port,
         };
         Session::open(&targets, address, Duration::from_secs(5)).await.with_context(|| format!("connect to {address}"))
     }
@@ -162,7 +161,7 @@ impl Servers {
     fn chroot_command(&self, dir: &Path, args: &[String]) -> Command {
         let mut command = Command::new("unshare");
         // If libpq cannot read the home directory, it silently connects without TLS.
-        command.envs([self.scratch.marker()]).env("HOME", "/regent");
+        command.envs([self.scratch.marker_env()]).env("HOME", "/regent");
         command.args(["--mount", "--propagation", "private", "--pid", "--fork", "--kill-child", "--ipc"]);
         command.args(["sh", "-c", CHROOT_SCRIPT, "enter"]).arg(&self.root).arg(dir).args(args);
         command
@@ -175,7 +174,7 @@ impl Drop for Servers {
             if let Err(error) = server.signal(Signal::KILL).and_then(|()| server.reap()) {
                 eprintln!("regent-bench: {error:#}");
             }
-            // Else the directory could not be removed.
+            // Unmount the tmpfs volume, so that its directory can be removed.
             if self.setup.volume_mib.is_some()
                 && !Command::new("umount").arg(&server.dir).status().is_ok_and(|status| status.success())
             {
@@ -186,13 +185,12 @@ impl Drop for Servers {
 }
 
 impl Server {
-    /// The end of its log.
-    pub(super) fn tail(&self) -> String {
+    pub(super) fn log_tail(&self) -> String {
         let text = fs::read(self.dir.join("log")).unwrap_or_default();
         String::from_utf8_lossy(&text[text.len().saturating_sub(2000)..]).into_owned()
     }
 
-    /// Sends the signal without waiting, because the wait would count in the measurement.
+    /// Signals the server without waiting for its exit, because the wait would count in the measurement.
     fn signal(&self, signal: Signal) -> Result<()> {
         let Some(child) = &self.child else { return Ok(()) };
         // Signal the namespace's first process, the only child of `unshare`, which exits with it. Killing `unshare` would not

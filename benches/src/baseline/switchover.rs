@@ -54,7 +54,7 @@ pub(super) async fn measure(servers: &mut Servers, [primary, candidate, replica]
 async fn wait_applied(session: &mut Session, id: u64) -> Result<()> {
     let sql = format!("SELECT CAST(count(*) AS SIGNED) FROM floor_row WHERE id = {id}");
     let deadline = Instant::now() + STEP_TIMEOUT;
-    while session.number(&sql, STEP_TIMEOUT).await? == 0 {
+    while session.query_number(&sql, STEP_TIMEOUT).await? == 0 {
         ensure!(Instant::now() < deadline, "the candidate lacks the last row");
         sleep(POLL_INTERVAL).await;
     }

@@ -26,7 +26,7 @@ impl Balancer {
         write!(text, "listen primary\n    bind 127.0.0.1:{port}\n    option httpchk OPTIONS /primary\n")?;
         text.push_str("    http-check expect status 200\n");
         text.push_str("    default-server inter 1s fall 3 rise 2 on-marked-down shutdown-sessions\n");
-        for member in cluster.databases() {
+        for member in cluster.database_members() {
             writeln!(text, "    server {} {} check port {}", member.name, member.database_address(), member.ports.api)?;
         }
         let file = cluster.base_dir().join("haproxy.cfg");

@@ -25,7 +25,7 @@ impl Output {
 }
 
 /// Parses the output of `sysbench … run`.
-pub(super) fn sysbench(text: &str) -> Result<Output> {
+pub(super) fn parse_sysbench(text: &str) -> Result<Output> {
     let line = field(text, "transactions:")?;
     let tps = line.split_once('(').and_then(|(_, rest)| leading_number(rest)).context("find the transactions a second")?;
     let transactions = leading_number(line).context("find the number of transactions")? as u64;
@@ -33,8 +33,8 @@ pub(super) fn sysbench(text: &str) -> Result<Output> {
     Ok(Output { transactions, tps, mean_ms, p95_ms: leading_number(field(text, "95th percentile:")?) })
 }
 
-/// Parses the output of `pgbench`.
-pub(super) fn pgbench(text: &str) -> Result<Output> {
+/// Parses the output of `parse_pgbench`.
+pub(super) fn parse_pgbench(text: &str) -> Result<Output> {
     let number = |name: &str| leading_number(field(text, name)?).with_context(|| format!("find a number after '{name}'"));
     Ok(Output {
         transactions: number("number of transactions actually processed:")? as u64,
@@ -101,14 +101,14 @@ tps = 750.387173 (without initial connection time)
     #[test]
     fn parses_sysbench_and_pgbench_output() {
         let expected = Output { transactions: 714, tps: 351.0, mean_ms: 22.63, p95_ms: Some(64.47) };
-        assert_eq!(sysbench(SYSBENCH).expect("read"), expected);
+        assert_eq!(parse_sysbench(SYSBENCH).expect("read"), expected);
         let expected = Output { transactions: 1472, tps: 750.387_173, mean_ms: 10.661, p95_ms: None };
-        assert_eq!(pgbench(PGBENCH).expect("read"), expected);
+        assert_eq!(parse_pgbench(PGBENCH).expect("read"), expected);
     }
 
     #[test]
     fn parse_error_includes_full_output() {
-        let error = pgbench("pgbench: error: connection refused").expect_err("no result");
+        let error = parse_pgbench("pgbench: error: connection refused").expect_err("no result");
         assert!(format!("{error:#}").contains("connection refused"));
     }
 }

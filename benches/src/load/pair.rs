@@ -1,4 +1,4 @@
-//! Two runs that are compared, either sequential or interleaved in time slices.
+//! Benchmarks two endpoints ("sides") for comparison, either one after the other or interleaved in time slices.
 //!
 //! ```text
 //!   sequential   AAAAAAAAAAAA..BBBBBBBBBBBB.        . the replicas catch up
@@ -19,7 +19,7 @@ use super::results::Run;
 use super::sides::{LoadTestbed, Side};
 use super::tool::{Tool, WorkloadKind};
 
-/// Before a sequential run, so that the previous run's pending writes do not slow it.
+/// The pause before a sequential run, so that the previous run's pending disk writes do not slow it.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// The parameters that both sides of a pair share.
@@ -28,7 +28,7 @@ pub(super) struct PairBench<'a> {
     pub(super) options: &'a LoadOptions,
     pub(super) testbed: &'a LoadTestbed,
     pub(super) tool: &'a Tool,
-    pub(super) work: WorkloadKind,
+    pub(super) workload: WorkloadKind,
     pub(super) clients: u32,
 }
 
@@ -41,7 +41,7 @@ struct SideState<'a> {
     /// Time spent waiting for its replicas.
     catch_up: Duration,
     /// Its proxy's CPU time before the run.
-    proxy_before: Option<Duration>,
+    proxy_cpu_before: Option<Duration>,
     run: Option<Run>,
 }
 
@@ -52,11 +52,11 @@ impl PairBench<'_> {
         for side in sides {
             let markers = self.testbed.markers(side).await?;
             let (slices, catch_up) = Default::default();
-            states.push(SideState { side, markers, process: None, slices, catch_up, proxy_before: None, run: None });
+            states.push(SideState { side, markers, process: None, slices, catch_up, proxy_cpu_before: None, run: None });
         }
         while states.iter().any(|state| state.run.is_none()) {
             for state in states.iter_mut().filter(|state| state.run.is_none()) {
-                let (work, clients, name) = (self.work.name(), self.clients, state.side.name);
+                let (work, clients, name) = (self.workload.name(), self.clients, state.side.name);
                 state.run = self.run_slice(state).await.with_context(|| format!("{work} of {clients} clients on {name}"))?;
             }
         }
@@ -79,14 +79,15 @@ impl PairBench<'_> {
         let process = match &mut state.process {
             Some(process) => process,
             none => {
-                state.proxy_before = state.side.proxy_time()?;
-                none.insert(self.tool.start(state.side, self.work, self.clients, seconds)?)
+                state.proxy_cpu_before = state.side.proxy_cpu_time()?;
+                none.insert(self.tool.start(state.side, self.workload, self.clients, seconds)?)
             }
         };
         let stdout = process.run_for(length).await?;
         let ended = Instant::now();
-        let marker = if self.work == WorkloadKind::Reads { None } else { Some(state.markers.write().await?) };
-        // Commits in flight at the suspension finish with the marker's commit. They are counted, so their time is too.
+        let marker = if self.workload == WorkloadKind::Reads { None } else { Some(state.markers.write().await?) };
+        // Extend the slice to the marker's commit: transactions in flight at the suspension finish by then, and count in the
+        // throughput.
         state.slices.add(started..if stdout.is_some() { ended } else { Instant::now() });
         if self.options.apply_after {
             state.markers.resume_apply().await?;
@@ -96,13 +97,14 @@ impl PairBench<'_> {
         }
         let Some(stdout) = stdout else { return Ok(None) };
         let output = self.tool.parse(&stdout)?;
-        let proxy = state.proxy_before.zip(state.side.proxy_time()?).map(|(before, after)| after.saturating_sub(before));
-        Ok(Some(Run::of(output, state.slices.within(output.duration()), state.catch_up, proxy)))
+        let proxy = state.proxy_cpu_before.zip(state.side.proxy_cpu_time()?).map(|(before, after)| after.saturating_sub(before));
+        Ok(Some(Run::from_output(output, state.slices.running_time_within(output.duration()), state.catch_up, proxy)))
     }
 
-    /// `None` means an uninterrupted run. Both proxies use the same rows, and clients suspended in a transaction keep their locks.
+    /// `None` means an uninterrupted run. Mixed workloads through proxies need that: both use the same rows, and clients
+    /// suspended in a transaction would keep their locks.
     fn slice_length(self, side: &Side) -> Option<Duration> {
-        let would_lock = side.proxy.is_some() && self.work == WorkloadKind::Mixed;
+        let would_lock = side.proxy.is_some() && self.workload == WorkloadKind::Mixed;
         self.options.turn_ms.filter(|_| !would_lock).map(Duration::from_millis)
     }
 }

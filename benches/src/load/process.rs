@@ -10,9 +10,9 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
 
-/// Killed when it is dropped.
+/// A running sysbench or pgbench process, killed on drop.
 pub(super) struct BenchProcess {
-    process: OwnedFd,
+    pidfd: OwnedFd,
     output: JoinHandle<std::io::Result<Output>>,
     /// The process counts as hung if it has not exited by then.
     deadline: Instant,
@@ -28,7 +28,7 @@ impl BenchProcess {
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let child = command.spawn().context("start the benchmark")?;
         let process = pidfd_open(Pid::from_child(&child), PidfdFlags::empty()).context("watch the benchmark")?;
-        Ok(Self { process, output: spawn_blocking(|| child.wait_with_output()), deadline: Instant::now() + time_limit })
+        Ok(Self { pidfd: process, output: spawn_blocking(|| child.wait_with_output()), deadline: Instant::now() + time_limit })
     }
 
     /// Resumes the process for at most `length`. Returns its output if it has exited; do not call it again then.
@@ -44,7 +44,7 @@ impl BenchProcess {
     }
 
     fn signal(&self, signal: Signal) {
-        let _ignored = pidfd_send_signal(&self.process, signal);
+        let _ignored = pidfd_send_signal(&self.pidfd, signal);
     }
 }
 
@@ -59,9 +59,9 @@ impl TimeSlices {
         self.0.push(slice);
     }
 
-    /// Running time within the final `window`. A benchmark's own clock starts after its logins and keeps running while it is
-    /// suspended.
-    pub(super) fn within(&self, window: Duration) -> Duration {
+    /// The time not spent suspended during the final `window`, which is the duration that the benchmark reports. Its clock starts
+    /// after its logins and includes suspensions.
+    pub(super) fn running_time_within(&self, window: Duration) -> Duration {
         let Some(end) = self.0.last().map(|slice| slice.end) else { return Duration::ZERO };
         self.0.iter().map(|slice| (end - slice.start).min(window).saturating_sub(end - slice.end)).sum()
     }
@@ -87,7 +87,7 @@ mod tests {
     fn running_time_excludes_logins_and_suspensions() {
         let zero = Instant::now();
         let slices = TimeSlices([(0, 100), (200, 300), (400, 450)].map(|(from, to)| zero + from * MS..zero + to * MS).into());
-        assert_eq!([450, 380, 300, 20].map(|window| slices.within(window * MS).as_millis()), [250, 180, 150, 20]);
+        assert_eq!([450, 380, 300, 20].map(|window| slices.running_time_within(window * MS).as_millis()), [250, 180, 150, 20]);
     }
 
     #[tokio::test]

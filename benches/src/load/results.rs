@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use comfy_table::{Cell as TableCell, CellAlignment, Table};
-use regent_chaos::report::Conditions;
+use regent_chaos::report::RunConditions;
 use serde::Serialize;
 
 use super::output::Output;
@@ -44,13 +44,14 @@ pub(super) struct Ratio {
 /// All runs of one workload and client count.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Series {
-    work: &'static str,
+    #[serde(rename = "work")]
+    workload: &'static str,
     clients: u32,
-    /// By side, in the order of the pairs.
+    /// The runs of each side (benchmarked endpoint), in the order of measurement.
     runs: BTreeMap<&'static str, Vec<Run>>,
     /// Regent's throughput relative to plain replication.
     regent_to_plain: Ratio,
-    /// The same ratio for `applied_tps`.
+    /// Regent's `applied_tps` relative to plain replication.
     applied_to_plain: Ratio,
     /// The router's throughput relative to HAProxy.
     router_to_haproxy: Ratio,
@@ -60,24 +61,27 @@ pub(super) struct Series {
 pub(super) struct LoadResults {
     engine: String,
     disks: &'static str,
-    /// Replicas applied after each run only.
-    apply_after: bool,
+    /// Whether replicas applied changes only after each run, not during it.
+    #[serde(rename = "apply_after")]
+    deferred_apply: bool,
     /// Length of a run.
     seconds: u32,
     /// Length of a time slice, if runs were interleaved.
-    turn_ms: Option<u64>,
+    #[serde(rename = "turn_ms")]
+    slice_ms: Option<u64>,
     /// Whether the plain servers used Regent's replication settings.
-    alike: bool,
+    #[serde(rename = "alike")]
+    same_replication_settings: bool,
     pub(super) results: Vec<Series>,
     /// Why the results are incomplete. Empty if they are complete.
     #[serde(rename = "missing")]
     pub(super) error: String,
-    pub(super) conditions: Conditions,
+    pub(super) conditions: RunConditions,
 }
 
 impl Run {
     /// `active` is the running time, `catch_up` the extra time that replicas needed, and `proxy` the proxy's CPU time.
-    pub(super) fn of(output: Output, active: Duration, catch_up: Duration, proxy: Option<Duration>) -> Self {
+    pub(super) fn from_output(output: Output, active: Duration, catch_up: Duration, proxy: Option<Duration>) -> Self {
         let transactions = output.transactions as f64;
         Self {
             seconds: active.as_secs_f64(),
@@ -96,7 +100,7 @@ impl Ratio {
         let mut ratios: Vec<f64> = pairs.filter(|(_, base)| *base > 0.0).map(|(subject, base)| subject / base).collect();
         ratios.sort_unstable_by(f64::total_cmp);
         let (min, max) = (ratios.first().copied().unwrap_or_default(), ratios.last().copied().unwrap_or_default());
-        Self { median: median(&ratios), min, max, pairs: ratios.len(), confidence: confidence(&ratios) }
+        Self { median: median(&ratios), min, max, pairs: ratios.len(), confidence: median_confidence_interval(&ratios) }
     }
 
     fn summary(self) -> String {
@@ -109,7 +113,7 @@ impl Ratio {
 }
 
 /// The median's 95 % confidence interval by the sign test: in any distribution, a sample is below the median with probability 1/2.
-fn confidence(sorted: &[f64]) -> Option<(f64, f64)> {
+fn median_confidence_interval(sorted: &[f64]) -> Option<(f64, f64)> {
     let mut probability = 0.5_f64.powf(sorted.len() as f64);
     let (mut cumulative, mut interval) = (0.0, None);
     for (below, (low, high)) in sorted.iter().zip(sorted.iter().rev()).enumerate() {
@@ -136,7 +140,7 @@ fn median(sorted: &[f64]) -> f64 {
 impl Series {
     pub(super) fn new(work: WorkloadKind, clients: u32) -> Self {
         let [regent_to_plain, applied_to_plain, router_to_haproxy] = [Ratio::default(); 3];
-        Self { work: work.name(), clients, runs: BTreeMap::new(), regent_to_plain, applied_to_plain, router_to_haproxy }
+        Self { workload: work.name(), clients, runs: BTreeMap::new(), regent_to_plain, applied_to_plain, router_to_haproxy }
     }
 
     /// Adds a round: one run of each side.
@@ -170,14 +174,14 @@ impl Series {
         };
         let pairs: Vec<String> = [(PLAIN, REGENT), (HAPROXY, ROUTER)].into_iter().filter_map(format_pair).collect();
         let number = self.runs.values().next().map_or(0, Vec::len);
-        format!("{:<6} {:>3} clients, pair {number:>2}: {}", self.work, self.clients, pairs.join("; "))
+        format!("{:<6} {:>3} clients, pair {number:>2}: {}", self.workload, self.clients, pairs.join("; "))
     }
 
     fn row(&self) -> Vec<TableCell> {
-        let tps = |side: &str| number(self.median_of(side, |run| Some(run.tps)), 0);
-        let cost = |side: &str| number(self.median_of(side, |run| run.proxy_us), 1);
+        let tps = |side: &str| number_cell(self.median_of(side, |run| Some(run.tps)), 0);
+        let cost = |side: &str| number_cell(self.median_of(side, |run| run.proxy_us), 1);
         vec![
-            TableCell::new(self.work),
+            TableCell::new(self.workload),
             align_right(self.clients.to_string()),
             tps(PLAIN),
             tps(REGENT),
@@ -193,15 +197,25 @@ impl Series {
 }
 
 impl LoadResults {
-    pub(super) fn new(options: &LoadOptions, conditions: Conditions) -> Self {
+    pub(super) fn new(options: &LoadOptions, conditions: RunConditions) -> Self {
         let disks = match options.disks {
             Disks::Shared => "shared",
             Disks::Memory => "memory",
         };
-        let conditions = Conditions { durability: "sync".to_owned(), members: 3, ..conditions };
+        let conditions = RunConditions { durability: "sync".to_owned(), members: 3, ..conditions };
         let (engine, error) = (options.engine.to_string(), "the run was ended early".to_owned());
         let LoadOptions { apply_after, seconds, turn_ms, alike, .. } = *options;
-        Self { engine, disks, apply_after, seconds, turn_ms, alike, results: Vec::new(), error, conditions }
+        Self {
+            engine,
+            disks,
+            deferred_apply: apply_after,
+            seconds,
+            slice_ms: turn_ms,
+            same_replication_settings: alike,
+            results: Vec::new(),
+            error,
+            conditions,
+        }
     }
 
     /// Formats the results and the conditions of the measurement.
@@ -213,11 +227,11 @@ impl LoadResults {
         for series in &self.results {
             table.add_row(series.row());
         }
-        let Conditions { server, cores, cpu, kernel, build, load_before, .. } = &self.conditions;
+        let RunConditions { server_version: server, cores, cpu, kernel, build, load_before, .. } = &self.conditions;
         let disks = if self.disks == "memory" { "a disk in memory for each member" } else { "one disk for all members" };
-        let after = if self.apply_after { " · replicas apply after each run" } else { "" };
-        let turns = self.turn_ms.map(|ms| format!(" in turns of {ms} ms")).unwrap_or_default();
-        let alike = if self.alike { " · plain servers replicate as Regent's" } else { "" };
+        let after = if self.deferred_apply { " · replicas apply after each run" } else { "" };
+        let turns = self.slice_ms.map(|ms| format!(" in turns of {ms} ms")).unwrap_or_default();
+        let alike = if self.same_replication_settings { " · plain servers replicate as Regent's" } else { "" };
         let error = if self.error.is_empty() { String::new() } else { format!("\nNot all was measured: {}", self.error) };
         format!(
             "{table}\nTransactions a second and their ratios, medians of the pairs (95 % confidence; least to largest of up to eight); applied: until both replicas had; µs: processor time of the proxy a \
@@ -228,7 +242,7 @@ impl LoadResults {
     }
 }
 
-fn number(value: Option<f64>, digits: usize) -> TableCell {
+fn number_cell(value: Option<f64>, digits: usize) -> TableCell {
     align_right(value.map_or_else(|| "-".to_owned(), |value| format!("{value:.digits$}")))
 }
 
@@ -255,7 +269,7 @@ mod tests {
 
     #[test]
     fn median_confidence_interval_matches_sign_test_ranks() {
-        let ranks = |pairs: u32| confidence(&(1..=pairs).map(f64::from).collect::<Vec<_>>());
+        let ranks = |pairs: u32| median_confidence_interval(&(1..=pairs).map(f64::from).collect::<Vec<_>>());
         assert_eq!(
             [5, 6, 9, 20, 100].map(ranks),
             [None, Some((1.0, 6.0)), Some((2.0, 8.0)), Some((6.0, 15.0)), Some((40.0, 61.0))]
@@ -263,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn reversed_round_is_attributed_to_the_same_sides() {
+    fn throughput_ratios_do_not_depend_on_run_order_within_a_round() {
         let mut series = Series::new(WorkloadKind::Writes, 8);
         series.add(vec![(PLAIN, run(100.0)), (REGENT, run(80.0)), (HAPROXY, run(50.0)), (ROUTER, run(60.0))]);
         series.add(vec![(ROUTER, run(120.0)), (HAPROXY, run(100.0)), (REGENT, run(160.0)), (PLAIN, run(200.0))]);

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use regent_chaos::cluster::{Account, Cluster, Component};
-use regent_chaos::workload::{Identity, Session, Targets, server_version};
+use regent_chaos::workload::{IdentifyBy, Session, Targets, server_version};
 use regent_core::{EngineKind, Epoch, MemberId};
 use tokio::time::{sleep, timeout};
 
@@ -21,12 +21,13 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The size limit of a member's tmpfs volume. It is not allocated up front.
 const VOLUME_MIB: u32 = 4096;
 
-/// Prefixes of MySQL and MariaDB arguments that both clusters share. For PostgreSQL, the baseline script sets the same memory.
+/// Prefixes of the MySQL and MariaDB arguments that are copied from Regent's servers to the plain ones. Plain PostgreSQL servers
+/// already get the same memory settings.
 const SHARED_ARGS: [&str; 6] =
     ["--innodb-", "--performance-schema", "--table-", "--temptable-", "--key-buffer-size", "--skip-name-resolve"];
 /// Prefixes of the arguments for parallel apply.
 const APPLIER_ARGS: [&str; 2] = ["--replica-parallel-", "--slave-parallel-"];
-/// Regent's replication settings, for `--alike`. Replicas use TLS if the server has a certificate.
+/// Regent's replication settings, which `--alike` gives to the plain servers too. Replicas use TLS if the server has a certificate.
 const POSTGRES_ARGS: [&str; 6] = [
     "--ssl=on",
     "--ssl-cert-file=/regent/m1.pem",
@@ -64,7 +65,8 @@ pub(super) struct Proxy {
     pub(super) thread_prefix: &'static str,
 }
 
-/// Both clusters run at once, so that changes in the machine's speed affect both equally.
+/// A Regent cluster and a cluster with plain replication. Both run at once, so that changes in the machine's speed affect them
+/// equally.
 pub(super) struct LoadTestbed {
     engine: EngineKind,
     balancer: Balancer,
@@ -73,7 +75,8 @@ pub(super) struct LoadTestbed {
     plain_account: Account,
 }
 
-/// An account like the cluster's application account. For a superuser, PostgreSQL would skip all privilege checks.
+/// The benchmark's account on the plain servers. On PostgreSQL it is unprivileged like Regent's application account, because a
+/// superuser would skip all privilege checks.
 async fn plain_account(plain: &Servers, engine: EngineKind) -> Result<Account> {
     let named = |name: &str| Account { user: name.to_owned(), password: name.to_owned(), database: name.to_owned() };
     if engine != EngineKind::Postgres {
@@ -104,7 +107,7 @@ fn plain_setup(cluster: &Cluster, options: &LoadOptions) -> Result<Setup> {
 
 impl Side {
     /// The CPU time that its proxy has used.
-    pub(super) fn proxy_time(&self) -> Result<Option<Duration>> {
+    pub(super) fn proxy_cpu_time(&self) -> Result<Option<Duration>> {
         self.proxy.as_ref().map(|proxy| cpu_time(proxy.pid, proxy.thread_prefix)).transpose()
     }
 }
@@ -115,7 +118,7 @@ impl LoadTestbed {
         let engine = options.engine;
         println!("starts plain replication, a cluster and HAProxy; {} rows for {}", tool.rows(), tool.name());
         let volume = (options.disks == Disks::Memory).then_some(VOLUME_MIB);
-        // In interleaved runs, the clients of both proxies are connected at once.
+        // Allow twice the clients, because in interleaved runs those of both proxies are connected at once.
         let slots = crate::sessions::max_connections(2 * options.clients.iter().copied().max().unwrap_or_default());
         let mut builder = Cluster::builder(engine).server_setting("max_connections", slots);
         for (name, value) in &options.set {
@@ -131,7 +134,7 @@ impl LoadTestbed {
         let plain = Servers::prepare(engine, setup).await.context("start plain replication")?;
         if options.alike && engine == EngineKind::Postgres {
             let sql = "SELECT count(*) FROM pg_stat_replication JOIN pg_stat_ssl USING (pid) WHERE ssl AND state <> 'backup'";
-            let with_tls = plain.session(0).await?.number(sql, CONNECT_TIMEOUT).await?;
+            let with_tls = plain.session(0).await?.query_number(sql, CONNECT_TIMEOUT).await?;
             ensure!(with_tls == 2, "{with_tls} of the 2 plain replicas use TLS, so the sides are not comparable");
         }
         let balancer = Balancer::start(&cluster)?;
@@ -145,10 +148,10 @@ impl LoadTestbed {
         let primary = self.cluster.primary().await?;
         let member = self.cluster.member(primary)?;
         let agent = self.cluster.thaw(primary, Component::Agent)?.pids.first().copied().context("find the primary's agent")?;
-        let account = self.cluster.application().clone();
+        let account = self.cluster.app_account().clone();
         let plain_account = self.plain_account.clone();
         let replica_ports =
-            || self.cluster.databases().filter(|other| other.id != primary).map(|other| other.ports.database).collect();
+            || self.cluster.database_members().filter(|other| other.id != primary).map(|other| other.ports.database).collect();
         let replicas = vec![self.plain.port(1), self.plain.port(2)];
         let regent_side = |name, port, proxy| Side {
             name,
@@ -170,11 +173,12 @@ impl LoadTestbed {
         Ok(sides)
     }
 
-    /// Connects with retries. MySQL then caches the account and accepts it without encryption.
+    /// Connects with retries. A successful login also makes MySQL cache the password, so that the benchmark can log in without TLS.
     async fn open(&self, side: &Side, port: u16) -> Result<Session> {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let Account { user, password, database } = side.account.clone();
-        let targets = Targets { engine: self.engine, user, password, database, members: Vec::new(), identity: Identity::Port };
+        let targets =
+            Targets { engine: self.engine, user, password, database, members: Vec::new(), identify_by: IdentifyBy::Port };
         let deadline = Instant::now() + CONNECT_TIMEOUT;
         loop {
             match Session::open(&targets, address, Duration::from_secs(5)).await {

@@ -29,7 +29,7 @@ pub(super) enum WorkloadKind {
 /// The benchmark of one engine.
 pub(super) struct Tool {
     rows: u32,
-    /// The servers' root file system, in which pgbench also runs, and its path there.
+    /// The servers' root file system and pgbench's path inside it. `None` if the tool is sysbench.
     pgbench: Option<(PathBuf, String)>,
 }
 
@@ -79,7 +79,7 @@ impl Tool {
             command.arg(&side.account.database);
             command
         } else {
-            // All scripts have the same table.
+            // Any sysbench script can prepare the data, because all use the same table.
             let mut command = self.sysbench(side, "oltp_insert", 1);
             command.arg("prepare");
             command
@@ -120,7 +120,7 @@ impl Tool {
     }
 
     pub(super) fn parse(&self, stdout: &str) -> Result<Output> {
-        let output = if self.pgbench.is_some() { output::pgbench(stdout)? } else { output::sysbench(stdout)? };
+        let output = if self.pgbench.is_some() { output::parse_pgbench(stdout)? } else { output::parse_sysbench(stdout)? };
         ensure!(output.transactions > 0 && output.tps > 0.0, "not one transaction was committed:\n{stdout}");
         Ok(output)
     }

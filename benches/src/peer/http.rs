@@ -1,4 +1,4 @@
-//! Requests to a peer's own API.
+//! HTTP requests to the API of the HA product that Regent is compared with.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -16,16 +16,16 @@ const MAX_REPLY_BYTES: usize = 1 << 20;
 
 /// Sends a GET and parses the reply as JSON.
 pub(super) async fn get(port: u16, path: &str, deadline: Duration) -> Result<Value> {
-    let text = within(deadline, send(Method::GET, port, path, String::new())).await?;
+    let text = with_timeout(deadline, send(Method::GET, port, path, String::new())).await?;
     serde_json::from_str(&text).with_context(|| format!("read the answer to {path}: {text}"))
 }
 
 /// Sends a POST and returns the reply's body.
 pub(super) async fn post(port: u16, path: &str, body: &Value, deadline: Duration) -> Result<String> {
-    within(deadline, send(Method::POST, port, path, body.to_string())).await
+    with_timeout(deadline, send(Method::POST, port, path, body.to_string())).await
 }
 
-async fn within(deadline: Duration, request: impl Future<Output = Result<String>>) -> Result<String> {
+async fn with_timeout(deadline: Duration, request: impl Future<Output = Result<String>>) -> Result<String> {
     timeout(deadline, request).await.map_err(|_| anyhow!("no answer within {deadline:?}"))?
 }
 
@@ -34,6 +34,6 @@ async fn send(method: Method, port: u16, path: &str, body: String) -> Result<Str
     let stream = TcpStream::connect(address).await.with_context(|| format!("connect to {address}"))?;
     let request = Request::builder().method(method).uri(path).header("host", address.to_string());
     let request = request.header("content-type", "application/json").body(Full::new(Bytes::from(body)))?;
-    let reply = http::exchange(stream, request, MAX_REPLY_BYTES).await?;
+    let reply = http::send_request(stream, request, MAX_REPLY_BYTES).await?;
     reply.ok_text().with_context(|| format!("ask for {path}"))
 }

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use regent_chaos::cluster::{Binaries, Scratch};
-use regent_chaos::workload::{Identity, Session, Target, Targets};
+use regent_chaos::cluster::{Binaries, ScratchDir};
+use regent_chaos::workload::{IdentifyBy, Session, Target, Targets};
 use regent_core::EngineKind;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
@@ -36,7 +36,7 @@ struct Patroni {
     etcd_nodes: Vec<Sandbox>,
     ports: Vec<Ports>,
     targets: Arc<Targets>,
-    scratch: Scratch,
+    scratch: ScratchDir,
 }
 
 /// Starts the cluster, measures it and shuts it down.
@@ -52,7 +52,7 @@ pub(super) async fn measure(options: &Options, results: &mut PeerResults) -> Res
     println!("{}, {}", results.version, results.settings);
     let duration = Duration::from_secs(options.idle_seconds);
     println!("idle for {} s", options.idle_seconds);
-    results.add_footprint(footprint::watch(testbed.product().processes(), duration).await?);
+    results.add_footprint(footprint::measure_processes(testbed.product().processes(), duration).await?);
     testbed.measure(&mut results.report).await
 }
 
@@ -75,16 +75,16 @@ impl Patroni {
         let Binaries::Rootfs(pg_root) = Binaries::for_this_machine(EngineKind::Postgres)? else {
             bail!("servers run in the engine's root file system, which needs root");
         };
-        let scratch = Scratch::new()?;
+        let scratch = ScratchDir::new()?;
         let free = free_ports(12)?;
         let ports: Vec<Ports> = free.chunks(4).map(Ports::of).collect();
         let (mut members, mut etcd_nodes) = (Vec::new(), Vec::new());
         for index in 0..3 {
             let mut node = Sandbox::new(&scratch, &format!("e{}", index + 1), root, None)?;
-            node.set_command(&config::etcd(&ports, index));
+            node.set_command(&config::etcd_command(&ports, index));
             etcd_nodes.push(node);
             let mut member = Sandbox::new(&scratch, &format!("m{}", index + 1), root, Some(&pg_root))?;
-            member.set_command(&config::patroni(member.dir(), &ports, index)?);
+            member.set_command(&config::prepare_patroni_command(member.dir(), &ports, index)?);
             members.push(member);
         }
         etcd_nodes.iter_mut().chain(&mut members).try_for_each(Sandbox::start)?;
@@ -161,21 +161,21 @@ impl Product for Patroni {
         self.scratch.dir()
     }
 
-    /// Asks Patroni for the leader, and the leader's server whether the replicas stream and count for commits.
+    /// Asks Patroni for the leader, and checks on the leader's server that both replicas stream as quorum standbys.
     async fn health(&self) -> Result<Health> {
         let primary = self.leader().await?;
         let mut session = Session::open(&self.targets, self.target(primary)?.database, REPLY_TIMEOUT).await?;
         let sql = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND sync_state = 'quorum'";
-        let streaming = session.number(sql, REPLY_TIMEOUT).await?;
+        let streaming = session.query_number(sql, REPLY_TIMEOUT).await?;
         ensure!(streaming == 2, "{streaming} of 2 replicas stream from m{primary} and count for commits");
         let server = session.identify(&self.targets, self.target(primary)?.database, REPLY_TIMEOUT).await?;
-        ensure!(server.token > 0, "m{primary} leads and is in recovery");
+        ensure!(server.timeline > 0, "m{primary} leads and is in recovery");
         let history = self.get_any("/history").await?;
         let entries = history.as_array().into_iter().flatten();
         // [timeline that ended, LSN, reason, time, new leader]
         let mut promotions: Vec<(u64, u64)> =
             entries.filter_map(|entry| Some((entry[0].as_u64()? + 1, member_id(&entry[4])?))).collect();
-        promotions.push((server.token, primary));
+        promotions.push((server.timeline, primary));
         Ok(Health { primary, promotions })
     }
 
@@ -219,7 +219,7 @@ impl Product for Patroni {
     }
 
     fn log_tails(&self) -> String {
-        self.members.iter().chain(&self.etcd_nodes).map(Sandbox::tail).collect::<Vec<_>>().join("\n")
+        self.members.iter().chain(&self.etcd_nodes).map(Sandbox::log_tail).collect::<Vec<_>>().join("\n")
     }
 }
 
@@ -234,7 +234,7 @@ fn targets(ports: &[Ports]) -> Targets {
         password: "app".to_owned(),
         database: "app".to_owned(),
         members: ports.iter().enumerate().map(member).collect(),
-        identity: Identity::Port,
+        identify_by: IdentifyBy::Port,
     }
 }
 
@@ -244,7 +244,7 @@ fn process_name(prefix: &str, index: usize, binary: &str, number: usize) -> Stri
     format!("{prefix}{} {binary}{more}", index + 1)
 }
 
-/// `m2` is 2.
+/// Parses a member name such as `m2` into its ID.
 fn member_id(name: &Value) -> Option<u64> {
     name.as_str()?.strip_prefix('m')?.parse().ok()
 }

@@ -1,4 +1,4 @@
-//! Runs a peer's program and its children in a separate root file system and namespaces.
+//! Runs a program of the HA product under comparison, and its children, in a separate root file system and namespaces.
 //!
 //! ```text
 //!   regent-bench ── unshare ── sh (first process of the PID namespace) ── chroot ── the program ── what it starts
@@ -15,7 +15,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use regent_chaos::cluster::Scratch;
+use regent_chaos::cluster::ScratchDir;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// User and group of the programs in the root file system.
@@ -49,8 +49,8 @@ pub(super) struct Sandbox {
 
 impl Sandbox {
     /// Creates the directory and starts nothing. `pg_root` is a root file system whose PostgreSQL is used.
-    pub(super) fn new(scratch: &Scratch, name: &str, root: &Path, pg_root: Option<&Path>) -> Result<Self> {
-        let (dir, env_marker) = (scratch.dir().join(name), scratch.marker());
+    pub(super) fn new(scratch: &ScratchDir, name: &str, root: &Path, pg_root: Option<&Path>) -> Result<Self> {
+        let (dir, env_marker) = (scratch.dir().join(name), scratch.marker_env());
         fs::create_dir_all(&dir).with_context(|| format!("make {}", dir.display()))?;
         chown(&dir, Some(SERVER_UID), Some(SERVER_UID)).with_context(|| format!("give {} to the server", dir.display()))?;
         let (name, root, pg_root) = (name.to_owned(), root.to_owned(), pg_root.map(Path::to_owned));
@@ -103,7 +103,7 @@ impl Sandbox {
         ensure!(!found.is_empty(), "no process '{name}' runs in {}", self.name);
         let at = Instant::now();
         for pid in found {
-            // A child may have gone with its parent.
+            // Ignore processes that no longer exist, because a child may have exited with its parent.
             if let Err(error) = kill_process(pid, Signal::KILL).or_else(ignore_exited) {
                 return Err(error).with_context(|| format!("kill {name} of {}", self.name));
             }
@@ -131,8 +131,7 @@ impl Sandbox {
         Ok(())
     }
 
-    /// The end of its log.
-    pub(super) fn tail(&self) -> String {
+    pub(super) fn log_tail(&self) -> String {
         let text = fs::read(self.dir.join("log")).unwrap_or_default();
         format!("---- {}\n{}", self.name, String::from_utf8_lossy(&text[text.len().saturating_sub(3000)..]))
     }
@@ -161,7 +160,7 @@ impl Drop for Sandbox {
     }
 }
 
-/// Free ports on loopback that no outgoing connection can take in between.
+/// Finds free loopback ports below the ephemeral range, so that no outgoing connection takes one before it is used.
 pub(crate) fn free_ports(count: usize) -> Result<Vec<u16>> {
     let mut bound = Vec::new();
     for port in FIRST_PORT..32_700 {
@@ -199,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn children_are_found() {
+    fn children_lists_a_spawned_child_process() {
         let mut child = Command::new("sleep").arg("600").spawn().expect("sleep");
         let (parent, pid) = (std::process::id() as i32, child.id() as i32);
         let found = children(parent);

@@ -1,4 +1,4 @@
-//! Faults on a peer's cluster under load, verified with the same record, oracle and row comparison as Regent's.
+//! Injects faults into another HA product (the "peer") under load, with the same split-brain and data loss checks as for Regent.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -8,8 +8,8 @@ use anyhow::{Context as _, Result, ensure};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use regent_chaos::checker::{Oracle, Promotions, largest_gap};
-use regent_chaos::record::Record;
-use regent_chaos::report::{Conditions, EventReport, Report};
+use regent_chaos::record::WriteLog;
+use regent_chaos::report::{EventReport, Report, RunConditions};
 use regent_chaos::workload::{Load, TABLE_TIMEOUT, Targets, Workload, prepare_table, server_version, verify};
 use tokio::time::sleep;
 
@@ -58,10 +58,11 @@ pub(super) struct Health {
 /// A peer's cluster with its record of acknowledged writes.
 pub(super) struct PeerTestbed<P> {
     product: P,
-    record: Arc<Record>,
+    write_log: Arc<WriteLog>,
     promotions: Promotions,
     rng: StdRng,
     rounds: u32,
+    /// Row IDs up to this one have been checked on all members.
     verified_id: u64,
 }
 
@@ -89,23 +90,23 @@ impl Event {
 impl<P: Product> PeerTestbed<P> {
     /// Waits until the cluster is healthy, and creates the writer's table.
     pub(super) async fn build(product: P, options: &Options, report: &mut Report) -> Result<Self> {
-        let record = Arc::new(Record::create(product.base_dir().join("ack-record"))?);
+        let record = Arc::new(WriteLog::create(product.base_dir().join("ack-record"))?);
         let rounds = options.peer_rounds.unwrap_or_else(|| options.rounds.min(10));
         let rng = StdRng::seed_from_u64(options.seed);
-        let mut testbed = Self { product, record, promotions: Promotions::default(), rng, rounds, verified_id: 0 };
+        let mut testbed = Self { product, write_log: record, promotions: Promotions::default(), rng, rounds, verified_id: 0 };
         let health = testbed.wait_healthy().await?;
         testbed.record_promotions(&health)?;
         prepare_table(testbed.product.targets(), TABLE_TIMEOUT).await?;
         let load = Load::light();
-        report.conditions = Conditions {
-            server: server_version(testbed.product.targets()).await.unwrap_or_default(),
+        report.conditions = RunConditions {
+            server_version: server_version(testbed.product.targets()).await.unwrap_or_default(),
             durability: "sync".to_owned(),
             members: testbed.product.targets().members.len(),
             isolation: "one loopback".to_owned(),
             writers: load.writers,
-            spacing_ms: load.spacing.as_secs_f64() * 1000.0,
+            write_interval_ms: load.write_interval.as_secs_f64() * 1000.0,
             seed: options.seed,
-            ..Conditions::detect()
+            ..RunConditions::detect()
         };
         Ok(testbed)
     }
@@ -129,7 +130,7 @@ impl<P: Product> PeerTestbed<P> {
                 }
             }
         }
-        report.acknowledged = self.record.totals().acked;
+        report.acknowledged = self.write_log.totals().acked;
         result
     }
 
@@ -139,20 +140,20 @@ impl<P: Product> PeerTestbed<P> {
         self.record_promotions(&before)?;
         let mut event =
             EventReport { kind: kind.name().to_owned(), member: format!("m{}", before.primary), ..EventReport::default() };
-        let start_ns = self.record.now_ns();
-        let workload = Workload::start(self.product.targets(), &self.record, Load::light())?;
+        let start_ns = self.write_log.now_ns();
+        let workload = Workload::start(self.product.targets(), &self.write_log, Load::light())?;
         let outcome = self.inject(kind, before.primary, &mut event).await;
         let stopped = workload.stop().await;
         let outcome = outcome.and_then(|ns| stopped.map(|()| ns));
         let mut problems = Vec::new();
         match outcome {
             Ok(fault_ns) => {
-                let now_ns = self.record.now_ns();
-                event.gap_ms = largest_gap(&self.record.acks_since(start_ns), fault_ns, now_ns).ms(now_ns);
-                problems.extend(self.check(start_ns, report).await?);
+                let now_ns = self.write_log.now_ns();
+                event.gap_ms = largest_gap(&self.write_log.acks_since(start_ns), fault_ns, now_ns).duration_ms(now_ns);
+                problems.extend(self.check_consistency(start_ns, report).await?);
             }
             Err(error) => {
-                report.stuck += 1;
+                report.timed_out += 1;
                 problems.push(format!("{error:#}"));
             }
         }
@@ -162,9 +163,9 @@ impl<P: Product> PeerTestbed<P> {
         Ok(())
     }
 
-    /// Injects the fault and waits until the cluster is healthy. Returns the fault's time on the record's clock.
+    /// Injects the fault and waits until the cluster is healthy. Returns the fault's time in ns since the write log began.
     async fn inject(&mut self, kind: Event, primary: u64, event: &mut EventReport) -> Result<u64> {
-        let from = self.record.totals().acked;
+        let from = self.write_log.totals().acked;
         self.wait_until("100 acknowledged writes", Duration::from_secs(20), |record| record.totals().acked >= from + 100).await?;
         sleep(Duration::from_millis(self.rng.random_range(0..JITTER_MS))).await;
         let at = match kind {
@@ -179,7 +180,7 @@ impl<P: Product> PeerTestbed<P> {
                 at
             }
         };
-        let fault_ns = self.record.ns_of(at);
+        let fault_ns = self.write_log.instant_to_ns(at);
         self.wait_until("a write that another member acknowledges", FAILOVER_TIMEOUT, |record| {
             record.last_ack().is_some_and(|ack| ack.at_ns > fault_ns && ack.member != primary)
         })
@@ -192,7 +193,7 @@ impl<P: Product> PeerTestbed<P> {
         event.healthy_again_ms = Some(at.elapsed().as_secs_f64() * 1000.0);
         event.successor = format!("m{}", after.primary);
         self.record_promotions(&after)?;
-        let now = self.record.now_ns();
+        let now = self.write_log.now_ns();
         self.wait_until("acknowledged writes", Duration::from_secs(10), |record| {
             record.last_ack().is_some_and(|ack| ack.at_ns > now)
         })
@@ -201,15 +202,15 @@ impl<P: Product> PeerTestbed<P> {
     }
 
     /// Checks that there was one writer at a time, and that every member has every acknowledged row.
-    async fn check(&mut self, start_ns: u64, report: &mut Report) -> Result<Vec<String>> {
+    async fn check_consistency(&mut self, start_ns: u64, report: &mut Report) -> Result<Vec<String>> {
         let mut problems = Vec::new();
-        let attempts: Vec<_> = self.record.attempts()?.collect::<Result<_, _>>()?;
+        let attempts: Vec<_> = self.write_log.attempts()?.collect::<Result<_, _>>()?;
         let oracle = Oracle::check(&self.promotions, attempts.into_iter().filter(|attempt| attempt.sent_ns >= start_ns));
         report.double_writers += oracle.double_writers();
         problems.extend(oracle.conflicts().iter().take(2).map(|conflict| format!("{}: {conflict:?}", conflict.reason)));
         let targets = Arc::clone(self.product.targets());
         let members: Vec<u64> = targets.members.iter().map(|target| target.member).collect();
-        let verified = verify(&targets, &self.record, &members, self.verified_id, APPLY_TIMEOUT).await?;
+        let verified = verify(&targets, &self.write_log, &members, self.verified_id, APPLY_TIMEOUT).await?;
         let max_of = |count: fn(&regent_chaos::workload::MemberRows) -> u64| verified.iter().map(count).max().unwrap_or_default();
         let lost = max_of(|one| one.presence.lost);
         let phantom = max_of(|one| one.presence.phantom + one.presence.duplicate);
@@ -218,7 +219,7 @@ impl<P: Product> PeerTestbed<P> {
         if lost + phantom > 0 || verified.iter().any(|one| one.differs) {
             problems.push(format!("{lost} acknowledged writes lost, {phantom} rows too many: {verified:?}"));
         }
-        self.verified_id = self.record.newest_id();
+        self.verified_id = self.write_log.newest_id();
         Ok(problems)
     }
 
@@ -242,10 +243,10 @@ impl<P: Product> PeerTestbed<P> {
         Ok(())
     }
 
-    async fn wait_until(&self, what: &str, timeout: Duration, mut done: impl FnMut(&Record) -> bool) -> Result<()> {
+    async fn wait_until(&self, what: &str, timeout: Duration, mut done: impl FnMut(&WriteLog) -> bool) -> Result<()> {
         let deadline = Instant::now() + timeout;
-        while !done(&self.record) {
-            ensure!(Instant::now() < deadline, "timed out after {timeout:?} waiting for {what}: {:?}", self.record.totals());
+        while !done(&self.write_log) {
+            ensure!(Instant::now() < deadline, "timed out after {timeout:?} waiting for {what}: {:?}", self.write_log.totals());
             sleep(POLL_INTERVAL).await;
         }
         Ok(())

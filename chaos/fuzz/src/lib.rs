@@ -6,6 +6,7 @@
 //!
 //! Each finding becomes a named regression test next to the fixed code.
 
+mod client_auth;
 mod clients;
 mod files;
 mod logs;
@@ -14,7 +15,6 @@ mod positions;
 mod proxy;
 mod raft;
 mod requests;
-mod rules;
 mod server_output;
 mod settings;
 mod state;
@@ -30,8 +30,8 @@ pub struct Target {
 
 pub const TARGETS: [Target; 21] = [
     Target { name: "positions", run: positions::run, seeds: positions::seeds },
-    Target { name: "wal", run: files::wal, seeds: files::wal_seeds },
-    Target { name: "relay", run: files::relay, seeds: files::relay_seeds },
+    Target { name: "wal", run: files::repair_wal, seeds: files::wal_seeds },
+    Target { name: "relay", run: files::repair_relay_logs, seeds: files::relay_seeds },
     Target { name: "binlog", run: logs::truncate_binlog, seeds: logs::seeds },
     Target { name: "torn", run: logs::torn_relay_log, seeds: logs::seeds },
     Target { name: "archived", run: logs::archive_scan, seeds: logs::seeds },
@@ -41,8 +41,8 @@ pub const TARGETS: [Target; 21] = [
     Target { name: "raft_log", run: raft::log, seeds: raft::log_seeds },
     Target { name: "state", run: state::run, seeds: state::seeds },
     Target { name: "settings", run: settings::run, seeds: settings::seeds },
-    Target { name: "persisted", run: settings::persisted, seeds: settings::persisted_seeds },
-    Target { name: "rules", run: rules::run, seeds: rules::seeds },
+    Target { name: "persisted", run: settings::set_persist, seeds: settings::set_persist_seeds },
+    Target { name: "rules", run: client_auth::run, seeds: client_auth::seeds },
     Target { name: "requests", run: requests::run, seeds: requests::seeds },
     Target { name: "origin", run: clients::proxy_header, seeds: clients::seeds },
     Target { name: "first", run: clients::first_message, seeds: clients::seeds },
@@ -52,7 +52,6 @@ pub const TARGETS: [Target; 21] = [
     Target { name: "proxy_login", run: proxy::login, seeds: proxy::login_seeds },
 ];
 
-/// Texts as seeds.
-fn texts<const N: usize>(texts: [&str; N]) -> Vec<Vec<u8>> {
+fn text_seeds<const N: usize>(texts: [&str; N]) -> Vec<Vec<u8>> {
     texts.iter().map(|text| text.as_bytes().to_vec()).collect()
 }

@@ -60,29 +60,29 @@ pub(crate) fn archive_scan(bytes: &[u8]) {
     assert_eq!(fuzzing::segment(bytes, 7), fuzzing::segment(bytes, bytes.len().max(1)), "by small buffers");
 }
 
-fn event(kind: u8, body: &[u8]) -> Vec<u8> {
+fn binlog_event(kind: u8, body: &[u8]) -> Vec<u8> {
     let size = u32::try_from(19 + body.len()).expect("short").to_le_bytes();
     [&[0, 0, 0, 100, kind, 1, 0, 0, 0], &size[..], &[0, 0, 0, 0, 1, 0], body].concat()
 }
 
 /// MySQL and MariaDB transactions, and a WAL page.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    let header = [b"\xfebin".to_vec(), event(15, &[1; 80])].concat();
-    let statement = |text: &str| event(2, &[&[0; 14][..], text.as_bytes(), &[0; 4]].concat());
+    let header = [b"\xfebin".to_vec(), binlog_event(15, &[1; 80])].concat();
+    let statement = |text: &str| binlog_event(2, &[&[0; 14][..], text.as_bytes(), &[0; 4]].concat());
     let mysql = |number: u64| {
         let gtid = [&[0][..], &UUID_BYTES, &number.to_le_bytes(), &[0; 17], &[0, 0, 0, 0, 0, 6, 0]].concat();
-        [event(33, &gtid), statement("BEGIN"), event(16, &[0; 8])].concat()
+        [binlog_event(33, &gtid), statement("BEGIN"), binlog_event(16, &[0; 8])].concat()
     };
     let mariadb = |number: u64| {
         let gtid = [&number.to_le_bytes()[..], &[0, 0, 0, 0, 12, 0, 0, 0, 0, 0, 0]].concat();
-        [event(162, &gtid), if number == 7 { statement("COMMIT") } else { event(16, &[0; 8]) }].concat()
+        [binlog_event(162, &gtid), if number == 7 { statement("COMMIT") } else { binlog_event(16, &[0; 8]) }].concat()
     };
     let gtid_list = [&1_u32.to_le_bytes()[..], &[0; 4], &[1, 0, 0, 0], &6_u64.to_le_bytes()].concat();
     let record = [&34_u32.to_le_bytes()[..], &[7; 12], &[0, 1, 0, 0, 0, 0, 0, 0], &[255, 8], &[0; 8]].concat();
     vec![
         [header.clone(), mysql(6), mysql(7), mysql(8)].concat(),
-        [header.clone(), mysql(7), event(4, b"binlog.000003")].concat(),
-        [header, event(163, &gtid_list), mariadb(7), mariadb(8), mariadb(9)].concat(),
+        [header.clone(), mysql(7), binlog_event(4, b"binlog.000003")].concat(),
+        [header, binlog_event(163, &gtid_list), mariadb(7), mariadb(8), mariadb(9)].concat(),
         [&[0; 40][..], &record, &[0; 6], &record].concat(),
     ]
 }

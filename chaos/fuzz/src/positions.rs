@@ -37,7 +37,7 @@ fn check_pair<T: FromStr + Display + PartialEq + Debug>(one: &str, other: &str, 
 }
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    super::texts([
+    super::text_seeds([
         "3e11fa47-71ca-11e1-9e33-c80aa9429562:1-10:12\n3e11fa47-71ca-11e1-9e33-c80aa9429562:3-4",
         "3e11fa47-71ca-11e1-9e33-c80aa9429562:1-3:backup:1-2,4f22fa47-71ca-11e1-9e33-c80aa9429562:1-9\n3e11fa47-71ca-11e1-9e33-c80aa9429562:1",
         "0-1-7,0-2-9,1-1-4\n0-1-8",

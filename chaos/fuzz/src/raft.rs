@@ -9,15 +9,16 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 
 /// The metadata records that are stored with the log entries.
-const RECORDS: [&str; 4] = ["vote", "committed", "purged", "snapshot"];
+const METADATA_KEYS: [&str; 4] = ["vote", "committed", "purged", "snapshot"];
 
 /// One table of the log's database file.
 type Rows<K> = BTreeMap<K, Vec<u8>>;
 
 /// The part of the on-disk format that this target checks.
 #[derive(Deserialize)]
-struct Stored<T> {
-    v: u32,
+struct Versioned<T> {
+    #[serde(rename = "v")]
+    version: u32,
     data: T,
 }
 
@@ -31,7 +32,7 @@ struct LogId {
     index: u64,
 }
 
-/// A parsed message must be unchanged when it is sent on, because a follower may become the next leader.
+/// Re-encoding a parsed message must not change it, because a follower may become leader and send it to others.
 pub(crate) fn messages(bytes: &[u8]) {
     for reencode in MESSAGES {
         let Ok(first) = reencode(bytes) else { continue };
@@ -42,14 +43,14 @@ pub(crate) fn messages(bytes: &[u8]) {
 
 pub(crate) fn messages_seeds() -> Vec<Vec<u8>> {
     let messages = [
-        json!({ "vote": vote(), "prev_log_id": id(7), "entries": entries(8), "leader_commit": id(7) }),
+        json!({ "vote": vote(), "prev_log_id": log_id(7), "entries": entries(8), "leader_commit": log_id(7) }),
         json!({ "vote": vote(), "prev_log_id": null, "entries": [], "leader_commit": null }),
-        json!({ "PartialSuccess": id(9) }),
+        json!({ "PartialSuccess": log_id(9) }),
         json!({ "HigherVote": vote() }),
-        json!({ "vote": vote(), "last_log_id": id(9), "leadership_transfer": true }),
-        json!({ "vote": vote(), "vote_granted": true, "last_log_id": id(9) }),
-        json!({ "from_leader": vote(), "to_node_id": 1, "last_log_id": id(9) }),
-        json!({ "Err": { "LogNotFlushed": { "expected": id(9), "actual": null } } }),
+        json!({ "vote": vote(), "last_log_id": log_id(9), "leadership_transfer": true }),
+        json!({ "vote": vote(), "vote_granted": true, "last_log_id": log_id(9) }),
+        json!({ "from_leader": vote(), "to_node_id": 1, "last_log_id": log_id(9) }),
+        json!({ "Err": { "LogNotFlushed": { "expected": log_id(9), "actual": null } } }),
         json!({ "vote": vote(), "meta": snapshot_meta(), "data": "{}" }),
     ];
     let seeds = messages.map(|message| message.to_string().into_bytes());
@@ -66,7 +67,7 @@ pub(crate) fn log(bytes: &[u8]) {
         assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{error}");
         return;
     }
-    for record in RECORDS.into_iter().filter_map(|name| records.get(name)) {
+    for record in METADATA_KEYS.into_iter().filter_map(|name| records.get(name)) {
         decode::<IgnoredAny>(record);
     }
     let mut previous = records.get("purged").map(|record| decode::<LogId>(record).index);
@@ -85,9 +86,15 @@ pub(crate) fn log_seeds() -> Vec<Vec<u8>> {
     let snapshot = json!({ "meta": snapshot_meta(), "data": "{}" });
     let seeds = [
         [line("vote", vote()), entries_from(0)].concat().into_bytes(),
-        [line("vote", vote()), line("committed", id(9)), line("purged", id(7)), line("snapshot", snapshot), entries_from(8)]
-            .concat()
-            .into_bytes(),
+        [
+            line("vote", vote()),
+            line("committed", log_id(9)),
+            line("purged", log_id(7)),
+            line("snapshot", snapshot),
+            entries_from(8),
+        ]
+        .concat()
+        .into_bytes(),
     ];
     for seed in &seeds {
         let (entries, records) = parse_rows(seed);
@@ -110,8 +117,8 @@ fn parse_rows(bytes: &[u8]) -> (Rows<u64>, Rows<String>) {
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> T {
-    let stored: Stored<T> = serde_json::from_slice(bytes).expect("what has opened can be read");
-    assert_eq!(stored.v, 1, "another format was taken for this one");
+    let stored: Versioned<T> = serde_json::from_slice(bytes).expect("what has opened can be read");
+    assert_eq!(stored.version, 1, "another format was taken for this one");
     stored.data
 }
 
@@ -119,7 +126,7 @@ fn vote() -> Value {
     json!({ "leader_id": { "term": 3, "voted_for": 2 }, "committed": true })
 }
 
-fn id(index: u64) -> Value {
+fn log_id(index: u64) -> Value {
     json!({ "leader_id": 3, "index": index })
 }
 
@@ -128,11 +135,11 @@ fn membership() -> Value {
 }
 
 fn snapshot_meta() -> Value {
-    json!({ "last_log_id": id(7), "last_membership": { "log_id": id(4), "membership": membership() }, "snapshot_id": "" })
+    json!({ "last_log_id": log_id(7), "last_membership": { "log_id": log_id(4), "membership": membership() }, "snapshot_id": "" })
 }
 
 /// One entry of each kind. Commands have their own fuzz target.
 fn entries(first: u64) -> Vec<Value> {
     let payloads = [json!("Blank"), json!({ "Normal": { "pause": { "paused": true } } }), json!({ "Membership": membership() })];
-    (first..).zip(payloads).map(|(index, payload)| json!({ "log_id": id(index), "payload": payload })).collect()
+    (first..).zip(payloads).map(|(index, payload)| json!({ "log_id": log_id(index), "payload": payload })).collect()
 }

@@ -39,7 +39,7 @@ impl Backend for StubBackend {
         Settings::default()
     }
 
-    async fn act(&self, _action: Action) -> Result<Value, ActError> {
+    async fn run_action(&self, _action: Action) -> Result<Value, ActError> {
         Ok(json!({ "epoch": 7 }))
     }
 
@@ -97,7 +97,7 @@ pub(crate) fn run(bytes: &[u8]) {
 }
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    super::texts([
+    super::text_seeds([
         "GET /replica?lag=10%20MB&mode=apply",
         "POST /switchover\n{\"leader\": \"db-1\", \"candidate\": \"db-2\"}",
         "PATCH /config\n{\"loop_wait\": 10, \"lease_ms\": 3000, \"durability\": \"sync\"}",

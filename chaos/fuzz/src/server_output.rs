@@ -16,7 +16,7 @@ struct StubHost(String);
 
 #[async_trait]
 impl Host for StubHost {
-    async fn ask(&self, request: Rpc, _deadline: Duration) -> Result<RpcReply, EngineError> {
+    async fn call_supervisor(&self, request: Rpc, _deadline: Duration) -> Result<RpcReply, EngineError> {
         match request {
             Rpc::Listen => Ok(RpcReply::Said { words: self.0.clone() }),
             Rpc::Run(_) => Ok(RpcReply::JobDone { code: 0, tail: self.0.clone() }),
@@ -24,11 +24,11 @@ impl Host for StubHost {
         }
     }
 
-    fn progress(&self, _fraction: f64, _label: &str) {}
+    fn report_progress(&self, _fraction: f64, _label: &str) {}
 }
 
-/// Parameters that must be at least as high on a standby as on its primary. No others may be taken from the server log, because
-/// it also contains text from clients.
+/// Parameters that must be at least as high on a standby as on its primary. The agent may take only these from the server log,
+/// because clients can get arbitrary text into that log.
 const RAISABLE_PARAMETERS: [&str; 5] =
     ["max_connections", "max_worker_processes", "max_wal_senders", "max_prepared_transactions", "max_locks_per_transaction"];
 
@@ -76,7 +76,7 @@ fn config() -> Config {
 }
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    super::texts([
+    super::text_seeds([
         "Database cluster state:               shut down\nLatest checkpoint location:           0/5000028\n\
          Latest checkpoint's TimeLineID:       3\n",
         "DETAIL:  max_connections = 50 is a lower setting than on the primary server, where its value was 100.\n",

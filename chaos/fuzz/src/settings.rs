@@ -15,7 +15,7 @@ pub(crate) fn run(bytes: &[u8]) {
             settings.renew_interval() + settings.rpc_timeout() + std::time::Duration::from_millis(settings.stop_budget_ms);
         assert!(min_lease < settings.lease(), "a lease of {:?} ends before it is given up", settings.lease());
         let _ = (config.own_info(), config.member_infos(), config.switchover_timeout(), config.stop_timeout());
-        let _ = (settings.suspect_after(), settings.suspect_closed_after(), settings.heartbeat_ms());
+        let _ = (settings.suspicion_timeout(), settings.closed_stream_timeout(), settings.heartbeat_ms());
     }
     let (name, value) = text.split_once('=').unwrap_or((&text, ""));
     for engine in [EngineKind::Mysql, EngineKind::Mariadb, EngineKind::Postgres] {
@@ -24,7 +24,7 @@ pub(crate) fn run(bytes: &[u8]) {
 }
 
 /// No parameter that Regent manages may reach MySQL's command line through `SET PERSIST`.
-pub(crate) fn persisted(bytes: &[u8]) {
+pub(crate) fn set_persist(bytes: &[u8]) {
     let dir = super::files::temp_dir();
     std::fs::write(dir.path().join("mysqld-auto.cnf"), bytes).expect("write");
     let managed = server_settings::managed_mysql_family(EngineKind::Mysql);
@@ -34,8 +34,8 @@ pub(crate) fn persisted(bytes: &[u8]) {
     }
 }
 
-pub(crate) fn persisted_seeds() -> Vec<Vec<u8>> {
-    super::texts([
+pub(crate) fn set_persist_seeds() -> Vec<Vec<u8>> {
+    super::text_seeds([
         r#"{"Version": 2, "mysql_dynamic_variables": {"sync_relay_log": {"Value": "10000", "Metadata": {"Host": ""}}, "sql_mode":
            {"Value": "ANSI"}}, "mysql_static_parse_early_variables": {"innodb_log_buffer_size": {"Value": "1"}}}"#,
         r#"{"Version": 1, "mysql_server": {"max_connections": {"Value": "7"}, "mysql_server_static_options": {"port": {"Value": "1"}}}}"#,
@@ -43,7 +43,7 @@ pub(crate) fn persisted_seeds() -> Vec<Vec<u8>> {
 }
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    super::texts([
+    super::text_seeds([
         "{cluster: c, engine: postgres, member: {id: 1, name: m1}, directory: /d, listen: {host: 127.0.0.1, peer: 1, api: 2, \
          read_write: 3}, members: [{id: 1, name: m1, peer: 'a:1', api: 'a:2', witness: true}], witness: true, \
          tls: {ca: /a, certificate: /b, key: /c}, settings: {lease_ms: 3000, rpc_timeout_ms: 300, stop_budget_ms: 750}}\n",

@@ -33,14 +33,11 @@ pub struct Arguments {
     pub bounds: Bounds,
     /// Explore only this model.
     pub part: Option<Part>,
-    /// Disabled safeguards.
-    pub without: Vec<Safeguard>,
+    pub disabled_safeguards: Vec<Safeguard>,
     pub max_states: usize,
-    /// Also check liveness.
-    pub liveness: bool,
+    pub check_liveness: bool,
     pub json: bool,
-    /// Only list the safeguards.
-    pub list: bool,
+    pub list_safeguards: bool,
     pub help: bool,
 }
 
@@ -49,11 +46,11 @@ pub fn parse(args: impl Iterator<Item = String>) -> Result<Arguments, String> {
     let mut arguments = Arguments {
         bounds: Bounds::small(),
         part: None,
-        without: Vec::new(),
+        disabled_safeguards: Vec::new(),
         max_states: DEFAULT_MAX_STATES,
-        liveness: false,
+        check_liveness: false,
         json: false,
-        list: false,
+        list_safeguards: false,
         help: false,
     };
     let mut args = args;
@@ -63,9 +60,9 @@ pub fn parse(args: impl Iterator<Item = String>) -> Result<Arguments, String> {
             "--sole-voter" => arguments.bounds.sole_voter = true,
             "--memory" => arguments.bounds.memory = true,
             "--visible" => arguments.bounds.visible = true,
-            "--progress" => arguments.liveness = true,
+            "--progress" => arguments.check_liveness = true,
             "--json" => arguments.json = true,
-            "--list" => arguments.list = true,
+            "--list" => arguments.list_safeguards = true,
             "--help" | "-h" => arguments.help = true,
             _ => {
                 let value = args.next().ok_or_else(|| format!("{flag}: unknown, or its value is missing"))?;
@@ -84,7 +81,7 @@ fn set_option(arguments: &mut Arguments, name: &str, value: &str) -> Result<(), 
         "--states" => arguments.max_states = value.parse().map_err(|_| invalid())?,
         "--without" => {
             let safeguard = Safeguard::from_name(value).ok_or_else(|| format!("{value}: no such safeguard, see --list"))?;
-            arguments.without.push(safeguard);
+            arguments.disabled_safeguards.push(safeguard);
             (arguments.bounds, arguments.part) = (safeguard.bounds(), Some(safeguard.part()));
         }
         _ => {
@@ -115,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn without_flag_selects_model_and_bounds_that_later_flags_override() {
+    fn disabling_a_safeguard_selects_its_model_and_bounds_unless_overridden() {
         let arguments = parse_line("--without answers-exceed-set-minus-acks --writes 2").expect("valid");
         assert_eq!((arguments.bounds.members, arguments.bounds.writes), (4, 2));
         assert_eq!(arguments.part, Some(Part::Data));

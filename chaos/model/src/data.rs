@@ -1,4 +1,5 @@
-//! Model of durability: sync set, minimum promotion position, freeze, promotion and rejoin (docs/development/failover-protocol.md).
+//! Model of durability: sync set (the replicas that may acknowledge commits), minimum promotion position, freeze (a replica stops
+//! receiving for a failover), promotion and rejoin. See docs/development/failover-protocol.md.
 //!
 //! ```text
 //!   coordinator ──ballot──► Freeze / Follow / Promote ──► members (record, server, history)
@@ -11,8 +12,8 @@
 //! [`crate::lease`] checks that. *Clients are acknowledged immediately*: a write counts as acknowledged as early as possible. No
 //! decision depends on the acknowledgements, so this is the worst case.
 //!
-//! Orders and proposals may be delayed, lost, duplicated and reordered. An order can be delivered for as long as a member would
-//! accept it, and any reply may go uncounted.
+//! The coordinator's orders to members, and Raft proposals, may be delayed, lost, duplicated and reordered. An order can be
+//! delivered for as long as a member would accept it, and any reply may be lost.
 
 mod coordinator;
 mod describe;
@@ -22,7 +23,7 @@ mod primary;
 mod replica;
 mod state;
 
-pub use state::Data;
+pub use state::DataState;
 
 use crate::explore::{Model, Step};
 use crate::options::Bounds;
@@ -35,19 +36,19 @@ pub struct DataModel {
 }
 
 /// The transitions out of one state.
-pub(crate) type Steps = Vec<Step<Data>>;
+pub(crate) type Steps = Vec<Step<DataState>>;
 
 impl Model for DataModel {
-    type State = Data;
+    type State = DataState;
 
-    fn initial(&self) -> Data {
-        Data::initial(&self.bounds)
+    fn initial(&self) -> DataState {
+        DataState::initial(&self.bounds)
     }
 
-    fn steps(&self, state: &Data) -> Steps {
+    fn steps(&self, state: &DataState) -> Steps {
         let mut steps = Steps::with_capacity(32);
         self.coordinator_steps(state, &mut steps);
-        for member in 0..self.bounds.databases() {
+        for member in 0..self.bounds.database_count() {
             self.order_steps(state, member, &mut steps);
             self.replica_steps(state, member, &mut steps);
             self.primary_steps(state, member, &mut steps);
@@ -58,19 +59,19 @@ impl Model for DataModel {
         steps
     }
 
-    fn violated(&self, state: &Data) -> Option<&'static str> {
-        invariants::violated(self, state)
+    fn violated_invariant(&self, state: &DataState) -> Option<&'static str> {
+        invariants::first_violation(self, state)
     }
 
-    fn symmetries(&self, state: &Data) -> Vec<Data> {
+    fn symmetries(&self, state: &DataState) -> Vec<DataState> {
         state.symmetries(&self.bounds)
     }
 
-    fn is_recovered(&self, state: &Data) -> bool {
+    fn is_recovered(&self, state: &DataState) -> bool {
         invariants::is_recovered(self, state)
     }
 
-    fn describe(&self, state: &Data) -> String {
+    fn describe(&self, state: &DataState) -> String {
         describe::describe(state, &self.bounds)
     }
 }

@@ -17,12 +17,12 @@ pub trait Model {
     fn steps(&self, state: &Self::State) -> Vec<Step<Self::State>>;
 
     /// The name of an invariant that `state` violates.
-    fn violated(&self, state: &Self::State) -> Option<&'static str>;
+    fn violated_invariant(&self, state: &Self::State) -> Option<&'static str>;
 
     /// States that differ only by a permutation of the members. The first is `state` itself.
     fn symmetries(&self, state: &Self::State) -> Vec<Self::State>;
 
-    /// The goal of the liveness check: the cluster has a writable primary, or has reached a bound and is exempt.
+    /// The goal of the liveness check: the cluster has a writable primary, or an exploration bound prevents further failovers.
     fn is_recovered(&self, state: &Self::State) -> bool;
 
     /// A short description for a trace.
@@ -53,7 +53,7 @@ pub struct Label {
 pub struct Limits {
     pub max_states: usize,
     /// Also check that the cluster can recover from every state. Needs more memory.
-    pub liveness: bool,
+    pub check_liveness: bool,
     /// The number of states between progress lines.
     pub log_every: Option<usize>,
 }
@@ -81,7 +81,7 @@ pub struct Violation {
     pub trace: Vec<(String, String)>,
 }
 
-/// Fingerprints are already hashes.
+/// Passes keys through unchanged, because the state fingerprints used as keys are already hashes.
 #[derive(Default)]
 struct IdentityHasher(u64);
 
@@ -101,7 +101,7 @@ pub fn explore<M: Model>(model: &M, limits: Limits) -> Outcome {
     let started = Instant::now();
     let mut graph = Graph::new(model);
     let first = model.initial();
-    graph.insert(&first, 0, limits.liveness);
+    graph.insert(&first, 0, limits.check_liveness);
     let mut outcome = Outcome { states: 1, steps: 0, depth: 0, complete: false, elapsed: Duration::ZERO, violation: None };
     let mut level = vec![(0_u32, first)];
     'levels: while !level.is_empty() {
@@ -109,14 +109,14 @@ pub fn explore<M: Model>(model: &M, limits: Limits) -> Outcome {
         for (id, state) in &level {
             for step in model.steps(state) {
                 outcome.steps += 1;
-                let (to, is_new) = graph.insert(&step.next, *id, limits.liveness);
-                if limits.liveness && !step.fault {
+                let (to, is_new) = graph.insert(&step.next, *id, limits.check_liveness);
+                if limits.check_liveness && !step.fault {
                     graph.edges.push((*id, to));
                 }
                 if !is_new {
                     continue;
                 }
-                if let Some(predicate) = model.violated(&step.next) {
+                if let Some(predicate) = model.violated_invariant(&step.next) {
                     outcome.violation = Some(Violation { predicate, trace: graph.trace(to) });
                     break 'levels;
                 }
@@ -133,8 +133,9 @@ pub fn explore<M: Model>(model: &M, limits: Limits) -> Outcome {
         outcome.complete = next_level.is_empty();
         level = next_level;
     }
-    if outcome.complete && limits.liveness {
-        outcome.violation = graph.dead_end().map(|at| Violation { predicate: "can_become_well_again", trace: graph.trace(at) });
+    if outcome.complete && limits.check_liveness {
+        outcome.violation =
+            graph.first_unrecoverable_state().map(|at| Violation { predicate: "can_become_well_again", trace: graph.trace(at) });
     }
     (outcome.states, outcome.elapsed) = (graph.hashes.len(), started.elapsed());
     outcome
@@ -175,7 +176,7 @@ impl<'a, M: Model> Graph<'a, M> {
     }
 
     /// The first state that cannot recover without a further fault. Searches backwards from the recovered states.
-    fn dead_end(&mut self) -> Option<u32> {
+    fn first_unrecoverable_state(&mut self) -> Option<u32> {
         self.edges.sort_unstable_by_key(|(_, to)| *to);
         let mut reached = self.recovered.clone();
         let mut queue: Vec<u32> = (0..).zip(&reached).filter(|(_, recovered)| **recovered).map(|(id, _)| id).collect();
@@ -219,15 +220,15 @@ impl Label {
 
 /// A member's name in traces: A, B, and so on.
 #[must_use]
-pub fn letter(member: u8) -> char {
+pub fn member_letter(member: u8) -> char {
     char::from(b'A' + member.min(25))
 }
 
 impl std::fmt::Display for Label {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let text = self.template.replace("{m}", &letter(self.member).to_string());
+        let text = self.template.replace("{m}", &member_letter(self.member).to_string());
         let text = text.replace("{n}", &self.number.to_string());
-        f.write_str(&text.replace("{o}", &letter(self.number).to_string()))
+        f.write_str(&text.replace("{o}", &member_letter(self.number).to_string()))
     }
 }
 

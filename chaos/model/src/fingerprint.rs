@@ -39,7 +39,7 @@ impl Hasher for FoldHasher {
         }
     }
 
-    /// Enum discriminants and lengths all fit in one byte here.
+    /// Hashes only the low byte, because all enum discriminants and lengths in the models fit in it.
     fn write_isize(&mut self, number: isize) {
         self.write_u8(number.to_le_bytes()[0]);
     }

@@ -7,7 +7,8 @@
 //!
 //! The model has two members, each with an agent, a supervisor and a server, and two possible Raft leaders. Time advances in
 //! ticks. There is no data, so either member may be promoted once the old epoch has ended. An epoch ends when its leases expire
-//! or it is vacated. [`crate::data`] covers quorum fencing.
+//! or its primary *vacates* it (permanently stops writing). [`crate::data`] covers quorum fencing, in which replicas stop
+//! acknowledging.
 
 mod holder;
 mod leader;
@@ -15,9 +16,9 @@ mod sole_voter;
 mod state;
 mod suspension;
 
-pub use state::Lease;
+pub use state::LeaseState;
 
-use crate::explore::{Model, Step, letter};
+use crate::explore::{Model, Step, member_letter};
 use crate::options::Bounds;
 use crate::safeguard::Safeguards;
 use state::Server;
@@ -29,20 +30,20 @@ pub struct LeaseModel {
 }
 
 /// The transitions out of one state.
-pub(crate) type Steps = Vec<Step<Lease>>;
+pub(crate) type Steps = Vec<Step<LeaseState>>;
 
 impl Model for LeaseModel {
-    type State = Lease;
+    type State = LeaseState;
 
-    fn initial(&self) -> Lease {
-        if self.bounds.sole_voter { Lease::sole_voter() } else { Lease::initial() }
+    fn initial(&self) -> LeaseState {
+        if self.bounds.sole_voter { LeaseState::sole_voter() } else { LeaseState::initial() }
     }
 
-    fn steps(&self, state: &Lease) -> Steps {
+    fn steps(&self, state: &LeaseState) -> Steps {
         let mut steps = Steps::with_capacity(16);
         self.tick_steps(state, &mut steps);
         self.leader_steps(state, &mut steps);
-        self.grow(state, &mut steps);
+        self.grow_cluster(state, &mut steps);
         for member in 0..2 {
             self.holder_steps(state, member, &mut steps);
             self.end_suspension(state, member, &mut steps);
@@ -50,25 +51,25 @@ impl Model for LeaseModel {
         steps
     }
 
-    fn violated(&self, state: &Lease) -> Option<&'static str> {
-        if writers(state).count() > 1 {
+    fn violated_invariant(&self, state: &LeaseState) -> Option<&'static str> {
+        if writable_epochs(state).count() > 1 {
             return Some("one_writer");
         }
         // The old epoch must be fenced when the new one is committed, even before the new primary is writable.
-        writers(state).any(|epoch| epoch < state.raft.epoch).then_some("the_old_epoch_is_fenced")
+        writable_epochs(state).any(|epoch| epoch < state.raft.epoch).then_some("the_old_epoch_is_fenced")
     }
 
-    fn symmetries(&self, state: &Lease) -> Vec<Lease> {
+    fn symmetries(&self, state: &LeaseState) -> Vec<LeaseState> {
         vec![*state]
     }
 
-    fn is_recovered(&self, state: &Lease) -> bool {
-        writers(state).any(|epoch| epoch == state.raft.epoch) || state.raft.epoch >= self.bounds.epochs
+    fn is_recovered(&self, state: &LeaseState) -> bool {
+        writable_epochs(state).any(|epoch| epoch == state.raft.epoch) || state.raft.epoch >= self.bounds.epochs
     }
 
-    fn describe(&self, state: &Lease) -> String {
+    fn describe(&self, state: &LeaseState) -> String {
         let raft = &state.raft;
-        let mut line = format!("epoch {} of {}", raft.epoch, letter(raft.primary));
+        let mut line = format!("epoch {} of {}", raft.epoch, member_letter(raft.primary));
         for (index, member) in (0..).zip(&state.members) {
             let server = match member.server {
                 Server::Down => "off".to_owned(),
@@ -77,16 +78,20 @@ impl Model for LeaseModel {
                 Server::Writable(epoch) => format!("OPEN in {epoch}"),
                 Server::Suspended(epoch) => format!("suspended in {epoch}"),
             };
-            let (left, armed) = (member.lease_left, member.armed);
-            line.push_str(&format!("; {} {server}, lease {left}, armed {armed}, vacated {}", letter(index), member.vacated));
+            let (left, armed) = (member.lease_left, member.ticks_until_fence);
+            line.push_str(&format!(
+                "; {} {server}, lease {left}, armed {armed}, vacated {}",
+                member_letter(index),
+                member.vacated_epoch
+            ));
         }
         let leader = &state.leader;
         let leader_id = usize::from(leader.current);
         line.push_str(&format!(
             "; leader {} waits {} and {}",
-            letter(leader.current + 23),
-            leader.inherited,
-            leader.granted[leader_id]
+            member_letter(leader.current + 23),
+            leader.inherited_ticks_left,
+            leader.grant_ticks_left[leader_id]
         ));
         if leader.in_failover {
             line.push_str(", replaces");
@@ -96,7 +101,7 @@ impl Model for LeaseModel {
 }
 
 /// The epoch of each writable server.
-fn writers(state: &Lease) -> impl Iterator<Item = u8> {
+fn writable_epochs(state: &LeaseState) -> impl Iterator<Item = u8> {
     state.members.iter().filter_map(|member| match member.server {
         Server::Writable(epoch) => Some(epoch),
         _ => None,

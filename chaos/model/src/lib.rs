@@ -1,8 +1,8 @@
 //! Exhaustive models of the protocol. They explore every order of events on a few members, within bounds.
 //!
-//! Time and data have separate models, because their state counts would multiply. [`lease`] has clocks and grants. [`data`] has
-//! histories, the sync set and freezes, and assumes that the lease is correct. The search is breadth first ([`explore`]), so it
-//! finds a shortest counterexample. Disabling any safeguard ([`safeguard`]) must produce one.
+//! Time and data have separate models, because their state counts would multiply. [`lease`] models clocks and lease grants.
+//! [`data`] models replication and failover, and assumes that the lease is correct. The search is breadth first ([`explore`]), so
+//! it finds a shortest counterexample. Disabling any safeguard ([`safeguard`]) must produce a counterexample.
 //!
 //! The models are written from the protocol, not from the code, and check the protocol itself. `chaos/sim` runs the real code to
 //! check that it follows the protocol.
@@ -22,7 +22,7 @@ pub use lease::LeaseModel;
 pub use options::Bounds;
 pub use safeguard::{Part, Safeguard, Safeguards};
 
-/// Explores the model of `part`.
+/// Explores the data model or the lease model, as `part` selects.
 #[must_use]
 pub fn check(part: Part, bounds: Bounds, safeguards: Safeguards, limits: Limits) -> Outcome {
     match part {

@@ -23,15 +23,15 @@ fn run(arguments: &Arguments) -> ExitCode {
         println!("{HELP}");
         return ExitCode::SUCCESS;
     }
-    if arguments.list {
+    if arguments.list_safeguards {
         for safeguard in Safeguard::ALL {
             println!("{:32} {:5} {}", safeguard.name(), safeguard.part().name(), safeguard.description().trim());
         }
         return ExitCode::SUCCESS;
     }
-    let safeguards = arguments.without.iter().fold(Safeguards::ALL, |all, off| all.without(*off));
+    let safeguards = arguments.disabled_safeguards.iter().fold(Safeguards::ALL, |all, off| all.without(*off));
     let log_every = (!arguments.json).then_some(LOG_EVERY);
-    let limits = Limits { max_states: arguments.max_states, liveness: arguments.liveness, log_every };
+    let limits = Limits { max_states: arguments.max_states, check_liveness: arguments.check_liveness, log_every };
     let mut passed = true;
     for part in [Part::Data, Part::Lease] {
         if arguments.part.is_some_and(|only| only != part) {

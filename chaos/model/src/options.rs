@@ -10,11 +10,11 @@ pub struct Bounds {
     pub epochs: u8,
     /// The total of server crashes, agent crashes and reclones.
     pub crashes: u8,
-    /// Changes of coordinator.
+    /// The number of Raft leader changes.
     pub elections: u8,
-    /// The highest ballot, at most 7.
+    /// The highest ballot (the sequence number of elections and failover attempts), at most 7.
     pub ballots: u8,
-    /// The sync version at which a primary stops proposing changes.
+    /// The version of the sync set at which a primary stops proposing changes to it.
     pub versions: u8,
     /// Lease requests in flight per member, 1 or 2.
     pub requests: u8,
@@ -51,9 +51,9 @@ impl Bounds {
         }
     }
 
-    /// Members with a database.
+    /// The number of members with a database.
     #[must_use]
-    pub fn databases(&self) -> usize {
+    pub fn database_count(&self) -> usize {
         usize::from(self.members)
     }
 

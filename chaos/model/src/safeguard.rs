@@ -49,11 +49,11 @@ pub enum Part {
 }
 
 safeguards! {
-    /// A member makes a freeze durable before it replies.
+    /// A member durably records a freeze (it stops receiving for a failover) before it replies.
     FreezeIsDurable "freeze-is-durable" Data [];
     /// A restarted server does not resume replication by itself.
     ServersStartDetached "servers-start-detached" Data [visible = true];
-    /// Orders of an older ballot are refused.
+    /// Members refuse orders with an older ballot (the number of an election or failover attempt).
     OrdersCarryBallots "orders-carry-ballots" Data [];
     /// A new coordinator orders nothing before an entry of its own term is applied.
     OwnTermEntryFirst "own-term-entry-first" Data [elections = 1];
@@ -65,7 +65,7 @@ safeguards! {
     AnswersExceedSetMinusAcks "answers-exceed-set-minus-acks" Data [members = 4];
     /// The receiver stops before the member reports its position.
     StopThenReport "stop-then-report" Data [];
-    /// A candidate has the union of all counted replies, including those of members that must not be promoted.
+    /// A candidate must have every write that the counted members reported, including members that must not be promoted.
     UnionOfAllAnswers "union-of-all-answers" Data [nofailover = 2];
     /// A candidate must have the minimum promotion position.
     MinPositionRequired "floor-is-required" Data [epochs = 3, ballots = 4];
@@ -73,9 +73,9 @@ safeguards! {
     MinPositionAtPromotion "floor-at-appoint" Data [epochs = 3, ballots = 4];
     /// A sync set change records a minimum promotion position.
     MinPositionAtSetSync "floor-at-set-sync" Data [];
-    /// A smaller sync set takes effect on the server before it is committed.
+    /// A smaller sync set takes effect on the server before it is committed to Raft.
     TightenServerFirst "tighten-server-first" Data [visible = true];
-    /// `Degraded` is committed before commits are released.
+    /// `Degraded` mode is committed to Raft before waiting client commits are released.
     CommitThenRelease "commit-then-release" Data [];
     /// An agent releases waiting commits only after a `Degraded` that it proposed itself.
     OwnDegradedCommit "own-degraded-commit" Data [crashes = 2, versions = 6];
@@ -85,11 +85,11 @@ safeguards! {
     MinPositionAfterRule "floor-after-rule" Data [];
     /// The sync rule (the server's wait for replicas) is verified to be in effect before it is committed.
     SyncRuleVerified "rule-is-proved" Data [];
-    /// A member of the sync set discards nothing.
+    /// A member of the sync set does not discard its data for a reclone.
     SetMemberKeepsData "set-member-keeps-data" Data [];
     /// A member's view of the sync set never goes back, even after an agent restart.
     ViewNeverGoesBack "view-never-goes-back" Data [crashes = 2, visible = true];
-    /// A frozen member discards nothing.
+    /// A frozen member does not discard its data for a reclone.
     FrozenKeepsData "promise-keeps-data" Data [];
     /// The sync rule does not change while a proposal is pending.
     OneChangeAtATime "one-act-at-a-time" Data [visible = true];
@@ -101,7 +101,7 @@ safeguards! {
     CommittedAcksCount "committed-acks-count" Data [];
     /// The removal of a member leaves the sync set as it is.
     RemovalKeepsTheSet "removal-keeps-the-set" Data [visible = true];
-    /// The newest epoch that was followed is durable.
+    /// A member durably records the newest epoch in which it followed a primary.
     NewestEpochIsDurable "newest-epoch-is-durable" Data [];
     /// A former primary is promoted with all others in its sync set, because they may still be attached to it.
     ReturningPrimaryCountsAll "returning-primary-counts-all" Data [epochs = 4, ballots = 5];
@@ -117,17 +117,17 @@ safeguards! {
     RecheckAfterReboot "forgetful-hold-the-floor" Data [memory = true];
     /// A freeze for an older epoch does not prevent promoting the current primary again.
     OldFreezeIsVoid "old-freeze-is-void" Data [crashes = 0, epochs = 3, ballots = 4, versions = 1];
-    /// Clocks differ by less than the margin.
+    /// Clocks drift apart by less than the lease's safety margin.
     ClocksWithinMargin "clocks-within-margin" Lease [crashes = 0];
     /// A lease is granted only after a majority has confirmed the leader.
     MajorityConfirms "majority-confirms" Lease [crashes = 0, elections = 1];
-    /// The quorum round starts after the lease request has arrived.
+    /// The majority confirms the leader after the lease request has arrived, not before.
     RoundAfterRequest "round-after-request" Lease [crashes = 0, elections = 1];
     /// The holder counts its lease from the time it sent the request.
     DeadlineFromSending "deadline-from-sending" Lease [crashes = 0];
-    /// A new leader waits for the grants of its predecessors.
+    /// A new leader waits until the leases that its predecessors granted have expired.
     NewLeaderWaits "new-leader-waits" Lease [crashes = 0, elections = 1];
-    /// A new leader's wait begins when the votes are counted.
+    /// A new leader's wait for old leases begins when the votes are counted.
     WaitFromVotes "wait-from-votes" Lease [crashes = 0, elections = 1];
     /// A re-elected leader does not rely on what it knew in an earlier term.
     LeaderForgets "leader-forgets" Lease [crashes = 0, elections = 2];
@@ -135,19 +135,19 @@ safeguards! {
     LongestLeaseCounts "longest-lease-counts" Lease [crashes = 0, elections = 1, shorten = true];
     /// No lease is granted during a failover.
     NoGrantInFailover "no-grant-while-replacing" Lease [crashes = 0, epochs = 3];
-    /// A vacated epoch is never resumed.
+    /// A primary never resumes an epoch that it has vacated (given up).
     VacatedIsFinal "vacated-is-final" Lease [crashes = 0];
     /// A member durably records a vacated epoch before it reports it.
     VacatedIsDurable "vacated-is-durable" Lease [];
-    /// The dead-man's switch is armed before any command that could make the server writable.
+    /// The supervisor gets its fencing deadline before any command that could make the server writable.
     ArmedFirst "armed-first" Lease [crashes = 0, epochs = 3];
     /// A deadline that was armed for an older epoch does not cover a newer one.
     ArmedForOneEpoch "armed-for-one-epoch" Lease [crashes = 0, epochs = 3, shorten = true];
-    /// A grant matches one request.
+    /// A lease grant applies only to the request that it answers.
     GrantMatchesRequest "grant-matches-request" Lease [crashes = 0, requests = 2];
     /// A suspended server resumes only under an unexpired lease.
     ResumeNeedsLease "resume-needs-lease" Lease [crashes = 0];
-    /// That lease is for the epoch in which the server was suspended.
+    /// A suspended server resumes only under a lease for the epoch in which it was suspended.
     ResumeInSameEpoch "resume-in-same-epoch" Lease [crashes = 0];
     /// A failover is not cancelled once its promotion has been proposed.
     NoResumeAfterProposal "no-resume-after-proposal" Lease [crashes = 0];

@@ -1,4 +1,4 @@
-//! Checks of the invariants in ARCHITECTURE.md. They observe behaviour and do not rely on the core's own view.
+//! Checks of the invariants in ARCHITECTURE.md. They observe behaviour, and do not trust the tested code's own state.
 
 pub mod epochs_grow;
 pub mod fenced_before_promote;
@@ -19,9 +19,9 @@ pub struct Violation {
 #[derive(Debug, Default)]
 pub struct Checks {
     pub epochs: epochs_grow::EpochsGrow,
-    pub acked: no_acked_loss::NoAckedLoss,
+    pub acked_writes: no_acked_loss::NoAckedLoss,
     pub freezes: freeze_kept::FreezeKept,
-    pub vacated: vacated_is_final::VacatedIsFinal,
+    pub vacated_epochs: vacated_is_final::VacatedIsFinal,
     /// The first violation; a run ends with it.
     pub violation: Option<Violation>,
 }

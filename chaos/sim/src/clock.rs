@@ -1,4 +1,4 @@
-//! The two clocks of one machine: each runs from its own origin at its own rate.
+//! A machine's simulated `CLOCK_BOOTTIME` and `CLOCK_MONOTONIC_RAW`, each with its own origin and drift.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ pub struct MachineClock {
     /// Drift of `CLOCK_MONOTONIC_RAW`, in parts per million.
     pub raw_ppm: i64,
     /// Time that the machine was suspended, which `CLOCK_MONOTONIC_RAW` does not count.
-    pub suspended: Micros,
+    pub suspended_time: Micros,
 }
 
 impl MachineClock {
@@ -29,21 +29,21 @@ impl MachineClock {
     #[must_use]
     pub fn read(&self, now: Micros) -> Clocks {
         Clocks {
-            boot: Duration::from_micros(self.boot_origin + scaled(now, self.boot_ppm)),
-            raw: Duration::from_micros(self.raw_origin + scaled(now.saturating_sub(self.suspended), self.raw_ppm)),
+            boot: Duration::from_micros(self.boot_origin + apply_drift(now, self.boot_ppm)),
+            raw: Duration::from_micros(self.raw_origin + apply_drift(now.saturating_sub(self.suspended_time), self.raw_ppm)),
         }
     }
 
     /// How long a lease holder can wait, in true time, without missing `deadline`.
     #[must_use]
-    pub fn until(&self, now: Micros, deadline: Deadline) -> Micros {
+    pub fn time_until(&self, now: Micros, deadline: Deadline) -> Micros {
         let left = u64::try_from(deadline.left_for_holder(self.read(now)).as_micros()).unwrap_or(u64::MAX);
-        // A clock that runs fast reaches it earlier.
+        // Subtract 2%, because a fast clock reaches the deadline earlier.
         left - left / 50
     }
 }
 
-fn scaled(time: Micros, ppm: i64) -> Micros {
+fn apply_drift(time: Micros, ppm: i64) -> Micros {
     let change = i128::from(time) * i128::from(ppm) / 1_000_000;
     u64::try_from(i128::from(time) + change).unwrap_or(0)
 }

@@ -1,4 +1,5 @@
-//! Negative controls: each disables a safeguard *outside* the core. It must cause a violation, or the checks miss that failure.
+//! Negative controls: each disables a safeguard outside `regent_core`. The checks must then report a violation, which proves that
+//! they can detect that failure.
 
 /// A disabled safeguard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, clap::ValueEnum)]
@@ -64,7 +65,7 @@ pub enum Control {
 }
 
 impl Control {
-    /// The controls that must cause a violation within the seeds of a test.
+    /// The controls whose violations are frequent enough that the tests must detect them.
     pub const FOUND: [Self; 27] = [
         Self::AcknowledgesOutsideTheSet,
         Self::RecordForgotten,
@@ -95,7 +96,7 @@ impl Control {
         Self::ExemptBesideOtherVoters,
     ];
 
-    /// Whether it weakens only the lease. An `async` cluster exposes that soonest.
+    /// Whether this control weakens only the lease. An `async` cluster relies on the lease alone, so it fails soonest.
     #[must_use]
     pub fn affects_lease(self) -> bool {
         matches!(

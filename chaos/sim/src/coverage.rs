@@ -1,4 +1,4 @@
-//! Counts the events of the runs, because a simulation without a failover proves nothing.
+//! Counts events such as failovers, so that tests can verify that the simulation exercised them.
 
 use std::collections::BTreeMap;
 use std::fmt;

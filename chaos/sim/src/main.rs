@@ -49,7 +49,7 @@ fn parse_seeds(text: &str) -> anyhow::Result<RangeInclusive<u64>> {
 fn options(arguments: &Arguments, seed: u64) -> Options {
     let mut options = if arguments.stalls { Options::with_stalls(seed) } else { Options::from_seed(seed) };
     if let Some(members) = arguments.members {
-        (options.databases, options.witness) = (members, members == 2);
+        (options.database_count, options.witness) = (members, members == 2);
     }
     if let Some(steps) = arguments.steps {
         options.fault_duration = steps * regent_sim::clock::MS;
@@ -57,7 +57,7 @@ fn options(arguments: &Arguments, seed: u64) -> Options {
     options.maintenance = arguments.maintenance;
     options.trace = arguments.trace;
     match arguments.control {
-        Some(control) => options.without(control),
+        Some(control) => options.with_control(control),
         None => options,
     }
 }
@@ -65,7 +65,7 @@ fn options(arguments: &Arguments, seed: u64) -> Options {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let seeds = arguments.seed.map_or_else(|| arguments.seeds.clone(), |seed| seed..=seed);
-    // A failed assertion in the core is reported as a violation, not as a backtrace.
+    // Silence the panic output, because a failed assertion in the core is reported as a violation.
     std::panic::set_hook(Box::new(|_| {}));
     let mut coverage = Coverage::default();
     let (mut failed, mut events, mut runs) = (0_u64, 0, 0_u64);
@@ -81,7 +81,7 @@ fn main() -> ExitCode {
             failed += 1;
             println!("seed {seed}: {}: {}", violation.invariant, violation.message);
         } else if arguments.verbose {
-            let (acked, recovery_ms) = (report.acknowledged, report.recovery_time / 1000);
+            let (acked, recovery_ms) = (report.acknowledged_writes, report.recovery_time / 1000);
             println!("seed {seed}: {} events, {acked} writes acknowledged, well after {recovery_ms} ms", report.events);
         }
     }

@@ -7,39 +7,45 @@ use crate::random::Random;
 pub struct Network {
     blocked: Vec<Vec<bool>>,
     /// Percentage of messages that are dropped.
-    pub loss: u64,
-    /// Percentage of messages that are late by up to `late_max`.
-    pub late: u64,
+    pub loss_percent: u64,
+    /// Percentage of messages that are delayed by up to `max_delay`.
+    pub late_percent: u64,
     /// Longest delay of a late message.
-    pub late_max: Micros,
+    pub max_delay: Micros,
     /// Percentage of messages that are delivered twice.
-    pub duplicates: u64,
+    pub duplicate_percent: u64,
 }
 
 impl Network {
     /// A fully connected network of `count` members.
     #[must_use]
     pub fn new(count: usize) -> Self {
-        Self { blocked: vec![vec![false; count]; count], loss: 0, late: 1, late_max: 300 * MS, duplicates: 1 }
+        Self {
+            blocked: vec![vec![false; count]; count],
+            loss_percent: 0,
+            late_percent: 1,
+            max_delay: 300 * MS,
+            duplicate_percent: 1,
+        }
     }
 
     /// Blocks or opens one direction.
-    pub fn set(&mut self, from: usize, to: usize, blocked: bool) {
+    pub fn set_blocked(&mut self, from: usize, to: usize, blocked: bool) {
         self.blocked[from][to] = blocked;
     }
 
     /// Blocks both directions between two groups.
-    pub fn split(&mut self, left: &[usize], right: &[usize]) {
+    pub fn partition(&mut self, left: &[usize], right: &[usize]) {
         for (a, b) in left.iter().flat_map(|a| right.iter().map(move |b| (*a, *b))) {
-            self.set(a, b, true);
-            self.set(b, a, true);
+            self.set_blocked(a, b, true);
+            self.set_blocked(b, a, true);
         }
     }
 
     /// Removes all partitions, loss, late delivery and duplication.
     pub fn heal(&mut self) {
         let count = self.blocked.len();
-        *self = Self { late: 0, duplicates: 0, ..Self::new(count) };
+        *self = Self { late_percent: 0, duplicate_percent: 0, ..Self::new(count) };
     }
 
     /// Removes all partitions. Loss and delay remain.
@@ -56,12 +62,12 @@ impl Network {
 
     /// Whether messages pass in both directions.
     #[must_use]
-    pub fn connects(&self, a: usize, b: usize) -> bool {
+    pub fn is_connected(&self, a: usize, b: usize) -> bool {
         self.can_send(a, b) && self.can_send(b, a)
     }
 
     /// The delay of one message.
-    pub fn delay(&self, random: &mut Random) -> Micros {
-        if random.chance(self.late) { random.within(MS, self.late_max) } else { random.within(100, 2 * MS) }
+    pub fn random_delay(&self, random: &mut Random) -> Micros {
+        if random.chance(self.late_percent) { random.in_range(MS, self.max_delay) } else { random.in_range(100, 2 * MS) }
     }
 }

@@ -16,13 +16,13 @@ pub struct Node {
     pub clock: MachineClock,
     /// `None` while the agent is down.
     pub agent: Option<Agent>,
-    /// The number of agent starts.
+    /// The number of agent starts. It identifies the current agent process.
     pub incarnation: u64,
     /// The number of machine boots.
-    pub boot: u64,
+    pub boot_count: u64,
     /// The agent does nothing until then.
     pub paused_until: Micros,
-    /// The member record on disk.
+    /// The member's durable state, as it is on disk.
     pub record: Record,
     /// The newest record that is being written.
     pub pending_record: Option<Record>,
@@ -36,20 +36,21 @@ pub struct Node {
     pub supervisor_paused_until: Micros,
     pub server: Server,
     /// The number of committed Raft entries that the node has applied.
-    pub applied: usize,
+    pub applied_index: usize,
     /// The newest Raft term that the node has seen.
     pub term_seen: u64,
     /// The node that it believes to be the Raft leader.
     pub leader_hint: Option<usize>,
-    /// When it last heard from that leader.
-    pub heard_at: Micros,
+    /// When the node last heard from the Raft leader.
+    pub leader_heard_at: Micros,
     pub election_timeout: Micros,
-    /// The last reply to a freeze, kept for a negative control.
+    /// The last position that the member reported for a failover. A negative control replays it in a later failover.
     pub stale_reply: Option<FrozenAnswer>,
 }
 
 /// A running agent.
 pub struct Agent {
+    /// Identifies this agent process: the number of agent starts on its node.
     pub incarnation: u64,
     pub last_tick: Micros,
     pub member: Member,
@@ -57,17 +58,17 @@ pub struct Agent {
     pub coordinator: Option<(u64, Coordinator)>,
     /// The term in which the agent believes that it is the Raft leader.
     pub leader_term: Option<u64>,
-    /// Orders that await a reply, by token.
+    /// The coordinator's orders that this member has not answered yet, by token.
     pub pending_orders: BTreeMap<u64, ReplyTo>,
     /// The sender (node and agent incarnation) of each lease renewal that awaits a reply, by token.
-    pub renewals: BTreeMap<u64, (usize, u64)>,
-    /// Shared by orders and renewals.
+    pub pending_renewals: BTreeMap<u64, (usize, u64)>,
+    /// The counter for the keys of `pending_orders` and `pending_renewals`.
     pub next_token: u64,
-    /// Incremented whenever an operation begins or ends.
-    pub generation: u64,
+    /// Incremented whenever a server operation begins or ends, so that probes that overlap one can be discarded.
+    pub op_generation: u64,
     /// The request number of the newest lease renewal.
     pub newest_request: u64,
-    /// The number of server exits reported to the agent. An exit ends every wait for the server.
+    /// The number of server exits reported to the agent. An operation that waits for the server fails when it changes.
     pub exit_count: u64,
 }
 
@@ -79,29 +80,29 @@ pub struct ReplyTo {
     pub incarnation: u64,
     pub term: u64,
     pub ballot: Ballot,
-    /// Whether the order lifts a freeze.
+    /// Whether the order (follow or promote) releases a member that has stopped receiving for a failover.
     pub unfreezes: bool,
 }
 
-/// The dead-man's switch.
+/// The supervisor, which fences the server when its lease expires.
 #[derive(Clone, Copy, Debug)]
 pub struct Supervisor {
     /// Identifies this supervisor process.
     pub nonce: Nonce,
     /// The lease that it enforces.
-    pub armed: Option<(Epoch, Deadline)>,
-    /// The newest epoch that it was armed for.
-    pub newest: Epoch,
-    /// The newest epoch that it fired for.
-    pub fired: Epoch,
-    /// What it does at the deadline.
-    pub fence: Fence,
+    pub armed_lease: Option<(Epoch, Deadline)>,
+    /// The newest epoch for which it accepted a lease.
+    pub newest_epoch: Epoch,
+    /// The newest epoch in which it killed the server to enforce the lease.
+    pub fenced_epoch: Epoch,
+    /// How it fences the server at the lease deadline.
+    pub fence_mode: Fence,
 }
 
 impl Node {
     /// Whether the agent is running and not paused.
     #[must_use]
-    pub fn is_awake(&self, now: Micros) -> bool {
+    pub fn is_agent_running(&self, now: Micros) -> bool {
         self.agent.is_some() && self.paused_until <= now
     }
 }

@@ -20,11 +20,11 @@ pub enum Maintenance {
 #[derive(Clone, Debug)]
 pub struct Options {
     pub seed: u64,
-    /// Members with a database.
-    pub databases: usize,
+    /// The number of members with a database.
+    pub database_count: usize,
     /// Whether there is also a witness.
     pub witness: bool,
-    /// The engine whose positions are used.
+    /// The engine whose GTID format is simulated.
     pub engine: EngineKind,
     /// With `Async`, only the lease prevents two writers.
     pub durability: Durability,
@@ -34,13 +34,13 @@ pub struct Options {
     pub stall_tolerance_ms: u64,
     /// Simulate supervisors of an older release, which cannot suspend a server.
     pub old_supervisors: bool,
-    /// The only faults are stalls that the cluster must ride through.
+    /// Inject only transient stalls, which must not cause any server to be killed.
     pub stalls_only: bool,
     pub fault_duration: Micros,
     /// How long the cluster may take to become healthy after the faults.
     pub recovery_timeout: Micros,
     pub maintenance: Option<Maintenance>,
-    /// A safeguard that is off.
+    /// The negative control: a safeguard to disable.
     pub control: Option<Control>,
     /// Record one line per event.
     pub trace: bool,
@@ -64,7 +64,7 @@ impl Options {
         };
         Self {
             seed,
-            databases,
+            database_count: databases,
             witness,
             engine,
             durability,
@@ -96,7 +96,7 @@ impl Options {
 
     /// Disables a safeguard, and configures the cluster to depend on it.
     #[must_use]
-    pub fn without(mut self, control: Control) -> Self {
+    pub fn with_control(mut self, control: Control) -> Self {
         self.control = Some(control);
         // The shortest timings give the most failovers.
         self.stall_tolerance_ms = 0;

@@ -37,7 +37,7 @@ impl Raft {
 
     /// The newest committed state.
     #[must_use]
-    pub fn newest(&self) -> &Arc<ClusterState> {
+    pub fn newest_state(&self) -> &Arc<ClusterState> {
         self.states.last().expect("the empty state is always there")
     }
 }

@@ -19,12 +19,12 @@ impl Random {
     }
 
     /// A number in `low..=high`.
-    pub fn within(&mut self, low: u64, high: u64) -> u64 {
+    pub fn in_range(&mut self, low: u64, high: u64) -> u64 {
         low + self.next_u64() % (high - low + 1)
     }
 
     /// An index below `count`, which is not zero.
-    pub fn below(&mut self, count: usize) -> usize {
+    pub fn index_below(&mut self, count: usize) -> usize {
         usize::try_from(self.next_u64() % count as u64).unwrap_or(0)
     }
 

@@ -18,7 +18,7 @@ pub struct Report {
     pub coverage: Coverage,
     pub events: u64,
     /// The number of writes acknowledged to clients.
-    pub acknowledged: usize,
+    pub acknowledged_writes: usize,
     /// Simulated time from the end of the faults until the cluster was healthy.
     pub recovery_time: Micros,
     /// One line per event, if tracing is enabled.
@@ -44,8 +44,8 @@ pub fn run(options: Options) -> Report {
         seed,
         violation: world.checks.violation.take(),
         coverage: std::mem::take(&mut world.coverage),
-        events: world.events,
-        acknowledged: world.checks.acked.count(),
+        events: world.event_count,
+        acknowledged_writes: world.checks.acked_writes.count(),
         recovery_time,
         trace: std::mem::take(&mut world.trace),
     }

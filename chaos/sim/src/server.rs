@@ -31,23 +31,23 @@ pub struct Write {
 /// The data that survive a process exit.
 #[derive(Clone, Debug)]
 pub struct Data {
-    /// Initialised or cloned.
+    /// Whether the data directory has been initialised or cloned.
     pub initialised: bool,
     /// Executed and received writes, in order.
     pub history: Vec<Write>,
     /// The length of the prefix of `history` that is on disk. The rest is only in memory.
-    pub synced: usize,
+    pub synced_len: usize,
     /// The IDs in `history`.
     pub write_ids: BTreeSet<WriteId>,
     /// The GTIDs of `history`.
     pub position: Position,
     /// The replicas whose accounts are locked on this server.
-    pub locked: BTreeSet<usize>,
+    pub locked_replicas: BTreeSet<usize>,
     /// The node that it last replicated from.
     pub upstream: Option<usize>,
-    /// After a start, the server refuses connections until it has received from a primary or ended recovery without one.
+    /// The started server refuses connections until it has replicated from a primary, or is told to end recovery.
     pub needs_recovery: bool,
-    /// The data incarnation. Each restore in place begins a new one.
+    /// The generation of the data. Each in-place restore begins a new one.
     pub incarnation: u64,
 }
 
@@ -57,17 +57,17 @@ pub struct Process {
     /// Unique in a run.
     pub pid: u64,
     /// The epoch in which the server is writable, or `None` if it is read-only.
-    pub writable: Option<Epoch>,
+    pub writable_epoch: Option<Epoch>,
     /// The newest epoch in which it was writable.
     pub epoch: Epoch,
     /// How many acknowledgements commits wait for.
     pub required_acks: u32,
     /// Commits that wait for acknowledgements, oldest first.
-    pub waiting: Vec<WaitingCommit>,
+    pub waiting_commits: Vec<WaitingCommit>,
     /// The replication stream from a primary.
     pub receiver: Option<Receiver>,
     /// The replication streams to replicas, by node.
-    pub attached: BTreeMap<usize, Sender>,
+    pub senders: BTreeMap<usize, Sender>,
     pub admits_clients: bool,
     /// The process does nothing until then.
     pub hung_until: Micros,
@@ -80,7 +80,7 @@ pub struct WaitingCommit {
     pub id: WriteId,
     /// The index in the history.
     pub index: usize,
-    /// `false` for a marker write.
+    /// `false` for a marker, which the agent writes to verify that replicas acknowledge.
     pub from_client: bool,
     pub acked_by: BTreeSet<usize>,
 }
@@ -91,7 +91,7 @@ pub struct Receiver {
     pub upstream: usize,
     pub acknowledges: bool,
     /// Whether received writes stay in memory without an fsync.
-    pub unsynced: bool,
+    pub skips_fsync: bool,
     /// The connection ID, while connected.
     pub connection: Option<u64>,
     /// When it last heard from the upstream.
@@ -104,9 +104,8 @@ pub struct Sender {
     pub connection: u64,
     pub acknowledges: bool,
     /// The length of the history prefix that was sent.
-    pub sent: usize,
-    /// A batch is in flight.
-    pub busy: bool,
+    pub sent_len: usize,
+    pub batch_in_flight: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -132,10 +131,10 @@ impl Server {
         let data = Data {
             initialised: false,
             history: Vec::new(),
-            synced: 0,
+            synced_len: 0,
             write_ids: BTreeSet::new(),
             position: Position::empty(engine),
-            locked: BTreeSet::new(),
+            locked_replicas: BTreeSet::new(),
             upstream: None,
             needs_recovery: false,
             incarnation: 0,
@@ -165,7 +164,7 @@ impl Server {
             _ => self.data.history.iter().filter(|write| write.origin == self.origin).count() as u64 + 1,
         };
         self.append(Write { id, origin: self.origin, sequence: next });
-        self.data.synced = self.data.history.len();
+        self.data.synced_len = self.data.history.len();
         self.data.history.len() - 1
     }
 
@@ -181,7 +180,7 @@ impl Server {
     pub fn truncate(&mut self, lost: usize) {
         let keep = self.data.history.len().saturating_sub(lost);
         self.data.history.truncate(keep);
-        self.data.synced = self.data.synced.min(keep);
+        self.data.synced_len = self.data.synced_len.min(keep);
         self.data.write_ids = self.data.history.iter().map(|write| write.id).collect();
         self.data.position = Position::empty(self.engine);
         for write in self.data.history.clone() {
@@ -191,7 +190,7 @@ impl Server {
 
     /// The attached replicas, as a primary reports them.
     #[must_use]
-    pub fn attached(&self) -> Vec<AttachedReplica> {
+    pub fn attached_replicas(&self) -> Vec<AttachedReplica> {
         let Some(process) = &self.process else { return Vec::new() };
         let replica = |(id, attached): (&usize, &Sender)| AttachedReplica {
             member: MemberId(*id as u64 + 1),
@@ -199,7 +198,7 @@ impl Server {
             streaming: true,
             seeks: false,
         };
-        process.attached.iter().map(replica).collect()
+        process.senders.iter().map(replica).collect()
     }
 }
 

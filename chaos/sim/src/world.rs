@@ -31,7 +31,7 @@ use crate::raft::Raft;
 use crate::random::Random;
 use crate::server::Server;
 
-/// More events at one instant mean a livelock, in which a real agent would stop responding to its peers.
+/// More events than this at one instant count as a livelock, in which a real agent would stop responding to its peers.
 const MAX_EVENTS_AT_ONCE: u32 = 10_000;
 
 /// An event that happens once.
@@ -45,7 +45,7 @@ pub struct World {
     /// Future events, by time and sequence number.
     queue: BTreeMap<(Micros, u64), Job>,
     /// The number of events ever scheduled.
-    scheduled: u64,
+    scheduled_count: u64,
     /// The number of events since time last advanced.
     events_at_once: u32,
     pub random: Random,
@@ -59,9 +59,9 @@ pub struct World {
     pub trace: Vec<String>,
     pub faults_off: bool,
     /// The number of events processed.
-    pub events: u64,
+    pub event_count: u64,
     last_id: u64,
-    restores: restores::Restores,
+    restores: restores::RestoreState,
     /// The member that remains after a recovery from quorum loss.
     pub survivor: Option<usize>,
 }
@@ -71,13 +71,13 @@ impl World {
     #[must_use]
     pub fn new(options: Options) -> Self {
         let mut random = Random::new(options.seed);
-        let count = options.databases + usize::from(options.witness);
+        let count = options.database_count + usize::from(options.witness);
         let drift = if options.control == Some(Control::ClocksDrift) { 200_000 } else { 4000 };
         let nodes = (0..count).map(|index| new_node(index, &options, &mut random, drift)).collect();
         let mut world = Self {
             now: 0,
             queue: BTreeMap::new(),
-            scheduled: 0,
+            scheduled_count: 0,
             events_at_once: 0,
             random,
             nodes,
@@ -87,19 +87,19 @@ impl World {
             coverage: Coverage::default(),
             trace: Vec::new(),
             faults_off: true,
-            events: 0,
+            event_count: 0,
             last_id: 0,
-            restores: restores::Restores::default(),
+            restores: restores::RestoreState::default(),
             survivor: None,
             options,
         };
         for node in 0..count {
             world.start_supervisor(node);
             world.start_agent(node);
-            world.after(0, move |world| world.server_tick(node));
+            world.schedule(0, move |world| world.server_tick(node));
         }
-        world.after(0, Self::raft_tick);
-        world.after(0, Self::clients_write);
+        world.schedule(0, Self::raft_tick);
+        world.schedule(0, Self::client_write_loop);
         world
     }
 
@@ -108,7 +108,7 @@ impl World {
         let Some(((at, _), job)) = self.queue.pop_first() else { return false };
         self.events_at_once = if at == self.now { self.events_at_once + 1 } else { 0 };
         self.now = at;
-        self.events += 1;
+        self.event_count += 1;
         job(self);
         let livelock = self.events_at_once > MAX_EVENTS_AT_ONCE;
         self.checks
@@ -118,10 +118,10 @@ impl World {
         self.checks.violation.is_none()
     }
 
-    /// Schedules an event.
-    pub(crate) fn after(&mut self, delay: Micros, job: impl FnOnce(&mut Self) + 'static) {
-        self.scheduled += 1;
-        self.queue.insert((self.now + delay, self.scheduled), Box::new(job));
+    /// Schedules `job` to run after `delay`.
+    pub(crate) fn schedule(&mut self, delay: Micros, job: impl FnOnce(&mut Self) + 'static) {
+        self.scheduled_count += 1;
+        self.queue.insert((self.now + delay, self.scheduled_count), Box::new(job));
     }
 
     pub(crate) fn next_id(&mut self) -> u64 {
@@ -144,17 +144,17 @@ impl World {
     /// Sends a message, which may be delayed, duplicated or lost.
     pub(crate) fn send(&mut self, from: usize, to: usize, message: impl Fn(&mut Self) + 'static) {
         if from == to {
-            self.after(0, move |world| message(world));
+            self.schedule(0, move |world| message(world));
             return;
         }
-        if !self.network.can_send(from, to) || self.random.chance(self.network.loss) {
+        if !self.network.can_send(from, to) || self.random.chance(self.network.loss_percent) {
             return;
         }
         let message: Message = Rc::new(message);
-        let copies = if self.random.chance(self.network.duplicates) { 2 } else { 1 };
+        let copies = if self.random.chance(self.network.duplicate_percent) { 2 } else { 1 };
         for _ in 0..copies {
-            let (delay, message) = (self.network.delay(&mut self.random), Rc::clone(&message));
-            self.after(delay, move |world| {
+            let (delay, message) = (self.network.random_delay(&mut self.random), Rc::clone(&message));
+            self.schedule(delay, move |world| {
                 if world.network.can_send(from, to) {
                     message(world);
                 }
@@ -162,13 +162,14 @@ impl World {
         }
     }
 
-    /// Delivers an input to the member state machine if that agent incarnation still runs. A paused agent gets it later.
+    /// Delivers an input to the member state machine, unless agent process number `incarnation` has exited. A paused agent gets
+    /// the input when it resumes.
     pub(crate) fn step_member(&mut self, node: usize, incarnation: u64, input: member::Input) {
         let now = self.nodes[node].clock.read(self.now);
         let paused = self.nodes[node].paused_until;
         let Some(agent) = self.nodes[node].agent.as_mut().filter(|agent| agent.incarnation == incarnation) else { return };
         if paused > self.now {
-            self.after(paused - self.now, move |world| world.step_member(node, incarnation, input));
+            self.schedule(paused - self.now, move |world| world.step_member(node, incarnation, input));
             return;
         }
         let line = self.options.trace.then(|| format!("{input:?}"));
@@ -190,7 +191,7 @@ impl World {
         let paused = self.nodes[node].paused_until;
         let Some(agent) = self.nodes[node].agent.as_mut().filter(|agent| agent.incarnation == incarnation) else { return };
         if paused > self.now {
-            self.after(paused - self.now, move |world| world.step_coordinator(node, incarnation, term, input));
+            self.schedule(paused - self.now, move |world| world.step_coordinator(node, incarnation, term, input));
             return;
         }
         let Some((_, coordinator)) = agent.coordinator.as_mut().filter(|(current, _)| *current == term) else { return };
@@ -204,8 +205,8 @@ impl World {
         let mut writers = Vec::new();
         for (index, node) in self.nodes.iter().enumerate() {
             let Some(process) = &node.server.process else { continue };
-            let Some(epoch) = process.writable.filter(|_| process.is_running(self.now)) else { continue };
-            let acking = process.attached.iter().filter(|(replica, attached)| {
+            let Some(epoch) = process.writable_epoch.filter(|_| process.is_running(self.now)) else { continue };
+            let acking = process.senders.iter().filter(|(replica, attached)| {
                 let receiver = self.nodes[**replica].server.process.as_ref().and_then(|process| process.receiver.as_ref());
                 attached.acknowledges && receiver.is_some_and(|receiver| receiver.connection == Some(attached.connection))
             });
@@ -217,33 +218,33 @@ impl World {
     }
 }
 
-/// The id of a machine's member.
+/// The member ID for a node index.
 pub(crate) fn id_of(node: usize) -> MemberId {
     MemberId(node as u64 + 1)
 }
 
-/// The machine of a member.
+/// The node index for a member ID.
 pub(crate) fn node_of(id: MemberId) -> usize {
     usize::try_from(id.0.saturating_sub(1)).unwrap_or(0)
 }
 
 fn new_node(index: usize, options: &Options, random: &mut Random, drift: u64) -> Node {
-    let mut ppm = || i64::try_from(random.within(0, 2 * drift)).unwrap_or(0) - i64::try_from(drift).unwrap_or(0);
+    let mut ppm = || i64::try_from(random.in_range(0, 2 * drift)).unwrap_or(0) - i64::try_from(drift).unwrap_or(0);
     let (boot_ppm, raw_ppm) = (ppm(), ppm());
     let clock = MachineClock {
-        boot_origin: random.within(1000, 100_000) * MS * 1000,
-        raw_origin: random.within(1000, 100_000) * MS * 1000,
+        boot_origin: random.in_range(1000, 100_000) * MS * 1000,
+        raw_origin: random.in_range(1000, 100_000) * MS * 1000,
         boot_ppm,
         raw_ppm: if options.control == Some(Control::ClocksDrift) { boot_ppm } else { raw_ppm },
-        suspended: 0,
+        suspended_time: 0,
     };
     let engine = if options.engine == EngineKind::Postgres { EngineKind::Mysql } else { options.engine };
     Node {
-        witness: options.witness && index == options.databases,
+        witness: options.witness && index == options.database_count,
         clock,
         agent: None,
         incarnation: 0,
-        boot: 1,
+        boot_count: 1,
         paused_until: 0,
         record: member::Record::default(),
         pending_record: None,
@@ -252,11 +253,11 @@ fn new_node(index: usize, options: &Options, random: &mut Random, drift: u64) ->
         supervisor: None,
         supervisor_paused_until: 0,
         server: Server::new(engine, u32::try_from(index).unwrap_or(0) + 101),
-        applied: 0,
+        applied_index: 0,
         term_seen: 0,
         leader_hint: None,
-        heard_at: 0,
-        election_timeout: random.within(100, 200) * MS,
+        leader_heard_at: 0,
+        election_timeout: random.in_range(100, 200) * MS,
         stale_reply: None,
     }
 }

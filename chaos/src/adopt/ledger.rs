@@ -10,23 +10,23 @@ use crate::checker::Discrepancies;
 use crate::record::Outcome;
 
 /// The query whose result [`Ledger::check`] takes.
-pub(super) const ROW_COUNTS: &str = "SELECT writer, number, count(*) FROM moved GROUP BY writer, number";
+pub(super) const ROW_COUNTS_QUERY: &str = "SELECT writer, number, count(*) FROM moved GROUP BY writer, number";
 
 /// A writer and its sequence number.
-type Key = (u32, u32);
+type RowKey = (u32, u32);
 
 /// The outcome of every write, as its client saw it.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     /// Acknowledged rows, and when each was sent.
-    pub(super) acknowledged: BTreeMap<Key, Instant>,
+    pub(super) acknowledged: BTreeMap<RowKey, Instant>,
     /// Rows whose write returned an error. They may or may not be committed.
-    pub(super) unknown: BTreeSet<Key>,
+    pub(super) unknown_outcome: BTreeSet<RowKey>,
 }
 
 impl Ledger {
-    /// Requires that no row is duplicated, invented or lost. Rows sent during `may_lose` may be lost, and their count is returned.
-    pub(super) fn check(&self, row_counts: &[String], may_lose: Option<Range<Instant>>) -> Result<usize> {
+    /// Fails on a duplicated, never-written or lost row. Rows sent within `loss_window` may be lost; returns how many were.
+    pub(super) fn check(&self, row_counts: &[String], loss_window: Option<Range<Instant>>) -> Result<usize> {
         ensure!(!self.acknowledged.is_empty(), "no write was acknowledged, so nothing can be checked");
         let mut rows = Vec::new();
         for row in row_counts {
@@ -34,13 +34,13 @@ impl Ledger {
             let [writer, number, count] = numbers[..] else { bail!("malformed row: {row}") };
             rows.extend((0..count).map(|_| (writer, number)));
         }
-        let unknown = self.unknown.iter().map(|key| (*key, Outcome::Unknown));
+        let unknown = self.unknown_outcome.iter().map(|key| (*key, Outcome::Unknown));
         let acknowledged = self.acknowledged.keys().map(|key| (*key, Outcome::Acked));
         let Discrepancies { mut lost, phantom, duplicate } = Discrepancies::find(unknown.chain(acknowledged), rows);
         ensure!(duplicate.is_empty(), "row {:?} exists more than once", duplicate[0]);
         ensure!(phantom.is_empty(), "row {:?} was never written", phantom[0]);
         let total = lost.len();
-        lost.retain(|key| may_lose.as_ref().is_none_or(|window| !window.contains(&self.acknowledged[key])));
+        lost.retain(|key| loss_window.as_ref().is_none_or(|window| !window.contains(&self.acknowledged[key])));
         ensure!(lost.is_empty(), "{} acknowledged rows are lost, first {:?}", lost.len(), lost[0]);
         Ok(total)
     }
@@ -52,13 +52,14 @@ mod tests {
 
     use super::*;
 
-    /// Rows 1 to 3 were acknowledged, each sent at the second of its number. The outcome of row 4 is unknown.
-    fn check(present: &[u32], may_lose: Option<Range<u32>>) -> Result<usize> {
+    /// Checks `present` against a ledger where row N (1 to 3) was sent at second N and acknowledged, and row 4 is unknown.
+    fn check(present: &[u32], loss_window: Option<Range<u32>>) -> Result<usize> {
         let start = Instant::now();
         let at = |second: u32| start + Duration::from_secs(second.into());
-        let ledger = Ledger { acknowledged: (1..=3).map(|number| ((1, number), at(number))).collect(), unknown: [(1, 4)].into() };
+        let ledger =
+            Ledger { acknowledged: (1..=3).map(|number| ((1, number), at(number))).collect(), unknown_outcome: [(1, 4)].into() };
         let rows: Vec<String> = present.chunk_by(u32::eq).map(|same| format!("1 | {} | {}", same[0], same.len())).collect();
-        ledger.check(&rows, may_lose.map(|window| at(window.start)..at(window.end)))
+        ledger.check(&rows, loss_window.map(|window| at(window.start)..at(window.end)))
     }
 
     #[test]
@@ -68,14 +69,14 @@ mod tests {
     }
 
     #[test]
-    fn lost_duplicated_and_invented_rows_are_caught() {
+    fn lost_duplicated_and_never_written_rows_are_detected() {
         for present in [&[1, 3][..], &[1, 2, 2, 3], &[1, 2, 3, 9], &[]] {
             assert!(check(present, None).is_err(), "{present:?}");
         }
     }
 
     #[test]
-    fn a_lost_site_may_lose_only_its_last_rows() {
+    fn only_rows_sent_within_the_loss_window_may_be_lost() {
         assert_eq!(check(&[1, 3], Some(2..3)).ok(), Some(1));
         assert!(check(&[2, 3], Some(2..3)).is_err(), "a row from long before the loss");
         assert!(check(&[1, 2], Some(2..3)).is_err(), "a row of the promoted site");

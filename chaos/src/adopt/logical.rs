@@ -16,7 +16,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
 
 use super::migration::{
-    HEALTH_TIMEOUT, MAX_GAP, Options, Writers, check_rows, edit_configs, output_text, regentctl, run_preflight,
+    HEALTH_TIMEOUT, MAX_WRITE_OUTAGE, Options, Writers, check_rows, edit_configs, output_text, regentctl, run_preflight,
 };
 use super::old_server::OldServer;
 use super::postgres::{PASSWORD, SUPERUSER};
@@ -26,16 +26,16 @@ use crate::ensure_in_time;
 
 struct Scenario<'a> {
     cluster: &'a Cluster,
-    old: OldServer<'a>,
+    source: OldServer<'a>,
     /// The user with which the cluster connects to the source.
-    login: &'static str,
+    source_user: &'static str,
     started: Instant,
 }
 
 pub(super) async fn run(cluster: &Cluster, options: &Options) -> Result<()> {
     let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
     let older = options.from_server.as_deref().map(|version| Binaries::of_version(cluster.engine(), version)).transpose()?;
-    let old = OldServer::create_from(
+    let old = OldServer::create_with_binaries(
         cluster,
         older.as_ref().unwrap_or_else(|| cluster.binaries()),
         "old",
@@ -44,16 +44,16 @@ pub(super) async fn run(cluster: &Cluster, options: &Options) -> Result<()> {
     )?;
     let mut scenario = Scenario {
         cluster,
-        old,
-        login: if options.managed { fixtures::MIGRATION_USER } else { SUPERUSER },
+        source: old,
+        source_user: if options.managed { fixtures::MIGRATION_USER } else { SUPERUSER },
         started: Instant::now(),
     };
-    scenario.old.start().await?;
-    scenario.fill(options.rows).await.context("fill the old server")?;
+    scenario.source.start().await?;
+    scenario.populate_source(options.rows).await.context("fill the old server")?;
     let secret = cluster.base_dir().join("old-password");
     std::fs::write(&secret, PASSWORD)?;
     let move_in =
-        json!({ "from": format!("127.0.0.1:{port}"), "login": scenario.login, "password_file": secret, "logical": true });
+        json!({ "from": format!("127.0.0.1:{port}"), "login": scenario.source_user, "password_file": secret, "logical": true });
     edit_configs(cluster, |settings| settings["move_in"] = move_in.clone())?;
     scenario.fix_blockers().await?;
     let preflight = run_preflight(cluster, &[])?;
@@ -62,7 +62,7 @@ pub(super) async fn run(cluster: &Cluster, options: &Options) -> Result<()> {
 
     cluster.members().iter().try_for_each(|member| cluster.start_member(member.id))?;
     // Like clients with a multi-host connection string, the writers use whichever port accepts writes.
-    let ports: Vec<u16> = [port].into_iter().chain(cluster.databases().map(|member| member.ports.read_write)).collect();
+    let ports: Vec<u16> = [port].into_iter().chain(cluster.database_members().map(|member| member.ports.read_write)).collect();
     let writers = Writers::start(cluster, &ports);
     scenario.log(&scenario.wait_caught_up().await?);
     scenario.check_read_only().await?;
@@ -74,10 +74,10 @@ pub(super) async fn run(cluster: &Cluster, options: &Options) -> Result<()> {
     scenario.change_roles().await?;
     let before = scenario.read_content(port).await?;
     writers.wait_progress().await?;
-    writers.take_longest_gap();
+    writers.take_longest_outage();
     let summary = if options.interrupt { scenario.interrupt_cutovers(options.seed).await? } else { scenario.cut_over()? };
     writers.wait_progress().await.context("after the cutover")?;
-    let gap = writers.take_longest_gap();
+    let gap = writers.take_longest_outage();
     scenario.log(&format!("{summary}\n         no writer waited longer than {:.2} s", gap.as_secs_f64()));
     ensure!(Connector::postgres(port, "shop").query("SELECT 1").await.is_err(), "a superuser can still log in to the old server");
     scenario.check_cleaned_up().await?;
@@ -85,16 +85,16 @@ pub(super) async fn run(cluster: &Cluster, options: &Options) -> Result<()> {
     ensure!(!again.status.success(), "a second cutover succeeded: {}", output_text(&again));
     let view = cluster.wait_healthy(HEALTH_TIMEOUT).await?;
     cluster.kill_server(view.primary.context("no primary")?)?;
-    cluster.wait_served_after(view.epoch, HEALTH_TIMEOUT).await?;
+    cluster.wait_primary_after(view.epoch, HEALTH_TIMEOUT).await?;
     writers.wait_progress().await.context("after the failover")?;
     let ledger = writers.stop().await?;
-    let router = scenario.router();
+    let router = scenario.router_port();
     for (before, after) in before.iter().zip(scenario.read_content(router).await?) {
         ensure!(*before == after, "not the same:\n{before:#?}\n{after:#?}");
     }
     let rows = check_rows(&Connector::application(cluster, router), &ledger).await?;
     scenario.log(&format!("the primary was killed: {rows}; roles, privileges, definitions and sequences are the same"));
-    ensure_in_time!(options.interrupt || gap < MAX_GAP, "no client could write for {gap:?}");
+    ensure_in_time!(options.interrupt || gap < MAX_WRITE_OUTAGE, "no client could write for {gap:?}");
     Ok(())
 }
 
@@ -116,8 +116,8 @@ impl Scenario<'_> {
         println!("{:5.1} s  {text}", self.started.elapsed().as_secs_f64());
     }
 
-    fn router(&self) -> u16 {
-        self.cluster.databases().map(|member| member.ports.read_write).next().unwrap_or_default()
+    fn router_port(&self) -> u16 {
+        self.cluster.database_members().map(|member| member.ports.read_write).next().unwrap_or_default()
     }
 
     /// Waits until a cutover would succeed. Returns the lag as `regentctl list` shows it.
@@ -138,15 +138,15 @@ impl Scenario<'_> {
 
     /// Writes must fail even for drivers that start each transaction with `BEGIN READ WRITE`.
     async fn check_read_only(&self) -> Result<()> {
-        if self.login != SUPERUSER {
-            let app = self.cluster.application();
+        if self.source_user != SUPERUSER {
+            let app = self.cluster.app_account();
             let set_password = format!("BEGIN READ WRITE; ALTER ROLE {} PASSWORD '{}'; COMMIT", app.user, app.password);
-            Connector::postgres_as(self.router(), "shop", self.login)
+            Connector::postgres_as(self.router_port(), "shop", self.source_user)
                 .query(&set_password)
                 .await
                 .context("give the application its password")?;
         }
-        let db = Connector::application(self.cluster, self.router());
+        let db = Connector::application(self.cluster, self.router_port());
         db.query("SELECT count(*) FROM moved").await.context("read in the cluster")?;
         for write in ["INSERT INTO moved VALUES (0, 0)", "TRUNCATE moved", "CREATE TABLE early ()"] {
             let refused = db.query(&format!("BEGIN READ WRITE; {write}; COMMIT")).await.err();
@@ -167,8 +167,10 @@ impl Scenario<'_> {
     async fn check_cleaned_up(&self) -> Result<()> {
         let leftovers =
             "SELECT nspname FROM pg_namespace WHERE nspname ~ '^regent' UNION ALL SELECT subname FROM pg_subscription";
-        let (target, source) =
-            (Connector::postgres_as(self.router(), "shop", self.login), Connector::postgres(self.old.port(), "template1"));
+        let (target, source) = (
+            Connector::postgres_as(self.router_port(), "shop", self.source_user),
+            Connector::postgres(self.source.port(), "template1"),
+        );
         wait_for("no migration objects in the cluster", async || Ok(target.query(leftovers).await?.is_empty())).await?;
         wait_for("no slot on the old server", async || Ok(source.query("SELECT 1 FROM pg_replication_slots").await?.is_empty()))
             .await

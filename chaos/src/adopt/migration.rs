@@ -19,10 +19,10 @@ use regent_core::view::ClusterView;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
-use super::ledger::{Ledger, ROW_COUNTS};
-use super::old_server::{OldServer, write_owned};
+use super::ledger::{Ledger, ROW_COUNTS_QUERY};
+use super::old_server::{OldServer, write_server_file};
 use super::snapshot::{Connector, Session, Snapshot};
-use super::{FIRST, postgres, provider};
+use super::{FIRST_MEMBER, cloud_provider, postgres};
 use crate::cluster::{Binaries, Cluster};
 use crate::ensure_in_time;
 use crate::options::ClusterOptions;
@@ -31,10 +31,10 @@ use crate::verdict::Verdict;
 /// Time for all members to be cloned, or to become healthy again.
 pub(super) const HEALTH_TIMEOUT: Duration = Duration::from_secs(180);
 /// Longest write outage that a cutover may cause. On an idle machine it takes a fifth of this.
-pub(super) const MAX_GAP: Duration = Duration::from_secs(5);
+pub(super) const MAX_WRITE_OUTAGE: Duration = Duration::from_secs(5);
 /// The cluster's account on the source server (MySQL, MariaDB).
 const MIGRATION_USER: &str = "mover";
-const WRITERS: u32 = 4;
+const WRITER_COUNT: u32 = 4;
 const WRITE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Options of `regent-chaos move-in`.
@@ -83,10 +83,10 @@ pub async fn run(options: &Options) -> Result<Verdict> {
     ensure!(!options.managed || options.logical || engine != EngineKind::Postgres, "--managed needs --logical with PostgreSQL");
     ensure!(!options.managed || options.logical || !options.lost, "a managed server cannot be fenced when it returns");
     ensure!(!options.by_position || engine == EngineKind::Mysql, "--by-position needs --engine mysql");
-    let cluster = options.cluster.builder()?.idle(true).start().await.context("prepare the cluster")?;
+    let cluster = options.cluster.builder()?.manual_start(true).start().await.context("prepare the cluster")?;
     let result =
         if options.logical { Box::pin(super::logical::run(&cluster, options)).await } else { run_steps(&cluster, options).await };
-    cluster.conclude(result).await
+    cluster.finish_scenario(result).await
 }
 
 async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
@@ -96,19 +96,19 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
     let older = options.from_server.as_deref().map(|version| Binaries::of_version(cluster.engine(), version)).transpose()?;
     let binaries = older.as_ref().unwrap_or_else(|| cluster.binaries());
     let data = cluster.base_dir().join("old-data");
-    let mut old = OldServer::create_from(cluster, binaries, "old", &data, port).context("set the old server up")?;
+    let mut old = OldServer::create_with_binaries(cluster, binaries, "old", &data, port).context("set the old server up")?;
     let manual = options.by_hand || options.managed;
     if options.by_position {
-        write_owned(
-            &old.etc.join("conf.d/plain.cnf"),
+        write_server_file(
+            &old.config_dir.join("conf.d/plain.cnf"),
             "[mysqld]\ngtid_mode = OFF\nenforce_gtid_consistency = OFF\nmax_binlog_size = 256K\n",
         )?;
     }
     if options.managed {
-        write_owned(&old.etc.join("conf.d/small.cnf"), "[mysqld]\nperformance_schema = OFF\n")?;
+        write_server_file(&old.config_dir.join("conf.d/small.cnf"), "[mysqld]\nperformance_schema = OFF\n")?;
     }
     old.start().await?;
-    old.fill(options.rows).await.context("fill the old server")?;
+    old.populate(options.rows).await.context("fill the old server")?;
     let initial = old.snapshot().await?;
     configure_source(&old, port, manual)?;
     log(&format!("a standalone server runs: {}", initial.summary()));
@@ -121,13 +121,13 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
     ensure!(old.snapshot().await? == before, "the preflight checks changed something");
     log("the preflight checks ran and changed nothing");
 
-    let routers: Vec<u16> = cluster.databases().map(|member| member.ports.read_write).collect();
+    let routers: Vec<u16> = cluster.database_members().map(|member| member.ports.read_write).collect();
     Connector::application(cluster, port).query("CREATE TABLE moved (writer int, number int)").await.context("create a table")?;
     for member in cluster.members().iter().map(|member| member.id) {
         cluster.start_member(member)?;
     }
     let writers = Writers::start(cluster, &routers);
-    let total = cluster.databases().count();
+    let total = cluster.database_members().count();
     let replicates = |view: &ClusterView, wanted: usize| {
         view.members
             .iter()
@@ -139,7 +139,7 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
     let copy_timeout = HEALTH_TIMEOUT + Duration::from_secs(u64::from(options.rows) / 10_000);
     let view = cluster.wait_until("all members follow the old server", copy_timeout, |view| replicates(view, total)).await?;
     log(&format!("{total} members follow it; {}", lag_summary(&view)));
-    let member = Connector::application(cluster, cluster.member(FIRST)?.ports.database);
+    let member = Connector::application(cluster, cluster.member(FIRST_MEMBER)?.ports.database);
     let deadline = Instant::now() + Duration::from_secs(30);
     while let Err(error) = member.query("SELECT count(*) FROM moved").await {
         ensure_in_time!(Instant::now() < deadline, "a member cannot be read: {error:#}");
@@ -148,13 +148,13 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
     ensure!(member.query("INSERT INTO moved VALUES (0, 0)").await.is_err(), "a member accepts writes");
 
     if options.managed {
-        provider::heartbeat(&old).await?;
+        cloud_provider::write_heartbeat(&old).await?;
     }
-    cluster.stop_member(FIRST)?;
+    cluster.stop_member(FIRST_MEMBER)?;
     if total > 1 {
         cluster.wait_until("the other members keep replicating", HEALTH_TIMEOUT, |view| replicates(view, total - 1)).await?;
     }
-    cluster.start_member(FIRST)?;
+    cluster.start_member(FIRST_MEMBER)?;
     cluster.wait_until("all members again", HEALTH_TIMEOUT, |view| replicates(view, total)).await?;
     log("the first member to clone was killed and has rejoined; the others kept replicating");
     old.kill();
@@ -178,8 +178,8 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
         return Ok(());
     }
 
-    dry_run(cluster, manual).await?;
-    let stopped = cluster.databases().last().map(|member| member.id).filter(|_| options.one_away);
+    check_cutover_dry_run(cluster, manual).await?;
+    let stopped = cluster.database_members().last().map(|member| member.id).filter(|_| options.one_away);
     if let Some(stopped) = stopped {
         cluster.stop_member(stopped)?;
         cluster
@@ -189,7 +189,7 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
             .await?;
         writers.wait_progress().await.context("without one member")?;
     }
-    writers.take_longest_gap();
+    writers.take_longest_outage();
     let cutover = if manual { manual_cutover(&old, options).await? } else { regentctl(cluster, &["take-over", "--yes"])? };
     ensure!(cutover.status.success(), "regentctl take-over: {}", output_text(&cutover));
     writers.wait_progress().await.context("after the cutover")?;
@@ -205,17 +205,17 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
     let primary = view.primary.context("no primary")?;
     let (copies, needed) = (count_clones(cluster)?, total + usize::from(options.one_away && options.by_position));
     ensure!(copies == needed || cluster.engine() == EngineKind::Postgres, "{copies} copies were made, and {needed} needed");
-    let gap = writers.take_longest_gap();
+    let gap = writers.take_longest_outage();
     log(&format!("{primary} serves; no writer waited longer than {:.2} s", gap.as_secs_f64()));
     let after = Snapshot::of_member(cluster, primary).await?;
     let (before, after) = if older.is_some() { (before.without_admins(), after.without_admins()) } else { (before, after) };
-    before.compare(&after, false).context("after the cutover")?;
+    before.ensure_unchanged(&after, false).context("after the cutover")?;
 
     cluster.stop_member(primary)?;
     if total == 1 {
         cluster.start_member(primary)?;
     }
-    cluster.wait_served_after(view.epoch, HEALTH_TIMEOUT).await?;
+    cluster.wait_primary_after(view.epoch, HEALTH_TIMEOUT).await?;
     writers.wait_progress().await.context("after the failover")?;
     if total > 1 {
         cluster.start_member(primary)?;
@@ -225,19 +225,19 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
     let next = cluster.primary().await?;
     let db = Connector::application(cluster, cluster.member(next)?.ports.database);
     log(&format!("the primary was killed, {next} serves: {}", check_rows(&db, &ledger).await?));
-    for member in cluster.databases() {
+    for member in cluster.database_members() {
         let (db, deadline) = (Connector::application(cluster, member.ports.database), Instant::now() + HEALTH_TIMEOUT);
         while let Err(error) = check_rows(&db, &ledger).await {
             ensure!(Instant::now() < deadline, "on {}: {error:#}", member.id);
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     }
-    ensure_in_time!(gap < MAX_GAP, "no client could write for {gap:?}");
+    ensure_in_time!(gap < MAX_WRITE_OUTAGE, "no client could write for {gap:?}");
     Ok(())
 }
 
 /// The dry run must fail if the source has to be fenced manually. Otherwise it must pass once the members have caught up.
-async fn dry_run(cluster: &Cluster, manual: bool) -> Result<()> {
+async fn check_cutover_dry_run(cluster: &Cluster, manual: bool) -> Result<()> {
     let deadline = Instant::now() + HEALTH_TIMEOUT;
     loop {
         let plan = regentctl(cluster, &["take-over", "--dry-run"])?;
@@ -249,7 +249,7 @@ async fn dry_run(cluster: &Cluster, manual: bool) -> Result<()> {
     }
 }
 
-/// A reclone repairs a wrong replication position, so only the number of clones reveals one.
+/// Counts the clones in the logs. A reclone silently repairs a wrong replication position, so only this count reveals it.
 fn count_clones(cluster: &Cluster) -> Result<usize> {
     let logs = std::fs::read_dir(cluster.base_dir().join("logs"))?.flatten().filter_map(|log| std::fs::read(log.path()).ok());
     Ok(logs.map(|log| String::from_utf8_lossy(&log).matches("The copy is in place").count()).sum())
@@ -262,7 +262,7 @@ async fn lose_source(cluster: &Cluster, old: &mut OldServer<'_>, port: u16) -> R
     old.kill();
     let cutover = regentctl(cluster, &["take-over", "--lost", "--yes"])?;
     ensure!(cutover.status.success(), "regentctl take-over --lost: {}", output_text(&cutover));
-    // The cluster may fence the server before the startup check can connect.
+    // Ignore the result, because the cluster may fence the server before the startup check can connect.
     let _maybe_fenced = tokio::time::timeout(Duration::from_secs(10), old.start()).await;
     ensure!(old.is_running()?, "the old server did not come back");
     let (db, deadline) = (Connector::application(cluster, port), Instant::now() + Duration::from_secs(30));
@@ -283,9 +283,9 @@ async fn manual_cutover(old: &OldServer<'_>, options: &Options) -> Result<Output
     stderr.read_line(&mut output)?;
     ensure!(output.contains("block writes manually"), "regentctl does not wait for the operator: {output}");
     if options.managed {
-        provider::block_writes(old).await?;
+        cloud_provider::block_writes(old).await?;
     } else {
-        // The flush leaves a last binlog file without transactions.
+        // The flush makes the cutover handle a last binlog file that has no transactions.
         for statement in ["SET GLOBAL read_only = ON", "FLUSH NO_WRITE_TO_BINLOG BINARY LOGS", "SET PERSIST super_read_only = ON"]
         {
             old.admin().query(statement).await.context("fence the old server")?;
@@ -323,7 +323,7 @@ async fn fix_blockers(old: &OldServer<'_>, options: &Options) -> Result<()> {
         if options.managed {
             let output = output_text(&run_preflight(old.cluster, &[])?);
             ensure!(output.contains("the login lacks privileges") && output.contains("TRIGGER"), "regent move-in: {output}");
-            provider::set_up(old, MIGRATION_USER).await?;
+            cloud_provider::set_up(old, MIGRATION_USER).await?;
         } else {
             db.query(&format!("GRANT ALL ON *.* TO {MIGRATION_USER}@'%' WITH GRANT OPTION")).await?;
         }
@@ -333,21 +333,21 @@ async fn fix_blockers(old: &OldServer<'_>, options: &Options) -> Result<()> {
         (output_text(&refused), if is_postgres { "rejects member connections" } else { "cannot start without" });
     ensure!(!refused.status.success() && output.contains(expected), "regent move-in: {output}");
     if is_postgres {
-        let file = old.etc.join("pg_hba.conf");
+        let file = old.config_dir.join("pg_hba.conf");
         let mut rules = std::fs::read(&file)?;
         for database in ["replication", "postgres"] {
             let rule = format!("host {database} regent_m1,regent_m2,regent_m3,regent_m4,regent_m5 127.0.0.1/32 scram-sha-256\n");
             rules.extend(rule.into_bytes());
         }
-        write_owned(&file, rules)?;
+        write_server_file(&file, rules)?;
     }
     let remedies: &[&str] = match old.cluster.engine() {
         EngineKind::Postgres => &["ALTER SYSTEM SET wal_keep_size = '1GB'", "SELECT pg_reload_conf()"],
         EngineKind::Mariadb => {
-            write_owned(&old.etc.join("conf.d/rows.cnf"), "[mysqld]\nbinlog_format = ROW\n")?;
+            write_server_file(&old.config_dir.join("conf.d/rows.cnf"), "[mysqld]\nbinlog_format = ROW\n")?;
             &["SET GLOBAL binlog_format = ROW"]
         }
-        // MySQL releases differ in their default `gtid_mode`.
+        // MySQL releases differ in their default `gtid_mode`, so enable GTIDs only if they are wanted and still off.
         EngineKind::Mysql if options.by_position => &[],
         EngineKind::Mysql if db.query("SELECT @@GLOBAL.gtid_mode").await? == ["ON"] => &[],
         EngineKind::Mysql => &[
@@ -361,7 +361,7 @@ async fn fix_blockers(old: &OldServer<'_>, options: &Options) -> Result<()> {
         db.query(remedy).await.with_context(|| (*remedy).to_owned())?;
     }
     tokio::time::sleep(Duration::from_millis(200)).await;
-    // The check may still fail because the members lack these parameters, but it prints them anyway.
+    // Copy the required database parameters from the preflight report. It lists them even if their absence fails the check.
     let report = run_preflight(old.cluster, &["--json"])?;
     let report: Value = serde_json::from_slice(&report.stdout).context("what regent move-in --json printed")?;
     edit_configs(old.cluster, |settings| {
@@ -381,12 +381,12 @@ enum FenceBlocker {
 impl FenceBlocker {
     async fn new(old: &OldServer<'_>) -> Result<Self> {
         if old.cluster.engine() == EngineKind::Postgres {
-            let file = old.etc.join("pg_hba.conf");
+            let file = old.config_dir.join("pg_hba.conf");
             std::os::unix::fs::chown(&file, Some(0), Some(0))?;
             return Ok(Self::HbaFile(file));
         }
-        let mut session = old.admin().open().await?;
-        session.run("LOCK TABLES shop.customers WRITE").await?;
+        let mut session = old.admin().connect().await?;
+        session.execute("LOCK TABLES shop.customers WRITE").await?;
         Ok(Self::TableLock { _session: session })
     }
 }
@@ -411,7 +411,7 @@ fn lag_summary(view: &ClusterView) -> String {
 
 pub(super) fn run_preflight(cluster: &Cluster, args: &[&str]) -> Result<Output> {
     let mut command: Command = cluster.regent_command()?;
-    command.arg("move-in").arg("--config").arg(cluster.config_file(FIRST)?).args(args);
+    command.arg("move-in").arg("--config").arg(cluster.config_file(FIRST_MEMBER)?).args(args);
     command.output().context("run regent move-in")
 }
 
@@ -434,27 +434,27 @@ pub(super) fn output_text(output: &Output) -> String {
 
 pub(super) struct Writers {
     stop: Arc<AtomicBool>,
-    written: Arc<std::sync::atomic::AtomicU64>,
-    longest_ms: Arc<std::sync::atomic::AtomicU64>,
+    ack_count: Arc<std::sync::atomic::AtomicU64>,
+    longest_outage_ms: Arc<std::sync::atomic::AtomicU64>,
     tasks: Vec<JoinHandle<Ledger>>,
 }
 
 impl Writers {
     /// Writers use the members' routers from the start, and so reach whichever server is the primary.
     pub(super) fn start(cluster: &Cluster, routers: &[u16]) -> Self {
-        let (stop, written, longest_ms) = (Arc::<AtomicBool>::default(), Arc::default(), Arc::default());
+        let (stop, ack_count, longest_outage_ms) = (Arc::<AtomicBool>::default(), Arc::default(), Arc::default());
         let start = |writer| {
             let routes: Vec<Connector> = routers.iter().map(|port| Connector::application(cluster, *port)).collect();
-            tokio::spawn(write_loop(writer, routes, Arc::clone(&stop), Arc::clone(&written), Arc::clone(&longest_ms)))
+            tokio::spawn(write_loop(writer, routes, Arc::clone(&stop), Arc::clone(&ack_count), Arc::clone(&longest_outage_ms)))
         };
-        let tasks = (1..=WRITERS).map(start).collect();
-        Self { stop, written, longest_ms, tasks }
+        let tasks = (1..=WRITER_COUNT).map(start).collect();
+        Self { stop, ack_count, longest_outage_ms, tasks }
     }
 
     /// Waits for 20 more acknowledged writes.
     pub(super) async fn wait_progress(&self) -> Result<()> {
-        let (before, deadline) = (self.written.load(Ordering::Relaxed), Instant::now() + Duration::from_secs(30));
-        while self.written.load(Ordering::Relaxed) < before + 20 {
+        let (before, deadline) = (self.ack_count.load(Ordering::Relaxed), Instant::now() + Duration::from_secs(30));
+        while self.ack_count.load(Ordering::Relaxed) < before + 20 {
             ensure_in_time!(Instant::now() < deadline, "nobody can write");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -462,8 +462,8 @@ impl Writers {
     }
 
     /// Returns the longest write outage since the previous call.
-    pub(super) fn take_longest_gap(&self) -> Duration {
-        Duration::from_millis(self.longest_ms.swap(0, Ordering::Relaxed))
+    pub(super) fn take_longest_outage(&self) -> Duration {
+        Duration::from_millis(self.longest_outage_ms.swap(0, Ordering::Relaxed))
     }
 
     pub(super) async fn stop(self) -> Result<Ledger> {
@@ -472,7 +472,7 @@ impl Writers {
         for task in self.tasks {
             let ledger = task.await?;
             merged.acknowledged.extend(ledger.acknowledged);
-            merged.unknown.extend(ledger.unknown);
+            merged.unknown_outcome.extend(ledger.unknown_outcome);
         }
         Ok(merged)
     }
@@ -482,8 +482,8 @@ async fn write_loop(
     writer: u32,
     routes: Vec<Connector>,
     stop: Arc<AtomicBool>,
-    written: Arc<std::sync::atomic::AtomicU64>,
-    longest_ms: Arc<std::sync::atomic::AtomicU64>,
+    ack_count: Arc<std::sync::atomic::AtomicU64>,
+    longest_outage_ms: Arc<std::sync::atomic::AtomicU64>,
 ) -> Ledger {
     let (mut ledger, mut route, mut last_ack, mut session) = (Ledger::default(), 0, None::<Instant>, None);
     for number in 1.. {
@@ -495,22 +495,23 @@ async fn write_loop(
         let attempt = async {
             let mut connection: Session = match session.take() {
                 Some(connection) => connection,
-                None => routes[route].open().await?,
+                None => routes[route].connect().await?,
             };
-            connection.run(&format!("INSERT INTO moved VALUES ({writer}, {number})")).await?;
+            connection.execute(&format!("INSERT INTO moved VALUES ({writer}, {number})")).await?;
             anyhow::Ok(connection)
         };
         match attempt.await {
             Ok(connection) => {
                 session = Some(connection);
                 ledger.acknowledged.insert((writer, number), sent);
-                written.fetch_add(1, Ordering::Relaxed);
+                ack_count.fetch_add(1, Ordering::Relaxed);
                 if let Some(last_ack) = last_ack.replace(Instant::now()) {
-                    longest_ms.fetch_max(u64::try_from(last_ack.elapsed().as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
+                    longest_outage_ms
+                        .fetch_max(u64::try_from(last_ack.elapsed().as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
                 }
             }
             Err(_) => {
-                ledger.unknown.insert((writer, number));
+                ledger.unknown_outcome.insert((writer, number));
                 route = (route + 1) % routes.len();
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
@@ -521,6 +522,6 @@ async fn write_loop(
 
 /// Acknowledged rows must exist exactly once, and others at most once.
 pub(super) async fn check_rows(db: &Connector, ledger: &Ledger) -> Result<String> {
-    ledger.check(&db.query(ROW_COUNTS).await?, None)?;
+    ledger.check(&db.query(ROW_COUNTS_QUERY).await?, None)?;
     Ok(format!("{} acknowledged rows are there, each once", ledger.acknowledged.len()))
 }

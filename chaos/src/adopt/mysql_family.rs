@@ -3,7 +3,7 @@
 use anyhow::{Context, Result};
 use regent_core::EngineKind;
 
-use super::old_server::{OldServer, write_owned};
+use super::old_server::{OldServer, write_server_file};
 
 /// Named queries whose results describe the server's contents.
 pub(super) const CONTENT_QUERIES: &[(&str, &str)] = &[
@@ -20,7 +20,7 @@ pub(super) const CONTENT_QUERIES: &[(&str, &str)] = &[
     ),
     (
         "privileges on databases",
-        // MariaDB 11.3 adds this privilege to accounts that had all privileges.
+        // Ignore SHOW CREATE ROUTINE, which MariaDB 11.3 adds to accounts that had all privileges.
         "SELECT GRANTEE, TABLE_SCHEMA, PRIVILEGE_TYPE FROM information_schema.SCHEMA_PRIVILEGES \
          WHERE GRANTEE NOT LIKE '_regent%' AND PRIVILEGE_TYPE <> 'SHOW CREATE ROUTINE' ORDER BY 1, 2, 3",
     ),
@@ -55,7 +55,7 @@ pub(super) const CONTENT_QUERIES: &[(&str, &str)] = &[
 ];
 
 /// Parameters that the server's operators have customized.
-pub(super) const TUNED: &[&str] = &[
+pub(super) const TUNED_PARAMETERS: &[&str] = &[
     "sql_mode",
     "max_connections",
     "innodb_buffer_pool_size",
@@ -71,7 +71,7 @@ pub(super) const TUNED: &[&str] = &[
 ];
 
 /// Variables that change across restarts of the same server.
-pub(super) const VOLATILE: &[&str] = &[
+pub(super) const VOLATILE_VARIABLES: &[&str] = &[
     "gtid_binlog_pos",
     "gtid_binlog_state",
     "gtid_current_pos",
@@ -110,11 +110,11 @@ sort_buffer_size = 1M
 ";
 
 pub(super) fn create(old: &OldServer<'_>) -> Result<()> {
-    let (etc, port) = (old.etc.display().to_string(), old.port().to_string());
+    let (etc, port) = (old.config_dir.display().to_string(), old.port().to_string());
     let extra = if old.cluster.engine() == EngineKind::Mysql { "mysqlx = OFF\n" } else { "" };
     let file = MAIN_CONF.replace("DATA", old.data_dir()).replace("ETC", &etc).replace("PORT", &port);
-    write_owned(&old.etc.join("my.cnf"), file)?;
-    write_owned(&old.etc.join("conf.d/tuned.cnf"), format!("{TUNED_CONF}{extra}"))?;
+    write_server_file(&old.config_dir.join("my.cnf"), file)?;
+    write_server_file(&old.config_dir.join("conf.d/tuned.cnf"), format!("{TUNED_CONF}{extra}"))?;
     let defaults = format!("--defaults-file={etc}/my.cnf");
     if old.cluster.engine() == EngineKind::Mysql {
         return old.run_tool("mysqld", &[defaults, "--initialize-insecure".to_owned()]);
@@ -123,13 +123,13 @@ pub(super) fn create(old: &OldServer<'_>) -> Result<()> {
     old.run_tool("mariadb-install-db", &args.map(str::to_owned))
 }
 
-pub(super) fn command(old: &OldServer<'_>, engine: EngineKind) -> (&'static str, Vec<String>) {
+pub(super) fn server_command(old: &OldServer<'_>, engine: EngineKind) -> (&'static str, Vec<String>) {
     let binary = if engine == EngineKind::Mysql { "mysqld" } else { "mariadbd" };
-    (binary, vec![format!("--defaults-file={}/my.cnf", old.etc.display())])
+    (binary, vec![format!("--defaults-file={}/my.cnf", old.config_dir.display())])
 }
 
-pub(super) async fn fill(old: &OldServer<'_>, engine: EngineKind, rows: u32) -> Result<()> {
-    let (db, app) = (old.admin(), old.cluster.application());
+pub(super) async fn populate(old: &OldServer<'_>, engine: EngineKind, rows: u32) -> Result<()> {
+    let (db, app) = (old.admin(), old.cluster.app_account());
     let set_parameter = match engine {
         EngineKind::Mysql => "SET PERSIST long_query_time = 2.5",
         _ => "SET GLOBAL long_query_time = 4",
@@ -159,7 +159,7 @@ pub(super) async fn fill(old: &OldServer<'_>, engine: EngineKind, rows: u32) -> 
         format!("CREATE USER {}@'%' IDENTIFIED BY '{}'", app.user, app.password),
         format!("GRANT ALL ON {}.* TO {}@'%'", app.database, app.user),
         set_parameter.to_owned(),
-        // This makes MySQL forget that the value came from the option file.
+        // This makes MySQL forget that the global value came from the option file. The value must be preserved anyway.
         "SET SESSION sort_buffer_size = 65536".to_owned(),
     ];
     for statement in &statements {

@@ -1,4 +1,4 @@
-//! Tests `regent adopt --set-aside`: an existing replica's data are renamed before its member clones the cluster's data.
+//! Tests `regent adopt --set-aside`, which renames an existing replica's data directory so that a member can be cloned there.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -11,16 +11,17 @@ use super::try_adopt_on;
 use crate::ensure_in_time;
 
 /// The member on whose machine the replica runs.
-const SECOND: MemberId = MemberId(2);
+const SECOND_MEMBER: MemberId = MemberId(2);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts a plain replica of `old` from its first binlog. Returns `None` on PostgreSQL, where it would need a file copy.
 pub(super) async fn start<'a>(old: &OldServer<'a>) -> Result<Option<OldServer<'a>>> {
     let engine = old.cluster.engine();
-    let Some(member) = old.cluster.databases().find(|member| member.id == SECOND && engine != EngineKind::Postgres) else {
+    let Some(member) = old.cluster.database_members().find(|member| member.id == SECOND_MEMBER && engine != EngineKind::Postgres)
+    else {
         return Ok(None);
     };
-    let data = old.cluster.data_dir(SECOND)?.with_file_name("old");
+    let data = old.cluster.data_dir(SECOND_MEMBER)?.with_file_name("old");
     let mut replica = OldServer::create_named(old.cluster, "replica", &data, member.ports.read_write)?;
     replica.start().await?;
     let (source, replica_db) = (old.admin(), replica.admin());
@@ -64,7 +65,7 @@ pub(super) async fn check_set_aside(old: &OldServer<'_>, mut replica: OldServer<
         }
     }
     let set_aside = |args: &[&str]| {
-        let output = try_adopt_on(old.cluster, SECOND, &[&["--from", replica.data_dir(), "--set-aside"], args].concat())?;
+        let output = try_adopt_on(old.cluster, SECOND_MEMBER, &[&["--from", replica.data_dir(), "--set-aside"], args].concat())?;
         let printed = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text).into_owned()).join("");
         anyhow::Ok((output.status.success(), printed))
     };

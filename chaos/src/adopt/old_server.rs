@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use super::snapshot::{Connector, Snapshot};
-use super::{FIRST, mysql_family, postgres};
+use super::{FIRST_MEMBER, mysql_family, postgres};
 use crate::cluster::{Binaries, Cluster};
 use crate::ensure_in_time;
 
@@ -25,7 +25,7 @@ const SERVER_UID: Option<u32> = Some(999);
 pub(super) struct OldServer<'a> {
     pub(super) cluster: &'a Cluster,
     /// Directory of its configuration files, sockets and log.
-    pub(super) etc: PathBuf,
+    pub(super) config_dir: PathBuf,
     data_dir: String,
     port: u16,
     binaries: Binaries,
@@ -36,8 +36,8 @@ impl<'a> OldServer<'a> {
     /// Initializes the data directory on the first member's volume.
     pub(super) fn create(cluster: &'a Cluster) -> Result<Self> {
         // Uses the port of the member's router, so that clients keep their address after the adoption.
-        let data = cluster.data_dir(FIRST)?.with_file_name("old");
-        let old = Self::create_at(cluster, &data, cluster.member(FIRST)?.ports.read_write)?;
+        let data = cluster.data_dir(FIRST_MEMBER)?.with_file_name("old");
+        let old = Self::create_at(cluster, &data, cluster.member(FIRST_MEMBER)?.ports.read_write)?;
         old.prepare_members()?;
         Ok(old)
     }
@@ -49,18 +49,24 @@ impl<'a> OldServer<'a> {
 
     /// Initializes an additional server. `name` is the name of its configuration directory.
     pub(super) fn create_named(cluster: &'a Cluster, name: &str, data: &Path, port: u16) -> Result<Self> {
-        Self::create_from(cluster, cluster.binaries(), name, data, port)
+        Self::create_with_binaries(cluster, cluster.binaries(), name, data, port)
     }
 
     /// Initializes a server whose version may differ from the members'.
-    pub(super) fn create_from(cluster: &'a Cluster, binaries: &Binaries, name: &str, data: &Path, port: u16) -> Result<Self> {
+    pub(super) fn create_with_binaries(
+        cluster: &'a Cluster,
+        binaries: &Binaries,
+        name: &str,
+        data: &Path,
+        port: u16,
+    ) -> Result<Self> {
         let etc = cluster.base_dir().join(name);
         let data = data.display().to_string();
         for dir in [etc.clone(), etc.join("conf.d"), data.clone().into()] {
             fs::create_dir(&dir).with_context(|| format!("make {}", dir.display()))?;
             chown(&dir, SERVER_UID, SERVER_UID)?;
         }
-        let old = Self { cluster, etc, data_dir: data, port, binaries: binaries.clone(), child: None };
+        let old = Self { cluster, config_dir: etc, data_dir: data, port, binaries: binaries.clone(), child: None };
         match cluster.engine() {
             EngineKind::Postgres => postgres::create(&old)?,
             _ => mysql_family::create(&old)?,
@@ -78,7 +84,7 @@ impl<'a> OldServer<'a> {
 
     /// Points all members at one file of database parameters, which the adoption writes.
     fn prepare_members(&self) -> Result<()> {
-        for member in self.cluster.databases() {
+        for member in self.cluster.database_members() {
             let path = self.cluster.config_file(member.id)?;
             let mut settings: Value = serde_json::from_str(&fs::read_to_string(&path)?)?;
             settings["database"]["server_settings_file"] = json!(self.cluster.base_dir().join("server-settings.yaml"));
@@ -100,8 +106,8 @@ impl<'a> OldServer<'a> {
 
     pub(super) async fn start(&mut self) -> Result<()> {
         let (binary, args) = match self.cluster.engine() {
-            EngineKind::Postgres => postgres::command(self),
-            engine => mysql_family::command(self, engine),
+            EngineKind::Postgres => postgres::server_command(self),
+            engine => mysql_family::server_command(self, engine),
         };
         let log = File::options().create(true).append(true).open(self.cluster.base_dir().join("logs/old-server.log"))?;
         let mut command: Command = self.cluster.tool_command_of(&self.binaries, binary)?;
@@ -122,7 +128,7 @@ impl<'a> OldServer<'a> {
 
     /// Shuts the server down cleanly, if it is running.
     pub(super) async fn stop(&mut self) -> Result<()> {
-        // PostgreSQL would wait for its clients to leave.
+        // Use SIGINT for PostgreSQL, because on SIGTERM it waits for its clients to disconnect.
         let signal = if self.cluster.engine() == EngineKind::Postgres { Signal::INT } else { Signal::TERM };
         if let (true, Some(child)) = (self.is_running()?, &self.child) {
             kill_process(Pid::from_child(child), signal).context("stop the old server")?;
@@ -146,18 +152,18 @@ impl<'a> OldServer<'a> {
         Ok(self.child.as_mut().map(Child::try_wait).transpose()?.is_some_and(|status| status.is_none()))
     }
 
-    /// Connects as the server's original superuser.
+    /// The connection options of the server's original superuser.
     pub(super) fn admin(&self) -> Connector {
         match self.cluster.engine() {
             EngineKind::Postgres => Connector::postgres(self.port(), "shop"),
-            _ => Connector::mysql(&self.etc.join("server.sock")),
+            _ => Connector::mysql(&self.config_dir.join("server.sock")),
         }
     }
 
-    pub(super) async fn fill(&self, rows: u32) -> Result<()> {
+    pub(super) async fn populate(&self, rows: u32) -> Result<()> {
         match self.cluster.engine() {
-            EngineKind::Postgres => postgres::fill(self, rows).await,
-            engine => mysql_family::fill(self, engine, rows).await,
+            EngineKind::Postgres => postgres::populate(self, rows).await,
+            engine => mysql_family::populate(self, engine, rows).await,
         }
     }
 
@@ -173,7 +179,7 @@ impl Drop for OldServer<'_> {
 }
 
 /// Writes a file and makes the servers' user its owner.
-pub(super) fn write_owned(path: &Path, text: impl AsRef<[u8]>) -> Result<()> {
+pub(super) fn write_server_file(path: &Path, text: impl AsRef<[u8]>) -> Result<()> {
     fs::write(path, text).with_context(|| format!("write {}", path.display()))?;
     chown(path, SERVER_UID, SERVER_UID)?;
     Ok(())

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use sqlx::ConnectOptions as _;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 
-use super::old_server::{OldServer, write_owned};
+use super::old_server::{OldServer, write_server_file};
 use super::snapshot::Connector;
 
 /// `initdb` names the superuser after the operating system user.
@@ -48,7 +48,7 @@ pub(super) const CONTENT_QUERIES: &[(&str, &str)] = &[
 pub(super) const SETTINGS_QUERY: &str = "SELECT name, setting FROM pg_settings WHERE context <> 'internal'";
 
 /// Parameters that the server's operator has changed.
-pub(super) const TUNED: &[&str] =
+pub(super) const TUNED_PARAMETERS: &[&str] =
     &["work_mem", "max_connections", "shared_buffers", "random_page_cost", "log_min_duration_statement", "search_path"];
 
 const MAIN_CONF: &str = "\
@@ -84,39 +84,39 @@ local replication all peer
 ";
 
 pub(super) fn create(old: &OldServer<'_>) -> Result<()> {
-    let (etc, port) = (old.etc.display().to_string(), old.port().to_string());
-    write_owned(&old.etc.join("password"), PASSWORD)?;
+    let (etc, port) = (old.config_dir.display().to_string(), old.port().to_string());
+    write_server_file(&old.config_dir.join("password"), PASSWORD)?;
     let args = ["-D", old.data_dir(), "--auth-local=peer", "--auth-host=scram-sha-256", "--encoding=UTF8", "--locale=C.UTF-8"];
     let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).chain([format!("--pwfile={etc}/password")]).collect();
     old.run_tool("initdb", &args)?;
-    write_owned(
-        &old.etc.join("postgresql.conf"),
+    write_server_file(
+        &old.config_dir.join("postgresql.conf"),
         MAIN_CONF.replace("DATA", old.data_dir()).replace("ETC", &etc).replace("PORT", &port),
     )?;
-    write_owned(&old.etc.join("conf.d/tuned.conf"), TUNED_CONF)?;
-    write_owned(&old.etc.join("pg_hba.conf"), [LATIN1_COMMENT, HBA_CONF.as_bytes()].concat())?;
+    write_server_file(&old.config_dir.join("conf.d/tuned.conf"), TUNED_CONF)?;
+    write_server_file(&old.config_dir.join("pg_hba.conf"), [LATIN1_COMMENT, HBA_CONF.as_bytes()].concat())?;
     for name in ["postgresql.conf", "pg_hba.conf"] {
-        // The server does not use these files, but undoing the adoption restores them.
+        // Add invalid UTF-8 to the data directory's unused copies too, because undoing the adoption must restore them.
         let file = Path::new(old.data_dir()).join(name);
-        write_owned(&file, [LATIN1_COMMENT, std::fs::read(&file)?.as_slice()].concat())?;
+        write_server_file(&file, [LATIN1_COMMENT, std::fs::read(&file)?.as_slice()].concat())?;
     }
-    write_owned(&old.etc.join("pg_ident.conf"), "")
+    write_server_file(&old.config_dir.join("pg_ident.conf"), "")
 }
 
-/// Whether the server on `port` enforces the old server's `reject` rule.
+/// Whether the server on `port` enforces the `reject` rule for the user `outsider` in `HBA_CONF`.
 pub(super) async fn rejects_outsider(port: u16) -> bool {
     let options = PgConnectOptions::new_without_pgpass().host("127.0.0.1").port(port).username("outsider").password("outside");
     let refused = options.database("shop").ssl_mode(PgSslMode::Disable).connect().await.err();
     refused.is_some_and(|error| error.to_string().contains("pg_hba.conf rejects connection"))
 }
 
-pub(super) fn command(old: &OldServer<'_>) -> (&'static str, Vec<String>) {
-    let file = format!("config_file={}/postgresql.conf", old.etc.display());
+pub(super) fn server_command(old: &OldServer<'_>) -> (&'static str, Vec<String>) {
+    let file = format!("config_file={}/postgresql.conf", old.config_dir.display());
     ("postgres", vec!["-D".to_owned(), old.data_dir().to_owned(), "-c".to_owned(), file])
 }
 
-pub(super) async fn fill(old: &OldServer<'_>, rows: u32) -> Result<()> {
-    let (port, app) = (old.port(), old.cluster.application());
+pub(super) async fn populate(old: &OldServer<'_>, rows: u32) -> Result<()> {
+    let (port, app) = (old.port(), old.cluster.app_account());
     let admin = Connector::postgres(port, "postgres");
     let global_statements = [
         "CREATE DATABASE shop".to_owned(),

@@ -25,7 +25,7 @@ pub(super) struct Snapshot {
     content: BTreeMap<&'static str, Vec<String>>,
     settings: BTreeMap<String, String>,
     /// Parameters that the server's operator has changed.
-    tuned: &'static [&'static str],
+    tuned_parameters: &'static [&'static str],
 }
 
 pub(super) enum Session {
@@ -34,7 +34,7 @@ pub(super) enum Session {
 }
 
 impl Session {
-    pub(super) async fn run(&mut self, sql: &str) -> Result<()> {
+    pub(super) async fn execute(&mut self, sql: &str) -> Result<()> {
         let sql = AssertSqlSafe(sql.to_owned());
         match self {
             Self::Mysql(connection) => raw_sql(sql).execute(&mut **connection).await.map(drop)?,
@@ -65,7 +65,7 @@ impl Connector {
 
     /// Connects with the application's unprivileged account.
     pub(super) fn application(cluster: &Cluster, port: u16) -> Self {
-        let app = cluster.application();
+        let app = cluster.app_account();
         match cluster.engine() {
             EngineKind::Postgres => {
                 let options = PgConnectOptions::new_without_pgpass().host("127.0.0.1").port(port).username(&app.user);
@@ -81,7 +81,7 @@ impl Connector {
         }
     }
 
-    pub(super) async fn open(&self) -> Result<Session> {
+    pub(super) async fn connect(&self) -> Result<Session> {
         Ok(match self {
             Self::Mysql(options) => Session::Mysql(Box::new(options.connect().await?)),
             Self::Postgres(options) => Session::Postgres(Box::new(options.connect().await?)),
@@ -114,8 +114,8 @@ impl Connector {
 impl Snapshot {
     pub(super) async fn take(engine: EngineKind, db: &Connector) -> Result<Self> {
         let (queries, settings, tuned) = match engine {
-            EngineKind::Postgres => (postgres::CONTENT_QUERIES, postgres::SETTINGS_QUERY, postgres::TUNED),
-            _ => (mysql_family::CONTENT_QUERIES, "SHOW GLOBAL VARIABLES", mysql_family::TUNED),
+            EngineKind::Postgres => (postgres::CONTENT_QUERIES, postgres::SETTINGS_QUERY, postgres::TUNED_PARAMETERS),
+            _ => (mysql_family::CONTENT_QUERIES, "SHOW GLOBAL VARIABLES", mysql_family::TUNED_PARAMETERS),
         };
         let mut content = BTreeMap::new();
         for (name, sql) in queries {
@@ -123,7 +123,7 @@ impl Snapshot {
         }
         let pair = |row: String| row.split_once(" | ").map(|(name, value)| (name.to_lowercase(), value.to_owned()));
         let settings = db.query(settings).await?.into_iter().filter_map(pair).collect();
-        Ok(Self { content, settings, tuned })
+        Ok(Self { content, settings, tuned_parameters: tuned })
     }
 
     pub(super) async fn of_member(cluster: &Cluster, id: MemberId) -> Result<Self> {
@@ -145,9 +145,9 @@ impl Snapshot {
                 grants.iter().filter(|row| row.contains(privilege)).map(|row| grantee(row)).collect()
             };
             let (mut admins, user_admins) = (holders(" | SUPER | "), holders(" | CREATE USER | "));
-            // On a managed server, root lacks SUPER but has all other privileges.
+            // Exclude root by name, because on a managed server it has every privilege except SUPER.
             admins.insert("'root'@'localhost'".to_owned());
-            // MySQL's own upgrade grants these to every account with CREATE USER.
+            // Ignore these privileges where implied: a MySQL upgrade grants them to every account with CREATE USER.
             let implied = [" | CREATE ROLE | ", " | DROP ROLE | ", " | MANAGE_DATA_MASKING_POLICY | "];
             let is_implied = |row: &str| implied.iter().any(|privilege| row.contains(privilege));
             grants.retain(|row| !(is_implied(row) && user_admins.contains(&grantee(row))));
@@ -156,19 +156,19 @@ impl Snapshot {
         self
     }
 
-    /// Fails if content or a tuned parameter changed. `strict` also compares the other parameters, for the old server itself.
-    pub(super) fn compare(&self, after: &Self, strict: bool) -> Result<()> {
+    /// Fails if content or a tuned parameter changed. `strict` compares all parameters, for two snapshots of the same server.
+    pub(super) fn ensure_unchanged(&self, after: &Self, strict: bool) -> Result<()> {
         for (name, before) in &self.content {
             let now = &after.content[name];
             ensure!(before == now, "{name} are not the same:\n{before:#?}\n{now:#?}");
         }
-        for name in self.tuned {
+        for name in self.tuned_parameters {
             let (before, now) = (self.settings.get(*name), after.settings.get(*name));
             ensure!(before.is_some() && before == now, "{name} was {before:?}, and is {now:?}");
         }
         let changed = self.changed_settings(after);
         ensure!(
-            !strict || changed.iter().all(|name| mysql_family::VOLATILE.contains(&name.as_str())),
+            !strict || changed.iter().all(|name| mysql_family::VOLATILE_VARIABLES.contains(&name.as_str())),
             "settings have changed: {changed:?}"
         );
         Ok(())
@@ -193,16 +193,20 @@ mod tests {
 
     fn snapshot(checksum: &str, tuned: &str, other: &str) -> Snapshot {
         let settings = [("work_mem", tuned), ("fsync", other)].map(|(name, value)| (name.to_owned(), value.to_owned()));
-        Snapshot { content: [("rows", vec![checksum.to_owned()])].into(), settings: settings.into(), tuned: &["work_mem"] }
+        Snapshot {
+            content: [("rows", vec![checksum.to_owned()])].into(),
+            settings: settings.into(),
+            tuned_parameters: &["work_mem"],
+        }
     }
 
     #[test]
     fn changed_rows_and_parameters_are_caught() {
         let before = snapshot("17", "5MB", "on");
-        assert!(before.compare(&before, true).is_ok());
-        assert!(before.compare(&snapshot("18", "5MB", "on"), false).is_err());
-        assert!(before.compare(&snapshot("17", "4MB", "on"), false).is_err());
-        assert!(before.compare(&snapshot("17", "5MB", "off"), true).is_err());
-        assert!(before.compare(&snapshot("17", "5MB", "off"), false).is_ok());
+        assert!(before.ensure_unchanged(&before, true).is_ok());
+        assert!(before.ensure_unchanged(&snapshot("18", "5MB", "on"), false).is_err());
+        assert!(before.ensure_unchanged(&snapshot("17", "4MB", "on"), false).is_err());
+        assert!(before.ensure_unchanged(&snapshot("17", "5MB", "off"), true).is_err());
+        assert!(before.ensure_unchanged(&snapshot("17", "5MB", "off"), false).is_ok());
     }
 }

@@ -19,7 +19,7 @@ pub(super) fn install(clients: &[Client]) -> Result<PathBuf> {
 pub(super) fn command(client: Client, clients_dir: &Path) -> Command {
     let dir = clients_dir.join(language(client));
     let (program, arguments): (PathBuf, &[&str]) = match client {
-        // The optimizing compiler and a parallel collector would take CPU time from the servers.
+        // Turn off the optimizing compiler and parallel GC, which would take CPU time from the database servers.
         Client::Hikari => ("java".into(), &["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", ".:lib/*", "Client"]),
         Client::Sqlalchemy => (dir.join("venv/bin/python"), &["client.py"]),
         Client::Node | Client::Pgbouncer => ("node".into(), &["client.js"]),
@@ -28,18 +28,18 @@ pub(super) fn command(client: Client, clients_dir: &Path) -> Command {
     let mut command = Process::command(program);
     command.args(arguments).current_dir(dir);
     if client == Client::Sqlalchemy {
-        // PyMySQL parses the system's CA bundle for each connection, though it verifies nothing. That would starve the servers too.
+        // Use an empty CA bundle. PyMySQL verifies nothing but parses it for each connection, which starves the servers of CPU.
         command.env("SSL_CERT_FILE", "/dev/null");
     }
     command
 }
 
-/// How long the manual's driver timeouts let a worker wait for a lost node.
-pub(super) fn timeouts_ms(client: Client) -> u64 {
+/// How long a worker can hang on a lost node, with the driver timeouts that Regent's manual recommends.
+pub(super) fn max_hang_ms(client: Client) -> u64 {
     match client {
-        // One read and three idle connections per worker. Java waits for each timeout again when it closes a TLS socket.
+        // One read and three idle connections per worker time out. Doubled, as Java waits again when it closes a TLS socket.
         Client::Hikari => 2 * (3000 + 3 * 250),
-        // One read, and one connection attempt that began before the Service moved.
+        // One read times out, then one connection attempt that began before the Service pointed to the new primary.
         Client::Sqlalchemy | Client::Node | Client::Go | Client::Pgbouncer => 3000 + 2000,
     }
 }

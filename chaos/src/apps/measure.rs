@@ -1,4 +1,4 @@
-//! The measurements of one pool in one round, as pure functions of its requests.
+//! Computes a connection pool's errors, stalls and lost writes in one round (one injected fault) from its requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use super::request::{Request, WORKERS};
 /// Consecutive successes after which a worker counts as recovered. One is too few: a pool can mix good and stale connections.
 const STEADY_REQUESTS: usize = 4;
 
-/// The Unix times of a round.
+/// The key moments of a round, in Unix milliseconds.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct Timeline {
     pub(super) fault_ms: u64,
@@ -34,7 +34,7 @@ pub(super) struct Measurement {
 }
 
 impl Measurement {
-    /// Requests from before the fault count only as acknowledged or lost.
+    /// Requests from before the fault count towards the acknowledged and lost writes, but not towards errors or times.
     pub(super) fn new(requests: &[Request], timeline: Timeline, rows: &BTreeSet<u64>) -> Self {
         let acknowledged = || requests.iter().filter(|request| request.committed);
         let since_fault = || requests.iter().filter(|request| request.ended_ms >= timeline.fault_ms);
@@ -54,11 +54,12 @@ impl Measurement {
     }
 }
 
+/// Whether each worker's last `STEADY_REQUESTS` requests succeeded, all since `since_ms`.
 pub(super) fn is_steady(requests: &[Request], since_ms: u64) -> bool {
     steady_from_ms(requests, since_ms).is_some()
 }
 
-/// The time from the promotion until every worker has committed and sees no further error. `None` if one never did.
+/// The time from the promotion until every worker commits without further errors. `None` if any worker never recovers.
 pub(super) fn recovery_ms(requests: &[Request], timeline: Timeline) -> Option<u64> {
     let promoted_ms = timeline.promoted_ms?;
     Some(steady_from_ms(requests, promoted_ms)? - promoted_ms)
@@ -116,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn outcomes_are_compared_with_the_rows() {
+    fn lost_writes_and_commits_reported_as_failed_are_detected() {
         let measured = measure(["..xx", "", ""], [100, 300]);
         assert_eq!((measured.lost, measured.failed_but_committed), (vec![0], vec![300]));
     }

@@ -1,4 +1,4 @@
-//! The interface between the scenario and the cluster under test.
+//! The interface between the connection pool scenario and the cluster under test.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,12 +10,12 @@ use regent_core::{Epoch, Settings};
 use super::{Fault, Route};
 use crate::workload::Targets;
 
-/// The deadline of one step. It only ends a hang, so it allows for a reclone on an overloaded machine.
-pub(crate) const DEADLINE: Duration = Duration::from_secs(300);
+/// Only guards against a hang, so it is long enough for a reclone on an overloaded machine.
+pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A cluster on hosts or on Kubernetes.
 pub(crate) trait Platform {
-    /// How long the suite itself keeps the Service on the former primary. No pool can recover in that time.
+    /// How long the test setup keeps the primary Service pointed at the former primary. No pool can recover in that time.
     const SERVICE_DELAY: Duration;
 
     fn settings(&self) -> &Settings;

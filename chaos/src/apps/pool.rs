@@ -15,11 +15,11 @@ use super::process::Process;
 use super::proxies::{self, Proxy};
 use super::request::{Request, WORKERS, now_ms};
 use super::{client, measure};
-use crate::cluster::Scratch;
+use crate::cluster::ScratchDir;
 use crate::workload::Targets;
 
 const IDS_PER_POOL: u64 = 1_000_000_000;
-const POLL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(super) struct PoolName {
@@ -27,7 +27,7 @@ pub(super) struct PoolName {
     pub(super) client: Client,
 }
 
-/// One client process on one path.
+/// One client process, whose connection pool uses one route to the primary.
 pub(super) struct Pool {
     name: PoolName,
     process: Process,
@@ -40,30 +40,30 @@ pub(super) struct Pool {
 /// Starts pools and gives each its own range of row IDs.
 pub(super) struct Launcher<'a> {
     clients_dir: &'a Path,
-    scratch: &'a Scratch,
+    scratch: &'a ScratchDir,
     account: &'a Targets,
-    started: u64,
+    started_count: u64,
 }
 
-/// Waits until every worker of every pool commits steadily. The caller knows that a primary serves, so a pool that does not
-/// is stuck. That is a failure and not a timeout.
+/// Waits until every worker of every pool commits steadily. Call it only while a primary serves: a pool that cannot commit is
+/// then stuck, which is reported as a failure rather than a timeout.
 pub(super) async fn wait_steady(pools: &mut [Pool], deadline: Duration) -> Result<()> {
     let (since_ms, started) = (now_ms(), Instant::now());
     loop {
-        pools.iter_mut().try_for_each(Pool::read)?;
+        pools.iter_mut().try_for_each(Pool::read_output)?;
         let stuck: Vec<String> =
             pools.iter().filter(|pool| !measure::is_steady(&pool.requests, since_ms)).map(Pool::describe).collect();
         if stuck.is_empty() {
             return Ok(());
         }
         ensure!(started.elapsed() < deadline, "pools are still stuck after {deadline:?}:\n  {}", stuck.join("\n  "));
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 impl<'a> Launcher<'a> {
-    pub(super) fn new(clients_dir: &'a Path, scratch: &'a Scratch, account: &'a Targets) -> Self {
-        Self { clients_dir, scratch, account, started: 0 }
+    pub(super) fn new(clients_dir: &'a Path, scratch: &'a ScratchDir, account: &'a Targets) -> Self {
+        Self { clients_dir, scratch, account, started_count: 0 }
     }
 
     /// Starts each client on each endpoint.
@@ -78,9 +78,10 @@ impl<'a> Launcher<'a> {
     }
 
     fn start_one(&mut self, name: PoolName, endpoint: SocketAddr, timeouts: bool) -> Result<Pool> {
-        self.started += 1;
-        let Self { clients_dir, scratch, account, started } = *self;
-        let pgbouncer = (name.client == Client::Pgbouncer).then(|| proxies::pgbouncer(endpoint, account, scratch)).transpose()?;
+        self.started_count += 1;
+        let Self { clients_dir, scratch, account, started_count: started } = *self;
+        let pgbouncer =
+            (name.client == Client::Pgbouncer).then(|| proxies::start_pgbouncer(endpoint, account, scratch)).transpose()?;
         let address = pgbouncer.as_ref().map_or(endpoint, |proxy| proxy.address);
         let mut command = client::command(name.client, clients_dir);
         command.envs([
@@ -102,7 +103,7 @@ impl<'a> Launcher<'a> {
 
 impl Pool {
     /// Reads the new lines of output. Fails if the client has exited.
-    pub(super) fn read(&mut self) -> Result<()> {
+    pub(super) fn read_output(&mut self) -> Result<()> {
         while self.output.read_until(b'\n', &mut self.partial_line)? > 0 && self.partial_line.ends_with(b"\n") {
             let line = String::from_utf8_lossy(&self.partial_line);
             self.requests.push(line.parse().with_context(|| format!("parse {line:?} from {}", self.name))?);

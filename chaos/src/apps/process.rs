@@ -7,10 +7,10 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, Result, bail};
 
-use crate::cluster::Scratch;
+use crate::cluster::ScratchDir;
 
 /// Lines of standard error to show when a process has exited.
-const LAST_LINES: usize = 30;
+const STDERR_TAIL_LINES: usize = 30;
 
 pub(super) struct Process {
     name: String,
@@ -20,18 +20,18 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// A command in a session of its own. The kernel shares the CPU between sessions, so clients in one session would
-    /// together get no more of it than a single agent.
+    /// Wraps `program` in `setsid`. The kernel divides CPU time by session, so clients in a shared session would together get no
+    /// more than a single agent.
     pub(super) fn command(program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new("setsid");
         command.args(["setpriv", "--pdeathsig", "KILL"]).arg(program);
         command
     }
 
-    /// The process carries the environment marker of `scratch`, so it also ends when the run is interrupted.
-    pub(super) fn start(name: &str, mut command: Command, scratch: &Scratch) -> Result<Self> {
+    /// Starts the process with the marker variable of `scratch`, by which the cleanup of an interrupted run finds and kills it.
+    pub(super) fn start(name: &str, mut command: Command, scratch: &ScratchDir) -> Result<Self> {
         let [stdout, stderr] = ["out", "log"].map(|extension| scratch.dir().join(name).with_extension(extension));
-        command.envs([scratch.marker()]).stdin(Stdio::null()).stdout(File::create(&stdout)?).stderr(File::create(&stderr)?);
+        command.envs([scratch.marker_env()]).stdin(Stdio::null()).stdout(File::create(&stdout)?).stderr(File::create(&stderr)?);
         let child = command.spawn().with_context(|| format!("start {name}"))?;
         Ok(Self { name: name.to_owned(), child, stdout, stderr })
     }
@@ -44,7 +44,7 @@ impl Process {
         let Some(status) = self.child.try_wait()? else { return Ok(()) };
         let log = fs::read_to_string(&self.stderr).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
-        bail!("{} exited ({status}):\n{}", self.name, lines[lines.len().saturating_sub(LAST_LINES)..].join("\n"))
+        bail!("{} exited ({status}):\n{}", self.name, lines[lines.len().saturating_sub(STDERR_TAIL_LINES)..].join("\n"))
     }
 }
 

@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use anyhow::{Context as _, Result, ensure};
 
 use super::process::Process;
-use crate::cluster::{Cluster, Scratch};
+use crate::cluster::{Cluster, ScratchDir};
 use crate::workload::Targets;
 
 pub(super) struct Proxy {
@@ -14,12 +14,12 @@ pub(super) struct Proxy {
     pub(super) process: Process,
 }
 
-pub(super) fn haproxy(cluster: &Cluster, scratch: &Scratch) -> Result<Proxy> {
+pub(super) fn start_haproxy(cluster: &Cluster, scratch: &ScratchDir) -> Result<Proxy> {
     let address = free_address()?;
-    let mut config = replace(include_str!("../../apps/haproxy.cfg"), "127.0.0.1:5000", &address.to_string())?;
-    for member in cluster.databases() {
+    let mut config = replace_example(include_str!("../../apps/haproxy.cfg"), "127.0.0.1:5000", &address.to_string())?;
+    for member in cluster.database_members() {
         let example = format!("10.0.0.{}:5432 check port 8008", member.id.0);
-        config = replace(&config, &example, &format!("{} check port {}", member.database_address(), member.ports.api))?;
+        config = replace_example(&config, &example, &format!("{} check port {}", member.database_address(), member.ports.api))?;
     }
     let file = scratch.dir().join("haproxy.cfg");
     fs::write(&file, config)?;
@@ -29,7 +29,7 @@ pub(super) fn haproxy(cluster: &Cluster, scratch: &Scratch) -> Result<Proxy> {
     Ok(Proxy { address, process: Process::start("haproxy", command, scratch)? })
 }
 
-pub(super) fn pgbouncer(server: SocketAddr, account: &Targets, scratch: &Scratch) -> Result<Proxy> {
+pub(super) fn start_pgbouncer(server: SocketAddr, account: &Targets, scratch: &ScratchDir) -> Result<Proxy> {
     let address = free_address()?;
     let name = format!("pgbouncer-{}", address.port());
     let [file, users] = ["ini", "users"].map(|extension| scratch.dir().join(&name).with_extension(extension));
@@ -40,7 +40,7 @@ pub(super) fn pgbouncer(server: SocketAddr, account: &Targets, scratch: &Scratch
         ("host=10.0.0.4 port=6001", format!("host={} port={}", server.ip(), server.port())),
         ("/etc/pgbouncer/userlist.txt", users.display().to_string()),
     ] {
-        config = replace(&config, example, &actual)?;
+        config = replace_example(&config, example, &actual)?;
     }
     fs::write(&file, config)?;
     fs::write(&users, format!("\"{}\" \"{}\"\n", account.user, account.password))?;
@@ -50,13 +50,13 @@ pub(super) fn pgbouncer(server: SocketAddr, account: &Targets, scratch: &Scratch
     Ok(Proxy { address, process: Process::start(&name, command, scratch)? })
 }
 
-/// Fails if the example is missing, so that an edited file never sends a proxy to an address outside the test.
-fn replace(config: &str, example: &str, actual: &str) -> Result<String> {
+/// Fails if `example` is not in `config`, so that an edited file never points a proxy at an address outside the test.
+fn replace_example(config: &str, example: &str, actual: &str) -> Result<String> {
     ensure!(config.contains(example), "the proxy's configuration in chaos/apps no longer contains '{example}'");
     Ok(config.replace(example, actual))
 }
 
-/// Outgoing connections take their ports on 127.0.0.1. A port on another loopback address stays free until the proxy binds it.
+/// Picks a free port on a random loopback address. On 127.0.0.1, an outgoing connection could take it before the proxy binds.
 fn free_address() -> Result<SocketAddr> {
     let host = Ipv4Addr::new(127, 1, rand::random(), rand::random_range(1..255));
     TcpListener::bind((host, 0)).and_then(|listener| listener.local_addr()).context("find a free port")

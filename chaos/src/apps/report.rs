@@ -1,4 +1,4 @@
-//! The results of a run: limits, table and JSON.
+//! Checks the connection pools' results against their limits, and formats them as a table or JSON.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -45,14 +45,14 @@ impl Report {
         Self(results)
     }
 
-    /// Fails if a write was lost. A stuck pool has already failed its round.
+    /// Fails if an acknowledged write was lost. Stuck pools are not checked here, because they fail their round.
     pub(super) fn data_verdict(&self) -> Verdict {
         self.violations(PoolRound::lost_writes).map_or(Verdict::Passed, Verdict::Failed)
     }
 
     /// Fails if a planned change of primary reported an error for a commit that succeeded.
     pub(super) fn commit_verdict(&self) -> Verdict {
-        self.violations(PoolRound::unanswered_commits).map_or(Verdict::Passed, Verdict::Failed)
+        self.violations(PoolRound::misreported_commits).map_or(Verdict::Passed, Verdict::Failed)
     }
 
     /// Times out if a pool recovered late. See [`super::Platform::SERVICE_DELAY`].
@@ -74,25 +74,25 @@ impl PoolRound {
         lost.first().map(|id| format!("lost {} acknowledged writes, first ID {id}", lost.len()))
     }
 
-    fn unanswered_commits(&self) -> Option<String> {
+    fn misreported_commits(&self) -> Option<String> {
         let count = self.measured.failed_but_committed.len();
         let is_planned = matches!(self.fault, Fault::Switchover | Fault::RollingRestart);
         (is_planned && count > 0).then(|| format!("got an error for {count} successful commits"))
     }
 
     /// The time after the promotion in which the pool cannot reach the new primary, whatever Regent does.
-    fn unavoidable_ms(&self, service_delay: Duration) -> u64 {
+    fn unavoidable_delay_ms(&self, service_delay: Duration) -> u64 {
         if self.pool.path != Route::Service {
             return 0;
         }
-        // Behind a Service, nothing closes the connections to a lost node.
+        // Behind a Service, nothing closes the connections to a lost node, so allow for the driver's timeouts.
         let Timeline { fault_ms, promoted_ms, .. } = self.timeline;
-        let hangs_until_ms = fault_ms + if self.fault == Fault::NodeLoss { client::timeouts_ms(self.pool.client) } else { 0 };
+        let hangs_until_ms = fault_ms + if self.fault == Fault::NodeLoss { client::max_hang_ms(self.pool.client) } else { 0 };
         hangs_until_ms.saturating_sub(promoted_ms.unwrap_or(fault_ms)).max(service_delay.as_millis() as u64)
     }
 
     fn late_recovery(&self, service_delay: Duration) -> Option<String> {
-        let limit_ms = RECOVERY_LIMIT_MS + self.unavoidable_ms(service_delay);
+        let limit_ms = RECOVERY_LIMIT_MS + self.unavoidable_delay_ms(service_delay);
         let Some(ms) = self.measured.recovery_ms else { return Some("did not recover".into()) };
         (ms > limit_ms).then(|| format!("recovered after {ms} ms (limit {limit_ms} ms)"))
     }
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_delayed_service_or_the_drivers_timeouts_extend_the_two_seconds() {
+    fn recovery_limit_grows_only_by_service_delay_or_driver_timeout() {
         let limits = [
             (Fault::Crash, Route::Service, 0, 2000),
             (Fault::Crash, Route::Service, 1, 3000),

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, bail};
 /// Workers in each client.
 pub(super) const WORKERS: u32 = 3;
 /// Mean time between two requests of a worker.
-pub(super) const SPACING: Duration = Duration::from_millis(220);
+pub(super) const REQUEST_INTERVAL: Duration = Duration::from_millis(220);
 
 /// A transaction that inserts one row.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ impl FromStr for Request {
     }
 }
 
-/// The current time on the clients' clock.
+/// The current Unix time, comparable with the timestamps that the clients report.
 pub(super) fn now_ms() -> u64 {
     jiff::Timestamp::now().as_millisecond().unsigned_abs()
 }
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_commit_can_be_followed_by_an_error() {
+    fn committed_line_may_include_an_error_message() {
         let expected = Request { worker: 2, id: 7, ended_ms: 90, committed: true, error: Some("link failure".into()) };
         assert_eq!("2 7 90 committed link failure\n".parse::<Request>().unwrap(), expected);
     }

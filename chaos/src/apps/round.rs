@@ -1,4 +1,4 @@
-//! One fault, from a healthy cluster to a healthy cluster.
+//! One round of the connection pool scenario: injects a fault into a healthy cluster and waits for full recovery.
 
 use std::fmt;
 use std::time::Duration;
@@ -11,10 +11,10 @@ use super::measure::{Timeline, recovery_ms};
 use super::pool::{Pool, PoolName, wait_steady};
 use super::request::{Request, now_ms};
 use super::{Fault, Platform};
-use crate::verdict::worst;
+use crate::verdict::worst_result;
 
-/// A pool that does not work this long after the promotion is stuck.
-const STUCK_AFTER: Duration = Duration::from_secs(60);
+/// A pool that does not commit steadily within this time after the promotion counts as stuck.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct Round {
     pub(super) fault: Fault,
@@ -30,9 +30,9 @@ impl Round {
         let mut timeline = Timeline { fault_ms: now_ms(), promoted_ms: None, end_ms: 0 };
         let mut result = inject_and_recover(fault, platform, pools, &mut timeline).await;
         timeline.end_ms = now_ms();
-        // A successful round has just read the output.
+        // After a failure, read the clients' remaining output. A successful round has just done so.
         if result.is_err() {
-            result = pools.iter_mut().map(Pool::read).fold(result, worst);
+            result = pools.iter_mut().map(Pool::read_output).fold(result, worst_result);
         }
         (Self { fault, number, timeline, pools: pools.iter_mut().map(Pool::take_requests).collect() }, result)
     }
@@ -44,20 +44,20 @@ async fn inject_and_recover(fault: Fault, platform: &impl Platform, pools: &mut 
     let mut recovered = async {
         platform.inject(fault, &before).await?;
         timeline.promoted_ms = Some(promoted_ms(&platform.wait_primary_after(before.epoch).await?)?);
-        wait_steady(pools, STUCK_AFTER).await
+        wait_steady(pools, RECOVERY_TIMEOUT).await
     }
     .await;
-    // Pools must recover first: a node that returns resets their dead connections for them.
+    // Restore the node only after the pools have recovered, because it would help them by resetting their dead connections.
     if fault == Fault::NodeLoss {
-        recovered = worst(recovered, platform.restore_node(&before).await);
+        recovered = worst_result(recovered, platform.restore_node(&before).await);
     }
     recovered?;
-    // The former primary accepts connections again, so a pool could still end up on it.
+    // Check the pools again after the former primary has rejoined, because they could reconnect to it.
     timeline.promoted_ms = Some(promoted_ms(&platform.wait_healthy().await?)?);
-    wait_steady(pools, STUCK_AFTER).await
+    wait_steady(pools, RECOVERY_TIMEOUT).await
 }
 
-/// The time at which the current primary became writable. Polling would notice it late and so understate recovery times.
+/// Reads from the history when the primary became writable. Polling would notice that late and understate recovery times.
 fn promoted_ms(view: &ClusterView) -> Result<u64> {
     let entry = view.history.iter().rfind(|entry| entry.epoch == view.epoch && entry.outcome == Outcome::Served);
     let entry = entry.with_context(|| format!("the history has no promotion for {}", view.epoch))?;

@@ -1,4 +1,4 @@
-//! An imitation of the primary Service on hosts.
+//! Imitates the Kubernetes Service of the primary, for runs without Kubernetes.
 //!
 //! Like kube-proxy, it translates addresses in the kernel and follows a promotion late. A proxy process would not do: it
 //! acknowledges the client's packets itself, which hides a lost node from the client's TCP timeouts.
@@ -11,12 +11,12 @@ use anyhow::Result;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::{Cluster, Member, Nat, get_at};
+use crate::cluster::{Cluster, Member, Nat, http_get};
 
-const POLL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
-/// kube-proxy's default `minSyncPeriod`: its delay in a cluster whose Services change all the time.
-pub(super) const DELAY: Duration = Duration::from_secs(1);
+/// The delay before the Service follows a promotion: kube-proxy's default `minSyncPeriod`, as in a busy Kubernetes cluster.
+pub(super) const SYNC_DELAY: Duration = Duration::from_secs(1);
 
 pub(super) struct Service {
     pub(super) address: SocketAddr,
@@ -29,7 +29,7 @@ impl Service {
         let nat = Arc::new(Nat::create(cluster, witness, witness.ports.database)?);
         let mut watchers = JoinSet::new();
         // One task per member, so that an unreachable member delays no other.
-        for member in cluster.databases() {
+        for member in cluster.database_members() {
             watchers.spawn(follow_promotions(member.clone(), Arc::clone(&nat)));
         }
         Ok(Self { address: nat.address(), _watchers: watchers })
@@ -40,15 +40,15 @@ async fn follow_promotions(member: Member, nat: Arc<Nat>) {
     let [api, database] = [member.ports.api, member.ports.database].map(|port| SocketAddr::new(member.host, port));
     let mut was_primary = false;
     loop {
-        let is_primary = matches!(timeout(CHECK_TIMEOUT, get_at(api, "/primary")).await, Ok(Ok((200, _))));
+        let is_primary = matches!(timeout(CHECK_TIMEOUT, http_get(api, "/primary")).await, Ok(Ok((200, _))));
         if is_primary && !was_primary {
-            sleep(DELAY.saturating_sub(POLL)).await;
+            sleep(SYNC_DELAY.saturating_sub(POLL_INTERVAL)).await;
             let nat = Arc::clone(&nat);
-            if let Ok(Err(error)) = spawn_blocking(move || nat.point_to(database)).await {
+            if let Ok(Err(error)) = spawn_blocking(move || nat.forward_to(database)).await {
                 tracing::error!("cannot move the Service to {}: {error:#}", member.name);
             }
         }
         was_primary = is_primary;
-        sleep(POLL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

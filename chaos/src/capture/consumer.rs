@@ -23,7 +23,7 @@ use crate::workload::Targets;
 
 const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 
-/// Reads until it is dropped.
+/// Consumes changes in a background thread until it is dropped.
 pub(super) struct Consumer {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
@@ -75,7 +75,7 @@ impl Consumer {
         lock(&self.shared.row_ids).clone()
     }
 
-    pub(super) fn count(&self) -> usize {
+    pub(super) fn row_count(&self) -> usize {
         lock(&self.shared.row_ids).len()
     }
 
@@ -112,7 +112,7 @@ impl Shared {
     /// Runs the tool against one router until it exits.
     fn run_tool(&self, argv: &[OsString], router: SocketAddr, progress: &mut Progress) -> Result<()> {
         let mut command = Command::new(&argv[0]);
-        command.args(&argv[1..]).args(progress.arguments(router)).env("PGPASSWORD", "reader");
+        command.args(&argv[1..]).args(progress.resume_arguments(router)).env("PGPASSWORD", "reader");
         let log = File::options().create(true).append(true).open(&self.log).context("its log")?;
         let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).spawn()?;
         self.tool_pid.store(i32::try_from(child.id())?, Ordering::Relaxed);

@@ -26,11 +26,11 @@ impl Progress {
         Self { engine, use_debezium, gtids: GtidSet::default(), last_gtid, current_gtid: None, in_test_table: false }
     }
 
-    pub(super) fn arguments(&mut self, router: SocketAddr) -> Vec<String> {
+    pub(super) fn resume_arguments(&mut self, router: SocketAddr) -> Vec<String> {
         if self.use_debezium {
             return debezium::address_args(router);
         }
-        // An interrupted transaction is read again.
+        // Forget the interrupted transaction, so that it is read again.
         self.current_gtid = None;
         let mut args = vec![format!("--host={}", router.ip()), format!("--port={}", router.port())];
         let mut add = |flags: &str| args.extend(flags.split_whitespace().map(str::to_owned));
@@ -67,7 +67,7 @@ impl Progress {
         }
         if let Some(gtid) = parse_gtid(line) {
             if let Some(completed) = self.current_gtid.replace(gtid.to_owned()) {
-                self.finish(completed);
+                self.mark_consumed(completed);
             }
         } else if let Some(row) = line.strip_prefix("###   @1=").filter(|_| std::mem::take(&mut self.in_test_table)) {
             return number(row);
@@ -77,7 +77,7 @@ impl Progress {
         None
     }
 
-    fn finish(&mut self, gtid: String) {
+    fn mark_consumed(&mut self, gtid: String) {
         match gtid.rsplit_once(':').and_then(|(source, number)| Some((source, number.parse().ok()?))) {
             Some((source, number)) => self.gtids.insert(source, number, number),
             None => self.last_gtid = gtid,
@@ -103,7 +103,7 @@ mod tests {
         let read = |engine, text: &str| {
             let mut progress = Progress::new(engine, "0-1-4".to_owned(), false);
             let rows: Vec<u64> = text.lines().filter_map(|line| progress.parse_line(line)).collect();
-            (rows, progress.arguments(([127, 0, 0, 1], 1).into()))
+            (rows, progress.resume_arguments(([127, 0, 0, 1], 1).into()))
         };
         let row = |id: u64| format!("### INSERT INTO `app`.`{TABLE}`\n### SET\n###   @1={id}\n###   @2=0\n");
         let uuid = "d3fefceb-ff98-11f1-99f4-02fc00000001";

@@ -1,5 +1,5 @@
-//! The single-writer oracle. Two servers must never acknowledge at once, nor one for an older epoch after another has for a newer
-//! one.
+//! The single-writer oracle. Two servers must never acknowledge writes at once, and a former primary must not acknowledge after
+//! its successor has.
 //!
 //! A write was acknowledged at an unknown time between `sent` and `ended`. The promotions give the order in which members were
 //! allowed to write:
@@ -10,7 +10,7 @@
 //!   acks of m2                     [--]   [--]  [---]
 //! ```
 //!
-//! The record is valid if *some* choice of promotion times puts every acknowledgement inside a tenure of its server. The oracle
+//! The acks are valid if *some* choice of promotion times puts each inside a tenure (a time as primary) of its server. The oracle
 //! places each promotion as late as the replies permit, which is optimal: an ack read at `ended` forces its server's tenure to
 //! begin by then, and a later start covers more of the former server's acks.
 
@@ -23,23 +23,24 @@ use crate::record::{Attempt, Outcome};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Promotions(BTreeMap<u64, u64>);
 
-/// Two acknowledgements that cannot both be right.
+/// An acknowledgement that violates the single-writer invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conflict {
     pub reason: &'static str,
     /// The offending acknowledgement.
     pub ack: Attempt,
-    /// The last acknowledgement of the successor.
-    pub rival: Option<Attempt>,
+    /// The other server's acknowledgement that `ack` conflicts with, if any.
+    pub conflicting_ack: Option<Attempt>,
 }
 
 /// Checks acknowledgements against the promotions.
 #[derive(Debug)]
 pub struct Oracle {
-    order: Vec<u64>,
-    current: Option<usize>,
+    primary_order: Vec<u64>,
+    current_index: Option<usize>,
     tenures: Vec<Tenure>,
     newest_ack: Option<Attempt>,
+    /// The first ack with the highest token. A token is a server's own promotion counter, such as its timeline.
     newest_token_ack: Option<Attempt>,
     conflicts: Vec<Conflict>,
     conflict_count: u64,
@@ -84,8 +85,8 @@ impl Promotions {
         Self(self.0.range(epoch..).map(|(epoch, member)| (*epoch, *member)).collect())
     }
 
-    /// Members by epoch, restarts in place folded into one tenure.
-    fn order(&self) -> Vec<u64> {
+    /// The primaries in epoch order. Consecutive epochs of the same member count once.
+    fn primary_order(&self) -> Vec<u64> {
         let mut order: Vec<u64> = self.0.values().copied().collect();
         order.dedup();
         order
@@ -96,8 +97,8 @@ impl Oracle {
     #[must_use]
     pub fn new(promotions: &Promotions) -> Self {
         Self {
-            order: promotions.order(),
-            current: None,
+            primary_order: promotions.primary_order(),
+            current_index: None,
             tenures: Vec::new(),
             newest_ack: None,
             newest_token_ack: None,
@@ -106,8 +107,8 @@ impl Oracle {
         }
     }
 
-    /// Checks attempts in recorded order. Scheduling can make that differ slightly from reply order, so they are sorted in a
-    /// window of [`SORT_WINDOW`] attempts, which also bounds the memory.
+    /// Checks all attempts. They are recorded slightly out of reply order, so they are sorted in a sliding window of
+    /// [`SORT_WINDOW`] attempts, which bounds the memory.
     #[must_use]
     pub fn check(promotions: &Promotions, attempts: impl IntoIterator<Item = Attempt>) -> Self {
         let mut oracle = Self::new(promotions);
@@ -133,9 +134,9 @@ impl Oracle {
             self.add_conflict("acknowledged by a server that did not name itself", ack, None);
             return;
         };
-        self.check_token(ack, server.token);
-        if !self.is_in_tenure(&ack, server.member) && !self.advance(&ack, server.member) {
-            let reason = if self.order.contains(&server.member) {
+        self.check_token(ack, server.timeline);
+        if !self.is_in_tenure(&ack, server.member) && !self.start_next_tenure(&ack, server.member) {
+            let reason = if self.primary_order.contains(&server.member) {
                 "acknowledged outside every tenure of its server: two servers wrote"
             } else {
                 "acknowledged by a member that was never promoted"
@@ -164,16 +165,16 @@ impl Oracle {
             return;
         }
         match self.newest_token_ack {
-            Some(newer) if newer.server.is_some_and(|server| server.token > token) => {
+            Some(newer) if newer.server.is_some_and(|server| server.timeline > token) => {
                 if ack.sent_ns > newer.ended_ns {
                     self.add_conflict("acknowledged by an older server after a newer one had answered", ack, Some(newer));
                 }
             }
-            // Only the first reply with the newest token is kept, because it bounds all later ones.
-            Some(same) if same.server.is_some_and(|server| server.token == token && Some(server) != ack.server) => {
+            // Keep only the first ack with the newest token, because the earliest reply gives the strictest check.
+            Some(same) if same.server.is_some_and(|server| server.timeline == token && Some(server) != ack.server) => {
                 self.add_conflict("two servers acknowledged under one token", ack, Some(same));
             }
-            Some(same) if same.server.is_some_and(|server| server.token == token) => {}
+            Some(same) if same.server.is_some_and(|server| server.timeline == token) => {}
             _ => self.newest_token_ack = Some(ack),
         }
     }
@@ -183,9 +184,9 @@ impl Oracle {
     }
 
     /// Starts the next tenure of `member` at the time of the reply. Skipped tenures start and end at that time.
-    fn advance(&mut self, ack: &Attempt, member: u64) -> bool {
-        let from = self.current.map_or(0, |current| current + 1);
-        let Some(next) = (from..self.order.len()).find(|index| self.order[*index] == member) else {
+    fn start_next_tenure(&mut self, ack: &Attempt, member: u64) -> bool {
+        let from = self.current_index.map_or(0, |current| current + 1);
+        let Some(next) = (from..self.primary_order.len()).find(|index| self.primary_order[*index] == member) else {
             return false;
         };
         let is_first = self.tenures.is_empty();
@@ -193,19 +194,19 @@ impl Oracle {
             last.to_ns = ack.ended_ns;
         }
         for index in from..next {
-            self.tenures.push(Tenure { member: self.order[index], from_ns: ack.ended_ns, to_ns: ack.ended_ns });
+            self.tenures.push(Tenure { member: self.primary_order[index], from_ns: ack.ended_ns, to_ns: ack.ended_ns });
         }
         // Nothing was acknowledged before the first tenure, so it may have started at any time.
         let from_ns = if is_first { 0 } else { ack.ended_ns };
         self.tenures.push(Tenure { member, from_ns, to_ns: u64::MAX });
-        self.current = Some(next);
+        self.current_index = Some(next);
         true
     }
 
     fn add_conflict(&mut self, reason: &'static str, ack: Attempt, rival: Option<Attempt>) {
         self.conflict_count += 1;
         if self.conflicts.len() < MAX_EXAMPLES {
-            self.conflicts.push(Conflict { reason, ack, rival });
+            self.conflicts.push(Conflict { reason, ack, conflicting_ack: rival });
         }
     }
 }

@@ -10,7 +10,7 @@ const MAX_EXAMPLES: usize = 10;
 
 /// The missing and unexpected rows of one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Presence {
+pub struct RowCheckResult {
     /// Acknowledged but missing.
     pub lost: u64,
     /// Present, although the write definitely failed or was never attempted.
@@ -18,21 +18,21 @@ pub struct Presence {
     /// Present more than once.
     pub duplicate: u64,
     /// Total number of rows.
-    pub present: u64,
+    pub row_count: u64,
     /// Hash of all IDs in order. Members with the same rows have the same fingerprint.
     pub fingerprint: u64,
     /// The first offending IDs, each with the kind of violation.
     pub examples: Vec<(u64, &'static str)>,
 }
 
-/// Compares one member's ids with the outcomes. Feed the ids in ascending order.
+/// Compares one member's row IDs with the write outcomes that clients saw. Feed the IDs in ascending order.
 #[derive(Debug)]
 pub struct MemberCheck<'a> {
     outcomes: &'a Outcomes,
     checked_up_to: u64,
-    until: u64,
+    last_id: u64,
     max_examples: usize,
-    result: Presence,
+    result: RowCheckResult,
 }
 
 /// All offending keys of a table that fits in memory, in ascending order.
@@ -51,7 +51,7 @@ impl<K: Copy + Ord> Discrepancies<K> {
         let mut outcomes = Outcomes::default();
         (1..).zip(by_key.values()).for_each(|(id, outcome)| outcomes.set(id, *outcome));
         let keys: Vec<K> = by_key.into_keys().collect();
-        let mut check = MemberCheck { max_examples: usize::MAX, ..MemberCheck::new(&outcomes, 0, outcomes.newest()) };
+        let mut check = MemberCheck { max_examples: usize::MAX, ..MemberCheck::new(&outcomes, 0, outcomes.max_id()) };
         rows.sort_unstable();
         for row in rows {
             check.add_row(keys.partition_point(|key| *key <= row) as u64);
@@ -63,18 +63,18 @@ impl<K: Copy + Ord> Discrepancies<K> {
 }
 
 impl<'a> MemberCheck<'a> {
-    /// A check of the ids in `(after, until]`.
+    /// A check of the IDs in `(after_id, last_id]`.
     #[must_use]
-    pub fn new(outcomes: &'a Outcomes, after: u64, until: u64) -> Self {
-        Self { outcomes, checked_up_to: after, until, max_examples: MAX_EXAMPLES, result: Presence::default() }
+    pub fn new(outcomes: &'a Outcomes, after_id: u64, last_id: u64) -> Self {
+        Self { outcomes, checked_up_to: after_id, last_id, max_examples: MAX_EXAMPLES, result: RowCheckResult::default() }
     }
 
     /// Adds the member's next ID, in ascending order.
     pub fn add_row(&mut self, id: u64) {
-        self.result.present += 1;
+        self.result.row_count += 1;
         // FNV-1a over whole numbers. It is cheap, and need not be cryptographic.
         self.result.fingerprint = (self.result.fingerprint ^ id).wrapping_mul(0x0000_0100_0000_01b3).rotate_left(17);
-        if id == self.checked_up_to && self.result.present > 1 {
+        if id == self.checked_up_to && self.result.row_count > 1 {
             self.result.duplicate += 1;
             self.add_example(id, "duplicate");
             return;
@@ -89,14 +89,14 @@ impl<'a> MemberCheck<'a> {
 
     /// Counts the remaining acknowledged IDs as lost, and returns the result.
     #[must_use]
-    pub fn finish(mut self) -> Presence {
-        self.count_lost_up_to(self.until);
+    pub fn finish(mut self) -> RowCheckResult {
+        self.count_lost_up_to(self.last_id);
         self.result
     }
 
     fn count_lost_up_to(&mut self, last: u64) {
         let outcomes = self.outcomes;
-        for id in outcomes.acked_between(self.checked_up_to, last.min(self.until)) {
+        for id in outcomes.acked_between(self.checked_up_to, last.min(self.last_id)) {
             self.result.lost += 1;
             self.add_example(id, "lost");
         }
@@ -122,7 +122,7 @@ mod tests {
         outcomes
     }
 
-    fn check(ids: &[u64]) -> Presence {
+    fn check(ids: &[u64]) -> RowCheckResult {
         let outcomes = outcomes();
         let mut check = MemberCheck::new(&outcomes, 0, 4);
         for id in ids {

@@ -56,26 +56,26 @@ pub enum Profile {
 #[derive(Clone, Debug)]
 pub struct Builder {
     engine: EngineKind,
-    databases: usize,
+    database_count: usize,
     witness: bool,
     settings: Settings,
     max_backlog_ms: Option<u64>,
     isolation: Isolation,
     binaries: Option<Binaries>,
-    regent: Option<PathBuf>,
+    regent_binary: Option<PathBuf>,
     runtime_dir: PathBuf,
-    backoff: Duration,
-    keep: bool,
+    restart_delay: Duration,
+    keep_files: bool,
     log_filter: String,
     json_logs: bool,
     server_settings: BTreeMap<String, String>,
-    joining: bool,
-    idle: bool,
-    volumes: BTreeMap<MemberId, u32>,
-    disks: bool,
+    last_member_joins: bool,
+    manual_start: bool,
+    volume_sizes_mib: BTreeMap<MemberId, u32>,
+    separate_disks: bool,
     unprivileged: bool,
     /// For a second cluster: the offset of its member IDs, and the first cluster's secrets directory.
-    sibling: Option<(u64, PathBuf)>,
+    second_site: Option<(u64, PathBuf)>,
 }
 
 impl Profile {
@@ -108,32 +108,32 @@ impl Builder {
     pub(crate) fn new(engine: EngineKind) -> Self {
         Self {
             engine,
-            databases: 3,
+            database_count: 3,
             witness: false,
             settings: Profile::Default.settings(),
             max_backlog_ms: None,
             isolation: Isolation::default(),
             binaries: None,
-            regent: None,
+            regent_binary: None,
             runtime_dir: runtime_dir(),
-            backoff: Duration::from_millis(100),
-            keep: false,
+            restart_delay: Duration::from_millis(100),
+            keep_files: false,
             log_filter: "info".into(),
             json_logs: false,
             server_settings: BTreeMap::new(),
-            joining: false,
-            idle: false,
-            volumes: BTreeMap::new(),
-            disks: false,
+            last_member_joins: false,
+            manual_start: false,
+            volume_sizes_mib: BTreeMap::new(),
+            separate_disks: false,
             unprivileged: false,
-            sibling: None,
+            second_site: None,
         }
     }
 
     /// Makes this a second cluster with the passwords of `other` and distinct member IDs.
     #[must_use]
-    pub fn sibling_of(mut self, other: &Cluster) -> Self {
-        self.sibling = Some((100, other.layout.base_dir.join("secrets")));
+    pub fn second_site_of(mut self, other: &Cluster) -> Self {
+        self.second_site = Some((100, other.layout.base_dir.join("secrets")));
         self
     }
 
@@ -147,36 +147,36 @@ impl Builder {
     /// All members but the last bootstrap the cluster, and the last joins it. A member that loses its directory joins again.
     /// Agents issue their own certificates.
     #[must_use]
-    pub fn joining(mut self, joining: bool) -> Self {
-        self.joining = joining;
+    pub fn last_member_joins(mut self, joining: bool) -> Self {
+        self.last_member_joins = joining;
         self
     }
 
     /// Starts no member: each waits for [`Cluster::start_member`].
     #[must_use]
-    pub fn idle(mut self, idle: bool) -> Self {
-        self.idle = idle;
+    pub fn manual_start(mut self, idle: bool) -> Self {
+        self.manual_start = idle;
         self
     }
 
     /// Puts one member's data on a tmpfs that tests can fill. It is lost when the supervisor exits. Needs a root file system.
     #[must_use]
     pub fn small_volume(mut self, member: MemberId, mib: u32) -> Self {
-        self.volumes.insert(member, mib);
+        self.volume_sizes_mib.insert(member, mib);
         self
     }
 
     /// Gives each member its own disk, for [`Cluster::cut_power`]. Needs a root file system.
     #[must_use]
-    pub fn disks(mut self, disks: bool) -> Self {
-        self.disks = disks;
+    pub fn separate_disks(mut self, disks: bool) -> Self {
+        self.separate_disks = disks;
         self
     }
 
     /// How many members have a database; 3 by default.
     #[must_use]
     pub fn members(mut self, databases: usize) -> Self {
-        self.databases = databases;
+        self.database_count = databases;
         self
     }
 
@@ -221,10 +221,10 @@ impl Builder {
         self
     }
 
-    /// The `regent` binary. The default is `REGENT_BIN`, or `regent` next to the current executable.
+    /// The `regent_binary` binary. The default is `REGENT_BIN`, or `regent_binary` next to the current executable.
     #[must_use]
-    pub fn regent(mut self, binary: impl Into<PathBuf>) -> Self {
-        self.regent = Some(binary.into());
+    pub fn regent_binary(mut self, binary: impl Into<PathBuf>) -> Self {
+        self.regent_binary = Some(binary.into());
         self
     }
 
@@ -237,21 +237,21 @@ impl Builder {
 
     /// Delay before an exited process is restarted; 100 ms by default.
     #[must_use]
-    pub fn backoff(mut self, pause: Duration) -> Self {
-        self.backoff = pause;
+    pub fn restart_delay(mut self, pause: Duration) -> Self {
+        self.restart_delay = pause;
         self
     }
 
     /// Keeps the files when the cluster ends.
     #[must_use]
-    pub fn keep(mut self, keep: bool) -> Self {
-        self.keep = keep;
+    pub fn keep_files(mut self, keep: bool) -> Self {
+        self.keep_files = keep;
         self
     }
 
     /// `RUST_LOG` of agents and supervisors; `info` by default.
     #[must_use]
-    pub fn log(mut self, filter: impl Into<String>) -> Self {
+    pub fn log_filter(mut self, filter: impl Into<String>) -> Self {
         self.log_filter = filter.into();
         self
     }
@@ -287,13 +287,13 @@ impl Builder {
 
     fn start_blocking(self) -> Result<Cluster> {
         self.settings.check().context("check the settings")?;
-        let regent = self.regent.clone().map_or_else(regent_binary, Ok)?;
+        let regent = self.regent_binary.clone().map_or_else(regent_binary, Ok)?;
         let binaries = match self.binaries.clone() {
             Some(binaries) => binaries,
             None => Binaries::for_this_machine(self.engine)?,
         };
         let binary = binaries.find_server(self.engine)?;
-        if binary.root.is_none() && (self.disks || !self.volumes.is_empty()) {
+        if binary.root.is_none() && (self.separate_disks || !self.volume_sizes_mib.is_empty()) {
             bail!("volumes and disks need root and a root file system");
         }
         let slot = Slot::acquire(&runtime_dir(), &self.runtime_dir)?;
@@ -301,17 +301,17 @@ impl Builder {
         let marker = random_marker();
         let use_netns = self.isolation == Isolation::Namespaces;
         let resources = Resources {
-            marker: format!("{MARKER_VAR}={marker}"),
+            env_marker: format!("{MARKER_VAR}={marker}"),
             base: layout.base_dir.clone(),
             namespaces: layout.members.iter().filter(|_| use_netns).map(|member| layout.namespace(member)).collect(),
-            links: if use_netns { network::links(&layout) } else { Vec::new() },
+            links: if use_netns { network::link_names(&layout) } else { Vec::new() },
         };
-        let teardown = Teardown::prepare(slot, resources, self.keep)?;
-        files::create_directories(&layout, &binary, self.disks)?;
+        let teardown = Teardown::prepare(slot, resources, self.keep_files)?;
+        files::create_directories(&layout, &binary, self.separate_disks)?;
         let regent = files::copy_binary(&layout, &regent)?;
-        let application = files::write_secrets(&layout, self.sibling.as_ref().map(|(_, secrets)| &**secrets))?;
+        let application = files::write_secrets(&layout, self.second_site.as_ref().map(|(_, secrets)| &**secrets))?;
         let settings = files::initial_settings(&self.settings, self.max_backlog_ms)?;
-        files::write_configs(&layout, &settings, &self.server_settings, &binary, self.joining)?;
+        files::write_configs(&layout, &settings, &self.server_settings, &binary, self.last_member_joins)?;
         create_certificates(&regent, &layout)?;
         if self.unprivileged {
             files::chown_agent_files(&layout, AGENT_UID)?;
@@ -319,13 +319,15 @@ impl Builder {
         if use_netns {
             network::build(&layout)?;
         }
-        if self.disks {
+        if self.separate_disks {
             disk::sync(&layout)?;
         }
         let mut restarters = Vec::new();
         for member in &layout.members {
-            let volume = self.volumes.get(&member.id).copied();
-            for (kind, command) in commands(&layout, member, &regent, &binary, volume, self.disks, self.unprivileged) {
+            let volume = self.volume_sizes_mib.get(&member.id).copied();
+            for (kind, command) in
+                member_commands(&layout, member, &regent, &binary, volume, self.separate_disks, self.unprivileged)
+            {
                 let name = format!("{}-{kind}", member.name);
                 let spec = ProcessSpec {
                     command,
@@ -337,30 +339,30 @@ impl Builder {
                         ("RUST_BACKTRACE".to_owned(), "1".to_owned()),
                     ],
                     log: layout.log_dir().join(format!("{name}.log")),
-                    backoff: self.backoff,
-                    idle: self.idle,
+                    restart_delay: self.restart_delay,
+                    manual_start: self.manual_start,
                 };
                 restarters.push(Restarter::start(name, spec)?);
             }
         }
         teardown.set_restarters(restarters);
-        Ok(Cluster { layout, settings: self.settings, binaries, application, teardown, regent })
+        Ok(Cluster { layout, settings: self.settings, binaries, application, teardown, regent_binary: regent })
     }
 
     fn layout(&self, slot: &Slot) -> Result<Layout> {
-        let count = self.databases + usize::from(self.witness);
+        let count = self.database_count + usize::from(self.witness);
         let max = if self.isolation == Isolation::Namespaces { NETNS_MEMBERS_MAX } else { MEMBERS_MAX };
-        if self.databases == 0 || count > max {
+        if self.database_count == 0 || count > max {
             bail!("a cluster has 1 to {MEMBERS_MAX} members, witness included; {NETNS_MEMBERS_MAX} in network namespaces");
         }
         let members = (0..count)
             .map(|index| {
                 let index = u16::try_from(index).context("count the members")?;
-                let id = MemberId(u64::from(index) + 1 + self.sibling.as_ref().map_or(0, |(offset, _)| *offset));
+                let id = MemberId(u64::from(index) + 1 + self.second_site.as_ref().map_or(0, |(offset, _)| *offset));
                 Ok(Member {
                     id,
                     name: format!("m{}", id.0),
-                    witness: usize::from(index) >= self.databases,
+                    witness: usize::from(index) >= self.database_count,
                     host: Layout::host(self.isolation, slot.number, id),
                     ports: Ports::for_member(slot.first_port, index),
                     tags: Tags::default(),
@@ -396,8 +398,8 @@ fn create_certificates(regent: &Path, layout: &Layout) -> Result<()> {
     command::run(regent, args).context("create the certificates")
 }
 
-/// The processes of one member, the supervisor first.
-fn commands(
+/// The command lines of one member's supervisor and agent, in that order.
+fn member_commands(
     layout: &Layout,
     member: &Member,
     regent: &Path,
@@ -434,11 +436,11 @@ fn commands(
     if let Some(root) = &binary.root {
         mounts.extend(["unshare", "--mount", "--ipc", "--propagation", "private", "sh", "-c", MOUNT_SCRIPT].map(OsString::from));
         mounts.extend(["mounts".into(), root.into(), layout.base_dir.clone().into()]);
-        let volume = volume_mib.map(|_| layout.volume(member));
+        let volume = volume_mib.map(|_| layout.volume_dir(member));
         mounts.extend([volume.unwrap_or_default().into(), volume_mib.unwrap_or_default().to_string().into()]);
     }
     let mut supervise: Vec<OsString> = vec![regent.into(), "supervise".into()];
-    supervise.extend(["--socket".into(), layout.socket(member).into()]);
+    supervise.extend(["--socket".into(), layout.supervisor_socket(member).into()]);
     supervise.extend(["--data-dir".into(), layout.data_dir(member).into()]);
     supervise.extend(["--run-dir".into(), layout.run_dir(member).into()]);
     if unprivileged {

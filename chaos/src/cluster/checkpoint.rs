@@ -18,7 +18,7 @@ impl Cluster {
     /// Runs a checkpoint on `primary`, and waits until every replica would start its next recovery there.
     pub async fn checkpoint(&self, primary: MemberId) -> Result<()> {
         let redo_lsn = checkpoint(&mut self.connect_admin(primary).await?).await?;
-        for replica in self.databases().filter(|member| member.id != primary) {
+        for replica in self.database_members().filter(|member| member.id != primary) {
             let mut session = self.connect_admin(replica.id).await?;
             let deadline = Instant::now() + REPLAY_TIMEOUT;
             while checkpoint(&mut session).await? < redo_lsn {
@@ -29,10 +29,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// Connects over the Unix socket, to which this account is restricted.
+    /// Connects as Regent's admin account, which may log in only over the Unix socket.
     async fn connect_admin(&self, id: MemberId) -> Result<PgConnection> {
         let member = self.member(id)?;
-        let password = std::fs::read_to_string(self.layout.secret("admin")).context("read the password")?;
+        let password = std::fs::read_to_string(self.layout.secret_file("admin")).context("read the password")?;
         let options = PgConnectOptions::new_without_pgpass().socket(self.layout.run_dir(member)).port(member.ports.database);
         let options = options.username("regent").password(&password).database("postgres").ssl_mode(PgSslMode::Disable);
         options.disable_statement_logging().connect().await.with_context(|| format!("connect to the server of {id}"))

@@ -8,14 +8,14 @@ use anyhow::{Result, bail};
 use super::builder::MOUNT_SCRIPT;
 use super::{Binaries, Cluster};
 
-/// `regent-db` in every root file system.
-const USER: &str = "999:999";
+/// The UID and GID of the `regent-db` user, which are the same in every root file system.
+const SERVER_UID_GID: &str = "999:999";
 
 impl Cluster {
-    /// A `regent` command, as an operator would run it on a member's host.
+    /// A `regent_binary` command, as an operator would run it on a member's host.
     pub fn regent_command(&self) -> Result<Command> {
         let (mut command, _) = self.mount_command(&self.binaries)?;
-        command.arg(&self.regent);
+        command.arg(&self.regent_binary);
         Ok(command)
     }
 
@@ -32,7 +32,7 @@ impl Cluster {
         let (mut command, root) = self.mount_command(binaries)?;
         let server = binaries.find_server(self.engine())?.server;
         let bin_dir = server.parent().map(|dir| dir.display().to_string()).unwrap_or_default();
-        command.args(["chroot", "--userspec", USER]).arg(root);
+        command.args(["chroot", "--userspec", SERVER_UID_GID]).arg(root);
         command.args(["env", "LC_ALL=C.UTF-8", &format!("PATH={bin_dir}:/usr/sbin:/usr/bin:/usr/local/bin:/bin"), name]);
         Ok(command)
     }

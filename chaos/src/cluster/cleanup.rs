@@ -1,7 +1,7 @@
 //! Teardown: removes every process, file and mount of a cluster.
 //!
-//! It runs once, on drop, on a signal or on an aborting panic. After a SIGKILL, the next run calls [`remove`] with the resources
-//! recorded in the slot.
+//! It runs once, on drop, on a signal or on an aborting panic. After a SIGKILL, the next run that takes the same slot (a reserved
+//! port range and directory) calls [`remove`] with the resources recorded there.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ use super::restarter::Restarter;
 use super::slot::{Resources, Slot};
 use super::{disk, network};
 
-/// Only guards against a hang. A killed process that waits for a slow disk exits late.
+/// Only guards against a hang. It is long because a killed process that waits for a slow disk exits late.
 const KILL_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) struct Teardown {
@@ -25,17 +25,21 @@ pub(crate) struct Teardown {
     /// `None` after the teardown.
     slot: Mutex<Option<Slot>>,
     restarters: OnceLock<Vec<Restarter>>,
-    keep: AtomicBool,
+    keep_files: AtomicBool,
 }
 
 impl Teardown {
     /// Records the resources before any is created, and installs the cleanup on signals.
     pub(crate) fn prepare(mut slot: Slot, resources: Resources, keep: bool) -> Result<Arc<Self>> {
-        slot.write(Some(&resources))?;
-        let teardown =
-            Arc::new(Self { resources, slot: Mutex::new(Some(slot)), restarters: OnceLock::new(), keep: AtomicBool::new(keep) });
+        slot.write_resources(Some(&resources))?;
+        let teardown = Arc::new(Self {
+            resources,
+            slot: Mutex::new(Some(slot)),
+            restarters: OnceLock::new(),
+            keep_files: AtomicBool::new(keep),
+        });
         install_exit_hooks();
-        registry().push(Arc::downgrade(&teardown));
+        lock_teardown_registry().push(Arc::downgrade(&teardown));
         Ok(teardown)
     }
 
@@ -49,7 +53,7 @@ impl Teardown {
     }
 
     pub(crate) fn keep_files(&self) {
-        self.keep.store(true, Ordering::Relaxed);
+        self.keep_files.store(true, Ordering::Relaxed);
     }
 
     /// Kills the processes and removes the resources. A second call does nothing.
@@ -61,7 +65,7 @@ impl Teardown {
             restarter.shut_down();
         }
         save_logs(&self.resources.base);
-        let kept = self.keep.load(Ordering::Relaxed).then(|| kept_dir(&self.resources.base));
+        let kept = self.keep_files.load(Ordering::Relaxed).then(|| kept_dir(&self.resources.base));
         if let Some(kept) = &kept {
             kill_all(&self.resources)?;
             disk::unmount_below(&self.resources.base)?;
@@ -69,7 +73,7 @@ impl Teardown {
             eprintln!("regent-chaos: files are in {}", kept.display());
         }
         remove(&self.resources)?;
-        owned.write(None)
+        owned.write_resources(None)
     }
 }
 
@@ -94,7 +98,7 @@ pub(crate) fn remove(resources: &Resources) -> Result<()> {
 
 /// Kills every process of the cluster, including reparented ones.
 fn kill_all(resources: &Resources) -> Result<()> {
-    if resources.marker.is_empty() || resources.base.as_os_str().is_empty() {
+    if resources.env_marker.is_empty() || resources.base.as_os_str().is_empty() {
         bail!("refuse to clean up with an empty resource list");
     }
     let own_pid = i32::try_from(std::process::id()).unwrap_or_default();
@@ -103,7 +107,7 @@ fn kill_all(resources: &Resources) -> Result<()> {
         let alive: Vec<Process> = processes::all()
             .into_iter()
             .filter(|process| process.pid != own_pid && !process.zombie)
-            .filter(|process| process.has_env(&resources.marker) || process.has_cwd_in(&resources.base))
+            .filter(|process| process.has_env(&resources.env_marker) || process.has_cwd_in(&resources.base))
             .collect();
         if alive.is_empty() {
             return Ok(());
@@ -132,21 +136,21 @@ fn save_logs(base: &Path) {
     }
 }
 
-/// A unique path next to the base directory.
+/// A unique path next to the base directory, for files that are kept after the run.
 fn kept_dir(base: &Path) -> PathBuf {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let slot = base.file_name().unwrap_or_default().to_string_lossy();
     base.with_file_name(format!("kept-{slot}-{}", now.as_millis()))
 }
 
-fn registry() -> std::sync::MutexGuard<'static, Vec<Weak<Teardown>>> {
+fn lock_teardown_registry() -> std::sync::MutexGuard<'static, Vec<Weak<Teardown>>> {
     static REGISTRY: Mutex<Vec<Weak<Teardown>>> = Mutex::new(Vec::new());
     REGISTRY.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Tears down all clusters of this process.
 fn tear_down_all() {
-    let all: Vec<Arc<Teardown>> = registry().drain(..).filter_map(|weak| weak.upgrade()).collect();
+    let all: Vec<Arc<Teardown>> = lock_teardown_registry().drain(..).filter_map(|weak| weak.upgrade()).collect();
     for teardown in all {
         if let Err(error) = teardown.run() {
             eprintln!("regent-chaos: {error:#}");
@@ -182,15 +186,15 @@ fn install_exit_hooks() {
 
 fn wait_for_signal() -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("create a runtime")?;
-    runtime.block_on(interrupted())
+    runtime.block_on(wait_for_interrupt())
 }
 
 /// Waits for SIGINT, SIGTERM or SIGHUP.
-pub(crate) async fn interrupted() -> Result<()> {
+pub(crate) async fn wait_for_interrupt() -> Result<()> {
     use tokio::signal::unix::{SignalKind, signal};
     let mut interrupt = signal(SignalKind::interrupt()).context("watch SIGINT")?;
     let mut terminate = signal(SignalKind::terminate()).context("watch SIGTERM")?;
-    // Under `nohup`, closing the terminal must not stop the run.
+    // Do not watch SIGHUP if it is ignored: under `nohup`, closing the terminal must not stop the run.
     let mut hangup = if ignores_hangup() { None } else { Some(signal(SignalKind::hangup()).context("watch SIGHUP")?) };
     let hung_up = async {
         match &mut hangup {

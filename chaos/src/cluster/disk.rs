@@ -17,7 +17,7 @@ use regent_core::MemberId;
 
 use super::command::run;
 use super::layout::{Layout, Member};
-use super::{Cluster, Killed};
+use super::{Cluster, SignalledProcesses};
 use crate::ensure_in_time;
 
 /// Images are sparse, so only written data takes space.
@@ -27,7 +27,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The ioctl that stops a file system without flushing its journal. It is in Perl because `unsafe` is forbidden here.
 const SHUTDOWN_SCRIPT: &str =
     r#"open(my $dir, "<", $ARGV[0]) or die "$!"; my $how = pack("L", 2); ioctl($dir, 0x8004587d, $how) or die "$!""#;
-/// Runs in a private mount namespace. It unmounts the other members' disks, so as not to pin them, and sets the boot ID.
+/// Runs in a private mount namespace. Sets the boot ID, and unmounts the other members' disks so as not to keep them busy.
 const BOOT_SCRIPT: &str = r#"set -e
 mine=$1 boot=$2; shift 2
 for other in "${mine%/*}"/m*; do [ "$other" = "$mine" ] || umount "$other"; done
@@ -78,7 +78,7 @@ fn unmount(dir: &Path) -> Result<()> {
     loop {
         match run("umount", [dir]) {
             Err(error) if Instant::now() > deadline => return Err(error),
-            // A killed process releases the mount a moment later.
+            // Retry, because a killed process releases the mount only a moment later.
             Err(_) => std::thread::sleep(Duration::from_millis(20)),
             Ok(()) => return Ok(()),
         }
@@ -91,8 +91,9 @@ fn new_boot_id(layout: &Layout, member: &Member) -> Result<()> {
     fs::write(disk_file(layout, member, "boot"), boot).context("write the boot's number")
 }
 
-/// The kernel keeps a file system until its last mount namespace is gone. Mounting earlier would reuse the shut-down instance.
-fn wait_until_free(image: &Path) -> Result<()> {
+/// Waits until no loop device uses `image`. The kernel keeps a file system until its last mount namespace is gone, so mounting
+/// earlier would reuse the shut-down instance.
+fn wait_until_detached(image: &Path) -> Result<()> {
     let deadline = Instant::now() + RELEASE_TIMEOUT;
     loop {
         let used = Command::new("losetup").arg("--associated").arg(image).output().context("run losetup")?;
@@ -114,8 +115,8 @@ impl Cluster {
     /// Cuts the power of these members at once, which loses their unsynced writes. They stay down until [`Cluster::start_member`].
     ///
     /// # Errors
-    /// If the cluster was built without [`super::Builder::disks`], or a disk cannot be remounted.
-    pub fn cut_power(&self, ids: &[MemberId]) -> Result<Vec<Killed>> {
+    /// If the cluster was built without [`super::Builder::separate_disks`], or a disk cannot be remounted.
+    pub fn cut_power(&self, ids: &[MemberId]) -> Result<Vec<SignalledProcesses>> {
         let members = ids.iter().map(|id| self.member(*id)).collect::<Result<Vec<&Member>>>()?;
         for member in &members {
             ensure!(disk_file(&self.layout, member, "img").exists(), "{} has no disk of its own", member.name);
@@ -125,7 +126,7 @@ impl Cluster {
         for member in members {
             let (image, dir) = (disk_file(&self.layout, member, "img"), self.layout.member_dir(member));
             unmount(&dir)?;
-            wait_until_free(&image)?;
+            wait_until_detached(&image)?;
             mount(&image, &dir)?;
             new_boot_id(&self.layout, member)?;
         }

@@ -43,11 +43,11 @@ pub enum Direction {
 
 /// The processes that received a signal.
 #[derive(Clone, Debug)]
-pub struct Killed {
+pub struct SignalledProcesses {
     pub member: MemberId,
     pub pids: Vec<i32>,
-    /// Just before the first signal.
-    pub at: Instant,
+    /// The time just before the first signal was sent.
+    pub signalled_at: Instant,
 }
 
 /// Kills a member's server whenever it appears, until it is stopped or dropped.
@@ -60,27 +60,27 @@ pub struct CrashLoop {
 /// Finds a member's server processes in `/proc`.
 #[derive(Clone)]
 struct ServerFinder {
-    supervisor: i32,
-    regent: PathBuf,
-    data_parent: PathBuf,
+    supervisor_pid: i32,
+    regent_binary: PathBuf,
+    volume_dir: PathBuf,
 }
 
 impl Cluster {
     /// Sends SIGKILL to every process of a member's server. Fails if none is running.
-    pub fn kill_server(&self, id: MemberId) -> Result<Killed> {
+    pub fn kill_server(&self, id: MemberId) -> Result<SignalledProcesses> {
         self.signal(id, Component::Server, Signal::KILL)
     }
 
     /// Sends SIGKILL to the agent only, which is then restarted. Fails if it is not running.
-    pub fn kill_agent(&self, id: MemberId) -> Result<Killed> {
+    pub fn kill_agent(&self, id: MemberId) -> Result<SignalledProcesses> {
         self.signal(id, Component::Agent, Signal::KILL)
     }
 
     /// Simulates the loss of the database container: kills the supervisor, and so the server. Restarts it after `downtime`.
-    pub fn kill_supervisor(&self, id: MemberId, downtime: Duration) -> Result<Killed> {
-        let supervisor = self.supervisor(id)?;
-        let server = self.finder(id)?.processes();
-        let run = supervisor.hold(Some(downtime));
+    pub fn kill_supervisor(&self, id: MemberId, downtime: Duration) -> Result<SignalledProcesses> {
+        let supervisor = self.supervisor_restarter(id)?;
+        let server = self.server_finder(id)?.processes();
+        let run = supervisor.pause_restarts(Some(downtime));
         let mut killed = self.signal(id, Component::Supervisor, Signal::KILL)?;
         supervisor.wait_exited(run, KILL_TIMEOUT)?;
         killed.pids.extend(server.iter().map(|process| process.pid));
@@ -88,18 +88,18 @@ impl Cluster {
     }
 
     /// Simulates the loss of a pod: kills agent, supervisor and server, and restarts them after `downtime`.
-    pub fn kill_member(&self, id: MemberId, downtime: Duration) -> Result<Killed> {
+    pub fn kill_member(&self, id: MemberId, downtime: Duration) -> Result<SignalledProcesses> {
         self.kill_members(&[id], Some(downtime)).map(|mut killed| killed.remove(0))
     }
 
     /// Simulates a power cut: kills all processes of all members at once, and restarts them after `downtime`.
-    pub fn power_cycle_all(&self, downtime: Duration) -> Result<Vec<Killed>> {
+    pub fn power_cycle_all(&self, downtime: Duration) -> Result<Vec<SignalledProcesses>> {
         let all: Vec<MemberId> = self.members().iter().map(|member| member.id).collect();
         self.kill_members(&all, Some(downtime))
     }
 
     /// Kills all processes of a member, and keeps it down until [`Cluster::start_member`].
-    pub fn stop_member(&self, id: MemberId) -> Result<Killed> {
+    pub fn stop_member(&self, id: MemberId) -> Result<SignalledProcesses> {
         self.kill_members(&[id], None).map(|mut killed| killed.remove(0))
     }
 
@@ -108,7 +108,7 @@ impl Cluster {
         let restarters = self.restarters_of(id)?;
         let mut runs = Vec::new();
         for restarter in &restarters {
-            runs.push((restarter.name().to_owned(), restarter.hold(None)));
+            runs.push((restarter.name().to_owned(), restarter.pause_restarts(None)));
             restarter.signal(Signal::TERM)?;
         }
         let teardown = Arc::clone(&self.teardown);
@@ -123,48 +123,48 @@ impl Cluster {
     /// Starts a stopped member again.
     pub fn start_member(&self, id: MemberId) -> Result<()> {
         for restarter in self.restarters_of(id)? {
-            restarter.release();
+            restarter.resume_restarts();
         }
         Ok(())
     }
 
     /// Sends SIGSTOP.
-    pub fn freeze(&self, id: MemberId, component: Component) -> Result<Killed> {
+    pub fn freeze(&self, id: MemberId, component: Component) -> Result<SignalledProcesses> {
         self.signal(id, component, Signal::STOP)
     }
 
     /// Sends SIGCONT.
-    pub fn thaw(&self, id: MemberId, component: Component) -> Result<Killed> {
+    pub fn thaw(&self, id: MemberId, component: Component) -> Result<SignalledProcesses> {
         self.signal(id, component, Signal::CONT)
     }
 
     /// Fails if the component is not running.
-    pub fn signal(&self, id: MemberId, component: Component, signal: Signal) -> Result<Killed> {
+    pub fn signal(&self, id: MemberId, component: Component, signal: Signal) -> Result<SignalledProcesses> {
         let restarter = match component {
-            Component::Agent => self.agent(id)?,
-            Component::Supervisor => self.supervisor(id)?,
+            Component::Agent => self.agent_restarter(id)?,
+            Component::Supervisor => self.supervisor_restarter(id)?,
             Component::Server | Component::ServerMain => return self.signal_server(id, component, signal),
         };
-        let (pids, at) = (restarter.pid().into_iter().collect(), Instant::now());
+        let (pids, signalled_at) = (restarter.pid().into_iter().collect(), Instant::now());
         if !restarter.signal(signal)? {
             bail!("{} does not run", restarter.name());
         }
-        Ok(Killed { member: id, pids, at })
+        Ok(SignalledProcesses { member: id, pids, signalled_at })
     }
 
     /// Kills a member's server whenever it appears.
     pub fn crash_loop(&self, id: MemberId) -> Result<CrashLoop> {
-        CrashLoop::start(self.finder(id)?)
+        CrashLoop::start(self.server_finder(id)?)
     }
 
     /// The PIDs of a member's server, main process first. Fails if the supervisor is not running.
     pub fn server_pids(&self, id: MemberId) -> Result<Vec<i32>> {
-        Ok(self.finder(id)?.processes().iter().map(|process| process.pid).collect())
+        Ok(self.server_finder(id)?.processes().iter().map(|process| process.pid).collect())
     }
 
     /// The PIDs of a member's running supervisor: the outer process, and its child in a separate namespace.
     pub fn supervisor_pids(&self, id: MemberId) -> Result<Vec<i32>> {
-        let ServerFinder { supervisor, regent, .. } = self.finder(id)?;
+        let ServerFinder { supervisor_pid: supervisor, regent_binary: regent, .. } = self.server_finder(id)?;
         let inner = super::processes::descendants(supervisor).into_iter().filter(|process| process.runs_binary(&regent));
         Ok(std::iter::once(supervisor).chain(inner.map(|process| process.pid)).collect())
     }
@@ -172,20 +172,20 @@ impl Cluster {
     /// How often a member's agent or supervisor was started. Server starts are up to the agent, and are not counted.
     pub fn start_count(&self, id: MemberId, component: Component) -> Result<u32> {
         match component {
-            Component::Agent => Ok(self.agent(id)?.start_count()),
-            Component::Supervisor => Ok(self.supervisor(id)?.start_count()),
+            Component::Agent => Ok(self.agent_restarter(id)?.start_count()),
+            Component::Supervisor => Ok(self.supervisor_restarter(id)?.start_count()),
             Component::Server | Component::ServerMain => bail!("the starts of a server are not counted here"),
         }
     }
 
     /// Fills a member's volume to the last byte; see [`super::Builder::small_volume`].
     pub fn fill_volume(&self, id: MemberId) -> Result<()> {
-        fill(&self.filler_path(id)?)
+        fill_file_system(&self.filler_path(id)?)
     }
 
-    /// Fills the disk that has all of a member's files, including the agent's; see [`super::Builder::disks`].
+    /// Fills the disk that has all of a member's files, including the agent's; see [`super::Builder::separate_disks`].
     pub fn fill_disk(&self, id: MemberId) -> Result<()> {
-        fill(&self.layout.member_dir(self.member(id)?).join("filler"))
+        fill_file_system(&self.layout.member_dir(self.member(id)?).join("filler"))
     }
 
     /// Undoes [`Cluster::fill_disk`].
@@ -199,18 +199,18 @@ impl Cluster {
         std::fs::remove_file(&path).with_context(|| format!("remove {}", path.display()))
     }
 
-    /// The path goes through the supervisor's root, because the volume is mounted only in its namespace.
+    /// The file that fills the volume. Its path goes through `/proc`, as only the supervisor's namespace mounts the volume.
     fn filler_path(&self, id: MemberId) -> Result<PathBuf> {
-        let supervisor = self.supervisor(id)?.pid().with_context(|| format!("{id} has no running supervisor"))?;
-        let volume = self.layout.volume(self.member(id)?);
+        let supervisor = self.supervisor_restarter(id)?.pid().with_context(|| format!("{id} has no running supervisor"))?;
+        let volume = self.layout.volume_dir(self.member(id)?);
         let relative = volume.strip_prefix("/").context("use an absolute path")?;
         Ok(PathBuf::from(format!("/proc/{supervisor}/root")).join(relative).join("filler"))
     }
 
-    fn signal_server(&self, id: MemberId, component: Component, signal: Signal) -> Result<Killed> {
-        let server = self.finder(id)?.processes();
+    fn signal_server(&self, id: MemberId, component: Component, signal: Signal) -> Result<SignalledProcesses> {
+        let server = self.server_finder(id)?.processes();
         let count = if component == Component::ServerMain { 1 } else { server.len() };
-        let at = Instant::now();
+        let signalled_at = Instant::now();
         let mut pids = Vec::new();
         for process in server.iter().take(count) {
             if process.signal(signal)? {
@@ -220,44 +220,48 @@ impl Cluster {
         if pids.is_empty() {
             bail!("{id} has no running server");
         }
-        Ok(Killed { member: id, pids, at })
+        Ok(SignalledProcesses { member: id, pids, signalled_at })
     }
 
-    fn kill_members(&self, ids: &[MemberId], downtime: Option<Duration>) -> Result<Vec<Killed>> {
+    fn kill_members(&self, ids: &[MemberId], downtime: Option<Duration>) -> Result<Vec<SignalledProcesses>> {
         let mut plan = Vec::new();
         for id in ids {
             let restarters = self.restarters_of(*id)?;
-            let server = self.finder(*id).map(|finder| finder.processes()).unwrap_or_default();
+            let server = self.server_finder(*id).map(|finder| finder.processes()).unwrap_or_default();
             plan.push((*id, restarters, server));
         }
-        let at = Instant::now();
+        let signalled_at = Instant::now();
         let (mut killed, mut runs) = (Vec::new(), Vec::new());
         for (id, restarters, server) in &plan {
             let mut pids: Vec<i32> = server.iter().map(|process| process.pid).collect();
             for restarter in restarters {
-                runs.push((*restarter, restarter.hold(downtime)));
+                runs.push((*restarter, restarter.pause_restarts(downtime)));
                 pids.extend(restarter.pid());
                 restarter.signal(Signal::KILL)?;
             }
             for process in server {
                 process.signal(Signal::KILL)?;
             }
-            killed.push(Killed { member: *id, pids, at });
+            killed.push(SignalledProcesses { member: *id, pids, signalled_at });
         }
         runs.iter().try_for_each(|(restarter, run)| restarter.wait_exited(*run, KILL_TIMEOUT))?;
         Ok(killed)
     }
 
     pub(super) fn restarters_of(&self, id: MemberId) -> Result<Vec<&Restarter>> {
-        let agent = self.agent(id)?;
-        Ok(if self.member(id)?.witness { vec![agent] } else { vec![self.supervisor(id)?, agent] })
+        let agent = self.agent_restarter(id)?;
+        Ok(if self.member(id)?.witness { vec![agent] } else { vec![self.supervisor_restarter(id)?, agent] })
     }
 
-    fn finder(&self, id: MemberId) -> Result<ServerFinder> {
+    fn server_finder(&self, id: MemberId) -> Result<ServerFinder> {
         let data = self.layout.data_dir(self.member(id)?);
-        let supervisor = self.supervisor(id)?.pid().with_context(|| format!("{id} has no running supervisor"))?;
+        let supervisor = self.supervisor_restarter(id)?.pid().with_context(|| format!("{id} has no running supervisor"))?;
         let data_parent = data.parent().context("find the data directory's parent")?.to_owned();
-        Ok(ServerFinder { supervisor, regent: self.supervisor(id)?.resolve(&self.regent), data_parent })
+        Ok(ServerFinder {
+            supervisor_pid: supervisor,
+            regent_binary: self.supervisor_restarter(id)?.resolve_path(&self.regent_binary),
+            volume_dir: data_parent,
+        })
     }
 }
 
@@ -271,17 +275,17 @@ impl Cluster {
 
     /// Partitions two sets of members. Members in neither set reach both.
     pub fn partition(&self, left: &[MemberId], right: &[MemberId], direction: Direction) -> Result<()> {
-        self.block(left, right, direction, None)
+        self.block_traffic(left, right, direction, None)
     }
 
     /// Blocks only the agents' port between two sets of members. Replication continues.
     pub fn partition_agents(&self, left: &[MemberId], right: &[MemberId]) -> Result<()> {
-        self.block(left, right, Direction::Both, Some(|member| member.ports.peer))
+        self.block_traffic(left, right, Direction::Both, Some(|member| member.ports.peer))
     }
 
     /// Blocks only the database port between two sets of members. The agents stay connected.
     pub fn partition_databases(&self, left: &[MemberId], right: &[MemberId]) -> Result<()> {
-        self.block(left, right, Direction::Both, Some(|member| member.ports.database))
+        self.block_traffic(left, right, Direction::Both, Some(|member| member.ports.database))
     }
 
     /// Partitions one member from clients and observers in the root namespace.
@@ -293,12 +297,18 @@ impl Cluster {
     }
 
     /// Removes all partitions.
-    pub fn heal(&self) -> Result<()> {
+    pub fn heal_partitions(&self) -> Result<()> {
         self.ensure_namespaces()?;
-        self.members().iter().try_for_each(|member| network::heal(&self.layout, member))
+        self.members().iter().try_for_each(|member| network::clear_rules(&self.layout, member))
     }
 
-    fn block(&self, left: &[MemberId], right: &[MemberId], direction: Direction, port: Option<fn(&Member) -> u16>) -> Result<()> {
+    fn block_traffic(
+        &self,
+        left: &[MemberId],
+        right: &[MemberId],
+        direction: Direction,
+        port: Option<fn(&Member) -> u16>,
+    ) -> Result<()> {
         self.ensure_namespaces()?;
         let mut rules = Vec::new();
         for (from, to) in left.iter().flat_map(|from| right.iter().map(move |to| (*from, *to))) {
@@ -326,14 +336,15 @@ impl Cluster {
 }
 
 impl ServerFinder {
-    /// The server's processes, parents first: the supervisor's descendants other than `regent` itself, and orphans whose working
+    /// The server's processes, parents first: the supervisor's descendants other than `regent_binary` itself, and orphans whose working
     /// directory is on the member's volume.
     fn processes(&self) -> Vec<Process> {
-        let mut server: Vec<Process> = processes::descendants(self.supervisor);
+        let mut server: Vec<Process> = processes::descendants(self.supervisor_pid);
         let descendants: BTreeSet<i32> = server.iter().map(|process| process.pid).collect();
         let orphans = processes::all().into_iter().filter(|process| !descendants.contains(&process.pid));
-        server.extend(orphans.filter(|process| process.has_cwd_in(&self.data_parent)));
-        server.retain(|process| !process.zombie && process.pid != self.supervisor && !process.runs_binary(&self.regent));
+        server.extend(orphans.filter(|process| process.has_cwd_in(&self.volume_dir)));
+        server
+            .retain(|process| !process.zombie && process.pid != self.supervisor_pid && !process.runs_binary(&self.regent_binary));
         server
     }
 }
@@ -358,14 +369,14 @@ impl CrashLoop {
 
     /// Number of kills so far.
     #[must_use]
-    pub fn kills(&self) -> u32 {
+    pub fn kill_count(&self) -> u32 {
         self.kills.load(Ordering::Relaxed)
     }
 
     /// Returns the number of kills.
     pub fn stop(mut self) -> u32 {
         self.stop_thread();
-        self.kills()
+        self.kill_count()
     }
 
     fn stop_thread(&mut self) {
@@ -382,8 +393,8 @@ impl Drop for CrashLoop {
     }
 }
 
-/// Uses up all free space. Most is allocated without writing, because the disk may be a sparse file.
-fn fill(path: &Path) -> Result<()> {
+/// Grows the file until no space is left. Most space is allocated without writing, because the disk may be a sparse file.
+fn fill_file_system(path: &Path) -> Result<()> {
     let mut file = OpenOptions::new().create(true).append(true).open(path).context("create the filler")?;
     let (mut size, mut offset) = (1_u64 << 30, 0);
     while size >= 1 << 20 {

@@ -61,7 +61,7 @@ pub(crate) fn write_secrets(layout: &Layout, copy_from: Option<&Path>) -> Result
             Some(secrets) => fs::read_to_string(secrets.join(name)).context("read the other cluster's secrets")?,
             None => Alphanumeric.sample_string(&mut rand::rng(), 24),
         };
-        let path = layout.secret(name);
+        let path = layout.secret_file(name);
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path).context("create a secret")?;
         file.write_all(secret.as_bytes()).with_context(|| format!("write {}", path.display()))?;
         Ok(secret)
@@ -93,7 +93,7 @@ pub(crate) fn write_configs(
     binary: &ServerBinary,
     joining: bool,
 ) -> Result<()> {
-    let members: Vec<Value> = layout.members.iter().map(initial_member).collect();
+    let members: Vec<Value> = layout.members.iter().map(member_list_entry).collect();
     for (index, member) in layout.members.iter().enumerate() {
         let mut config = member_config(layout, member, &members, settings, binary);
         if !member.witness && !parameters.is_empty() {
@@ -106,7 +106,7 @@ pub(crate) fn write_configs(
             config["members"] = json!(members[..bootstrap_count]);
             if index >= bootstrap_count {
                 config["members"] = json!([]);
-                config["member"] = initial_member(member);
+                config["member"] = member_list_entry(member);
                 for key in ["id", "tags", "witness"] {
                     config["member"].as_object_mut().and_then(|fields| fields.remove(key));
                 }
@@ -119,7 +119,7 @@ pub(crate) fn write_configs(
     Ok(())
 }
 
-fn initial_member(member: &Member) -> Value {
+fn member_list_entry(member: &Member) -> Value {
     let mut entry = json!({
         "id": member.id, "name": member.name, "peer": member.peer_address(), "api": member.api_address(),
         "tags": member.tags,
@@ -158,11 +158,11 @@ fn member_config(layout: &Layout, member: &Member, members: &[Value], settings: 
         config["database"] = json!({
             "data_dir": layout.data_dir(member), "run_dir": layout.run_dir(member),
             "port": member.ports.database, "admin_port": member.ports.admin,
-            "admin_password_file": layout.secret("admin"), "replication_password_file": layout.secret("replication"),
+            "admin_password_file": layout.secret_file("admin"), "replication_password_file": layout.secret_file("replication"),
             "cache_mb": 64,
-            "application": { "user": "app", "password_file": layout.secret("app"), "database": "app" },
+            "application": { "user": "app", "password_file": layout.secret_file("app"), "database": "app" },
         });
-        config["supervisor"] = json!({ "socket": layout.socket(member), "command": [binary.server] });
+        config["supervisor"] = json!({ "socket": layout.supervisor_socket(member), "command": [binary.server] });
         if let Some(user) = &binary.user {
             config["supervisor"]["user"] = json!(user);
         }
@@ -185,16 +185,16 @@ pub(crate) fn initial_settings(settings: &Settings, max_backlog_ms: Option<u64>)
 }
 
 /// All log files, sorted by name.
-pub(crate) fn logs(dir: &Path) -> Vec<PathBuf> {
+pub(crate) fn log_files(dir: &Path) -> Vec<PathBuf> {
     let mut found: Vec<PathBuf> = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
     found.sort();
     found
 }
 
 /// The last lines of every log.
-pub(crate) fn tails(dir: &Path, lines: usize) -> String {
+pub(crate) fn log_tails(dir: &Path, lines: usize) -> String {
     let mut text = String::new();
-    for path in logs(dir) {
+    for path in log_files(dir) {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let tail = tail(&path, lines).unwrap_or_else(|error| format!("cannot be read: {error}"));
         text.push_str(&format!("---- {name}\n{}\n", tail.trim_end()));
@@ -215,7 +215,7 @@ fn tail(path: &Path, lines: usize) -> std::io::Result<String> {
 
 fn create_dir(dir: &Path, mode: u32) -> Result<()> {
     fs::DirBuilder::new().mode(mode).create(dir).with_context(|| format!("make {}", dir.display()))?;
-    // The umask must not remove permissions that the server's user needs.
+    // Set the mode again, because the umask may have removed permissions that the server's user needs.
     fs::set_permissions(dir, fs::Permissions::from_mode(mode)).with_context(|| format!("open {}", dir.display()))
 }
 
@@ -224,10 +224,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tails_returns_the_last_lines_of_a_log() {
+    fn log_tails_returns_the_last_lines_of_each_log() {
         let dir = tempfile::tempdir().expect("directory");
         fs::write(dir.path().join("m1-agent.log"), "one\ntwo\nthree\n").expect("log");
-        assert_eq!(tails(dir.path(), 2), "---- m1-agent.log\ntwo\nthree\n");
+        assert_eq!(log_tails(dir.path(), 2), "---- m1-agent.log\ntwo\nthree\n");
     }
 
     #[test]

@@ -9,10 +9,10 @@ use regent_core::{EngineKind, MemberId};
 use super::Cluster;
 
 /// Returns why the cluster is unhealthy. It is healthy when a primary serves, all other servers replicate from it, and the sync
-/// set is complete.
+/// set (the synchronous replicas) is complete.
 #[must_use]
 pub fn health_problem(view: &ClusterView, cluster: &Cluster) -> Option<String> {
-    let expected: Vec<(MemberId, bool)> = cluster.databases().map(|member| (member.id, member.tags.nosync)).collect();
+    let expected: Vec<(MemberId, bool)> = cluster.database_members().map(|member| (member.id, member.tags.nosync)).collect();
     view_problem(view, cluster.engine(), cluster.durability(), &expected)
 }
 
@@ -43,7 +43,7 @@ pub(crate) fn view_problem(
         return Some(format!("commits do not wait for replicas: {:?}", view.sync.mode));
     }
     let eligible = databases.iter().filter(|(id, nosync)| *id != primary && !nosync).count();
-    // MariaDB's servers wait for one acknowledgement, so its set has at most two members.
+    // MariaDB waits for only one acknowledgement, so its sync set has at most two members.
     let wanted = if engine == EngineKind::Mariadb { eligible.min(2) } else { eligible };
     (view.sync.members.len() < wanted).then(|| format!("the sync set has {} of {wanted} members", view.sync.members.len()))
 }

@@ -1,4 +1,5 @@
-//! Directories, addresses and ports of a cluster. They derive from its slot, so concurrent runs never collide.
+//! Directories, addresses and ports of a test cluster. They derive from its slot, a number that each run reserves, so concurrent
+//! runs never collide.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -21,7 +22,7 @@ pub enum Isolation {
     /// All on 127.0.0.1, on different ports. Needs no privileges, but allows no partitions.
     #[default]
     Loopback,
-    /// The same on ::1, as on machines that have IPv6 only.
+    /// Like `Loopback`, but on ::1, as on machines that have IPv6 only.
     Loopback6,
     /// One network namespace per member, on a bridge that this process also uses. Needs root.
     Namespaces,
@@ -33,7 +34,7 @@ pub struct Member {
     pub id: MemberId,
     /// `m1`, `m2`, …
     pub name: String,
-    /// Votes only.
+    /// Whether the member only votes in Raft, and has no database.
     pub witness: bool,
     /// The listen address.
     pub host: IpAddr,
@@ -94,10 +95,10 @@ impl Member {
 }
 
 impl Ports {
-    /// The ports of the member with this index (from 0) in a slot that begins at `first`.
+    /// The ports of member `index` (from 0), in the port range that begins at `first_port`.
     #[must_use]
-    pub(crate) fn for_member(first: u16, index: u16) -> Self {
-        let from = first + index * PORTS_PER_MEMBER % PORTS_PER_SLOT;
+    pub(crate) fn for_member(first_port: u16, index: u16) -> Self {
+        let from = first_port + index * PORTS_PER_MEMBER % PORTS_PER_SLOT;
         Self { peer: from + 1, api: from + 2, read_write: from + 3, read_only: from + 4, database: from + 5, admin: from + 6 }
     }
 }
@@ -126,12 +127,12 @@ impl Layout {
         format!("rg{}{}", self.slot, member.name)
     }
 
-    pub(crate) fn secret(&self, name: &str) -> PathBuf {
+    pub(crate) fn secret_file(&self, name: &str) -> PathBuf {
         self.base_dir.join("secrets").join(name)
     }
 
     pub(crate) fn token_file(&self) -> PathBuf {
-        self.secret("token")
+        self.secret_file("token")
     }
 
     pub(crate) fn tls_dir(&self) -> PathBuf {
@@ -155,11 +156,11 @@ impl Layout {
     }
 
     pub(crate) fn data_dir(&self, member: &Member) -> PathBuf {
-        self.volume(member).join("data")
+        self.volume_dir(member).join("data")
     }
 
     /// The parent of the data directory and its sibling directories.
-    pub(crate) fn volume(&self, member: &Member) -> PathBuf {
+    pub(crate) fn volume_dir(&self, member: &Member) -> PathBuf {
         self.member_dir(member).join("db")
     }
 
@@ -167,8 +168,8 @@ impl Layout {
         self.member_dir(member).join("run")
     }
 
-    /// Not in the run directory, whose owner could replace it.
-    pub(crate) fn socket(&self, member: &Member) -> PathBuf {
+    /// The socket is outside the run directory, because the server's user owns that directory and could replace it.
+    pub(crate) fn supervisor_socket(&self, member: &Member) -> PathBuf {
         self.member_dir(member).join("supervisor.sock")
     }
 }

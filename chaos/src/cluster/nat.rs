@@ -7,10 +7,10 @@ use anyhow::Result;
 use super::command::run;
 use super::{Cluster, Member};
 
-const FORWARDING: &str =
+const ENABLE_FORWARDING_SCRIPT: &str =
     "cd /proc/sys/net/ipv4 && echo 1 >ip_forward && echo 0 >conf/all/send_redirects && echo 0 >conf/eth0/send_redirects";
-/// Client and server share a bridge. Without masquerading, replies would bypass the translation.
-const CHAINS: &str = "add table ip service
+/// The nftables setup. It masquerades, because client and server share a bridge and replies would otherwise bypass the NAT.
+const NAT_CHAINS: &str = "add table ip service
     add chain ip service inbound { type nat hook prerouting priority -100; }
     add chain ip service outbound { type nat hook postrouting priority 100; }
     add rule ip service outbound ct status dnat masquerade";
@@ -24,8 +24,8 @@ pub(crate) struct Nat {
 impl Nat {
     pub(crate) fn create(cluster: &Cluster, member: &Member, port: u16) -> Result<Self> {
         let nat = Self { namespace: cluster.layout.namespace(member), address: SocketAddr::new(member.host, port) };
-        nat.run(&["sh", "-c", FORWARDING])?;
-        nat.run(&["nft", CHAINS])?;
+        nat.run_in_namespace(&["sh", "-c", ENABLE_FORWARDING_SCRIPT])?;
+        nat.run_in_namespace(&["nft", NAT_CHAINS])?;
         Ok(nat)
     }
 
@@ -34,12 +34,12 @@ impl Nat {
     }
 
     /// Sends new connections to `target`. Established connections keep their destination.
-    pub(crate) fn point_to(&self, target: SocketAddr) -> Result<()> {
+    pub(crate) fn forward_to(&self, target: SocketAddr) -> Result<()> {
         let rule = format!("tcp dport {} dnat to {target}", self.address.port());
-        self.run(&["nft", &format!("flush chain ip service inbound; add rule ip service inbound {rule}")])
+        self.run_in_namespace(&["nft", &format!("flush chain ip service inbound; add rule ip service inbound {rule}")])
     }
 
-    fn run(&self, command: &[&str]) -> Result<()> {
+    fn run_in_namespace(&self, command: &[&str]) -> Result<()> {
         run("nsenter", [&[format!("--net=/run/netns/{}", self.namespace).as_str()], command].concat())
     }
 }

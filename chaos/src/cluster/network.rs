@@ -16,7 +16,7 @@ use super::command::run;
 use super::layout::{Layout, Member};
 use super::slot::Resources;
 
-const TABLE: &str = "regent_chaos";
+const NFT_TABLE: &str = "regent_chaos";
 
 /// Drops one direction of a member's traffic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,21 +31,21 @@ pub(crate) struct DropRule {
 }
 
 /// The links in the root namespace: every member's veth, then the bridge.
-pub(crate) fn links(layout: &Layout) -> Vec<String> {
-    layout.members.iter().map(|member| veth(layout.slot, member)).chain([bridge(layout.slot)]).collect()
+pub(crate) fn link_names(layout: &Layout) -> Vec<String> {
+    layout.members.iter().map(|member| veth_name(layout.slot, member)).chain([bridge_name(layout.slot)]).collect()
 }
 
-fn bridge(slot: u16) -> String {
+fn bridge_name(slot: u16) -> String {
     format!("rg{slot}")
 }
 
-fn veth(slot: u16, member: &Member) -> String {
+fn veth_name(slot: u16, member: &Member) -> String {
     format!("rg{slot}v{}", member.id.0)
 }
 
 /// Creates the bridge and the namespaces.
 pub(crate) fn build(layout: &Layout) -> Result<()> {
-    let bridge = bridge(layout.slot);
+    let bridge = bridge_name(layout.slot);
     ip(&["link", "add", &bridge, "type", "bridge"]).context("create a bridge (needs root)")?;
     ip(&["addr", "add", &format!("{}/24", Layout::client_host(layout.slot)), "dev", &bridge])?;
     ip(&["link", "set", &bridge, "up"])?;
@@ -56,7 +56,7 @@ pub(crate) fn build(layout: &Layout) -> Result<()> {
     }
     for member in &layout.members {
         let namespace = layout.namespace(member);
-        let veth = veth(layout.slot, member);
+        let veth = veth_name(layout.slot, member);
         ip(&["netns", "add", &namespace])?;
         ip(&["link", "add", &veth, "type", "veth", "peer", "name", "eth0", "netns", &namespace])?;
         ip(&["link", "set", &veth, "master", &bridge, "up"])?;
@@ -64,8 +64,8 @@ pub(crate) fn build(layout: &Layout) -> Result<()> {
         ip(&["-n", &namespace, "link", "set", "eth0", "up"])?;
         ip(&["-n", &namespace, "link", "set", "lo", "up"])?;
         let rules = format!(
-            "add table inet {TABLE}; add chain inet {TABLE} inbound {{ type filter hook input priority 0; }}; \
-             add chain inet {TABLE} outbound {{ type filter hook output priority 0; }}"
+            "add table inet {NFT_TABLE}; add chain inet {NFT_TABLE} inbound {{ type filter hook input priority 0; }}; \
+             add chain inet {NFT_TABLE} outbound {{ type filter hook output priority 0; }}"
         );
         nft(&namespace, &rules)?;
     }
@@ -85,13 +85,13 @@ pub(crate) fn add_rules(drops: &[DropRule]) -> Result<()> {
 }
 
 /// Removes all drop rules of a member.
-pub(crate) fn heal(layout: &Layout, member: &Member) -> Result<()> {
-    nft(&layout.namespace(member), &format!("flush table inet {TABLE}"))
+pub(crate) fn clear_rules(layout: &Layout, member: &Member) -> Result<()> {
+    nft(&layout.namespace(member), &format!("flush table inet {NFT_TABLE}"))
 }
 
 /// Removes the recorded links and namespaces. Missing ones are ignored.
 pub(crate) fn remove(resources: &Resources) {
-    // Links go first. Deleting a namespace removes its links too, but asynchronously.
+    // Delete the links first, because deleting a namespace removes its links only asynchronously.
     for link in &resources.links {
         let _gone = ip(&["link", "del", link]);
     }
@@ -102,7 +102,7 @@ pub(crate) fn remove(resources: &Resources) {
 
 fn nft_command(rule: &DropRule) -> String {
     let (chain, side) = if rule.inbound { ("inbound", "saddr") } else { ("outbound", "daddr") };
-    let prefix = format!("add rule inet {TABLE} {chain} ip {side} {}", rule.peer);
+    let prefix = format!("add rule inet {NFT_TABLE} {chain} ip {side} {}", rule.peer);
     match rule.port {
         // The port may be at either end of the connection.
         Some(port) => format!("{prefix} tcp sport {port} drop; {prefix} tcp dport {port} drop"),

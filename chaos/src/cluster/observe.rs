@@ -25,7 +25,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 const MAX_REPLY_BYTES: usize = 4 << 20;
 
 #[must_use]
-pub fn member_of(view: &ClusterView, id: MemberId) -> Option<&MemberView> {
+pub fn find_member(view: &ClusterView, id: MemberId) -> Option<&MemberView> {
     view.members.iter().find(|member| member.id == id)
 }
 
@@ -35,7 +35,7 @@ impl Cluster {
     /// # Errors
     /// When that agent does not answer within 500 ms.
     pub async fn view_of(&self, id: MemberId) -> Result<ClusterView> {
-        let (status, body) = self.get(id, "/cluster").await?;
+        let (status, body) = self.api_get(id, "/cluster").await?;
         if status != 200 {
             bail!("the agent of {id} answers {status}: {}", String::from_utf8_lossy(&body).trim());
         }
@@ -46,12 +46,12 @@ impl Cluster {
     ///
     /// # Errors
     /// When that agent does not answer within 500 ms.
-    pub async fn get(&self, id: MemberId, path: &str) -> Result<(u16, Bytes)> {
+    pub async fn api_get(&self, id: MemberId, path: &str) -> Result<(u16, Bytes)> {
         let member = self.member(id)?;
         let tokens = std::fs::read_to_string(self.token_file()).context("read the API's token")?;
         let request = async {
             let stream = TcpStream::connect((member.host, member.ports.api)).await?;
-            get_over(stream, &member.api_address(), path, tokens.lines().next()).await
+            http_get_over(stream, &member.api_address(), path, tokens.lines().next()).await
         };
         timeout(REQUEST_TIMEOUT, request)
             .await
@@ -60,7 +60,7 @@ impl Cluster {
             .with_context(|| format!("ask the agent of {id} at {}", member.api_address()))
     }
 
-    /// The view with the highest epoch. The Raft leader's is preferred, because only the leader receives all reports.
+    /// The agents' status view with the highest epoch. Prefers the Raft leader's, because only it gets every member's reports.
     ///
     /// # Errors
     /// If no agent replies. The message lists each agent's error.
@@ -102,8 +102,8 @@ impl Cluster {
         self.wait_healthy(Duration::from_secs(180)).await
     }
 
-    /// Waits until a primary serves in an epoch later than this one.
-    pub async fn wait_served_after(&self, epoch: regent_core::Epoch, deadline: Duration) -> Result<ClusterView> {
+    /// Waits until a primary serves in an epoch later than `epoch`.
+    pub async fn wait_primary_after(&self, epoch: regent_core::Epoch, deadline: Duration) -> Result<ClusterView> {
         self.wait_until(&format!("a primary after {epoch}"), deadline, |view| {
             view.epoch > epoch && view.phase == Some(regent_core::state::Phase::Serving)
         })
@@ -138,7 +138,7 @@ impl Cluster {
     }
 }
 
-/// The error when no agent answers. It is a timeout if any agent was only late: the others may be down on purpose.
+/// The error when no agent answers. It is a timeout if any request timed out, as the other agents may be down on purpose.
 fn no_reply_error(errors: &[anyhow::Error]) -> anyhow::Error {
     let messages: Vec<String> = errors.iter().map(|error| format!("{error:#}")).collect();
     let message = format!("no agent answers: {}", messages.join("; "));
@@ -146,12 +146,12 @@ fn no_reply_error(errors: &[anyhow::Error]) -> anyhow::Error {
 }
 
 /// Sends a GET to an agent's API without a timeout, and returns status and body.
-pub(crate) async fn get_at(address: SocketAddr, path: &str) -> Result<(u16, Bytes)> {
-    get_over(TcpStream::connect(address).await?, &address.to_string(), path, None).await
+pub(crate) async fn http_get(address: SocketAddr, path: &str) -> Result<(u16, Bytes)> {
+    http_get_over(TcpStream::connect(address).await?, &address.to_string(), path, None).await
 }
 
-/// Like [`get_at`], over an open connection.
-pub(crate) async fn get_over(
+/// Like [`http_get`], over an open connection.
+pub(crate) async fn http_get_over(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     host: &str,
     path: &str,
@@ -161,7 +161,7 @@ pub(crate) async fn get_over(
     if let Some(token) = token {
         request = request.header("authorization", format!("Bearer {token}"));
     }
-    let reply = http::exchange(stream, request.body(Full::default())?, MAX_REPLY_BYTES).await?;
+    let reply = http::send_request(stream, request.body(Full::default())?, MAX_REPLY_BYTES).await?;
     Ok((reply.status, reply.body))
 }
 

@@ -82,7 +82,7 @@ impl Process {
 }
 
 fn parse_stat(pid: i32, stat: &str) -> Option<Process> {
-    // The name is in parentheses and may hold anything, parentheses too.
+    // Split after the last `)`, because the process name before it may contain anything, including parentheses.
     let fields: Vec<&str> = stat.get(stat.rfind(')')? + 1..)?.split_whitespace().collect();
     Some(Process {
         pid,

@@ -1,4 +1,4 @@
-//! Restarts a process when it exits, as the kubelet restarts a container, unless a fault holds it down.
+//! Restarts a process when it exits, as the kubelet restarts a container. Fault injection can pause the restarts.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -23,9 +23,9 @@ pub(crate) struct ProcessSpec {
     /// Standard output and error are appended here.
     pub(crate) log: PathBuf,
     /// Delay before a restart.
-    pub(crate) backoff: Duration,
-    /// Do not start the process until it is released.
-    pub(crate) idle: bool,
+    pub(crate) restart_delay: Duration,
+    /// Do not start the process until [`Restarter::resume_restarts`] is called.
+    pub(crate) manual_start: bool,
 }
 
 /// Keeps one process running.
@@ -45,9 +45,9 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    hold: Hold,
+    pause: RestartPause,
     stopped: bool,
-    running: Option<Running>,
+    running: Option<RunningProcess>,
     start_count: u32,
 }
 
@@ -55,15 +55,15 @@ struct State {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RunId(u32);
 
-struct Running {
+struct RunningProcess {
     pid: i32,
-    fd: OwnedFd,
+    pidfd: OwnedFd,
 }
 
 #[derive(Clone, Copy, Default, PartialEq)]
-enum Hold {
+enum RestartPause {
     #[default]
-    Released,
+    Off,
     Until(Instant),
     Indefinite,
 }
@@ -71,7 +71,8 @@ enum Hold {
 impl Restarter {
     /// Starts the thread that runs the process.
     pub(crate) fn start(name: String, spec: ProcessSpec) -> Result<Self> {
-        let state = State { hold: if spec.idle { Hold::Indefinite } else { Hold::Released }, ..State::default() };
+        let state =
+            State { pause: if spec.manual_start { RestartPause::Indefinite } else { RestartPause::Off }, ..State::default() };
         let shared =
             Arc::new(Shared { name, spec, overrides: Mutex::default(), state: Mutex::new(state), changed: Condvar::new() });
         let worker = Arc::clone(&shared);
@@ -97,35 +98,34 @@ impl Restarter {
     /// Sends a signal. Returns `false` if the process is not running.
     pub(crate) fn signal(&self, signal: Signal) -> Result<bool> {
         match &self.shared.lock().running {
-            Some(running) => send_signal(&running.fd, signal).with_context(|| format!("signal {}", self.shared.name)),
+            Some(running) => send_signal(&running.pidfd, signal).with_context(|| format!("signal {}", self.shared.name)),
             None => Ok(false),
         }
     }
 
-    /// Suspends restarts for `duration`, or until released. A running process continues. Returns its run, for
+    /// Pauses restarts for `duration`, or until resumed. A running process continues. Returns the ID of its run, for
     /// [`Self::wait_exited`].
-    pub(crate) fn hold(&self, duration: Option<Duration>) -> RunId {
+    pub(crate) fn pause_restarts(&self, duration: Option<Duration>) -> RunId {
         let mut state = self.shared.lock();
-        state.hold = duration.map_or(Hold::Indefinite, |duration| Hold::Until(Instant::now() + duration));
+        state.pause = duration.map_or(RestartPause::Indefinite, |duration| RestartPause::Until(Instant::now() + duration));
         self.shared.changed.notify_all();
         RunId(state.start_count)
     }
 
-    /// Allows restarts again.
-    pub(crate) fn release(&self) {
-        self.shared.lock().hold = Hold::Released;
+    pub(crate) fn resume_restarts(&self) {
+        self.shared.lock().pause = RestartPause::Off;
         self.shared.changed.notify_all();
     }
 
     /// Replaces `old` by `new` in the command from the next start on. `old` may itself be a replacement.
-    pub(crate) fn replace(&self, old: &Path, new: &Path) {
+    pub(crate) fn override_path(&self, old: &Path, new: &Path) {
         let mut overrides = self.overrides();
         overrides.values_mut().filter(|path| *path == old).for_each(|path| new.clone_into(path));
         overrides.insert(old.to_owned(), new.to_owned());
     }
 
     /// Returns the replacement of `path`, or `path` itself.
-    pub(crate) fn resolve(&self, path: &Path) -> PathBuf {
+    pub(crate) fn resolve_path(&self, path: &Path) -> PathBuf {
         self.overrides().get(path).cloned().unwrap_or_else(|| path.to_owned())
     }
 
@@ -153,7 +153,7 @@ impl Restarter {
             let mut state = self.shared.lock();
             state.stopped = true;
             if let Some(running) = &state.running {
-                let _already_gone = send_signal(&running.fd, Signal::KILL);
+                let _already_gone = send_signal(&running.pidfd, Signal::KILL);
             }
         }
         self.shared.changed.notify_all();
@@ -177,7 +177,7 @@ impl Shared {
 
     /// The child's parent-death signal is tied to this thread, so the thread must outlive the child.
     fn restart_loop(&self) {
-        while self.wait_released() {
+        while self.wait_until_unpaused() {
             match self.spawn() {
                 Ok(mut child) => {
                     let status = child.wait();
@@ -191,24 +191,24 @@ impl Shared {
                 Err(error) => self.log(&format!("cannot be started: {error:#}")),
             }
             let state = self.lock();
-            drop(self.changed.wait_timeout_while(state, self.spec.backoff, |state| !state.stopped));
+            drop(self.changed.wait_timeout_while(state, self.spec.restart_delay, |state| !state.stopped));
         }
     }
 
     /// Waits until the process may be started. Returns `false` after shutdown.
-    fn wait_released(&self) -> bool {
+    fn wait_until_unpaused(&self) -> bool {
         let mut state = self.lock();
         loop {
             if state.stopped {
                 return false;
             }
-            let remaining = match state.hold {
-                Hold::Released => return true,
-                Hold::Indefinite => Duration::from_secs(3600),
-                Hold::Until(at) => at.saturating_duration_since(Instant::now()),
+            let remaining = match state.pause {
+                RestartPause::Off => return true,
+                RestartPause::Indefinite => Duration::from_secs(3600),
+                RestartPause::Until(at) => at.saturating_duration_since(Instant::now()),
             };
             if remaining.is_zero() {
-                state.hold = Hold::Released;
+                state.pause = RestartPause::Off;
                 return true;
             }
             state = self.changed.wait_timeout(state, remaining).unwrap_or_else(PoisonError::into_inner).0;
@@ -233,7 +233,7 @@ impl Shared {
         let mut command = Command::new(program);
         command.args(args).envs(self.spec.env.iter().map(|(key, value)| (key, value)));
         command.stdin(Stdio::null()).stdout(log.try_clone().context("share its log")?).stderr(log);
-        // Under the lock, so that `shut_down` either sees the child or prevents its start.
+        // Spawn while holding the lock, so that `shut_down` either sees the child or prevents its start.
         let mut state = self.lock();
         if state.stopped {
             bail!("the cluster ends");
@@ -241,7 +241,7 @@ impl Shared {
         let mut child = command.spawn().with_context(|| format!("run {}", program.to_string_lossy()))?;
         let pid = Pid::from_child(&child);
         match pidfd_open(pid, PidfdFlags::empty()) {
-            Ok(fd) => state.running = Some(Running { pid: pid.as_raw_nonzero().get(), fd }),
+            Ok(fd) => state.running = Some(RunningProcess { pid: pid.as_raw_nonzero().get(), pidfd: fd }),
             Err(error) => {
                 child.kill().context("kill a child without a handle")?;
                 child.wait().context("reap a child without a handle")?;
@@ -277,13 +277,13 @@ pub(crate) fn send_signal(fd: &OwnedFd, signal: Signal) -> Result<bool> {
 mod tests {
     use super::*;
 
-    fn sleeper(dir: &std::path::Path) -> Restarter {
+    fn start_sleep_process(dir: &std::path::Path) -> Restarter {
         let spec = ProcessSpec {
             command: vec!["sleep".into(), "600".into()],
             env: Vec::new(),
             log: dir.join("sleep.log"),
-            backoff: Duration::from_millis(20),
-            idle: false,
+            restart_delay: Duration::from_millis(20),
+            manual_start: false,
         };
         Restarter::start("sleeper".into(), spec).expect("start")
     }
@@ -299,7 +299,7 @@ mod tests {
     #[test]
     fn a_killed_process_is_started_again() {
         let dir = tempfile::tempdir().expect("directory");
-        let restarter = sleeper(dir.path());
+        let restarter = start_sleep_process(dir.path());
         wait_for("first start", || restarter.pid().is_some());
         assert!(restarter.signal(Signal::KILL).expect("signal"));
         wait_for("second start", || restarter.start_count() == 2 && restarter.pid().is_some());
@@ -308,26 +308,26 @@ mod tests {
     }
 
     #[test]
-    fn a_held_process_stays_down_until_it_is_released() {
+    fn killed_process_stays_down_while_restarts_are_paused() {
         let dir = tempfile::tempdir().expect("directory");
-        let restarter = sleeper(dir.path());
+        let restarter = start_sleep_process(dir.path());
         wait_for("first start", || restarter.pid().is_some());
-        let run = restarter.hold(None);
+        let run = restarter.pause_restarts(None);
         restarter.signal(Signal::KILL).expect("signal");
         restarter.wait_exited(run, Duration::from_secs(10)).expect("down");
         std::thread::sleep(Duration::from_millis(100));
         assert_eq!(restarter.start_count(), 1);
-        restarter.release();
+        restarter.resume_restarts();
         wait_for("second start", || restarter.start_count() == 2);
         restarter.shut_down();
     }
 
     #[test]
-    fn timed_hold_expires() {
+    fn process_restarts_when_a_timed_pause_expires() {
         let dir = tempfile::tempdir().expect("directory");
-        let restarter = sleeper(dir.path());
+        let restarter = start_sleep_process(dir.path());
         wait_for("first start", || restarter.pid().is_some());
-        restarter.hold(Some(Duration::from_millis(200)));
+        restarter.pause_restarts(Some(Duration::from_millis(200)));
         restarter.signal(Signal::KILL).expect("signal");
         wait_for("second start", || restarter.start_count() == 2);
         restarter.shut_down();
@@ -336,9 +336,9 @@ mod tests {
     #[test]
     fn wait_exited_returns_although_the_next_run_has_started() {
         let dir = tempfile::tempdir().expect("directory");
-        let restarter = sleeper(dir.path());
+        let restarter = start_sleep_process(dir.path());
         wait_for("first start", || restarter.pid().is_some());
-        let run = restarter.hold(Some(Duration::ZERO));
+        let run = restarter.pause_restarts(Some(Duration::ZERO));
         restarter.signal(Signal::KILL).expect("signal");
         wait_for("second start", || restarter.start_count() == 2 && restarter.pid().is_some());
         restarter.wait_exited(run, Duration::ZERO).expect("the first run is over");

@@ -13,20 +13,21 @@ use super::slot::{Resources, Slot, runtime_dir};
 /// The environment variable that marks the processes to kill at teardown.
 pub(super) const MARKER_VAR: &str = "REGENT_CHAOS_MARK";
 
-/// An empty directory. Drop or a signal kills all processes with its marker and removes it. After a SIGKILL, the next run does.
-pub struct Scratch {
+/// A temporary directory. On drop or on a signal, it is removed and all processes with its marker variable are killed. After a
+/// SIGKILL, the next run cleans up.
+pub struct ScratchDir {
     dir: PathBuf,
     marker: String,
     _teardown: Arc<Teardown>,
 }
 
-impl Scratch {
+impl ScratchDir {
     /// The directory has a short path, and is accessible to every user.
     pub fn new() -> Result<Self> {
         let runtime = runtime_dir();
         let slot = Slot::acquire(&runtime, &runtime)?;
         let (dir, marker) = (slot.base_dir.clone(), random_marker());
-        let resources = Resources { marker: format!("{MARKER_VAR}={marker}"), base: dir.clone(), ..Resources::default() };
+        let resources = Resources { env_marker: format!("{MARKER_VAR}={marker}"), base: dir.clone(), ..Resources::default() };
         let teardown = Teardown::prepare(slot, resources, false)?;
         fs::create_dir_all(&dir).with_context(|| format!("make {}", dir.display()))?;
         Ok(Self { dir, marker, _teardown: teardown })
@@ -39,7 +40,7 @@ impl Scratch {
 
     /// The environment variable to set on every process that belongs to this directory.
     #[must_use]
-    pub fn marker(&self) -> (String, String) {
+    pub fn marker_env(&self) -> (String, String) {
         (MARKER_VAR.to_owned(), self.marker.clone())
     }
 }

@@ -1,4 +1,5 @@
-//! Each running cluster owns a slot, which determines its ports, names and addresses. A file lock holds it until the process exits.
+//! Each running test cluster owns a numbered slot, which determines its ports, names and addresses. A file lock reserves the slot
+//! until the process exits.
 //!
 //! The lock file lists the run's resources. If it is unlocked but not empty, its run was killed, and the next owner cleans up
 //! first.
@@ -15,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::cleanup;
 use super::layout::{BASE_PORT, Layout, MEMBERS_MAX, Ports};
 
-/// Clusters that can run at once.
+/// Maximum number of clusters that can run at once.
 const SLOTS: u16 = 40;
 
 /// A slot that this process owns.
@@ -25,15 +26,15 @@ pub(crate) struct Slot {
     pub(crate) first_port: u16,
     /// The cluster's directory, which does not exist yet.
     pub(crate) base_dir: PathBuf,
-    file: File,
+    lock_file: File,
 }
 
 /// The resources of a run, recorded for cleanup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Resources {
-    /// `NAME=value` in the environment of all its processes.
+    /// `NAME=value` in the environment of every process of the run. Cleanup finds the processes by it.
     #[serde(rename = "mark")]
-    pub(crate) marker: String,
+    pub(crate) env_marker: String,
     /// The directory of the run.
     pub(crate) base: PathBuf,
     /// Network namespaces.
@@ -67,11 +68,11 @@ impl Slot {
                 continue;
             }
             let base_dir = parent.join(number.to_string());
-            let mut slot = Self { number, first_port: Layout::first_port(base_port, number), base_dir, file };
+            let mut slot = Self { number, first_port: Layout::first_port(base_port, number), base_dir, lock_file: file };
             if let Some(leftovers) = slot.read_resources()? {
                 tracing::info!(slot = number, "cleaning up after a run that was killed");
                 cleanup::remove(&leftovers)?;
-                slot.write(None)?;
+                slot.write_resources(None)?;
             }
             if slot.ports_are_free() && !slot.base_dir.exists() {
                 return Ok(slot);
@@ -81,17 +82,17 @@ impl Slot {
     }
 
     /// Records the resources that the run is about to create. `None` clears the record.
-    pub(crate) fn write(&mut self, resources: Option<&Resources>) -> Result<()> {
+    pub(crate) fn write_resources(&mut self, resources: Option<&Resources>) -> Result<()> {
         let text = resources.map(serde_json::to_vec).transpose()?.unwrap_or_default();
-        self.file.set_len(0).context("empty the slot's resource list")?;
-        self.file.seek(SeekFrom::Start(0)).context("rewind the slot's resource list")?;
-        self.file.write_all(&text).context("write the slot's resource list")
+        self.lock_file.set_len(0).context("empty the slot's resource list")?;
+        self.lock_file.seek(SeekFrom::Start(0)).context("rewind the slot's resource list")?;
+        self.lock_file.write_all(&text).context("write the slot's resource list")
     }
 
     fn read_resources(&mut self) -> Result<Option<Resources>> {
         let mut text = String::new();
-        self.file.read_to_string(&mut text).context("read the slot's resource list")?;
-        // A run that was killed while writing this file had not created anything yet.
+        self.lock_file.read_to_string(&mut text).context("read the slot's resource list")?;
+        // Treat invalid JSON as empty: a run that was killed while writing this file had not created anything yet.
         Ok(serde_json::from_str(&text).ok())
     }
 
@@ -158,13 +159,14 @@ mod tests {
         let mut slot = Slot::acquire(dir.path(), dir.path()).expect("slot");
         let (number, base) = (slot.number, slot.base_dir.clone());
         let marker = "REGENT_CHAOS_MARK=left-by-a-test".to_owned();
-        slot.write(Some(&Resources { marker, base: base.clone(), ..Resources::default() })).expect("ledger");
+        slot.write_resources(Some(&Resources { env_marker: marker, base: base.clone(), ..Resources::default() }))
+            .expect("ledger");
         fs::create_dir_all(base.join("m1/db")).expect("files");
         let (name, value) = ("REGENT_CHAOS_MARK", "left-by-a-test");
         let mut orphan = std::process::Command::new("sleep").arg("600").env(name, value).spawn().expect("orphan");
         drop(slot); // releases the lock but leaves the record, like SIGKILL
 
-        // A process forked by another test may hold the lock briefly, or a port of the slot may be in use.
+        // Retry, because a process forked by another test may hold the lock briefly, or a port of the slot may be in use.
         let mut next = Slot::acquire(dir.path(), dir.path()).expect("next");
         for _ in 0..100 {
             if next.number == number {

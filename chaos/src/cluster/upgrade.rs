@@ -16,8 +16,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 impl Cluster {
     /// Copies another `regent` binary into the cluster's directory as `name`, and returns its path.
     pub fn install_binary(&self, regent: &Path, name: &str) -> Result<PathBuf> {
-        let copy = self.regent.with_file_name(name);
-        ensure!(copy != self.regent, "{name} is what the cluster was started with");
+        let copy = self.regent_binary.with_file_name(name);
+        ensure!(copy != self.regent_binary, "{name} is what the cluster was started with");
         std::fs::copy(regent, &copy).with_context(|| format!("copy {} to {}", regent.display(), copy.display()))?;
         Ok(copy)
     }
@@ -25,32 +25,32 @@ impl Cluster {
     /// The `regent` binary that the cluster was started with.
     #[must_use]
     pub fn initial_binary(&self) -> &Path {
-        &self.regent
+        &self.regent_binary
     }
 
     /// Whether a member's agent and, unless `agent_only`, its supervisor run this binary.
     pub fn runs_binary(&self, id: MemberId, binary: &Path, agent_only: bool) -> Result<bool> {
-        let restarters = if agent_only { vec![self.agent(id)?] } else { self.restarters_of(id)? };
+        let restarters = if agent_only { vec![self.agent_restarter(id)?] } else { self.restarters_of(id)? };
         let runs = |pid| Process::read(pid).is_some_and(|process| process.runs_binary(binary));
         Ok(restarters.iter().all(|restarter| restarter.pid().is_some_and(runs)))
     }
 
     /// Replaces only the agent. It uses SIGKILL, so that the server keeps running.
     pub fn replace_agent(&self, id: MemberId, binary: &Path) -> Result<()> {
-        self.agent(id)?.replace(&self.regent, binary);
+        self.agent_restarter(id)?.override_path(&self.regent_binary, binary);
         self.kill_agent(id).map(drop)
     }
 
-    /// Downgrades only the agent. It uses SIGUSR1, so that the server keeps no state that an older agent would not undo.
+    /// Downgrades only the agent. SIGUSR1 makes the running agent first revert server state that an older agent would not undo.
     pub fn downgrade_agent(&self, id: MemberId, binary: &Path) -> Result<()> {
-        self.agent(id)?.replace(&self.regent, binary);
+        self.agent_restarter(id)?.override_path(&self.regent_binary, binary);
         self.signal(id, Component::Agent, Signal::USR1).map(drop)
     }
 
     /// Replaces agent and supervisor after a graceful stop. The server stops too, and a primary switches over first.
     pub async fn replace_member(&self, id: MemberId, binary: &Path) -> Result<()> {
         self.terminate_member(id, STOP_TIMEOUT).await?;
-        self.restarters_of(id)?.iter().for_each(|restarter| restarter.replace(&self.regent, binary));
+        self.restarters_of(id)?.iter().for_each(|restarter| restarter.override_path(&self.regent_binary, binary));
         self.start_member(id)
     }
 
@@ -65,8 +65,8 @@ impl Cluster {
         };
         self.terminate_member(id, STOP_TIMEOUT).await?;
         for restarter in self.restarters_of(id)? {
-            restarter.replace(old_root, new_root);
-            restarter.replace(&old.server, &new.server);
+            restarter.override_path(old_root, new_root);
+            restarter.override_path(&old.server, &new.server);
         }
         self.start_member(id)
     }

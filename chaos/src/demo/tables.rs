@@ -8,7 +8,7 @@ use crate::report::{EventReport, Report};
 /// The final table shows at most this many rounds. The JSON report has all of them.
 const ROWS_MAX: usize = 50;
 
-/// Completes the line of a round.
+/// Appends the last round's result to the progress line that was printed at its start.
 pub(super) fn print_progress(report: &Report, number: u32, total: u32) {
     let Some(event) = report.events.last() else { return };
     if event.verdict != "ok" {
@@ -20,13 +20,13 @@ pub(super) fn print_progress(report: &Report, number: u32, total: u32) {
         describe_successor(event),
         format_ms(event.gap_ms),
         event.healthy_again_ms.map_or_else(|| "-".into(), format_ms),
-        if event.rejoin.is_empty() { String::new() } else { format!(" ({})", event.rejoin) },
+        if event.rejoin_method.is_empty() { String::new() } else { format!(" ({})", event.rejoin_method) },
         event.acknowledged.unwrap_or_default(),
     );
 }
 
 /// One row per round.
-pub(super) fn rounds(report: &Report) -> Table {
+pub(super) fn rounds_table(report: &Report) -> Table {
     let mut table = Table::new();
     let header = ["round", "killed", "took over", "write gap", "healthy after", "rejoined by", "acknowledged", "lost"];
     table.load_style(UTF8_FULL_CONDENSED).set_header(header);
@@ -38,7 +38,7 @@ pub(super) fn rounds(report: &Report) -> Table {
             Cell::new(if event.successor.is_empty() { "-" } else { &event.successor }),
             right_cell(format_ms(event.gap_ms)),
             right_cell(event.healthy_again_ms.map_or_else(|| "never".into(), format_ms)),
-            Cell::new(if event.rejoin.is_empty() { "-" } else { &event.rejoin }),
+            Cell::new(if event.rejoin_method.is_empty() { "-" } else { &event.rejoin_method }),
             right_cell(format_count(event.acknowledged)),
             right_cell(format_count(event.lost)),
         ]);
@@ -46,15 +46,15 @@ pub(super) fn rounds(report: &Report) -> Table {
     table
 }
 
-/// The result in a few lines.
-pub(super) fn verdict(report: &Report, unknown: u64) -> String {
+/// Formats the totals and the pass or fail result. `unknown` counts the writes whose outcome the client never learned.
+pub(super) fn format_verdict(report: &Report, unknown: u64) -> String {
     let gaps = &report.gap_ms;
     let mut lines = vec![
         format!("acknowledged writes  {:>9}", report.acknowledged),
         format!("lost                 {:>9}", report.lost),
         format!("duplicate or phantom {:>9}", report.phantom),
         format!("by a second writer   {:>9}", report.double_writers),
-        format!("rounds stuck         {:>9}", report.stuck),
+        format!("rounds stuck         {:>9}", report.timed_out),
         format!("other failures       {:>9}", report.failed),
         format!("outcome unknown      {unknown:>9}   (the connection broke before the answer; either is right)"),
     ];
@@ -79,7 +79,7 @@ fn describe_successor(event: &EventReport) -> String {
     }
 }
 
-/// An unknown count must not look like zero.
+/// Formats an unknown count as `?`, so that it does not look like zero.
 fn format_count(number: Option<u64>) -> String {
     number.map_or_else(|| "?".into(), |number| number.to_string())
 }
@@ -103,7 +103,7 @@ mod tests {
             successor: "m2".into(),
             gap_ms: 83.2,
             healthy_again_ms: Some(2140.0),
-            rejoin: "follow".into(),
+            rejoin_method: "follow".into(),
             acknowledged: Some(873),
             lost: Some(0),
             verdict: "ok".into(),
@@ -114,8 +114,8 @@ mod tests {
     }
 
     #[test]
-    fn a_round_is_one_line_of_the_table() {
-        let text = rounds(&report()).to_string();
+    fn rounds_table_shows_the_results_of_a_round() {
+        let text = rounds_table(&report()).to_string();
         for part in ["m1", "m2", "83 ms", "2.1 s", "follow", "873", " 0 "] {
             assert!(text.contains(part), "{part} is missing in\n{text}");
         }
@@ -123,8 +123,8 @@ mod tests {
 
     #[test]
     fn lost_write_is_reported_as_failed() {
-        assert!(verdict(&report(), 0).contains("Nothing that was acknowledged is missing"));
+        assert!(format_verdict(&report(), 0).contains("Nothing that was acknowledged is missing"));
         let lost = Report { lost: 1, ..report() };
-        assert!(verdict(&lost, 0).contains("FAILED"));
+        assert!(format_verdict(&lost, 0).contains("FAILED"));
     }
 }

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-/// Maps from numeric address to member ID, oldest first, each with its start time in ns on the record's clock.
+/// Maps from numeric IP address to member ID, oldest first. Each is paired with its start time, in ns since the write log began.
 #[derive(Debug, Default)]
 pub(super) struct AddressHistory(Vec<(u64, BTreeMap<u64, u64>)>);
 
 impl AddressHistory {
-    /// Records the owners that apply since the fault at `since_ns` at the latest.
+    /// Records which member has each address after the fault that was injected at `since_ns`.
     pub(super) fn record(&mut self, since_ns: u64, owners: BTreeMap<u64, u64>) {
         self.0.push((since_ns, owners));
     }

@@ -1,4 +1,4 @@
-//! The stock client scenario ([`crate::apps`]) on the StatefulSet that `chaos/kube/demo.sh` installs.
+//! Runs the connection pool scenario ([`crate::apps`]) on the StatefulSet that `chaos/kube/demo.sh` installs.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,21 +11,21 @@ use regent_core::{EngineKind, Epoch, Settings};
 
 use super::Options;
 use super::kubectl::Kubectl;
-use super::memory::AGENT;
-use super::power::Switches;
+use super::memory::AGENT_CONTAINER;
+use super::power::PowerControl;
 use super::processes::{Victim, freeze_server, kill};
 use super::testbed::{Pod, Testbed};
-use crate::apps::{DEADLINE, Fault, Platform, Route};
-use crate::cluster::member_of;
+use crate::apps::{Fault, Platform, Route, STEP_TIMEOUT};
+use crate::cluster::find_member;
 use crate::workload::Targets;
 
 pub(crate) struct Kubernetes {
     testbed: Testbed,
-    switches: Switches,
+    power: PowerControl,
 }
 
 impl Kubernetes {
-    /// Refuses any Kubernetes cluster that the project's scripts did not create.
+    /// Finds the demo StatefulSet. Refuses any Kubernetes cluster that the project's scripts did not create.
     pub(crate) async fn find(engine: EngineKind) -> Result<Self> {
         // The defaults of `regent-chaos kube` are the names that demo.sh uses.
         let defaults = Options::augment_args(clap::Command::new("kube")).try_get_matches_from(["kube"])?;
@@ -36,16 +36,16 @@ impl Kubernetes {
             kubectl.local_cluster().is_some(),
             "KUBECONFIG does not name a local test cluster: run chaos/kube/demo.sh --apps"
         );
-        Ok(Self { switches: Switches::new(&kubectl, &options), testbed: Testbed::find(kubectl, &options).await? })
+        Ok(Self { power: PowerControl::new(&kubectl, &options), testbed: Testbed::find(kubectl, &options).await? })
     }
 
     async fn primary_pod(&self, view: &ClusterView) -> Result<Pod> {
-        let name = &view.primary.and_then(|id| member_of(view, id)).context("find the primary")?.name;
+        let name = &view.primary.and_then(|id| find_member(view, id)).context("find the primary")?.name;
         self.testbed.pods().await?.into_iter().find(|pod| pod.name == *name).with_context(|| format!("find pod {name}"))
     }
 
     async fn kubectl(&self, arguments: &[&str]) -> Result<()> {
-        self.testbed.kubectl.run_long(arguments, DEADLINE).await.map(drop)
+        self.testbed.kubectl.run_long(arguments, STEP_TIMEOUT).await.map(drop)
     }
 }
 
@@ -66,14 +66,14 @@ impl Platform for Kubernetes {
     }
 
     async fn wait_healthy(&self) -> Result<ClusterView> {
-        self.testbed.wait_healthy(DEADLINE, |_| None).await.map(|(_, view)| view)
+        self.testbed.wait_healthy(STEP_TIMEOUT, |_| None).await.map(|(_, view)| view)
     }
 
     async fn wait_primary_after(&self, epoch: Epoch) -> Result<ClusterView> {
-        let obstacle = |view: &ClusterView| {
+        let pending_reason = |view: &ClusterView| {
             (view.epoch <= epoch || view.phase != Some(Phase::Serving)).then(|| format!("{} is {:?}", view.epoch, view.phase))
         };
-        self.testbed.wait_view(&self.testbed.pods().await?, ("a new primary", DEADLINE), obstacle).await
+        self.testbed.wait_view(&self.testbed.pods().await?, ("a new primary", STEP_TIMEOUT), pending_reason).await
     }
 
     async fn inject(&self, fault: Fault, before: &ClusterView) -> Result<()> {
@@ -81,20 +81,20 @@ impl Platform for Kubernetes {
         match fault {
             Fault::Switchover => {
                 let regentctl = ["/regentctl", "--token-file", "/etc/regent/secret/token", "switchover", "--yes"];
-                self.kubectl(&[["exec", &pod.name, "-c", AGENT, "--"], regentctl].concat()).await
+                self.kubectl(&[["exec", &pod.name, "-c", AGENT_CONTAINER, "--"], regentctl].concat()).await
             }
             Fault::Crash => kill(Victim::Server(self.testbed.engine), &pod.uid),
             Fault::Freeze => freeze_server(self.testbed.engine, &pod.uid),
             Fault::RollingRestart => {
                 let set = format!("statefulset/{}", self.testbed.cluster);
                 self.kubectl(&["rollout", "restart", &set]).await?;
-                self.kubectl(&["rollout", "status", &set, &format!("--timeout={}s", DEADLINE.as_secs())]).await
+                self.kubectl(&["rollout", "status", &set, &format!("--timeout={}s", STEP_TIMEOUT.as_secs())]).await
             }
-            Fault::NodeLoss => self.switches.power_off(&[pod.node]).await,
+            Fault::NodeLoss => self.power.power_off(&[pod.node]).await,
         }
     }
 
     async fn restore_node(&self, before: &ClusterView) -> Result<()> {
-        self.switches.power_on(&[self.primary_pod(before).await?.node]).await
+        self.power.power_on(&[self.primary_pod(before).await?.node]).await
     }
 }

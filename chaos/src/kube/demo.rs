@@ -14,16 +14,16 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use super::addresses::AddressHistory;
-use super::controllers::ControllerKiller;
+use super::controller_killer::ControllerKiller;
 use super::endpoint_slice::SliceWatch;
 use super::kubectl::Kubectl;
 use super::metrics::Metrics;
 use super::round::Round;
 use super::service_probe::ServiceProbe;
 use super::testbed::{Pod, Testbed};
-use super::{Fault, Options, apply, consent, memory};
-use crate::record::{Attempt, Record};
-use crate::report::{Conditions, EventReport, Report, events_table, summary_table, write_json};
+use super::{Fault, Options, apply, confirmation, memory};
+use crate::record::{Attempt, WriteLog};
+use crate::report::{EventReport, Report, RunConditions, events_table, summary_table, write_json};
 use crate::verdict::Verdict;
 use crate::verifier::Verifier;
 use crate::workload::{Load, TABLE, Targets, Workload, address_number, clear_table, prepare_table, server_version};
@@ -38,14 +38,14 @@ const SERVICE_TIMEOUT: Duration = Duration::from_secs(300);
 /// The final table is printed for at most this many rounds. The JSON report has all of them.
 const ROWS_MAX: usize = 60;
 
-/// Number of write gaps to print in addition to the longest.
+/// Number of write gaps (periods without an acknowledged write) to print in addition to the longest.
 const MAX_OTHER_GAPS: usize = 5;
 
 struct Demo {
     testbed: Testbed,
-    record: Arc<Record>,
+    write_log: Arc<WriteLog>,
     targets: Arc<Targets>,
-    slice: SliceWatch,
+    slice_watch: SliceWatch,
     probe: ServiceProbe,
     stop: CancellationToken,
     report: Report,
@@ -64,7 +64,7 @@ struct RunDir {
 /// Runs the scenario. It passes only if no write was lost or duplicated and no round timed out.
 pub async fn run(options: Options) -> Result<Verdict> {
     let kubectl = Kubectl::new(&options.namespace)?;
-    let faults = consent::confirmed_faults(&kubectl, &options).await?;
+    let faults = confirmation::confirmed_faults(&kubectl, &options).await?;
     let testbed = match &options.apply {
         Some(file) if !options.dry_run => apply::create_database(kubectl, file, &options).await?,
         _ => Testbed::find(kubectl, &options).await?,
@@ -76,7 +76,7 @@ pub async fn run(options: Options) -> Result<Verdict> {
     let mut demo = Demo::start(testbed, seed).await?;
     let killer =
         options.kill_controllers.then(|| ControllerKiller::start(demo.testbed.kubectl.in_namespace(&options.system), seed));
-    let writers = Workload::start(&demo.targets, &demo.record, Load::light())?;
+    let writers = Workload::start(&demo.targets, &demo.write_log, Load::light())?;
     println!(
         "A writer sends one row every 2 ms through the ClusterIP of {}-primary, {}.\n",
         options.cluster, demo.testbed.service
@@ -92,13 +92,13 @@ pub async fn run(options: Options) -> Result<Verdict> {
     if let Some(killer) = killer {
         println!("Controllers that were killed meanwhile: {}.", killer.count());
     }
-    let stopped = writers.stop().await;
+    let writer_result = writers.stop().await;
     if demo.stop.is_cancelled() {
         bail!("interrupted by a signal: no rows were compared, and the faults were reverted");
     }
     // Data that could not be compared may be lost, so even a timeout fails here.
     let verdict = demo.finish(&options).await.unwrap_or_else(|error| Verdict::Failed(format!("{error:#}")));
-    Ok(verdict.and(Verdict::of(stopped)))
+    Ok(verdict.and(Verdict::of(writer_result)))
 }
 
 /// Returns a token that SIGINT or SIGTERM cancels.
@@ -145,43 +145,54 @@ impl Demo {
         prepare_table(&targets, SERVICE_TIMEOUT).await?;
         clear_table(&targets, SERVICE_TIMEOUT).await?;
         let dir = RunDir::create()?;
-        let record = Arc::new(Record::create(dir.path.join("acknowledgements"))?);
-        let mut conditions = Conditions::detect().with_run(&testbed.settings, Load::light(), seed);
-        conditions.server = server_version(&targets).await.unwrap_or_default();
+        let record = Arc::new(WriteLog::create(dir.path.join("acknowledgements"))?);
+        let mut conditions = RunConditions::detect().with_run(&testbed.settings, Load::light(), seed);
+        conditions.server_version = server_version(&targets).await.unwrap_or_default();
         conditions.members = testbed.replicas();
         conditions.isolation = "pods of a Kubernetes, client outside of their nodes, through the ClusterIP".to_owned();
         let report = Report { engine: testbed.engine.to_string(), conditions, ..Report::default() };
         let slice = SliceWatch::start(testbed.kubectl.namespace(), &testbed.cluster, &record);
         let probe = ServiceProbe::start(slice.changes(), Arc::clone(&targets), testbed.service, Arc::clone(&record));
         let mut demo = Self {
-            slice,
+            slice_watch: slice,
             probe,
             stop: stop_signals()?,
             testbed,
             verifier: Verifier::new(&record),
-            record,
+            write_log: record,
             targets,
             report,
             addresses: AddressHistory::default(),
             random: StdRng::seed_from_u64(seed),
             dir,
         };
-        demo.observe(&pods, &view, 0);
+        demo.record_topology(&pods, &view, 0);
         Ok(demo)
     }
 
-    /// Returns whether the cluster is healthy again.
+    /// Injects one fault and records the result. Returns whether the cluster is healthy again.
     async fn run_round(&mut self, fault: Fault, number: u32, options: &Options) -> bool {
         let pause = Duration::from_millis(self.random.random_range(1500..3000));
         tokio::time::sleep(pause).await;
         let event = EventReport { kind: fault.to_string(), verdict: "ok".into(), ..EventReport::default() };
-        let (testbed, record, slice, probe) = (&self.testbed, &*self.record, &self.slice, &self.probe);
+        let (testbed, record, slice, probe) = (&self.testbed, &*self.write_log, &self.slice_watch, &self.probe);
         let (fault_ns, other_gaps) = (record.now_ns(), Vec::new());
-        let mut round = Round { testbed, record, slice, probe, options, stop: &self.stop, fault, event, fault_ns, other_gaps };
+        let mut round = Round {
+            testbed,
+            write_log: record,
+            slice_watch: slice,
+            probe,
+            options,
+            stop: &self.stop,
+            fault,
+            event,
+            fault_ns,
+            other_gaps,
+        };
         let result = round.run().await;
         let Round { mut event, fault_ns, other_gaps, .. } = round;
         if let Ok((pods, view)) = self.testbed.wait_healthy(Duration::ZERO, |_| None).await {
-            self.observe(&pods, &view, fault_ns);
+            self.record_topology(&pods, &view, fault_ns);
         }
         if let Err(error) = &result {
             event.verdict = Verdict::of_error(error).to_string();
@@ -206,7 +217,7 @@ impl Demo {
     async fn save_logs(&self) {
         let Ok(pods) = self.testbed.pods().await else { return };
         for pod in pods {
-            for container in [memory::AGENT, &self.testbed.container] {
+            for container in [memory::AGENT_CONTAINER, &self.testbed.container] {
                 let args = ["logs", &pod.name, "-c", container, "--tail=2000"];
                 // A restarted container also has the log of its previous run.
                 let previous = self.testbed.kubectl.run(&[&args[..], &["--previous"]].concat()).await.unwrap_or_default();
@@ -220,7 +231,7 @@ impl Demo {
     }
 
     /// Records the promotions and the members' current addresses.
-    fn observe(&mut self, pods: &[Pod], view: &ClusterView, since_ns: u64) {
+    fn record_topology(&mut self, pods: &[Pod], view: &ClusterView, since_ns: u64) {
         self.verifier.record_promotions(view, &mut self.report);
         let owner = |pod: &Pod| {
             let member = view.members.iter().find(|member| member.name == pod.name)?;
@@ -233,20 +244,23 @@ impl Demo {
     /// Compares every member's rows with the acknowledged writes, and prints the result.
     async fn finish(mut self, options: &Options) -> Result<Verdict> {
         self.verifier.count_writes(&mut self.report);
-        let totals = self.record.totals();
+        let totals = self.write_log.totals();
         println!("\nThe writer has stopped. Comparing {} acknowledged writes with every member.", totals.acked);
         let pods = self.testbed.pods().await?;
         let view = self.testbed.view(&pods).await?;
-        self.observe(&pods, &view, self.record.now_ns());
+        self.record_topology(&pods, &view, self.write_log.now_ns());
         let targets = self.testbed.targets(&pods, &view);
         // After a failed round, only the primary is checked, if there is one.
-        let stuck = self.report.stuck + self.report.failed > 0;
-        let members: Vec<u64> = match stuck {
+        let round_failed = self.report.timed_out + self.report.failed > 0;
+        let members: Vec<u64> = match round_failed {
             false => targets.members.iter().map(|target| target.member).collect(),
             true => view.primary.map(|id| id.0).into_iter().collect(),
         };
-        self.verifier.compare(&targets, &members, CATCH_UP_TIMEOUT, &mut self.report).await.context("compare the members")?;
-        let attempts = self.record.attempts()?.map(|attempt| attempt.map(|one| self.resolve_member(one)));
+        self.verifier
+            .compare_rows(&targets, &members, CATCH_UP_TIMEOUT, &mut self.report)
+            .await
+            .context("compare the members")?;
+        let attempts = self.write_log.attempts()?.map(|attempt| attempt.map(|one| self.resolve_member(one)));
         self.verifier.check_single_writer(attempts.collect::<Result<_, _>>()?, &mut self.report);
         if self.report.events.len() <= ROWS_MAX {
             println!("\n{}", events_table(&self.report.events));
@@ -257,21 +271,22 @@ impl Demo {
             BTreeMap::new()
         });
         let metrics = Metrics::new(&self.report, &memory);
-        println!("{}", metrics.lines().join("\n"));
+        println!("{}", metrics.summary_lines().join("\n"));
         println!("{} writes of unknown outcome. {}", totals.unknown, self.report.conditions.summary());
         if let Some(path) = &options.report {
             write_json(&metrics, path)?;
             println!("The report is in {}.", path.display());
         }
         // A failed round has already saved the logs.
-        if options.keep_logs || (!self.report.passed() && !stuck) {
+        if options.keep_logs || (!self.report.passed() && !round_failed) {
             self.save_logs().await;
         }
         self.dir.keep = options.keep_logs || !self.report.passed();
         Ok(self.report.verdict())
     }
 
-    /// A PostgreSQL server identifies itself by address, but the oracle needs its member ID.
+    /// Replaces the IP address by which a PostgreSQL server identifies itself with the member ID, which the single-writer check
+    /// needs.
     fn resolve_member(&self, mut attempt: Attempt) -> Attempt {
         if let (EngineKind::Postgres, Some(server)) = (self.testbed.engine, &mut attempt.server) {
             server.member = self.addresses.owner(server.member, attempt.sent_ns).unwrap_or(server.member);

@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::record::Record;
+use crate::record::WriteLog;
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 const MAX_HISTORY: usize = 4096;
 
 /// When an epoch was first observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Observation {
+pub(super) struct EpochObservation {
     epoch: u64,
     at_ns: u64,
 }
@@ -33,7 +33,7 @@ pub(super) struct SliceChange {
 
 /// The running watch; ends when it is dropped.
 pub(super) struct SliceWatch {
-    history: Arc<Mutex<Vec<Observation>>>,
+    history: Arc<Mutex<Vec<EpochObservation>>>,
     changes: watch::Receiver<Option<SliceChange>>,
     child: Arc<Mutex<Option<Child>>>,
     stop: Arc<AtomicBool>,
@@ -41,7 +41,7 @@ pub(super) struct SliceWatch {
 
 impl SliceWatch {
     /// Watches the EndpointSlice of `cluster`. If it is missing or access is denied, no change is ever reported.
-    pub(super) fn start(namespace: &str, cluster: &str, record: &Arc<Record>) -> Self {
+    pub(super) fn start(namespace: &str, cluster: &str, record: &Arc<WriteLog>) -> Self {
         let (sender, changes) = watch::channel(None);
         let watch = Self { history: Arc::default(), changes, child: Arc::default(), stop: Arc::default() };
         let (history, child, stop) = (Arc::clone(&watch.history), Arc::clone(&watch.child), Arc::clone(&watch.stop));
@@ -59,9 +59,9 @@ impl SliceWatch {
         watch
     }
 
-    /// When the first epoch after `epoch` was observed, on the record's clock.
+    /// When the first epoch after `epoch` was observed, in ns since the write log began.
     pub(super) fn changed_after(&self, epoch: u64) -> Option<u64> {
-        first_after(&self.history, epoch)
+        next_epoch_time(&self.history, epoch)
     }
 
     /// Receives the first change of each epoch.
@@ -74,7 +74,7 @@ impl Drop for SliceWatch {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(child) = self.child.lock().unwrap_or_else(PoisonError::into_inner).as_mut() {
-            // It may have exited already.
+            // Ignore the error, because kubectl may have exited already.
             let _killed = child.kill();
         }
     }
@@ -84,7 +84,7 @@ impl Drop for SliceWatch {
 fn run_watch(
     namespace: &str,
     slice: &str,
-    slot: &Mutex<Option<Child>>,
+    shared_child: &Mutex<Option<Child>>,
     stop: &AtomicBool,
     mut on_change: impl FnMut(SliceChange),
 ) {
@@ -95,33 +95,33 @@ fn run_watch(
     let spawned = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
     let Ok(mut child) = spawned else { return };
     let output = child.stdout.take();
-    *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(child);
+    *shared_child.lock().unwrap_or_else(PoisonError::into_inner) = Some(child);
     if let (Some(output), false) = (output, stop.load(Ordering::Relaxed)) {
         let lines = BufReader::new(output).lines().map_while(Result::ok);
         lines.filter_map(|line| SliceChange::parse(&line)).for_each(&mut on_change);
     }
-    if let Some(mut child) = slot.lock().unwrap_or_else(PoisonError::into_inner).take() {
-        // The process has exited or is no longer needed.
+    if let Some(mut child) = shared_child.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        // Kill and reap kubectl, which has exited or is no longer needed.
         let _killed = child.kill();
         let _status = child.wait();
     }
 }
 
 /// Records when an epoch was first observed. Returns whether it is new.
-pub(super) fn record_epoch(history: &Mutex<Vec<Observation>>, epoch: u64, at_ns: u64) -> bool {
+pub(super) fn record_epoch(history: &Mutex<Vec<EpochObservation>>, epoch: u64, at_ns: u64) -> bool {
     let mut history = history.lock().unwrap_or_else(PoisonError::into_inner);
     let is_new = history.last().is_none_or(|last| last.epoch < epoch);
     if is_new {
         if history.len() == MAX_HISTORY {
             history.remove(0);
         }
-        history.push(Observation { epoch, at_ns });
+        history.push(EpochObservation { epoch, at_ns });
     }
     is_new
 }
 
 /// When the first epoch after `epoch` was observed.
-pub(super) fn first_after(observed: &Mutex<Vec<Observation>>, epoch: u64) -> Option<u64> {
+pub(super) fn next_epoch_time(observed: &Mutex<Vec<EpochObservation>>, epoch: u64) -> Option<u64> {
     let observed = observed.lock().unwrap_or_else(PoisonError::into_inner);
     observed.iter().find(|observed| observed.epoch > epoch).map(|observed| observed.at_ns)
 }
@@ -145,7 +145,7 @@ mod tests {
         let history = Mutex::default();
         let is_new = [(3, 10), (4, 20), (4, 30), (5, 40)].map(|(epoch, at_ns)| record_epoch(&history, epoch, at_ns));
         assert_eq!(is_new, [true, true, false, true]);
-        assert_eq!([3, 4, 5].map(|epoch| first_after(&history, epoch)), [Some(20), Some(40), None]);
+        assert_eq!([3, 4, 5].map(|epoch| next_epoch_time(&history, epoch)), [Some(20), Some(40), None]);
     }
 
     #[test]

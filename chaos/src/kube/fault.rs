@@ -13,17 +13,17 @@ pub enum Fault {
     KillAgent,
     /// Every agent container gets another image, the primary's last.
     UpgradeAgent,
-    /// The pod is deleted, with its grace period.
+    /// The primary's pod is deleted, with its grace period.
     DeletePod,
-    /// The pod is deleted without a grace period.
+    /// The primary's pod is deleted without a grace period.
     ForceDelete,
-    /// The pod and its volumes are deleted.
+    /// The primary's pod and its volumes are deleted.
     LoseVolume,
-    /// Power cut of the pod's node.
+    /// Power cut of the primary's node.
     PowerOff,
-    /// Power cut of every node that has a pod.
+    /// Power cut of every node that runs a member.
     PowerCut,
-    /// The pod's node is drained.
+    /// The primary's node is drained.
     Drain,
     /// All pods are recreated one at a time, the primary's last.
     RollingUpdate,
@@ -33,9 +33,9 @@ pub enum Fault {
     ApiDown,
     /// The database server is killed while the API server is down.
     ApiDownKill,
-    /// The pod is deleted while no controller serves the webhook.
+    /// The primary's pod is deleted while no controller serves the admission webhook.
     WebhookDown,
-    /// The `Database` changes a parameter that restarts every server.
+    /// A parameter that needs a restart of every server is changed in the `Database` resource.
     ChangeSettings,
     /// The `Database` changes its memory and CPU.
     ChangeResources,
@@ -48,7 +48,7 @@ pub enum Fault {
     /// The `Database` adds one member, and removes it again.
     MoreMembers,
     /// The `Database` is stopped and started again.
-    Sleep,
+    StopAndStart,
 }
 
 /// Faults in the order of injection.
@@ -57,7 +57,7 @@ pub struct Faults(pub Vec<Fault>);
 
 /// A fault's expected effect on the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Expected {
+pub(super) enum ExpectedEffect {
     /// A primary serves in a later epoch.
     NewEpoch,
     /// The primary may or may not change, depending on which member recovers first.
@@ -94,15 +94,15 @@ impl Fault {
         Self::RestartWindow,
         Self::GrowVolumes,
         Self::MoreMembers,
-        Self::Sleep,
+        Self::StopAndStart,
     ];
 
-    pub(super) fn expected(self) -> Expected {
+    pub(super) fn expected_effect(self) -> ExpectedEffect {
         match self {
-            Self::ApiDown => Expected::SameEpoch,
-            Self::KillAgent | Self::UpgradeAgent | Self::PowerCut | Self::Scale => Expected::Either,
-            Self::GrowVolumes | Self::MoreMembers | Self::Sleep => Expected::Either,
-            _ => Expected::NewEpoch,
+            Self::ApiDown => ExpectedEffect::SameEpoch,
+            Self::KillAgent | Self::UpgradeAgent | Self::PowerCut | Self::Scale => ExpectedEffect::Either,
+            Self::GrowVolumes | Self::MoreMembers | Self::StopAndStart => ExpectedEffect::Either,
+            _ => ExpectedEffect::NewEpoch,
         }
     }
 
@@ -137,7 +137,7 @@ impl Fault {
             Self::RestartWindow => "the Database changes a parameter outside its maintenance window, which is then removed",
             Self::GrowVolumes => "the Database requests larger volumes, which the class refuses, and then the old size",
             Self::MoreMembers => "the Database adds one member, and removes it again",
-            Self::Sleep => "the Database is stopped and started again",
+            Self::StopAndStart => "the Database is stopped and started again",
         }
     }
 }
@@ -166,7 +166,7 @@ impl fmt::Display for Fault {
             Self::RestartWindow => "window",
             Self::GrowVolumes => "grow",
             Self::MoreMembers => "more-members",
-            Self::Sleep => "sleep",
+            Self::StopAndStart => "sleep",
         })
     }
 }

@@ -10,10 +10,10 @@ use regent_core::state::Phase;
 use regent_core::view::ClusterView;
 use serde_json::Value;
 
-use super::memory::AGENT;
+use super::memory::AGENT_CONTAINER;
 use super::node_shell::NodeShell;
-use super::power::Switches;
-use super::processes::{DelayedKill, Victim, kill, kill_inside};
+use super::power::PowerControl;
+use super::processes::{DelayedKill, Victim, kill, kill_via_exec};
 use super::spec_change::SpecChange;
 use super::testbed::{Pod, Testbed, has_restarted};
 use super::{Fault, Options};
@@ -38,8 +38,8 @@ pub(super) struct Injection<'a> {
     pod: &'a Pod,
     /// A shell on the pod's node, if that node is remote.
     shell: Option<NodeShell>,
-    switches: Switches,
-    /// Scheduled in advance, because `kubectl exec` does not work while the API server is down.
+    power: PowerControl,
+    /// A kill of the database server, scheduled in advance because `kubectl exec` does not work while the API server is down.
     delayed_kill: OnceLock<DelayedKill>,
     undo: Undo,
     reverted: AtomicBool,
@@ -54,11 +54,11 @@ enum Undo {
     RecycleVolumes,
     StartApi,
     /// Scale the controller back to this many replicas.
-    Controllers(u64),
+    ScaleControllers(u64),
     /// Scale the StatefulSet back to this many pods.
-    Members(usize),
+    ScaleMembers(usize),
     /// Restore the `Database`'s previous spec.
-    Spec(SpecChange),
+    RevertSpec(SpecChange),
 }
 
 impl<'a> Injection<'a> {
@@ -70,7 +70,7 @@ impl<'a> Injection<'a> {
         pod: &'a Pod,
         options: &'a Options,
     ) -> Result<Self> {
-        let switches = Switches::new(&testbed.kubectl, options);
+        let switches = PowerControl::new(&testbed.kubectl, options);
         let undo = match fault {
             Fault::PowerOff => Undo::PowerOn(vec![pod.node.clone()]),
             Fault::PowerCut => Undo::PowerOn(nodes(pods)),
@@ -79,11 +79,11 @@ impl<'a> Injection<'a> {
             Fault::WebhookDown => {
                 let kubectl = testbed.kubectl.in_namespace(&options.system);
                 let deployment = kubectl.get(&["deployment", &options.controller]).await.context("find the controller")?;
-                Undo::Controllers(deployment["spec"]["replicas"].as_u64().context("read its replicas")?)
+                Undo::ScaleControllers(deployment["spec"]["replicas"].as_u64().context("read its replicas")?)
             }
             Fault::LoseVolume => Undo::RecycleVolumes,
-            Fault::Scale => Undo::Members(testbed.replicas()),
-            _ => SpecChange::for_fault(fault, testbed).await?.map_or(Undo::Nothing, Undo::Spec),
+            Fault::Scale => Undo::ScaleMembers(testbed.replicas()),
+            _ => SpecChange::for_fault(fault, testbed).await?.map_or(Undo::Nothing, Undo::RevertSpec),
         };
         if let Undo::PowerOn(nodes) = &undo {
             refuse_own_node(testbed, nodes).await?;
@@ -95,27 +95,27 @@ impl<'a> Injection<'a> {
             _ => None,
         };
         let (delayed_kill, reverted) = (OnceLock::new(), AtomicBool::new(false));
-        Ok(Self { fault, testbed, options, pods, pod, shell, switches, delayed_kill, undo, reverted })
+        Ok(Self { fault, testbed, options, pods, pod, shell, power: switches, delayed_kill, undo, reverted })
     }
 
-    /// A drain, rollout or upgrade has finished when this returns.
+    /// Injects the fault. For a drain, rollout or upgrade, waits until the operation has finished.
     pub(super) async fn inject(&self) -> Result<()> {
         let Self { testbed, options, pods, pod, .. } = *self;
         let kubectl = &testbed.kubectl;
         match self.fault {
-            Fault::KillServer if kubectl.local_cluster().is_none() => kill_inside(testbed, &pod.name).await,
+            Fault::KillServer if kubectl.local_cluster().is_none() => kill_via_exec(testbed, &pod.name).await,
             Fault::KillServer => self.kill(Victim::Server(testbed.engine)).await,
             Fault::KillContainer => self.kill(Victim::Supervisor).await,
             Fault::KillAgent => self.kill(Victim::Agent).await,
-            Fault::UpgradeAgent => upgrade_all(testbed, pods, pod, options).await,
-            Fault::DeletePod => delete(testbed, pod, &[]).await,
-            Fault::ForceDelete => delete(testbed, pod, &["--force", "--grace-period=0"]).await,
-            Fault::LoseVolume => lose_volumes(testbed, pod).await,
-            Fault::PowerOff => self.switches.power_off(&nodes(std::slice::from_ref(pod))).await,
+            Fault::UpgradeAgent => upgrade_all_agents(testbed, pods, pod, options).await,
+            Fault::DeletePod => delete_pod(testbed, pod, &[]).await,
+            Fault::ForceDelete => delete_pod(testbed, pod, &["--force", "--grace-period=0"]).await,
+            Fault::LoseVolume => delete_with_volumes(testbed, pod).await,
+            Fault::PowerOff => self.power.power_off(&nodes(std::slice::from_ref(pod))).await,
             Fault::PowerCut => {
                 let nodes = nodes(pods);
-                self.switches.power_off(&nodes).await?;
-                self.switches.power_on(&nodes).await
+                self.power.power_off(&nodes).await?;
+                self.power.power_on(&nodes).await
             }
             Fault::Drain => drain(testbed, pod).await,
             Fault::RollingUpdate => {
@@ -135,7 +135,7 @@ impl<'a> Injection<'a> {
             Fault::ApiDownKill => self.kill_without_api().await,
             Fault::WebhookDown => {
                 scale_controller(testbed, options, 0).await?;
-                delete(testbed, pod, &[]).await
+                delete_pod(testbed, pod, &[]).await
             }
             Fault::ChangeSettings
             | Fault::ChangeResources
@@ -143,11 +143,11 @@ impl<'a> Injection<'a> {
             | Fault::RestartWindow
             | Fault::GrowVolumes
             | Fault::MoreMembers
-            | Fault::Sleep => match &self.undo {
-                Undo::Spec(change) => {
+            | Fault::StopAndStart => match &self.undo {
+                Undo::RevertSpec(change) => {
                     change.apply(testbed).await?;
-                    // The round waits for writes next, and a stopped database accepts none.
-                    if self.fault == Fault::Sleep { change.revert(testbed).await } else { Ok(()) }
+                    // Restart a stopped database at once, because the round waits for writes next.
+                    if self.fault == Fault::StopAndStart { change.revert(testbed).await } else { Ok(()) }
                 }
                 _ => bail!("there is no Database {}", testbed.cluster),
             },
@@ -160,32 +160,32 @@ impl<'a> Injection<'a> {
             return Ok(());
         }
         let Self { testbed, options, .. } = *self;
-        self.switches.wait_idle().await;
+        self.power.wait_idle().await;
         if let Some(shell) = &self.shell {
             shell.close().await?;
         }
         match &self.undo {
             Undo::Nothing => {}
-            Undo::PowerOn(nodes) => self.switches.power_on(nodes).await?,
+            Undo::PowerOn(nodes) => self.power.power_on(nodes).await?,
             Undo::Uncordon(node) => testbed.kubectl.run(&["uncordon", node]).await.map(drop)?,
-            Undo::RecycleVolumes => self.switches.recycle_volumes().await?,
+            Undo::RecycleVolumes => self.power.recycle_volumes().await?,
             Undo::StartApi => {
-                self.switches.api_on().await?;
+                self.power.api_on().await?;
                 if let Some(delayed_kill) = self.delayed_kill.get() {
                     delayed_kill.cancel(testbed, &self.pod.name).await?;
                 }
             }
-            Undo::Controllers(replicas) => scale_controller(testbed, options, *replicas).await?,
-            Undo::Members(replicas) => scale_members(testbed, *replicas).await?,
-            Undo::Spec(change) => change.revert(testbed).await?,
+            Undo::ScaleControllers(replicas) => scale_controller(testbed, options, *replicas).await?,
+            Undo::ScaleMembers(replicas) => scale_members(testbed, *replicas).await?,
+            Undo::RevertSpec(change) => change.revert(testbed).await?,
         }
         self.reverted.store(true, Ordering::Relaxed);
         Ok(())
     }
 
-    /// Fails if the API server still replies, because the round would then test nothing.
+    /// Stops the API server. Fails if it still replies, because the round would then test nothing.
     async fn stop_api(&self) -> Result<()> {
-        self.switches.api_off().await?;
+        self.power.api_off().await?;
         if self.testbed.pods().await.is_ok() {
             bail!("the API server still answers: its switch has not stopped it, or it is one of several");
         }
@@ -227,10 +227,10 @@ fn nodes(pods: &[Pod]) -> Vec<String> {
 }
 
 /// Upgrades the replicas' agents first, and the primary's last.
-async fn upgrade_all(testbed: &Testbed, pods: &[Pod], pod: &Pod, options: &Options) -> Result<()> {
+async fn upgrade_all_agents(testbed: &Testbed, pods: &[Pod], primary_pod: &Pod, options: &Options) -> Result<()> {
     let next = options.next_image.as_deref().unwrap_or(NEXT_IMAGE);
-    for replica in pods.iter().filter(|one| one.name != pod.name) {
-        let old_image = upgrade(testbed, replica, next).await?;
+    for replica in pods.iter().filter(|one| one.name != primary_pod.name) {
+        let old_image = toggle_agent_image(testbed, replica, next).await?;
         let result = testbed
             .wait_healthy(ROLLOUT_TIMEOUT, |now| (!has_restarted(replica, now)).then(|| "the old agent runs".into()))
             .await;
@@ -239,38 +239,38 @@ async fn upgrade_all(testbed: &Testbed, pods: &[Pod], pod: &Pod, options: &Optio
             return Err(error.context(format!("{} has its former image {old_image} again", replica.name)));
         }
     }
-    upgrade(testbed, pod, next).await.map(drop)
+    toggle_agent_image(testbed, primary_pod, next).await.map(drop)
 }
 
 /// Toggles the agent's image between the pod's original image and `next`. Returns the previous one.
-async fn upgrade(testbed: &Testbed, pod: &Pod, next: &str) -> Result<String> {
+async fn toggle_agent_image(testbed: &Testbed, pod: &Pod, next: &str) -> Result<String> {
     let object = testbed.kubectl.get(&["pod", &pod.name]).await?;
     let image = |container: &str| {
         let all = object.pointer("/spec/initContainers").and_then(Value::as_array).into_iter().flatten();
         all.into_iter().find(|one| one["name"] == container).and_then(|one| one["image"].as_str())
     };
     let original = image("regent-install").context("find the image that the pod was made with")?;
-    let old = image(AGENT).context("find the agent's image")?;
+    let old = image(AGENT_CONTAINER).context("find the agent's image")?;
     set_image(testbed, pod, if old == original { next } else { original }).await?;
     Ok(old.to_owned())
 }
 
 async fn set_image(testbed: &Testbed, pod: &Pod, image: &str) -> Result<()> {
-    let patch = serde_json::json!({"spec": {"initContainers": [{"name": AGENT, "image": image}]}});
+    let patch = serde_json::json!({"spec": {"initContainers": [{"name": AGENT_CONTAINER, "image": image}]}});
     testbed.kubectl.run(&["patch", "pod", &pod.name, "-p", &patch.to_string()]).await.map(drop)
 }
 
-async fn delete(testbed: &Testbed, pod: &Pod, flags: &[&str]) -> Result<()> {
+async fn delete_pod(testbed: &Testbed, pod: &Pod, flags: &[&str]) -> Result<()> {
     testbed.kubectl.run(&[&["delete", "pod", &pod.name, "--wait=false"], flags].concat()).await.map(drop)
 }
 
-/// The claims are deleted once the pod is gone. The StatefulSet then creates new ones.
-async fn lose_volumes(testbed: &Testbed, pod: &Pod) -> Result<()> {
+/// Deletes the pod and its PVCs. The PVCs disappear once the pod is gone, and the StatefulSet then creates new ones.
+async fn delete_with_volumes(testbed: &Testbed, pod: &Pod) -> Result<()> {
     let object = testbed.kubectl.get(&["pod", &pod.name]).await?;
     let volumes = object.pointer("/spec/volumes").and_then(Value::as_array).into_iter().flatten();
     let claims: Vec<&str> = volumes.filter_map(|one| one.pointer("/persistentVolumeClaim/claimName")?.as_str()).collect();
     testbed.kubectl.run(&[&["delete", "pvc", "--wait=false"], &claims[..]].concat()).await?;
-    delete(testbed, pod, &[]).await
+    delete_pod(testbed, pod, &[]).await
 }
 
 /// Refuses to power off the node that runs this process, because nothing would power it on again.
@@ -310,7 +310,7 @@ async fn scale_members(testbed: &Testbed, replicas: usize) -> Result<()> {
     testbed.kubectl.run(&["scale", &set, &count]).await.map(drop)
 }
 
-/// Waits until all controller pods are gone, or all are ready.
+/// Scales the controller's Deployment, and waits until all its pods are gone, or all are ready.
 async fn scale_controller(testbed: &Testbed, options: &Options, replicas: u64) -> Result<()> {
     let kubectl = testbed.kubectl.in_namespace(&options.system);
     let (deployment, count) = (format!("deployment/{}", options.controller), format!("--replicas={replicas}"));

@@ -1,5 +1,5 @@
-//! Finds the writer's account: from the options, else the database's separate owner, else the application account. The password
-//! comes from the options, the pod template, or the Secret that Regent generated.
+//! Finds the test writer's account: the one in the options, else the database owner if that is a separate account, else the
+//! application account. The password comes from the options, the pod template, or the Secret that Regent generated.
 
 use anyhow::{Context, Result};
 use serde_json::Value;

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::testbed::{Pod, Testbed};
 
 /// Name of the injected sidecar.
-pub(super) const AGENT: &str = "regent-agent";
+pub(super) const AGENT_CONTAINER: &str = "regent-agent";
 
 /// The working set of each pod's agent in MiB. Needs permission to read node statistics.
 pub(super) async fn agent_usage(testbed: &Testbed, pods: &[Pod]) -> Result<BTreeMap<String, f64>> {
@@ -27,7 +27,7 @@ fn working_sets(summary: &Value, namespace: &str, pods: &[Pod]) -> Vec<(String, 
     let usage = entries.filter_map(|entry| {
         let name = entry["podRef"]["name"].as_str()?;
         let known = entry["podRef"]["namespace"] == namespace && pods.iter().any(|pod| pod.name == name);
-        let agent = entry["containers"].as_array()?.iter().find(|container| container["name"] == AGENT)?;
+        let agent = entry["containers"].as_array()?.iter().find(|container| container["name"] == AGENT_CONTAINER)?;
         let bytes = agent["memory"]["workingSetBytes"].as_f64()?;
         known.then(|| (name.to_owned(), bytes / f64::from(1 << 20)))
     });
@@ -41,12 +41,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_agents_of_our_pods_count() {
+    fn memory_usage_includes_only_agent_containers_of_the_tested_pods() {
         let container = |name: &str, bytes: u64| json!({"name": name, "memory": {"workingSetBytes": bytes}});
         let summary = json!({"pods": [
-            {"podRef": {"name": "db-0", "namespace": "shop"}, "containers": [container("database", 99), container(AGENT, 3 << 20)]},
-            {"podRef": {"name": "db-0", "namespace": "other"}, "containers": [container(AGENT, 7 << 20)]},
-            {"podRef": {"name": "web", "namespace": "shop"}, "containers": [container(AGENT, 7 << 20)]},
+            {"podRef": {"name": "db-0", "namespace": "shop"}, "containers": [container("database", 99), container(AGENT_CONTAINER, 3 << 20)]},
+            {"podRef": {"name": "db-0", "namespace": "other"}, "containers": [container(AGENT_CONTAINER, 7 << 20)]},
+            {"podRef": {"name": "web", "namespace": "shop"}, "containers": [container(AGENT_CONTAINER, 7 << 20)]},
         ]});
         let pods = [Pod { name: "db-0".into(), ..Pod::default() }];
         assert_eq!(working_sets(&summary, "shop", &pods), [("db-0".to_owned(), 3.0)]);

@@ -40,7 +40,7 @@ impl<'a> Metrics<'a> {
     }
 
     /// A readable summary of the phases and the agents' memory.
-    pub(super) fn lines(&self) -> Vec<String> {
+    pub(super) fn summary_lines(&self) -> Vec<String> {
         let all = self.phases_ms.get("all");
         let phase = |(name, label): &(&str, &str)| {
             let Quantiles { p50, p95, max, n, .. } = all?.get(name)?;
@@ -74,6 +74,6 @@ mod tests {
         assert_eq!(json["phases_ms"]["all"]["publish"]["max"], 40.0);
         assert_eq!(json["phases_ms"]["kill-server"]["publish"]["p50"], 20.0);
         assert_eq!(json["agent_memory_mib"]["demo-0"], 4.5);
-        assert_eq!(metrics.lines().len(), 2, "{:?}", metrics.lines());
+        assert_eq!(metrics.summary_lines().len(), 2, "{:?}", metrics.summary_lines());
     }
 }

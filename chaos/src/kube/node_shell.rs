@@ -1,5 +1,5 @@
-//! A shell on a remote node, for killing a pod's processes. `kubectl exec` in that pod cannot: a container's first process
-//! ignores SIGKILL from inside, and Regent's image has no shell.
+//! A shell on a remote node, for killing a pod's processes. `kubectl exec` in the target pod cannot kill them: a container's
+//! first process ignores SIGKILL from inside, and Regent's image has no shell.
 
 use std::time::Duration;
 
@@ -11,9 +11,9 @@ use super::kubectl::Kubectl;
 use super::processes::{Process, Victim};
 use super::testbed::{Pod, Testbed};
 
-/// The pod exits after this time, in case it is never closed.
+/// The shell pod exits after this time, in case it is never deleted.
 const LIFETIME_S: u64 = 600;
-/// Needs no time for a pull, because the image is already on the node.
+/// Time for the shell pod to start. It includes no image pull, because the image is already on the node.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A privileged pod in a node's PID namespace.
@@ -34,7 +34,7 @@ impl NodeShell {
             name: format!("regent-chaos-{:08x}", rand::random::<u32>()),
         };
         let secrets = &object["spec"]["imagePullSecrets"];
-        if let Err(error) = shell.start(image, spec(&shell.name, image, &pod.node, secrets)).await {
+        if let Err(error) = shell.start(image, pod_spec(&shell.name, image, &pod.node, secrets)).await {
             let waiting = "jsonpath={.status.containerStatuses[*].state.waiting}";
             let status = shell.kubectl.run(&["get", "pod", &shell.name, "-o", waiting]).await.unwrap_or_default();
             shell.close().await.unwrap_or_else(|cleanup_error| eprintln!("{cleanup_error:#}"));
@@ -56,7 +56,7 @@ impl NodeShell {
 
     /// Sends SIGKILL to `victim` in the pod with this uid.
     pub(super) async fn kill(&self, victim: Victim, uid: &str) -> Result<()> {
-        let all = parse_listing(&self.run(&list_script(uid)).await?);
+        let all = parse_listing(&self.run(&process_list_script(uid)).await?);
         let pid = victim.find(&all).with_context(|| format!("find the process of {victim:?} in pod {uid} on its node"))?;
         self.run(&format!("kill -9 {pid}")).await.map(drop)
     }
@@ -72,11 +72,12 @@ impl NodeShell {
     }
 }
 
-/// Reuses the pull secrets, because the image may be private and they may exist in this namespace too.
-fn spec(name: &str, image: &str, node: &str, secrets: &Value) -> Value {
+/// The shell pod's spec. It reuses the database pod's pull secrets, because the image may be private and the secrets may exist in
+/// the shell's namespace too.
+fn pod_spec(name: &str, image: &str, node: &str, pull_secrets: &Value) -> Value {
     json!({"spec": {
         "nodeName": node, "hostPID": true, "activeDeadlineSeconds": LIFETIME_S, "automountServiceAccountToken": false,
-        "tolerations": [{"operator": "Exists"}], "imagePullSecrets": secrets,
+        "tolerations": [{"operator": "Exists"}], "imagePullSecrets": pull_secrets,
         "containers": [{
             "name": name, "image": image, "imagePullPolicy": "IfNotPresent", "command": ["sleep", LIFETIME_S.to_string()],
             "securityContext": {"privileged": true, "runAsUser": 0},
@@ -86,7 +87,7 @@ fn spec(name: &str, image: &str, node: &str, secrets: &Value) -> Value {
 
 /// Prints two lines for each process of a pod: its `stat`, and its tab-separated arguments. It uses only `tr`, one of the few
 /// tools in all database images. Systemd cgroups spell the pod's uid with underscores.
-fn list_script(uid: &str) -> String {
+fn process_list_script(uid: &str) -> String {
     let systemd_uid = uid.replace('-', "_");
     format!(
         "ours() {{ while read -r line; do case $line in *pod{uid}*|*pod{systemd_uid}*) return 0;; esac; done; return 1; }}; \
@@ -114,15 +115,15 @@ mod tests {
         assert_eq!(Victim::Supervisor.find(&all), Some(31));
     }
 
-    /// The test runs in no pod, so it widens the pattern to match every process.
+    /// The test does not run in a pod, so it widens the script's cgroup pattern to match every process.
     #[test]
-    fn the_script_runs_in_a_plain_shell() {
+    fn process_list_script_runs_in_plain_sh() {
         let own_pid = std::process::id();
-        let script = list_script("").replace("*pod*|*pod*", "*");
+        let script = process_list_script("").replace("*pod*|*pod*", "*");
         let output = Command::new("sh").args(["-c", &script]).output().expect("run sh");
         let text = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success() && text.lines().any(|line| line.starts_with(&format!("{own_pid} ("))), "{text}");
-        let none = Command::new("sh").args(["-c", &list_script("no-such-pod")]).output().expect("run sh");
+        let none = Command::new("sh").args(["-c", &process_list_script("no-such-pod")]).output().expect("run sh");
         assert!(none.status.success() && none.stdout.is_empty());
     }
 }

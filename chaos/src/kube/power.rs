@@ -15,19 +15,19 @@ use super::kubectl::{Kubectl, run};
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(310);
 
 /// The scripts that control power. Each is called with `stop` or `start`, and is idempotent.
-pub(super) struct Switches {
+pub(super) struct PowerControl {
     nodes: Script,
     api: Script,
-    /// Only for a local test cluster. Other clusters provision new volumes themselves.
+    /// Recycles released volumes on a local test cluster. Other clusters provision new volumes themselves.
     volumes: Script,
     /// Scripts keep running when their caller is cancelled. They must finish before the fault is reverted.
-    running: TaskTracker,
+    running_scripts: TaskTracker,
 }
 
-/// The user's script, or one of the local test cluster together with that cluster's name.
+/// A script's path, plus the cluster name if the script belongs to a local test cluster. `None` if there is no script.
 struct Script(Option<(PathBuf, Option<String>)>);
 
-impl Switches {
+impl PowerControl {
     pub(super) fn new(kubectl: &Kubectl, options: &Options) -> Self {
         let program = |custom: &Option<PathBuf>, script: &str| {
             let builtin = || kubectl.local_cluster().map(|name| (options.scripts.join(script), Some(name.to_owned())));
@@ -37,7 +37,7 @@ impl Switches {
             nodes: program(&options.node_switch, "node.sh"),
             api: program(&options.api_switch, "apiserver.sh"),
             volumes: program(&None, "volumes.sh"),
-            running: TaskTracker::new(),
+            running_scripts: TaskTracker::new(),
         }
     }
 
@@ -71,11 +71,11 @@ impl Switches {
 
     /// Waits for scripts that were still running when a signal cancelled their caller.
     pub(super) async fn wait_idle(&self) {
-        self.running.close();
-        self.running.wait().await;
+        self.running_scripts.close();
+        self.running_scripts.wait().await;
     }
 
-    /// A failure on one node does not stop the others.
+    /// Runs the node script with `verb` for all nodes in parallel. A failure on one node does not cancel the other calls.
     async fn switch_nodes(&self, verb: &str, nodes: &[String]) -> Result<()> {
         let calls = nodes.iter().map(|node| self.run_script(&self.nodes, vec![verb.to_owned(), node.clone()]));
         join_all(calls).await.into_iter().collect()
@@ -85,6 +85,6 @@ impl Switches {
         let Script(Some((path, name))) = script else { bail!("there is no switch for `{}`", args.join(" ")) };
         let mut command = Command::new(path);
         command.args(args).envs(name.as_ref().map(|name| ("REGENT_KUBE_NAME", name)));
-        self.running.spawn(run(command, SCRIPT_TIMEOUT)).await.context("wait for a switch")?.map(drop)
+        self.running_scripts.spawn(run(command, SCRIPT_TIMEOUT)).await.context("wait for a switch")?.map(drop)
     }
 }

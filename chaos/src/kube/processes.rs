@@ -1,4 +1,5 @@
-//! Finds and signals a pod's processes, from this machine (whose namespaces are the local cluster's nodes) or inside the pod.
+//! Finds and signals a pod's processes, either inside the pod or from this machine. The latter works on a local test cluster,
+//! whose nodes are Linux namespaces of this machine.
 
 use std::fs;
 use std::path::Path;
@@ -25,7 +26,7 @@ pub(super) enum Victim {
 pub(super) struct DelayedKill {
     /// The process in the container that sleeps until the kill.
     timer_pid: u32,
-    due: Instant,
+    kill_at: Instant,
 }
 
 /// One process of a pod.
@@ -49,20 +50,20 @@ pub(super) fn kill(victim: Victim, uid: &str) -> Result<()> {
 pub(super) fn freeze_server(engine: EngineKind, uid: &str) -> Result<()> {
     let server =
         all_pids().filter(|pid| is_in_pod(*pid, uid)).filter_map(Process::read).filter(|one| one.name == binary_name(engine));
-    // A backend can exit between the listing and the signal.
+    // Ignore failed signals, because a backend can exit after it was listed.
     let frozen = server.filter_map(|one| kill_process(Pid::from_raw(one.pid)?, Signal::STOP).ok()).count();
     anyhow::ensure!(frozen > 0, "pod {uid} has no running server on this machine");
     Ok(())
 }
 
 /// Kills the server from a shell in its container, for pods on remote nodes.
-pub(super) async fn kill_inside(testbed: &Testbed, pod: &str) -> Result<()> {
-    let script = format!("{} kill -9 $best", find_server(testbed.engine));
+pub(super) async fn kill_via_exec(testbed: &Testbed, pod: &str) -> Result<()> {
+    let script = format!("{} kill -9 $best", server_pid_script(testbed.engine));
     exec_in_pod(testbed, pod, &script).await.map(drop).with_context(|| format!("kill the server in {pod} by its own shell"))
 }
 
 /// A script that sets `best` to the server's oldest process. It uses shell builtins, because the images share few tools.
-fn find_server(engine: EngineKind) -> String {
+fn server_pid_script(engine: EngineKind) -> String {
     format!(
         "best=0; for entry in /proc/[0-9]*; do name=; read -r name <$entry/comm || continue; id=${{entry#/proc/}}; \
          if [ \"$name\" = {} ] && {{ [ $best = 0 ] || [ $id -lt $best ]; }}; then best=$id; fi; done; [ $best != 0 ] &&",
@@ -96,15 +97,15 @@ impl DelayedKill {
     /// Starts the timer from a shell in the server's container.
     pub(super) async fn schedule(testbed: &Testbed, pod: &str, delay: Duration) -> Result<Self> {
         let timer = format!("(sleep {} && kill -9 $best) </dev/null >/dev/null 2>&1 &", delay.as_secs());
-        let script = format!("{} {{ {timer} echo $!; }}", find_server(testbed.engine));
+        let script = format!("{} {{ {timer} echo $!; }}", server_pid_script(testbed.engine));
         let text = exec_in_pod(testbed, pod, &script).await.with_context(|| format!("schedule a kill in the shell of {pod}"))?;
         let timer_pid = text.trim().parse().with_context(|| format!("parse the PID of the scheduled kill: '{text}'"))?;
-        Ok(Self { timer_pid, due: Instant::now() + delay })
+        Ok(Self { timer_pid, kill_at: Instant::now() + delay })
     }
 
-    /// Does nothing if the kill is already due.
+    /// Cancels the kill, unless its scheduled time has passed.
     pub(super) async fn cancel(&self, testbed: &Testbed, pod: &str) -> Result<()> {
-        if Instant::now() >= self.due {
+        if Instant::now() >= self.kill_at {
             return Ok(());
         }
         exec_in_pod(testbed, pod, &format!("kill -9 {}", self.timer_pid)).await.map(drop).context("cancel the scheduled kill")
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_without_such_a_process_has_no_victim() {
+    fn no_victim_is_found_in_a_pod_of_another_engine() {
         assert_eq!(Victim::Server(EngineKind::Mysql).find(&pod()), None);
     }
 }

@@ -12,7 +12,7 @@ use serde_json::Value;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-use crate::cluster::get_over;
+use crate::cluster::http_get_over;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// `kubectl proxy` prints this once it listens.
@@ -47,7 +47,8 @@ impl Proxy {
 
     /// Gets an object or a list as JSON.
     pub(super) async fn get(&self, path: &str) -> Result<Value> {
-        let request = async { get_over(UnixStream::connect(self.dir.join(SOCKET_NAME)).await?, "localhost", path, None).await };
+        let request =
+            async { http_get_over(UnixStream::connect(self.dir.join(SOCKET_NAME)).await?, "localhost", path, None).await };
         let reply = timeout(REQUEST_TIMEOUT, request).await;
         let (status, body) = reply.with_context(|| format!("{path}: no answer within {REQUEST_TIMEOUT:?}"))??;
         if status != 200 {
@@ -59,7 +60,7 @@ impl Proxy {
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        // It may have exited already.
+        // Ignore errors, because kubectl may have exited already.
         let _killed = self.child.kill();
         let _status = self.child.wait();
         if let Err(error) = std::fs::remove_dir_all(&self.dir) {

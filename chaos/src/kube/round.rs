@@ -11,20 +11,20 @@ use tokio_util::sync::CancellationToken;
 
 use super::Options;
 use super::endpoint_slice::SliceWatch;
-use super::fault::{Expected, Fault};
+use super::fault::{ExpectedEffect, Fault};
 use super::injection::Injection;
 use super::service_probe::ServiceProbe;
 use super::testbed::{Pod, Testbed, has_restarted};
 use crate::checker::largest_gap;
 use crate::ensure_in_time;
-use crate::record::{Ack, Record};
+use crate::record::{Ack, WriteLog};
 use crate::report::EventReport;
 
 /// Time for a former primary to rejoin. It covers a node start, a reclone, and the kubelet's restart backoff of up to 5 min.
 pub(super) const HEALTH_TIMEOUT: Duration = Duration::from_secs(600);
 /// Time until writes must be acknowledged again.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(300);
-/// The gap measurement includes acknowledgements from this long before the fault.
+/// The write gap (longest time without an acknowledged write) is measured from this long before the fault.
 const GAP_LOOKBACK: Duration = Duration::from_millis(500);
 /// Attempts to move the primary before a rolling update.
 const MAX_SWITCHOVERS: u32 = 3;
@@ -32,17 +32,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 const INTERRUPTED: &str = "interrupted by a signal";
 
-/// A round keeps its partial results if it fails.
+/// The state of one round. If the round fails, `event` keeps its partial results.
 pub(super) struct Round<'a> {
     pub(super) testbed: &'a Testbed,
-    pub(super) record: &'a Record,
+    pub(super) write_log: &'a WriteLog,
     pub(super) options: &'a Options,
-    pub(super) slice: &'a SliceWatch,
+    pub(super) slice_watch: &'a SliceWatch,
     pub(super) probe: &'a ServiceProbe,
     pub(super) stop: &'a CancellationToken,
     pub(super) fault: Fault,
     pub(super) event: EventReport,
-    /// When the fault was injected, on the record's clock.
+    /// When the fault was injected, in ns since the write log began.
     pub(super) fault_ns: u64,
     /// Write gaps of at least 100 ms other than the longest: (ms since the fault, length in ms).
     pub(super) other_gaps: Vec<(f64, f64)>,
@@ -53,15 +53,15 @@ struct Baseline {
     pods: Vec<Pod>,
     view: ClusterView,
     primary: MemberId,
-    pod: Pod,
+    primary_pod: Pod,
 }
 
 impl Round<'_> {
     pub(super) async fn run(&mut self) -> Result<()> {
         let stop = self.stop;
         let before = stop.run_until_cancelled(self.prepare()).await.context(INTERRUPTED)??;
-        self.event.member = before.pod.name.clone();
-        let injection = Injection::prepare(self.fault, self.testbed, &before.pods, &before.pod, self.options).await?;
+        self.event.member = before.primary_pod.name.clone();
+        let injection = Injection::prepare(self.fault, self.testbed, &before.pods, &before.primary_pod, self.options).await?;
         let result = stop.run_until_cancelled(self.inject_and_wait(&before, &injection)).await;
         // Revert the fault whatever state the cluster is in.
         injection.revert().await.context("revert the fault")?;
@@ -88,24 +88,24 @@ impl Round<'_> {
         let primary = view.primary.context("find the primary")?;
         let name = primary_name(&view);
         let pod = pods.iter().find(|pod| pod.name == name).with_context(|| format!("find the pod of {primary}"))?.clone();
-        Ok(Baseline { pods, view, primary, pod })
+        Ok(Baseline { pods, view, primary, primary_pod: pod })
     }
 
     async fn inject_and_wait(&mut self, before: &Baseline, injection: &Injection<'_>) -> Result<()> {
-        let (fault_ns, fault_at) = (self.record.now_ns(), Instant::now());
+        let (fault_ns, fault_at) = (self.write_log.now_ns(), Instant::now());
         self.fault_ns = fault_ns;
         injection.inject().await?;
         self.wait_for_effect(before).await?;
         if self.fault == Fault::ApiDownKill {
-            // The Service cannot move until the API server is back.
+            // Restart the API server first, because the Service cannot move to the new primary without it.
             injection.revert().await?;
         }
         // Wait for a new ack, because the former primary may have acknowledged writes after the fault began.
-        self.wait_for_ack(self.record.now_ns()).await?;
+        self.wait_for_ack(self.write_log.now_ns()).await?;
         injection.revert().await?;
         let (_, healthy) = self.testbed.wait_healthy(HEALTH_TIMEOUT, |pods| pending_effect(self.fault, before, pods)).await?;
         self.measure(fault_ns, fault_at, before, &healthy);
-        if self.fault.expected() == Expected::SameEpoch && healthy.epoch != before.view.epoch {
+        if self.fault.expected_effect() == ExpectedEffect::SameEpoch && healthy.epoch != before.view.epoch {
             bail!("expected no demotion, but {} follows {}: {:?}", healthy.epoch, before.view.epoch, healthy.history.last());
         }
         Ok(())
@@ -114,9 +114,9 @@ impl Round<'_> {
     /// Waits for the fault's expected effect on the primary.
     async fn wait_for_effect(&self, before: &Baseline) -> Result<()> {
         let old = before.view.epoch;
-        match self.fault.expected() {
-            Expected::NewEpoch => {
-                // A drain or rollout recreates pods, so their old addresses are stale.
+        match self.fault.expected_effect() {
+            ExpectedEffect::NewEpoch => {
+                // List the pods again if possible, because a drain or rollout recreates them with new addresses.
                 let pods = if self.fault.stops_api_server() { None } else { self.testbed.pods().await.ok() };
                 let problem = |view: &ClusterView| {
                     let is_done = view.epoch > old && view.phase == Some(Phase::Serving);
@@ -125,15 +125,16 @@ impl Round<'_> {
                 let what = ("a primary after the fault", WRITE_TIMEOUT);
                 self.testbed.wait_view(pods.as_deref().unwrap_or(&before.pods), what, problem).await.map(drop)
             }
-            // Long enough for an unrenewed lease to expire.
-            Expected::Either => {
+            // Sleep long enough for an unrenewed lease to expire.
+            ExpectedEffect::Either => {
                 tokio::time::sleep(self.testbed.settings.quorum_timeout()).await;
                 Ok(())
             }
-            Expected::SameEpoch => {
+            ExpectedEffect::SameEpoch => {
                 let deadline = Instant::now() + self.options.outage;
                 while Instant::now() < deadline {
-                    // A slow reply is not a demotion. The epoch is compared again at the end.
+                    // Ignore failed requests, because a slow reply is not a demotion. The epoch is compared again at the end of
+                    // the round.
                     match self.testbed.view(&before.pods).await {
                         Ok(view) if view.epoch != old || view.phase != Some(Phase::Serving) => {
                             bail!("expected no demotion, but {} is {:?}: {}", view.epoch, view.phase, view.status);
@@ -149,7 +150,7 @@ impl Round<'_> {
     /// Waits for an acknowledgement after `since_ns`.
     async fn wait_for_ack(&self, since_ns: u64) -> Result<()> {
         let deadline = Instant::now() + WRITE_TIMEOUT;
-        while self.record.last_ack().is_none_or(|ack| ack.at_ns <= since_ns) {
+        while self.write_log.last_ack().is_none_or(|ack| ack.at_ns <= since_ns) {
             ensure_in_time!(Instant::now() < deadline, "a primary serves, but no write was acknowledged for {WRITE_TIMEOUT:?}");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -160,15 +161,15 @@ impl Round<'_> {
         self.event.healthy_again_ms = Some(fault_at.elapsed().as_secs_f64() * 1000.0);
         self.event.successor = primary_name(healthy);
         let victim = healthy.members.iter().find(|member| member.id == before.primary);
-        self.event.rejoin = victim.map(|member| member.rejoin.clone()).unwrap_or_default();
-        self.event.phases_ms.extend(phases(healthy, before.view.epoch));
-        let acks = self.record.acks_since(fault_ns.saturating_sub(u64::try_from(GAP_LOOKBACK.as_nanos()).unwrap_or(0)));
-        let now = self.record.now_ns();
+        self.event.rejoin_method = victim.map(|member| member.rejoin.clone()).unwrap_or_default();
+        self.event.phases_ms.extend(phase_durations(healthy, before.view.epoch));
+        let acks = self.write_log.acks_since(fault_ns.saturating_sub(u64::try_from(GAP_LOOKBACK.as_nanos()).unwrap_or(0)));
+        let now = self.write_log.now_ns();
         let gap = largest_gap(&acks, fault_ns, now);
-        self.event.gap_ms = gap.ms(now);
+        self.event.gap_ms = gap.duration_ms(now);
         // Measure the last promotion, because an earlier one may have been abandoned before any write.
         let prior_epoch = healthy.epoch.0.saturating_sub(1).max(before.view.epoch.0);
-        if let Some(changed_ns) = self.slice.changed_after(prior_epoch) {
+        if let Some(changed_ns) = self.slice_watch.changed_after(prior_epoch) {
             let connected = self.probe.reached_after(prior_epoch).map(|at_ns| at_ns.saturating_sub(changed_ns) as f64 / 1e6);
             self.event.phases_ms.extend(connected.map(|ms| ("connect".into(), ms)));
             self.event.phases_ms.extend(first_write_ms(&acks, fault_ns, changed_ns).map(|ms| ("arrive".into(), ms)));
@@ -177,17 +178,17 @@ impl Round<'_> {
     }
 }
 
-/// Describes an effect of the fault that the pods do not show yet. A cluster looks healthy until the fault is detected.
+/// Describes an effect of the fault that the pods do not show yet. The round waits for it, because a cluster looks healthy until
+/// the fault is detected.
 fn pending_effect(fault: Fault, before: &Baseline, pods: &[Pod]) -> Option<String> {
     let is_recreated = |old: &Pod| pods.iter().any(|pod| pod.name == old.name && pod.uid != old.uid);
     match fault {
         Fault::KillServer | Fault::KillAgent | Fault::ApiDown | Fault::ApiDownKill => None,
         Fault::GrowVolumes | Fault::MoreMembers => None,
-        Fault::KillContainer | Fault::UpgradeAgent | Fault::PowerOff => {
-            (!has_restarted(&before.pod, pods)).then(|| format!("no container of {} was started again", before.pod.name))
-        }
+        Fault::KillContainer | Fault::UpgradeAgent | Fault::PowerOff => (!has_restarted(&before.primary_pod, pods))
+            .then(|| format!("no container of {} was started again", before.primary_pod.name)),
         Fault::DeletePod | Fault::ForceDelete | Fault::LoseVolume | Fault::Drain | Fault::WebhookDown => {
-            (!is_recreated(&before.pod)).then(|| format!("{} was not recreated", before.pod.name))
+            (!is_recreated(&before.primary_pod)).then(|| format!("{} was not recreated", before.primary_pod.name))
         }
         Fault::Scale => {
             let is_first = |pod: &&Pod| pod.name.ends_with("-0");
@@ -203,7 +204,7 @@ fn pending_effect(fault: Fault, before: &Baseline, pods: &[Pod]) -> Option<Strin
         | Fault::ChangeResources
         | Fault::NewVersion
         | Fault::RestartWindow
-        | Fault::Sleep => {
+        | Fault::StopAndStart => {
             let old = before.pods.iter().find(|pod| !is_recreated(pod));
             old.map(|pod| format!("{} was not recreated", pod.name))
         }
@@ -232,7 +233,7 @@ fn other_gaps(acks: &[Ack], fault_ns: u64, longest_ns: u64) -> Vec<(f64, f64)> {
 }
 
 /// Total milliseconds per phase of the promotions after `epoch`.
-fn phases(view: &ClusterView, epoch: Epoch) -> BTreeMap<String, f64> {
+fn phase_durations(view: &ClusterView, epoch: Epoch) -> BTreeMap<String, f64> {
     let mut sum = BTreeMap::new();
     for (name, ms) in view.history.iter().filter(|entry| entry.epoch > epoch).flat_map(|entry| &entry.phases_ms) {
         *sum.entry(name.clone()).or_insert(0.0) += ms;
@@ -250,7 +251,7 @@ mod tests {
 
     fn baseline() -> Baseline {
         let pods = vec![pod("db-0", "a", 0), pod("db-1", "b", 1)];
-        Baseline { pod: pods[0].clone(), pods, view: ClusterView::default(), primary: MemberId(1) }
+        Baseline { primary_pod: pods[0].clone(), pods, view: ClusterView::default(), primary: MemberId(1) }
     }
 
     #[test]
@@ -278,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn other_gaps_exclude_the_longest() {
+    fn secondary_write_gaps_exclude_the_longest_gap() {
         let ack = |ms: u64| Ack { at_ns: ms * 1_000_000, member: 1, writer: 0 };
         let acks = [ack(0), ack(150), ack(152), ack(400), ack(402), ack(2402), ack(2600)];
         assert_eq!(other_gaps(&acks, 151_000_000, 402_000_000), [(1.0, 248.0), (2251.0, 198.0)]);

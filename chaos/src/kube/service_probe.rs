@@ -9,8 +9,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::interval;
 
-use super::endpoint_slice::{Observation, SliceChange, first_after, record_epoch};
-use crate::record::Record;
+use super::endpoint_slice::{EpochObservation, SliceChange, next_epoch_time, record_epoch};
+use crate::record::WriteLog;
 use crate::workload::{Session, Targets};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(10);
@@ -21,7 +21,7 @@ const MAX_IN_FLIGHT: usize = 32;
 
 /// After each EndpointSlice change, connects repeatedly until it reaches the new primary. Stops on drop.
 pub(super) struct ServiceProbe {
-    reached: Arc<Mutex<Vec<Observation>>>,
+    reached_epochs: Arc<Mutex<Vec<EpochObservation>>>,
     _task: JoinSet<()>,
 }
 
@@ -30,9 +30,9 @@ impl ServiceProbe {
         mut changes: watch::Receiver<Option<SliceChange>>,
         targets: Arc<Targets>,
         service: SocketAddr,
-        record: Arc<Record>,
+        record: Arc<WriteLog>,
     ) -> Self {
-        let reached: Arc<Mutex<Vec<Observation>>> = Arc::default();
+        let reached: Arc<Mutex<Vec<EpochObservation>>> = Arc::default();
         let (shared, mut task) = (Arc::clone(&reached), JoinSet::new());
         task.spawn(async move {
             while changes.changed().await.is_ok() {
@@ -43,12 +43,12 @@ impl ServiceProbe {
                 }
             }
         });
-        Self { reached, _task: task }
+        Self { reached_epochs: reached, _task: task }
     }
 
-    /// When a connection first reached the primary of an epoch after `epoch`, on the record's clock.
+    /// When a connection first reached the primary of an epoch after `epoch`, in ns since the write log began.
     pub(super) fn reached_after(&self, epoch: u64) -> Option<u64> {
-        first_after(&self.reached, epoch)
+        next_epoch_time(&self.reached_epochs, epoch)
     }
 }
 
@@ -75,7 +75,7 @@ async fn probe(
                     let (targets, query) = (Arc::clone(targets), Arc::clone(query));
                     in_flight.spawn(async move {
                         let mut session = Session::open(&targets, service, PROBE_TIMEOUT).await.ok()?;
-                        session.number(&query, PROBE_TIMEOUT).await.ok()
+                        session.query_number(&query, PROBE_TIMEOUT).await.ok()
                     });
                 }
             }

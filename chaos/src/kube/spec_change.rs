@@ -10,7 +10,7 @@ use super::Fault;
 use super::testbed::Testbed;
 use crate::ensure_in_time;
 
-/// A change may replace every pod, and replicas return one at a time.
+/// Time for a change to take effect. It may replace every pod, and replicas return one at a time.
 const TIMEOUT: Duration = Duration::from_secs(900);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The parameter to change. Every engine has it, and reads it only at startup.
@@ -21,7 +21,7 @@ const PATCH_SUFFIX: &str = ".99";
 
 /// Patches to a `Database`'s spec. `undo` reverts them, and is `None` if they may stay.
 pub(super) struct SpecChange {
-    /// Applied in order, each with the status message to wait for. An empty message waits for `Settled`.
+    /// Applied in order, each with the status message to wait for. An empty message waits for the `Settled` condition.
     patches: Vec<(Value, &'static str)>,
     undo: Option<Value>,
 }
@@ -48,7 +48,7 @@ impl SpecChange {
                 let members = spec["members"].as_u64().unwrap_or(3);
                 Self { undo: Some(json!({ "members": members })), ..single(json!({ "members": members + 1 })) }
             }
-            Fault::Sleep => Self { undo: Some(json!({ "running": true })), ..single(json!({ "running": false })) },
+            Fault::StopAndStart => Self { undo: Some(json!({ "running": true })), ..single(json!({ "running": false })) },
             Fault::ChangeResources => {
                 let (cpu, memory) = if spec["memory"] == "1100Mi" { ("500m", "1Gi") } else { ("400m", "1100Mi") };
                 single(json!({ "cpu": cpu, "memory": memory }))
@@ -86,7 +86,7 @@ impl SpecChange {
         Ok(())
     }
 
-    /// Does not wait. The caller's health check of the members does.
+    /// Applies the `undo` patch without waiting, because the caller waits for healthy members afterwards.
     pub(super) async fn revert(&self, testbed: &Testbed) -> Result<()> {
         match &self.undo {
             Some(undo) => patch_spec(testbed, undo).await,
@@ -119,7 +119,7 @@ async fn wait_status(testbed: &Testbed, expected: &str) -> Result<()> {
     }
 }
 
-/// The status counts only if it describes the newest generation.
+/// Whether the `Settled` condition is true for the newest generation of the spec.
 fn is_settled(object: &Value) -> bool {
     let conditions = object["status"]["conditions"].as_array().into_iter().flatten();
     object["status"]["observedGeneration"] == object["metadata"]["generation"]

@@ -16,15 +16,15 @@ use super::Options;
 use super::kubectl::Kubectl;
 use super::login::Login;
 use super::proxy::Proxy;
-use crate::cluster::{get_at, view_problem};
+use crate::cluster::{http_get, view_problem};
 use crate::ensure_in_time;
-use crate::workload::{Identity, Target, Targets};
+use crate::workload::{IdentifyBy, Target, Targets};
 
 /// Port of the agents' API in every pod.
 const API_PORT: u16 = 8008;
 const AGENT_TIMEOUT: Duration = Duration::from_millis(500);
 const AGENT_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Each poll costs the API server a request.
+/// Pods are polled less often than agents, because each poll costs the API server a request.
 const POD_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Largest reported lag of a healthy replica: one second of writes.
@@ -80,7 +80,7 @@ impl Pod {
 }
 
 impl Testbed {
-    /// Reads the properties that stay constant during a run.
+    /// Finds the StatefulSet, and reads the properties that stay constant during a run.
     pub(super) async fn find(kubectl: Kubectl, options: &Options) -> Result<Self> {
         let cluster = &options.cluster;
         let set = kubectl.get(&["statefulset", cluster]).await.context("find the StatefulSet")?;
@@ -127,7 +127,7 @@ impl Testbed {
         let fetch = |pod: &Pod, address: IpAddr| {
             let name = pod.name.clone();
             async move {
-                let (status, body) = timeout(AGENT_TIMEOUT, get_at(SocketAddr::new(address, API_PORT), "/cluster")).await??;
+                let (status, body) = timeout(AGENT_TIMEOUT, http_get(SocketAddr::new(address, API_PORT), "/cluster")).await??;
                 if status != 200 {
                     bail!("the agent at {address} answers {status}");
                 }
@@ -135,7 +135,7 @@ impl Testbed {
             }
         };
         let replies = join_all(pods.iter().filter_map(|pod| Some(fetch(pod, pod.address?)))).await;
-        newest(replies.into_iter().filter_map(Result::ok).collect()).ok_or_else(|| anyhow!("no agent answers"))
+        newest_view(replies.into_iter().filter_map(Result::ok).collect()).ok_or_else(|| anyhow!("no agent answers"))
     }
 
     /// Waits until `problem` returns `None` for the agents' view. It does not use the Kubernetes API.
@@ -190,7 +190,7 @@ impl Testbed {
             let members = view.members.len();
             return Some(format!("{ready} of {} pods are ready, the cluster has {members} members", self.replicas));
         }
-        // The next round would wait for this surplus pod to come back.
+        // Wait until a surplus pod is deleted, or the next round would expect it to come back.
         if let Some(surplus) = pods.get(self.replicas) {
             return Some(format!("{} is still there", surplus.name));
         }
@@ -209,29 +209,29 @@ impl Testbed {
         if self.engine == EngineKind::Postgres { 256 } else { 1 }
     }
 
-    /// Only the Service, for use before the members are known.
+    /// Connection targets that contain only the Service, for use before the members are known.
     pub(super) fn service_targets(&self) -> Targets {
-        self.with_login(vec![Target { member: 0, router: self.service, database: self.service }])
+        self.targets_with_login(vec![Target { member: 0, router: self.service, database: self.service }])
     }
 
-    /// Each member's target has the Service as its router, and the pod's address as its database.
+    /// Connection targets for all members. Each has the Service as its router address, and the pod as its database address.
     pub(super) fn targets(&self, pods: &[Pod], view: &ClusterView) -> Targets {
         let addresses: BTreeMap<&str, IpAddr> = pods.iter().filter_map(|pod| Some((pod.name.as_str(), pod.address?))).collect();
         let target = |member: &regent_core::view::MemberView| {
             let database = SocketAddr::new(*addresses.get(member.name.as_str())?, self.service.port());
             Some(Target { member: member.id.0, router: self.service, database })
         };
-        self.with_login(view.members.iter().filter_map(target).collect())
+        self.targets_with_login(view.members.iter().filter_map(target).collect())
     }
 
-    fn with_login(&self, members: Vec<Target>) -> Targets {
+    fn targets_with_login(&self, members: Vec<Target>) -> Targets {
         Targets {
             engine: self.engine,
             user: self.user.clone(),
             password: self.password.clone(),
             database: self.database.clone(),
             members,
-            identity: Identity::Address,
+            identify_by: IdentifyBy::Address,
         }
     }
 }
@@ -242,7 +242,7 @@ pub(super) fn has_restarted(old: &Pod, now: &[Pod]) -> bool {
 }
 
 /// Picks the newest view from pairs of member name and view. The Raft leader's wins a tie.
-fn newest(views: Vec<(String, ClusterView)>) -> Option<ClusterView> {
+fn newest_view(views: Vec<(String, ClusterView)>) -> Option<ClusterView> {
     let rank = |(name, view): &(String, ClusterView)| {
         let is_leader = view.members.iter().any(|member| member.name == *name && Some(member.id) == view.leader);
         (view.generation, view.epoch.0, is_leader)
@@ -269,11 +269,11 @@ mod tests {
     }
 
     #[test]
-    fn the_leaders_view_is_taken_unless_another_is_newer() {
+    fn raft_leaders_view_is_preferred_unless_a_followers_is_newer() {
         let views = |second| vec![("db-1".to_owned(), view(4, "of the leader")), ("db-2".to_owned(), second)];
-        assert_eq!(newest(views(view(4, "of a follower"))).map(|view| view.status), Some("of the leader".into()));
-        assert_eq!(newest(views(view(5, "newer"))).map(|view| view.status), Some("newer".into()));
-        assert_eq!(newest(Vec::new()), None);
+        assert_eq!(newest_view(views(view(4, "of a follower"))).map(|view| view.status), Some("of the leader".into()));
+        assert_eq!(newest_view(views(view(5, "newer"))).map(|view| view.status), Some("newer".into()));
+        assert_eq!(newest_view(Vec::new()), None);
     }
 
     #[test]

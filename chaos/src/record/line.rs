@@ -1,4 +1,4 @@
-//! The line format of an attempt: `id writer sent ended outcome member token`. Member 0 means none.
+//! The line format of a write attempt: `id writer sent ended outcome member timeline`. Member 0 means no connection.
 
 use std::fmt;
 use std::str::FromStr;
@@ -16,7 +16,7 @@ impl fmt::Display for Attempt {
             Outcome::Failed => 'F',
             Outcome::Unknown => 'U',
         };
-        let Server { member, token } = self.server.unwrap_or(Server { member: 0, token: 0 });
+        let Server { member, timeline: token } = self.server.unwrap_or(Server { member: 0, timeline: 0 });
         write!(f, "{} {} {} {} {outcome} {member} {token}", self.id, self.writer, self.sent_ns, self.ended_ns)
     }
 }
@@ -44,8 +44,8 @@ fn parse(line: &str) -> Option<Attempt> {
         },
         server: {
             let member = fields.next()?.parse().ok()?;
-            let token = fields.next()?.parse().ok()?;
-            (member != 0).then_some(Server { member, token })
+            let timeline = fields.next()?.parse().ok()?;
+            (member != 0).then_some(Server { member, timeline })
         },
     };
     fields.next().is_none().then_some(attempt)

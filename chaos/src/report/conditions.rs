@@ -9,14 +9,15 @@ use serde::{Deserialize, Serialize};
 use crate::workload::Load;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Conditions {
-    /// Version of Regent.
-    pub regent: String,
+pub struct RunConditions {
+    #[serde(rename = "regent")]
+    pub regent_version: String,
     /// Build profile of the measuring binary: `debug` or `release`.
     pub build: String,
     /// The version that the database server reports.
-    pub server: String,
-    /// `default` or `fast`.
+    #[serde(rename = "server")]
+    pub server_version: String,
+    /// The timing profile, such as `default` or `fast`.
     pub profile: String,
     pub lease_ms: u64,
     /// `sync`, `strict`, `async`.
@@ -26,7 +27,8 @@ pub struct Conditions {
     pub isolation: String,
     pub writers: u32,
     /// Interval between two writes of one writer. 0 means no pause.
-    pub spacing_ms: f64,
+    #[serde(rename = "spacing_ms")]
+    pub write_interval_ms: f64,
     /// Processor model.
     pub cpu: String,
     pub cores: usize,
@@ -41,7 +43,7 @@ pub struct Conditions {
     pub started_at: String,
 }
 
-impl Conditions {
+impl RunConditions {
     /// Reads this machine's properties. The caller fills in the rest.
     #[must_use]
     pub fn detect() -> Self {
@@ -52,7 +54,7 @@ impl Conditions {
         };
         let kilobytes = field(&read("/proc/meminfo"), "MemTotal").and_then(|text| text.split(' ').next()?.parse::<u64>().ok());
         Self {
-            regent: env!("CARGO_PKG_VERSION").to_owned(),
+            regent_version: env!("CARGO_PKG_VERSION").to_owned(),
             build: if cfg!(debug_assertions) { "debug" } else { "release" }.to_owned(),
             cpu: field(&read("/proc/cpuinfo"), "model name").unwrap_or_default(),
             cores: std::thread::available_parallelism().map_or(0, usize::from),
@@ -76,7 +78,7 @@ impl Conditions {
         self.lease_ms = settings.lease_ms;
         self.durability = format!("{:?}", settings.durability).to_lowercase();
         self.writers = load.writers;
-        self.spacing_ms = load.spacing.as_secs_f64() * 1000.0;
+        self.write_interval_ms = load.write_interval.as_secs_f64() * 1000.0;
         self.seed = seed;
         self
     }
@@ -84,7 +86,20 @@ impl Conditions {
     /// A one-line description.
     #[must_use]
     pub fn summary(&self) -> String {
-        let Self { server, profile, durability, cores, cpu, kernel, writers, spacing_ms, build, load_before, seed, .. } = self;
+        let Self {
+            server_version: server,
+            profile,
+            durability,
+            cores,
+            cpu,
+            kernel,
+            writers,
+            write_interval_ms: spacing_ms,
+            build,
+            load_before,
+            seed,
+            ..
+        } = self;
         format!(
             "{server} · {profile} profile, {durability} · {writers} writer(s), one write each {spacing_ms} ms · \
              {cores} x {cpu}, Linux {kernel}, load {load_before} · {build} build · seed {seed}"
@@ -97,8 +112,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_machine_has_cores_memory_and_a_kernel() {
-        let conditions = Conditions::detect();
+    fn detect_reads_cores_memory_and_kernel_version() {
+        let conditions = RunConditions::detect();
         assert!(conditions.cores > 0 && conditions.memory_mb > 0 && !conditions.kernel.is_empty(), "{conditions:?}");
     }
 }

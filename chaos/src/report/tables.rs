@@ -18,14 +18,14 @@ pub fn events_table(events: &[EventReport]) -> Table {
             ms_cell(event.gap_ms),
             Cell::new(phases.join(", ")),
             event.healthy_again_ms.map_or_else(|| Cell::new("-").set_alignment(CellAlignment::Right), ms_cell),
-            Cell::new(&event.rejoin),
+            Cell::new(&event.rejoin_method),
             Cell::new(&event.verdict),
         ]);
     }
     table
 }
 
-/// Quantiles of the write gaps, by fault kind and overall.
+/// Quantiles of the write gaps (time without an acknowledged write), by fault kind and overall.
 #[must_use]
 pub fn summary_table(report: &Report) -> Table {
     let mut table = table(&["gap without an acknowledgement, ms", "n", "min", "p50", "p95", "p99", "max"]);
@@ -53,11 +53,11 @@ impl Report {
     /// The verdict and totals in one line.
     #[must_use]
     pub fn summary(&self) -> String {
-        if self.passed() { format!("passed: {}", self.totals()) } else { self.verdict().to_string() }
+        if self.passed() { format!("passed: {}", self.format_totals()) } else { self.verdict().to_string() }
     }
 
-    pub(super) fn totals(&self) -> String {
-        let Self { rounds, acknowledged, lost, phantom, double_writers, stuck, failed, skipped, .. } = self;
+    pub(super) fn format_totals(&self) -> String {
+        let Self { rounds, acknowledged, lost, phantom, double_writers, timed_out: stuck, failed, skipped, .. } = self;
         format!(
             "{rounds} rounds, {acknowledged} writes acknowledged, {lost} lost, {phantom} phantom, \
              {double_writers} by a second writer, {stuck} rounds stuck, {failed} failed, {skipped} skipped"

@@ -16,8 +16,8 @@ use crate::cluster::Cluster;
 #[derive(Clone, Debug)]
 pub(crate) struct Repository {
     pub(super) url: String,
-    pub(super) options: Option<PathBuf>,
-    pub(super) key: Option<PathBuf>,
+    pub(super) options_file: Option<PathBuf>,
+    pub(super) key_file: Option<PathBuf>,
 }
 
 /// The archiver processes. They are stopped on drop.
@@ -34,12 +34,12 @@ impl Repository {
                 format!("file://{}", dir.display())
             }
         };
-        Ok(Self { url, options: None, key: None })
+        Ok(Self { url, options_file: None, key_file: None })
     }
 
     /// The arguments that select this repository in `regent restore`.
     pub(super) fn args(&self) -> Vec<String> {
-        let files = [("--store-options", &self.options), ("--key", &self.key)];
+        let files = [("--store-options", &self.options_file), ("--key", &self.key_file)];
         let files = files.into_iter().filter_map(|(name, file)| Some([name.to_owned(), file.as_ref()?.display().to_string()]));
         ["--store".to_owned(), self.url.clone()].into_iter().chain(files.flatten()).collect()
     }
@@ -49,11 +49,11 @@ impl Archivers {
     /// Adds the repository to each member's configuration, and starts its archiver.
     pub(crate) fn start(cluster: &Cluster, repo: &Repository, interval_s: u64) -> Result<Self> {
         let mut archivers = Self(Vec::new());
-        for member in cluster.databases() {
+        for member in cluster.database_members() {
             let file = cluster.config_file(member.id)?;
             let mut settings: Value = serde_json::from_slice(&fs::read(&file)?)?;
             settings["backup"] = json!({
-                "store": repo.url, "options_file": repo.options, "key_file": repo.key, "interval_s": interval_s,
+                "store": repo.url, "options_file": repo.options_file, "key_file": repo.key_file, "interval_s": interval_s,
             });
             fs::write(&file, serde_json::to_vec_pretty(&settings)?)?;
             archivers.0.push((member.id, spawn_archiver(cluster, member.id)?));

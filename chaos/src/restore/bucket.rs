@@ -19,6 +19,7 @@ pub(super) enum BucketMode {
     Slow,
     /// Uploads are stored, but every second reply is lost.
     LostReplies,
+    /// Uploads fail with 507, as if the storage were full.
     Full,
 }
 

@@ -15,12 +15,12 @@ use regent_core::backup::BackupStatus;
 use tokio::time::sleep;
 
 use super::archivers::{Archivers, Repository};
-use super::scratch::{Scratch, regent};
+use super::scratch::{ScratchCluster, run_regent};
 use super::{BACKUP_TIMEOUT, HEALTH_TIMEOUT, POLL_INTERVAL};
 use crate::cluster::Cluster;
 use crate::ensure_in_time;
 use crate::options::ClusterOptions;
-use crate::record::{Outcome, Record};
+use crate::record::{Outcome, WriteLog};
 use crate::verdict::Verdict;
 use crate::workload::{Load, Session, TABLE_TIMEOUT, Targets, Workload, prepare_table};
 
@@ -28,7 +28,7 @@ use crate::workload::{Load, Session, TABLE_TIMEOUT, Targets, Workload, prepare_t
 const UPLOAD_INTERVAL_S: u64 = 5;
 /// Slightly less than the time between the starts of two uploads.
 const BEFORE_NEXT_UPLOAD: Duration = Duration::from_millis(UPLOAD_INTERVAL_S * 900 - 50);
-/// For a statement that writes a MiB.
+/// Time limit for a statement that writes one MiB.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Long enough that no member restarts during the run.
 const DOWNTIME: Duration = Duration::from_secs(3600);
@@ -50,30 +50,30 @@ pub struct Options {
 pub async fn run(options: &Options) -> Result<Verdict> {
     let cluster = options.cluster.builder()?.start().await.context("start the cluster")?;
     let result = measure(&cluster, options).await;
-    cluster.conclude(result).await
+    cluster.finish_scenario(result).await
 }
 
 async fn measure(cluster: &Cluster, options: &Options) -> Result<()> {
     cluster.wait_healthy(HEALTH_TIMEOUT).await?;
     let targets = Arc::new(Targets::of(cluster)?);
     prepare_table(&targets, TABLE_TIMEOUT).await?;
-    fill(&targets, options.mib).await?;
+    insert_filler_data(&targets, options.mib).await?;
     let repository = Repository::new(cluster, None)?;
     let archivers = Archivers::start(cluster, &repository, UPLOAD_INTERVAL_S)?;
-    let settings = cluster.config_file(cluster.databases().next().context("a member")?.id)?;
+    let config_file = cluster.config_file(cluster.database_members().next().context("a member")?.id)?;
     let (started, deadline) = (Instant::now(), Instant::now() + BACKUP_TIMEOUT * 5);
-    while !regent(cluster, &settings, &["restore", "--dry-run", "--latest"]).await?.1.contains("MiB, verified") {
+    while !run_regent(cluster, &config_file, &["restore", "--dry-run", "--latest"]).await?.1.contains("MiB, verified") {
         ensure_in_time!(Instant::now() < deadline, "no backup after {:?}", BACKUP_TIMEOUT * 5);
         sleep(POLL_INTERVAL).await;
     }
     println!("{:.0} s until {} MiB were backed up and verified", started.elapsed().as_secs_f64(), options.mib);
 
     let started = Instant::now();
-    regent(cluster, &settings, &["restore", "--dry-run", "--latest"]).await?;
+    run_regent(cluster, &config_file, &["restore", "--dry-run", "--latest"]).await?;
     println!("{:.2} s to plan a restore", started.elapsed().as_secs_f64());
 
     wait_archiver_idle(cluster).await?;
-    let record = Arc::new(Record::create(cluster.base_dir().join("acknowledgements"))?);
+    let record = Arc::new(WriteLog::create(cluster.base_dir().join("acknowledgements"))?);
     let writers = Workload::start(&targets, &record, Load::saturated())?;
     let (cpu_before, bytes_before, started) = (archivers.cpu_time()?, stored_bytes(cluster).await?, Instant::now());
     sleep(Duration::from_secs(options.seconds)).await;
@@ -88,7 +88,7 @@ async fn measure(cluster: &Cluster, options: &Options) -> Result<()> {
     cluster.power_cycle_all(DOWNTIME)?;
     drop(archivers);
     writers.stop().await?;
-    let scratch = Scratch::new(cluster, &targets)?;
+    let scratch = ScratchCluster::new(cluster, &targets)?;
     let args = repository.args();
     let args: Vec<&str> = args.iter().map(String::as_str).chain(["--latest"]).collect();
     // Flush the dirty pages of the killed members, so that they do not count as restore time.
@@ -97,9 +97,9 @@ async fn measure(cluster: &Cluster, options: &Options) -> Result<()> {
     let output = scratch.restore(&args).await?;
     println!("{:.1} s for the whole restore", started.elapsed().as_secs_f64());
     let elapsed = step_seconds(&output, "downloading the backup").context(output)?;
-    let speed = time_copy(&scratch.data_dir())? / elapsed;
+    let speed = measure_cp_seconds(&scratch.data_dir())? / elapsed;
     println!("{elapsed:.1} s to restore the base backup: {speed:.2} of the speed of `cp`");
-    let rows = scratch.rows().await?;
+    let rows = scratch.read_row_ids().await?;
     let (mut last_acked, mut last_restored) = (0, 0);
     for attempt in record.attempts()? {
         let attempt = attempt?;
@@ -113,7 +113,7 @@ async fn measure(cluster: &Cluster, options: &Options) -> Result<()> {
 }
 
 async fn backup_status(cluster: &Cluster) -> Result<BackupStatus> {
-    let (_, body) = cluster.get(cluster.primary().await?, "/backups").await?;
+    let (_, body) = cluster.api_get(cluster.primary().await?, "/backups").await?;
     serde_json::from_slice(&body).context("read the backup status")
 }
 
@@ -121,12 +121,13 @@ async fn stored_bytes(cluster: &Cluster) -> Result<u64> {
     Ok(backup_status(cluster).await?.stored_bytes)
 }
 
-/// Waits until the base backup and the initial load's log are archived, so that they do not count as the writers' traffic.
+/// Waits until the base backup and the initial load's WAL or binlog are archived, so that they do not count as the writers'
+/// traffic.
 async fn wait_archiver_idle(cluster: &Cluster) -> Result<()> {
     let (mut last, deadline) = (None, Instant::now() + BACKUP_TIMEOUT);
     loop {
         let status = backup_status(cluster).await?;
-        // An idle server writes a little.
+        // Tolerate growth below 1 MiB, because even an idle server writes a little.
         let is_stable = last.replace(status.stored_bytes).is_some_and(|last| status.stored_bytes.abs_diff(last) < 1 << 20);
         if is_stable && !status.bases.is_empty() && status.doing.is_empty() {
             return Ok(());
@@ -150,7 +151,7 @@ async fn wait_for_worst_case(cluster: &Cluster) -> Result<()> {
 }
 
 /// Inserts `mib` MiB of text that compresses no better than user data.
-async fn fill(targets: &Targets, mib: u32) -> Result<()> {
+async fn insert_filler_data(targets: &Targets, mib: u32) -> Result<()> {
     let router = targets.members.first().context("a member")?.router;
     let mut session = Session::open(targets, router, WRITE_TIMEOUT).await?;
     let (chunk, rows) = if targets.engine == EngineKind::Postgres {
@@ -177,7 +178,7 @@ fn step_seconds(output: &str, step: &str) -> Option<f64> {
 }
 
 /// The seconds that `cp` needs to copy the same files and sync them to disk.
-fn time_copy(data: &std::path::Path) -> Result<f64> {
+fn measure_cp_seconds(data: &std::path::Path) -> Result<f64> {
     let copy = data.with_extension("copy");
     rustix::fs::sync();
     let started = Instant::now();

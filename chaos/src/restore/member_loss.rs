@@ -1,4 +1,5 @@
-//! Kills the restoring member while it swaps its data directories. It resumes on its return, or the others continue without it.
+//! Kills the restoring member while it swaps its data directories. Either the member returns and resumes the restore, or the
+//! other members cancel it.
 
 use std::time::{Duration, Instant};
 
@@ -16,9 +17,10 @@ use crate::ensure_in_time;
 /// The step that the agent reports during the swap.
 const SWAP_STEP: &str = "swapping the data directories";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Long enough for all members to agree on the swap, but too short for a server restart.
+/// Time from the start of the swap to the kill. Long enough for all members to agree on the swap, but too short for a server
+/// restart.
 const KILL_DELAY: Duration = Duration::from_millis(100);
-/// Much shorter than the time for which the other members wait.
+/// Much shorter than the time for which the other members wait before they cancel the restore.
 const SHORT_DOWNTIME: Duration = Duration::from_secs(2);
 
 /// How long the restoring member stays down.
@@ -44,7 +46,7 @@ impl Scenario {
     pub(super) async fn kill_during_swap(&self, id: MemberId, outage: Outage) -> Result<()> {
         let deadline = Instant::now() + BACKUP_TIMEOUT;
         loop {
-            let reply = self.cluster.get(id, "/restore").await;
+            let reply = self.cluster.api_get(id, "/restore").await;
             let status = reply.ok().and_then(|(_, body)| serde_json::from_slice::<RestoreStatus>(&body).ok()).unwrap_or_default();
             if status.doing == SWAP_STEP {
                 break;

@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time for a graceful shutdown, after which the process is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) struct Scratch<'a> {
+pub(super) struct ScratchCluster<'a> {
     cluster: &'a Cluster,
     dir: PathBuf,
     targets: Targets,
@@ -34,18 +34,18 @@ pub(super) struct Scratch<'a> {
 /// A `regent run` process, stopped on drop.
 struct RegentProcess(Child);
 
-/// Runs `regent` with this configuration file. Returns whether it succeeded, and its output.
-pub(super) async fn regent(cluster: &Cluster, settings: &Path, args: &[&str]) -> Result<(bool, String)> {
+/// Runs `run_regent` with this configuration file. Returns whether it succeeded, and its output.
+pub(super) async fn run_regent(cluster: &Cluster, config_file: &Path, args: &[&str]) -> Result<(bool, String)> {
     let mut command = cluster.regent_command()?;
-    command.args(args).arg("--config").arg(settings).stdin(Stdio::null());
+    command.args(args).arg("--config").arg(config_file).stdin(Stdio::null());
     let output = tokio::task::spawn_blocking(move || command.output()).await.context("wait for regent")??;
     Ok((output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()))
 }
 
-impl<'a> Scratch<'a> {
+impl<'a> ScratchCluster<'a> {
     /// Writes the configuration of a standalone member, derived from that of the cluster's first member.
     pub(super) fn new(cluster: &'a Cluster, targets: &Targets) -> Result<Self> {
-        let first = cluster.databases().next().context("a member")?;
+        let first = cluster.database_members().next().context("a member")?;
         let dir = cluster.base_dir().join("scratch");
         let template = cluster.data_dir(first.id)?;
         let template = fs::metadata(template.parent().context("the volume")?)?;
@@ -71,7 +71,7 @@ impl<'a> Scratch<'a> {
         let (peer, api) = (address(&settings["listen"]["peer"]), address(&settings["listen"]["api"]));
         let (database, router) = (address(&settings["database"]["port"]), address(&settings["listen"]["read_write"]));
         settings["members"] = json!([{ "id": first.id, "name": first.name, "peer": peer, "api": api, "database": database }]);
-        // Its writes must not enter the backup history that is restored from.
+        // Disable backups, so that this cluster's writes do not enter the source cluster's backup history.
         settings.as_object_mut().and_then(|settings| settings.remove("backup"));
         fs::write(dir.join("regent.yaml"), serde_json::to_vec_pretty(&settings)?)?;
         let parse = |text: &str| text.parse::<SocketAddr>().context("an address");
@@ -88,7 +88,7 @@ impl<'a> Scratch<'a> {
             }
         }
         let args = [&["restore"], args].concat();
-        let (succeeded, output) = regent(self.cluster, &self.dir.join("regent.yaml"), &args).await?;
+        let (succeeded, output) = run_regent(self.cluster, &self.dir.join("regent.yaml"), &args).await?;
         ensure!(succeeded, "{output}");
         Ok(output)
     }
@@ -99,7 +99,7 @@ impl<'a> Scratch<'a> {
     }
 
     /// Bootstraps a cluster from the restored data and returns the IDs in the writers' table.
-    pub(super) async fn rows(&self) -> Result<BTreeSet<u64>> {
+    pub(super) async fn read_row_ids(&self) -> Result<BTreeSet<u64>> {
         let log = fs::File::create(self.cluster.base_dir().join("logs/scratch.log"))?;
         let mut command = self.cluster.regent_command()?;
         command.args(["run", "--config"]).arg(self.dir.join("regent.yaml")).stdin(Stdio::null());
@@ -108,7 +108,7 @@ impl<'a> Scratch<'a> {
         let rows = loop {
             let query = async {
                 let mut session = Session::open(&self.targets, target.router, QUERY_TIMEOUT).await?;
-                session.numbers(&format!("SELECT id FROM {TABLE}"), QUERY_TIMEOUT).await
+                session.query_numbers(&format!("SELECT id FROM {TABLE}"), QUERY_TIMEOUT).await
             };
             match query.await {
                 Ok(rows) => break rows,

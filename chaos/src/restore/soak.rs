@@ -25,12 +25,12 @@ use tokio::time::sleep;
 
 use super::archivers::{Archivers, Repository};
 use super::bucket::{Bucket, BucketMode};
-use super::scratch::{Scratch, regent};
+use super::scratch::{ScratchCluster, run_regent};
 use super::{BACKUP_TIMEOUT, HEALTH_TIMEOUT, verify};
 use crate::cluster::Cluster;
 use crate::ensure_in_time;
 use crate::options::ClusterOptions;
-use crate::record::Record;
+use crate::record::WriteLog;
 use crate::verdict::Verdict;
 use crate::workload::{Load, TABLE_TIMEOUT, Targets, Workload, prepare_table};
 
@@ -59,21 +59,21 @@ pub struct Options {
 enum ClusterFault {
     None,
     /// The primary's server is killed.
-    Server,
+    KillServer,
     /// The primary's machine is killed.
-    Machine,
+    KillMachine,
     /// The primary's archiver is killed.
-    Archiver,
-    /// Two successive primaries are killed. The log of the second may never have been archived.
-    TwoPrimaries,
+    KillArchiver,
+    /// Two successive primaries are killed. The WAL or binlog of the second may never have been archived.
+    KillTwoPrimaries,
 }
 
 struct Soak<'a> {
     cluster: &'a Cluster,
     repository: Repository,
     bucket: Bucket,
-    scratch: Scratch<'a>,
-    record: Arc<Record>,
+    scratch: ScratchCluster<'a>,
+    write_log: Arc<WriteLog>,
     rng: StdRng,
 }
 
@@ -106,16 +106,22 @@ async fn run_rounds(cluster: &Cluster, rounds: usize, seed: u64, problems: &mut 
     prepare_table(&targets, TABLE_TIMEOUT).await?;
     let bucket = Bucket::start(&cluster.base_dir().join("secrets"))?;
     let key = write_secret(cluster, "backup.key", age::pq::Identity::generate().to_string().expose_secret())?;
-    let repository = Repository { url: Bucket::URL.to_owned(), options: Some(bucket.options_file.clone()), key: Some(key) };
-    let record = Arc::new(Record::create(cluster.base_dir().join("acknowledgements"))?);
+    let repository =
+        Repository { url: Bucket::URL.to_owned(), options_file: Some(bucket.options_file.clone()), key_file: Some(key) };
+    let record = Arc::new(WriteLog::create(cluster.base_dir().join("acknowledgements"))?);
     let mut archivers = Archivers::start(cluster, &repository, 1)?;
-    let load = Load { spacing: Duration::from_millis(4), ..Load::light() };
+    let load = Load { write_interval: Duration::from_millis(4), ..Load::light() };
     let writers = Workload::start(&targets, &record, load)?;
-    let scratch = Scratch::new(cluster, &targets)?;
-    let mut soak = Soak { cluster, repository, bucket, scratch, record, rng: StdRng::seed_from_u64(seed) };
-    soak.wait_for_plan("--latest", "MiB, verified").await?;
-    let faults =
-        [ClusterFault::None, ClusterFault::Server, ClusterFault::Machine, ClusterFault::Archiver, ClusterFault::TwoPrimaries];
+    let scratch = ScratchCluster::new(cluster, &targets)?;
+    let mut soak = Soak { cluster, repository, bucket, scratch, write_log: record, rng: StdRng::seed_from_u64(seed) };
+    soak.poll_dry_run("--latest", "MiB, verified").await?;
+    let faults = [
+        ClusterFault::None,
+        ClusterFault::KillServer,
+        ClusterFault::KillMachine,
+        ClusterFault::KillArchiver,
+        ClusterFault::KillTwoPrimaries,
+    ];
     let mut cases: Vec<(BucketMode, ClusterFault)> =
         BucketMode::ALL.iter().flat_map(|mode| faults.map(|fault| (*mode, fault))).collect();
     cases.shuffle(&mut soak.rng);
@@ -159,16 +165,17 @@ impl ClusterFault {
     fn label(self) -> &'static str {
         match self {
             Self::None => "",
-            Self::Server => "primary's server killed",
-            Self::Machine => "primary's machine killed",
-            Self::Archiver => "archive's process killed",
-            Self::TwoPrimaries => "two primaries killed",
+            Self::KillServer => "primary's server killed",
+            Self::KillMachine => "primary's machine killed",
+            Self::KillArchiver => "archive's process killed",
+            Self::KillTwoPrimaries => "two primaries killed",
         }
     }
 }
 
 impl Soak<'_> {
-    /// Returns when the repository is healthy again. Members may still be rejoining.
+    /// Injects a repository fault and a cluster fault. Returns when the repository is healthy again; members may still be
+    /// rejoining.
     async fn inject(&mut self, archivers: &mut Archivers, mode: BucketMode, fault: ClusterFault) -> Result<()> {
         let duration = FAULT_DURATION[0] + FAULT_DURATION[1].mul_f64(self.rng.random());
         let end = Instant::now() + duration;
@@ -177,14 +184,14 @@ impl Soak<'_> {
         let primary = self.cluster.primary().await?;
         match fault {
             ClusterFault::None => {}
-            ClusterFault::Server => self.kill_primary(primary).await?,
-            ClusterFault::Machine => {
+            ClusterFault::KillServer => self.kill_primary(primary).await?,
+            ClusterFault::KillMachine => {
                 let epoch = self.cluster.view().await?.epoch;
                 self.cluster.kill_member(primary, DOWNTIME)?;
-                self.cluster.wait_served_after(epoch, HEALTH_TIMEOUT).await?;
+                self.cluster.wait_primary_after(epoch, HEALTH_TIMEOUT).await?;
             }
-            ClusterFault::Archiver => archivers.restart(self.cluster, primary)?,
-            ClusterFault::TwoPrimaries => {
+            ClusterFault::KillArchiver => archivers.restart(self.cluster, primary)?,
+            ClusterFault::KillTwoPrimaries => {
                 self.kill_primary(primary).await?;
                 self.cluster.wait_healthy(HEALTH_TIMEOUT).await?;
                 self.kill_primary(self.cluster.primary().await?).await?;
@@ -198,20 +205,20 @@ impl Soak<'_> {
     async fn kill_primary(&self, primary: MemberId) -> Result<()> {
         let epoch = self.cluster.view().await?.epoch;
         self.cluster.kill_server(primary)?;
-        self.cluster.wait_served_after(epoch, HEALTH_TIMEOUT).await?;
+        self.cluster.wait_primary_after(epoch, HEALTH_TIMEOUT).await?;
         Ok(())
     }
 
     /// Requests a base backup on a random member, as `regentctl backup now` does.
     fn request_base_backup(&mut self) -> Result<()> {
-        let members: Vec<MemberId> = self.cluster.databases().map(|member| member.id).collect();
+        let members: Vec<MemberId> = self.cluster.database_members().map(|member| member.id).collect();
         let member = members[self.rng.random_range(0..members.len())];
         let settings: serde_json::Value = serde_json::from_slice(&std::fs::read(self.cluster.config_file(member)?)?)?;
         let agent_dir = settings["directory"].as_str().context("the agent's directory")?;
         std::fs::write(std::path::Path::new(agent_dir).join("backup.wanted"), "").context("ask for a backup")
     }
 
-    /// A random time between `from` and `to`. MariaDB's binlog has only whole seconds.
+    /// A random time between `from` and `to`. It is rounded up for MariaDB, whose binlog has only whole seconds.
     fn random_time(&mut self, from: Timestamp, to: Timestamp) -> Timestamp {
         let micros = to.duration_since(from).as_micros();
         let span = i64::try_from(micros).unwrap_or(0).max(1);
@@ -221,29 +228,29 @@ impl Soak<'_> {
     }
 
     async fn verify_restore(&self, at: Timestamp) -> Result<String> {
-        // Convert `at` to the acknowledgement record's own clock.
-        let (now, target_ns) = (Timestamp::now(), self.record.now_ns());
+        // Convert `at` to nanoseconds since the write log began.
+        let (now, target_ns) = (Timestamp::now(), self.write_log.now_ns());
         let age: SignedDuration = now.duration_since(at);
         let target_ns = i128::from(target_ns) - age.as_nanos();
         let target_ns = u64::try_from(target_ns).context("a recovery target before the first write")?;
         let target = at.to_string();
-        self.wait_for_plan(&format!("--at={target}"), "dry run").await?;
+        self.poll_dry_run(&format!("--at={target}"), "dry run").await?;
         let started = Instant::now();
         let args = self.repository.args();
         let args: Vec<&str> = args.iter().map(String::as_str).chain(["--at", &target]).collect();
         let output = self.scratch.restore(&args).await?;
         let elapsed = started.elapsed();
-        let rows = self.scratch.rows().await.with_context(|| output.clone())?;
-        verify::check_rows(&self.record, &rows, target_ns).with_context(|| output)?;
+        let rows = self.scratch.read_row_ids().await.with_context(|| output.clone())?;
+        verify::check_rows(&self.write_log, &rows, target_ns).with_context(|| output)?;
         Ok(format!("restored in {:.1} s, {} rows", elapsed.as_secs_f64(), rows.len()))
     }
 
     /// Repeats a dry run of the restore until its output contains `expected`.
-    async fn wait_for_plan(&self, target: &str, expected: &str) -> Result<()> {
-        let settings = self.cluster.config_file(self.cluster.databases().next().context("a member")?.id)?;
+    async fn poll_dry_run(&self, target: &str, expected: &str) -> Result<()> {
+        let config_file = self.cluster.config_file(self.cluster.database_members().next().context("a member")?.id)?;
         let deadline = Instant::now() + BACKUP_TIMEOUT;
         loop {
-            let (_, output) = regent(self.cluster, &settings, &["restore", "--dry-run", target]).await?;
+            let (_, output) = run_regent(self.cluster, &config_file, &["restore", "--dry-run", target]).await?;
             if output.contains(expected) {
                 return Ok(());
             }

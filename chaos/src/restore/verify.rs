@@ -7,19 +7,19 @@ use anyhow::{Context as _, Result, ensure};
 use tokio::time::{Instant, sleep};
 
 use crate::checker::Discrepancies;
-use crate::record::{Attempt, Outcome, Record};
+use crate::record::{Attempt, Outcome, WriteLog};
 use crate::workload::{Session, TABLE, Targets};
 
 /// Time for replicas to apply what they received.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(60);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Compares every member's rows with the ack record. `target_ns` is the recovery target on the record's clock.
-pub(super) async fn check_members(targets: &Targets, record: &Record, target_ns: u64) -> Result<()> {
+/// Compares every member's rows with the clients' write log. `target_ns` is the recovery target, in ns since that log began.
+pub(super) async fn check_members(targets: &Targets, record: &WriteLog, target_ns: u64) -> Result<()> {
     let attempts: Vec<Attempt> = record.attempts()?.collect::<Result<_, _>>()?;
     let deadline = Instant::now() + APPLY_TIMEOUT;
     for target in &targets.members {
-        // A replica counts as healthy shortly before it accepts clients.
+        // Retry the connection, because a replica counts as healthy shortly before it accepts clients.
         let mut session = loop {
             match Session::open(targets, target.database, QUERY_TIMEOUT).await {
                 Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(200)).await,
@@ -28,7 +28,7 @@ pub(super) async fn check_members(targets: &Targets, record: &Record, target_ns:
         };
         let (rows, diff) = loop {
             let rows: BTreeSet<u64> =
-                session.numbers(&format!("SELECT id FROM {TABLE}"), QUERY_TIMEOUT).await?.into_iter().collect();
+                session.query_numbers(&format!("SELECT id FROM {TABLE}"), QUERY_TIMEOUT).await?.into_iter().collect();
             let diff = compare_at(&attempts, &rows, target_ns);
             if diff == Discrepancies::default() || Instant::now() > deadline {
                 break (rows, diff);
@@ -46,7 +46,7 @@ pub(super) async fn check_members(targets: &Targets, record: &Record, target_ns:
 ///
 /// # Errors
 /// If rows are missing or unexpected. The message lists the first ones, with their times relative to `target_ns`.
-pub(super) fn check_rows(record: &Record, rows: &BTreeSet<u64>, target_ns: u64) -> Result<()> {
+pub(super) fn check_rows(record: &WriteLog, rows: &BTreeSet<u64>, target_ns: u64) -> Result<()> {
     let attempts: Vec<Attempt> = record.attempts()?.collect::<Result<_, _>>()?;
     let diff = compare_at(&attempts, rows, target_ns);
     let describe = |ids: &[u64]| {

@@ -1,4 +1,4 @@
-//! The scheduler: chooses the cases of one CI run from the changed paths and its seed.
+//! Chooses the cases of one CI run from the changed paths and a seed. A case is one scenario variant on one engine.
 //!
 //! One shuffle makes every choice. Separate arithmetic on the seed for scenario, variant and engine would correlate them,
 //! and some combinations would never run.
@@ -23,9 +23,10 @@ pub fn plan<'a>(table: &'a Table, seed: u64, changed_paths: &[String]) -> Vec<Ca
             chosen.push(case);
         }
     }
-    // Changed code comes first, but only until two thirds of the time are used. The rest keeps the rotation going.
+    // Cases that test changed code come first, until two thirds of the time budget are used. The rest goes to random cases, so
+    // that all run eventually.
     for &case in optional.iter().filter(|case| changed_paths.iter().any(|path| table.covers(case.row, path))) {
-        if seconds(&chosen) < table.budget_seconds * 2 / 3 {
+        if total_seconds(&chosen) < table.budget_seconds * 2 / 3 {
             add_if_it_fits(&mut chosen, case, table.budget_seconds);
         }
     }
@@ -36,15 +37,15 @@ pub fn plan<'a>(table: &'a Table, seed: u64, changed_paths: &[String]) -> Vec<Ca
 }
 
 fn add_if_it_fits<'a>(chosen: &mut Vec<Case<'a>>, case: Case<'a>, budget_seconds: u32) {
-    // Another scenario finds more than a second variant of the same one.
+    // Allow one case per scenario, because another scenario finds more bugs than a second variant of the same one.
     let is_new = chosen.iter().all(|other| other.row.scenario() != case.row.scenario());
-    if is_new && seconds(chosen) + case.row.seconds <= budget_seconds {
+    if is_new && total_seconds(chosen) + case.row.seconds <= budget_seconds {
         chosen.push(case);
     }
 }
 
 /// The expected duration of these cases.
 #[must_use]
-pub fn seconds(cases: &[Case<'_>]) -> u32 {
+pub fn total_seconds(cases: &[Case<'_>]) -> u32 {
     cases.iter().map(|case| case.row.seconds).sum()
 }

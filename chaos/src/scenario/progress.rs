@@ -11,18 +11,18 @@ use super::table::Case;
 /// A file with one line for each passed case.
 pub(super) struct Progress {
     file: File,
-    earlier_runs: String,
+    previously_passed: String,
 }
 
 impl Progress {
     pub(super) fn open(path: &Path) -> Result<Self> {
         let file = File::options().read(true).append(true).create(true).open(path);
         let file = file.with_context(|| format!("open {}", path.display()))?;
-        Ok(Self { earlier_runs: read_to_string(&file)?, file })
+        Ok(Self { previously_passed: read_to_string(&file)?, file })
     }
 
     pub(super) fn has_passed(&self, case: Case<'_>) -> bool {
-        self.earlier_runs.lines().any(|line| line == case.to_string())
+        self.previously_passed.lines().any(|line| line == case.to_string())
     }
 
     pub(super) fn record(&self, case: Case<'_>) -> Result<()> {

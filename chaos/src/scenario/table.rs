@@ -1,4 +1,4 @@
-//! The table of scenarios.
+//! The table of test scenarios, read from `chaos/scenarios.yaml`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result};
 use regent_core::EngineKind;
 use serde::Deserialize;
 
-/// The table of this checkout.
+/// The path of the scenario file in this checkout.
 pub const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios.yaml");
 
 /// All scenarios, and the time that CI has for them.
@@ -22,7 +22,7 @@ pub struct Table {
     /// Scenarios of which every CI run includes one variant for each engine.
     #[serde(default)]
     pub always: Vec<String>,
-    /// For a part of a path, the scenarios or variants that test those files.
+    /// Maps a path substring to the scenarios or variants that test the matching files.
     #[serde(default)]
     pub paths: BTreeMap<String, Vec<String>>,
     /// One row for each variant of a scenario.
@@ -40,7 +40,7 @@ pub struct Row {
     pub engines: Vec<EngineKind>,
     /// What the machine must provide.
     #[serde(default)]
-    pub needs: Vec<Need>,
+    pub needs: Vec<Requirement>,
     /// The expected duration on two cores, for the slowest engine.
     pub seconds: u32,
     /// A shell command whose exit status is a [`Verdict`](crate::verdict::Verdict).
@@ -50,7 +50,7 @@ pub struct Row {
 /// A requirement on the machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Need {
+pub enum Requirement {
     /// Root, for mounts and namespaces.
     Root,
     /// Kubernetes nodes on this machine, which need root.
@@ -107,7 +107,7 @@ impl Row {
     }
 }
 
-impl Need {
+impl Requirement {
     pub(super) fn is_met(self) -> bool {
         match self {
             Self::Root | Self::Nodes => rustix::process::geteuid().is_root(),
@@ -117,7 +117,7 @@ impl Need {
     }
 }
 
-impl fmt::Display for Need {
+impl fmt::Display for Requirement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&format!("{self:?}").to_lowercase())
     }
@@ -125,8 +125,8 @@ impl fmt::Display for Need {
 
 impl Case<'_> {
     /// One line of `make scenarios`.
-    pub(super) fn listing(&self) -> String {
-        let needs: Vec<String> = self.row.needs.iter().map(Need::to_string).collect();
+    pub(super) fn list_line(&self) -> String {
+        let needs: Vec<String> = self.row.needs.iter().map(Requirement::to_string).collect();
         format!("{:<34} {:<8} {:>5} s  {}", self.row.name, self.engine.as_str(), self.row.seconds, needs.join(" "))
     }
 }

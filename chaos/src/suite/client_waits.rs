@@ -1,4 +1,5 @@
-//! How long a fault stalls many concurrent clients. They all reconnect at once, so any single client's wait is random.
+//! Measures how long a fault stalls many concurrent clients. All reconnect at once, so one client's wait is random and medians
+//! are reported.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,7 @@ pub(super) fn summarize(acks: &[Ack], connect_ns: Option<u64>, fault_ns: u64, no
     for ack in acks.iter().filter(|ack| ack.writer >= FIRST_CLIENT_ID) {
         clients.entry(ack.writer).or_default().push(*ack);
     }
-    let gap = |acks: &[Ack]| largest_gap(acks, fault_ns, now_ns).ms(now_ns);
+    let gap = |acks: &[Ack]| largest_gap(acks, fault_ns, now_ns).duration_ms(now_ns);
     let login = |acks: &Vec<Ack>| Some(acks.first()?.at_ns.saturating_sub(connect_ns?) as f64 / 1e6);
     let waits = [
         ("nobody writes", (!clients.is_empty()).then(|| gap(acks))),

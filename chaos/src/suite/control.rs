@@ -19,7 +19,7 @@ const MAX_REPLY_BYTES: usize = 64 << 10;
 /// The default of `regentctl switchover --wait`.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A refusal with `"retry": true`.
+/// An API error with `"retry": true`: the same request may succeed later.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct NotReady(serde_json::Value);
@@ -49,7 +49,7 @@ pub async fn recover(cluster: &Cluster, survivor: MemberId, lost: &[MemberId]) -
 }
 
 /// Removes a member, even if that reduces the cluster's fault tolerance.
-pub async fn remove(cluster: &Cluster, id: MemberId) -> Result<()> {
+pub async fn remove_member(cluster: &Cluster, id: MemberId) -> Result<()> {
     send_to_any(cluster, Method::DELETE, &format!("/members/{}?force=true", id.0), "").await
 }
 
@@ -88,7 +88,7 @@ async fn send(member: &Member, method: Method, path: &str, token: &str, body: &s
         .header("authorization", format!("Bearer {token}"))
         .header("content-type", "application/json")
         .body(Full::new(Bytes::from(body.to_owned())))?;
-    let reply = http::exchange(stream, request, MAX_REPLY_BYTES).await?;
+    let reply = http::send_request(stream, request, MAX_REPLY_BYTES).await?;
     match serde_json::from_slice::<serde_json::Value>(&reply.body) {
         Ok(body) if body["retry"] == true => Err(NotReady(body).into()),
         _ => reply.ok_text().map(drop),

@@ -9,64 +9,65 @@ use tokio::time::sleep;
 use super::Round;
 use crate::cluster::Component;
 
-/// Time for writes to resume after the machine that has all of them has started.
+/// Time for writes to resume after the start of the machine that has every acknowledged write.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// One replica loses power. The other keeps acknowledging, and the first rejoins without a reclone.
-pub(super) async fn replica(round: &mut Round<'_>) -> Result<()> {
+pub(super) async fn cut_replica(round: &mut Round<'_>) -> Result<()> {
     let replicas = round.replicas()?;
-    let replica = round.pick(&replicas)?;
+    let replica = round.random_member(&replicas)?;
     cut_power(round, &[replica])?;
     round.wait_for_write(Duration::from_secs(20)).await?;
-    start(round, &[replica])
+    start_members(round, &[replica])
 }
 
 /// The primary and a replica lose power. Writes that only these two had survive on the primary's disk.
-pub(super) async fn primary_and_replica(round: &mut Round<'_>) -> Result<()> {
+pub(super) async fn cut_primary_and_replica(round: &mut Round<'_>) -> Result<()> {
     let (primary, replicas) = (round.primary()?, round.replicas()?);
-    let replica = round.pick(&replicas)?;
+    let replica = round.random_member(&replicas)?;
     cut_power(round, &[primary, replica])?;
-    round.gap_counts = false;
-    // Start the replica first: its position must not be trusted.
-    start(round, &[replica])?;
+    round.gap_in_stats = false;
+    // Start the replica first, to check that its position is not trusted after the power cut.
+    start_members(round, &[replica])?;
     sleep(Duration::from_secs(2)).await;
-    start(round, &[primary])?;
+    start_members(round, &[primary])?;
     round.wait_for_write(RECOVERY_TIMEOUT).await.map(drop)
 }
 
 /// All machines lose power.
-pub(super) async fn all(round: &mut Round<'_>) -> Result<()> {
+pub(super) async fn cut_all_members(round: &mut Round<'_>) -> Result<()> {
     let all: Vec<MemberId> = round.cluster.members().iter().map(|member| member.id).collect();
     cut_power(round, &all)?;
-    round.gap_counts = false;
-    start(round, &all)?;
+    round.gap_in_stats = false;
+    start_members(round, &all)?;
     round.wait_for_write(RECOVERY_TIMEOUT).await.map(drop)
 }
 
 /// One replica is suspended, so only the other acknowledges. That one loses power, and the primary stops. Both replicas then lack
 /// acknowledged writes, so neither may be promoted until the primary is back.
-pub(super) async fn only_copy(round: &mut Round<'_>) -> Result<()> {
+pub(super) async fn cut_acking_replica(round: &mut Round<'_>) -> Result<()> {
     let (primary, replicas) = (round.primary()?, round.replicas()?);
-    let acking = round.pick(&replicas)?;
+    let acking = round.random_member(&replicas)?;
     let others: Vec<MemberId> = replicas.into_iter().filter(|id| *id != acking).collect();
     for other in &others {
         round.cluster.freeze(*other, Component::Server)?;
     }
     sleep(Duration::from_millis(700)).await;
-    // Suspend its agent: a position that it reported before the power cut would rightly count.
+    // Suspend the acknowledging replica's agent, because a failover could rightly use a position that it reported before the
+    // power cut.
     round.cluster.freeze(acking, Component::Agent)?;
     // Stop the primary before it degrades and commits without replicas.
     round.cluster.stop_member(primary)?;
     cut_power(round, &[acking])?;
-    round.gap_counts = false;
+    round.gap_in_stats = false;
     for other in &others {
         round.cluster.thaw(*other, Component::Server)?;
     }
-    start(round, &[acking])?;
-    // Longer than a server start, a lease and a failover take.
+    start_members(round, &[acking])?;
+    // Leave time for a wrongful promotion: longer than a server start, a lease and a failover take.
     sleep(Duration::from_secs(5)).await;
     let no_writes = round.ensure_no_writes(Duration::from_secs(3)).await;
-    start(round, &[primary])?;
+    start_members(round, &[primary])?;
     no_writes?;
     round.wait_for_write(RECOVERY_TIMEOUT).await.map(drop)
 }
@@ -78,6 +79,6 @@ fn cut_power(round: &mut Round<'_>, members: &[MemberId]) -> Result<()> {
     Ok(())
 }
 
-fn start(round: &Round<'_>, members: &[MemberId]) -> Result<()> {
+fn start_members(round: &Round<'_>, members: &[MemberId]) -> Result<()> {
     members.iter().try_for_each(|member| round.cluster.start_member(*member))
 }

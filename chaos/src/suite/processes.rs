@@ -19,7 +19,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) async fn server_killed(round: &mut Round<'_>) -> Result<()> {
     let primary = round.primary()?;
     let killed = round.cluster.kill_server(primary)?;
-    round.mark_fault(primary, killed.at);
+    round.mark_fault(primary, killed.signalled_at);
     round.wait_failover(primary).await.map(drop)
 }
 
@@ -27,16 +27,16 @@ pub(super) async fn server_killed(round: &mut Round<'_>) -> Result<()> {
 pub(super) async fn supervisor_killed(round: &mut Round<'_>) -> Result<()> {
     let primary = round.primary()?;
     let killed = round.cluster.kill_supervisor(primary, Duration::from_secs(2))?;
-    round.mark_fault(primary, killed.at);
+    round.mark_fault(primary, killed.signalled_at);
     round.wait_failover(primary).await.map(drop)
 }
 
 /// The database container is lost while its server starts, so the agent never receives the result of that start.
 pub(super) async fn supervisor_killed_at_start(round: &mut Round<'_>) -> Result<()> {
     let replicas = round.replicas()?;
-    let replica = round.pick(&replicas)?;
+    let replica = round.random_member(&replicas)?;
     let killed = round.cluster.kill_server(replica)?;
-    round.mark_fault(replica, killed.at);
+    round.mark_fault(replica, killed.signalled_at);
     round.wait_restarted(replica, &killed).await?;
     round.cluster.kill_supervisor(replica, Duration::from_millis(100))?;
     round.wait_for_write(Duration::from_secs(20)).await?;
@@ -46,9 +46,9 @@ pub(super) async fn supervisor_killed_at_start(round: &mut Round<'_>) -> Result<
 /// The loss of a pod, which comes back a moment later.
 pub(super) async fn member_killed(round: &mut Round<'_>) -> Result<()> {
     let primary = round.primary()?;
-    // The minimum time that a pod needs to restart. The failover must succeed without it.
+    // The downtime is the minimum that a pod needs to restart. The failover must succeed while the member is down.
     let killed = round.cluster.kill_member(primary, Duration::from_secs(4))?;
-    round.mark_fault(primary, killed.at);
+    round.mark_fault(primary, killed.signalled_at);
     round.wait_failover(primary).await.map(drop)
 }
 
@@ -58,7 +58,7 @@ pub(super) async fn primary_agent_killed(round: &mut Round<'_>) -> Result<()> {
     agent_killed(round, primary).await
 }
 
-/// The coordinator dies, which causes a Raft election. The server is unaffected.
+/// The agent of the coordinator (Raft leader) dies, which causes an election. The server is unaffected.
 pub(super) async fn coordinator_killed(round: &mut Round<'_>) -> Result<()> {
     let coordinator = round.coordinator().await?;
     agent_killed(round, coordinator).await
@@ -68,7 +68,7 @@ async fn agent_killed(round: &mut Round<'_>, member: MemberId) -> Result<()> {
     let primary = round.primary()?;
     let server = round.cluster.server_pids(primary)?;
     let killed = round.cluster.kill_agent(member)?;
-    round.mark_fault(member, killed.at);
+    round.mark_fault(member, killed.signalled_at);
     // Wait until an unrenewed lease would have expired and the server been killed.
     sleep(round.cluster.settings().lease() + Duration::from_secs(1)).await;
     round.ensure_same_primary().await?;
@@ -77,22 +77,22 @@ async fn agent_killed(round: &mut Round<'_>, member: MemberId) -> Result<()> {
 }
 
 /// SIGTERM to the primary's agent or supervisor: it switches over, stops its server, exits, and rejoins as a replica.
-pub(super) async fn primary_terminated(round: &mut Round<'_>, part: Component) -> Result<()> {
+pub(super) async fn primary_terminated(round: &mut Round<'_>, component: Component) -> Result<()> {
     let primary = round.primary()?;
-    let starts = round.cluster.start_count(primary, part)?;
-    let signalled = round.cluster.signal(primary, part, Signal::TERM)?;
-    round.mark_fault(primary, signalled.at);
+    let starts = round.cluster.start_count(primary, component)?;
+    let signalled = round.cluster.signal(primary, component, Signal::TERM)?;
+    round.mark_fault(primary, signalled.signalled_at);
     let view = round.wait_failover(primary).await?;
-    let reason = view.history.iter().find(|entry| entry.epoch > round.before.epoch).map(|entry| entry.reason);
+    let reason = view.history.iter().find(|entry| entry.epoch > round.initial_view.epoch).map(|entry| entry.reason);
     ensure!(
         reason == Some(PromotionReason::Switchover),
         "{primary} should have switched over; the promotion's reason is {reason:?}"
     );
     let deadline = Instant::now() + EXIT_TIMEOUT;
-    while round.cluster.start_count(primary, part)? == starts {
+    while round.cluster.start_count(primary, component)? == starts {
         ensure_in_time!(
             Instant::now() < deadline,
-            "the {part:?} of {primary} has not ended {EXIT_TIMEOUT:?} after it handed over"
+            "the {component:?} of {primary} has not ended {EXIT_TIMEOUT:?} after it handed over"
         );
         sleep(Duration::from_millis(10)).await;
     }
@@ -102,9 +102,9 @@ pub(super) async fn primary_terminated(round: &mut Round<'_>, part: Component) -
 /// A replica's server dies. Writes continue, because another replica is in the sync set.
 pub(super) async fn replica_killed(round: &mut Round<'_>) -> Result<()> {
     let replicas = round.replicas()?;
-    let replica = round.pick(&replicas)?;
+    let replica = round.random_member(&replicas)?;
     let killed = round.cluster.kill_server(replica)?;
-    round.mark_fault(replica, killed.at);
+    round.mark_fault(replica, killed.signalled_at);
     round.wait_for_write(Duration::from_secs(20)).await?;
     round.wait_restarted(replica, &killed).await?;
     round.ensure_same_primary().await
@@ -114,9 +114,10 @@ pub(super) async fn replica_killed(round: &mut Round<'_>) -> Result<()> {
 pub(super) async fn server_frozen(round: &mut Round<'_>) -> Result<()> {
     let primary = round.primary()?;
     let frozen = round.cluster.freeze(primary, Component::Server)?;
-    round.mark_fault(primary, frozen.at);
+    round.mark_fault(primary, frozen.signalled_at);
     round.wait_failover(primary).await?;
-    // The supervisor has killed it by now, or will at the deadline. If not, it must not write after it resumes.
+    // The supervisor has killed the server by now, or will at the lease deadline. If it still exists, resume it: it must not
+    // accept writes.
     if round.cluster.thaw(primary, Component::Server).is_ok() {
         sleep(Duration::from_millis(200)).await;
     }
@@ -128,10 +129,11 @@ pub(super) async fn agent_frozen(round: &mut Round<'_>) -> Result<()> {
     let primary = round.primary()?;
     let server = round.cluster.server_pids(primary)?;
     let frozen = round.cluster.freeze(primary, Component::Agent)?;
-    round.mark_fault(primary, frozen.at);
+    round.mark_fault(primary, frozen.signalled_at);
     let lease = round.cluster.settings().lease();
-    // The last renewal preceded the SIGSTOP. The margin is for a loaded machine: an unfenced server would run forever.
-    let deadline = frozen.at + lease + Duration::from_secs(5);
+    // The lease was last renewed before the SIGSTOP. The margin for a loaded machine hides no bug, because an unfenced server
+    // would run forever.
+    let deadline = frozen.signalled_at + lease + Duration::from_secs(5);
     let is_fenced = loop {
         let running = round.cluster.server_pids(primary)?;
         if running.first() != server.first() || running.iter().all(is_suspended) {
@@ -144,7 +146,11 @@ pub(super) async fn agent_frozen(round: &mut Round<'_>) -> Result<()> {
     };
     let successor = round.wait_failover(primary).await;
     round.cluster.thaw(primary, Component::Agent)?;
-    ensure!(is_fenced, "the server still ran {:?} after its agent froze, past the lease of {lease:?}", deadline - frozen.at);
+    ensure!(
+        is_fenced,
+        "the server still ran {:?} after its agent froze, past the lease of {lease:?}",
+        deadline - frozen.signalled_at
+    );
     successor.map(drop)
 }
 

@@ -13,15 +13,15 @@ use super::Round;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One replica is evicted from the sync set, and then the primary dies. Only the other replica has all writes.
-pub(super) async fn evicted_then_killed(round: &mut Round<'_>) -> Result<()> {
+pub(super) async fn failover_after_eviction(round: &mut Round<'_>) -> Result<()> {
     let (primary, replicas) = (round.primary()?, round.replicas()?);
-    let stopped = round.pick(&replicas)?;
+    let stopped = round.random_member(&replicas)?;
     round.cluster.stop_member(stopped)?;
     wait_evicted(round, stopped).await?;
     round.wait_for_write(Duration::from_secs(20)).await?;
     let killed = round.cluster.kill_server(primary)?;
-    round.mark_fault(primary, killed.at);
-    let view = round.cluster.wait_served_after(round.before.epoch, round.cluster.failover_timeout()).await;
+    round.mark_fault(primary, killed.signalled_at);
+    let view = round.cluster.wait_primary_after(round.initial_view.epoch, round.cluster.failover_timeout()).await;
     let resumed = round.wait_for_write(Duration::from_secs(10)).await;
     round.cluster.start_member(stopped)?;
     ensure!(view?.primary != Some(stopped), "{stopped} was promoted although it lacks writes");
@@ -30,16 +30,16 @@ pub(super) async fn evicted_then_killed(round: &mut Round<'_>) -> Result<()> {
 
 /// An evicted replica rejoins, and the primary dies as soon as the cluster is healthy. No write may wait for that replica's
 /// backlog.
-pub(super) async fn returned_then_killed(round: &mut Round<'_>) -> Result<()> {
+pub(super) async fn failover_after_rejoin(round: &mut Round<'_>) -> Result<()> {
     let (primary, replicas) = (round.primary()?, round.replicas()?);
-    let replica = round.pick(&replicas)?;
+    let replica = round.random_member(&replicas)?;
     round.cluster.stop_member(replica)?;
     let evicted = wait_evicted(round, replica).await;
     round.cluster.start_member(replica)?;
     evicted?;
     round.cluster.wait_healthy(CATCH_UP_TIMEOUT).await?;
     let killed = round.cluster.kill_server(primary)?;
-    round.mark_fault(primary, killed.at);
+    round.mark_fault(primary, killed.signalled_at);
     round.wait_failover(primary).await.map(drop)
 }
 
@@ -52,12 +52,12 @@ async fn wait_evicted(round: &Round<'_>, stopped: MemberId) -> Result<()> {
 
 /// All replica servers are down, but their agents run. The primary announces the degraded state and commits without replicas. The
 /// sync set is rebuilt when they return.
-pub(super) async fn degraded_and_back(round: &mut Round<'_>) -> Result<()> {
+pub(super) async fn degrade_and_recover(round: &mut Round<'_>) -> Result<()> {
     let (primary, replicas) = (round.primary()?, round.replicas()?);
     let at = std::time::Instant::now();
     let loops = replicas.iter().map(|id| round.cluster.crash_loop(*id)).collect::<Result<Vec<_>>>()?;
     round.mark_fault(primary, at);
-    round.gap_counts = false;
+    round.gap_in_stats = false;
     let timeout = Duration::from_millis(round.cluster.settings().sync.degrade_after_ms) + Duration::from_secs(10);
     let degraded = round.cluster.wait_until("Degraded", timeout, |view| view.sync.mode == SyncMode::Degraded).await;
     let resumed = round.wait_for_write(Duration::from_secs(20)).await;
@@ -74,10 +74,10 @@ pub(super) async fn majority_lost(round: &mut Round<'_>) -> Result<()> {
     let (primary, replicas) = (round.primary()?, round.replicas()?);
     let mut at = None;
     for replica in &replicas {
-        at.get_or_insert(round.cluster.stop_member(*replica)?.at);
+        at.get_or_insert(round.cluster.stop_member(*replica)?.signalled_at);
     }
-    round.mark_fault(primary, at.unwrap_or(round.at));
-    round.gap_counts = false;
+    round.mark_fault(primary, at.unwrap_or(round.fault_at));
+    round.gap_in_stats = false;
     let timeout = round.cluster.settings().quorum_timeout();
     // Wait until the primary is fenced, plus a margin for a loaded machine.
     sleep(timeout + Duration::from_secs(1)).await;
@@ -87,7 +87,7 @@ pub(super) async fn majority_lost(round: &mut Round<'_>) -> Result<()> {
         round.cluster.start_member(*replica)?;
     }
     no_writes?;
-    ensure!(epoch.unwrap_or(round.before.epoch) == round.before.epoch, "a member was promoted without a majority");
+    ensure!(epoch.unwrap_or(round.initial_view.epoch) == round.initial_view.epoch, "a member was promoted without a majority");
     round.wait_for_write(round.cluster.failover_timeout()).await.map(drop)
 }
 
@@ -95,7 +95,7 @@ pub(super) async fn majority_lost(round: &mut Round<'_>) -> Result<()> {
 pub(super) async fn all_restarted(round: &mut Round<'_>) -> Result<()> {
     let primary = round.primary()?;
     let killed = round.cluster.power_cycle_all(Duration::from_millis(500))?;
-    round.mark_fault(primary, killed.first().map_or(round.at, |killed| killed.at));
-    round.gap_counts = false;
+    round.mark_fault(primary, killed.first().map_or(round.fault_at, |killed| killed.signalled_at));
+    round.gap_in_stats = false;
     round.wait_for_write(Duration::from_secs(60)).await.map(drop)
 }

@@ -10,9 +10,9 @@ use regent_core::view::ClusterView;
 use regent_core::{Epoch, MemberId};
 use tokio::time::sleep;
 
-use crate::cluster::{Cluster, Killed};
+use crate::cluster::{Cluster, SignalledProcesses};
 use crate::ensure_in_time;
-use crate::record::{Ack, Record};
+use crate::record::{Ack, WriteLog};
 use crate::report::EventReport;
 use crate::workload::{Load, Session, Targets, Workload};
 
@@ -23,14 +23,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub struct Round<'a> {
     pub cluster: &'a Cluster,
     /// The cluster's state before the fault.
-    pub before: ClusterView,
+    pub initial_view: ClusterView,
     pub event: EventReport,
     /// When the fault was injected.
-    pub at: Instant,
-    /// Whether the write gap counts in the failover statistics. False if the fault leaves no member that could serve.
-    pub gap_counts: bool,
+    pub fault_at: Instant,
+    /// Whether the write gap (time without an acknowledged write) enters the failover statistics. False if the fault leaves no
+    /// member that could serve.
+    pub gap_in_stats: bool,
     targets: &'a Arc<Targets>,
-    record: &'a Arc<Record>,
+    write_log: &'a Arc<WriteLog>,
     rng: &'a mut StdRng,
     extra_load: Option<Workload>,
 }
@@ -40,28 +41,38 @@ impl<'a> Round<'a> {
         name: &str,
         cluster: &'a Cluster,
         targets: &'a Arc<Targets>,
-        record: &'a Arc<Record>,
+        record: &'a Arc<WriteLog>,
         rng: &'a mut StdRng,
         before: ClusterView,
     ) -> Self {
         let member = before.primary.map(|id| id.to_string()).unwrap_or_default();
         let event = EventReport { kind: name.to_owned(), member, ..EventReport::default() };
-        Self { cluster, before, event, at: Instant::now(), gap_counts: true, targets, record, rng, extra_load: None }
+        Self {
+            cluster,
+            initial_view: before,
+            event,
+            fault_at: Instant::now(),
+            gap_in_stats: true,
+            targets,
+            write_log: record,
+            rng,
+            extra_load: None,
+        }
     }
 
     pub(super) fn finish(self) -> (EventReport, bool, u64, Option<Workload>) {
-        (self.event, self.gap_counts, self.record.ns_of(self.at), self.extra_load)
+        (self.event, self.gap_in_stats, self.write_log.instant_to_ns(self.fault_at), self.extra_load)
     }
 
     /// The primary before the fault.
     pub fn primary(&self) -> Result<MemberId> {
-        self.before.primary.context("find the primary")
+        self.initial_view.primary.context("find the primary")
     }
 
-    /// The other members that have a database.
+    /// The members other than the primary that have a database.
     pub fn replicas(&self) -> Result<Vec<MemberId>> {
         let primary = self.primary()?;
-        Ok(self.cluster.databases().map(|member| member.id).filter(|id| *id != primary).collect())
+        Ok(self.cluster.database_members().map(|member| member.id).filter(|id| *id != primary).collect())
     }
 
     /// The current Raft leader.
@@ -75,14 +86,14 @@ impl<'a> Round<'a> {
     }
 
     /// One of these members, at random.
-    pub fn pick(&mut self, members: &[MemberId]) -> Result<MemberId> {
+    pub fn random_member(&mut self, members: &[MemberId]) -> Result<MemberId> {
         ensure!(!members.is_empty(), "no member to choose from");
         Ok(members[self.rng.random_range(0..members.len())])
     }
 
     /// Records the fault's member and time. Write gaps are measured from here.
     pub fn mark_fault(&mut self, member: MemberId, at: Instant) {
-        self.at = at;
+        self.fault_at = at;
         self.event.member = member.to_string();
     }
 
@@ -94,7 +105,7 @@ impl<'a> Round<'a> {
 
     /// Adds writers, to be stopped with the round.
     pub fn add_load(&mut self, load: Load) -> Result<()> {
-        self.extra_load = Some(Workload::start(self.targets, self.record, load)?);
+        self.extra_load = Some(Workload::start(self.targets, self.write_log, load)?);
         Ok(())
     }
 
@@ -106,29 +117,29 @@ impl<'a> Round<'a> {
         Ok(())
     }
 
-    /// Waits until writes flow, so that the gap has a beginning.
+    /// Waits for 100 acknowledged writes, so that downtime can be measured from the last one.
     pub(super) async fn warm_up(&mut self) -> Result<()> {
-        let from = self.record.totals().acked;
+        let from = self.write_log.totals().acked;
         self.wait_until("100 acknowledged writes before the fault", Duration::from_secs(60), |round| {
-            round.record.totals().acked >= from + 100
+            round.write_log.totals().acked >= from + 100
         })
         .await?;
-        self.at = Instant::now();
+        self.fault_at = Instant::now();
         Ok(())
     }
 
     /// Waits for the next acknowledged write.
     pub async fn wait_for_write(&self, timeout: Duration) -> Result<Ack> {
-        let from = self.record.now_ns();
-        self.wait_until("acknowledged writes", timeout, |round| round.record.last_ack().is_some_and(|ack| ack.at_ns > from))
+        let from = self.write_log.now_ns();
+        self.wait_until("acknowledged writes", timeout, |round| round.write_log.last_ack().is_some_and(|ack| ack.at_ns > from))
             .await?;
-        self.record.last_ack().context("read the last acknowledgement")
+        self.write_log.last_ack().context("read the last acknowledgement")
     }
 
     /// Waits until the agent has restarted a killed server.
-    pub async fn wait_restarted(&self, member: MemberId, killed: &Killed) -> Result<()> {
+    pub async fn wait_restarted(&self, member: MemberId, killed: &SignalledProcesses) -> Result<()> {
         let deadline = Instant::now() + RESTART_TIMEOUT;
-        // Until then, the last report of the killed server still looks healthy.
+        // Wait for a new PID, because until the restart the killed server's last status report still looks healthy.
         while self.cluster.server_pids(member)?.first().is_none_or(|pid| killed.pids.contains(pid)) {
             ensure_in_time!(Instant::now() < deadline, "the server of {member} was not started again");
             sleep(POLL_INTERVAL).await;
@@ -138,9 +149,9 @@ impl<'a> Round<'a> {
 
     /// Fails if any write is acknowledged within `duration`.
     pub async fn ensure_no_writes(&self, duration: Duration) -> Result<()> {
-        let from = self.record.now_ns();
+        let from = self.write_log.now_ns();
         sleep(duration).await;
-        if let Some(ack) = self.record.last_ack().filter(|ack| ack.at_ns > from) {
+        if let Some(ack) = self.write_log.last_ack().filter(|ack| ack.at_ns > from) {
             bail!("m{} acknowledged a write while no member was allowed to", ack.member);
         }
         Ok(())
@@ -148,7 +159,7 @@ impl<'a> Round<'a> {
 
     /// Waits until a member other than `former` serves in a later epoch and acknowledges a write.
     pub async fn wait_failover(&self, former: MemberId) -> Result<ClusterView> {
-        let view = self.cluster.wait_served_after(self.before.epoch, self.cluster.failover_timeout()).await?;
+        let view = self.cluster.wait_primary_after(self.initial_view.epoch, self.cluster.failover_timeout()).await?;
         ensure!(view.primary != Some(former), "{former} serves again, and should not: {}", view.status);
         self.wait_for_write(Duration::from_secs(10)).await?;
         Ok(view)
@@ -157,7 +168,7 @@ impl<'a> Round<'a> {
     /// Requires that the primary and the epoch are still those before the fault.
     pub async fn ensure_same_primary(&self) -> Result<()> {
         let view = self.cluster.view().await?;
-        let (primary, epoch): (Option<MemberId>, Epoch) = (self.before.primary, self.before.epoch);
+        let (primary, epoch): (Option<MemberId>, Epoch) = (self.initial_view.primary, self.initial_view.epoch);
         ensure!(
             view.primary == primary && view.epoch == epoch,
             "{:?} in {} should have stayed primary in {epoch}: {:?} serves",
@@ -174,7 +185,7 @@ impl<'a> Round<'a> {
             ensure_in_time!(
                 Instant::now() < deadline,
                 "timed out after {timeout:?} waiting for {what}: {:?}",
-                self.record.totals()
+                self.write_log.totals()
             );
             sleep(POLL_INTERVAL).await;
         }

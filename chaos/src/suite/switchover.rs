@@ -14,21 +14,21 @@ use super::control::switch_over;
 use crate::cluster::Cluster;
 use crate::workload::Load;
 
-/// An agent that replies more slowly may have given up on the leader and returned its cached view.
+/// Slower replies are ignored, because the agent may have timed out on the Raft leader and returned its cached view.
 const FRESH_VIEW_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Switches over to a replica.
-pub(super) async fn once(round: &mut Round<'_>) -> Result<()> {
+pub(super) async fn to_replica(round: &mut Round<'_>) -> Result<()> {
     let (primary, replicas) = (round.primary()?, round.replicas()?);
-    let to = round.pick(&replicas)?;
+    let to = round.random_member(&replicas)?;
     round.mark_fault(primary, Instant::now());
     switch_to(round, to).await
 }
 
 /// Switches over to a replica and back.
-pub(super) async fn there_and_back(round: &mut Round<'_>) -> Result<()> {
+pub(super) async fn round_trip(round: &mut Round<'_>) -> Result<()> {
     let (primary, replicas) = (round.primary()?, round.replicas()?);
-    let to = round.pick(&replicas)?;
+    let to = round.random_member(&replicas)?;
     round.mark_fault(primary, Instant::now());
     switch_to(round, to).await?;
     // Switching back needs a target that has caught up.
@@ -37,28 +37,29 @@ pub(super) async fn there_and_back(round: &mut Round<'_>) -> Result<()> {
 }
 
 /// Switches over once while eight writers write continuously.
-pub(super) async fn saturated(round: &mut Round<'_>) -> Result<()> {
+pub(super) async fn under_full_load(round: &mut Round<'_>) -> Result<()> {
     let (primary, replicas) = (round.primary()?, round.replicas()?);
     round.add_load(Load::saturated())?;
     sleep(Duration::from_secs(1)).await;
     round.mark_fault(primary, Instant::now());
-    // The backlog of eight writers is drained first, so this gap is not comparable with the single-writer gaps.
-    round.gap_counts = false;
-    let to = round.pick(&replicas)?;
+    // Omit this downtime from the statistics: draining the backlog of eight writers makes it incomparable with single-writer
+    // rounds.
+    round.gap_in_stats = false;
+    let to = round.random_member(&replicas)?;
     switch_to(round, to).await
 }
 
 async fn switch_to(round: &Round<'_>, to: MemberId) -> Result<()> {
     let before = round.cluster.view().await?.epoch;
     switch_over(round.cluster, Some(to)).await?;
-    let view = round.cluster.wait_served_after(before, round.cluster.failover_timeout()).await?;
+    let view = round.cluster.wait_primary_after(before, round.cluster.failover_timeout()).await?;
     ensure!(view.primary == Some(to), "the switchover went to {:?} and not to {to}: {}", view.primary, view.status);
     ensure_no_stale_view(round.cluster, &view).await?;
     round.wait_for_write(Duration::from_secs(10)).await.map(drop)
 }
 
-/// Once an epoch is `reported` as serving, no member with the same leader may show an older state. Other members are exempt: a
-/// new leader may not have applied it yet, and a member without a leader returns its local state.
+/// Once an epoch is `reported` as serving, no member with the same Raft leader may show an older state. Other members are exempt:
+/// a new leader may not have applied that state yet, and a member without a leader returns its local state.
 async fn ensure_no_stale_view(cluster: &Cluster, reported: &ClusterView) -> Result<()> {
     let fetch = |id: MemberId| async move {
         let started = Instant::now();

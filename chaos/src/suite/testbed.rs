@@ -16,11 +16,11 @@ use tokio::time::sleep;
 use super::round::Round;
 use super::{Fault, Options, client_waits};
 use crate::checker::{Oracle, Promotions, largest_gap};
-use crate::cluster::{Cluster, Isolation, Profile, member_of};
+use crate::cluster::{Cluster, Isolation, Profile, find_member};
 use crate::ensure_in_time;
-use crate::record::Record;
-use crate::report::{Conditions, EventReport, Report};
-use crate::verdict::worst;
+use crate::record::WriteLog;
+use crate::report::{EventReport, Report, RunConditions};
+use crate::verdict::worst_result;
 use crate::workload::{
     FIRST_CLIENT_ID, Load, Observer, Session, TABLE_TIMEOUT, Targets, Workload, check_after_timeout, prepare_table, verify,
 };
@@ -43,25 +43,25 @@ pub struct TestbedSpec {
     /// Whether each member has its own network namespace, which allows partitions. Needs root.
     pub namespaces: bool,
     /// Whether each member has a disk of its own and can lose power, and replicas acknowledge from memory.
-    pub power: bool,
+    pub power_cuts: bool,
     /// Number of clients that write continuously, in addition to the measuring writer.
     pub clients: u32,
     /// How long those clients write before the fault.
     pub warm_up: Duration,
     /// Maximum rows per second of those clients. 0 means unlimited.
-    pub rate: u32,
+    pub max_rate: u32,
     /// See [`regent_core::Settings::max_backlog_ms`]. `None` leaves the default of a new cluster.
     pub max_backlog_ms: Option<u64>,
     /// Whether logs and data are kept.
-    pub keep: bool,
+    pub keep_files: bool,
 }
 
 /// The findings of one fault, even if it ended with an error.
 #[derive(Default)]
 struct FaultRun {
     event: EventReport,
-    /// Whether the write gap counts in the failover statistics.
-    gap_counts: bool,
+    /// Whether the write gap (time without an acknowledged write) enters the failover statistics.
+    gap_in_stats: bool,
     problems: Vec<String>,
 }
 
@@ -70,7 +70,7 @@ pub struct Testbed {
     spec: TestbedSpec,
     cluster: Cluster,
     targets: Arc<Targets>,
-    record: Arc<Record>,
+    write_log: Arc<WriteLog>,
     observer: Option<Observer>,
     seed: u64,
     promotions: Promotions,
@@ -79,18 +79,18 @@ pub struct Testbed {
 }
 
 impl TestbedSpec {
-    pub(super) fn of(options: &Options, fault: &Fault) -> Self {
+    pub(super) fn for_fault(options: &Options, fault: &Fault) -> Self {
         Self {
             engine: options.engine,
             profile: options.profile,
             durability: fault.durability,
             namespaces: rustix::process::geteuid().is_root(),
-            power: fault.power,
+            power_cuts: fault.cuts_power,
             clients: options.clients,
             warm_up: Duration::from_secs(options.at_work),
-            rate: options.rate,
+            max_rate: options.rate,
             max_backlog_ms: options.max_backlog_ms,
-            keep: options.keep,
+            keep_files: options.keep,
         }
     }
 }
@@ -98,7 +98,7 @@ impl TestbedSpec {
 impl FaultRun {
     /// Always adds the event to the report. Returns an error if there was any problem.
     fn add_to_report(self, name: &str, result: Result<()>, report: &mut Report) -> Result<()> {
-        let Self { mut event, gap_counts, mut problems } = self;
+        let Self { mut event, gap_in_stats: gap_counts, mut problems } = self;
         report.failed += u64::from(!problems.is_empty());
         if let Err(error) = result {
             report.count_error(&error);
@@ -118,21 +118,21 @@ impl Testbed {
     pub async fn build(spec: TestbedSpec, seed: u64) -> Result<Self> {
         let isolation = if spec.namespaces { Isolation::Namespaces } else { Isolation::Loopback };
         let builder = Cluster::builder(spec.engine).profile(spec.profile).durability(spec.durability);
-        let builder = match spec.power {
-            true => builder.disks(true).settings(|settings| settings.acknowledge = Acknowledge::Memory),
+        let builder = match spec.power_cuts {
+            true => builder.separate_disks(true).settings(|settings| settings.acknowledge = Acknowledge::Memory),
             false => builder,
         };
         let builder = builder.max_backlog_ms(spec.max_backlog_ms);
-        let cluster = builder.isolation(isolation).keep(spec.keep).start().await?;
+        let cluster = builder.isolation(isolation).keep_files(spec.keep_files).start().await?;
         if let Err(error) = cluster.wait_healthy(BOOTSTRAP_TIMEOUT).await {
             eprintln!("{}", cluster.log_tails(30));
             return Err(error);
         }
         let targets = Arc::new(Targets::of(&cluster)?);
-        let record = Arc::new(Record::create(cluster.base_dir().join("ack-record"))?);
+        let record = Arc::new(WriteLog::create(cluster.base_dir().join("ack-record"))?);
         prepare_table(&targets, TABLE_TIMEOUT).await?;
         let observer = Some(Observer::start(&targets, &record));
-        Ok(Self { spec, cluster, targets, record, observer, seed, promotions: Promotions::default(), verified_id: 0 })
+        Ok(Self { spec, cluster, targets, write_log: record, observer, seed, promotions: Promotions::default(), verified_id: 0 })
     }
 
     #[must_use]
@@ -150,12 +150,12 @@ impl Testbed {
         Load { writers: Load::light().writers + self.spec.clients, ..Load::light() }
     }
 
-    /// The conditions of the measurement.
-    pub async fn conditions(&self) -> Conditions {
-        let mut conditions = Conditions::detect().with_run(self.cluster.settings(), self.load(), self.seed);
+    /// The machine, versions and settings of this run, for the report.
+    pub async fn conditions(&self) -> RunConditions {
+        let mut conditions = RunConditions::detect().with_run(self.cluster.settings(), self.load(), self.seed);
         conditions.members = self.cluster.members().len();
         conditions.isolation = if self.spec.namespaces { "network namespaces" } else { "one loopback" }.to_owned();
-        conditions.server = crate::workload::server_version(&self.targets).await.unwrap_or_default();
+        conditions.server_version = crate::workload::server_version(&self.targets).await.unwrap_or_default();
         conditions
     }
 
@@ -166,53 +166,56 @@ impl Testbed {
         run.add_to_report(fault.name, result, report)
     }
 
-    /// Runs one fault under load until the cluster is healthy. Fails if it got stuck or could not be verified.
+    /// Runs one fault under load until the cluster is healthy. Fails on a timeout, or if the result could not be verified.
     async fn inject_and_verify(&mut self, fault: &Fault, run: &mut FaultRun, report: &mut Report) -> Result<()> {
         let before = self.cluster.wait_healthy(HEALTH_TIMEOUT).await.context("wait for a healthy cluster before the fault")?;
         run.problems.extend(self.record_promotions(&before, report));
-        let (start_ns, acked) = (self.record.now_ns(), self.record.totals().acked);
-        let workload = Workload::start(&self.targets, &self.record, Load::light().contending(self.spec.clients))?;
+        let (start_ns, acked) = (self.write_log.now_ns(), self.write_log.totals().acked);
+        let workload = Workload::start(&self.targets, &self.write_log, Load::light().allow_for_contention(self.spec.clients))?;
         let mut rng = rng_for(self.seed, fault, report);
-        let mut round = Round::new(fault.name, &self.cluster, &self.targets, &self.record, &mut rng, before.clone());
+        let mut round = Round::new(fault.name, &self.cluster, &self.targets, &self.write_log, &mut rng, before.clone());
         let mut connect_ns = None;
         let outcome = async {
             round.warm_up().await?;
             if self.spec.clients > 0 {
-                connect_ns = Some(self.record.now_ns());
-                round.add_load(Load::clients(self.spec.clients).max_rate(self.spec.rate).contending(self.spec.clients))?;
+                connect_ns = Some(self.write_log.now_ns());
+                round.add_load(
+                    Load::clients(self.spec.clients).max_rate(self.spec.max_rate).allow_for_contention(self.spec.clients),
+                )?;
                 sleep(self.spec.warm_up).await;
-                round.at = Instant::now();
+                round.fault_at = Instant::now();
             }
             (fault.run)(&mut round).await?;
             let after = self.cluster.wait_healthy(HEALTH_TIMEOUT).await.context("wait until all members are healthy again")?;
-            round.event.healthy_again_ms = Some(round.at.elapsed().as_secs_f64() * 1000.0);
+            round.event.healthy_again_ms = Some(round.fault_at.elapsed().as_secs_f64() * 1000.0);
             round.wait_for_write(Duration::from_secs(10)).await?;
             anyhow::Ok(after)
         };
         let outcome = outcome.await;
         let (event, gap_counts, fault_ns, load) = round.finish();
-        (run.event, run.gap_counts) = (event, gap_counts);
+        (run.event, run.gap_in_stats) = (event, gap_counts);
         let stopped = match load {
             Some(extra) => extra.stop().await.and(workload.stop().await),
             None => workload.stop().await,
         };
-        let now_ns = self.record.now_ns();
-        run.event.acknowledged = Some(self.record.totals().acked - acked);
-        let mut acks = self.record.acks_since(start_ns);
+        let now_ns = self.write_log.now_ns();
+        run.event.acknowledged = Some(self.write_log.totals().acked - acked);
+        let mut acks = self.write_log.acks_since(start_ns);
         run.event.phases_ms.extend(client_waits::summarize(&acks, connect_ns, fault_ns, now_ns));
         acks.retain(|ack| ack.writer < FIRST_CLIENT_ID);
-        run.event.gap_ms = largest_gap(&acks, fault_ns, now_ns).ms(now_ns);
+        run.event.gap_ms = largest_gap(&acks, fault_ns, now_ns).duration_ms(now_ns);
         let outcome = outcome.and_then(|after| stopped.map(|()| after));
-        // The oracle does not need a healthy cluster, but it must know every promotion before the last write.
+        // Fetch a view even after a failure: the split-brain check needs no healthy cluster, but must know every promotion before
+        // the last write.
         let last = self.cluster.view().await;
         for view in outcome.iter().chain(&last) {
             run.problems.extend(self.record_promotions(view, report));
         }
         run.problems.extend(self.check_single_writer(&before, start_ns, report)?);
-        let after = check_after_timeout(outcome, &self.cluster, &self.record).await?;
-        describe(&mut run.event, &before, &after);
+        let after = check_after_timeout(outcome, &self.cluster, &self.write_log).await?;
+        fill_event_details(&mut run.event, &before, &after);
         run.problems.extend(self.check_rows(&after, &before, &mut run.event, report).await?);
-        run.problems.extend(differences(&after));
+        run.problems.extend(reported_data_differences(&after));
         self.check_routers().await
     }
 
@@ -223,21 +226,22 @@ impl Testbed {
                 report.both_writable_ms = report.both_writable_ms.max((overlap.to_ns - overlap.from_ns) as f64 / 1e6);
             }
         }
-        report.acknowledged += self.record.totals().acked;
+        report.acknowledged += self.write_log.totals().acked;
         let compared = self.compare_all(report).await;
         if compared.is_err() {
             self.cluster.keep_files();
         }
-        worst(compared, self.cluster.shut_down().await)
+        worst_result(compared, self.cluster.shut_down().await)
     }
 
-    /// Compares all rows of the run, not only those of the last round. A cluster that is not healthy was reported before.
+    /// Compares all rows of the run, not only those of the last round. Skips an unhealthy cluster, whose failure was already
+    /// reported.
     async fn compare_all(&self, report: &mut Report) -> Result<()> {
         if self.spec.durability == Durability::Async || self.cluster.wait_healthy(Duration::from_secs(5)).await.is_err() {
             return Ok(());
         }
-        let members: Vec<u64> = self.cluster.databases().map(|member| member.id.0).collect();
-        let verified = verify(&self.targets, &self.record, &members, 0, APPLY_TIMEOUT).await?;
+        let members: Vec<u64> = self.cluster.database_members().map(|member| member.id.0).collect();
+        let verified = verify(&self.targets, &self.write_log, &members, 0, APPLY_TIMEOUT).await?;
         report.lost = report.lost.max(verified.iter().map(|one| one.presence.lost).max().unwrap_or_default());
         let wrong = verified.iter().find(|one| one.differs || one.presence.lost + one.presence.phantom > 0);
         wrong.map_or(Ok(()), |wrong| bail!("rows of earlier rounds are gone or changed: {wrong:?}"))
@@ -265,8 +269,8 @@ impl Testbed {
         let mut problems = Vec::new();
         let primary = after.primary.context("a healthy cluster has a primary")?;
         let mut members = vec![primary.0];
-        members.extend(self.cluster.databases().map(|member| member.id.0).filter(|id| *id != primary.0));
-        let verified = verify(&self.targets, &self.record, &members, self.verified_id, APPLY_TIMEOUT).await?;
+        members.extend(self.cluster.database_members().map(|member| member.id.0).filter(|id| *id != primary.0));
+        let verified = verify(&self.targets, &self.write_log, &members, self.verified_id, APPLY_TIMEOUT).await?;
         let lost = verified.iter().map(|one| one.presence.lost).max().unwrap_or_default();
         let phantom = verified.iter().map(|one| one.presence.phantom + one.presence.duplicate).max().unwrap_or_default();
         event.lost = Some(lost);
@@ -283,11 +287,12 @@ impl Testbed {
             let (actual, expected) = (&other.presence, &verified[0].presence);
             problems.push(format!("m{} holds other rows than the primary: {actual:?}, the primary: {expected:?}", other.member));
         }
-        self.verified_id = self.record.newest_id();
+        self.verified_id = self.write_log.newest_id();
         Ok(problems)
     }
 
-    /// Writers try the next router after any error, so they would not notice a router that refuses all clients.
+    /// Checks that every router reaches the primary. Writers would not notice a broken router, because they try the next one
+    /// after any error.
     async fn check_routers(&self) -> Result<()> {
         let deadline = Instant::now() + ROUTER_TIMEOUT;
         for target in &self.targets.members {
@@ -311,10 +316,10 @@ impl Testbed {
         Ok(())
     }
 
-    /// The single-writer oracle over the attempts of this round.
+    /// Checks this round's writes for split brain: two servers that acknowledged writes at the same time.
     fn check_single_writer(&self, before: &ClusterView, start_ns: u64, report: &mut Report) -> Result<Vec<String>> {
         let mut attempts = Vec::new();
-        for attempt in self.record.attempts()? {
+        for attempt in self.write_log.attempts()? {
             let attempt = attempt?;
             if attempt.sent_ns >= start_ns {
                 attempts.push(attempt);
@@ -338,7 +343,7 @@ impl Testbed {
     }
 }
 
-/// Each round has its own generator, so a fault that is rerun alone draws the same numbers as in the whole suite.
+/// Creates a random generator for one round, so that a fault that is rerun alone draws the same numbers as in the whole suite.
 fn rng_for(seed: u64, fault: &Fault, report: &Report) -> StdRng {
     let repetition = report.events.iter().filter(|event| event.kind == fault.name).count();
     let mut hasher = DefaultHasher::new();
@@ -347,19 +352,19 @@ fn rng_for(seed: u64, fault: &Fault, report: &Report) -> StdRng {
 }
 
 /// Fills in what the cluster itself reports about the event.
-fn describe(event: &mut EventReport, before: &ClusterView, after: &ClusterView) {
+fn fill_event_details(event: &mut EventReport, before: &ClusterView, after: &ClusterView) {
     event.successor = after.primary.map(|id| id.to_string()).unwrap_or_default();
     if let Some(entry) = after.history.iter().rev().find(|entry| entry.epoch > before.epoch) {
         event.phases_ms.extend(entry.phases_ms.clone());
     }
-    if let Some(member) = before.primary.and_then(|id| member_of(after, id)) {
-        event.rejoin = member.rejoin.clone();
+    if let Some(member) = before.primary.and_then(|id| find_member(after, id)) {
+        event.rejoin_method = member.rejoin.clone();
     }
 }
 
 /// Replicas that Regent reports as differing from the primary. The harness has just found them equal, so each is a false alarm or
 /// a difference that the harness cannot see.
-fn differences(view: &ClusterView) -> Vec<String> {
+fn reported_data_differences(view: &ClusterView) -> Vec<String> {
     let problem = |member: &regent_core::view::MemberView| {
         let verify = member.verify.as_ref()?;
         (!verify.differences.is_empty()).then(|| format!("{} says that its data differ: {:?}", member.name, verify.differences))
@@ -381,7 +386,7 @@ mod tests {
     use crate::verdict::{Timeout, Verdict};
 
     #[test]
-    fn a_round_times_out_only_if_nothing_else_was_wrong() {
+    fn round_with_a_timeout_and_another_problem_counts_as_failed() {
         let verdict = |problems: &[&str], result| {
             let run = FaultRun { problems: problems.iter().map(ToString::to_string).collect(), ..FaultRun::default() };
             let mut report = Report::default();

@@ -1,4 +1,5 @@
-//! The last step of an upgrade: once no agent is older, servers verify each other and members must log in over TLS.
+//! The last step of an upgrade: once all agents are upgraded, servers verify each other's certificates and members must log in
+//! over TLS.
 
 use std::time::{Duration, Instant};
 
@@ -12,13 +13,13 @@ use tokio::time::{sleep, timeout};
 use crate::cluster::Cluster;
 use crate::ensure_in_time;
 
-/// TLS becomes mandatory 30 seconds after the last member reports that it verifies certificates.
+/// Time for the TLS requirement to change. TLS becomes mandatory 30 s after the last member reports that it verifies certificates.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Waits until `primary` refuses members without TLS and no TLS warning remains. Returns the time taken.
-pub(super) async fn wait_required(cluster: &Cluster, primary: MemberId) -> Result<Duration> {
+pub(super) async fn wait_tls_required(cluster: &Cluster, primary: MemberId) -> Result<Duration> {
     let started = Instant::now();
     loop {
         let refusal = try_plain_login(cluster, primary).await?;
@@ -37,7 +38,7 @@ pub(super) async fn wait_required(cluster: &Cluster, primary: MemberId) -> Resul
 }
 
 /// Waits until `primary` accepts members without TLS because one agent is older. Returns the time taken.
-pub(super) async fn wait_optional(cluster: &Cluster, primary: MemberId) -> Result<Duration> {
+pub(super) async fn wait_tls_optional(cluster: &Cluster, primary: MemberId) -> Result<Duration> {
     let started = Instant::now();
     while let Some(error) = try_plain_login(cluster, primary).await? {
         ensure_in_time!(started.elapsed() < CHANGE_TIMEOUT, "{primary} refuses older agents: {error}");

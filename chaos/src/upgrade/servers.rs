@@ -12,8 +12,8 @@ use regent_core::view::ClusterView;
 use regent_core::{EngineKind, MemberId};
 
 use super::{BOOTSTRAP_TIMEOUT, HEALTH_TIMEOUT, Options, Upgrade};
-use crate::cluster::{Binaries, member_of};
-use crate::verdict::{Verdict, worst};
+use crate::cluster::{Binaries, find_member};
+use crate::verdict::{Verdict, worst_result};
 use crate::workload::{Load, Session, TABLE_TIMEOUT, Workload, check_after_timeout, prepare_table};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,15 +36,15 @@ impl Upgrade {
         self.verifier.record_promotions(&view, &mut self.report);
         prepare_table(&self.targets, TABLE_TIMEOUT).await?;
         self.create_routine().await.context("create a function")?;
-        let writers = Workload::start(&self.targets, &self.record, Load::light())?;
+        let writers = Workload::start(&self.targets, &self.write_log, Load::light())?;
         let steps = self.upgrade_servers(older, newer).await;
         let stopped = writers.stop().await;
-        check_after_timeout(worst(steps, stopped), &self.cluster, &self.record).await?;
+        check_after_timeout(worst_result(steps, stopped), &self.cluster, &self.write_log).await?;
         self.verify().await
     }
 
     async fn upgrade_servers(&mut self, older: &Binaries, newer: &Binaries) -> Result<()> {
-        let mut pending: BTreeSet<MemberId> = self.cluster.databases().map(|member| member.id).collect();
+        let mut pending: BTreeSet<MemberId> = self.cluster.database_members().map(|member| member.id).collect();
         let total = pending.len();
         while !pending.is_empty() {
             let view = self.cluster.view().await?;
@@ -53,7 +53,7 @@ impl Upgrade {
             self.upgrade_server(next, older, newer, &view).await?;
             pending.remove(&next);
             if pending.len() + 1 == total {
-                // MySQL only: an older MariaDB server can start on the upgraded data.
+                // Test the reclone after a rollback only on MySQL, because an older MariaDB server can start on the upgraded data.
                 if self.cluster.engine() == EngineKind::Mysql {
                     self.roll_back_server(next, older, newer).await?;
                 }
@@ -64,9 +64,9 @@ impl Upgrade {
     }
 
     async fn upgrade_server(&mut self, id: MemberId, older: &Binaries, newer: &Binaries, before: &ClusterView) -> Result<()> {
-        let version = |view: &ClusterView| member_of(view, id).map(|member| member.version.clone()).unwrap_or_default();
+        let version = |view: &ClusterView| find_member(view, id).map(|member| member.version.clone()).unwrap_or_default();
         let old = version(before);
-        let (at, at_ns) = (std::time::Instant::now(), self.record.now_ns());
+        let (at, at_ns) = (std::time::Instant::now(), self.write_log.now_ns());
         self.cluster.replace_server(id, older, newer).await?;
         let is_upgraded = |view: &ClusterView| !version(view).is_empty() && version(view) != old;
         let view = self.cluster.wait_until(&format!("another version than {old} on {id}"), HEALTH_TIMEOUT, is_upgraded).await?;
@@ -78,9 +78,9 @@ impl Upgrade {
 
     /// Rolls a server back and upgrades it again. The older server cannot use the upgraded data, so it is recloned.
     async fn roll_back_server(&mut self, id: MemberId, older: &Binaries, newer: &Binaries) -> Result<()> {
-        let (at, at_ns) = (std::time::Instant::now(), self.record.now_ns());
+        let (at, at_ns) = (std::time::Instant::now(), self.write_log.now_ns());
         self.cluster.replace_server(id, newer, older).await?;
-        let recloned = |view: &ClusterView| member_of(view, id).is_some_and(|member| member.rejoin == "reclone");
+        let recloned = |view: &ClusterView| find_member(view, id).is_some_and(|member| member.rejoin == "reclone");
         self.cluster
             .wait_until(&format!("a copy for {id}, whose server is the older one again"), HEALTH_TIMEOUT, recloned)
             .await?;
@@ -89,7 +89,7 @@ impl Upgrade {
         self.upgrade_server(id, older, newer, &after).await
     }
 
-    /// Stored routines are the first to fail if the system tables belong to another version.
+    /// Creates a stored function as a canary: routines are the first to fail if the system tables belong to another version.
     async fn create_routine(&self) -> Result<()> {
         let router = self.targets.members.first().context("a member")?.router;
         let mut session = Session::open(&self.targets, router, QUERY_TIMEOUT).await?;
@@ -99,7 +99,7 @@ impl Upgrade {
     async fn call_routine(&self, id: MemberId) -> Result<()> {
         let server = self.targets.members.iter().find(|target| target.member == id.0).context("its server")?.database;
         let mut session = Session::open(&self.targets, server, QUERY_TIMEOUT).await?;
-        let value = session.number("SELECT CAST(made_before() AS SIGNED)", QUERY_TIMEOUT).await?;
+        let value = session.query_number("SELECT CAST(made_before() AS SIGNED)", QUERY_TIMEOUT).await?;
         ensure!(value == 42, "it returns {value}");
         Ok(())
     }

@@ -18,7 +18,7 @@ tokio::task_local! {
     static CANCELLED: Cell<bool>;
 }
 
-/// Add it to the subscriber of every program that runs a [`super::Workload`].
+/// A tracing layer that detects cancelled waits for replicas. Every program that runs a [`super::Workload`] must install it.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct CancelledWaits;
 
@@ -66,7 +66,7 @@ impl<S: Subscriber> Layer<S> for CancelledWaits {
         let mut matcher = WarningMatcher::default();
         event.record(&mut matcher);
         if matcher.0 {
-            // The task-local flag exists only during a write.
+            // Ignore the error, because the task-local flag exists only during a write.
             let _unwatched = CANCELLED.try_with(|cancelled| cancelled.set(true));
         }
     }
@@ -74,7 +74,7 @@ impl<S: Subscriber> Layer<S> for CancelledWaits {
 
 impl WarningMatcher {
     fn scan(&mut self, text: &str) {
-        // "canceling wait for …" and "canceling the wait for …", in every version.
+        // Matches both wordings in every PostgreSQL version: "canceling wait for …" and "canceling the wait for …".
         self.0 |= text.contains("cancel") && text.contains("wait for synchronous replication");
     }
 }

@@ -1,7 +1,7 @@
 //! Polls every server directly to see whether it is writable.
 //!
 //! Two writable servers are not a failure. A primary whose replicas have stopped receiving stays writable until its lease
-//! expires, but acknowledges nothing. The oracle decides whether two servers *acknowledged* writes.
+//! expires, but acknowledges nothing. A separate split-brain check decides whether two servers *acknowledged* writes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::session::{Session, SessionError};
 use super::targets::{Target, Targets};
-use crate::record::Record;
+use crate::record::WriteLog;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
@@ -26,10 +26,10 @@ const MAX_SAMPLES: usize = 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BothWritable {
     /// The member that was writable in two consecutive samples.
-    pub outer: u64,
+    pub enclosing_member: u64,
     /// The member that was writable between those samples.
-    pub inner: u64,
-    /// Start of the period, on the acknowledgement record's clock.
+    pub enclosed_member: u64,
+    /// Start of the period, in ns since the write log began.
     pub from_ns: u64,
     pub to_ns: u64,
 }
@@ -51,7 +51,7 @@ struct Samples {
 
 impl Observer {
     #[must_use]
-    pub fn start(targets: &Arc<Targets>, record: &Arc<Record>) -> Self {
+    pub fn start(targets: &Arc<Targets>, record: &Arc<WriteLog>) -> Self {
         let (stop, samples) = (CancellationToken::new(), Arc::new(Mutex::new(Samples::default())));
         let mut tasks = JoinSet::new();
         for target in targets.members.iter().copied() {
@@ -76,7 +76,7 @@ impl Observer {
     }
 }
 
-async fn poll_server(targets: Arc<Targets>, target: Target, record: Arc<Record>, samples: Arc<Mutex<Samples>>) {
+async fn poll_server(targets: Arc<Targets>, target: Target, record: Arc<WriteLog>, samples: Arc<Mutex<Samples>>) {
     let sql = match targets.engine {
         EngineKind::Postgres => "SELECT CASE WHEN pg_is_in_recovery() THEN 0 ELSE 1 END::bigint",
         _ => "SELECT CAST(@@global.read_only = 0 AS SIGNED)",
@@ -86,7 +86,7 @@ async fn poll_server(targets: Arc<Targets>, target: Target, record: Arc<Record>,
             let mut session = Session::open(&targets, target.database, QUERY_TIMEOUT).await?;
             loop {
                 let sent = record.now_ns();
-                let writable = session.number(sql, QUERY_TIMEOUT).await? == 1;
+                let writable = session.query_number(sql, QUERY_TIMEOUT).await? == 1;
                 let received = record.now_ns();
                 samples.lock().unwrap_or_else(PoisonError::into_inner).add(target.member, writable.then_some((sent, received)));
                 sleep(POLL_INTERVAL).await;
@@ -132,10 +132,12 @@ impl Samples {
 
     /// Extends the last overlap of this pair, or starts a new one.
     fn add_overlap(&mut self, outer: u64, inner: u64, at: u64) {
-        let same_pair = |overlap: &&mut BothWritable| [(outer, inner), (inner, outer)].contains(&(overlap.outer, overlap.inner));
+        let same_pair = |overlap: &&mut BothWritable| {
+            [(outer, inner), (inner, outer)].contains(&(overlap.enclosing_member, overlap.enclosed_member))
+        };
         match self.overlaps.last_mut().filter(same_pair) {
             Some(last) if at.saturating_sub(last.to_ns) < 1_000_000_000 => last.to_ns = last.to_ns.max(at),
-            _ => self.overlaps.push(BothWritable { outer, inner, from_ns: at, to_ns: at }),
+            _ => self.overlaps.push(BothWritable { enclosing_member: outer, enclosed_member: inner, from_ns: at, to_ns: at }),
         }
     }
 }
@@ -151,11 +153,11 @@ mod tests {
         samples.add(2, Some((12, 13)));
         assert!(samples.overlaps.is_empty(), "m1 may have stopped at 11");
         samples.add(1, Some((14, 15)));
-        assert_eq!(samples.overlaps, vec![BothWritable { outer: 1, inner: 2, from_ns: 12, to_ns: 12 }]);
+        assert_eq!(samples.overlaps, vec![BothWritable { enclosing_member: 1, enclosed_member: 2, from_ns: 12, to_ns: 12 }]);
     }
 
     #[test]
-    fn read_only_sample_in_between_is_no_overlap() {
+    fn no_overlap_if_the_first_server_was_read_only_in_between() {
         let mut samples = Samples::default();
         samples.add(1, Some((10, 11)));
         samples.add(1, None);

@@ -10,14 +10,14 @@ use sqlx::{AssertSqlSafe, ConnectOptions as _, Row as _, raw_sql};
 use tokio::time::timeout;
 
 use super::notices::CancelledWaits;
-use super::targets::{Identity, Targets};
+use super::targets::{IdentifyBy, Targets};
 use crate::record::{Outcome, Server};
 
 /// The table that the writers fill.
 pub const TABLE: &str = "regent_ack";
 
-/// PostgreSQL's timeline; 0 in recovery, where no writes are taken.
-const TIMELINE: &str = "CASE WHEN pg_is_in_recovery() THEN 0 ELSE \
+/// An SQL expression for PostgreSQL's timeline. It is 0 during recovery, when the server accepts no writes.
+const TIMELINE_SQL: &str = "CASE WHEN pg_is_in_recovery() THEN 0 ELSE \
                         ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint END";
 
 /// One connection. Dropped, never reused, after any error or missed deadline.
@@ -61,7 +61,7 @@ impl Session {
                     Ok(Self::Postgres(Box::new(options.disable_statement_logging().connect().await?)))
                 }
                 engine => {
-                    // MySQL's default login wants TLS for a password that the server has not cached; MariaDB's does not.
+                    // MySQL's default authentication needs TLS for a password that the server has not cached. MariaDB's does not.
                     let tls = if engine == EngineKind::Mysql { MySqlSslMode::Preferred } else { MySqlSslMode::Disabled };
                     let options = MySqlConnectOptions::new()
                         .host(&host)
@@ -70,7 +70,8 @@ impl Session {
                         .password(&targets.password)
                         .database(&targets.database)
                         .ssl_mode(tls)
-                        // Each of these would cost a statement more before the first write.
+                        // Disable the driver's session setup, because each option would cost one more statement before the first
+                        // write.
                         .pipes_as_concat(false)
                         .no_engine_substitution(false)
                         .timezone(None)
@@ -82,32 +83,35 @@ impl Session {
         timeout(deadline, connect).await.map_err(|_| SessionError::TimedOut(deadline))?
     }
 
-    /// Identifies the server. The result holds for the whole connection, because a router never moves one.
+    /// Identifies the server. The result holds for the whole connection, because a router never moves a connection to another
+    /// server.
     ///
     /// # Errors
     /// If the server does not reply or is not a member.
     pub async fn identify(&mut self, targets: &Targets, address: SocketAddr, deadline: Duration) -> Result<Server, SessionError> {
         match self {
             Self::Mysql(_) => {
-                let server_id = self.number("SELECT CAST(@@global.server_id AS SIGNED)", deadline).await?;
-                // With pods the member list is not fixed, and each new member has a new ID.
-                let fixed = targets.identity == Identity::Port;
+                let server_id = self.query_number("SELECT CAST(@@global.server_id AS SIGNED)", deadline).await?;
+                // Accept unknown IDs with pods, where the member list is not fixed and each new member has a new ID.
+                let fixed = targets.identify_by == IdentifyBy::Port;
                 if fixed && !targets.members.iter().any(|target| target.member == server_id) {
                     return Err(SessionError::UnknownServer(address, server_id));
                 }
-                Ok(Server { member: server_id, token: 0 })
+                Ok(Server { member: server_id, timeline: 0 })
             }
-            Self::Postgres(_) if targets.identity == Identity::Address => {
-                let sql = format!("SELECT ((inet_server_addr() - '0.0.0.0'::inet) & 16777215) << 32 | {TIMELINE}");
-                let packed = self.number(&sql, deadline).await?;
-                Ok(Server { member: packed >> 32, token: packed & 0xffff_ffff })
+            Self::Postgres(_) if targets.identify_by == IdentifyBy::Address => {
+                let sql = format!("SELECT ((inet_server_addr() - '0.0.0.0'::inet) & 16777215) << 32 | {TIMELINE_SQL}");
+                let packed = self.query_number(&sql, deadline).await?;
+                Ok(Server { member: packed >> 32, timeline: packed & 0xffff_ffff })
             }
             Self::Postgres(_) => {
                 // Port and timeline in one number; a server in recovery has no timeline of its own and takes no writes.
-                let packed = self.number(&format!("SELECT current_setting('port')::bigint << 32 | {TIMELINE}"), deadline).await?;
+                let packed = self
+                    .query_number(&format!("SELECT current_setting('port')::bigint << 32 | {TIMELINE_SQL}"), deadline)
+                    .await?;
                 let port = u16::try_from(packed >> 32).unwrap_or(0);
-                let member = targets.by_port(port).ok_or(SessionError::UnknownServer(address, u64::from(port)))?;
-                Ok(Server { member, token: packed & 0xffff_ffff })
+                let member = targets.member_by_port(port).ok_or(SessionError::UnknownServer(address, u64::from(port)))?;
+                Ok(Server { member, timeline: packed & 0xffff_ffff })
             }
         }
     }
@@ -123,7 +127,7 @@ impl Session {
         match result {
             Ok(()) if cancelled => Ok(Outcome::Unknown),
             Ok(()) => Ok(Outcome::Acked),
-            Err(error) => Err((if certainly_refused(&error) { Outcome::Failed } else { Outcome::Unknown }, error.into())),
+            Err(error) => Err((if is_definitely_uncommitted(&error) { Outcome::Failed } else { Outcome::Unknown }, error.into())),
         }
     }
 
@@ -139,13 +143,13 @@ impl Session {
     ///
     /// # Errors
     /// If there is no reply within `deadline`, or the result is not a non-negative number.
-    pub async fn number(&mut self, sql: &str, deadline: Duration) -> Result<u64, SessionError> {
-        let numbers = self.numbers(sql, deadline).await?;
+    pub async fn query_number(&mut self, sql: &str, deadline: Duration) -> Result<u64, SessionError> {
+        let numbers = self.query_numbers(sql, deadline).await?;
         numbers.first().copied().ok_or(SessionError::Sql(sqlx::Error::RowNotFound))
     }
 
     /// The first column of a query, as numbers.
-    pub async fn numbers(&mut self, sql: &str, deadline: Duration) -> Result<Vec<u64>, SessionError> {
+    pub async fn query_numbers(&mut self, sql: &str, deadline: Duration) -> Result<Vec<u64>, SessionError> {
         let sql = sql.to_owned();
         let query = async {
             let mut numbers: Vec<i64> = Vec::new();
@@ -191,7 +195,7 @@ pub async fn server_version(targets: &Targets) -> Option<String> {
 }
 
 /// Whether the error is one that is known to precede any commit. After any other error the write may have been committed.
-fn certainly_refused(error: &sqlx::Error) -> bool {
+fn is_definitely_uncommitted(error: &sqlx::Error) -> bool {
     let Some(error) = error.as_database_error() else { return false };
     if let Some(mysql) = error.try_downcast_ref::<MySqlDatabaseError>() {
         // read_only, super_read_only, read-only transaction; no such table; lock wait, deadlock.

@@ -17,33 +17,34 @@ pub struct Targets {
     pub database: String,
     /// The members that have a database.
     pub members: Vec<Target>,
-    pub identity: Identity,
+    pub identify_by: IdentifyBy,
 }
 
 /// How to identify a PostgreSQL server, which has no server ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Identity {
-    /// By its port: on one machine.
+pub enum IdentifyBy {
+    /// By its port, for clusters on one machine.
     Port,
-    /// By its IP address, which replaces the member ID in the record: for pods. A recreated pod has a new address.
+    /// By its IP address, for pods. The address replaces the member ID in the write log. A recreated pod has a new address.
     Address,
 }
 
+/// The client addresses of one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Target {
     pub member: u64,
-    /// Its router to the primary.
+    /// The read-write port of the member's router, which forwards to the primary.
     pub router: SocketAddr,
-    /// Its server. With [`Identity::Port`] the port must differ from member to member.
+    /// The member's database server. With [`IdentifyBy::Port`] the port must differ from member to member.
     pub database: SocketAddr,
 }
 
 impl Targets {
     /// The routers and servers of a running cluster.
     pub fn of(cluster: &Cluster) -> Result<Self> {
-        let account = cluster.application();
+        let account = cluster.app_account();
         let mut members = Vec::new();
-        for member in cluster.databases() {
+        for member in cluster.database_members() {
             let parse =
                 |text: String| text.parse::<SocketAddr>().with_context(|| format!("use address {text} of {}", member.name));
             members.push(Target {
@@ -58,18 +59,19 @@ impl Targets {
             password: account.password.clone(),
             database: account.database.clone(),
             members,
-            identity: Identity::Port,
+            identify_by: IdentifyBy::Port,
         })
     }
 
     /// The member whose server listens on this port.
     #[must_use]
-    pub fn by_port(&self, port: u16) -> Option<u64> {
+    pub fn member_by_port(&self, port: u16) -> Option<u64> {
         self.members.iter().find(|target| target.database.port() == port).map(|target| target.member)
     }
 }
 
-/// Encodes an address as its last three bytes, which differ between pods and leave space for a timeline.
+/// Encodes an IP address as its last three bytes. They differ between pods, and fit into one bigint together with a PostgreSQL
+/// timeline.
 #[must_use]
 pub fn address_number(address: Ipv4Addr) -> u64 {
     u64::from(u32::from(address) & 0xff_ffff)

@@ -9,10 +9,10 @@ use tokio::time::{Instant, sleep};
 
 use super::session::{Session, TABLE};
 use super::targets::{Target, Targets};
-use crate::checker::{MemberCheck, Presence};
+use crate::checker::{MemberCheck, RowCheckResult};
 use crate::cluster::Cluster;
-use crate::record::{Outcomes, Record};
-use crate::verdict::{Timeout, is_timeout, worst};
+use crate::record::{Outcomes, WriteLog};
+use crate::verdict::{Timeout, is_timeout, worst_result};
 
 const IDS_PER_QUERY: u64 = 50_000;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -25,7 +25,7 @@ pub const TABLE_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct MemberRows {
     pub member: u64,
     /// Its missing and unexpected rows.
-    pub presence: Presence,
+    pub presence: RowCheckResult,
     /// Whether its row IDs differ from those of the first member checked.
     pub differs: bool,
 }
@@ -36,7 +36,7 @@ impl MemberRows {
     /// # Errors
     /// If there are lost, phantom or duplicate rows, or the rows differ from those of the first member.
     pub fn ensure_intact(&self) -> Result<()> {
-        let Presence { lost, phantom, duplicate, .. } = self.presence;
+        let RowCheckResult { lost, phantom, duplicate, .. } = self.presence;
         ensure!(lost + phantom + duplicate == 0 && !self.differs, "m{} holds wrong rows: {self:?}", self.member);
         Ok(())
     }
@@ -51,7 +51,7 @@ pub async fn prepare_table(targets: &Targets, timeout: Duration) -> Result<()> {
     let sql = format!(
         "CREATE TABLE IF NOT EXISTS {TABLE} (id bigint NOT NULL PRIMARY KEY, writer int NOT NULL, server bigint NOT NULL){engine}"
     );
-    execute_anywhere(targets, &sql, timeout).await.with_context(|| format!("create table {TABLE}"))
+    execute_on_primary(targets, &sql, timeout).await.with_context(|| format!("create table {TABLE}"))
 }
 
 /// Removes the rows of an earlier run, which used the same IDs.
@@ -59,11 +59,11 @@ pub async fn prepare_table(targets: &Targets, timeout: Duration) -> Result<()> {
 /// # Errors
 /// As [`prepare_table`].
 pub async fn clear_table(targets: &Targets, timeout: Duration) -> Result<()> {
-    execute_anywhere(targets, &format!("TRUNCATE TABLE {TABLE}"), timeout).await.with_context(|| format!("empty table {TABLE}"))
+    execute_on_primary(targets, &format!("TRUNCATE TABLE {TABLE}"), timeout).await.with_context(|| format!("empty table {TABLE}"))
 }
 
 /// Runs a statement through whichever router answers first.
-async fn execute_anywhere(targets: &Targets, sql: &str, timeout: Duration) -> Result<()> {
+async fn execute_on_primary(targets: &Targets, sql: &str, timeout: Duration) -> Result<()> {
     let deadline = Instant::now() + timeout;
     let mut last_error = anyhow::anyhow!("the cluster has no member with a database");
     for target in targets.members.iter().cycle() {
@@ -84,14 +84,14 @@ async fn execute_anywhere(targets: &Targets, sql: &str, timeout: Duration) -> Re
     bail!(Timeout(format!("no router led to a primary within {timeout:?}: {last_error:#}")))
 }
 
-/// Compares the IDs in `(after, newest]` on each of `members` with the record and with each other. Writers must be stopped.
-/// Lagging members have `timeout` to catch up.
+/// Compares the row IDs in `(after, newest]` on each of `members` with the write log and with each other. Writers must be
+/// stopped. Lagging members have `timeout` to catch up.
 ///
 /// # Errors
 /// If a member cannot be read.
 pub async fn verify(
     targets: &Targets,
-    record: &Record,
+    record: &WriteLog,
     members: &[u64],
     after: u64,
     timeout: Duration,
@@ -100,7 +100,7 @@ pub async fn verify(
     let deadline = Instant::now() + timeout;
     loop {
         let expired = Instant::now() > deadline;
-        match check_all(targets, members, &outcomes, after, until).await {
+        match check_members(targets, members, &outcomes, after, until).await {
             Ok(verified) if expired || verified.iter().all(|one| one.presence.lost == 0 && !one.differs) => return Ok(verified),
             Err(error) if expired => return Err(error),
             _ => sleep(Duration::from_millis(100)).await,
@@ -108,25 +108,25 @@ pub async fn verify(
     }
 }
 
-/// Compares the primary with the record if `outcome` is a timeout, so that a rerun cannot hide lost data.
-/// Writers may still be running. A cluster without a readable primary keeps its timeout.
+/// If `outcome` is a timeout, compares the primary's rows with the write log, so that a rerun cannot hide lost data. Writers may
+/// still be running. If no primary can be read, the result stays a timeout.
 ///
 /// # Errors
 /// `outcome`, or a failure if the primary lacks acknowledged rows.
-pub async fn check_after_timeout<T>(outcome: Result<T>, cluster: &Cluster, record: &Record) -> Result<T> {
+pub async fn check_after_timeout<T>(outcome: Result<T>, cluster: &Cluster, record: &WriteLog) -> Result<T> {
     // An asynchronous cluster is allowed to lose writes.
     if !outcome.as_ref().is_err_and(is_timeout) || cluster.durability() == Durability::Async {
         return outcome;
     }
     let read = async {
-        let view = cluster.wait_served_after(regent_core::Epoch(0), QUERY_TIMEOUT).await?;
+        let view = cluster.wait_primary_after(regent_core::Epoch(0), QUERY_TIMEOUT).await?;
         let primary = view.primary.context("find the primary")?;
         verify(&Targets::of(cluster)?, record, &[primary.0], 0, QUERY_TIMEOUT).await
     };
     match read.await {
         // Only lost rows count: a write in flight has no outcome yet and would look like a phantom row.
         Ok(verified) => {
-            worst(outcome, verified.iter().filter(|one| one.presence.lost > 0).try_for_each(MemberRows::ensure_intact))
+            worst_result(outcome, verified.iter().filter(|one| one.presence.lost > 0).try_for_each(MemberRows::ensure_intact))
         }
         Err(error) => outcome.context(format!("no rows were compared ({error:#})")),
     }
@@ -136,30 +136,37 @@ pub async fn check_after_timeout<T>(outcome: Result<T>, cluster: &Cluster, recor
 ///
 /// # Errors
 /// If a member cannot be read.
-pub async fn lost_between(targets: &Targets, record: &Record, members: &[u64], after: u64, until: u64) -> Result<u64> {
-    let verified = check_all(targets, members, &record.outcomes(), after, until).await?;
+pub async fn lost_between(targets: &Targets, record: &WriteLog, members: &[u64], after: u64, until: u64) -> Result<u64> {
+    let verified = check_members(targets, members, &record.outcomes(), after, until).await?;
     Ok(verified.iter().map(|one| one.presence.lost).max().unwrap_or_default())
 }
 
-async fn check_all(targets: &Targets, members: &[u64], outcomes: &Outcomes, after: u64, until: u64) -> Result<Vec<MemberRows>> {
+async fn check_members(
+    targets: &Targets,
+    members: &[u64],
+    outcomes: &Outcomes,
+    after: u64,
+    until: u64,
+) -> Result<Vec<MemberRows>> {
     let mut verified: Vec<MemberRows> = Vec::new();
     for member in members {
         let target = targets.members.iter().find(|target| target.member == *member);
         let target = target.with_context(|| format!("m{member} has no database to verify"))?;
-        let presence = check(targets, target, outcomes, after, until).await.with_context(|| format!("verify m{member}"))?;
+        let presence =
+            check_member(targets, target, outcomes, after, until).await.with_context(|| format!("verify m{member}"))?;
         let differs = verified.first().is_some_and(|first| first.presence.fingerprint != presence.fingerprint);
         verified.push(MemberRows { member: *member, presence, differs });
     }
     Ok(verified)
 }
 
-async fn check(targets: &Targets, target: &Target, outcomes: &Outcomes, after: u64, until: u64) -> Result<Presence> {
+async fn check_member(targets: &Targets, target: &Target, outcomes: &Outcomes, after: u64, until: u64) -> Result<RowCheckResult> {
     let mut session = Session::open(targets, target.database, Duration::from_secs(2)).await?;
     let mut check = MemberCheck::new(outcomes, after, until);
     let mut from = after;
     loop {
         let sql = format!("SELECT id FROM {TABLE} WHERE id > {from} ORDER BY id LIMIT {IDS_PER_QUERY}");
-        let ids = session.numbers(&sql, QUERY_TIMEOUT).await?;
+        let ids = session.query_numbers(&sql, QUERY_TIMEOUT).await?;
         for id in &ids {
             check.add_row(*id);
         }
@@ -175,12 +182,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_kind_of_wrong_row_is_caught() {
+    fn ensure_intact_rejects_lost_phantom_duplicate_and_differing_rows() {
         let passes = |presence, differs| MemberRows { member: 1, presence, differs }.ensure_intact().is_ok();
-        assert!(passes(Presence::default(), false));
-        assert!(!passes(Presence::default(), true));
-        assert!(!passes(Presence { lost: 1, ..Presence::default() }, false));
-        assert!(!passes(Presence { phantom: 1, ..Presence::default() }, false));
-        assert!(!passes(Presence { duplicate: 1, ..Presence::default() }, false));
+        assert!(passes(RowCheckResult::default(), false));
+        assert!(!passes(RowCheckResult::default(), true));
+        assert!(!passes(RowCheckResult { lost: 1, ..RowCheckResult::default() }, false));
+        assert!(!passes(RowCheckResult { phantom: 1, ..RowCheckResult::default() }, false));
+        assert!(!passes(RowCheckResult { duplicate: 1, ..RowCheckResult::default() }, false));
     }
 }

@@ -45,7 +45,7 @@ impl Entry {
 /// Records every panic from now on, so that a timeout in one task cannot hide a failed assertion in another.
 pub fn record_panics() {
     static INSTALLED: Once = Once::new();
-    // Setting a hook while unwinding aborts the process, and destructors use wait helpers too.
+    // Destructors call this too, through the wait helpers. Setting a hook while unwinding would abort the process, so skip it then.
     if std::thread::panicking() {
         return;
     }
@@ -65,7 +65,7 @@ pub(crate) fn record(kind: Kind, message: &str) {
     let Some(path) = std::env::var_os(PATH_VARIABLE) else { return };
     let thread = std::thread::current();
     let line = format!("{kind:?}\t{}\t{}\n", thread.name().unwrap_or_default(), message.lines().next().unwrap_or_default());
-    // One write in append mode keeps the lines of parallel tests apart.
+    // Append with a single write, so that the lines of parallel tests do not interleave.
     let written = File::options().append(true).open(path).and_then(|mut file| file.write_all(line.as_bytes()));
     written.expect("append to the test journal");
 }

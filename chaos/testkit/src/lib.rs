@@ -1,7 +1,7 @@
 //! Typed timeouts and skips for tests with real processes.
 //!
-//! Rust's test harness knows only "passed" and "failed". These helpers record the other two outcomes in a [`journal`].
-//! `chaos/test.sh` reads it: a timeout is rerun, and a skip fails unless it was planned.
+//! Rust's test harness knows only "passed" and "failed". These helpers record timeouts and skips in a [`journal`].
+//! `chaos/test.sh` reads it: a timeout is rerun, and a skip fails unless skips are allowed.
 //!
 //! Use a timeout only for something that is late. Data that is missing or wrong at a deadline needs a plain assertion.
 

@@ -1,11 +1,11 @@
-//! The recipes in `docs/connect/connection-pooling.md` are the code that `regent-chaos apps` runs.
+//! Checks that the code examples (recipes) in `docs/connect/connection-pooling.md` match the code that `regent-chaos apps` runs.
 
 use std::fs;
 use std::path::Path;
 
 const PAGE: &str = include_str!("../../../docs/connect/connection-pooling.md");
 
-/// Each code block other than a shell command, with the file in `chaos/apps` that the text before it links last.
+/// Pairs each non-shell code block with its source: the last file in `chaos/apps` that is linked before the block.
 fn recipes(page: &str) -> Vec<(&str, &str)> {
     let parts: Vec<&str> = page.split("```").collect();
     let mut recipes = Vec::new();
@@ -19,8 +19,8 @@ fn recipes(page: &str) -> Vec<(&str, &str)> {
     recipes
 }
 
-/// The files that do not contain their recipe. Indentation may differ.
-fn outdated(page: &str) -> Vec<&str> {
+/// The source files that no longer contain their code example. Indentation may differ.
+fn outdated_sources(page: &str) -> Vec<&str> {
     let unindent = |text: &str| text.lines().flat_map(|line| [line.trim(), "\n"]).collect::<String>();
     let source = |file: &str| fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("apps").join(file)).expect(file);
     let differing = recipes(page).into_iter().filter(|(file, code)| !unindent(&source(file)).contains(&unindent(code)));
@@ -28,20 +28,20 @@ fn outdated(page: &str) -> Vec<&str> {
 }
 
 #[test]
-fn every_recipe_is_quoted_from_the_suite() {
-    assert_eq!(outdated(PAGE), [""; 0]);
+fn every_pooling_example_in_the_docs_matches_its_source_file() {
+    assert_eq!(outdated_sources(PAGE), [""; 0]);
 }
 
 #[test]
 fn edited_recipe_is_reported_as_outdated() {
     assert_eq!(
-        outdated(&PAGE.replace("server_login_retry = 0", "server_login_retry = 15")),
+        outdated_sources(&PAGE.replace("server_login_retry = 0", "server_login_retry = 15")),
         ["pgbouncer.ini", "pgbouncer-proxy.ini"]
     );
 }
 
 #[test]
-fn every_setting_in_the_timeout_table_is_in_a_recipe() {
+fn every_documented_driver_timeout_is_used_in_a_code_example() {
     let section = PAGE.split("\n## ").find(|section| section.starts_with("Driver timeouts")).expect("the section");
     let rows = section.lines().filter(|line| line.starts_with('|'));
     let settings: Vec<&str> = rows.flat_map(|row| row.split('`').skip(1).step_by(2)).collect();

@@ -1,4 +1,4 @@
-//! Tests of the harness and the manual. Each check must fail when it should.
+//! Tests of the test harness and the manual, including that the harness's checks detect the errors they are meant to.
 
 mod apps_manual;
 mod docs;
@@ -10,7 +10,7 @@ mod scenarios;
 use std::fs;
 use std::process::Command;
 
-/// What a run of `regent-chaos` did. The fixture under it appends its seed to the file `$RUNS` each time it runs.
+/// The result of running `regent-chaos` on a fixture. The fixture appends its seed to the file `$RUNS` each time it runs.
 #[derive(Debug)]
 struct Outcome {
     passed: bool,

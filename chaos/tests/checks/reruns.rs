@@ -1,4 +1,4 @@
-//! The runner behind `chaos/test.sh`, on a real test executable: this one.
+//! Tests the rerun policy of the runner behind `chaos/test.sh`, using this executable's ignored tests as fixtures.
 
 use std::time::Duration;
 use std::{env, fs};
@@ -7,7 +7,7 @@ use regent_testkit::{InTime as _, assert_in_time, skip, timed_out};
 
 use crate::{Outcome, run_chaos};
 
-/// Takes the next step of `$STEPS` in each run, and passes when none is left.
+/// On its nth run, acts as the nth `;`-separated entry of `$STEPS` says. Passes when no entry is left.
 #[tokio::test]
 #[ignore = "a fixture that the tests below run"]
 async fn fixture() {
@@ -34,7 +34,7 @@ fn fixture_second_test() {
     assert!(env::var_os("SECOND_TEST_FAILS").is_none());
 }
 
-fn run(steps: &str, variables: &[(&str, &str)]) -> Outcome {
+fn run_fixture(steps: &str, variables: &[(&str, &str)]) -> Outcome {
     let this = env::current_exe().expect("find this executable");
     let args = ["test-runner", this.to_str().expect("a UTF-8 path"), "--ignored", "reruns::fixture"];
     run_chaos(&args, &[&[("STEPS", steps), ("SEED", "42")], variables].concat())
@@ -53,14 +53,14 @@ fn a_failure_is_never_rerun_whatever_its_message() {
         "lost: 2",
         "timed out: a primary",
     ] {
-        run(message, &[]).assert_failed_after(1);
+        run_fixture(message, &[]).assert_failed_after(1);
     }
 }
 
 #[test]
-fn a_timeout_is_rerun_with_the_same_seed_and_listed() {
+fn timed_out_test_is_rerun_with_the_same_seed_and_reported_as_unstable() {
     for threads in ["1", "4"] {
-        let outcome = run("timeout", &[("RUST_TEST_THREADS", threads)]);
+        let outcome = run_fixture("timeout", &[("RUST_TEST_THREADS", threads)]);
         assert!(outcome.passed);
         assert_eq!(outcome.seeds, ["42"; 4]);
         assert_eq!(outcome.summary, "UNSTABLE: reruns::fixture passed after a timeout: a primary\n");
@@ -68,27 +68,27 @@ fn a_timeout_is_rerun_with_the_same_seed_and_listed() {
 }
 
 #[test]
-fn every_rerun_must_pass() {
-    run("timeout;timeout", &[]).assert_failed_after(2);
-    run("timeout;skip", &[]).assert_failed_after(2);
-    run("timeout;pass;pass;a row is lost", &[]).assert_failed_after(4);
+fn timed_out_test_fails_unless_every_rerun_passes() {
+    run_fixture("timeout;timeout", &[]).assert_failed_after(2);
+    run_fixture("timeout;skip", &[]).assert_failed_after(2);
+    run_fixture("timeout;pass;pass;a row is lost", &[]).assert_failed_after(4);
 }
 
 #[test]
 fn a_timeout_hides_no_other_failure() {
-    run("loss and timeout", &[]).assert_failed_after(1);
-    run("timeout", &[("SECOND_TEST_FAILS", "1")]).assert_failed_after(1);
+    run_fixture("loss and timeout", &[]).assert_failed_after(1);
+    run_fixture("timeout", &[("SECOND_TEST_FAILS", "1")]).assert_failed_after(1);
 }
 
 #[test]
 fn an_executable_that_exits_early_has_failed() {
-    run("exit", &[]).assert_failed_after(1);
+    run_fixture("exit", &[]).assert_failed_after(1);
 }
 
 #[test]
 fn a_skip_fails_unless_it_is_allowed() {
-    run("skip", &[]).assert_failed_after(1);
-    let allowed = run("skip", &[("REGENT_ALLOW_SKIPS", "1")]);
+    run_fixture("skip", &[]).assert_failed_after(1);
+    let allowed = run_fixture("skip", &[("REGENT_ALLOW_SKIPS", "1")]);
     assert!(allowed.passed);
     assert_eq!(allowed.summary, "SKIPPED: reruns::fixture: no server\n");
 }

@@ -1,16 +1,17 @@
-//! The table lists every scenario, and CI's rotation reaches all of it within the budget.
+//! Checks that `scenarios.yaml` lists every scenario, and that CI's seeded selection covers them all within its time budget.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use regent_chaos::scenario::plan::{plan, seconds};
+use regent_chaos::scenario::plan::{plan, total_seconds};
 use regent_chaos::scenario::table::{self, Case, Table};
 
 const SEEDS: u64 = 6000;
 
-/// Executable scripts that are not rows. They provision, measure, or are a step of a scenario or of `make test-kube`.
+/// Executable scripts that have no row in `scenarios.yaml`. They provision, measure, or are a step of a scenario or of `make
+/// test-kube`.
 const OTHER_SCRIPTS: &str = "deny install prepare programs retry scenario test test-all versions \
     kube/apart kube/apiserver kube/build kube/check kube/control-plane kube/csi kube/demo kube/down kube/image kube/images \
     kube/inside kube/kube-proxy kube/lost-secret kube/many kube/network kube/node kube/node-init kube/test kube/token \
@@ -26,7 +27,7 @@ fn commands() -> Vec<Vec<String>> {
     table().cases().map(words).collect()
 }
 
-/// The files in a directory of `chaos/` that end in `suffix`, by name without it.
+/// The files in a directory of `chaos/` that end in `suffix`, keyed by their name without the suffix.
 fn files(directory: &str, suffix: &str) -> BTreeMap<String, PathBuf> {
     let entries = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(directory)).expect("list the directory");
     let named = |entry: fs::DirEntry| Some((entry.file_name().to_str()?.strip_suffix(suffix)?.to_owned(), entry.path()));
@@ -44,11 +45,11 @@ fn every_case_is_planned_for_at_least_one_seed_in_400() {
 }
 
 #[test]
-fn every_plan_fits_the_budget_and_has_faults_on_all_engines() {
+fn every_ci_plan_fits_the_time_budget_and_runs_the_fault_suite_on_all_engines() {
     let table = table();
     for seed in 0..SEEDS {
         let plan = plan(&table, seed, &[]);
-        assert!(seconds(&plan) <= table.budget_seconds, "seed {seed} needs {} s", seconds(&plan));
+        assert!(total_seconds(&plan) <= table.budget_seconds, "seed {seed} needs {} s", total_seconds(&plan));
         let engines: BTreeSet<_> =
             plan.iter().filter(|case| case.row.scenario() == "faults").map(|case| case.engine.as_str()).collect();
         assert_eq!(engines.len(), 3, "seed {seed}");
@@ -56,7 +57,7 @@ fn every_plan_fits_the_budget_and_has_faults_on_all_engines() {
 }
 
 #[test]
-fn the_seed_determines_the_plan() {
+fn ci_plan_is_determined_by_the_seed() {
     let table = table();
     assert_eq!(plan(&table, 7, &[]), plan(&table, 7, &[]));
     assert_ne!(plan(&table, 7, &[]), plan(&table, 8, &[]));
@@ -69,7 +70,7 @@ fn every_plan_tests_the_changed_code() {
         for seed in 0..100 {
             let plan = plan(&table, seed, &[path.to_owned()]);
             assert!(plan.iter().any(|case| case.row.name.contains(expected)), "seed {seed} ignores {path}");
-            assert!(seconds(&plan) <= table.budget_seconds);
+            assert!(total_seconds(&plan) <= table.budget_seconds);
         }
     }
 }
@@ -85,7 +86,7 @@ fn path_rules_name_existing_files_and_scenarios() {
 }
 
 #[test]
-fn every_row_has_a_unique_name_an_engine_and_a_cost() {
+fn every_scenario_has_a_unique_name_an_engine_and_a_duration() {
     let mut names = BTreeSet::new();
     for row in table().rows {
         assert!(names.insert(row.name.clone()) && !row.engines.is_empty() && row.seconds > 0, "{row:?}");
@@ -93,7 +94,7 @@ fn every_row_has_a_unique_name_an_engine_and_a_cost() {
 }
 
 #[test]
-fn every_live_test_is_in_the_table() {
+fn every_live_test_is_listed_in_scenarios_yaml() {
     let words = commands().concat();
     let filters: Vec<&String> = words.windows(2).filter(|pair| pair[0] == "live").map(|pair| &pair[1]).collect();
     let mut tests = Vec::new();
@@ -105,14 +106,14 @@ fn every_live_test_is_in_the_table() {
     for test in &tests {
         assert!(filters.iter().any(|filter| test.starts_with(*filter)), "no row runs {test}");
     }
-    // Cargo reports success for a filter that matches nothing.
+    // Check the filters too, because Cargo reports success for a filter that matches nothing.
     for filter in filters {
         assert!(tests.iter().any(|test| test.starts_with(filter)), "{filter} matches no test");
     }
 }
 
 #[test]
-fn every_scenario_script_is_in_the_table() {
+fn every_scenario_script_is_listed_in_scenarios_yaml() {
     let words = commands().concat();
     for directory in ["", "kube/"] {
         for (name, path) in files(directory, ".sh") {
@@ -125,7 +126,7 @@ fn every_scenario_script_is_in_the_table() {
 }
 
 #[test]
-fn every_pytest_scenario_is_in_the_table() {
+fn every_pytest_scenario_is_listed_in_scenarios_yaml() {
     let commands = commands();
     for suite in ["data", "manual", "pods"] {
         for (name, _) in files(suite, ".py").into_iter().filter(|(name, _)| name.starts_with("test_")) {

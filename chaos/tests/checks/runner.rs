@@ -46,9 +46,9 @@ impl Fixture {
         let cluster = Cluster::builder(EngineKind::Mysql)
             .isolation(isolation)
             .binaries(Binaries::Directory(self.dir.path().to_owned()))
-            .regent(self.dir.path().join("regent"))
+            .regent_binary(self.dir.path().join("regent"))
             .runtime_dir(self.runtime_dir())
-            .backoff(Duration::from_millis(20))
+            .restart_delay(Duration::from_millis(20))
             .start()
             .await
             .expect("start");
@@ -72,7 +72,7 @@ fn is_alive(pid: i32) -> bool {
     !stat.is_empty() && !stat.contains(") Z ")
 }
 
-fn is_root() -> bool {
+fn root_or_skip() -> bool {
     let root = rustix::process::getuid().is_root();
     if !root {
         regent_testkit::skip("network namespaces need root");
@@ -81,11 +81,11 @@ fn is_root() -> bool {
 }
 
 /// Whether a TCP connection attempt from one namespace gets a reply from another.
-fn reaches(cluster: &Cluster, from: &str, to: MemberId) -> bool {
+fn can_reach(cluster: &Cluster, from: &str, to: MemberId) -> bool {
     let slot = cluster.base_dir().file_name().expect("slot").to_string_lossy().into_owned();
     let to = cluster.member(to).expect("member").host.to_string();
     let namespace = format!("--net=/run/netns/rg{slot}{from}");
-    // A listening port is not needed: a refused connection has arrived, a dropped one runs into the time-out.
+    // No listener is needed: a refused connection proves that the packet arrived, while a dropped packet causes a timeout.
     let probe = format!("timeout 2 bash -c ': </dev/tcp/{to}/9' 2>/dev/null; [ $? != 124 ]");
     Command::new("nsenter").args([&namespace, "bash", "-c", &probe]).status().expect("probe").success()
 }
@@ -148,32 +148,32 @@ async fn partition_requires_network_namespaces() {
 
 #[tokio::test]
 async fn partitions_block_only_the_named_traffic_and_heal() {
-    if !is_root() {
+    if !root_or_skip() {
         return;
     }
     let fixture = Fixture::new();
     let cluster = fixture.start(Isolation::Namespaces).await;
-    assert!(reaches(&cluster, "m1", M2) && reaches(&cluster, "m2", M1) && reaches(&cluster, "m1", M3));
+    assert!(can_reach(&cluster, "m1", M2) && can_reach(&cluster, "m2", M1) && can_reach(&cluster, "m1", M3));
 
     cluster.isolate(M1, false).expect("isolate");
-    assert!(!reaches(&cluster, "m1", M2) && !reaches(&cluster, "m2", M1));
-    assert!(reaches(&cluster, "m2", M3));
-    cluster.heal().expect("heal");
-    assert!(reaches(&cluster, "m1", M2));
+    assert!(!can_reach(&cluster, "m1", M2) && !can_reach(&cluster, "m2", M1));
+    assert!(can_reach(&cluster, "m2", M3));
+    cluster.heal_partitions().expect("heal");
+    assert!(can_reach(&cluster, "m1", M2));
 
     // This blocks only the agents' port, which the probe does not use.
     cluster.partition_agents(&[M1], &[M2, M3]).expect("cut agents");
-    assert!(reaches(&cluster, "m1", M2));
-    cluster.heal().expect("heal");
+    assert!(can_reach(&cluster, "m1", M2));
+    cluster.heal_partitions().expect("heal");
 
     cluster.partition(&[M1], &[M2], Direction::OneWay).expect("cut one way");
-    assert!(!reaches(&cluster, "m1", M2));
-    assert!(reaches(&cluster, "m1", M3));
+    assert!(!can_reach(&cluster, "m1", M2));
+    assert!(can_reach(&cluster, "m1", M3));
 }
 
 #[tokio::test]
-async fn a_dropped_cluster_leaves_no_network() {
-    if !is_root() {
+async fn dropping_a_cluster_removes_its_network_namespaces_and_links() {
+    if !root_or_skip() {
         return;
     }
     let fixture = Fixture::new();
@@ -189,7 +189,7 @@ async fn a_dropped_cluster_leaves_no_network() {
 
 #[tokio::test]
 async fn chrooted_member_sees_its_directories_at_the_same_path() {
-    if !is_root() {
+    if !root_or_skip() {
         return;
     }
     let fixture = Fixture::new();
@@ -204,7 +204,8 @@ async fn chrooted_member_sees_its_directories_at_the_same_path() {
         supervise) chroot \"${11}\" /bin/sh -c 'cd \"$0\" && echo seen >\"$0/seen\" && ls /dev/shm /proc/self && \
         (env -i setsid sleep 6003 &) ; exec sleep 6001' \"$7\" ;;\nesac\n";
     fs::write(&stub, script).expect("stand-in");
-    let builder = Cluster::builder(EngineKind::Mysql).binaries(source.clone()).regent(stub).runtime_dir(fixture.runtime_dir());
+    let builder =
+        Cluster::builder(EngineKind::Mysql).binaries(source.clone()).regent_binary(stub).runtime_dir(fixture.runtime_dir());
     let cluster = builder.start().await.expect("start");
     let cluster_base = cluster.base_dir().to_string_lossy().into_owned();
     let marker = cluster.base_dir().join("m1/run/seen");

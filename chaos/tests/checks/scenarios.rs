@@ -1,10 +1,11 @@
-//! The runner behind `make scenario`, on a table with one shell scenario.
+//! Tests the runner behind `make scenario`, using temporary scenario files with shell commands.
 
 use serde_json::json;
 
 use crate::{Outcome, run_chaos};
 
-/// Runs `name` from a table whose only row executes `first` in its first run and `later` in the others.
+/// Runs `name` from a scenario file with one entry, which executes the shell command `first` in its first run and `later` in
+/// reruns.
 fn run(name: &str, first: &str, later: &str) -> Outcome {
     let script = format!(". chaos/verdict.sh; echo $SEED >>$RUNS; if [ $(wc -l <$RUNS) = 1 ]; then {first}; else {later}; fi; :");
     let table = json!({ "budget_seconds": 1, "rows": [{ "name": "site/loss", "seconds": 1, "run": script }] });
@@ -14,7 +15,7 @@ fn run(name: &str, first: &str, later: &str) -> Outcome {
 }
 
 #[test]
-fn a_timeout_is_rerun_once_with_the_same_seed_and_listed() {
+fn timed_out_scenario_is_rerun_once_with_the_same_seed_and_reported_as_unstable() {
     let outcome = run("site", "timed_out 'a primary'", "true");
     assert!(outcome.passed && outcome.summary.starts_with("UNSTABLE: site/loss on mysql"), "{outcome:?}");
     assert_eq!(outcome.seeds, ["7"; 2]);
@@ -29,12 +30,12 @@ fn failure_or_skip_is_not_rerun() {
 }
 
 #[test]
-fn an_unknown_name_fails() {
+fn unknown_scenario_name_fails_without_running_anything() {
     run("site/los", "true", "true").assert_failed_after(0);
 }
 
 #[test]
-fn resumed_run_repeats_only_failed_and_skipped_rows() {
+fn resumed_run_repeats_only_failed_and_skipped_scenarios() {
     let rows = [("fails", 1), ("passes", 0), ("skips", 77)]
         .map(|(name, status)| json!({ "name": name, "seconds": 1, "run": format!("echo {name} >>$RUNS; exit {status}") }));
     let directory = tempfile::tempdir().expect("create a directory");

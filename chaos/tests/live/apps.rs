@@ -1,4 +1,4 @@
-//! Stock connection pools recover from every fault on every path, and lose no acknowledged write.
+//! Unmodified connection pools recover from every fault on every connection route, and lose no acknowledged write.
 
 use std::process::Command;
 
@@ -8,10 +8,10 @@ use crate::common;
 
 #[test]
 fn stock_pools_recover_by_themselves_and_lose_nothing() {
-    let Some(_lock) = common::lock("live apps") else { return };
+    let Some(_lock) = common::lock_and_build("live apps") else { return };
     let verdicts = common::engines().into_iter().map(|engine| {
         let mut apps = Command::new(env!("CARGO_BIN_EXE_regent-chaos"));
-        // The long lease keeps a slow machine from causing failovers of its own.
+        // The `slow` profile's long lease keeps a slow machine from causing unplanned failovers.
         apps.args(["apps", "--engine", engine.as_str(), "--profile", "slow", "--concurrent", "--no-time-limits"]);
         Verdict::of_exit(apps.status().expect("run regent-chaos"))
     });

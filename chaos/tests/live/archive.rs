@@ -14,7 +14,7 @@ use regent_archive::catalogue::Catalogue;
 use regent_archive::{BackupHistory, Log, Manifest, RecoveryTarget, Repository, StoreSettings};
 use regent_chaos::cluster::{Binaries, Cluster, Profile};
 use regent_chaos::ensure_in_time;
-use regent_chaos::record::Record;
+use regent_chaos::record::WriteLog;
 use regent_chaos::workload::{Load, TABLE_TIMEOUT, Targets, Workload, prepare_table};
 use regent_core::position::{GtidSet, Lsn, MariadbGtids, Position};
 use regent_core::{EngineKind, MemberId};
@@ -25,7 +25,7 @@ use crate::{common, scenario};
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long clients write in each phase.
 const WRITE_PERIOD: Duration = Duration::from_secs(2);
-/// The upload interval is one second here.
+/// Time for the archive to catch up, given this test's upload interval of one second.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A member's `regent archive` process, killed on drop.
@@ -80,7 +80,7 @@ async fn check_archiving(cluster: &Cluster) -> Result<()> {
         }
     };
     let mut archivers = BTreeMap::new();
-    for member in cluster.databases() {
+    for member in cluster.database_members() {
         let file = cluster.config_file(member.id)?;
         let mut settings: serde_json::Value = serde_json::from_slice(&std::fs::read(&file)?)?;
         settings["backup"] = serde_json::json!({
@@ -96,14 +96,14 @@ async fn check_archiving(cluster: &Cluster) -> Result<()> {
     let start = catalogue.required_position(first).context("the log begins somewhere")?;
 
     let targets = Arc::new(Targets::of(cluster)?);
-    let record = Arc::new(Record::create(cluster.base_dir().join("ack-record"))?);
+    let record = Arc::new(WriteLog::create(cluster.base_dir().join("ack-record"))?);
     prepare_table(&targets, TABLE_TIMEOUT).await?;
     let workload = Workload::start(&targets, &record, Load::light())?;
     sleep(WRITE_PERIOD).await;
     let middle = Timestamp::now();
     let old_primary = cluster.primary().await?;
     cluster.kill_member(old_primary, Duration::from_secs(2))?;
-    cluster.wait_served_after(initial.epoch, HEALTH_TIMEOUT).await?;
+    cluster.wait_primary_after(initial.epoch, HEALTH_TIMEOUT).await?;
     sleep(WRITE_PERIOD).await;
     // Kill the new primary's archiver too.
     let primary = cluster.primary().await?;
@@ -126,17 +126,17 @@ async fn check_archiving(cluster: &Cluster) -> Result<()> {
     let catalogue = history.catalogue().await?;
     ensure!(catalogue.window().len() == 1, "there are gaps: {:?}", catalogue.window());
 
-    let all = fetch(&history, &catalogue, &RecoveryTarget::Latest, &cluster.base_dir().join("all")).await?;
+    let all = fetch_log_until(&history, &catalogue, &RecoveryTarget::Latest, &cluster.base_dir().join("all")).await?;
     ensure!(all.reaches.contains(&position), "the store reaches {}", all.reaches);
     cross_check(cluster, &start, &all)?;
-    let half = fetch(&history, &catalogue, &RecoveryTarget::At(middle), &cluster.base_dir().join("half")).await?;
+    let half = fetch_log_until(&history, &catalogue, &RecoveryTarget::At(middle), &cluster.base_dir().join("half")).await?;
     ensure!(all.reaches.contains(&half.reaches) && !half.reaches.contains(&all.reaches), "{} of {}", half.reaches, all.reaches);
     cross_check(cluster, &start, &half)?;
     common::log(&format!("{} writes, {} pieces; {middle}: {}", record.totals().acked, catalogue.lineage().len(), half.reaches));
     Ok(())
 }
 
-async fn fetch(history: &BackupHistory, catalogue: &Catalogue, target: &RecoveryTarget, into: &Path) -> Result<Log> {
+async fn fetch_log_until(history: &BackupHistory, catalogue: &Catalogue, target: &RecoveryTarget, into: &Path) -> Result<Log> {
     let plan = catalogue.plan_restore(target)?;
     Ok(history.fetch_log(&plan, into, &|_| ()).await?)
 }
@@ -168,7 +168,7 @@ fn cross_check(cluster: &Cluster, base: &Position, log: &Log) -> Result<()> {
             let last = log.files.iter().rfind(is_segment).context("a segment")?;
             let text = run_tool(cluster, "pg_waldump", std::slice::from_ref(last), true)?;
             let last_line = text.lines().rfind(|line| line.contains("error in WAL record")).context("an end of the log")?;
-            // At a page boundary, `pg_waldump` reports the page instead.
+            // Accept any position at a page boundary, where `pg_waldump` reports the page instead of the LSN.
             let same = last_line.contains(&end.lsn.to_string()) || end.lsn.0.is_multiple_of(8192);
             ensure!(same, "pg_waldump: {last_line}; we: {}", end.lsn);
             ensure!(end.lsn > Lsn(0), "nothing was stored");

@@ -2,7 +2,7 @@
 
 use regent_chaos::cluster::{Binaries, Profile};
 use regent_chaos::report::Report;
-use regent_chaos::rerun::{CONFIRMATIONS, MAX_TIMEOUTS, settle};
+use regent_chaos::rerun::{MAX_TIMEOUTS, REQUIRED_PASSES, resolve_verdict};
 use regent_chaos::suite::{self, Options};
 use regent_chaos::verdict::Verdict;
 use regent_core::EngineKind;
@@ -12,22 +12,22 @@ use crate::common::log;
 
 #[test]
 fn mysql_faults_cause_no_data_loss_or_split_brain() {
-    suite(EngineKind::Mysql);
+    assert_suite_passes(EngineKind::Mysql);
 }
 
 #[test]
 fn mariadb_faults_cause_no_data_loss_or_split_brain() {
-    suite(EngineKind::Mariadb);
+    assert_suite_passes(EngineKind::Mariadb);
 }
 
 #[test]
 fn postgres_faults_cause_no_data_loss_or_split_brain() {
-    suite(EngineKind::Postgres);
+    assert_suite_passes(EngineKind::Postgres);
 }
 
 /// Runs the whole suite. `REGENT_LIVE=0` skips it, `REGENT_LIVE_ONLY` selects faults, and `REGENT_LIVE_SEED` sets their timing.
-fn suite(engine: EngineKind) {
-    let Some(_lock) = common::lock(&format!("live suite of {engine}")) else { return };
+fn assert_suite_passes(engine: EngineKind) {
+    let Some(_lock) = common::lock_and_build(&format!("live suite of {engine}")) else { return };
     if let Err(error) = Binaries::for_this_machine(engine) {
         return regent_testkit::skip(format!("no server of {engine}: {error:#}"));
     }
@@ -36,7 +36,7 @@ fn suite(engine: EngineKind) {
         engine,
         only: std::env::var("REGENT_LIVE_ONLY").ok(),
         power: false,
-        half: common::half().or_else(|| half(engine, seed)),
+        half: common::selected_half().or_else(|| rotating_half(engine, seed)),
         clients: 0,
         at_work: 0,
         rate: 0,
@@ -66,26 +66,26 @@ fn run(options: &Options) -> Report {
     report
 }
 
-/// Reruns each fault that timed out, alone and with the same seed. The report has no failure.
+/// Reruns each fault that timed out, alone and with the same seed. `report` must contain timeouts only, no failures.
 fn rerun_timeouts(options: &Options, report: &Report) -> Verdict {
     let timed_out: Vec<_> = report.events.iter().filter(|event| event.verdict != "ok").collect();
     if timed_out.len() > MAX_TIMEOUTS {
         return Verdict::Failed(format!("more than {MAX_TIMEOUTS} faults timed out"));
     }
-    if timed_out.len() as u64 != report.stuck {
-        // A timeout between two faults has ended the suite early.
-        return settle(&format!("the suite on {}", options.engine), report.verdict(), 1, || run(options).verdict());
+    if timed_out.len() as u64 != report.timed_out {
+        // A timeout between two faults ended the suite early, so rerun the whole suite.
+        return resolve_verdict(&format!("the suite on {}", options.engine), report.verdict(), 1, || run(options).verdict());
     }
     let verdicts = timed_out.iter().map(|event| {
         let single = Options { only: Some(event.kind.clone()), half: None, ..options.clone() };
         let name = format!("'{}' on {}", event.kind, options.engine);
-        settle(&name, Verdict::TimedOut(event.verdict.clone()), CONFIRMATIONS, || run(&single).verdict())
+        resolve_verdict(&name, Verdict::TimedOut(event.verdict.clone()), REQUIRED_PASSES, || run(&single).verdict())
     });
     verdicts.fold(Verdict::Passed, Verdict::and)
 }
 
 /// With `REGENT_LIVE_TURNS`, one engine runs all faults and the others half of them. The seed picks the engine and the half.
-fn half(engine: EngineKind, seed: u64) -> Option<u8> {
+fn rotating_half(engine: EngineKind, seed: u64) -> Option<u8> {
     std::env::var_os("REGENT_LIVE_TURNS")?;
     let engines = [EngineKind::Postgres, EngineKind::Mysql, EngineKind::Mariadb];
     let full_engine = engines[usize::try_from(seed % 3).expect("less than three")];
@@ -95,5 +95,5 @@ fn half(engine: EngineKind, seed: u64) -> Option<u8> {
 /// The number of selected faults that this machine can run.
 fn runnable_count(options: &Options) -> usize {
     let root = rustix::process::geteuid().is_root();
-    suite::selected_faults(options).iter().filter(|fault| root || !fault.network).count()
+    suite::selected_faults(options).iter().filter(|fault| root || !fault.partitions_network).count()
 }

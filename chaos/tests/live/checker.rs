@@ -1,4 +1,4 @@
-//! Negative control on real servers: a row that is deleted behind the writer's back must be found.
+//! Tests the data loss check itself on real servers: it must detect an acknowledged row that was deleted on purpose.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use regent_chaos::cluster::{Cluster, Profile};
 use regent_chaos::ensure_in_time;
-use regent_chaos::record::Record;
+use regent_chaos::record::WriteLog;
 use regent_chaos::verdict::{Timeout, Verdict};
 use regent_chaos::workload::{Load, Session, TABLE, Targets, Workload, check_after_timeout, prepare_table, verify};
 
@@ -14,7 +14,7 @@ use crate::scenario;
 
 const TIMEOUT: Duration = Duration::from_secs(180);
 
-async fn write_rows(targets: &Arc<Targets>, record: &Arc<Record>) -> Result<()> {
+async fn write_rows(targets: &Arc<Targets>, record: &Arc<WriteLog>) -> Result<()> {
     prepare_table(targets, TIMEOUT).await?;
     let (writers, started) = (Workload::start(targets, record, Load::light())?, Instant::now());
     while record.totals().acked < 20 {
@@ -27,7 +27,7 @@ async fn write_rows(targets: &Arc<Targets>, record: &Arc<Record>) -> Result<()> 
 async fn delete_an_acknowledged_row(cluster: &Cluster) -> Result<()> {
     let primary = cluster.wait_healthy(TIMEOUT).await?.primary.context("find the primary")?;
     let targets = Arc::new(Targets::of(cluster)?);
-    let record = Arc::new(Record::create(cluster.base_dir().join("ack-record"))?);
+    let record = Arc::new(WriteLog::create(cluster.base_dir().join("ack-record"))?);
     write_rows(&targets, &record).await?;
     let after_timeout = async || Verdict::of(check_after_timeout(Err(Timeout("staged".into()).into()), cluster, &record).await);
     let intact = after_timeout().await;

@@ -8,7 +8,7 @@ use regent_core::EngineKind;
 
 /// Takes the machine-wide lock, so that live tests do not disturb each other's timing, and builds the agent. Returns `None` if
 /// the test is skipped.
-pub(crate) fn lock(name: &str) -> Option<File> {
+pub(crate) fn lock_and_build(name: &str) -> Option<File> {
     if std::env::var("REGENT_LIVE").is_ok_and(|value| value == "0") {
         log(&format!("{name} SKIPPED: REGENT_LIVE=0"));
         return None;
@@ -30,20 +30,20 @@ pub(crate) fn engines() -> Vec<EngineKind> {
     all.into_iter().filter(|engine| wanted.contains(&engine.as_str())).collect()
 }
 
-/// The half of its faults, 0 or 1, to which `REGENT_LIVE_HALF` limits a test.
-pub(crate) fn half() -> Option<u8> {
+/// Which half of its faults a test runs, 0 or 1, from `REGENT_LIVE_HALF`. `None` runs all faults.
+pub(crate) fn selected_half() -> Option<u8> {
     let half = std::env::var("REGENT_LIVE_HALF").ok()?;
     Some(half.parse().ok().filter(|half| *half < 2).expect("REGENT_LIVE_HALF is 0 or 1"))
 }
 
 /// Whether `regent supervise` supports this option. `REGENT_BIN` may name an old binary.
-pub(crate) fn supports(option: &str) -> bool {
+pub(crate) fn supervisor_supports(option: &str) -> bool {
     let Some(binary) = std::env::var_os("REGENT_BIN") else { return true };
     let help = Command::new(binary).args(["supervise", "--help"]).output().expect("run the program that REGENT_BIN names");
     String::from_utf8_lossy(&help.stdout).contains(option)
 }
 
-/// `cargo test` builds only the binaries of the package under test, so this builds one of the agent's tests.
+/// Builds the agent binary by compiling one of its tests. `cargo test` builds only the binaries of the package under test.
 fn build_agent() {
     if std::env::var_os("REGENT_BIN").is_some() {
         return;
@@ -63,7 +63,7 @@ fn build_agent() {
     assert!(status.success(), "the agent could not be built");
 }
 
-/// Prints past the test harness's output capture.
+/// Prints a line, bypassing the test harness's output capture.
 pub(crate) fn log(text: &str) {
     let _ignored = writeln!(std::io::stdout().lock(), "{text}");
 }

@@ -12,8 +12,8 @@ use hyper::Request;
 use regent_chaos::checker::largest_gap;
 use regent_chaos::cluster::{Cluster, Profile};
 use regent_chaos::ensure_in_time;
-use regent_chaos::http::exchange;
-use regent_chaos::record::Record;
+use regent_chaos::http::send_request;
+use regent_chaos::record::WriteLog;
 use regent_chaos::workload::{Load, TABLE_TIMEOUT, Targets, Workload, prepare_table, verify};
 use regent_core::{EngineKind, MemberId};
 use tokio::net::{TcpSocket, TcpStream};
@@ -21,14 +21,15 @@ use tokio::time::{interval, timeout};
 
 use crate::{common, scenario};
 
-/// All come from one address. Half are idle, and half send one byte per second.
+/// Size of the flood. All connections come from one address. Half are idle, and half send one byte per second.
 const CONNECTIONS: usize = 10_000;
 /// Connections to each port other than the primary's API.
-const PER_PORT: usize = 400;
+const CONNECTIONS_PER_PORT: usize = 400;
 const FLOOD_SECONDS: u32 = 8;
 /// Limit on server connections through one router, including those of clients that have logged in.
 const MAX_FORWARDED: f64 = 80.0;
-/// An agent's limit in a pod is 256 MiB. A debug build uses more memory than a release build.
+/// Allowed resident memory of an agent in bytes, below its pod limit of 256 MiB. It allows for a debug build, which uses more
+/// than a release build.
 const MEMORY_MAX: f64 = 160.0 * 1024.0 * 1024.0;
 /// The timeout of the kubelet's liveness probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -45,8 +46,16 @@ async fn flood(cluster: &Cluster, primary: MemberId) -> Result<Vec<TcpStream>> {
     let mut ports = Vec::new();
     for member in cluster.members() {
         let at = |port| SocketAddr::new(member.host, port);
-        let api = if member.id == primary { CONNECTIONS - (3 * cluster.members().len() - 1) * PER_PORT } else { PER_PORT };
-        ports.extend([(at(member.ports.api), api), (at(member.ports.peer), PER_PORT), (at(member.ports.read_write), PER_PORT)]);
+        let api = if member.id == primary {
+            CONNECTIONS - (3 * cluster.members().len() - 1) * CONNECTIONS_PER_PORT
+        } else {
+            CONNECTIONS_PER_PORT
+        };
+        ports.extend([
+            (at(member.ports.api), api),
+            (at(member.ports.peer), CONNECTIONS_PER_PORT),
+            (at(member.ports.read_write), CONNECTIONS_PER_PORT),
+        ]);
     }
     let mut open = Vec::with_capacity(CONNECTIONS);
     for (to, count) in ports {
@@ -63,13 +72,13 @@ async fn get(cluster: &Cluster, id: MemberId, path: &str) -> Result<String> {
     let reply = async {
         let stream = TcpStream::connect((member.host, member.ports.api)).await?;
         let request = Request::get(path).header("host", "test").body(Full::default())?;
-        exchange(stream, request, 4 << 20).await?.ok_text()
+        send_request(stream, request, 4 << 20).await?.ok_text()
     };
     timeout(PROBE_TIMEOUT, reply).await.with_context(|| format!("{id} did not answer {path} within {PROBE_TIMEOUT:?}"))?
 }
 
 /// Probes liveness like the kubelet, but more often. Counts the failures and returns the longest latency.
-async fn probe(cluster: &Cluster, stop: &AtomicBool, failures: &AtomicU32) -> Duration {
+async fn probe_liveness(cluster: &Cluster, stop: &AtomicBool, failures: &AtomicU32) -> Duration {
     let (mut longest, mut ticker) = (Duration::ZERO, interval(Duration::from_millis(100)));
     while !stop.load(Ordering::Relaxed) {
         ticker.tick().await;
@@ -98,7 +107,7 @@ async fn router_metric(cluster: &Cluster, id: MemberId, name: &str, label: &str)
     Ok(lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum())
 }
 
-async fn survives_flood(cluster: &Cluster, record: Arc<Record>) -> Result<()> {
+async fn survives_flood(cluster: &Cluster, record: Arc<WriteLog>) -> Result<()> {
     let before = cluster.wait_bootstrapped().await?;
     let primary = before.primary.context("a primary")?;
     let targets = Arc::new(Targets::of(cluster)?);
@@ -109,7 +118,7 @@ async fn survives_flood(cluster: &Cluster, record: Arc<Record>) -> Result<()> {
         let open = flood(cluster, primary).await;
         for _ in 0..FLOOD_SECONDS {
             for slow in open.iter().flatten().step_by(2) {
-                // Some are closed by now.
+                // Ignore errors, because the agents have closed some connections by now.
                 let _gone = slow.try_write(b"\0");
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -117,9 +126,9 @@ async fn survives_flood(cluster: &Cluster, record: Arc<Record>) -> Result<()> {
         stop.store(true, Ordering::Relaxed);
         open
     };
-    let (open, longest) = tokio::join!(flooded, probe(cluster, &stop, &failures));
+    let (open, longest) = tokio::join!(flooded, probe_liveness(cluster, &stop, &failures));
     let open = open?;
-    // Only a few connections reach the server. With PostgreSQL, no idle one does.
+    // Check that routers forward only a few connections to the server. With PostgreSQL, they forward no idle connection.
     let mut peak_memory: f64 = 0.0;
     for member in cluster.members() {
         let forwarded = router_metric(cluster, member.id, "regent_router_connections{", "read_write").await?;
@@ -134,7 +143,7 @@ async fn survives_flood(cluster: &Cluster, record: Arc<Record>) -> Result<()> {
     let after = cluster.view().await?;
     ensure!(after.epoch == before.epoch, "the flood cost the primary its lease: {}", after.status);
     let now = record.now_ns();
-    let gap = largest_gap(&record.acks_since(start_ns), start_ns, now).ms(now);
+    let gap = largest_gap(&record.acks_since(start_ns), start_ns, now).duration_ms(now);
     let failures = failures.load(Ordering::Relaxed);
     ensure_in_time!(failures == 0, "{failures} probes got no answer; the longest took {longest:?}");
     ensure!(peak_memory < MEMORY_MAX, "an agent takes {} MiB", peak_memory / 1024.0 / 1024.0);
@@ -148,7 +157,7 @@ async fn survives_flood(cluster: &Cluster, record: Arc<Record>) -> Result<()> {
 
     // An unprivileged agent must still be able to fail over, and to reclone a member that lost its data.
     cluster.kill_server(primary)?;
-    cluster.wait_served_after(before.epoch, cluster.failover_timeout()).await?;
+    cluster.wait_primary_after(before.epoch, cluster.failover_timeout()).await?;
     cluster.wait_healthy(RECOVERY_TIMEOUT).await?;
     let now = cluster.primary().await?;
     let wiped = cluster.members().iter().map(|member| member.id).find(|id| *id != now).context("a replica")?;
@@ -165,7 +174,8 @@ async fn survives_flood(cluster: &Cluster, record: Arc<Record>) -> Result<()> {
 
 #[test]
 fn unprivileged_agents_keep_lease_under_10000_idle_connections() {
-    let cluster =
-        |engine: EngineKind| Cluster::builder(engine).profile(Profile::Default).unprivileged(common::supports("--agent"));
-    scenario::on_each_engine("live connection flood", cluster, scenario::recorded(survives_flood));
+    let cluster = |engine: EngineKind| {
+        Cluster::builder(engine).profile(Profile::Default).unprivileged(common::supervisor_supports("--agent"))
+    };
+    scenario::on_each_engine("live connection flood", cluster, scenario::with_write_log(survives_flood));
 }

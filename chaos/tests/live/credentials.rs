@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use regent_chaos::cluster::{Cluster, Profile};
 use regent_chaos::ensure_in_time;
-use regent_chaos::record::Record;
+use regent_chaos::record::WriteLog;
 use regent_chaos::workload::{Load, Session, TABLE_TIMEOUT, Targets, Workload, prepare_table, verify};
 use regent_consensus::{Tls, certs};
 use regent_core::message::{Join, JoinReply, PeerReply, PeerRequest};
@@ -33,7 +33,7 @@ const WRITE_PERIOD: Duration = Duration::from_secs(2);
 const MAX_GAP_MS: u64 = 1500;
 
 /// A harmless command that needs authorization.
-const CHANGE: [&str; 3] = ["config", "set", "failover.max_lag=7"];
+const CONFIG_CHANGE_ARGS: [&str; 3] = ["config", "set", "failover.max_lag=7"];
 
 /// Runs the `regentctl` next to the agent binary against these addresses.
 fn regentctl_at(addresses: &str, arguments: &[&str]) -> Result<Output> {
@@ -59,7 +59,7 @@ fn path_str(path: &Path) -> Result<&str> {
     path.to_str().context("a path of plain text")
 }
 
-async fn rotate_credentials(cluster: &Cluster, record: Arc<Record>) -> Result<()> {
+async fn rotate_credentials(cluster: &Cluster, record: Arc<WriteLog>) -> Result<()> {
     let before = cluster.wait_bootstrapped().await?;
     let targets = Arc::new(Targets::of(cluster)?);
     prepare_table(&targets, TABLE_TIMEOUT).await?;
@@ -82,7 +82,7 @@ async fn rotate_credentials(cluster: &Cluster, record: Arc<Record>) -> Result<()
     }
     common::log(&format!("{} writes acknowledged, 0 lost, no failover, longest gap {gap} ms", record.totals().acked));
     ensure_in_time!(gap < MAX_GAP_MS, "clients waited for {gap} ms");
-    database_ca::verifies_every_member(cluster).await?;
+    database_ca::verify_member_certificates(cluster).await?;
     Ok(())
 }
 
@@ -92,7 +92,7 @@ fn change_with_cert(cluster: &Cluster, member: MemberId, dir: &Path, name: &str)
     let (ca, cert, key) = (file("ca.pem".to_owned()), file(format!("{name}.pem")), file(format!("{name}.key")));
     let server = format!("regent-{member}");
     let tls = ["--cacert", &ca, "--cert", &cert, "--key", &key, "--server-name", &server];
-    regentctl_at(&cluster.member(member)?.api_address(), &[&tls[..], &CHANGE].concat())
+    regentctl_at(&cluster.member(member)?.api_address(), &[&tls[..], &CONFIG_CHANGE_ARGS].concat())
 }
 
 /// A member's certificate authorizes changes only until the member is removed.
@@ -109,7 +109,7 @@ async fn removed_member_is_rejected(cluster: &Cluster) -> Result<()> {
     check_join_refused(cluster, removed).await
 }
 
-/// If a removed member could join under another name, it would regain all privileges.
+/// Checks that a removed member cannot join under another name, which would give it all privileges back.
 async fn check_join_refused(cluster: &Cluster, removed: MemberId) -> Result<()> {
     let files = certs::files(&cluster.tls_dir(), removed);
     let tls = Tls::load(&files.ca, &files.cert, &files.key)?;
@@ -138,7 +138,7 @@ async fn check_join_refused(cluster: &Cluster, removed: MemberId) -> Result<()> 
                 Some((_, Ok(PeerReply::Failed(reason)))) if reason.contains("was removed") => {
                     return check_details_withheld(&tls, &member.peer_address()).await;
                 }
-                // Only the leader can answer, and it may have just been elected.
+                // Retry, because only the Raft leader can answer, and it may have just been elected.
                 None | Some((_, Err(_) | Ok(PeerReply::Join(JoinReply::NotYet(_))))) => {}
                 Some((_, Ok(reply))) => bail!("a join with a removed member's certificate succeeded: {reply:?}"),
             }
@@ -157,7 +157,7 @@ async fn check_details_withheld(removed: &Tls, peer: &str) -> Result<()> {
     Ok(())
 }
 
-/// One member is down during the rotation and rejoins with the new files.
+/// Rotates the CA while one member is down. That member must rejoin with the new certificate files.
 async fn rotate_ca(cluster: &Cluster) -> Result<()> {
     let (tls, stolen) = (cluster.tls_dir(), cluster.base_dir().join("stolen"));
     fs::create_dir(&stolen)?;
@@ -193,8 +193,9 @@ async fn rotate_ca(cluster: &Cluster) -> Result<()> {
 fn rotate_token(cluster: &Cluster) -> Result<()> {
     let (file, old) = (cluster.token_file(), cluster.base_dir().join("old-token"));
     fs::copy(&file, &old)?;
-    let try_token =
-        |token: &Path| -> Result<Output> { regentctl(cluster, &[&["--token-file", path_str(token)?][..], &CHANGE].concat()) };
+    let try_token = |token: &Path| -> Result<Output> {
+        regentctl(cluster, &[&["--token-file", path_str(token)?][..], &CONFIG_CHANGE_ARGS].concat())
+    };
     ok_stdout(&try_token(&old)?).context("the token is good before")?;
     let new = "0123456789abcdef0123456789abcdef";
     fs::write(&file, format!("{new}\n{}", fs::read_to_string(&old)?))?;
@@ -207,7 +208,7 @@ fn rotate_token(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// All members share the password files here. The rotation is complete when the server refuses the old password.
+/// Rotates the password files, which all members share here. Waits until the server accepts only the new password.
 async fn rotate_passwords(cluster: &Cluster, targets: &Targets) -> Result<()> {
     let file = |name: &str| cluster.token_file().with_file_name(name);
     let (admin, replication) = (file("admin"), file("replication"));
@@ -246,13 +247,13 @@ async fn rotate_passwords(cluster: &Cluster, targets: &Targets) -> Result<()> {
 #[test]
 fn every_key_is_rotated_while_clients_write() {
     let cluster = |engine| Cluster::builder(engine).profile(Profile::Default);
-    scenario::on_each_engine("live credentials", cluster, scenario::recorded(rotate_credentials));
+    scenario::on_each_engine("live credentials", cluster, scenario::with_write_log(rotate_credentials));
 }
 
 #[test]
 fn a_removed_members_certificate_is_rejected() {
     let cluster = |engine| Cluster::builder(engine).profile(Profile::Default);
-    // The agents enforce this, so one engine is enough.
+    // The agents reject the certificate, not the database, so testing one engine is enough.
     scenario::on_engines(&common::engines()[..1], "live removal", cluster, removed_member_is_rejected);
 }
 
@@ -268,7 +269,7 @@ fn foreign_server_at_member_address_receives_no_user_name() {
     scenario::on_each_engine("live foreign server", cluster, foreign_server_at_member_address);
 }
 
-async fn faulty_member(cluster: &Cluster) -> Result<()> {
+async fn check_large_requests(cluster: &Cluster) -> Result<()> {
     let peak = large_requests::check_memory_limit(cluster).await?;
     common::log(&format!("large requests of one member: its agent takes at most {peak:.0} MiB"));
     Ok(())
@@ -277,5 +278,5 @@ async fn faulty_member(cluster: &Cluster) -> Result<()> {
 #[test]
 fn large_requests_from_a_peer_do_not_exhaust_agent_memory() {
     let cluster = |engine| Cluster::builder(engine).profile(Profile::Default);
-    scenario::on_engines(&common::engines()[..1], "live large requests", cluster, faulty_member);
+    scenario::on_engines(&common::engines()[..1], "live large requests", cluster, check_large_requests);
 }

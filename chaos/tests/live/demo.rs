@@ -27,7 +27,7 @@ struct Process {
     pid: u32,
     parent: u32,
     /// Clock ticks since boot.
-    started: u64,
+    start_ticks: u64,
 }
 
 impl ChaosCli {
@@ -49,7 +49,7 @@ impl ChaosCli {
         String::from_utf8(output).expect("text")
     }
 
-    /// Ctrl-C.
+    /// Sends SIGINT, like Ctrl-C, and waits for the exit.
     fn interrupt(&mut self) -> ExitStatus {
         let pid = Pid::from_child(&self.child);
         kill_process(pid, Signal::INT).expect("interrupt it");
@@ -63,7 +63,7 @@ impl ChaosCli {
 
     fn descendants(&self) -> Vec<Process> {
         let entries = fs::read_dir("/proc").expect("proc").flatten();
-        let all: Vec<Process> = entries.filter_map(|entry| process(entry.file_name().to_str()?.parse().ok()?)).collect();
+        let all: Vec<Process> = entries.filter_map(|entry| read_process(entry.file_name().to_str()?.parse().ok()?)).collect();
         let (mut parents, mut found) = (vec![self.child.id()], Vec::new());
         while !parents.is_empty() {
             let children: Vec<Process> = all.iter().filter(|one| parents.contains(&one.parent)).copied().collect();
@@ -94,15 +94,15 @@ impl Drop for ChaosCli {
     }
 }
 
-fn process(pid: u32) -> Option<Process> {
+fn read_process(pid: u32) -> Option<Process> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The name is in parentheses. The fields after it are the state, the parent and, as the 20th, the start time.
     let fields: Vec<&str> = stat.get(stat.rfind(')')? + 1..)?.split_whitespace().collect();
-    let process = Process { pid, parent: fields.get(1)?.parse().ok()?, started: fields.get(19)?.parse().ok()? };
+    let process = Process { pid, parent: fields.get(1)?.parse().ok()?, start_ticks: fields.get(19)?.parse().ok()? };
     (*fields.first()? != "Z").then_some(process)
 }
 
-/// The cluster's directory, if this process is an agent: its configuration file is two levels below.
+/// The cluster's directory, if this process is an agent. It is two levels above the agent's configuration file.
 fn cluster_dir(pid: u32) -> Option<PathBuf> {
     let line = fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
     let settings = PathBuf::from(line.split('\0').find(|word| word.ends_with("/regent.yaml"))?);
@@ -118,14 +118,14 @@ fn wait_for(what: &str, mut accept: impl FnMut() -> bool) {
 }
 
 fn assert_gone(processes: &[Process], dir: &Path) {
-    let is_alive = |one: &&Process| process(one.pid).is_some_and(|now| now.started == one.started);
+    let is_alive = |one: &&Process| read_process(one.pid).is_some_and(|now| now.start_ticks == one.start_ticks);
     let survivors: Vec<u32> = processes.iter().filter(is_alive).map(|one| one.pid).collect();
     assert!(survivors.is_empty(), "still run: {survivors:?}");
     assert!(!dir.exists(), "{} is left", dir.display());
 }
 
 /// The first engine that this machine has.
-fn engine(test: &str) -> Option<EngineKind> {
+fn first_available_engine(test: &str) -> Option<EngineKind> {
     let found = common::engines().into_iter().find(|engine| Binaries::for_this_machine(*engine).is_ok());
     if found.is_none() {
         regent_testkit::skip(format!("{test}: no server on this machine"));
@@ -135,10 +135,10 @@ fn engine(test: &str) -> Option<EngineKind> {
 
 #[test]
 fn interrupted_demo_leaves_no_process_or_directory() {
-    let Some(_lock) = common::lock("interrupted demo") else { return };
-    let Some(engine) = engine("interrupted demo") else { return };
+    let Some(_lock) = common::lock_and_build("interrupted demo") else { return };
+    let Some(engine) = first_available_engine("interrupted demo") else { return };
     let mut demo = ChaosCli::start(&["demo"], engine);
-    // In the middle of a failover.
+    // Wait for the first kill, so that the interrupt arrives in the middle of a failover.
     demo.read_until("kill -9 m");
     let (processes, dir) = demo.wait_for_cluster();
     assert_eq!(demo.interrupt().code(), Some(130));
@@ -147,8 +147,8 @@ fn interrupted_demo_leaves_no_process_or_directory() {
 
 #[test]
 fn up_prints_runnable_hint_and_is_cleaned_up_by_ctrl_c_or_down() {
-    let Some(_lock) = common::lock("cluster in the background") else { return };
-    let Some(engine) = engine("cluster in the background") else { return };
+    let Some(_lock) = common::lock_and_build("cluster in the background") else { return };
+    let Some(engine) = first_available_engine("cluster in the background") else { return };
     let mut up = ChaosCli::start(&["up"], engine);
     let (processes, dir) = up.wait_for_cluster();
     assert!(!up.interrupt().success());

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use futures_util::future::try_join_all;
 use regent_chaos::cluster::{Cluster, Profile};
-use regent_chaos::record::Record;
-use regent_chaos::suite::{recover, remove};
+use regent_chaos::record::WriteLog;
+use regent_chaos::suite::{recover, remove_member};
 use regent_chaos::workload::{Load, TABLE_TIMEOUT, Targets, Workload, prepare_table, verify};
 use regent_core::MemberId;
 use regent_core::state::{Phase, SyncMode};
@@ -23,7 +23,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(90);
 const WRITE_PERIOD: Duration = Duration::from_secs(2);
 
 /// Whether exactly these members exist, all vote, and each is the primary or in the sync set.
-fn is_complete(view: &ClusterView, ids: &[u64]) -> bool {
+fn has_healthy_members(view: &ClusterView, ids: &[u64]) -> bool {
     let members: Vec<u64> = view.members.iter().map(|member| member.id.0).collect();
     let voters = view.members.iter().all(|member| member.standing.is_empty());
     let serves = view.phase == Some(Phase::Serving) && view.sync.mode == SyncMode::Sync;
@@ -42,9 +42,9 @@ fn wipe(base: &Path, name: &str) -> Result<()> {
     Ok(())
 }
 
-async fn change_membership(cluster: &Cluster, record: Arc<Record>) -> Result<()> {
+async fn change_membership(cluster: &Cluster, record: Arc<WriteLog>) -> Result<()> {
     // Two members bootstrap the cluster, and the third joins.
-    cluster.wait_until("three members", CHANGE_TIMEOUT, |view| is_complete(view, &[1, 2, 3])).await?;
+    cluster.wait_until("three members", CHANGE_TIMEOUT, |view| has_healthy_members(view, &[1, 2, 3])).await?;
     let targets = Arc::new(Targets::of(cluster)?);
     prepare_table(&targets, TABLE_TIMEOUT).await?;
     let workload = Workload::start(&targets, &record, Load::light())?;
@@ -58,8 +58,9 @@ async fn change_membership(cluster: &Cluster, record: Arc<Record>) -> Result<()>
     let started = Instant::now();
     cluster.start_member(lost)?;
     let ids: Vec<u64> = (1..=4).filter(|id| *id != lost.0).collect();
-    let view =
-        cluster.wait_until(&format!("{lost} to be replaced by m4"), CHANGE_TIMEOUT, |view| is_complete(view, &ids)).await?;
+    let view = cluster
+        .wait_until(&format!("{lost} to be replaced by m4"), CHANGE_TIMEOUT, |view| has_healthy_members(view, &ids))
+        .await?;
     let elapsed = started.elapsed();
     let name = view.members.iter().find(|member| member.id == MemberId(4)).map(|member| member.name.clone());
     ensure!(name.as_deref() == Some(cluster.member(lost)?.name.as_str()), "m4 is {name:?}");
@@ -77,7 +78,7 @@ async fn change_membership(cluster: &Cluster, record: Arc<Record>) -> Result<()>
 
 /// Both replicas lose their volumes, so quorum is lost. The primary recovers with all acknowledged writes, and the others join as
 /// new members.
-async fn recover_from_quorum_loss(cluster: &Cluster, targets: &Arc<Targets>, record: &Arc<Record>) -> Result<()> {
+async fn recover_from_quorum_loss(cluster: &Cluster, targets: &Arc<Targets>, record: &Arc<WriteLog>) -> Result<()> {
     let primary = cluster.primary().await?;
     let view = cluster.view().await?;
     let generation = view.generation;
@@ -115,12 +116,12 @@ async fn recover_from_quorum_loss(cluster: &Cluster, targets: &Arc<Targets>, rec
 }
 
 /// Removes all replicas at once, as when a StatefulSet is scaled to one. They leave one by one, and the last member has quorum.
-async fn scale_to_one(cluster: &Cluster, targets: &Arc<Targets>, record: &Arc<Record>) -> Result<()> {
+async fn scale_to_one(cluster: &Cluster, targets: &Arc<Targets>, record: &Arc<WriteLog>) -> Result<()> {
     let primary = cluster.primary().await?;
     let view = cluster.view().await?;
     let workload = Workload::start(targets, record, Load::light())?;
     let others = view.members.iter().map(|member| member.id).filter(|id| *id != primary);
-    try_join_all(others.map(|id| remove(cluster, id))).await?;
+    try_join_all(others.map(|id| remove_member(cluster, id))).await?;
     let is_single = |view: &ClusterView| view.members.len() == 1 && view.phase == Some(Phase::Serving);
     cluster.wait_until(&format!("{primary} to be alone"), CHANGE_TIMEOUT, is_single).await?;
     let before = record.totals().acked;
@@ -131,6 +132,6 @@ async fn scale_to_one(cluster: &Cluster, targets: &Arc<Targets>, record: &Arc<Re
 
 #[test]
 fn a_member_joins_and_a_wiped_one_is_replaced_while_clients_write() {
-    let cluster = |engine| Cluster::builder(engine).profile(Profile::Default).joining(true);
-    scenario::on_each_engine("live members", cluster, scenario::recorded(change_membership));
+    let cluster = |engine| Cluster::builder(engine).profile(Profile::Default).last_member_joins(true);
+    scenario::on_each_engine("live members", cluster, scenario::with_write_log(change_membership));
 }

@@ -25,7 +25,7 @@ struct Balancer {
 }
 
 impl Balancer {
-    /// The configuration of Patroni's documentation, with a shorter interval.
+    /// Starts HAProxy with the configuration from Patroni's documentation, but a shorter health check interval.
     fn start(cluster: &Cluster) -> Result<Self> {
         let socket = cluster.base_dir().join("haproxy.sock");
         let lag = if cluster.engine() == EngineKind::Postgres { "10MB" } else { "1000" };
@@ -37,7 +37,7 @@ impl Balancer {
             write!(text, "listen {name}\n    bind 127.0.0.1:{port}\n    option httpchk OPTIONS {path}\n")?;
             text.push_str("    http-check expect status 200\n");
             text.push_str("    default-server inter 200ms fall 3 rise 2 on-marked-down shutdown-sessions\n");
-            for member in cluster.databases() {
+            for member in cluster.database_members() {
                 let (address, api) = (member.database_address(), member.ports.api);
                 writeln!(text, "    server {} {address} maxconn 100 check port {api}", member.id.0)?;
             }
@@ -74,12 +74,12 @@ impl Balancer {
     }
 }
 
-fn all_but(cluster: &Cluster, primary: MemberId) -> Vec<MemberId> {
-    cluster.databases().map(|member| member.id).filter(|id| *id != primary).collect()
+fn replica_ids(cluster: &Cluster, primary: MemberId) -> Vec<MemberId> {
+    cluster.database_members().map(|member| member.id).filter(|id| *id != primary).collect()
 }
 
-/// The value of a series without labels of its own; `None` where it is absent.
-fn value(metrics: &str, name: &str) -> Option<f64> {
+/// The value of a metric that has a single series, or `None` if it is absent.
+fn metric_value(metrics: &str, name: &str) -> Option<f64> {
     let line = metrics.lines().find(|line| line.starts_with(&format!("{name}{{")))?;
     line.rsplit(' ').next()?.parse().ok()
 }
@@ -88,8 +88,8 @@ fn value(metrics: &str, name: &str) -> Option<f64> {
 async fn check_metrics(cluster: &Cluster, primary: MemberId) -> Result<()> {
     let page = include_str!("../../../docs/reference/metrics.md");
     let lag = if cluster.engine() == EngineKind::Postgres { "bytes" } else { "transactions" };
-    for id in cluster.databases().map(|member| member.id) {
-        let (status, body) = cluster.get(id, "/metrics").await?;
+    for id in cluster.database_members().map(|member| member.id) {
+        let (status, body) = cluster.api_get(id, "/metrics").await?;
         ensure!(status == 200, "{id} answers {status}");
         let text = String::from_utf8(body.to_vec())?;
         let (clean, output) = run_with_input("promtool", "prometheus", &["check", "metrics"], &text);
@@ -98,17 +98,20 @@ async fn check_metrics(cluster: &Cluster, primary: MemberId) -> Result<()> {
         let missing: Vec<_> = names.filter(|name| !page.contains(&format!("`{name}`"))).collect();
         ensure!(missing.is_empty(), "docs/reference/metrics.md lacks {missing:?}");
         let is_primary = id == primary;
-        let attached = value(&text, "regent_sync_attached");
+        let attached = metric_value(&text, "regent_sync_attached");
         ensure!(attached == is_primary.then_some(2.0), "{id}: {attached:?} replicas are attached");
-        let known = value(&text, &format!("regent_replication_lag_{lag}")).is_some();
+        let known = metric_value(&text, &format!("regent_replication_lag_{lag}")).is_some();
         ensure!(known != is_primary, "{id}: lag known: {known}");
-        ensure!(value(&text, "regent_writable") == Some(f64::from(u8::from(is_primary))), "{id}: writable");
-        ensure!(value(&text, "regent_raft_fsync_duration_seconds_count") > Some(0.0), "{id}: no sync of the log was timed");
-        let age = value(&text, "regent_report_age_seconds");
+        ensure!(metric_value(&text, "regent_writable") == Some(f64::from(u8::from(is_primary))), "{id}: writable");
+        ensure!(
+            metric_value(&text, "regent_raft_fsync_duration_seconds_count") > Some(0.0),
+            "{id}: no sync of the log was timed"
+        );
+        let age = metric_value(&text, "regent_report_age_seconds");
         ensure!(age.is_some_and(|age| age < 5.0), "{id}: the age of its reports is {age:?}");
-        let grants = value(&text, "regent_renew_duration_seconds_count");
+        let grants = metric_value(&text, "regent_renew_duration_seconds_count");
         ensure!((grants > Some(0.0)) == is_primary, "{id}: {grants:?} renewals were granted");
-        let (_, patroni) = cluster.get(id, "/patroni").await?;
+        let (_, patroni) = cluster.api_get(id, "/patroni").await?;
         let patroni: serde_json::Value = serde_json::from_slice(&patroni)?;
         ensure!(patroni["server_version"].as_u64() > Some(80_000), "{id}: {patroni}");
     }
@@ -139,11 +142,11 @@ async fn monitor_failover(cluster: &Cluster) -> Result<()> {
     let view = cluster.wait_bootstrapped().await?;
     let old = view.primary.context("a primary")?;
     let balancer = Balancer::start(cluster)?;
-    balancer.wait_for_backends(old, &all_but(cluster, old)).await?;
+    balancer.wait_for_backends(old, &replica_ids(cluster, old)).await?;
     wait_for_metrics(cluster, old).await?;
     let started = Instant::now();
     cluster.kill_server(old)?;
-    let served = cluster.wait_served_after(view.epoch, TIMEOUT).await?;
+    let served = cluster.wait_primary_after(view.epoch, TIMEOUT).await?;
     let elapsed = started.elapsed().as_secs_f64() * 1000.0;
     let entry: &HistoryEntry = served.history.last().context("a history")?;
     let reported = entry.until_writable_ms();
@@ -153,7 +156,7 @@ async fn monitor_failover(cluster: &Cluster) -> Result<()> {
     );
     let healthy = cluster.wait_healthy(cluster.failover_timeout()).await?;
     let new = healthy.primary.context("a primary")?;
-    balancer.wait_for_backends(new, &all_but(cluster, new)).await?;
+    balancer.wait_for_backends(new, &replica_ids(cluster, new)).await?;
     let log = |id: MemberId| cluster.logs().into_iter().find(|path| path.ends_with(format!("m{}-agent.log", id.0)));
     let primary_log = log(served.primary.context("a primary")?).context("its log")?;
     ensure!(log_contains(&primary_log, entry.epoch, "Promote"), "{} has no line of {}", primary_log.display(), entry.epoch);

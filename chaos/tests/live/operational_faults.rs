@@ -15,11 +15,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use regent_chaos::cluster::{Binaries, Cluster, member_of};
+use regent_chaos::cluster::{Binaries, Cluster, find_member};
 use regent_chaos::ensure_in_time;
-use regent_chaos::record::Record;
+use regent_chaos::record::WriteLog;
 use regent_chaos::suite::{change_settings, force_failover, switch_over};
-use regent_chaos::verdict::{Timeout, Verdict, worst};
+use regent_chaos::verdict::{Timeout, Verdict, worst_result};
 use regent_chaos::workload::{
     Load, Session, TABLE_TIMEOUT, Targets, Workload, check_after_timeout, install_logging, prepare_table, verify,
 };
@@ -29,15 +29,15 @@ use regent_core::{EngineKind, MemberId};
 
 use crate::common;
 
-/// The first primary: the lowest id initialises.
+/// The member with the lowest ID bootstraps the cluster, so it is the first primary.
 const FIRST_PRIMARY: MemberId = MemberId(1);
-/// Has a small volume.
+/// The member whose small volume is filled in the full-disk faults.
 const SMALL_DISK: MemberId = MemberId(2);
 /// The member that gets the wrong configuration and data.
 const FAULTY: MemberId = MemberId(3);
 /// Enough for two copies of an empty server.
 const VOLUME_MIB: u32 = 640;
-/// A server whose disk was full may retry only once a minute.
+/// Long, because a server whose disk was full may retry its write only once a minute.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time for a change to show in the status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(40);
@@ -54,27 +54,27 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(8);
 struct Harness {
     cluster: Cluster,
     targets: Arc<Targets>,
-    record: Arc<Record>,
+    record: Arc<WriteLog>,
 }
 
 impl Harness {
     /// Waits until the reason why a member is unhealthy contains all `expected` strings.
-    async fn wait_reason(&self, id: MemberId, expected: &[&str]) -> Result<()> {
+    async fn wait_unhealthy_reason(&self, id: MemberId, expected: &[&str]) -> Result<()> {
         let has_reason = |view: &ClusterView| {
-            let reason = member_of(view, id).map(|member| member.why_not.clone()).unwrap_or_default();
+            let reason = find_member(view, id).map(|member| member.why_not.clone()).unwrap_or_default();
             expected.iter().all(|text| reason.contains(text))
         };
         let view = self.cluster.wait_until(&format!("{expected:?} beside {id}"), STATUS_TIMEOUT, has_reason).await?;
-        println!("  {id}: {}", member_of(&view, id).map(|member| member.why_not.clone()).unwrap_or_default());
+        println!("  {id}: {}", find_member(&view, id).map(|member| member.why_not.clone()).unwrap_or_default());
         Ok(())
     }
 
     /// The sum of the metric's series that contain `label`.
     async fn metric(&self, id: MemberId, name: &str, label: &str) -> Result<f64> {
         let started = Instant::now();
-        // Each request times out after half a second, and a freshly started agent may take longer.
+        // Retry, because each request times out after half a second, and a freshly started agent may take longer.
         let (_, body) = loop {
-            match self.cluster.get(id, "/metrics").await {
+            match self.cluster.api_get(id, "/metrics").await {
                 Err(error) if started.elapsed() > REPLY_TIMEOUT => return Err(error),
                 Err(_) => tokio::time::sleep(Duration::from_millis(200)).await,
                 Ok(reply) => break reply,
@@ -111,7 +111,7 @@ impl Harness {
     }
 
     async fn wait_recovered(&self) -> Result<()> {
-        let position = |view: &ClusterView, id: MemberId| member_of(view, id).and_then(|member| member.position_amount);
+        let position = |view: &ClusterView, id: MemberId| find_member(view, id).and_then(|member| member.position_amount);
         for _ in 0..3 {
             self.cluster.wait_healthy(HEALTH_TIMEOUT).await?;
             // A server that waits for disk space still reports being connected, so check that it reaches the primary's position.
@@ -140,7 +140,7 @@ impl Harness {
         fs::write(&settings, original.replace("secrets/admin\"", "secrets/wrong\""))?;
         let server = self.cluster.server_pids(FAULTY)?;
         self.cluster.kill_agent(FAULTY)?;
-        self.wait_reason(FAULTY, &["denied", "check the password files"]).await?;
+        self.wait_unhealthy_reason(FAULTY, &["denied", "check the password files"]).await?;
         self.wait_error_metric(FAULTY, "denied").await?;
         self.check_backoff().await?;
         self.wait_for_writes().await?;
@@ -162,7 +162,7 @@ impl Harness {
         fs::write(&settings, wrong.to_string())?;
         self.cluster.start_member(FAULTY)?;
         let hint = format!("stop the process that listens on port {}", ports.read_write);
-        self.wait_reason(FAULTY, &["Address already in use", &hint, "`database.port`"]).await?;
+        self.wait_unhealthy_reason(FAULTY, &["Address already in use", &hint, "`database.port`"]).await?;
         self.wait_for_writes().await?;
         self.cluster.stop_member(FAULTY)?;
         fs::write(&settings, original)?;
@@ -190,7 +190,7 @@ impl Harness {
         copy(data, &dir)?;
         let before = fingerprint(&dir)?;
         self.cluster.start_member(FAULTY)?;
-        self.wait_reason(FAULTY, expected).await?;
+        self.wait_unhealthy_reason(FAULTY, expected).await?;
         self.wait_error_metric(FAULTY, "foreign").await?;
         self.check_backoff().await?;
         self.wait_for_writes().await?;
@@ -209,14 +209,14 @@ impl Harness {
         println!("full disk on a replica");
         self.ensure_replica(SMALL_DISK).await?;
         self.cluster.fill_volume(SMALL_DISK)?;
-        self.wait_reason(SMALL_DISK, &["No space left on device", "free space on the volume"]).await?;
+        self.wait_unhealthy_reason(SMALL_DISK, &["No space left on device", "free space on the volume"]).await?;
         self.wait_error_metric(SMALL_DISK, "disk_full").await?;
         self.wait_for_writes().await?;
         self.cluster.free_volume(SMALL_DISK)?;
         self.wait_recovered().await
     }
 
-    /// A pause of the machine may have made any member the primary.
+    /// Switches over if `id` is the primary. A stall of the test machine may have caused a failover to any member.
     async fn ensure_replica(&self, id: MemberId) -> Result<()> {
         if self.cluster.wait_healthy(HEALTH_TIMEOUT).await?.primary != Some(id) {
             return Ok(());
@@ -225,7 +225,7 @@ impl Harness {
         self.wait_recovered().await
     }
 
-    /// Retries the switchover: a replica that was stalled for a minute may lag too much to catch up in time.
+    /// Makes `id` the primary. Retries the switchover, because a replica that was stalled for a minute may not catch up in time.
     async fn ensure_primary(&self, id: MemberId) -> Result<()> {
         let mut primary = self.cluster.wait_healthy(HEALTH_TIMEOUT).await?.primary;
         if primary == Some(id) {
@@ -233,7 +233,7 @@ impl Harness {
         }
         for _ in 0..SWITCHOVER_ATTEMPTS {
             let caught_up = |view: &ClusterView| {
-                member_of(view, id).and_then(|member| member.lag).is_some_and(|lag| lag < small_lag(self.cluster.engine()))
+                find_member(view, id).and_then(|member| member.lag).is_some_and(|lag| lag < small_lag(self.cluster.engine()))
             };
             self.cluster.wait_until(&format!("{id} to be close behind"), HEALTH_TIMEOUT, caught_up).await?;
             let before = self.cluster.view().await?.epoch;
@@ -243,7 +243,7 @@ impl Harness {
                 self.wait_recovered().await?;
                 continue;
             }
-            match self.cluster.wait_served_after(before, self.cluster.failover_timeout()).await {
+            match self.cluster.wait_primary_after(before, self.cluster.failover_timeout()).await {
                 Ok(view) => primary = view.primary,
                 Err(error) => println!("  switchover to {id}: {error:#}"),
             }
@@ -265,14 +265,14 @@ impl Harness {
         };
         self.cluster.wait_until("another primary", STATUS_TIMEOUT, failed_over).await?;
         self.wait_for_writes().await?;
-        self.wait_reason(SMALL_DISK, &["No space left on device", "free space on the volume"]).await?;
+        self.wait_unhealthy_reason(SMALL_DISK, &["No space left on device", "free space on the volume"]).await?;
         self.wait_error_metric(SMALL_DISK, "disk_full").await?;
         self.cluster.free_volume(SMALL_DISK)?;
         self.wait_recovered().await
     }
 
     /// The connection targets with the agents' admin account.
-    fn admin(&self) -> Result<Targets> {
+    fn admin_targets(&self) -> Result<Targets> {
         let password = fs::read_to_string(self.cluster.base_dir().join("secrets/admin"))?.trim().to_owned();
         Ok(Targets { user: "regent".to_owned(), password, ..(*self.targets).clone() })
     }
@@ -282,11 +282,11 @@ impl Harness {
         println!("a backup locks all writes");
         let before = self.cluster.wait_healthy(HEALTH_TIMEOUT).await?;
         let primary = before.primary.context("the primary")?;
-        let admin = self.admin()?;
+        let admin = self.admin_targets()?;
         let server = admin.members.iter().find(|target| target.member == primary.0).context("its server")?.database;
         let mut backup = Session::open(&admin, server, REPLY_TIMEOUT).await?;
         backup.execute("FLUSH TABLES WITH READ LOCK".to_owned()).await?;
-        self.wait_reason(primary, &["writes are locked", "let it finish"]).await?;
+        self.wait_unhealthy_reason(primary, &["writes are locked", "let it finish"]).await?;
         self.wait_error_metric(primary, "locked").await?;
         tokio::time::sleep(BACKUP_LOCK_TIME).await;
         let after = self.cluster.view().await?;
@@ -297,12 +297,12 @@ impl Harness {
     }
 
     /// The only server with all writes appears permanently lost. Only an operator may force the failover.
-    async fn only_copy_lost(&self) -> Result<()> {
+    async fn degraded_primary_lost(&self) -> Result<()> {
         println!("the only copy is lost");
         self.wait_recovered().await?;
         let before = self.cluster.view().await?;
         let primary = before.primary.context("the primary")?;
-        let replicas = self.cluster.databases().map(|member| member.id).filter(|id| *id != primary);
+        let replicas = self.cluster.database_members().map(|member| member.id).filter(|id| *id != primary);
         let loops = replicas.map(|id| self.cluster.crash_loop(id)).collect::<Result<Vec<_>>>()?;
         let degraded = |view: &ClusterView| view.sync.mode == SyncMode::Degraded;
         self.cluster.wait_until("Degraded", STATUS_TIMEOUT, degraded).await?;
@@ -312,7 +312,7 @@ impl Harness {
         let view = self.cluster.wait_until("why no member is promoted", STATUS_TIMEOUT, refused).await?;
         println!("  {}", view.status);
         force_failover(&self.cluster).await?;
-        let served = self.cluster.wait_served_after(before.epoch, STATUS_TIMEOUT).await;
+        let served = self.cluster.wait_primary_after(before.epoch, STATUS_TIMEOUT).await;
         self.cluster.start_member(primary)?;
         ensure!(served?.primary != Some(primary), "{primary} was down");
         self.wait_recovered().await
@@ -321,7 +321,7 @@ impl Harness {
     async fn final_checks(&self) -> Result<()> {
         self.check_no_loss().await?;
         // The writers have stopped, so even the forced failover must lose nothing.
-        self.only_copy_lost().await.context("the only copy is lost")?;
+        self.degraded_primary_lost().await.context("the only copy is lost")?;
         self.check_no_loss().await
     }
 
@@ -334,9 +334,9 @@ impl Harness {
     }
 }
 
-/// The longer faults are split between two variants of the scenario.
+/// Whether this run includes half `index` (0 or 1) of the longer faults, which are split between two scenario variants.
 fn runs_half(index: u8) -> bool {
-    common::half().is_none_or(|half| half == index)
+    common::selected_half().is_none_or(|half| half == index)
 }
 
 /// A lag that a replica can apply at once, in transactions or (PostgreSQL) bytes.
@@ -412,16 +412,16 @@ async fn run_faults(engine: EngineKind, data_root: &Path, previous: Option<(Engi
     let outcome = async {
         cluster.wait_healthy(HEALTH_TIMEOUT).await?;
         let targets = Arc::new(Targets::of(&cluster)?);
-        let record = Arc::new(Record::create(cluster.base_dir().join("ack-record"))?);
+        let record = Arc::new(WriteLog::create(cluster.base_dir().join("ack-record"))?);
         prepare_table(&targets, TABLE_TIMEOUT).await?;
         Ok((targets, record))
     };
     let (targets, record) = outcome.await.map_err(|error: anyhow::Error| error.context(cluster.log_tails(20)))?;
-    let workload = Workload::start(&targets, &record, Load { spacing: WRITE_INTERVAL, ..Load::light() })?;
+    let workload = Workload::start(&targets, &record, Load { write_interval: WRITE_INTERVAL, ..Load::light() })?;
     let harness = Harness { cluster, targets, record };
     let outcome = async {
         harness.wrong_password().await.context("wrong password")?;
-        // PostgreSQL also listens on 127.0.0.1, and starts if it can bind either address.
+        // Skip this fault on PostgreSQL, which also listens on 127.0.0.1 and starts if it can bind either address.
         if engine != EngineKind::Postgres {
             harness.port_in_use().await.context("port in use")?;
         }
@@ -436,7 +436,7 @@ async fn run_faults(engine: EngineKind, data_root: &Path, previous: Option<(Engi
         if engine != EngineKind::Postgres {
             harness.backup_locks_writes().await.context("a backup locks all writes")?;
             if runs_half(0) {
-                harness.full_pools().await.context("clients take every connection")?;
+                harness.connections_exhausted().await.context("clients take every connection")?;
             }
             if runs_half(1) {
                 harness.slow_appliers().await.context("replicas apply too slowly")?;
@@ -456,23 +456,23 @@ async fn run_faults(engine: EngineKind, data_root: &Path, previous: Option<(Engi
     };
     let outcome = outcome.inspect_err(|_| eprintln!("{}", harness.cluster.log_tails(30)));
     let shutdown = harness.cluster.shut_down().await;
-    worst(outcome, shutdown)
+    worst_result(outcome, shutdown)
 }
 
-/// All volumes are full and also hold the agents' files, as in pods. Restarted agents must still commit changes, because they
-/// report that the volumes must grow.
+/// All volumes are full and also hold the agents' files, as in pods. Restarted agents must still commit Raft changes, because it
+/// is they who report that the volumes must grow.
 async fn all_disks_full(engine: EngineKind) -> Result<()> {
     println!("full disks everywhere");
-    let cluster = Cluster::builder(engine).disks(true).start().await?;
+    let cluster = Cluster::builder(engine).separate_disks(true).start().await?;
     let result = agents_on_full_disks(&cluster).await.inspect_err(|_| eprintln!("{}", cluster.log_tails(30)));
     let shutdown = cluster.shut_down().await;
-    worst(result, shutdown)
+    worst_result(result, shutdown)
 }
 
 async fn agents_on_full_disks(cluster: &Cluster) -> Result<()> {
     cluster.wait_healthy(HEALTH_TIMEOUT).await?;
     prepare_table(&Targets::of(cluster)?, TABLE_TIMEOUT).await?;
-    let members: Vec<MemberId> = cluster.databases().map(|member| member.id).collect();
+    let members: Vec<MemberId> = cluster.database_members().map(|member| member.id).collect();
     members.iter().try_for_each(|id| cluster.fill_disk(*id))?;
     members.iter().try_for_each(|id| cluster.kill_agent(*id).map(drop))?;
     let started = Instant::now();
@@ -490,7 +490,7 @@ async fn agents_on_full_disks(cluster: &Cluster) -> Result<()> {
 
 #[test]
 fn operational_faults_are_reported_with_remedy_and_change_no_data() {
-    let Some(_lock) = common::lock("bad days") else { return };
+    let Some(_lock) = common::lock_and_build("bad days") else { return };
     if !rustix::process::geteuid().is_root() {
         regent_testkit::skip("small volumes need root");
         return;

@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result};
 use regent_chaos::cluster::{Binaries, Builder, Cluster};
-use regent_chaos::record::Record;
-use regent_chaos::verdict::{Verdict, worst};
+use regent_chaos::record::WriteLog;
+use regent_chaos::verdict::{Verdict, worst_result};
 use regent_chaos::workload::{check_after_timeout, install_logging};
 use regent_core::EngineKind;
 
@@ -24,7 +24,7 @@ pub(crate) fn on_engines(
     cluster: fn(EngineKind) -> Builder,
     scenario: impl AsyncFn(&Cluster) -> Result<()>,
 ) {
-    let Some(_lock) = common::lock(name) else { return };
+    let Some(_lock) = common::lock_and_build(name) else { return };
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
     install_logging();
     for &engine in engines {
@@ -38,17 +38,19 @@ pub(crate) fn on_engines(
     }
 }
 
-/// Gives a scenario a record for its writers, and checks the primary for lost rows if the scenario times out.
-pub(crate) fn recorded(scenario: impl AsyncFn(&Cluster, Arc<Record>) -> Result<()>) -> impl AsyncFn(&Cluster) -> Result<()> {
+/// Gives a scenario a log for its clients' writes, and checks the primary for lost rows if the scenario times out.
+pub(crate) fn with_write_log(
+    scenario: impl AsyncFn(&Cluster, Arc<WriteLog>) -> Result<()>,
+) -> impl AsyncFn(&Cluster) -> Result<()> {
     async move |cluster: &Cluster| {
-        let record = Arc::new(Record::create(cluster.base_dir().join("ack-record"))?);
+        let record = Arc::new(WriteLog::create(cluster.base_dir().join("ack-record"))?);
         check_after_timeout(scenario(cluster, Arc::clone(&record)).await, cluster, &record).await
     }
 }
 
 async fn run(cluster: Builder, scenario: &impl AsyncFn(&Cluster) -> Result<()>) -> Result<()> {
-    let cluster = cluster.keep(std::env::var_os("REGENT_LIVE_KEEP").is_some()).start().await?;
+    let cluster = cluster.keep_files(std::env::var_os("REGENT_LIVE_KEEP").is_some()).start().await?;
     let outcome = scenario(&cluster).await.inspect_err(|_| eprintln!("{}", cluster.log_tails(25)));
     let shutdown = cluster.shut_down().await;
-    worst(outcome, shutdown)
+    worst_result(outcome, shutdown)
 }

@@ -33,7 +33,7 @@ impl<'c> Clients<'c> {
         Ok(Self { cluster, targets, primary: primary[0], replicas })
     }
 
-    async fn run(&self, address: SocketAddr, sql: &str) -> Result<Session> {
+    async fn connect_and_execute(&self, address: SocketAddr, sql: &str) -> Result<Session> {
         let mut session = Session::open(&self.targets, address, QUERY_TIMEOUT).await?;
         execute(&mut session, sql).await?;
         Ok(session)
@@ -45,10 +45,10 @@ impl<'c> Clients<'c> {
         command.arg("--token-without-tls").args(args).output().context("run regentctl")
     }
 
-    /// The switchover and its dry run name the `blocker`, and no session is closed.
+    /// Checks that a switchover and its dry run are refused with a message that contains `blocker`, and close no session.
     async fn ensure_refused(&self, blocker: &str) -> Result<()> {
         let addresses = self.targets.members.iter().map(|target| target.router).chain([self.primary.database]);
-        let sessions = try_join_all(addresses.map(|address| self.run(address, "SELECT 1"))).await?;
+        let sessions = try_join_all(addresses.map(|address| self.connect_and_execute(address, "SELECT 1"))).await?;
         for mode in ["--dry-run", "--yes"] {
             let refused = self.regentctl(&["switchover", mode, "--wait", "1s"])?;
             let stderr = String::from_utf8_lossy(&refused.stderr);
@@ -63,11 +63,11 @@ impl<'c> Clients<'c> {
         Ok(())
     }
 
-    async fn blockers_cause_a_refusal(&self) -> Result<()> {
+    async fn check_blocked_switchover(&self) -> Result<()> {
         let tables = "CREATE TABLE orders (id BIGINT PRIMARY KEY); CREATE TABLE report (id INT PRIMARY KEY)";
-        let mut owner = self.run(self.primary.database, tables).await?;
+        let mut owner = self.connect_and_execute(self.primary.database, tables).await?;
         ensure!(self.regentctl(&["switchover", "--dry-run"])?.status.success(), "a dry run fails without a blocker");
-        let mut report = self.run(self.replicas[0].database, "BEGIN; SELECT * FROM report").await?;
+        let mut report = self.connect_and_execute(self.replicas[0].database, "BEGIN; SELECT * FROM report").await?;
         execute(&mut owner, "ALTER TABLE report ADD COLUMN total INT").await?;
         self.ensure_refused("replay is blocked, probably by session").await?;
         execute(&mut report, "COMMIT").await.context("the report after the refusal")?;
@@ -78,11 +78,12 @@ impl<'c> Clients<'c> {
         Ok(())
     }
 
-    async fn sessions_end_after_their_last_reply(&self) -> Result<()> {
-        let mut idle = self.run(self.primary.database, "SELECT 1").await?;
-        let mut readers = try_join_all(self.replicas.iter().map(|replica| self.run(replica.database, "SELECT 1"))).await?;
+    async fn check_clean_disconnects(&self) -> Result<()> {
+        let mut idle = self.connect_and_execute(self.primary.database, "SELECT 1").await?;
+        let mut readers =
+            try_join_all(self.replicas.iter().map(|replica| self.connect_and_execute(replica.database, "SELECT 1"))).await?;
         let addresses = [self.primary.database, self.primary.router, self.replicas[0].router].repeat(2);
-        let writers = try_join_all(addresses.into_iter().map(|address| self.run(address, "SELECT 1"))).await?;
+        let writers = try_join_all(addresses.into_iter().map(|address| self.connect_and_execute(address, "SELECT 1"))).await?;
         let writers =
             try_join_all(writers.into_iter().zip(1..).map(|(session, number)| write_until_error(session, number << 32)));
         let (acknowledged, ()) = tokio::try_join!(writers, switch_over(self.cluster, None))?;
@@ -96,18 +97,23 @@ impl<'c> Clients<'c> {
         }
         try_join_all(readers.iter_mut().map(|reader| execute(reader, "SELECT 1"))).await.context("a reader of a replica")?;
 
-        let stored = self.run(after.primary.database, "SELECT 1").await?.numbers("SELECT id FROM orders", QUERY_TIMEOUT).await?;
+        let stored = self
+            .connect_and_execute(after.primary.database, "SELECT 1")
+            .await?
+            .query_numbers("SELECT id FROM orders", QUERY_TIMEOUT)
+            .await?;
         let (stored, acknowledged) = (BTreeSet::from_iter(stored), BTreeSet::from_iter(acknowledged.concat()));
         ensure!(acknowledged.is_subset(&stored), "acknowledged rows are lost");
         ensure!(stored == acknowledged, "{} commits were reported as failed", stored.len() - acknowledged.len());
         Ok(())
     }
 
-    /// Connects as a load balancer would that is two seconds late.
+    /// Keeps connecting to the former primary for two seconds, like a load balancer with a stale health check. Returns the last
+    /// session.
     async fn late_session(&self) -> Option<Session> {
         let (started, mut last) = (Instant::now(), None);
         while started.elapsed() < Duration::from_secs(2) {
-            last = self.run(self.primary.database, "SELECT 1").await.ok().or(last);
+            last = self.connect_and_execute(self.primary.database, "SELECT 1").await.ok().or(last);
             sleep(Duration::from_millis(100)).await;
         }
         last
@@ -140,7 +146,7 @@ fn a_switchover_is_refused_without_side_effects_or_closes_every_session_cleanly(
     };
     scenario::on_each_engine("live switchover", cluster, async |cluster: &Cluster| {
         let clients = Clients::of(cluster).await?;
-        clients.blockers_cause_a_refusal().await?;
-        clients.sessions_end_after_their_last_reply().await
+        clients.check_blocked_switchover().await?;
+        clients.check_clean_disconnects().await
     });
 }

@@ -19,7 +19,7 @@ use super::trust::Trust;
 pub use crate::compat::cluster_agents::*;
 
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// A change may wait for replicas. The agent gives up after 10 s.
+/// Just above the 10 s after which an agent gives up on a change that waits for replicas.
 pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(11);
 
 #[derive(Debug, thiserror::Error)]
@@ -64,7 +64,7 @@ pub(crate) fn with_serving(mut reply: Value) -> Value {
     reply
 }
 
-/// Fetches the backup status. The primary's is complete. Fails if the cluster has no backups.
+/// Fetches the backup status, which only the primary reports in full. Fails if the cluster has no backups.
 pub async fn backups(host: IpAddr, port: u16, trust: &Trust) -> Result<BackupStatus, AgentError> {
     read(host, port, trust, "/backups", &[]).await
 }
@@ -74,7 +74,7 @@ pub async fn restore(host: IpAddr, port: u16, trust: &Trust) -> Result<RestoreSt
     read(host, port, trust, "/restore", &[]).await
 }
 
-/// Without a token, or without a CA to verify the agent, the reply has reason codes in place of messages.
+/// Sends `GET path`. Without a token, or a CA to verify the agent, the reply has reason codes in place of messages.
 pub(crate) async fn read<T: DeserializeOwned>(
     host: IpAddr,
     port: u16,
@@ -83,7 +83,7 @@ pub(crate) async fn read<T: DeserializeOwned>(
     tokens: &[String],
 ) -> Result<T, AgentError> {
     let Reply { status, body, .. } = if trust.has_ca() && !tokens.is_empty() {
-        with_token((host, port), trust, Request::get(path), tokens.to_vec(), CALL_TIMEOUT).await?
+        send_with_tokens((host, port), trust, Request::get(path), tokens.to_vec(), CALL_TIMEOUT).await?
     } else {
         send((host, port), trust, Request::get(path), CALL_TIMEOUT).await?
     };
@@ -136,7 +136,7 @@ async fn send_json(
     tokens: impl IntoIterator<Item = String>,
     deadline: Duration,
 ) -> Result<Value, AgentError> {
-    let Reply { status, body, .. } = with_token((host, port), trust, request, tokens, deadline).await?;
+    let Reply { status, body, .. } = send_with_tokens((host, port), trust, request, tokens, deadline).await?;
     if status.is_success() {
         Ok(serde_json::from_slice(&body).unwrap_or_default())
     } else {
@@ -144,8 +144,8 @@ async fn send_json(
     }
 }
 
-/// The reply to the first of `tokens` that the agent accepts, or else the public form of a status.
-pub(crate) async fn with_token(
+/// Tries `tokens` in order and returns the first authenticated reply. If none works, a status request gets its redacted reply.
+pub(crate) async fn send_with_tokens(
     (host, port): (IpAddr, u16),
     trust: &Trust,
     request: Request<'_>,

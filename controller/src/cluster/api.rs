@@ -63,7 +63,8 @@ impl Objects {
         self.post(object, true).await
     }
 
-    /// Writes changed owner references. Does nothing if that needs the delete permission. A concurrent write is a conflict.
+    /// Writes changed owner references. Does nothing if that is denied for lack of the delete permission. Fails on a concurrent
+    /// write.
     pub async fn set_owners(&self, kind: Kind, object: &DynamicObject) -> Result<(), ApiError> {
         self.replace(kind, object).await.or_else(|error| if error.is_owner_ref_denied() { Ok(()) } else { Err(error) })
     }

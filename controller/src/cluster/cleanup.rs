@@ -33,13 +33,13 @@ use crate::names;
 const IDLE_REQUEUE: Duration = Duration::from_secs(15);
 /// Used while members must be removed, or a replica may have stopped streaming.
 const FAST_REQUEUE: Duration = Duration::from_secs(2);
-/// A pod younger than this probably starts to stream soon, and Kubernetes has no event for that.
+/// A pod younger than this is polled often: it probably starts to replicate soon, and Kubernetes has no event for that.
 const NEW_POD_AGE: SignedDuration = SignedDuration::from_mins(2);
 const CONFLICT_REQUEUE: Duration = Duration::from_millis(300);
 /// How many agents are asked for the cluster view before the reconcile continues without one.
-const MAX_POLLED: usize = 3;
+const MAX_POLLED_AGENTS: usize = 3;
 
-/// The outcome of checking a slice's endpoint.
+/// The outcome of checking the endpoint in the primary's EndpointSlice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SliceOutcome {
     Kept,
@@ -54,7 +54,7 @@ impl Reconciler {
         let newest = slices.iter().map(epoch_of_slice).fold(None, newer);
         let service = self.primary_service(blueprint).await?;
         let selected = service.as_ref().and_then(|service| routing::selected_pod(service, newest.as_ref()));
-        let trust = self.trust(blueprint).await?;
+        let trust = self.load_trust(blueprint).await?;
         let (mut slice_pod, mut still_serving) = (None, false);
         for slice in &slices {
             match self.clean_slice(blueprint, slice, selected.is_some(), &trust, notes).await {
@@ -76,31 +76,31 @@ impl Reconciler {
         }
         let pods = self.pods(blueprint).await?;
         let view = self.view(&pods, &trust, selected.or_else(|| slice_pod.map(|(name, _)| name))).await;
-        // A selector names no uid: the pod may be another one of that name.
+        // A selector has no UID and may match a recreated pod, so confirm with the agents that the pod is the primary.
         let is_primary = |name: &str| view.as_ref().is_none_or(|view| view.is_primary(name));
         let uid = |name: &str| pods.iter().find(|pod| pod.name_any() == name)?.metadata.uid.as_deref();
         let primary = selected.map_or_else(|| slice_pod.map(|(_, uid)| uid), |name| uid(name).filter(|_| is_primary(name)));
         let roles_pending = self.label_roles(&pods, view.as_ref(), primary).await?;
         let has_leader = view.as_ref().is_some_and(|view| view.leader.is_some());
         if has_leader {
-            self.grace.reset(&blueprint.owner.uid);
+            self.grace_periods.reset(&blueprint.owner.uid);
         }
-        if has_leader || self.grace.has_expired(&blueprint.owner.uid, Instant::now()) {
+        if has_leader || self.grace_periods.has_expired(&blueprint.owner.uid, Instant::now()) {
             notes.extend(unjoined::warning(&pods, view.as_ref(), Timestamp::now()));
         }
         let is_shrinking = match &view {
             Some(view) => {
-                self.update_budget(blueprint, view).await?;
+                self.update_disruption_budget(blueprint, view).await?;
                 let leaving = self.next_removal(blueprint, view).await?;
-                self.shrink(blueprint, (view, leaving), &pods, &trust, notes).await
+                self.remove_member(blueprint, (view, leaving), &pods, &trust, notes).await
             }
             None => false,
         };
         Ok(Some(if is_shrinking || roles_pending || still_serving { FAST_REQUEUE } else { IDLE_REQUEUE }))
     }
 
-    /// Loads the cluster's CA from its bootstrap record.
-    async fn trust(&self, blueprint: &Blueprint) -> Result<Trust, ApiError> {
+    /// Loads the cluster's CA from its ConfigMap (the bootstrap record).
+    async fn load_trust(&self, blueprint: &Blueprint) -> Result<Trust, ApiError> {
         let api: Api<ConfigMap> = Api::namespaced(self.client.clone(), &blueprint.namespace);
         let name = blueprint.cluster.shared();
         let record = call(format!("read ConfigMap {name}"), api.get_opt(&name)).await?;
@@ -183,7 +183,8 @@ impl Reconciler {
         Ok(SliceOutcome::Emptied)
     }
 
-    /// A pod may keep running after a forced deletion, or that of its Node. Its agent can no longer write the slice.
+    /// Asks the endpoint's agent whether it is still primary. A pod may keep running after it or its Node is force-deleted, and
+    /// its agent could then no longer restore an emptied slice.
     async fn still_serves(&self, slice: &EndpointSlice, trust: &Trust, name: &str) -> bool {
         let address = slice.endpoints.first().and_then(|endpoint| endpoint.addresses.first());
         let Some(Ok(address)) = address.map(|address| address.parse::<IpAddr>()) else { return false };
@@ -191,7 +192,7 @@ impl Reconciler {
     }
 
     /// Allows evictions only while every member has a copy of the data.
-    async fn update_budget(&self, blueprint: &Blueprint, view: &View) -> Result<(), ApiError> {
+    async fn update_disruption_budget(&self, blueprint: &Blueprint, view: &View) -> Result<(), ApiError> {
         let objects = Objects::new(self.client.clone(), &blueprint.namespace);
         let Some(budget) = objects.get(Kind::PodDisruptionBudget, &blueprint.cluster.shared()).await? else { return Ok(()) };
         let evictable = view.evictable(&blueprint.owner.name, blueprint.first, blueprint.replicas);
@@ -221,7 +222,7 @@ impl Reconciler {
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &blueprint.namespace);
         let params = ListParams::default().labels(&format!("{}={}", names::CLUSTER, blueprint.cluster));
         let mut pods = call(format!("list pods of cluster {}", blueprint.cluster), api.list(&params)).await?.items;
-        let witness = names::witness_set(&blueprint.owner.name);
+        let witness = names::witness_set_name(&blueprint.owner.name);
         pods.retain(|pod| {
             let mut owners = pod.owner_references().iter();
             owners.any(|owner| owner.uid == blueprint.owner.uid || (owner.name == witness && names::is_witness(pod.labels())))
@@ -234,8 +235,11 @@ impl Reconciler {
         let mut order: Vec<&Pod> = pods.iter().collect();
         order.sort_by_key(|pod| pod.metadata.name.as_deref() != primary);
         // Concurrent, so that an unreachable cluster delays the reconciles of others by at most one timeout.
-        let requests =
-            order.into_iter().filter_map(pod_ip).take(MAX_POLLED).map(|address| agents::view(address, self.agent_port, trust));
+        let requests = order
+            .into_iter()
+            .filter_map(pod_ip)
+            .take(MAX_POLLED_AGENTS)
+            .map(|address| agents::view(address, self.agent_port, trust));
         let mut replies: FuturesOrdered<_> = requests.collect();
         while let Some(reply) = replies.next().await {
             match reply {
@@ -251,15 +255,15 @@ impl Reconciler {
         let pod_ids: Vec<(&str, &str)> =
             pods.iter().filter_map(|pod| Some((pod.metadata.name.as_deref()?, pod.metadata.uid.as_deref()?))).collect();
         let roles = View::roles(view, primary_uid, &pod_ids);
-        // A draining member becomes a replica in a few seconds.
+        // Check again soon if a former primary is draining, because it becomes a replica in a few seconds.
         let mut is_pending = view.is_some_and(|view| view.members.iter().any(|member| member.draining));
         for pod in pods {
             let (Some(name), Some(uid)) = (pod.metadata.name.as_deref(), pod.metadata.uid.as_deref()) else { continue };
             let Some(role) = roles.get(name).copied() else { continue };
             let before = pod.labels().get(names::ROLE).map(String::as_str);
             if role != Role::Unknown {
-                self.grace.reset(uid);
-            } else if before == Some(Role::Replica.as_str()) && !self.grace.has_expired(uid, Instant::now()) {
+                self.grace_periods.reset(uid);
+            } else if before == Some(Role::Replica.as_str()) && !self.grace_periods.has_expired(uid, Instant::now()) {
                 is_pending = true;
                 continue;
             }
@@ -284,11 +288,12 @@ impl Reconciler {
     /// Whether a witness is meant to run.
     pub(super) async fn wants_witness(&self, blueprint: &Blueprint) -> Result<bool, ApiError> {
         let objects = Objects::new(self.client.clone(), &blueprint.namespace);
-        let set = objects.get(Kind::StatefulSet, &names::witness_set(&blueprint.owner.name)).await?;
+        let set = objects.get(Kind::StatefulSet, &names::witness_set_name(&blueprint.owner.name)).await?;
         Ok(set.is_some_and(|set| set.data["spec"]["replicas"] != 0))
     }
 
-    /// Beside two database members a stopped witness stays a member: its removal would gain nothing, and allow drains.
+    /// The next member to remove. With only two database members a stopped witness stays: removing it would gain nothing, and
+    /// would allow node drains.
     async fn next_removal(&self, blueprint: &Blueprint, view: &View) -> Result<Removal, ApiError> {
         Ok(match view.witness().filter(|_| view.can_drop_witness(blueprint.replicas)) {
             Some(witness) if !self.wants_witness(blueprint).await? => Removal::Now(witness.clone()),
@@ -297,7 +302,7 @@ impl Reconciler {
     }
 
     /// Removes one member whose pod will not return. Returns whether removals may still be pending.
-    async fn shrink(
+    async fn remove_member(
         &self,
         blueprint: &Blueprint,
         (view, removal): (&View, Removal),
@@ -309,8 +314,8 @@ impl Reconciler {
             Removal::Nobody => return false,
             Removal::Later(why) => {
                 tracing::info!(cluster = %blueprint.cluster, why, "member removal pending");
-                // With a quorum, a new leader is elected within the grace period.
-                if view.leader.is_none() && self.grace.has_expired(&blueprint.owner.uid, Instant::now()) {
+                // Warn only after the grace period, within which a cluster with a quorum elects a new leader.
+                if view.leader.is_none() && self.grace_periods.has_expired(&blueprint.owner.uid, Instant::now()) {
                     let text = "cannot remove members, because the others have no majority without them: restore the replica \
                         count, wait until `regentctl list` shows all members, and scale down again";
                     notes.push(Note::warning("MemberNotRemoved", "Scale", text.to_owned()));
@@ -319,7 +324,7 @@ impl Reconciler {
             }
             Removal::Now(member) => member,
         };
-        // Kubernetes stops pods one by one, and the scale-down may still be cancelled. A running member leaves by itself.
+        // Wait while the pod runs: pods stop one by one, the scale-down may be cancelled, and a running member leaves by itself.
         if pods.iter().any(|pod| pod.name_any() == member.name && pod.metadata.deletion_timestamp.is_none()) {
             return true;
         }

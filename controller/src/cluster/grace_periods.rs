@@ -1,5 +1,5 @@
-//! Grace period for replicas that are not streaming, which is normal for a moment when the primary changes. Updating their
-//! Service at once would delay the primary's by a second, because kube-proxy applies one change per second.
+//! Grace period for replicas that are not streaming, which is normal for a moment when the primary changes. Updating the replica
+//! Service at once would delay the primary Service's update by a second, because kube-proxy applies one change per second.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};

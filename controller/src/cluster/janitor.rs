@@ -1,5 +1,5 @@
-//! Detects a slice that points to a pod that is gone. It only empties the slice and keeps epoch and holder, so it never selects a
-//! primary.
+//! Detects an EndpointSlice that points to a pod that is gone. It only empties the slice and keeps the epoch and holder (primary
+//! pod) annotations, so it never selects a primary.
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -83,7 +83,7 @@ pub(super) fn epoch_mark(metadata: &ObjectMeta) -> Option<EpochMark> {
     Some(EpochMark { epoch: annotations.get(names::EPOCH)?.clone(), holder })
 }
 
-/// The one with the newer epoch. A non-numeric epoch is the oldest.
+/// Returns whichever of `a` and `b` has the newer epoch. A non-numeric epoch is the oldest.
 #[must_use]
 pub fn newer(a: Option<EpochMark>, b: Option<EpochMark>) -> Option<EpochMark> {
     let number = |mark: &Option<EpochMark>| mark.as_ref().and_then(|mark| mark.epoch.parse::<u64>().ok());
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn emptying_keeps_epoch_holder_and_version() {
+    fn emptying_a_slice_keeps_its_annotations_and_resource_version() {
         let before = slice(&["10.0.0.1"], "u1");
         let after = emptied(&before);
         assert!(after.endpoints.is_empty());

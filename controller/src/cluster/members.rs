@@ -17,7 +17,7 @@ pub struct View {
     /// The member selected as primary.
     #[serde(default)]
     pub primary: Option<u64>,
-    /// The data incarnation. It changes with each restore.
+    /// The generation of the cluster's data. It changes with each restore.
     #[serde(default)]
     pub life: u64,
     /// The member that retains the pre-restore data.
@@ -62,7 +62,7 @@ pub struct Member {
     /// Why the member is unhealthy; empty if it is healthy.
     #[serde(default)]
     pub why_not: String,
-    /// It was primary a moment ago, and does not keep client sessions open yet.
+    /// Whether the member was primary a moment ago and still closes client sessions.
     #[serde(default)]
     pub draining: bool,
     /// Replication apply lag; `None` if unknown.
@@ -122,7 +122,7 @@ impl Member {
     }
 
     /// Whether it is a voter and reachable.
-    pub(crate) fn votes(&self) -> bool {
+    pub(crate) fn is_reachable_voter(&self) -> bool {
         self.standing.is_empty() && !Reason::MemberUnreachable.is_in(&self.why_not)
     }
 
@@ -152,7 +152,7 @@ impl View {
             replies.iter().filter_map(own).map(|member| (member.name, member.volume)).collect();
         let rank = |(pod, view): &(String, Self)| {
             let leader = view.members.iter().find(|member| Some(member.id) == view.leader);
-            // During an election, only the primary's agent knows that writes continue.
+            // Rank a view that reports writes higher: during an election, only the primary's agent knows that they continue.
             (leader.is_some_and(|leader| leader.name == *pod), view.not_serving().is_none(), view.leader.is_some())
         };
         let (_, mut best) = replies.into_iter().max_by_key(rank)?;
@@ -173,13 +173,13 @@ impl View {
         self.primary().is_some_and(|member| member.name == pod)
     }
 
-    /// Also checks the namespace. The view may come from another cluster, because namespaces share pod names and IPs.
+    /// Like [`Self::is_primary`], but also checks the namespace: a reused IP may lead to another cluster with the same pod names.
     #[must_use]
     pub fn is_primary_of(&self, namespace: &str, pod: &str) -> bool {
         self.is_primary(pod) && self.primary().is_some_and(|member| member.peer_address.split('.').nth(2) == Some(namespace))
     }
 
-    /// The newest witness. One that lost its volume is listed twice until it has replaced itself.
+    /// The newest witness. A witness that lost its volume is listed twice until its new member ID has replaced the old one.
     pub(crate) fn witness(&self) -> Option<&Member> {
         self.members.iter().filter(|member| member.is_witness()).max_by_key(|member| member.id)
     }
@@ -187,7 +187,7 @@ impl View {
     /// Whether the database members, of which `desired` will remain, tolerate a failure without a witness.
     pub(crate) fn can_drop_witness(&self, desired: i32) -> bool {
         let has_copy = |member: &&Member| Some(member.id) == self.primary || member.state == "streaming";
-        desired >= 3 && self.members.iter().filter(has_copy).filter(|member| member.votes()).count() >= 3
+        desired >= 3 && self.members.iter().filter(has_copy).filter(|member| member.is_reachable_voter()).count() >= 3
     }
 
     fn primary(&self) -> Option<&Member> {
@@ -199,8 +199,8 @@ impl View {
         self.members.iter().any(|member| member.name == pod && member.state == "streaming" && !member.draining)
     }
 
-    /// The roles of `pods` (name and UID). `target` is the UID that the primary Service points to. Without a view, no pod is a
-    /// replica: a failed read is noticed, but a read from a server that left its cluster is not.
+    /// The roles of `pods` (name and UID). `target` is the UID that the primary Service points to. Without a view, no pod is
+    /// labelled a replica: a failed read is better than an unnoticed read from a server that left its cluster.
     #[must_use]
     pub fn roles<'p>(view: Option<&Self>, target: Option<&str>, pods: &[(&'p str, &str)]) -> BTreeMap<&'p str, Role> {
         let role = |name: &str, uid: &str| match target {
@@ -212,15 +212,16 @@ impl View {
         pods.iter().map(|(name, uid)| (*name, role(name, uid))).collect()
     }
 
-    /// How many pods of the StatefulSet `set` a drain may evict now: none while one lacks a copy of the data. A pod is ready long
-    /// before it has a copy, and nodes may be replaced one by one together with their disks.
+    /// How many pods of the StatefulSet `set` a node drain may evict now: none while any member lacks a copy of the data.
+    /// Readiness is not enough: a pod is ready long before it has a copy, and nodes may be replaced one by one with their disks.
     #[must_use]
     pub fn evictable(&self, set: &str, first: i32, replicas: i32) -> i32 {
         let ordinals = first..first.saturating_add(replicas);
         let in_range = |member: &&Member| member.ordinal(set).is_some_and(|ordinal| ordinals.contains(&ordinal));
         let copies = |member: &&Member| Some(member.id) == self.primary || member.state == "streaming";
         let copies = self.members.iter().filter(in_range).filter(copies).count();
-        let is_intact = i32::try_from(copies).is_ok_and(|copies| copies >= replicas) && self.witness().is_none_or(Member::votes);
+        let is_intact =
+            i32::try_from(copies).is_ok_and(|copies| copies >= replicas) && self.witness().is_none_or(Member::is_reachable_voter);
         i32::from(replicas < 2 || is_intact)
     }
 

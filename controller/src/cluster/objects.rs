@@ -42,7 +42,7 @@ pub struct Object {
     pub body: Value,
 }
 
-/// An epoch and its holder, as annotated on a slice or Service.
+/// An epoch and its holder (the primary's pod name), as annotated on an EndpointSlice or Service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EpochMark {
     pub epoch: String,
@@ -115,7 +115,14 @@ impl Blueprint {
     /// The objects that every reconcile applies. `mark` is recorded on the primary Service.
     #[must_use]
     pub fn to_apply(&self, mark: &EpochMark) -> Vec<Object> {
-        vec![self.primary(mark), self.replicas_service(), self.routers(), self.peers(), self.role(), self.binding()]
+        vec![
+            self.primary_service(mark),
+            self.replicas_service(),
+            self.router_service(),
+            self.peer_service(),
+            self.role(),
+            self.role_binding(),
+        ]
     }
 
     /// The PodDisruptionBudget, which lets a drain evict `evictable` members at a time.
@@ -129,7 +136,7 @@ impl Blueprint {
         self.object(Kind::PodDisruptionBudget, self.cluster.shared(), true, json!({ "spec": spec }))
     }
 
-    /// The empty bootstrap record. The first member claims it.
+    /// The empty bootstrap record: a ConfigMap that the first member claims.
     #[must_use]
     pub fn record(&self) -> Object {
         self.object(Kind::ConfigMap, self.cluster.shared(), !self.keeps_volumes, json!({}))
@@ -169,7 +176,7 @@ impl Blueprint {
         object_keys
     }
 
-    fn primary(&self, mark: &EpochMark) -> Object {
+    fn primary_service(&self, mark: &EpochMark) -> Object {
         // The `routing` module sets the selector, which depends on the routing mode.
         let spec = json!({
             "type": "ClusterIP",
@@ -188,7 +195,7 @@ impl Blueprint {
         self.object(Kind::Service, self.cluster.replicas(), true, json!({ "spec": spec }))
     }
 
-    fn routers(&self) -> Object {
+    fn router_service(&self) -> Object {
         let selector = json!({ names::CLUSTER: self.cluster.as_str() });
         let ports = json!([{ "name": "db", "port": self.port, "targetPort": names::ROUTER_PORT, "protocol": "TCP" }]);
         let spec = json!({ "type": "ClusterIP", "ipFamilyPolicy": "PreferDualStack", "selector": selector, "ports": ports });
@@ -196,7 +203,7 @@ impl Blueprint {
     }
 
     /// The headless Service. Members must resolve each other before they are ready.
-    fn peers(&self) -> Object {
+    fn peer_service(&self) -> Object {
         let port = |name: &str, port: u16| json!({ "name": name, "port": port, "targetPort": port, "protocol": "TCP" });
         let spec = json!({
             "type": "ClusterIP",
@@ -238,7 +245,7 @@ impl Blueprint {
         self.object(Kind::Role, self.cluster.agent_role(), true, json!({ "rules": rules }))
     }
 
-    fn binding(&self) -> Object {
+    fn role_binding(&self) -> Object {
         let role = json!({ "apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": self.cluster.agent_role() });
         let subject = |account| json!({ "kind": "ServiceAccount", "name": account, "namespace": self.namespace });
         let subjects: Vec<Value> = self.needs.accounts.iter().map(subject).collect();

@@ -11,7 +11,7 @@ use crate::events::Note;
 /// A Kubernetes upgrade is noticed within this time.
 const CACHE_TTL: Duration = Duration::from_secs(3600);
 
-/// The cached version of the API server.
+/// The cached version of the Kubernetes API server.
 #[derive(Debug, Default)]
 pub(super) struct Platform(Mutex<Option<(Instant, String)>>);
 

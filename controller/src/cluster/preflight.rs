@@ -13,16 +13,16 @@ use crate::inject::KNOWN;
 
 pub(super) enum Preflight {
     /// No conflict. Contains the cluster's existing objects.
-    Free(Vec<(Kind, DynamicObject)>),
+    NoConflict(Vec<(Kind, DynamicObject)>),
     /// Objects of a previous StatefulSet are still being deleted.
     Terminating,
     /// The user must resolve a conflict.
-    Blocked(Obstacle),
+    Blocked(CreationBlocker),
 }
 
 /// What prevents the creation of the cluster. Its pods would wait forever.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Obstacle {
+pub(crate) enum CreationBlocker {
     /// A foreign object has a name that this cluster needs.
     #[error("{object_name} {reason}: rename it, or rename this cluster with the label regent.dev/cluster on the pod template")]
     NameTaken {
@@ -36,7 +36,7 @@ pub(crate) enum Obstacle {
         "spec.ordinals.start is {0}: only pod 0 can bootstrap a cluster; remove spec.ordinals, or set start to 0 until all \
          members have joined"
     )]
-    FirstOrdinal(i32),
+    NonZeroFirstOrdinal(i32),
 }
 
 /// Checks every object name that the cluster needs.
@@ -52,18 +52,18 @@ pub(super) async fn check(objects: &Objects, blueprint: &Blueprint) -> Result<Pr
             Ownership::Leaving => return Ok(Preflight::Terminating),
             Ownership::Foreign(reason) => {
                 let object_name = format!("{} {}", kind.as_str(), object.name_any());
-                return Ok(Preflight::Blocked(Obstacle::NameTaken { object_name, reason }));
+                return Ok(Preflight::Blocked(CreationBlocker::NameTaken { object_name, reason }));
             }
         }
     }
     if blueprint.first != 0 && !is_bootstrapped(&found) {
-        return Ok(Preflight::Blocked(Obstacle::FirstOrdinal(blueprint.first)));
+        return Ok(Preflight::Blocked(CreationBlocker::NonZeroFirstOrdinal(blueprint.first)));
     }
-    Ok(Preflight::Free(found))
+    Ok(Preflight::NoConflict(found))
 }
 
 /// What prevents the creation of the cluster of `set`, if anything.
-pub(crate) async fn obstacle(client: &kube::Client, set: &StatefulSet) -> Result<Option<Obstacle>, ApiError> {
+pub(crate) async fn find_creation_blocker(client: &kube::Client, set: &StatefulSet) -> Result<Option<CreationBlocker>, ApiError> {
     // A StatefulSet whose pods would be refused is reported elsewhere.
     let Ok(Some(blueprint)) = Blueprint::of(set, KNOWN) else { return Ok(None) };
     let outcome = check(&Objects::new(client.clone(), &blueprint.namespace), &blueprint).await?;
@@ -75,14 +75,14 @@ pub(super) fn is_bootstrapped(existing: &[(Kind, DynamicObject)]) -> bool {
     existing.iter().any(|(kind, object)| *kind == Kind::ConfigMap && is_claimed(object))
 }
 
-impl Obstacle {
-    /// For an unauthenticated caller, who must not learn the names of other StatefulSets.
+impl CreationBlocker {
+    /// Hides the conflicting object's owner from an unauthenticated caller, who must not learn other StatefulSets' names.
     pub(crate) fn without_owner(self) -> Self {
         match self {
             Self::NameTaken { object_name, .. } => {
                 Self::NameTaken { object_name, reason: "was not created by Regent for this StatefulSet".to_owned() }
             }
-            Self::FirstOrdinal(_) => self,
+            Self::NonZeroFirstOrdinal(_) => self,
         }
     }
 
@@ -90,7 +90,7 @@ impl Obstacle {
     pub(super) fn reason(&self) -> &'static str {
         match self {
             Self::NameTaken { .. } => "NameTaken",
-            Self::FirstOrdinal(_) => "FirstOrdinal",
+            Self::NonZeroFirstOrdinal(_) => "FirstOrdinal",
         }
     }
 }

@@ -16,7 +16,7 @@ pub enum Depth {
     Objects,
 }
 
-/// Changes come in bursts. The first waits this long for the rest.
+/// Changes come in bursts, so a reconcile starts this long after the first change.
 pub const DEBOUNCE: Duration = Duration::from_millis(200);
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_for_one_key_merge_into_the_earliest_and_deepest() {
+    fn requests_for_one_key_merge_into_the_earliest_time_and_greatest_depth() {
         let (mut queue, now) = (Queue::default(), Instant::now());
         queue.add(key("a"), now + DEBOUNCE, Depth::Janitor);
         queue.add(key("a"), now + DEBOUNCE * 2, Depth::Objects);

@@ -1,4 +1,4 @@
-//! Reconciles one StatefulSet: first its objects, then the cleanup.
+//! Reconciles one StatefulSet: applies its cluster's objects, then cleans up stale endpoints, role labels and members.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
@@ -40,8 +40,8 @@ pub struct Reconciler {
     pub(super) tokens: Tokens,
     pub(super) agent_port: u16,
     events: Events,
-    reported: Mutex<HashMap<(Key, Depth), Vec<Note>>>,
-    pub(super) grace: GracePeriods,
+    reported_events: Mutex<HashMap<(Key, Depth), Vec<Note>>>,
+    pub(super) grace_periods: GracePeriods,
     platform: Platform,
 }
 
@@ -65,7 +65,7 @@ impl Reconciler {
     #[must_use]
     pub fn new(client: Client, events: Events, metrics: Arc<Metrics>, tokens: Tokens, agent_port: u16) -> Self {
         let (reported, grace, platform) = (Mutex::default(), GracePeriods::default(), Platform::default());
-        Self { client, metrics, tokens, agent_port, events, reported, grace, platform }
+        Self { client, metrics, tokens, agent_port, events, reported_events: reported, grace_periods: grace, platform }
     }
 
     /// Reconciles once, and returns the requeue delay. After an error, it is safe to retry at any time.
@@ -73,7 +73,7 @@ impl Reconciler {
         let sets: Api<StatefulSet> = Api::namespaced(self.client.clone(), &key.0);
         let found = call(format!("read StatefulSet {}/{}", key.0, key.1), sets.get_opt(&key.1)).await?;
         let Some(set) = found.filter(|set| set.metadata.deletion_timestamp.is_none()) else {
-            self.forget(key);
+            self.clear_reported_events(key);
             return Ok(None);
         };
         let mut notes = Vec::new();
@@ -112,11 +112,11 @@ impl Reconciler {
         Ok(self.clean_up(blueprint, notes).await?)
     }
 
-    /// Applies the cluster's objects, unless the preflight check finds an obstacle.
+    /// Applies the cluster's objects, unless the preflight check finds a conflict.
     async fn apply_objects(&self, blueprint: &Blueprint, notes: &mut Vec<Note>) -> Result<ApplyOutcome, ReconcileError> {
         let objects = Objects::new(self.client.clone(), &blueprint.namespace);
         match preflight::check(&objects, blueprint).await? {
-            Preflight::Free(found) => self.write(&objects, blueprint, &found, notes).await.map(|()| ApplyOutcome::Done),
+            Preflight::NoConflict(found) => self.write(&objects, blueprint, &found, notes).await.map(|()| ApplyOutcome::Done),
             Preflight::Terminating => Ok(ApplyOutcome::Wait),
             Preflight::Blocked(obstacle) => {
                 let text = format!("{obstacle}; nothing was changed, and the pods wait");
@@ -142,7 +142,7 @@ impl Reconciler {
         } else if objects.is_missing(&blueprint.secret(&BTreeMap::new())).await? {
             self.replace_secret(objects, blueprint, notes).await?;
         }
-        self.ensure_record(objects, blueprint, existing, ca_cert).await?;
+        self.ensure_bootstrap_record(objects, blueprint, existing, ca_cert).await?;
         adopt_slices(objects, blueprint, existing).await?;
         let blueprint = &blueprint.clone().with_rbac_for(&self.pods(blueprint).await?);
         let mark = newest_epoch(existing);
@@ -152,7 +152,7 @@ impl Reconciler {
                 orphans.push(format!("{} {}", object.kind.as_str(), object.name));
             }
             if object.name == blueprint.cluster.primary() && blueprint.repoint != Repoint::ServiceSelector {
-                // Both, whichever families the Service has: a dual-stack pod publishes itself in both slices.
+                // Create both slices, whichever IP families the Service has, because a dual-stack pod publishes itself in both.
                 for family in ["v4", "v6"] {
                     if objects.create(&blueprint.slice(family, &mark)).await? {
                         tracing::info!(cluster = %blueprint.cluster, family, epoch = mark.epoch, "EndpointSlice created");
@@ -174,15 +174,15 @@ impl Reconciler {
         notes.extend(blueprint.warnings.iter().map(|text| Note::warning("Ignored", "Inject", text.clone())));
         notes.extend(dns_warning(objects, blueprint).await?);
         notes.extend(self.gated_pod_warning(blueprint).await?);
-        self.ensure_budget(objects, blueprint, notes).await?;
+        self.ensure_disruption_budget(objects, blueprint, notes).await?;
         notes.extend(advice::warnings(blueprint, blueprint.replicas == 2 && self.wants_witness(blueprint).await?));
         notes.extend(self.platform.warning(&self.client).await);
         Ok(())
     }
 
-    /// Creates the bootstrap record or updates its owner. It must live as long as the volumes, whose retention policy can change
-    /// at any time. `ca_cert` is set if the CA was just created, so that agents can be verified from the start.
-    async fn ensure_record(
+    /// Creates the bootstrap record (a ConfigMap) or updates its owner. It must live as long as the volumes, whose retention
+    /// policy can change at any time. `ca_cert` is set if the CA was just created, so that agents can be verified from the start.
+    async fn ensure_bootstrap_record(
         &self,
         objects: &Objects,
         blueprint: &Blueprint,
@@ -205,8 +205,13 @@ impl Reconciler {
         objects.set_owners(Kind::ConfigMap, &changed).await
     }
 
-    /// Kubernetes evicts no pod that two budgets cover, so the user's own is left alone.
-    async fn ensure_budget(&self, objects: &Objects, blueprint: &Blueprint, notes: &mut Vec<Note>) -> Result<(), ApiError> {
+    /// Applies Regent's PodDisruptionBudget, or only warns if the user has one: Kubernetes evicts no pod that two budgets cover.
+    async fn ensure_disruption_budget(
+        &self,
+        objects: &Objects,
+        blueprint: &Blueprint,
+        notes: &mut Vec<Note>,
+    ) -> Result<(), ApiError> {
         let api: Api<PodDisruptionBudget> = Api::namespaced(self.client.clone(), &blueprint.namespace);
         let all = call(format!("list PodDisruptionBudgets of {}", blueprint.namespace), api.list(&ListParams::default())).await?;
         let covers = |budget: &&PodDisruptionBudget| {
@@ -217,7 +222,7 @@ impl Reconciler {
         let (ours, foreign): (Vec<_>, Vec<_>) = all.items.iter().filter(covers).partition(|budget| budget.name_any() == own_name);
         match (ours.first(), foreign.first()) {
             (ours, None) => {
-                // The cleanup phase maintains `maxUnavailable`.
+                // Keep the current `maxUnavailable`, which the cleanup phase maintains.
                 let evictable = ours.and_then(|budget| budget.spec.as_ref()?.max_unavailable.clone());
                 objects.apply(&blueprint.budget(&evictable.unwrap_or(IntOrString::Int(1)))).await?;
             }
@@ -243,7 +248,7 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Warns about a pod that was created while the webhook was absent. It stays gated, because only new pods are injected.
+    /// Warns about a pod created while the webhook was absent. Its scheduling gate stays, because only new pods are injected.
     async fn gated_pod_warning(&self, blueprint: &Blueprint) -> Result<Option<Note>, ApiError> {
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &blueprint.namespace);
         let params = ListParams::default().labels(&format!("{}={}", names::INJECT, names::ENABLED));
@@ -265,7 +270,7 @@ impl Reconciler {
 
     /// Emits an Event for each note that the previous reconcile did not report.
     fn emit_events(&self, key: &Key, depth: Depth, set: &StatefulSet, notes: Vec<Note>) {
-        let Ok(mut reported) = self.reported.lock() else { return };
+        let Ok(mut reported) = self.reported_events.lock() else { return };
         let before = reported.entry((key.clone(), depth)).or_default();
         for note in notes.iter().filter(|note| !before.contains(note)) {
             tracing::info!(namespace = key.0, set = key.1, reason = note.reason, text = note.text, "Event emitted");
@@ -274,8 +279,8 @@ impl Reconciler {
         *before = notes;
     }
 
-    fn forget(&self, key: &Key) {
-        if let Ok(mut reported) = self.reported.lock() {
+    fn clear_reported_events(&self, key: &Key) {
+        if let Ok(mut reported) = self.reported_events.lock() {
             reported.retain(|(reported, _), _| reported != key);
         }
     }

@@ -1,5 +1,5 @@
-//! Decides whether a slice or the Service's selector routes clients. After `regent.dev/repoint` changes, both may point to a pod
-//! while old and new pods run, and Kubernetes would send clients to both. The one with the newest epoch wins.
+//! Decides whether an EndpointSlice or the Service's selector routes clients. After the routing mode (`regent.dev/repoint`)
+//! changes, each may point to a pod while old and new pods run, and Kubernetes would send clients to both. The newest epoch wins.
 
 use std::collections::BTreeMap;
 
@@ -12,16 +12,16 @@ use crate::inject::Repoint;
 use crate::names::{self, ClusterName};
 
 /// Label that Kubernetes gives to each pod of a StatefulSet.
-const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
+const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
 
-/// Epoch and holder that an agent wrote on the Service, which it does with `serviceSelector` only.
+/// The epoch and primary pod that an agent annotated on the Service, which it does only in `serviceSelector` mode.
 #[must_use]
 pub fn service_epoch(service: &Service) -> Option<EpochMark> {
     epoch_mark(&service.metadata)
 }
 
-/// The selected pod, unless the slices have a newer epoch than the selector. No agent writes both in one epoch, so slices with
-/// the selector's epoch were created empty, for the next primary.
+/// The pod that the selector names, unless the slices have a newer epoch. The selector wins a tie: no agent writes both in one
+/// epoch, so slices with the selector's epoch were created empty, for the next primary.
 #[must_use]
 pub fn selected_pod<'s>(service: &'s Service, slice_epoch: Option<&EpochMark>) -> Option<&'s str> {
     let number = |mark: &EpochMark| mark.epoch.parse::<u64>().ok();
@@ -29,14 +29,14 @@ pub fn selected_pod<'s>(service: &'s Service, slice_epoch: Option<&EpochMark>) -
     if slice_epoch.and_then(number).is_some_and(|slice_epoch| epoch < slice_epoch) {
         return None;
     }
-    let name = service.spec.as_ref()?.selector.as_ref()?.get(POD_NAME)?;
+    let name = service.spec.as_ref()?.selector.as_ref()?.get(POD_NAME_LABEL)?;
     Some(name.as_str()).filter(|name| !name.is_empty())
 }
 
 /// The Service's new selector, if it must change. A selector written by an agent stays while its epoch is the newest.
 ///
-/// A Service that had a selector keeps one that matches no pod. Without any, Kubernetes would keep the slices that it created for
-/// the old selector, and still send clients to their pods.
+/// An outdated selector is replaced by one that matches no pod, not removed. Otherwise Kubernetes would keep the slices that it
+/// created for the old selector, and still send clients to their pods.
 #[must_use]
 pub fn selector(
     repoint: Repoint,
@@ -50,7 +50,7 @@ pub fn selector(
         _ if selected_pod(service, slice_epoch).is_some() => return None,
         Repoint::PodLabel => BTreeMap::from([pair(names::CLUSTER, cluster.as_str()), pair(names::ROLE, "primary")]),
         _ if current.is_empty() => return None,
-        _ => BTreeMap::from([pair(POD_NAME, "")]),
+        _ => BTreeMap::from([pair(POD_NAME_LABEL, "")]),
     };
     (current != desired).then_some(desired)
 }
@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn newer_epoch_decides_between_slice_and_selector() {
-        let with_pod = service(Some("10"), json!({ POD_NAME: "db-1" }));
+        let with_pod = service(Some("10"), json!({ POD_NAME_LABEL: "db-1" }));
         assert_eq!(selected_pod(&with_pod, Some(&mark("9"))), Some("db-1"));
         assert_eq!(selected_pod(&with_pod, None), Some("db-1"));
         assert_eq!(selected_pod(&with_pod, Some(&mark("10"))), Some("db-1"), "slices of the selector's epoch are empty");
@@ -85,8 +85,8 @@ mod tests {
         let cluster = ClusterName::parse("db").unwrap();
         let new =
             |repoint, service: &Service, epoch: Option<&str>| selector(repoint, &cluster, service, epoch.map(mark).as_ref());
-        let by_agent = service(Some("8"), json!({ POD_NAME: "db-1" }));
-        let no_pod = BTreeMap::from([(POD_NAME.to_owned(), String::new())]);
+        let by_agent = service(Some("8"), json!({ POD_NAME_LABEL: "db-1" }));
+        let no_pod = BTreeMap::from([(POD_NAME_LABEL.to_owned(), String::new())]);
         for repoint in [Repoint::EndpointSlice, Repoint::ServiceSelector, Repoint::PodLabel] {
             assert_eq!(new(repoint, &by_agent, Some("7")), None, "{repoint:?}");
         }

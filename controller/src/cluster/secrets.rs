@@ -11,10 +11,10 @@ use super::blueprint::Blueprint;
 pub use crate::compat::cluster_secrets::*;
 use crate::names::ClusterName;
 
-/// Key of the token that gives `regent proxy` its role. Agents find it beside `token`.
+/// The Secret key of the API token for `regent proxy`. Agents find it next to the key `token`.
 pub(crate) const PROXY_TOKEN: &str = "proxy-token";
 
-/// Most characters are random (166 bits). MySQL accepts no longer password for replication.
+/// The longest password that MySQL replication accepts. The random characters give 166 bits.
 const PASSWORD_LENGTH: usize = 32;
 
 /// How many times a cluster's token can be rotated.
@@ -39,8 +39,8 @@ impl Tokens {
         self.derive(0, namespace, cluster)
     }
 
-    /// All possible tokens of a cluster, in rotation order. Only the cluster's Secret has the current one, and it is never read.
-    /// So callers try them in order, which reveals no future token.
+    /// All possible tokens of a cluster, in rotation order. The controller never reads the Secret with the current token, so
+    /// callers try them in order, which reveals no future token.
     pub fn all<'a>(&'a self, namespace: &'a str, cluster: &'a ClusterName) -> impl Iterator<Item = String> + 'a {
         (0..=MAX_ROTATIONS).map(move |rotation| self.derive(rotation, namespace, cluster))
     }

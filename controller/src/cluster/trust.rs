@@ -1,8 +1,8 @@
 //! TLS verification of agents against the cluster's CA. Only members have server certificates.
 //!
-//! The controller writes the CA certificate into the bootstrap record when it creates the CA, and agents keep it current. It may
-//! be missing while a cluster has only older agents. The connection is then encrypted but unverified, so the controller requests
-//! only public data and sends no token.
+//! The controller writes the CA certificate into the cluster's ConfigMap (the bootstrap record) when it creates the CA, and
+//! agents keep it current. It may be missing while a cluster has only older agents. The connection is then encrypted but
+//! unverified, so the controller requests only public data and sends no token.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Warns about running pods that have not joined the cluster. They are ready, so nothing else shows it, and the cause is often in
-//! their environment.
+//! Warns about running pods that have not joined the cluster. They are Ready, so nothing else reveals the problem, whose cause is
+//! often external, such as a NetworkPolicy.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;

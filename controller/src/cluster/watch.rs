@@ -34,7 +34,7 @@ pub const SWEEP_PERIOD: Duration = Duration::from_secs(60);
 const LIST_ATTEMPTS: u32 = 10;
 /// The watches block while this many reconcile requests are pending.
 const CHANNEL_CAPACITY: usize = 1024;
-const MAX_CONCURRENT: usize = 4;
+const MAX_CONCURRENT_RECONCILES: usize = 4;
 
 type Triggers = mpsc::Sender<(Key, Depth)>;
 
@@ -44,8 +44,14 @@ pub struct Scope {
     pub namespaces: Vec<String>,
 }
 
-/// Reconciles until `stop`. `pulse` beats after each complete sweep.
-pub async fn run(reconciler: Arc<Reconciler>, clients: Clients, scope: Scope, pulse: Arc<Heartbeat>, stop: CancellationToken) {
+/// Reconciles until `stop` is cancelled. Signals `heartbeat` after each complete sweep.
+pub async fn run(
+    reconciler: Arc<Reconciler>,
+    clients: Clients,
+    scope: Scope,
+    heartbeat: Arc<Heartbeat>,
+    stop: CancellationToken,
+) {
     let (triggers, mut receiver) = mpsc::channel(CHANNEL_CAPACITY);
     // Dropping the set aborts its tasks.
     let mut sources = JoinSet::new();
@@ -67,11 +73,11 @@ pub async fn run(reconciler: Arc<Reconciler>, clients: Clients, scope: Scope, pu
             triggers.clone(),
         ));
     }
-    sources.spawn(sweep(clients.acting.clone(), scope, triggers, pulse));
+    sources.spawn(sweep(clients.acting.clone(), scope, triggers, heartbeat));
     let mut queue = Queue::default();
     let mut tasks: JoinSet<(Key, Depth, Result<Option<Duration>, ReconcileError>)> = JoinSet::new();
     loop {
-        while tasks.len() < MAX_CONCURRENT {
+        while tasks.len() < MAX_CONCURRENT_RECONCILES {
             let Some((key, depth)) = queue.next(Instant::now()) else { break };
             let reconciler = Arc::clone(&reconciler);
             tasks.spawn(async move {
@@ -79,7 +85,7 @@ pub async fn run(reconciler: Arc<Reconciler>, clients: Clients, scope: Scope, pu
                 (key, depth, outcome)
             });
         }
-        let wake = queue.next_due().filter(|_| tasks.len() < MAX_CONCURRENT);
+        let wake = queue.next_due().filter(|_| tasks.len() < MAX_CONCURRENT_RECONCILES);
         let sleep = tokio::time::sleep_until(wake.unwrap_or_else(|| Instant::now() + SWEEP_PERIOD).into());
         tokio::select! {
             () = stop.cancelled() => return,
@@ -126,7 +132,7 @@ fn error_chain(error: &dyn std::error::Error) -> String {
 
 /// Queues a full reconcile of every StatefulSet with the injection label, every 60 s. Only namespaces that could not be listed
 /// are retried sooner.
-async fn sweep(client: Client, scope: Scope, triggers: Triggers, pulse: Arc<Heartbeat>) {
+async fn sweep(client: Client, scope: Scope, triggers: Triggers, heartbeat: Arc<Heartbeat>) {
     loop {
         let mut pending = scope.all();
         for _ in 0..LIST_ATTEMPTS {
@@ -144,7 +150,7 @@ async fn sweep(client: Client, scope: Scope, triggers: Triggers, pulse: Arc<Hear
                 }
                 pending = failed;
                 if pending.is_empty() {
-                    pulse.beat();
+                    heartbeat.beat();
                 }
             }
             tokio::time::sleep(SWEEP_PERIOD / LIST_ATTEMPTS).await;
@@ -156,7 +162,9 @@ async fn sweep(client: Client, scope: Scope, triggers: Triggers, pulse: Arc<Hear
 async fn enqueue_all(client: &Client, namespace: Option<&str>, triggers: &Triggers) -> Result<bool, ApiError> {
     let api: Api<StatefulSet> = api_in(client, namespace);
     let sets = call("list StatefulSets", api.list(&ListParams::default())).await?;
-    for key in sets.items.iter().filter(|set| has_label(set)).filter_map(|set| key(&set.metadata, set.metadata.name.clone())) {
+    for key in
+        sets.items.iter().filter(|set| has_inject_label(set)).filter_map(|set| key(&set.metadata, set.metadata.name.clone()))
+    {
         if triggers.send((key, Depth::Objects)).await.is_err() {
             return Ok(false);
         }
@@ -175,7 +183,7 @@ async fn watch_sets(api: Api<StatefulSet>, triggers: Triggers) {
                 continue;
             }
         };
-        if !has_label(&set) {
+        if !has_inject_label(&set) {
             continue;
         }
         let Some(key) = key(&set.metadata, set.metadata.name.clone()) else { continue };
@@ -203,7 +211,7 @@ where
         };
         let owner =
             metadata.owner_references.iter().flatten().find(|owner| owner.kind == "StatefulSet").map(|owner| owner.name.clone());
-        // A witness's pod matters to the StatefulSet of the database members.
+        // For a witness's pod, queue the StatefulSet of the database members instead of its own.
         let suffix = if metadata.labels.as_ref().is_some_and(names::is_witness) { names::WITNESS_SUFFIX } else { "" };
         let owner = owner.and_then(|owner| owner.strip_suffix(suffix).map(str::to_owned));
         let Some(key) = key(&metadata, owner) else { continue };
@@ -214,7 +222,7 @@ where
 }
 
 /// Whether the pod template has the injection label. Any value counts, so that a wrong one gets a warning.
-fn has_label(set: &StatefulSet) -> bool {
+fn has_inject_label(set: &StatefulSet) -> bool {
     inject_label(set).is_some()
 }
 

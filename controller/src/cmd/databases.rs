@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use super::args::DatabasesArgs;
 use super::signals::shutdown_signal;
 
-/// The election loop runs every few seconds, even while the API server is unreachable.
+/// `/healthz` fails if the election loop stalls this long. It runs every few seconds, even without the API server.
 const STALL_TIMEOUT: Duration = Duration::from_secs(180);
 
 struct Health {
@@ -65,7 +65,7 @@ pub(crate) async fn run(args: DatabasesArgs) -> anyhow::Result<()> {
 }
 
 impl Service for Health {
-    fn answer(&self, request: Request<Incoming>) -> BoxFuture<'_, Reply> {
+    fn handle_request(&self, request: Request<Incoming>) -> BoxFuture<'_, Reply> {
         let stalled = self.election.age().is_some_and(|age| age > STALL_TIMEOUT);
         let response = match request.uri().path() {
             "/healthz" if stalled => {

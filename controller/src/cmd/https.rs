@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::signals::shutdown_signal;
 
-/// Ready once there is a certificate.
+/// The health endpoints. `/readyz` succeeds once there is a certificate.
 struct Health(Arc<Serving>);
 
 pub(super) async fn serve(service: Arc<dyn Service>, port: u16, http_port: u16, cert_dir: PathBuf) -> anyhow::Result<()> {
@@ -33,7 +33,7 @@ pub(super) async fn serve(service: Arc<dyn Service>, port: u16, http_port: u16, 
 }
 
 impl Service for Health {
-    fn answer(&self, request: Request<Incoming>) -> BoxFuture<'_, Reply> {
+    fn handle_request(&self, request: Request<Incoming>) -> BoxFuture<'_, Reply> {
         let response = match request.uri().path() {
             "/healthz" => reply(StatusCode::OK, "text/plain", "ok\n"),
             "/readyz" if self.0.end().is_some() => reply(StatusCode::OK, "text/plain", "ok\n"),

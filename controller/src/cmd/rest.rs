@@ -17,11 +17,11 @@ use rustls::pki_types::pem::PemObject;
 use super::args::RestArgs;
 use super::https;
 
-/// The API server ends an idle watch before this.
+/// The API server ends an idle watch sooner, so a longer silence means a dead connection.
 const READ_TIMEOUT: Duration = Duration::from_secs(295);
 
 pub(crate) async fn run(args: RestArgs) -> anyhow::Result<()> {
-    let client = upstream(args.api_server, args.api_server_ca.as_deref())?;
+    let client = anonymous_client(args.api_server, args.api_server_ca.as_deref())?;
     let (rest, console) = (Rest::new(client), args.console);
     let service: Arc<dyn Service> = match console.gateway.zip(console.gateway_ca) {
         None => Arc::new(rest),
@@ -40,7 +40,7 @@ pub(crate) async fn run(args: RestArgs) -> anyhow::Result<()> {
 }
 
 /// A client without credentials.
-fn upstream(server: Option<Uri>, ca: Option<&Path>) -> anyhow::Result<Client> {
+fn anonymous_client(server: Option<Uri>, ca: Option<&Path>) -> anyhow::Result<Client> {
     let server = match server {
         Some(server) => server,
         None => in_cluster_uri()?,

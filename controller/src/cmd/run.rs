@@ -38,10 +38,10 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The state behind `/healthz`, `/readyz` and `/metrics`.
 struct Health {
     metrics: Arc<Metrics>,
-    serving: Arc<Serving>,
-    certificate: Arc<Heartbeat>,
-    election: Arc<Heartbeat>,
-    sweep: Arc<Heartbeat>,
+    serving_cert: Arc<Serving>,
+    renewal_heartbeat: Arc<Heartbeat>,
+    election_heartbeat: Arc<Heartbeat>,
+    sweep_heartbeat: Arc<Heartbeat>,
 }
 
 pub(crate) async fn run(args: RunArgs) -> anyhow::Result<()> {
@@ -50,8 +50,8 @@ pub(crate) async fn run(args: RunArgs) -> anyhow::Result<()> {
     let serving = Arc::new(Serving::default());
     let metrics = Arc::new(Metrics::new(Arc::clone(&serving))?);
     let events = Events::start(clients.acting.clone(), Some(args.name.clone()));
-    let pulses = [(); 3].map(|()| Arc::new(Heartbeat::new()));
-    let [certificate, election, sweep] = pulses.clone();
+    let heartbeats = [(); 3].map(|()| Arc::new(Heartbeat::new()));
+    let [certificate, election, sweep] = heartbeats.clone();
     let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
 
     let webhook =
@@ -59,17 +59,17 @@ pub(crate) async fn run(args: RunArgs) -> anyhow::Result<()> {
     let http = Port::open(args.http_port).await.with_context(|| format!("open the HTTP port {}", args.http_port))?;
     let health = Health {
         metrics: Arc::clone(&metrics),
-        serving: Arc::clone(&serving),
-        certificate: Arc::clone(&certificate),
-        election: Arc::clone(&election),
-        sweep,
+        serving_cert: Arc::clone(&serving),
+        renewal_heartbeat: Arc::clone(&certificate),
+        election_heartbeat: Arc::clone(&election),
+        sweep_heartbeat: sweep,
     };
     tasks.spawn(http.serve(None, Arc::new(health), stop.clone()));
     tasks.spawn(renewal::renew(cert_source(&args, &clients), Arc::clone(&serving), certificate, stop.clone()));
     let service = Webhook { options, client: clients.acting.clone(), events: events.clone(), metrics: Arc::clone(&metrics) };
     tasks.spawn(webhook.serve(Some(serving.config()?), Arc::new(service), stop.clone()));
     let rest_hosts = args.rest_hosts.iter().filter(|host| !host.is_empty()).cloned().collect();
-    // These processes cannot write Secrets. They read their certificates as files.
+    // The REST API and the gateway cannot write Secrets, so the controller renews their certificates, which they read as files.
     for (secret, hosts) in [(&args.rest_secret, rest_hosts), (&args.gateway_secret, vec!["gateway".to_owned()])] {
         let Some(secret) = secret.as_ref().filter(|secret| !secret.is_empty()) else { continue };
         let store = Store::new(clients.acting.clone(), &args.namespace, secret, hosts, Lifetimes::default());
@@ -83,7 +83,7 @@ pub(crate) async fn run(args: RunArgs) -> anyhow::Result<()> {
     let (leader_sender, is_leader) = tokio::sync::watch::channel(false);
     let candidate = Election::new(clients.acting.clone(), &args.namespace, &args.lease, &args.name);
     tasks.spawn(candidate.run(leader_sender, election, stop.clone()));
-    tasks.spawn(reconcile(args, clients, events, metrics, is_leader, Arc::clone(&pulses[2]), stop.clone()));
+    tasks.spawn(reconcile(args, clients, events, metrics, is_leader, Arc::clone(&heartbeats[2]), stop.clone()));
 
     shutdown_signal()?.await;
     tracing::info!("shutting down");
@@ -118,7 +118,7 @@ async fn reconcile(
     events: Events,
     metrics: Arc<Metrics>,
     mut is_leader: tokio::sync::watch::Receiver<bool>,
-    sweep: Arc<Heartbeat>,
+    sweep_heartbeat: Arc<Heartbeat>,
     stop: CancellationToken,
 ) {
     let store = secret_store(&args, &clients);
@@ -137,12 +137,12 @@ async fn reconcile(
             }
         };
         metrics.leader.set(1);
-        sweep.beat();
+        sweep_heartbeat.beat();
         let reconciler = Reconciler::new(clients.acting.clone(), events.clone(), Arc::clone(&metrics), tokens, names::API_PORT);
         let term_stop = stop.child_token();
         let mut lost = is_leader.clone();
         tokio::select! {
-            () = watch::run(Arc::new(reconciler), clients.clone(), scope.clone(), Arc::clone(&sweep), term_stop) => {}
+            () = watch::run(Arc::new(reconciler), clients.clone(), scope.clone(), Arc::clone(&sweep_heartbeat), term_stop) => {}
             _ = lost.wait_for(|leading| !leading) => tracing::warn!("another replica reconciles now"),
         }
         metrics.leader.set(0);
@@ -154,7 +154,7 @@ async fn reconcile(
 }
 
 impl Service for Health {
-    fn answer(&self, request: Request<Incoming>) -> BoxFuture<'_, Reply> {
+    fn handle_request(&self, request: Request<Incoming>) -> BoxFuture<'_, Reply> {
         Box::pin(std::future::ready(self.route(request.uri().path())))
     }
 }
@@ -163,9 +163,9 @@ impl Health {
     fn route(&self, path: &str) -> Reply {
         match path {
             "/healthz" => self.respond(self.stalled_loop()),
-            "/readyz" => self.respond(self.serving.end().is_none().then(|| "the webhook has no certificate yet".to_owned())),
+            "/readyz" => self.respond(self.serving_cert.end().is_none().then(|| "the webhook has no certificate yet".to_owned())),
             "/metrics" => {
-                if let Some(age) = self.sweep.age() {
+                if let Some(age) = self.sweep_heartbeat.age() {
                     self.metrics.sweep_age.set(age.as_secs_f64());
                 }
                 match self.metrics.encode() {
@@ -184,13 +184,13 @@ impl Health {
         }
     }
 
-    /// Only a loop that has run before can stall. An unreachable API server at startup is no reason to restart.
+    /// Names the stalled loop, if any. Loops that never ran are ignored, so an unreachable API server at startup causes no restart.
     fn stalled_loop(&self) -> Option<String> {
-        let is_stalled = |pulse: &Heartbeat| pulse.age().is_some_and(|age| age > STALL_TIMEOUT);
-        // Both loops keep running while the API server is unreachable.
-        if is_stalled(&self.election) {
+        let is_stalled = |heartbeat: &Heartbeat| heartbeat.age().is_some_and(|age| age > STALL_TIMEOUT);
+        // Election and renewal keep sending heartbeats while the API server is unreachable, so an outage is not a stall.
+        if is_stalled(&self.election_heartbeat) {
             return Some("the leader election loop is stalled".to_owned());
         }
-        is_stalled(&self.certificate).then(|| "the certificate renewal loop is stalled".to_owned())
+        is_stalled(&self.renewal_heartbeat).then(|| "the certificate renewal loop is stalled".to_owned())
     }
 }

@@ -1,5 +1,5 @@
-//! Rotates a cluster's API token. It runs where the token key is, reads the cluster's Secret and prints the updated one. So only
-//! the user who runs it needs access to that Secret.
+//! Rotates a cluster's API token. Runs with access to the controller's token key, reads the cluster's Secret from stdin and
+//! prints the updated Secret. So only the invoking user needs access to that Secret.
 
 use std::io::{Read, Write};
 use std::time::Duration;
@@ -17,8 +17,8 @@ use regent_controller::webhook::store::Store;
 
 use super::args::TokenArgs;
 
-/// Kubernetes accepts no larger Secret.
-const SIZE_MAX: u64 = 4 << 20;
+/// Limit on stdin. Kubernetes accepts no larger Secret.
+const MAX_SECRET_BYTES: u64 = 4 << 20;
 /// The token's key in the Secret.
 const TOKEN: &str = "token";
 /// Annotation: the time of the last rotation step.
@@ -29,20 +29,20 @@ const SYNC_DELAY: Duration = Duration::from_secs(180);
 /// Runs the next rotation step: adds a new token, or removes the old one.
 pub(crate) async fn rotate(args: &TokenArgs) -> anyhow::Result<()> {
     let mut text = String::new();
-    std::io::stdin().take(SIZE_MAX).read_to_string(&mut text).context("read the Secret from stdin")?;
+    std::io::stdin().take(MAX_SECRET_BYTES).read_to_string(&mut text).context("read the Secret from stdin")?;
     let usage = "kubectl get secret NAME-regent -o json | regent-controller token | kubectl replace -f -";
     let mut secret: Secret = serde_json::from_str(&text).with_context(|| format!("stdin is not a Secret in JSON: {usage}"))?;
     let clients = Clients::from_environment().await.context("find the API server")?;
     let store = Store::new(clients.acting, &args.namespace, &args.webhook_secret, Vec::new(), Lifetimes::default());
     let tokens = Tokens::new(&store.token_key().await.context("read the API token key")?);
-    let message = step(&mut secret, &tokens, Timestamp::now())?;
+    let message = advance_rotation(&mut secret, &tokens, Timestamp::now())?;
     let mut stdout = std::io::stdout();
     writeln!(stdout, "{}", serde_json::to_string(&secret)?).and_then(|()| stdout.flush()).context("write the Secret")?;
     eprintln!("regent-controller: {message}");
     Ok(())
 }
 
-fn step(secret: &mut Secret, tokens: &Tokens, now: Timestamp) -> anyhow::Result<&'static str> {
+fn advance_rotation(secret: &mut Secret, tokens: &Tokens, now: Timestamp) -> anyhow::Result<&'static str> {
     let (name, namespace) = (secret.name_any(), secret.namespace().unwrap_or_default());
     let label = secret.labels().get(names::CLUSTER).cloned().unwrap_or_default();
     let cluster =
@@ -55,9 +55,10 @@ fn step(secret: &mut Secret, tokens: &Tokens, now: Timestamp) -> anyhow::Result<
     let (text, message) = match lines[..] {
         [new, _, ..] => {
             let since = secret.metadata.annotations.as_ref().and_then(|all| all.get(ROTATED_AT)?.parse::<Timestamp>().ok());
-            let left = since.map(|since| SYNC_DELAY.saturating_sub(now.duration_since(since).unsigned_abs())).unwrap_or_default();
-            if !left.is_zero() {
-                bail!("some members may not have the new token yet: repeat this command in {} s", left.as_secs() + 1);
+            let remaining =
+                since.map(|since| SYNC_DELAY.saturating_sub(now.duration_since(since).unsigned_abs())).unwrap_or_default();
+            if !remaining.is_zero() {
+                bail!("some members may not have the new token yet: repeat this command in {} s", remaining.as_secs() + 1);
             }
             (new.to_owned(), "the old token is revoked as soon as the kubelets have delivered this Secret")
         }
@@ -98,12 +99,14 @@ mod tests {
         let mut secret = Secret { metadata, data: Some(data), ..Secret::default() };
         let text = |secret: &Secret| String::from_utf8(secret.data.as_ref().unwrap()[TOKEN].0.clone()).unwrap();
         let start: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
-        step(&mut secret, &tokens, start).unwrap();
+        advance_rotation(&mut secret, &tokens, start).unwrap();
         let both = text(&secret);
         let new = both.lines().next().unwrap().to_owned();
         assert_eq!(both, format!("{new}\n{old}"));
-        assert!(step(&mut secret, &tokens, start + Duration::from_secs(60)).unwrap_err().to_string().contains("in 121 s"));
-        step(&mut secret, &tokens, start + Duration::from_secs(200)).unwrap();
+        assert!(
+            advance_rotation(&mut secret, &tokens, start + Duration::from_secs(60)).unwrap_err().to_string().contains("in 121 s")
+        );
+        advance_rotation(&mut secret, &tokens, start + Duration::from_secs(200)).unwrap();
         assert_eq!(text(&secret), new);
         assert_eq!(tokens.all("prod", &cluster).nth(1), Some(new));
     }

@@ -1,4 +1,4 @@
-//! Executes a plan and writes the status.
+//! Executes the planned steps of a `Database` and writes its status.
 
 mod snapshot;
 
@@ -16,7 +16,7 @@ use super::backup::{Backup, BackupState};
 use super::connection::{Account, Credentials, secret};
 use super::kind::{Database, DatabaseStatus};
 use super::observe::{AgentClient, Observer};
-use super::passwords::is_shared;
+use super::passwords::in_cluster_secret;
 use super::plan::{FAST_REQUEUE, Plan, Step, plan};
 use super::template::MANAGER;
 use super::{aliases, readiness, switchover};
@@ -82,7 +82,7 @@ pub async fn reconcile(client: &Client, database: &Database, agent_port: u16) ->
         let error = match Box::pin(context.execute(&step)).await {
             Err(error) => error,
             Ok(reply) => {
-                // Requeues soon, so that the status shows the rotation.
+                // After a password rotation, requeue soon so that the status shows the result.
                 plan.again = if matches!(step, Step::Renew { .. }) { plan.again.min(FAST_REQUEUE) } else { plan.again };
                 plan = if let Some(id) = reply["id"].as_str() { plan.with_restore_id(id) } else { plan };
                 continue;
@@ -91,15 +91,16 @@ pub async fn reconcile(client: &Client, database: &Database, agent_port: u16) ->
         tracing::warn!(%error, database = database.name_any(), namespace, "a step failed");
         match step {
             Step::HandOver { pod, .. } => plan = after_failed_switchover(plan, database, pod, &error),
-            Step::BringBack { .. } => plan = plan.with_restore_error(error.outcome(), error.is_refusal()),
-            Step::Upgrade { step: UpgradeStep::Begin, .. } => plan = plan.with_upgrade_error(error.outcome()),
+            Step::BringBack { .. } => plan = plan.with_restore_error(error.status_message(), error.is_refusal()),
+            Step::Upgrade { step: UpgradeStep::Begin, .. } => plan = plan.with_upgrade_error(error.status_message()),
             Step::MakeWay { .. } | Step::Lower { .. } | Step::Mark { .. } | Step::Annotate { .. } => {}
             Step::AddProxyToken if database.spec.proxy.is_none() => {}
             Step::Grow { .. } => {
                 let remedy = "its StorageClass needs allowVolumeExpansion and the quota must allow the size; or revert `storage`";
                 plan = plan.with_failure(&format!("{error}: {remedy}"), &now);
             }
-            // The account has no Secret yet. A missing account (422) is recorded, and an older agent is asked again later.
+            // An account without a Secret may not exist: record that on HTTP 422. Other errors, as from an old agent, are retried
+            // later.
             Step::Renew { account, told: credentials, .. } if credentials.user.is_empty() => {
                 if matches!(&error, StepError::Agent(AgentError::Refused { status, .. }) if status.as_u16() == 422) {
                     plan = plan.with_missing_account(account);
@@ -107,10 +108,10 @@ pub async fn reconcile(client: &Client, database: &Database, agent_port: u16) ->
             }
             Step::Save { backup, .. } => {
                 let state = BackupState { state: "Waiting".to_owned(), says: error.to_string(), ..BackupState::default() };
-                context.update_backup(&backup, &state).await?;
+                context.write_backup_status(&backup, &state).await?;
                 plan.again = plan.again.min(FAST_REQUEUE);
             }
-            // Unlike a failed expansion, this halts the plan: the StatefulSet comes last, and would mark everything as applied.
+            // Skip the remaining steps: the StatefulSet is applied last, and its hash would mark the failed object as applied too.
             Step::Apply(_) | Step::Make(_) | Step::Publish(_) | Step::Delete(..) => {
                 plan = plan.with_failure(&error.to_string(), &now);
                 halted = true;
@@ -127,9 +128,11 @@ pub async fn reconcile(client: &Client, database: &Database, agent_port: u16) ->
 }
 
 fn after_failed_switchover(mut plan: Plan, database: &Database, primary: String, error: &StepError) -> Plan {
-    let StepError::Agent(AgentError::NotReady(blocker)) = error else { return plan.with_switchover_error(error.outcome()) };
+    let StepError::Agent(AgentError::NotReady(blocker)) = error else {
+        return plan.with_switchover_error(error.status_message());
+    };
     let request = plan.status.switchover.take().unwrap_or_default().asked;
-    plan.status.switchover = Some(switchover::postponed(database, request, primary, blocker, Timestamp::now()));
+    plan.status.switchover = Some(switchover::postponed_status(database, request, primary, blocker, Timestamp::now()));
     plan
 }
 
@@ -155,13 +158,13 @@ fn merge_patch(old: &Value, mut new: Value) -> Value {
     new
 }
 
-/// With a `revision`, the write succeeds only if the object still has that resourceVersion.
+/// Writes the status if it has changed. If `resource_version` is set, the write fails unless the object still has it.
 async fn write_status(
     client: &Client,
     database: &Database,
     stored: Option<&DatabaseStatus>,
     plan: &Plan,
-    revision: Option<String>,
+    resource_version: Option<String>,
 ) -> Result<(), ApiError> {
     if stored == Some(&plan.status) {
         return Ok(());
@@ -169,8 +172,8 @@ async fn write_status(
     let api: Api<Database> = Api::namespaced(client.clone(), &database.namespace().unwrap_or_default());
     let name = database.name_any();
     let mut status = json!({ "status": aliases::add_to_status(merge_patch(&json!(stored), json!(plan.status))) });
-    if let Some(revision) = revision {
-        status["metadata"] = json!({ "resourceVersion": revision });
+    if let Some(resource_version) = resource_version {
+        status["metadata"] = json!({ "resourceVersion": resource_version });
     }
     let (params, patch) = (PatchParams::default(), Patch::Merge(&status));
     call(format!("write the status of Database {name}"), api.patch_status(&name, &params, &patch)).await.map(drop)
@@ -182,7 +185,7 @@ impl StepError {
     }
 
     /// The status message for a failed at-most-once step.
-    fn outcome(&self) -> String {
+    fn status_message(&self) -> String {
         format!("{}: {self}", if self.is_refusal() { "refused" } else { "unknown whether the request was accepted" })
     }
 }
@@ -211,7 +214,9 @@ impl StepContext<'_> {
                     .await
                     .map(drop)?;
             }
-            Step::HandOver { pod, to } => self.agents.post(pod, "/switchover", &switchover_to(to.clone())).await.map(drop)?,
+            Step::HandOver { pod, to } => {
+                self.agents.post(pod, "/switchover", &switchover_request(to.clone())).await.map(drop)?
+            }
             Step::BringBack { pod, to } => {
                 return Ok(self.agents.post(pod, "/restore", &json!(requests::Restore::from(to.clone()))).await?);
             }
@@ -222,20 +227,22 @@ impl StepContext<'_> {
                     .map(drop)?;
             }
             Step::MakeWay { pod, to } => {
-                self.agents.post(pod, "/switchover", &switchover_to(Some(to.clone()))).await.map(drop)?
+                self.agents.post(pod, "/switchover", &switchover_request(Some(to.clone()))).await.map(drop)?
             }
-            Step::Renew { pod, account, told: credentials, keep_s } => self.rotate(pod, *account, credentials, *keep_s).await?,
+            Step::Renew { pod, account, told: credentials, keep_s } => {
+                self.rotate_password(pod, *account, credentials, *keep_s).await?
+            }
             Step::Save { backup, pod, now } => {
                 self.agents.post(pod, "/backups", &json!({})).await?;
                 let state =
                     BackupState { state: "Making".to_owned(), asked: now.clone(), by: pod.clone(), ..BackupState::default() };
-                self.update_backup(backup, &state).await?;
+                self.write_backup_status(backup, &state).await?;
             }
-            Step::Note { backup, state } => self.update_backup(backup, state).await?,
+            Step::Note { backup, state } => self.write_backup_status(backup, state).await?,
             Step::Annotate { backup, annotations } => {
                 let (params, patch) =
                     (PatchParams::default(), Patch::Merge(json!({ "metadata": { "annotations": annotations } })));
-                call(format!("annotate Backup {backup}"), self.backups().patch(backup, &params, &patch)).await.map(drop)?;
+                call(format!("annotate Backup {backup}"), self.backup_api().patch(backup, &params, &patch)).await.map(drop)?;
             }
             Step::AdoptSnapshot { backup, uid } => self.adopt_snapshot(backup, uid).await?,
             Step::Snapshot(order) => self.run_snapshot_step(order).await?,
@@ -243,7 +250,7 @@ impl StepContext<'_> {
             Step::EndDisposal(job) => self.objects.delete(Kind::CronJob, job).await?,
             Step::Delete(kind, name) => self.objects.delete(*kind, name).await?,
             Step::Scale { set, replicas } => self.scale(set, *replicas).await?,
-            Step::AddProxyToken => self.write_shared(PROXY_TOKEN, &new_password()).await?,
+            Step::AddProxyToken => self.patch_cluster_secret(PROXY_TOKEN, &new_password()).await?,
         }
         Ok(Value::Null)
     }
@@ -255,31 +262,37 @@ impl StepContext<'_> {
     }
 
     /// Sets the password on the server before it is published to applications.
-    async fn rotate(&self, pod: &str, account: Account, credentials: &Credentials, keep_s: u64) -> Result<(), StepError> {
+    async fn rotate_password(
+        &self,
+        pod: &str,
+        account: Account,
+        credentials: &Credentials,
+        keep_s: u64,
+    ) -> Result<(), StepError> {
         // Uses the account's original user name, because the alternate one may not exist after a restore.
         let user = account.user();
         let body = json!({ "account": user, "password": credentials.next, "keep_s": keep_s });
         let reply: PasswordChanged =
             serde_json::from_value(self.agents.post(pod, "/passwords", &body).await?).unwrap_or_default();
-        let is_shared = is_shared(account);
+        let is_shared = in_cluster_secret(account);
         let credentials = credentials.rotated(reply.user.as_deref().unwrap_or(user), reply.old_until, is_shared);
         if is_shared {
-            self.write_shared("application", &credentials.password).await?;
+            self.patch_cluster_secret("application", &credentials.password).await?;
         }
         self.objects.apply(&secret(self.database, self.cluster, account, &credentials)).await?;
         Ok(())
     }
 
-    /// Sets one key of the cluster's Secret. It never creates the Secret, which would then pass for a complete one.
-    async fn write_shared(&self, key: &str, value: &str) -> Result<(), ApiError> {
+    /// Patches one key of the cluster's Secret. Never creates the Secret, because a partial one would be mistaken for complete.
+    async fn patch_cluster_secret(&self, key: &str, value: &str) -> Result<(), ApiError> {
         let name = self.cluster.shared();
         let api: Api<Secret> = Api::namespaced(self.client.clone(), self.namespace);
         let (params, patch) = (PatchParams::default(), Patch::Merge(json!({ "stringData": { key: value } })));
         call(format!("write the key {key} of Secret {name}"), api.patch(&name, &params, &patch)).await.map(drop)
     }
 
-    async fn update_backup(&self, backup: &str, state: &BackupState) -> Result<(), ApiError> {
-        // With new transition times, a repeated status would trigger reconciliations in a loop.
+    async fn write_backup_status(&self, backup: &str, state: &BackupState) -> Result<(), ApiError> {
+        // Keep the stored transition times. New ones would make every write a change, and trigger reconciles in a loop.
         let stored = find::<Backup>(self.client, self.namespace, backup).await?.and_then(|backup| backup.status);
         let conditions = stored.filter(|stored| !stored.state.is_empty()).unwrap_or_default().conditions;
         let conditions =
@@ -287,15 +300,15 @@ impl StepContext<'_> {
         let status = json!({ "status": aliases::add_to_status(json!(BackupState { conditions, ..state.clone() })) });
         let (params, patch) = (PatchParams::default(), Patch::Merge(&status));
         let what = format!("write the status of Backup {backup}");
-        call(what, self.backups().patch_status(backup, &params, &patch)).await.map(drop)
+        call(what, self.backup_api().patch_status(backup, &params, &patch)).await.map(drop)
     }
 
-    fn backups(&self) -> Api<Backup> {
+    fn backup_api(&self) -> Api<Backup> {
         Api::namespaced(self.client.clone(), self.namespace)
     }
 }
 
-fn switchover_to(to: Option<String>) -> Value {
+fn switchover_request(to: Option<String>) -> Value {
     json!(requests::ChangePrimary { to, ..Default::default() })
 }
 

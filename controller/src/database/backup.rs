@@ -4,6 +4,7 @@
 #![expect(clippy::duplicated_attributes, reason = "columns have the same type")]
 
 pub(crate) mod catalog;
+/// Deletion of backups older than `backup.disposeAfter`.
 pub mod disposal;
 pub(crate) mod identity;
 pub(crate) mod schedule;

@@ -23,13 +23,13 @@ pub const NEXT_PASSWORD: &str = "next-password";
 /// Key of the proxies' host name.
 pub(super) const PROXY_HOST: &str = "proxy-host";
 /// Annotation: the last password rotation request that this Secret has processed.
-pub const ROTATION: &str = "regent.dev/new-passwords";
+pub const ROTATION_REQUEST: &str = "regent.dev/new-passwords";
 /// Annotation: when the previous password expires.
 pub const OLD_UNTIL: &str = "regent.dev/old-password-until";
-/// Annotation: the fingerprint of the password in the cluster's Secret that this Secret is based on.
-pub const BASED_ON: &str = "regent.dev/began-with";
+/// Annotation: the fingerprint of the application password in the cluster's Secret, to detect that it was regenerated.
+pub const CLUSTER_PASSWORD_HASH: &str = "regent.dev/began-with";
 
-/// Annotation: the data incarnation that the password belongs to. It changes with each restore.
+/// Annotation: the data incarnation (a number that changes with each restore) in which the password was set.
 pub const INCARNATION: &str = "regent.dev/life";
 
 /// An account of a database.
@@ -51,11 +51,11 @@ pub struct Credentials {
     pub password: String,
     /// The pending password; see [`NEXT_PASSWORD`].
     pub next: Option<String>,
-    /// The last rotation request; see [`ROTATION`].
+    /// The last rotation request; see [`ROTATION_REQUEST`].
     pub asked: String,
     /// When the previous password expires, RFC 3339.
     pub old_until: Option<String>,
-    /// The fingerprint of the cluster Secret's password; see [`BASED_ON`].
+    /// The fingerprint of the cluster Secret's password; see [`CLUSTER_PASSWORD_HASH`].
     pub began: String,
     /// The data incarnation; see [`INCARNATION`].
     pub life: u64,
@@ -110,7 +110,7 @@ impl Account {
 }
 
 /// The keys and values of a connection Secret.
-fn content(
+fn secret_data(
     namespace: &str,
     cluster: &ClusterName,
     engine: Engine,
@@ -150,7 +150,7 @@ fn content(
 #[must_use]
 pub fn secret(database: &Database, cluster: &ClusterName, account: Account, creds: &Credentials) -> Object {
     let namespace = database.metadata.namespace.as_deref().unwrap_or_default();
-    let content = content(namespace, cluster, database.spec.engine, creds, super::proxy::host(database));
+    let content = secret_data(namespace, cluster, database.spec.engine, creds, super::proxy::host(database));
     let kind = format!("servicebinding.io/{}", content["type"]);
     let name = account.secret(cluster.as_str());
     let body = json!({
@@ -158,10 +158,10 @@ pub fn secret(database: &Database, cluster: &ClusterName, account: Account, cred
         "metadata": {
             "name": name, "namespace": database.metadata.namespace, "ownerReferences": [template::owner(database)],
             "labels": { names::MANAGED_BY: MANAGER, names::CLUSTER: cluster.as_str() },
-            "annotations": { ROTATION: creds.asked, BASED_ON: creds.began, OLD_UNTIL: creds.old_until.as_deref().unwrap_or_default(),
+            "annotations": { ROTATION_REQUEST: creds.asked, CLUSTER_PASSWORD_HASH: creds.began, OLD_UNTIL: creds.old_until.as_deref().unwrap_or_default(),
                 INCARNATION: creds.life.to_string() },
         },
-        // Not `stringData`: a key that is left out later would stay.
+        // Use `data`: with `stringData`, a key that a later apply omits would stay in the Secret.
         "data": content.into_iter().map(|(key, value)| (key, ByteString(value.into_bytes()))).collect::<BTreeMap<_, _>>(),
     });
     Object { kind: Kind::Secret, name, body }
@@ -175,7 +175,7 @@ mod tests {
     fn password_is_percent_encoded_in_uris() {
         let cluster = ClusterName::parse("shop").unwrap();
         let creds = Credentials { user: "app".to_owned(), password: "a/b@c:d?é-1".to_owned(), ..Credentials::default() };
-        let content = content("prod", &cluster, Engine::Postgres, &creds, None);
+        let content = secret_data("prod", &cluster, Engine::Postgres, &creds, None);
         assert_eq!(content["uri"], "postgresql://app:a%2Fb%40c%3Ad%3F%C3%A9-1@shop-primary.prod.svc:5432/app");
         assert_eq!(content["password"], "a/b@c:d?é-1");
         assert!(content["jdbc-uri"].ends_with("&password=a%2Fb%40c%3Ad%3F%C3%A9-1") && !content.contains_key(NEXT_PASSWORD));

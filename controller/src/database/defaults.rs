@@ -3,7 +3,7 @@
 use super::kind::{Backup, Database};
 
 /// The repository value that disables backups.
-const NONE: &str = "none";
+const NO_REPOSITORY: &str = "none";
 
 #[derive(Clone, Debug, Default)]
 pub struct Defaults {
@@ -38,13 +38,13 @@ impl Database {
     /// The backup configuration, if backups are enabled.
     #[must_use]
     pub fn backup_config(&self) -> Option<&Backup> {
-        self.spec.backup.as_ref().filter(|backup| !backup.store.is_empty() && backup.store != NONE)
+        self.spec.backup.as_ref().filter(|backup| !backup.store.is_empty() && backup.store != NO_REPOSITORY)
     }
 
     /// Whether the user has explicitly disabled backups.
     #[must_use]
     pub fn backups_disabled(&self) -> bool {
-        self.spec.backup.as_ref().is_some_and(|backup| backup.store == NONE)
+        self.spec.backup.as_ref().is_some_and(|backup| backup.store == NO_REPOSITORY)
     }
 }
 

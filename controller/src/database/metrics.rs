@@ -10,17 +10,17 @@ use prometheus::{Encoder, IntGaugeVec, Opts, Registry, TextEncoder};
 use super::kind::{Condition, Database};
 pub use crate::compat::database_metrics::*;
 
-/// Each database is reconciled at least once a minute. An older entry means that it was deleted, or another process has it.
+/// Older entries are dropped. Databases are reconciled every minute, so theirs was deleted or is now handled by another process.
 const ENTRY_TTL: Duration = Duration::from_secs(300);
 
 /// Metrics of the databases that this process has reconciled recently.
 #[derive(Debug, Default)]
 pub struct DatabaseMetrics {
-    entries: Mutex<Conditions>,
+    entries: Mutex<ConditionsByDatabase>,
 }
 
 /// By namespace and name: the time of the last reconcile, and the conditions.
-type Conditions = BTreeMap<(String, String), (Instant, Vec<Condition>)>;
+type ConditionsByDatabase = BTreeMap<(String, String), (Instant, Vec<Condition>)>;
 
 impl DatabaseMetrics {
     /// Records the conditions in the database's status.
@@ -41,11 +41,11 @@ impl DatabaseMetrics {
         let labels = ["namespace", "database", "condition", "reason"];
         let conditions = IntGaugeVec::new(Opts::new("regent_database_condition", help), &labels)?;
         if let Ok(mut entries) = self.entries.lock() {
-            entries.retain(|_, (at, _)| at.elapsed() < ENTRY_TTL);
+            entries.retain(|_, (recorded_at, _)| recorded_at.elapsed() < ENTRY_TTL);
             for ((namespace, name), (_, recorded)) in &*entries {
-                for each in recorded {
-                    let labels = [namespace.as_str(), name.as_str(), each.type_.as_str(), each.reason.as_str()];
-                    conditions.with_label_values(&labels).set(i64::from(each.status == "True"));
+                for condition in recorded {
+                    let labels = [namespace.as_str(), name.as_str(), condition.type_.as_str(), condition.reason.as_str()];
+                    conditions.with_label_values(&labels).set(i64::from(condition.status == "True"));
                 }
             }
         }

@@ -1,7 +1,7 @@
 //! Reads the observed state of one database.
 
 mod agent_client;
-mod disposers;
+mod disposal_jobs;
 mod proxy;
 mod snapshots;
 mod witness;
@@ -20,11 +20,13 @@ use serde::de::DeserializeOwned;
 
 use super::audit;
 use super::backup::disposal::Disposers;
-use super::backup::volumes::obstacle;
+use super::backup::volumes::claim_mount_error;
 use super::backup::{Backup, Method, snapshot_disposal};
 use super::connection::{self, Account, Credentials};
 use super::kind::{Database, Origin};
-use super::observed::{Claim, ObservedSet, ObservedState, creation_error, has_primary, pod_problem, unlabelled, updated_pods};
+use super::observed::{
+    Claim, ObservedState, ObservedStatefulSet, creation_error, has_primary, pod_problem, unlabelled_pods, updated_pods,
+};
 use super::plan::running_primary;
 use super::restore;
 use super::restore::from_snapshot;
@@ -66,7 +68,8 @@ impl<'a> Observer<'a> {
             ("ServiceAccount", account.as_ref().map(|found| &found.metadata)),
             ("NetworkPolicy", policy.as_ref().map(|found| &found.metadata)),
         ];
-        // An existing database keeps running if the name of its owner or reader Secret is taken. Those Secrets were added later.
+        // Earlier releases had no owner and reader Secrets. So if their names are taken, skip them rather than block an existing
+        // database.
         let is_skipped = |(account, secret): &(Account, Secret)| {
             set.is_some() && *account != Account::Application && !self.is_ours(&secret.metadata)
         };
@@ -75,7 +78,7 @@ impl<'a> Observer<'a> {
         let foreign = objects.filter_map(|(kind, found)| Some((kind, found.filter(|found| !self.is_ours(found))?)));
         let conflicts: Vec<String> =
             foreign.map(|(kind, found)| format!("{kind} {}", found.name.as_deref().unwrap_or_default())).collect();
-        let members = set.as_ref().map_or(0, |set| ObservedSet::of(set).members);
+        let members = set.as_ref().map_or(0, |set| ObservedStatefulSet::of(set).members);
         let foreign_claims = self.foreign_claims(name, members..self.database.spec.members).await?;
         let params = ListParams::default().labels(&format!("{}={name}", names::CLUSTER));
         let mut pods = self.list::<Pod>(&params).await?;
@@ -92,51 +95,52 @@ impl<'a> Observer<'a> {
         let resumed = from_snapshot::recorded_origin(self.database, &claims);
         let origin = match &self.database.spec.from {
             Some(_) if set.is_none() && resumed.is_some() => resumed.map(Ok),
-            // If the StatefulSet was deleted before its first server ran, or with its volumes, it needs its source again.
-            Some(from) if from.store.is_none() && set.is_none() && (claims.is_empty() || !self.has_served()) => {
-                Some(Box::pin(self.origin(from)).await?)
+            // Resolve the source again if the StatefulSet was deleted with its volumes, or before its first server ran.
+            Some(from) if from.store.is_none() && set.is_none() && (claims.is_empty() || !self.has_had_primary()) => {
+                Some(Box::pin(self.resolve_origin(from)).await?)
             }
             _ => None,
         };
         let mut records = self.list::<Backup>(&ListParams::default()).await?;
         records.retain(|backup| backup.spec.database == name);
-        let mut identities: Vec<_> = records.iter().filter_map(super::readiness::refresh).collect();
+        let mut identities: Vec<_> = records.iter().filter_map(super::readiness::backfill_conditions).collect();
         identities.extend(records.iter_mut().flat_map(|backup| super::backup::identity::reconcile(self.database, backup)));
-        let (changes, unmarked) = (audit::changes(self.database, &records), snapshot_disposal::unmarked(self.database, &records));
+        let (changes, unmarked) =
+            (audit::recent_changes(self.database, &records), snapshot_disposal::unannotated_snapshots(self.database, &records));
         let (snapshots, scheduled) = self.snapshots(&mut records).await;
         let secret = self.get::<Secret>(&cluster.shared()).await?;
         let agents =
             AgentClient::new(&pods, self.agent_port, self.get::<ConfigMap>(&cluster.shared()).await?.as_ref(), secret.as_ref());
-        let view = agents.view().await;
+        let view = agents.cluster_view().await;
         let witness_pods: Vec<Pod> = pods.extract_if(.., |pod| names::is_witness(pod.labels())).collect();
         let witness = self.witness(witness, &witness_pods).await;
         let primary = view.as_ref().and_then(running_primary);
         let backups = match primary.filter(|_| self.database.backup_config().is_some()) {
-            Some(primary) => agents.backups(primary).await,
+            Some(primary) => agents.backup_status(primary).await,
             None => None,
         };
         let primary_pod = pods.iter().find(|pod| pod.metadata.name.as_deref() == primary);
-        let disposers = Box::pin(self.disposers(primary_pod, &agents)).await?;
+        let disposers = Box::pin(self.disposal_jobs(primary_pod, &agents)).await?;
         let running_on = records.iter().find(|record| record.is_running()).map(|record| record.state().by);
         let runner_status = match running_on {
-            Some(pod) => agents.backups(&pod).await,
+            Some(pod) => agents.backup_status(&pod).await,
             None => None,
         };
-        let set = set.as_ref().map(ObservedSet::of);
+        let set = set.as_ref().map(ObservedStatefulSet::of);
         let is_restoring = restore::is_pending(self.database) || set.as_ref().is_some_and(|set| set.older.is_some());
-        let restores = if is_restoring { agents.restores().await } else { BTreeMap::new() };
+        let restores = if is_restoring { agents.restore_reports().await } else { BTreeMap::new() };
         let lacks_pods =
             self.database.spec.running && set.as_ref().is_some_and(|set| pods.len() < usize::try_from(set.members).unwrap_or(0));
         let problem = match pod_problem(&pods) {
-            None if lacks_pods => self.create_failure(name).await,
+            None if lacks_pods => self.pod_creation_error(name).await,
             found => found,
         };
         let problem = match problem {
-            None if view.is_none() => self.missing_schema().await?,
+            None if view.is_none() => self.missing_schema_error().await?,
             found => found,
         };
         let proxy = Box::pin(self.proxy(secret.as_ref(), &secrets)).await?;
-        let unusable_claim = Box::pin(self.unusable_claim(set.as_ref(), origin.as_ref())).await?;
+        let unusable_claim = Box::pin(self.backup_claim_error(set.as_ref(), origin.as_ref())).await?;
         let observed = ObservedState {
             taken: conflicts,
             in_the_way: foreign_claims,
@@ -145,7 +149,7 @@ impl<'a> Observer<'a> {
             origin,
             claims: claims.iter().filter_map(|claim| Claim::at(claim, name, Timestamp::now())).collect(),
             has_primary: has_primary(&pods),
-            unlabelled: unlabelled(&pods),
+            unlabelled: unlabelled_pods(&pods),
             nodes: pods.iter().filter_map(|pod| pod.spec.as_ref()?.node_name.clone()).collect(),
             lacks: account.is_none() || policy.is_none(),
             view,
@@ -160,7 +164,7 @@ impl<'a> Observer<'a> {
             proxy,
             witness,
             unusable_claim,
-            disposers: Disposers { unmarked, ..disposers },
+            disposers: Disposers { unannotated_snapshots: unmarked, ..disposers },
             password: secret.as_ref().and_then(|secret| secret_value(secret, "application")),
             fresh: [new_password(), new_password(), new_password()],
             untold: skipped,
@@ -185,10 +189,10 @@ impl<'a> Observer<'a> {
             .collect())
     }
 
-    /// Checked before a running pod is replaced by one that could not start.
-    async fn unusable_claim(
+    /// Why pods could not mount a backup claim. This keeps a running pod from being replaced by one that cannot start.
+    async fn backup_claim_error(
         &self,
-        set: Option<&ObservedSet>,
+        set: Option<&ObservedStatefulSet>,
         origin: Option<&Result<ResolvedOrigin, String>>,
     ) -> Result<Option<String>, ApiError> {
         let spec = &self.database.spec;
@@ -196,7 +200,8 @@ impl<'a> Observer<'a> {
         let source = spec.from.as_ref().and_then(|from| from.claim.as_ref().or_else(|| location?.claim.as_ref()));
         let repo = self.database.backup_config().and_then(|backup| backup.claim.as_ref());
         for name in repo.into_iter().chain(source).filter(|_| spec.running) {
-            if let Some(reason) = obstacle(name, find(self.client, &self.namespace, name).await?.as_ref(), spec.members) {
+            if let Some(reason) = claim_mount_error(name, find(self.client, &self.namespace, name).await?.as_ref(), spec.members)
+            {
                 return Ok(Some(reason));
             }
         }
@@ -204,7 +209,7 @@ impl<'a> Observer<'a> {
     }
 
     /// Whether a primary has ever run, so that the database has its own data.
-    fn has_served(&self) -> bool {
+    fn has_had_primary(&self) -> bool {
         let data = self.database.status.as_ref().and_then(|status| status.data_version.as_deref());
         data.is_some_and(|version| !version.is_empty())
     }
@@ -218,9 +223,9 @@ impl<'a> Observer<'a> {
     }
 
     /// Resolves `spec.from`. The inner error is for the user to fix, and does not fail the reconcile.
-    async fn origin(&self, from: &Origin) -> Result<Result<ResolvedOrigin, String>, ApiError> {
+    async fn resolve_origin(&self, from: &Origin) -> Result<Result<ResolvedOrigin, String>, ApiError> {
         let namespace = from.namespace.as_deref().unwrap_or(&self.namespace);
-        match self.origin_in(namespace, from).await {
+        match self.resolve_origin_in(namespace, from).await {
             Err(error) if error.code() == Some(403) => Ok(Err(format!(
                 "Regent has no access to the namespace {namespace}: add it to `watchNamespaces` in the chart, or set `from: \
                  {{store: …}}`"
@@ -229,7 +234,7 @@ impl<'a> Observer<'a> {
         }
     }
 
-    async fn origin_in(&self, namespace: &str, from: &Origin) -> Result<Result<ResolvedOrigin, String>, ApiError> {
+    async fn resolve_origin_in(&self, namespace: &str, from: &Origin) -> Result<Result<ResolvedOrigin, String>, ApiError> {
         let api: Api<Backup> = Api::namespaced(self.client.clone(), namespace);
         let mut backups = call(format!("list Backups of {namespace}"), api.list(&ListParams::default())).await?.items;
         backups.iter_mut().for_each(super::backup::identity::recover);
@@ -284,7 +289,7 @@ impl<'a> Observer<'a> {
     }
 
     /// Why the StatefulSet cannot create a pod. Only Events show that, and they are read on a best-effort basis.
-    async fn create_failure(&self, set: &str) -> Option<String> {
+    async fn pod_creation_error(&self, set: &str) -> Option<String> {
         let params = format!("involvedObject.kind=StatefulSet,involvedObject.name={set},reason=FailedCreate");
         let events = self.list::<Event>(&ListParams::default().fields(&params)).await;
         let events = events.inspect_err(|error| tracing::debug!(%error, "cannot list events")).ok()?;
@@ -292,7 +297,7 @@ impl<'a> Observer<'a> {
     }
 
     /// Pods wait for a missing `initScripts` ConfigMap without reporting an error.
-    async fn missing_schema(&self) -> Result<Option<String>, ApiError> {
+    async fn missing_schema_error(&self) -> Result<Option<String>, ApiError> {
         let Some(name) = &self.database.spec.first_schema else { return Ok(None) };
         let found = self.get::<ConfigMap>(name).await?;
         Ok(found
@@ -317,9 +322,10 @@ impl<'a> Observer<'a> {
     }
 }
 
-/// Members of another StatefulSet whose cluster has this name. A Database would share its Secret and command its agents.
+/// Pods of another StatefulSet with the same cluster name. They conflict: this Database would use their Secret and control their
+/// agents.
 fn foreign_pods(name: &str, pods: &[Pod]) -> Vec<String> {
-    let own = [name.to_owned(), names::witness_set(name)];
+    let own = [name.to_owned(), names::witness_set_name(name)];
     let is_foreign =
         |pod: &&Pod| pod.owner_references().iter().any(|owner| owner.kind == "StatefulSet" && !own.contains(&owner.name));
     pods.iter().filter(is_foreign).map(|pod| format!("Pod {}", pod.name_any())).collect()
@@ -336,9 +342,9 @@ fn credentials(secret: &Secret) -> Credentials {
         user: value("user"),
         password: value("password"),
         next: secret_value(secret, connection::NEXT_PASSWORD).filter(|next| !next.is_empty()),
-        asked: annotation(connection::ROTATION),
+        asked: annotation(connection::ROTATION_REQUEST),
         old_until: Some(annotation(connection::OLD_UNTIL)).filter(|until| !until.is_empty()),
-        began: annotation(connection::BASED_ON),
+        began: annotation(connection::CLUSTER_PASSWORD_HASH),
         life: annotation(connection::INCARNATION).parse().unwrap_or_default(),
     }
 }

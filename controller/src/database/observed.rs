@@ -16,13 +16,13 @@ use super::template::{ExtraAccounts, MEMBERS, OWNER, SCHEMA, SPEC_HASH};
 use super::tune::CurrentTuning;
 use crate::cluster::members::{Role, View};
 pub use crate::compat::database_observed::*;
-use crate::inject::{FROM_VOLUME, REPOSITORY_VOLUME, bytes};
+use crate::inject::{FROM_VOLUME, REPOSITORY_VOLUME, parse_bytes};
 
 /// Annotation of a claim: the engine and major version of its data, such as `mysql 8.4`.
 pub const DATA_VERSION: &str = "regent.dev/data";
 /// The API server's wording when a quota rejects a pod or a volume. The event has no code for it.
 pub const QUOTA: &str = "exceeded quota";
-/// Kubernetes retries after at most 17 minutes, and repeats the event.
+/// Older failure events are stale: Kubernetes retries within 17 minutes, and repeats the event if it fails again.
 const EVENT_MAX_AGE: SignedDuration = SignedDuration::from_mins(20);
 /// Agents report the new size of a volume within this time.
 const SIZE_REPORT_LAG: SignedDuration = SignedDuration::from_mins(2);
@@ -30,11 +30,11 @@ const SIZE_REPORT_LAG: SignedDuration = SignedDuration::from_mins(2);
 /// Everything that one reconcile has observed.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ObservedState {
-    /// Name conflicts: foreign objects with names that this database needs.
+    /// Name conflicts: objects that were not created for this database, but have names that it needs.
     pub taken: Vec<String>,
-    /// Foreign claims that new members would mount.
+    /// Claims that new members would mount, but that do not belong to this database.
     pub in_the_way: Vec<String>,
-    pub set: Option<ObservedSet>,
+    pub set: Option<ObservedStatefulSet>,
     /// The resolved `spec.from` of a new database, or why it cannot be resolved.
     pub origin: Option<Result<ResolvedOrigin, String>>,
     pub claims: Vec<Claim>,
@@ -46,34 +46,34 @@ pub struct ObservedState {
     pub maker: Option<BackupStatus>,
     /// Each pod's restore status, while an in-place restore is requested.
     pub restores: BTreeMap<String, restore::RestoreReport>,
-    /// Its `Backup` objects, except snapshots.
+    /// The database's `Backup` objects, except snapshots.
     pub records: Vec<Backup>,
-    /// The steps that record or restore the identities of its backups.
+    /// The steps that save each Backup's UID and status in an annotation, or recover them from it.
     pub identities: Vec<super::plan::Step>,
-    /// Its unfinished snapshots.
+    /// Unfinished snapshots.
     pub snapshots: Vec<snapshots::PendingSnapshot>,
-    /// Its scheduled snapshots, oldest first.
+    /// Scheduled snapshots, oldest first.
     pub planned: Vec<Backup>,
-    /// What the webhook has recorded for the audit log.
+    /// The changes that the admission webhook has recorded for the audit log.
     pub changes: Vec<regent_journal::Reported>,
-    /// The CronJobs that enforce its disposal deadline.
+    /// The CronJobs that delete backups older than `backup.disposeAfter`.
     pub disposers: disposal::Disposers,
-    /// Its witness, also one that the spec no longer asks for.
+    /// The existing witness, even if the spec no longer asks for one.
     pub witness: Option<super::witness::ObservedWitness>,
-    /// Why its pods could not mount a backup repository.
+    /// Why the pods could not mount the claim of a backup repository.
     pub unusable_claim: Option<String>,
     pub proxy: super::proxy::ObservedProxy,
     /// The application's password, once the cluster has one.
     pub password: Option<String>,
     /// A newly generated password for each account, in case one is needed.
     pub fresh: [String; 3],
-    /// Accounts without a connection Secret, because a foreign Secret has the name.
+    /// Accounts without a connection Secret, because an unrelated Secret has its name.
     pub untold: BTreeSet<Account>,
     /// The content of each account's connection Secret.
     pub told: BTreeMap<Account, Credentials>,
     /// Why a pod is not running, as Kubernetes reports it.
     pub trouble: Option<String>,
-    /// Whether its ServiceAccount or NetworkPolicy is missing.
+    /// Whether the database's ServiceAccount or NetworkPolicy is missing.
     pub lacks: bool,
     /// Ordinals of the pods at the StatefulSet's newest revision.
     pub renewed: BTreeSet<i32>,
@@ -86,7 +86,7 @@ pub struct ObservedState {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ObservedSet {
+pub struct ObservedStatefulSet {
     /// The hashes of the applied objects; see [`SPEC_HASH`].
     pub made_of: String,
     /// Tag of the server's image.
@@ -129,11 +129,11 @@ pub struct Claim {
     pub has_lately: bool,
     /// The value of the [`DATA_VERSION`] annotation; empty if unset.
     pub data: String,
-    /// It was deleted, and exists only until its pod ends.
+    /// Whether the claim was deleted, and exists only until its pod ends.
     pub is_deleted: bool,
 }
 
-impl ObservedSet {
+impl ObservedStatefulSet {
     #[must_use]
     pub fn of(set: &StatefulSet) -> Self {
         let (spec, status) = (set.spec.clone().unwrap_or_default(), set.status.clone().unwrap_or_default());
@@ -202,8 +202,8 @@ impl Claim {
             number: ordinal,
             has_lately: false,
             is_deleted: claim.metadata.deletion_timestamp.is_some(),
-            wanted: bytes(&requested_size(claim)).unwrap_or(0),
-            has: capacity.and_then(|size| bytes(&size.0)).unwrap_or(0),
+            wanted: parse_bytes(&requested_size(claim)).unwrap_or(0),
+            has: capacity.and_then(|size| parse_bytes(&size.0)).unwrap_or(0),
             data: claim.annotations().get(DATA_VERSION).cloned().unwrap_or_default(),
         })
     }
@@ -240,7 +240,7 @@ pub fn has_primary(pods: &[Pod]) -> bool {
     pods.iter().any(|pod| is_ready(pod) && pod.labels().get(crate::names::ROLE).is_some_and(|role| role == "primary"))
 }
 
-pub(super) fn unlabelled(pods: &[Pod]) -> Vec<String> {
+pub(super) fn unlabelled_pods(pods: &[Pod]) -> Vec<String> {
     let lacks_role = |pod: &&Pod| pod.labels().get(crate::names::ROLE).is_none_or(|role| role == Role::Unknown.as_str());
     pods.iter().filter(lacks_role).map(Pod::name_any).collect()
 }

@@ -12,18 +12,18 @@ use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::connection::{self, Account, Credentials, ROTATION, fingerprint, secret};
+use super::connection::{self, Account, Credentials, ROTATION_REQUEST, fingerprint, secret};
 use super::kind::{Database, Engine, NewPasswords};
 use super::observed::ObservedState;
 use super::plan::{Step, running_primary};
 use crate::names::ClusterName;
 
 /// The longest time for which old passwords stay valid.
-const MAX_GRACE: SignedDuration = SignedDuration::from_hours(24 * 366);
+const MAX_GRACE_PERIOD: SignedDuration = SignedDuration::from_hours(24 * 366);
 /// The request value that expires old passwords immediately.
-const NOW: &str = "now";
+const EXPIRE_NOW: &str = "now";
 /// How long an old password stays valid by default.
-const DEFAULT_KEEP_S: u64 = 24 * 3600;
+const DEFAULT_GRACE_S: u64 = 24 * 3600;
 
 /// Why an account that `status.accounts` lists has no Secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,49 +36,50 @@ pub(super) enum MissingSecret {
 
 pub(super) fn steps(database: &Database, cluster: &ClusterName, observed: &ObservedState) -> Vec<Step> {
     let managed = Account::ALL.into_iter().filter(|account| !observed.untold.contains(account));
-    managed.filter_map(|account| step(database, cluster, observed, account)).collect()
+    managed.filter_map(|account| account_step(database, cluster, observed, account)).collect()
 }
 
-fn step(database: &Database, cluster: &ClusterName, observed: &ObservedState, account: Account) -> Option<Step> {
+fn account_step(database: &Database, cluster: &ClusterName, observed: &ObservedState, account: Account) -> Option<Step> {
     let request = rotation_request(database);
     let publish = |creds: &Credentials| Some(Step::Publish(secret(database, cluster, account, creds)));
-    let shared = observed.password.as_ref().filter(|_| account == Account::Application);
+    let cluster_password = observed.password.as_ref().filter(|_| account == Account::Application);
     let (creds, generated) = (observed.told.get(&account), observed.fresh[account as usize].clone());
     let incarnation = observed.view.as_ref().map_or(0, |view| view.life);
-    let based_on = observed.password.as_deref().map(fingerprint).unwrap_or_default();
+    let cluster_password_hash = observed.password.as_deref().map(fingerprint).unwrap_or_default();
     let recorded = database.status.as_ref().and_then(|status| status.accounts.get(account.user()));
     if creds.is_none()
         && recorded.is_some_and(|entry| MissingSecret::from_status(entry) == MissingSecret::Deleted)
-        && !is_shared(account)
+        && !in_cluster_secret(account)
     {
-        // The Secret was deleted, and it had the only copy of the password.
+        // The deleted Secret had the only copy of the password, so generate a new one.
         let (user, next) = (account.user().to_owned(), Some(generated.clone()));
         return publish(&Credentials {
             user,
             password: generated,
             next,
             asked: request.to_owned(),
-            began: based_on,
+            began: cluster_password_hash,
             life: incarnation,
             ..Credentials::default()
         });
     }
-    if let Some(password) = shared.filter(|password| creds.is_none_or(|creds| !creds.is_based_on(password))) {
-        let (user, password, based_on) = (account.user().to_owned(), password.clone(), fingerprint(password));
-        // Only the server knows which of the application's two user names is active.
+    if let Some(password) = cluster_password.filter(|password| creds.is_none_or(|creds| !creds.is_based_on(password))) {
+        let (user, password, cluster_password_hash) = (account.user().to_owned(), password.clone(), fingerprint(password));
+        // Only PostgreSQL knows which of the application's two alternating user names is active. Setting the password again
+        // returns it.
         let next = (database.spec.engine == Engine::Postgres).then(|| password.clone());
         return publish(&Credentials {
             user,
             password,
             next,
             asked: request.to_owned(),
-            began: based_on,
+            began: cluster_password_hash,
             life: incarnation,
             ..Credentials::default()
         });
     }
-    if creds.is_none() && is_new(database, observed) && account != Account::Application {
-        // The first server creates the account, and applications may be waiting for the Secret.
+    if creds.is_none() && starts_empty(database, observed) && account != Account::Application {
+        // Publish the Secret now: the first server creates the account from it, and applications may be waiting for it.
         let user = account.user().to_owned();
         return publish(&Credentials { user, password: generated, asked: request.to_owned(), ..Credentials::default() });
     }
@@ -87,19 +88,19 @@ fn step(database: &Database, cluster: &ClusterName, observed: &ObservedState, ac
         if account == Account::Application || recorded.is_some() {
             return None;
         }
-        // The passwords of the source database must not work on its clone.
-        let keep_s = if database.spec.from.is_some() { 0 } else { DEFAULT_KEEP_S };
+        // In a clone, expire the source database's passwords immediately.
+        let keep_s = if database.spec.from.is_some() { 0 } else { DEFAULT_GRACE_S };
         let creds = Credentials {
             next: Some(generated),
             asked: request.to_owned(),
-            began: based_on,
+            began: cluster_password_hash,
             life: incarnation,
             ..Credentials::default()
         };
         return Some(Step::Renew { pod: pod?, account, told: creds, keep_s });
     };
     // A new request supersedes a pending one, because it may expire the old password immediately.
-    if !request.is_empty() && creds.asked != request && parse_keep(request).is_ok() {
+    if !request.is_empty() && creds.asked != request && parse_grace_period(request).is_ok() {
         let next = creds.next.clone().filter(|next| *next != creds.password);
         return publish(&Credentials {
             next: next.or(Some(generated)),
@@ -119,26 +120,27 @@ fn step(database: &Database, cluster: &ClusterName, observed: &ObservedState, ac
         return publish(creds);
     }
     let next = creds.next.as_ref()?;
-    let keep_s = if *next == creds.password { DEFAULT_KEEP_S } else { parse_keep(&creds.asked).unwrap_or(DEFAULT_KEEP_S) };
-    Some(Step::Renew { pod: pod?, account, told: Credentials { began: based_on, ..creds.clone() }, keep_s })
+    let keep_s =
+        if *next == creds.password { DEFAULT_GRACE_S } else { parse_grace_period(&creds.asked).unwrap_or(DEFAULT_GRACE_S) };
+    Some(Step::Renew { pod: pod?, account, told: Credentials { began: cluster_password_hash, ..creds.clone() }, keep_s })
 }
 
 /// Whether the database has no data yet and will start empty.
-pub(super) fn is_new(database: &Database, observed: &ObservedState) -> bool {
+pub(super) fn starts_empty(database: &Database, observed: &ObservedState) -> bool {
     observed.set.is_none() && observed.claims.is_empty() && database.spec.from.is_none()
 }
 
 fn rotation_request(database: &Database) -> &str {
-    database.metadata.annotations.as_ref().and_then(|all| all.get(ROTATION)).map_or("", String::as_str)
+    database.metadata.annotations.as_ref().and_then(|all| all.get(ROTATION_REQUEST)).map_or("", String::as_str)
 }
 
 /// Parses how many seconds old passwords stay valid: `24h`, `now`. A suffix after `/` only makes the request distinct.
-fn parse_keep(request: &str) -> Result<u64, String> {
+fn parse_grace_period(request: &str) -> Result<u64, String> {
     let text = request.split('/').next().unwrap_or_default().trim();
-    if text == NOW {
+    if text == EXPIRE_NOW {
         return Ok(0);
     }
-    let time = regent_sys::duration::parse(text).filter(|time| *time <= MAX_GRACE.unsigned_abs());
+    let time = regent_sys::duration::parse(text).filter(|time| *time <= MAX_GRACE_PERIOD.unsigned_abs());
     let seconds = time.map(|time| time.as_secs()).filter(|seconds| *seconds > 0);
     seconds.ok_or_else(|| {
         format!("refused: '{text}' is not a valid duration: specify how long the old passwords stay valid, such as 24h, or now")
@@ -151,7 +153,7 @@ pub(super) fn rotation_status(database: &Database, observed: &ObservedState, now
     if request.is_empty() {
         return None;
     }
-    let message = match parse_keep(request) {
+    let message = match parse_grace_period(request) {
         Err(refused) => refused,
         Ok(_) if observed.told.values().any(|creds| creds.next.is_some() || creds.asked != request) => {
             "password rotation is in progress".to_owned()
@@ -183,7 +185,7 @@ pub(super) fn accounts(database: &Database, cluster: &str, observed: &ObservedSt
 }
 
 /// Whether the cluster's Secret also has the password. MySQL and MariaDB agents log in with it, and it outlives the `Database`.
-pub(super) fn is_shared(account: Account) -> bool {
+pub(super) fn in_cluster_secret(account: Account) -> bool {
     account == Account::Application
 }
 
@@ -195,7 +197,7 @@ impl MissingSecret {
     /// The entry in `status.accounts`.
     pub(super) fn message(self) -> &'static str {
         match self {
-            // A stored format: released controllers compare the whole string.
+            // Do not reword: this text is stored in the status, and released controllers compare the whole string.
             Self::NoAccount => "there is no such account in the data",
             Self::Deleted => "its Secret is being recreated",
         }
@@ -203,7 +205,7 @@ impl MissingSecret {
 }
 
 impl Credentials {
-    /// Whether these credentials are based on `password` of the cluster's Secret. It changes when that Secret is regenerated.
+    /// Whether these credentials derive from `password`, the one in the cluster's Secret. False after that Secret is regenerated.
     fn is_based_on(&self, password: &str) -> bool {
         if self.began.is_empty() { self.password == password } else { self.began == fingerprint(password) }
     }
@@ -233,13 +235,13 @@ mod tests {
     use super::super::kind::DatabaseStatus;
     use super::*;
     use crate::cluster::members::{Member, View};
-    use crate::database::observed::ObservedSet;
+    use crate::database::observed::ObservedStatefulSet;
 
     const NOON: &str = "2026-01-01T12:00:00Z";
 
     fn database(request: &str) -> Database {
         let mut database = Database::new("shop", serde_json::from_value(json!({ "engine": "postgres" })).unwrap());
-        database.metadata.annotations = Some([(ROTATION.to_owned(), request.to_owned())].into());
+        database.metadata.annotations = Some([(ROTATION_REQUEST.to_owned(), request.to_owned())].into());
         database
     }
 
@@ -257,7 +259,7 @@ mod tests {
         let creds = |user: &str| Credentials { user: user.to_owned(), password: "old".to_owned(), ..Credentials::default() };
         let creds = Account::ALL.map(|account| (account, creds(account.user())));
         ObservedState {
-            set: Some(ObservedSet::default()),
+            set: Some(ObservedStatefulSet::default()),
             view: Some(view),
             password: Some("old".to_owned()),
             told: creds.into(),
@@ -300,7 +302,7 @@ mod tests {
         let mut database = database("");
         let steps = steps_of(&database, &observed);
         assert!(
-            matches!(&steps[..], [Step::Publish(_), Step::Renew { account: Account::Owner, keep_s: DEFAULT_KEEP_S, .. }]),
+            matches!(&steps[..], [Step::Publish(_), Step::Renew { account: Account::Owner, keep_s: DEFAULT_GRACE_S, .. }]),
             "{steps:?}"
         );
         let accounts = [("app_owner".to_owned(), "Secret shop-owner".to_owned())].into();
@@ -323,7 +325,7 @@ mod tests {
         }
         let steps = steps_of(&database(""), &observed);
         assert!(
-            matches!(&steps[..], [Step::Renew { keep_s: DEFAULT_KEEP_S, .. }, Step::Renew { .. }, Step::Renew { .. }]),
+            matches!(&steps[..], [Step::Renew { keep_s: DEFAULT_GRACE_S, .. }, Step::Renew { .. }, Step::Renew { .. }]),
             "{steps:?}"
         );
         for creds in observed.told.values_mut() {
@@ -334,9 +336,12 @@ mod tests {
 
     #[test]
     fn old_password_validity_is_parsed_as_a_duration() {
-        assert_eq!((parse_keep("24h"), parse_keep("now/3"), parse_keep("1h 30m/x")), (Ok(86_400), Ok(0), Ok(5400)));
+        assert_eq!(
+            (parse_grace_period("24h"), parse_grace_period("now/3"), parse_grace_period("1h 30m/x")),
+            (Ok(86_400), Ok(0), Ok(5400))
+        );
         for invalid in ["", "24", "-1h", "9999999h", "soon"] {
-            assert!(parse_keep(invalid).is_err(), "{invalid}");
+            assert!(parse_grace_period(invalid).is_err(), "{invalid}");
         }
     }
 }

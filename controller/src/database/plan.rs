@@ -13,7 +13,7 @@ use super::kind::{Binding, Condition, Database, DatabaseStatus};
 use super::observed::{ObservedState, QUOTA};
 use super::rollout::RolloutPlan;
 use super::storage::{deleted, retained, size};
-use super::template::{ExtraAccounts, RenderInput, Rendered};
+use super::template::{ExtraAccounts, RenderInput, RenderedObjects};
 use super::tune::Tuned;
 use super::upgrade::postgres;
 use super::{passwords, proxy, restore, rollout, scale, serving, switchover, witness};
@@ -22,7 +22,7 @@ use crate::cluster::objects::{Kind, Object};
 use crate::names::ClusterName;
 
 /// Condition reasons that only the user can resolve.
-pub(super) const REFUSALS: [&str; 9] = [
+pub(super) const BLOCKING_REASONS: [&str; 9] = [
     "NameTaken",
     "HistoryFound",
     "NoOrigin",
@@ -50,7 +50,7 @@ pub enum Step {
     },
     /// Makes a recreated Backup the owner of its `VolumeSnapshot`.
     AdoptSnapshot {
-        /// The name of both.
+        /// The name of the Backup and of its VolumeSnapshot.
         backup: String,
         /// The new UID of the Backup.
         uid: String,
@@ -126,11 +126,11 @@ pub enum Step {
     Snapshot(SnapshotStep),
     /// Deletes the object of a backup that has expired or is no longer in the repository.
     Forget(String),
-    /// Creates or updates a CronJob of the disposal deadline.
+    /// Creates or updates a CronJob that deletes backups older than `backup.disposeAfter`.
     ScheduleDisposal(Object),
     /// Deletes the CronJob with this name.
     EndDisposal(String),
-    /// Deletes an object of the proxy.
+    /// Deletes one of the proxy's Kubernetes objects.
     Delete(Kind, String),
     /// Adds a proxy token to the cluster's Secret.
     AddProxyToken,
@@ -154,13 +154,13 @@ pub struct Plan {
 }
 
 /// The result of a condition check. An error has a reason code and a user-facing message.
-pub(super) type Finding = Result<(), (&'static str, String)>;
+pub(super) type ConditionResult = Result<(), (&'static str, String)>;
 
 /// `now` is RFC 3339.
 #[must_use]
 pub fn plan(database: &Database, observed: &ObservedState, now: &str) -> Plan {
-    // A database with deleted claims is not stopped, and neither are its witness and proxy.
-    if !database.spec.running && deleted::finding(observed).is_err() {
+    // Deleted claims vanish when their pods stop. So ignore `running: false`, for the witness and the proxy too.
+    if !database.spec.running && deleted::check_claims(observed).is_err() {
         let mut running = database.clone();
         running.spec.running = true;
         return plan(&running, observed, now);
@@ -168,44 +168,44 @@ pub fn plan(database: &Database, observed: &ObservedState, now: &str) -> Plan {
     let spec = &database.spec;
     let mut rollout = rollout::plan_version(database, observed, now);
     let mut steps = Vec::new();
-    let retained = retained::finding(database, observed);
+    let retained = retained::check_claims(database, observed);
     let origin = observed
         .origin
         .as_ref()
         .map_or(Ok(()), |origin| origin.as_ref().map(|_| ()).map_err(|cause| ("NoOrigin", cause.clone())));
-    let refusal = check_names(observed).and(retained).and(origin);
-    let at = now.parse::<Timestamp>().unwrap_or(Timestamp::UNIX_EPOCH);
+    let refusal = check_name_conflicts(observed).and(retained).and(origin);
+    let timestamp = now.parse::<Timestamp>().unwrap_or(Timestamp::UNIX_EPOCH);
     let mut switchover = database.status.as_ref().and_then(|status| status.switchover.clone());
     let mut restore = database.status.as_ref().and_then(|status| status.restore.clone());
     let settled = match refusal {
         Ok(()) => {
             steps = self::object_steps(database, observed, &rollout, now);
-            let settled = deleted::finding(observed)
-                .and_then(|()| rollout.finding.clone())
-                .and_then(|()| settled(database, observed, &steps, now));
+            let settled = deleted::check_claims(observed)
+                .and_then(|()| rollout.version_check.clone())
+                .and_then(|()| check_settled(database, observed, &steps, now));
             let members_change = steps.iter().any(|step| matches!(step, Step::Apply(_)));
             let (witness_step, witness_settled) = witness::plan(database, observed, members_change);
             steps.append(&mut rollout.steps);
             if let Ok(cluster) = ClusterName::parse(name(database)) {
                 // A new database needs its Secrets first: the first server creates the accounts with these passwords.
-                let index = if passwords::is_new(database, observed) { 0 } else { steps.len() };
+                let index = if passwords::starts_empty(database, observed) { 0 } else { steps.len() };
                 steps.splice(index..index, passwords::steps(database, &cluster, observed));
             }
             steps.extend(observed.identities.iter().cloned());
-            steps.extend(catalog::steps(database, observed, at));
-            steps.extend(snapshots::steps(database, observed, at));
-            let (switchover_step, next_status) = switchover::step(database, observed, at);
+            steps.extend(catalog::steps(database, observed, timestamp));
+            steps.extend(snapshots::steps(database, observed, timestamp));
+            let (switchover_step, next_status) = switchover::step(database, observed, timestamp);
             switchover = next_status;
             steps.extend(switchover_step);
             let (restore_steps, next_status) = restore::step(database, observed);
             restore = next_status;
             steps.extend(restore_steps);
-            steps.extend(schedule::steps(database, observed, at));
+            steps.extend(schedule::steps(database, observed, timestamp));
             steps.extend(retained::annotate_claims(database, observed));
-            // Also without `spec.proxy`, for sidecars.
+            // Add the token even without `spec.proxy`, because sidecar proxies need it too.
             steps.extend(observed.proxy.lacks_token.then_some(Step::AddProxyToken));
             steps.extend(witness_step);
-            // Last, so that a refused proxy delays nothing else.
+            // The proxy's steps run last, so that their failure delays nothing else.
             let (proxy_steps, proxy_settled) = proxy::plan(database, observed, now);
             steps.extend(proxy_steps);
             settled.and(witness_settled).and(proxy_settled)
@@ -213,23 +213,23 @@ pub fn plan(database: &Database, observed: &ObservedState, now: &str) -> Plan {
         Err(cause) => {
             if database.status.is_none() {
                 // Records requests that were set at creation as ignored, so that the first unblocked reconcile skips them too.
-                (switchover, restore) = (switchover::step(database, observed, at).1, restore::step(database, observed).1);
+                (switchover, restore) = (switchover::step(database, observed, timestamp).1, restore::step(database, observed).1);
             }
             rollout.tag.clear();
             rollout.upgrade = database.status.as_ref().and_then(|status| status.upgrade.clone());
             Err(cause)
         }
     };
-    // First, so that no failed step keeps an outdated deadline in force.
-    steps.splice(0..0, disposal::steps(database, observed, at));
+    // Update the backup deletion CronJobs first, so that a failed step cannot leave an outdated `disposeAfter` in force.
+    steps.splice(0..0, disposal::steps(database, observed, timestamp));
     let copies = observed.view.as_ref().map_or(0, |view| synced_pods(view).count());
-    let is_blocking = |reason: &str| REFUSALS.contains(&reason) || reason == postgres::UPGRADING;
+    let is_blocking = |reason: &str| BLOCKING_REASONS.contains(&reason) || reason == postgres::UPGRADING;
     let refused = settled.as_ref().err().is_some_and(|(reason, _)| is_blocking(reason));
     let findings = [
-        ("Serving", serving::finding(database, observed)),
-        ("Redundant", redundant(database, observed, copies)),
+        ("Serving", serving::check(database, observed)),
+        ("Redundant", check_redundant(database, observed, copies)),
         ("Settled", settled),
-        ("Recoverable", catalog::recoverable(database, observed, at)),
+        ("Recoverable", catalog::recoverable(database, observed, timestamp)),
     ];
     // Problems that need user action come first. `Recoverable` is skipped if the user disabled backups.
     let order: &[usize] = match (refused, !database.backups_disabled() && spec.running) {
@@ -246,8 +246,10 @@ pub fn plan(database: &Database, observed: &ObservedState, now: &str) -> Plan {
         .or_else(|| size::warning(database, observed))
         .or_else(|| schedule::warning(database, observed));
     let summary = summary.or_else(|| colocation_warning(database, observed));
-    let summary =
-        [summary, disposal::warning(database, observed, at)].into_iter().flatten().reduce(|one, other| format!("{one}; {other}"));
+    let summary = [summary, disposal::warning(database, observed, timestamp)]
+        .into_iter()
+        .flatten()
+        .reduce(|one, other| format!("{one}; {other}"));
     let stored = database.status.as_ref().map(|status| status.conditions.as_slice()).unwrap_or_default();
     let in_progress = observed.records.iter().any(Backup::is_running) || restore.as_ref().is_some_and(|restore| !restore.over);
     let (is_busy, is_healthy) = (in_progress || steps.iter().any(|step| !step.is_deferrable()), summary.is_none());
@@ -257,7 +259,7 @@ pub fn plan(database: &Database, observed: &ObservedState, now: &str) -> Plan {
         version: rollout.tag,
         data_version: rollout::data_version(database, observed),
         upgrade: rollout.upgrade,
-        serving: observed.view.as_ref().and_then(serving::pod).unwrap_or("none").to_owned(),
+        serving: observed.view.as_ref().and_then(serving::writable_pod).unwrap_or("none").to_owned(),
         copies: format!("{copies}/{}", if spec.running { spec.members } else { 0 }),
         says: summary.unwrap_or_default(),
         binding: observed.told.contains_key(&Account::Application).then(|| Binding { name: connection::name(name(database)) }),
@@ -268,26 +270,26 @@ pub fn plan(database: &Database, observed: &ObservedState, now: &str) -> Plan {
             observed.set.as_ref().map(|set| &set.had),
         )
         .told,
-        storage: size::quantity(size::desired(database, observed)),
-        volumes: size::largest(observed),
+        storage: size::quantity(size::desired_bytes(database, observed)),
+        volumes: size::largest_volume(observed),
         backup: database.backup_config().cloned(),
         recovery: catalog::recovery_window(database, observed)
-            .and_then(|window| disposal::remaining(database, observed, window, at)),
+            .and_then(|window| disposal::trim_recovery_window(database, observed, window, timestamp)),
         switchover,
         restore,
         accounts: passwords::accounts(database, name(database), observed),
-        passwords: passwords::rotation_status(database, observed, at),
+        passwords: passwords::rotation_status(database, observed, timestamp),
         conditions: findings.into_iter().map(|(type_, finding)| condition(type_, finding, stored, now)).collect(),
     };
     let requeue = match (is_busy, is_healthy) {
         (true, _) => FAST_REQUEUE,
         (false, true) => IDLE_REQUEUE,
-        (false, false) => backoff(&status.conditions, at),
+        (false, false) => backoff(&status.conditions, timestamp),
     };
-    Plan { steps, status, again: requeue.min(snapshots::max_requeue(observed)) }
+    Plan { steps, status, again: requeue.min(snapshots::max_requeue_delay(observed)) }
 }
 
-/// Grows while no condition changes, so that a database that cannot start puts little load on the API server.
+/// The requeue delay. It grows while no condition changes, so that a stuck database puts little load on the API server.
 fn backoff(conditions: &[Condition], now: Timestamp) -> Duration {
     let changes = conditions.iter().filter_map(|condition| condition.last_transition_time.parse::<Timestamp>().ok());
     let unchanged_s = changes.max().map_or(0, |last| now.duration_since(last).as_secs());
@@ -298,7 +300,7 @@ pub(super) fn name(database: &Database) -> &str {
     database.metadata.name.as_deref().unwrap_or_default()
 }
 
-fn check_names(observed: &ObservedState) -> Finding {
+fn check_name_conflicts(observed: &ObservedState) -> ConditionResult {
     if observed.taken.is_empty() {
         return Ok(());
     }
@@ -312,8 +314,8 @@ fn object_steps(database: &Database, observed: &ObservedState, rollout: &Rollout
     let spec = &database.spec;
     let mut steps: Vec<Step> = Vec::new();
     // Volumes come first, because a full disk may block everything else.
-    let desired = size::desired(database, observed);
-    // An unbound claim cannot be resized, and one that no pod mounts would not grow.
+    let desired = size::desired_bytes(database, observed);
+    // Skip unbound claims, which cannot be resized, and claims that no pod mounts, which would not grow.
     let used = observed.claims.iter().filter(|claim| claim.has > 0 && claim.number < spec.members);
     steps.extend(used.filter_map(|claim| {
         let (name, to) = (claim.name.clone(), size::quantity(desired));
@@ -323,14 +325,14 @@ fn object_steps(database: &Database, observed: &ObservedState, rollout: &Rollout
             _ => None,
         }
     }));
-    let rendered = Rendered::new(database, &shape(database, observed, &rollout.tag));
+    let rendered = RenderedObjects::new(database, &render_input(database, observed, &rollout.tag));
     let partition = rollout::partition(database, observed, &rendered.of, now).max(rollout.min_partition);
     let differs = observed.set.as_ref().is_none_or(|set| set.made_of != rendered.of || set.partition != partition);
     if let Some(Ok(origin)) = &observed.origin {
         steps.extend(origin.keys.iter().cloned().map(Step::Apply));
         steps.extend(origin.volumes.iter().cloned().map(Step::Make));
     }
-    if (differs || observed.lacks) && observed.unusable_claim.is_none() && deleted::finding(observed).is_ok() {
+    if (differs || observed.lacks) && observed.unusable_claim.is_none() && deleted::check_claims(observed).is_ok() {
         steps.extend(
             rollout::switchover_step(database, observed, &rendered.of, partition)
                 .filter(|_| rollout::may_switch_over(observed, now)),
@@ -340,19 +342,19 @@ fn object_steps(database: &Database, observed: &ObservedState, rollout: &Rollout
     steps
 }
 
-fn shape(database: &Database, observed: &ObservedState, version: &str) -> RenderInput {
-    // Existing data may already have accounts with these names.
-    let initial = if passwords::is_new(database, observed) { ExtraAccounts::Agent } else { ExtraAccounts::None };
+fn render_input(database: &Database, observed: &ObservedState, version: &str) -> RenderInput {
+    // Create the owner and reader accounts only in an empty database: existing data may already have those names.
+    let initial = if passwords::starts_empty(database, observed) { ExtraAccounts::Agent } else { ExtraAccounts::None };
     let source = observed.origin.as_ref().and_then(|origin| origin.as_ref().ok());
     let (storage, accounts, from) = match &observed.set {
         Some(set) => (set.storage.clone(), set.others, set.from.clone().filter(|_| database.spec.from.is_some())),
-        None => (size::initial(database, source), initial, source.map(|source| source.place.clone())),
+        None => (size::initial_size(database, source), initial, source.map(|source| source.place.clone())),
     };
     let older_image = postgres::older_image(database, observed, version);
     let current = observed.set.as_ref().map(|set| set.had.clone());
     // Agents that run as the database user keep doing so until an operator changes it.
     let own_user = observed.set.as_ref().is_none_or(|set| set.own_user);
-    let keeps_account = disposal::deadline(database).is_some() || !observed.disposers.jobs.is_empty();
+    let keeps_account = disposal::max_age_days(database).is_some() || !observed.disposers.jobs.is_empty();
     let members = scale::pod_count(database, observed);
     let has_witness = database.spec.witness.is_some() || observed.witness.is_some();
     RenderInput {
@@ -369,7 +371,7 @@ fn shape(database: &Database, observed: &ObservedState, version: &str) -> Render
     }
 }
 
-/// The primary's pod, while its server runs. [`serving::pod`] tells whether it takes writes.
+/// The primary's pod, while its server runs. [`serving::writable_pod`] tells whether it takes writes.
 pub(super) fn running_primary(view: &View) -> Option<&str> {
     let primary = view.members.iter().find(|member| Some(member.id) == view.primary)?;
     (primary.state == "running").then_some(primary.name.as_str())
@@ -381,8 +383,8 @@ pub(super) fn synced_pods(view: &View) -> impl Iterator<Item = &str> {
     replicas.chain(running_primary(view))
 }
 
-fn redundant(database: &Database, observed: &ObservedState, copies: usize) -> Finding {
-    deleted::finding(observed)?;
+fn check_redundant(database: &Database, observed: &ObservedState, copies: usize) -> ConditionResult {
+    deleted::check_claims(observed)?;
     let desired = usize::try_from(database.spec.members).unwrap_or(0);
     match () {
         () if !database.spec.running => Err(("Sleeping", "the database is stopped".to_owned())),
@@ -393,7 +395,7 @@ fn redundant(database: &Database, observed: &ObservedState, copies: usize) -> Fi
             Err(("TwoMembers", "with two members the loss of one stops writes: set members: 3, or witness: {}".to_owned()))
         }
         () if copies < desired => Err(("MemberMissing", format!("{copies} of {desired} members have all data"))),
-        () => witness::redundancy(database, observed),
+        () => witness::check_voting(database, observed),
     }
 }
 
@@ -410,11 +412,11 @@ fn colocation_warning(database: &Database, observed: &ObservedState) -> Option<S
     ))
 }
 
-fn settled(database: &Database, observed: &ObservedState, steps: &[Step], now: &str) -> Finding {
+fn check_settled(database: &Database, observed: &ObservedState, steps: &[Step], now: &str) -> ConditionResult {
     if let Some(message) = &observed.unusable_claim {
         return Err(("ClaimUnusable", message.clone()));
     }
-    let desired = size::desired(database, observed);
+    let desired = size::desired_bytes(database, observed);
     if let Some(claim) =
         observed.claims.iter().find(|claim| claim.has < desired && claim.has > 0 && claim.number < database.spec.members)
     {
@@ -439,8 +441,8 @@ fn settled(database: &Database, observed: &ObservedState, steps: &[Step], now: &
         None => Err(("Starting", "creating the database's objects".to_owned())),
         Some(_) if !steps.iter().all(Step::is_deferrable) => Err(("Changing", "applying a change".to_owned())),
         Some(set) if !set.rolled_out => {
-            if let Some(message) =
-                rollout::window_wait(database, now).filter(|_| set.partition >= scale::pod_count(database, observed))
+            if let Some(message) = rollout::maintenance_window_blocker(database, now)
+                .filter(|_| set.partition >= scale::pod_count(database, observed))
             {
                 return Err(("WaitsForWindow", message));
             }
@@ -461,20 +463,20 @@ fn settled(database: &Database, observed: &ObservedState, steps: &[Step], now: &
                 None => ("RollingOut", progress()),
             })
         }
-        Some(_) => replicas_published(observed),
+        Some(_) => check_replica_service(observed),
     }
 }
 
-/// An application that has waited for Ready may read from the replica Service at once.
-fn replicas_published(observed: &ObservedState) -> Finding {
+/// Fails until all readable replicas are in the replica Service, which applications may use as soon as the database is Ready.
+fn check_replica_service(observed: &ObservedState) -> ConditionResult {
     match observed.unlabelled.iter().find(|pod| observed.view.as_ref().is_some_and(|view| view.is_readable_replica(pod))) {
         Some(pod) => Err(("RollingOut", format!("the controller has not yet added pod {pod} to the replica Service"))),
         None => Ok(()),
     }
 }
 
-/// Converts a finding to a condition. The transition time is kept if the status is unchanged.
-pub(super) fn condition(type_: &str, finding: Finding, stored: &[Condition], now: &str) -> Condition {
+/// Converts a check result to a condition. The transition time is kept if the status is unchanged.
+pub(super) fn condition(type_: &str, finding: ConditionResult, stored: &[Condition], now: &str) -> Condition {
     let (status, (reason, message)) = match finding {
         Ok(()) => ("True", ("AsWanted", String::new())),
         Err(cause) => ("False", cause),
@@ -494,7 +496,7 @@ impl Step {
     fn is_deferrable(&self) -> bool {
         match self {
             Self::Renew { told: credentials, .. } => credentials.user.is_empty(),
-            // A fix by the user may take days, and any progress triggers the next reconcile.
+            // These steps may fail for days until the user acts, and any progress triggers a reconcile anyway.
             Self::Snapshot(_) | Self::Lower { .. } | Self::Mark { .. } | Self::Annotate { .. } | Self::AddProxyToken => true,
             _ => false,
         }

@@ -11,40 +11,40 @@ use self::spec::{ProxySpec, ProxyStatus};
 use super::connection::Account;
 use super::kind::Database;
 use super::observed::ObservedState;
-use super::plan::{self, Finding, Step};
+use super::plan::{self, ConditionResult, Step};
 use super::rollout;
 use super::template::SPEC_HASH;
 use crate::cluster::objects::{Kind, Object};
 
 /// Label with the Database's name. The cluster's label would add the proxies to the members' Services and disruption budget.
 pub(super) const LABEL: &str = "regent.dev/proxy";
-/// In order of creation. Deletion runs backwards, so the first exists as long as any other does.
+/// The kinds of the proxy's objects, in creation order. They are deleted in reverse, so the first exists as long as any other does.
 pub(super) const KINDS: [Kind; 4] = [Kind::NetworkPolicy, Kind::Service, Kind::PodDisruptionBudget, Kind::Deployment];
 
 /// The observed state of a database's proxy.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ObservedProxy {
     pub objects: BTreeMap<Kind, Value>,
-    /// A foreign object that has the proxy's name.
+    /// The kind of an unrelated object that has the proxy's name.
     pub foreign: Option<Kind>,
-    /// The accounts whose Secrets have its address.
+    /// The accounts whose connection Secrets have the proxy's address.
     pub published: BTreeSet<Account>,
-    /// The cluster's Secret is Regent's, and has no proxy token.
+    /// Whether the cluster's Secret is managed by Regent and has no proxy token.
     pub lacks_token: bool,
 }
 
-/// The name of all its objects.
+/// The name that all of the proxy's objects share.
 pub(super) fn name(database: &Database) -> String {
     format!("{}-proxy", plan::name(database))
 }
 
-/// The host for the connection Secrets. It comes from the status, which never names a foreign Service.
+/// The host for the connection Secrets. It comes from the status, which names the Service only if this Database owns it.
 pub(super) fn host(database: &Database) -> Option<&str> {
     database.spec.proxy.as_ref().and(database.status.as_ref()?.proxy.as_ref()).map(|proxy| proxy.host.as_str())
 }
 
-/// The steps to take, and whether the proxy is settled.
-pub(super) fn plan(database: &Database, observed: &ObservedState, now: &str) -> (Vec<Step>, Finding) {
+/// The steps to take, and whether the proxy is in its desired state.
+pub(super) fn plan(database: &Database, observed: &ObservedState, now: &str) -> (Vec<Step>, ConditionResult) {
     let (name, existing) = (name(database), &observed.proxy.objects);
     let Some(spec) = &database.spec.proxy else {
         let leftover = KINDS.into_iter().rev().filter(|kind| existing.contains_key(kind));
@@ -56,7 +56,7 @@ pub(super) fn plan(database: &Database, observed: &ObservedState, now: &str) -> 
     }
     let digest = |body: &Value| body["metadata"]["annotations"][SPEC_HASH].clone();
     let differs = |object: &Object| existing.get(&object.kind).map(digest) != Some(digest(&object.body));
-    let fixed = [objects::network_policy(database), objects::service(database), objects::budget(database)];
+    let fixed = [objects::network_policy(database), objects::service(database), objects::disruption_budget(database)];
     let desired = fixed.into_iter().chain(deployment(database, spec, observed, now));
     let steps: Vec<Step> = desired.filter(differs).map(Step::Apply).collect();
     let is_published = observed.told.keys().all(|account| observed.proxy.published.contains(account));
@@ -74,18 +74,19 @@ fn deployment(database: &Database, spec: &ProxySpec, observed: &ObservedState, n
     if existing.is_none() && !observed.has_primary {
         return None;
     }
-    // An upgrade of Regent changes the image, which ends sessions.
-    let pinned = existing.filter(|existing| is_rolled_out(existing) && rollout::window_wait(database, now).is_some());
+    // A new image, as after a Regent upgrade, ends all sessions. So keep the current image until the maintenance window.
+    let pinned =
+        existing.filter(|existing| is_rolled_out(existing) && rollout::maintenance_window_blocker(database, now).is_some());
     let image = pinned.and_then(|pinned| pinned["spec"]["template"]["spec"]["containers"][0]["image"].as_str());
     Some(objects::deployment(database, spec, image.or(spec.image.as_deref())?, is_ipv6))
 }
 
-fn count(deployment: &Value, field: &str) -> i64 {
+fn status_count(deployment: &Value, field: &str) -> i64 {
     deployment["status"][field].as_i64().unwrap_or(0)
 }
 
 fn is_rolled_out(deployment: &Value) -> bool {
-    let is_complete = |field| deployment["spec"]["replicas"] == count(deployment, field);
+    let is_complete = |field| deployment["spec"]["replicas"] == status_count(deployment, field);
     deployment["status"]["observedGeneration"] == deployment["metadata"]["generation"]
         && ["replicas", "updatedReplicas", "readyReplicas"].into_iter().all(is_complete)
 }
@@ -94,7 +95,7 @@ pub(super) fn status(database: &Database, observed: &ObservedProxy) -> Option<Pr
     (database.spec.proxy.is_some() && observed.objects.contains_key(&Kind::Service)).then(|| ProxyStatus {
         host: format!("{}.{}.svc", name(database), database.metadata.namespace.as_deref().unwrap_or_default()),
         port: database.spec.engine.port().into(),
-        ready: observed.objects.get(&Kind::Deployment).map_or(0, |deployment| count(deployment, "readyReplicas")),
+        ready: observed.objects.get(&Kind::Deployment).map_or(0, |deployment| status_count(deployment, "readyReplicas")),
     })
 }
 

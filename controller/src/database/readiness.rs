@@ -1,19 +1,20 @@
 //! The conditions Ready, Reconciling and Stalled, from which kstatus (Flux, Helm) and Argo CD derive an object's health.
 //!
-//! kstatus treats an object without a status as healthy. So both kinds have a default status, which means "no status yet".
+//! kstatus treats an object without a status as healthy. So Database and Backup have a default status that means "not reconciled
+//! yet".
 
 use serde_json::{Value, json};
 
 use super::backup::{Backup, BackupState};
 use super::kind::{Condition, DatabaseStatus};
-use super::plan::{REFUSALS, Step, condition};
+use super::plan::{BLOCKING_REASONS, Step, condition};
 
 /// The `observedGeneration` of a Database that the controller has not seen.
 pub(crate) const UNOBSERVED: i64 = -1;
-const PENDING: &str = "waiting for the Database named in spec.database to run";
-const TYPES: [&str; 3] = ["Ready", "Reconciling", "Stalled"];
-/// The user has chosen these waits, and they can last for days. They must not hold up a deployment.
-const DEFERRED: [&str; 3] = ["WaitsForWindow", "WaitsForWord", "UpgradeWaits"];
+const PENDING_MESSAGE: &str = "waiting for the Database named in spec.database to run";
+const SUMMARY_TYPES: [&str; 3] = ["Ready", "Reconciling", "Stalled"];
+/// Reasons for waits that the user chose. They can last for days, so they count as Ready and do not hold up a deployment.
+const USER_WAIT_REASONS: [&str; 3] = ["WaitsForWindow", "WaitsForWord", "UpgradeWaits"];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Health {
@@ -23,22 +24,22 @@ enum Health {
 }
 
 /// The default statuses of a Database and of a Backup.
-pub(super) fn defaults() -> [Value; 2] {
+pub(super) fn default_statuses() -> [Value; 2] {
     let pending = backup_conditions(&BackupState::default(), "1970-01-01T00:00:00Z");
-    [json!({ "observedGeneration": UNOBSERVED, "says": "" }), json!({ "says": PENDING, "conditions": pending })]
+    [json!({ "observedGeneration": UNOBSERVED, "says": "" }), json!({ "says": PENDING_MESSAGE, "conditions": pending })]
 }
 
-/// Derives the three conditions from the rest of `status`. `stored` supplies the transition times.
+/// Derives Ready, Reconciling and Stalled from the rest of `status`. `stored` supplies the transition times.
 pub(super) fn summarize(status: &mut DatabaseStatus, stored: Option<&DatabaseStatus>, now: &str) {
-    status.conditions.retain(|condition| !TYPES.contains(&condition.type_.as_str()));
-    let summary = conditions(evaluate(status), stored.map_or(&[], |stored| &stored.conditions), now);
+    status.conditions.retain(|condition| !SUMMARY_TYPES.contains(&condition.type_.as_str()));
+    let summary = conditions(overall_health(status), stored.map_or(&[], |stored| &stored.conditions), now);
     status.conditions.extend(summary);
 }
 
-fn evaluate(status: &DatabaseStatus) -> (Health, &str, &str) {
+fn overall_health(status: &DatabaseStatus) -> (Health, &str, &str) {
     let failing = status.conditions.iter().filter(|condition| condition.status != "True");
     let mut verdicts: Vec<_> =
-        failing.filter_map(|each| Some((effect(each)?, each.reason.as_str(), each.message.as_str()))).collect();
+        failing.filter_map(|each| Some((health_impact(each)?, each.reason.as_str(), each.message.as_str()))).collect();
     let restore = status.restore.as_ref().filter(|restore| !restore.over);
     verdicts.extend(restore.map(|restore| (Health::Reconciling, "Restoring", restore.says.as_str())));
     let first = |health| verdicts.iter().find(|verdict| verdict.0 == health).copied();
@@ -46,10 +47,10 @@ fn evaluate(status: &DatabaseStatus) -> (Health, &str, &str) {
 }
 
 /// How a false condition affects overall health. A failing backup is left to alerts: applications can still be deployed.
-fn effect(condition: &Condition) -> Option<Health> {
+fn health_impact(condition: &Condition) -> Option<Health> {
     match (condition.type_.as_str(), condition.reason.as_str()) {
-        ("Settled", reason) if REFUSALS.contains(&reason) || reason == "QuotaExceeded" => Some(Health::Stalled),
-        ("Settled", reason) if DEFERRED.contains(&reason) => Some(Health::Ready),
+        ("Settled", reason) if BLOCKING_REASONS.contains(&reason) || reason == "QuotaExceeded" => Some(Health::Stalled),
+        ("Settled", reason) if USER_WAIT_REASONS.contains(&reason) => Some(Health::Ready),
         ("Serving", "Sleeping") => Some(Health::Ready),
         ("Serving" | "Settled", _) | ("Redundant", "MemberMissing" | "WitnessMissing") => Some(Health::Reconciling),
         _ => None,
@@ -58,7 +59,7 @@ fn effect(condition: &Condition) -> Option<Health> {
 
 pub(super) fn backup_conditions(state: &BackupState, now: &str) -> Vec<Condition> {
     let verdict = match state.state.as_str() {
-        "" => (Health::Reconciling, "Pending", PENDING),
+        "" => (Health::Reconciling, "Pending", PENDING_MESSAGE),
         done @ ("Ready" | "Verified") => (Health::Ready, done, state.says.as_str()),
         failed @ ("Failed" | "Unusable") => (Health::Stalled, failed, state.says.as_str()),
         other => (Health::Reconciling, other, state.says.as_str()),
@@ -67,17 +68,17 @@ pub(super) fn backup_conditions(state: &BackupState, now: &str) -> Vec<Condition
 }
 
 /// Rewrites a status that an earlier release left without its conditions.
-pub(super) fn refresh(backup: &Backup) -> Option<Step> {
+pub(super) fn backfill_conditions(backup: &Backup) -> Option<Step> {
     let state =
         backup.status.clone().filter(|state| !state.state.is_empty() && backup_conditions(state, "") != state.conditions)?;
     Some(Step::Note { backup: backup.metadata.name.clone()?, state })
 }
 
-/// Removes the conditions, which are derived when a status is written, and the default status. Planning must see neither.
-pub(super) fn strip(backup: &mut Backup) {
+/// Removes the derived conditions and the default status from a Backup in memory, because planning must see neither.
+pub(super) fn strip_derived_status(backup: &mut Backup) {
     if let Some(status) = &mut backup.status {
         status.conditions.clear();
-        if status.says == PENDING {
+        if status.says == PENDING_MESSAGE {
             status.says.clear();
         }
     }
@@ -102,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_worst_condition_decides() {
+    fn worst_condition_determines_overall_health() {
         for (failing, expected) in [
             (&[("Redundant", "OneMember"), ("Recoverable", "NoStore")][..], "Ready AsWanted"),
             (&[("Settled", "WaitsForWindow")], "Ready WaitsForWindow"),

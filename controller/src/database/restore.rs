@@ -1,6 +1,6 @@
 //! In-place restore, requested by `spec.restoreTo` or an annotation. An agent runs it and reports progress.
 //!
-//! The pre-restore data is retained until `done`, and `undo` rolls back to it. Each value runs only once.
+//! The pre-restore data is retained until the user requests `done`; `undo` rolls back to it. Each request value runs only once.
 
 pub(crate) mod from_snapshot;
 pub mod origin;
@@ -19,10 +19,10 @@ pub use crate::compat::database_restore::*;
 /// Annotation: a point in time (2026-11-21T10:00:00Z), `latest`, or `before` and a transaction; afterwards `undo` or `done`. A
 /// suffix after `/` makes the request distinct from earlier ones.
 pub const RESTORE: &str = "regent.dev/restore";
-const DUPLICATE: &str = "refused: this value was requested before, and each value runs only once: append /2 to repeat it";
-const NOT_RECEIVED: &str =
+const DUPLICATE_MESSAGE: &str = "refused: this value was requested before, and each value runs only once: append /2 to repeat it";
+const NOT_RECEIVED_MESSAGE: &str =
     "is not restoring, and may not have received this request: append /2 to repeat it, or set none to discard it";
-const SUPERSEDED: &str = "has since received another restore request, so the outcome of this one is unknown";
+const SUPERSEDED_MESSAGE: &str = "has since received another restore request, so the outcome of this one is unknown";
 /// How many earlier requests are remembered.
 const HISTORY_LEN: usize = 50;
 
@@ -37,16 +37,16 @@ pub struct RestoreReport {
 
 /// Whether a request is new or in progress, so that the members must be polled.
 pub(super) fn is_pending(database: &Database) -> bool {
-    let stored = stored(database);
+    let stored = stored_restore(database);
     stored.is_some_and(|stored| !stored.over)
-        || request(database).is_some_and(|request| stored.is_none_or(|stored| stored.asked != request))
+        || current_request(database).is_some_and(|request| stored.is_none_or(|stored| stored.asked != request))
 }
 
 /// The requests to send to members, and the status to record before they are sent.
 pub(super) fn step(database: &Database, observed: &ObservedState) -> (Vec<Step>, Option<BroughtBack>) {
     let (steps, record) = plan_request(database, observed);
-    let before = stored(database).cloned().unwrap_or_default();
-    let (field, annotation) = match new_field(database) {
+    let before = stored_restore(database).cloned().unwrap_or_default();
+    let (field, annotation) = match changed_restore_to(database) {
         Some(field) => (field.to_owned(), annotation_of(database).unwrap_or_default().to_owned()),
         None if annotation_of(database) == Some(&before.beside) => (before.field, before.beside),
         None => (before.field, String::new()),
@@ -55,13 +55,17 @@ pub(super) fn step(database: &Database, observed: &ObservedState) -> (Vec<Step>,
 }
 
 fn plan_request(database: &Database, observed: &ObservedState) -> (Vec<Step>, Option<BroughtBack>) {
-    let stored = stored(database).cloned();
-    let new = request(database).filter(|request| stored.as_ref().is_none_or(|stored| stored.asked != *request));
-    let Some(request) = new else { return (Vec::new(), stored.map(|stored| track(stored, &observed.restores))) };
-    let earlier = stored.as_ref().map(history).unwrap_or_default();
+    let stored = stored_restore(database).cloned();
+    let new = current_request(database).filter(|request| stored.as_ref().is_none_or(|stored| stored.asked != *request));
+    let Some(request) = new else { return (Vec::new(), stored.map(|stored| track_progress(stored, &observed.restores))) };
+    let earlier = stored.as_ref().map(request_history).unwrap_or_default();
     let record = |runner: &str, message: &str, finished: bool| {
-        let id =
-            observed.restores.get(runner).and_then(RestoreReport::running).map(|status| status.id.clone()).unwrap_or_default();
+        let id = observed
+            .restores
+            .get(runner)
+            .and_then(RestoreReport::running_restore)
+            .map(|status| status.id.clone())
+            .unwrap_or_default();
         let (request, runner, message) = (request.to_owned(), runner.to_owned(), message.to_owned());
         Some(BroughtBack {
             asked: request,
@@ -73,7 +77,7 @@ fn plan_request(database: &Database, observed: &ObservedState) -> (Vec<Step>, Op
             ..BroughtBack::default()
         })
     };
-    // Keeps tracking the previous restore.
+    // Records a refused request, and keeps tracking the previous restore.
     let keep_tracking = |stored: &BroughtBack, message: &str| {
         record(&stored.by, message, false).map(|record| BroughtBack { number: stored.number.clone(), ..record })
     };
@@ -83,20 +87,21 @@ fn plan_request(database: &Database, observed: &ObservedState) -> (Vec<Step>, Op
     }
     if earlier.iter().any(|each| each == request) {
         return match &stored {
-            Some(stored) if !stored.over => (Vec::new(), keep_tracking(stored, DUPLICATE)),
-            _ => ended(DUPLICATE),
+            Some(stored) if !stored.over => (Vec::new(), keep_tracking(stored, DUPLICATE_MESSAGE)),
+            _ => ended(DUPLICATE_MESSAGE),
         };
     }
     let target = parse_target(request);
-    let restoring = observed.restores.iter().find(|(_, report)| report.running().is_some()).map(|(pod, _)| pod);
+    let restoring = observed.restores.iter().find(|(_, report)| report.running_restore().is_some()).map(|(pod, _)| pod);
     let started = stored.as_ref().filter(|stored| !stored.over);
     match (target == Some(RestoreAction::Undo), restoring, started) {
-        // Keeps tracking the running restore.
+        // Only `undo` may interrupt a restore. Refuse other requests, and keep tracking the running restore.
         (false, Some(pod), _) => {
             let message = format!("refused: a restore is in progress; {} cancels it", next_annotation(database, "undo"));
             return (Vec::new(), record(pod, &message, false));
         }
-        // Without that member's status, `undo` would apply to the previous restore, and two members might restore at once.
+        // The restoring member reports no status. Refuse, or `undo` could apply to the previous restore, or two members restore
+        // at once.
         (undo, None, Some(started)) if undo || (target.is_some() && !observed.restores.contains_key(&started.by)) => {
             let message = "refused: the restoring member does not report its status: retry when it does, or set none to stop \
                 tracking that restore";
@@ -110,7 +115,7 @@ fn plan_request(database: &Database, observed: &ObservedState) -> (Vec<Step>, Op
              done",
         );
     };
-    // PostgreSQL pods have the binaries of both versions.
+    // Refuse a restore during a major upgrade, except for PostgreSQL, whose pods have the binaries of both versions.
     let is_mixed = database.spec.engine != Engine::Postgres && rollout::is_mid_upgrade(database, observed);
     if is_mixed && target != RestoreAction::Done && restoring.is_none() {
         return ended(
@@ -133,9 +138,9 @@ fn plan_request(database: &Database, observed: &ObservedState) -> (Vec<Step>, Op
 }
 
 /// All requests so far, oldest first.
-fn history(stored: &BroughtBack) -> Vec<String> {
+fn request_history(stored: &BroughtBack) -> Vec<String> {
     let mut earlier = stored.earlier.clone();
-    // This matters most for `done`: reapplied from an old manifest, it would delete a later restore's pre-restore data.
+    // Remember every valid request. A `done` reapplied from an old manifest would delete a later restore's pre-restore data.
     if parse_target(&stored.asked).is_some() && !earlier.contains(&stored.asked) {
         earlier.push(stored.asked.clone());
     }
@@ -144,27 +149,27 @@ fn history(stored: &BroughtBack) -> Vec<String> {
 
 /// The annotation for `action` (`done`, `undo`), with a suffix if that value was used before.
 pub(super) fn next_annotation(database: &Database, action: &str) -> String {
-    unused_annotation(stored(database), action)
+    unused_annotation(stored_restore(database), action)
 }
 
 fn unused_annotation(stored: Option<&BroughtBack>, action: &str) -> String {
-    let used = stored.map(history).unwrap_or_default();
+    let used = stored.map(request_history).unwrap_or_default();
     let forms = std::iter::once(action.to_owned()).chain((2..=HISTORY_LEN + 1).map(|number| format!("{action}/{number}")));
     format!("{RESTORE}={}", forms.into_iter().find(|form| !used.contains(form)).unwrap_or_default())
 }
 
 /// The current request, from `spec.restoreTo` or the annotation, whichever changed. The field wins if both did.
-fn request(database: &Database) -> Option<&str> {
-    let is_request = |value: &&str| stored(database).is_none_or(|stored| stored.beside != *value);
-    new_field(database).or_else(|| annotation_of(database).filter(is_request))
+fn current_request(database: &Database) -> Option<&str> {
+    let is_request = |value: &&str| stored_restore(database).is_none_or(|stored| stored.beside != *value);
+    changed_restore_to(database).or_else(|| annotation_of(database).filter(is_request))
 }
 
-fn new_field(database: &Database) -> Option<&str> {
-    let is_new = |field: &&str| !field.is_empty() && stored(database).is_none_or(|stored| stored.field != *field);
+fn changed_restore_to(database: &Database) -> Option<&str> {
+    let is_new = |field: &&str| !field.is_empty() && stored_restore(database).is_none_or(|stored| stored.field != *field);
     database.spec.restore_to.as_deref().filter(is_new)
 }
 
-fn stored(database: &Database) -> Option<&BroughtBack> {
+fn stored_restore(database: &Database) -> Option<&BroughtBack> {
     database.status.as_ref()?.restore.as_ref()
 }
 
@@ -187,13 +192,15 @@ fn parse_target(request: &str) -> Option<RestoreAction> {
                 Some(RestoreAction::Before(transaction.trim().to_owned() + &low))
             }
             // The agent checks whether the time is restorable.
-            None => text.contains(|c: char| c.is_ascii_digit()).then(|| RestoreAction::At(time_part(request).to_owned())),
+            None => {
+                text.contains(|c: char| c.is_ascii_digit()).then(|| RestoreAction::At(strip_repeat_suffix(request).to_owned()))
+            }
         },
     }
 }
 
 /// Strips the `/2` that makes a repeated value distinct. The slashes of `2026/11/21` and `Europe/Berlin` stay.
-fn time_part(request: &str) -> &str {
+fn strip_repeat_suffix(request: &str) -> &str {
     let is_suffix = |at: &usize| {
         let (before, after) = (&request[..*at], &request[at + 1..]);
         let word = before.rsplit([' ', '[']).next().unwrap_or_default();
@@ -213,7 +220,7 @@ fn select_pods(observed: &ObservedState, target: &RestoreAction) -> Vec<String> 
         RestoreAction::Done => pods_where(|report| report.kept).collect(),
         RestoreAction::Undo => {
             let holder = view.and_then(|view| view.members.iter().find(|member| Some(member.id) == view.kept_by));
-            pods_where(|report| report.running().is_some())
+            pods_where(|report| report.running_restore().is_some())
                 .next()
                 .or_else(|| holder.map(|holder| holder.name.clone()))
                 .into_iter()
@@ -226,14 +233,14 @@ fn select_pods(observed: &ObservedState, target: &RestoreAction) -> Vec<String> 
 }
 
 /// Updates the status from the member's report. A member that restarts resumes the restore by itself.
-fn track(stored: BroughtBack, report: &BTreeMap<String, RestoreReport>) -> BroughtBack {
+fn track_progress(stored: BroughtBack, report: &BTreeMap<String, RestoreReport>) -> BroughtBack {
     let status = report.get(&stored.by).and_then(|report| report.status.as_ref()).filter(|_| !stored.over);
     let Some(status) = status else { return stored };
     let is_another = !status.id.is_empty() && status.id != stored.number && (status.over || !stored.number.is_empty());
     if is_another || *status == RestoreReport::never_requested() {
         // The report is about another restore: the previous one, if this request never reached the member.
         let finished = !stored.number.is_empty();
-        let message = if finished { SUPERSEDED } else { NOT_RECEIVED };
+        let message = if finished { SUPERSEDED_MESSAGE } else { NOT_RECEIVED_MESSAGE };
         return BroughtBack { says: format!("{} {message}", stored.by), over: finished, ..stored };
     }
     let message = match (status.over, status.error.as_str()) {
@@ -257,7 +264,7 @@ impl RestoreReport {
         RestoreStatus { over: true, ..RestoreStatus::default() }
     }
 
-    fn running(&self) -> Option<&RestoreStatus> {
+    fn running_restore(&self) -> Option<&RestoreStatus> {
         self.status.as_ref().filter(|status| !status.over)
     }
 }
@@ -267,7 +274,7 @@ mod tests {
     use serde_json::json;
 
     use super::super::kind::DatabaseStatus;
-    use super::super::plan::tests::{database, healthy};
+    use super::super::plan::tests::{database, healthy_state};
     use super::*;
 
     fn submit(database: &mut Database, observed: &ObservedState, value: &str) -> (Vec<(String, RestoreAction)>, BroughtBack) {
@@ -281,9 +288,9 @@ mod tests {
     }
 
     #[test]
-    fn request_is_sent_to_one_replica_once_and_tracked_until_it_finishes() {
+    fn restore_request_is_sent_to_one_replica_once_and_tracked_until_it_finishes() {
         let mut database = database(json!({ "engine": "postgres" }));
-        let mut observed = healthy(&database);
+        let mut observed = healthy_state(&database);
         let at = "2026-11-21T10:00:00Z";
         assert!(submit(&mut database, &observed, at).0.is_empty(), "a reapplied manifest is not a request");
         database.status = Some(DatabaseStatus::default());
@@ -340,14 +347,14 @@ mod tests {
             let status = RestoreStatus { id: id.to_owned(), wish: "latest".to_owned(), over, ..RestoreStatus::default() };
             [("shop-2".to_owned(), RestoreReport { status: Some(status), kept: true })].into()
         };
-        let lost = track(stored.clone(), &report("1", true));
+        let lost = track_progress(stored.clone(), &report("1", true));
         assert!(!lost.over && lost.says.contains("append /2"), "{lost:?}");
-        let started = track(stored, &report("2", false));
+        let started = track_progress(stored, &report("2", false));
         assert_eq!((started.over, started.number.as_str()), (false, "2"));
-        assert!(track(started.clone(), &report("2", true)).says.contains("check the data"));
-        assert!(track(started, &report("3", true)).says.contains("another restore"));
+        assert!(track_progress(started.clone(), &report("2", true)).says.contains("check the data"));
+        assert!(track_progress(started, &report("3", true)).says.contains("another restore"));
         let on_old_agent = BroughtBack { by: "shop-2".to_owned(), ..BroughtBack::default() };
-        assert!(track(on_old_agent, &report("", true)).over, "an older agent reports no restore ID");
+        assert!(track_progress(on_old_agent, &report("", true)).over, "an older agent reports no restore ID");
     }
 
     #[test]
@@ -368,7 +375,7 @@ mod tests {
         }
         let mut database = database(json!({ "engine": "postgres" }));
         database.status = Some(DatabaseStatus::default());
-        let observed = healthy(&database);
+        let observed = healthy_state(&database);
         let (steps, record) = submit(&mut database, &observed, "undo");
         assert!(steps.is_empty() && record.says.contains("no pre-restore data is retained"), "{record:?}");
     }
@@ -376,7 +383,7 @@ mod tests {
     #[test]
     fn restore_to_runs_once_per_value_and_does_not_trigger_an_old_annotation() {
         let mut database = database(json!({ "engine": "postgres", "restoreTo": "latest" }));
-        let observed = healthy(&database);
+        let observed = healthy_state(&database);
         let reconcile = |database: &mut Database| {
             let (steps, record) = step(database, &observed);
             let restore = record.map(|record| BroughtBack { over: true, ..record });

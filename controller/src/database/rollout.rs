@@ -6,18 +6,18 @@ use jiff::Timestamp;
 use regent_core::retry;
 
 use super::kind::{Database, Engine, Upgrade};
+use super::maintenance_window::MaintenanceWindow;
 use super::observed::ObservedState;
-use super::plan::{Finding, Step, name, running_primary, synced_pods};
+use super::plan::{ConditionResult, Step, name, running_primary, synced_pods};
 use super::upgrade::postgres;
-use super::window::Window;
 use super::{scale, serving, template, upgrade, witness};
 
 /// Annotation: replaces pods even if other members lack data. It applies only to the object generation that it names.
 pub(super) const FORCE_REPLACE: &str = "regent.dev/replace-anyway";
-/// After this long without a primary, replacing more pods cannot make the outage worse.
-const DOWN_AFTER_S: i64 = 60;
-/// A failed switchover counts toward the limit for this long.
-const FAILURE_WINDOW: Duration = Duration::from_secs(24 * 3600);
+/// After this long without a primary, a rollout no longer waits between pods, because it cannot make the outage worse.
+const OUTAGE_THRESHOLD_S: i64 = 60;
+/// A failed switchover counts toward the retry limit for this long.
+const SWITCHOVER_FAILURE_WINDOW: Duration = Duration::from_secs(24 * 3600);
 
 /// How the servers get from their current version to the desired one.
 #[derive(Clone, Debug, PartialEq)]
@@ -31,15 +31,15 @@ pub(super) struct RolloutPlan {
     /// The new `status.upgrade`.
     pub(super) upgrade: Option<Upgrade>,
     /// Why not all servers have the desired version.
-    pub(super) finding: Finding,
+    pub(super) version_check: ConditionResult,
 }
 
 /// `8.4` of `8.4.2`; PostgreSQL: `17`.
 pub(super) fn major_version(database: &Database, version: &str) -> String {
-    version_parts(version).iter().take(major_parts(database)).map(u32::to_string).collect::<Vec<_>>().join(".")
+    version_parts(version).iter().take(major_part_count(database)).map(u32::to_string).collect::<Vec<_>>().join(".")
 }
 
-fn major_parts(database: &Database) -> usize {
+fn major_part_count(database: &Database) -> usize {
     if database.spec.engine == Engine::Postgres { 1 } else { 2 }
 }
 
@@ -74,7 +74,7 @@ pub(super) fn plan_version(database: &Database, observed: &ObservedState, now: &
             "the servers run {current}, and their data cannot be downgraded to {desired}: {}",
             postgres::rollback_hint(database, observed, &desired)
         );
-        return refused(database, observed, &tag, current, ("VersionTooLow", message));
+        return refuse_version_change(database, observed, &tag, current, ("VersionTooLow", message));
     }
     if spec.engine != Engine::Postgres && desired != tag && new.len() == 1 && old.len() > 1 && new[0] == old[0] {
         let message = format!(
@@ -82,7 +82,7 @@ pub(super) fn plan_version(database: &Database, observed: &ObservedState, now: &
              irreversibly: set `version: \"{}.{}\"`",
             old[0], old[1]
         );
-        return refused(database, observed, &tag, current, ("VersionUnclear", message));
+        return refuse_version_change(database, observed, &tag, current, ("VersionUnclear", message));
     }
     match spec.engine {
         Engine::Postgres if same_major(database, &desired, current) => postgres::plan_rollout(database, observed, desired),
@@ -97,7 +97,7 @@ pub(super) fn plan_version(database: &Database, observed: &ObservedState, now: &
 }
 
 /// A refused version change: every pod keeps its server version.
-pub(super) fn refused(
+pub(super) fn refuse_version_change(
     database: &Database,
     observed: &ObservedState,
     tag: &str,
@@ -106,11 +106,11 @@ pub(super) fn refused(
 ) -> RolloutPlan {
     let is_mixed = !same_major(database, tag, current);
     let min_partition = observed.set.as_ref().filter(|_| is_mixed).map_or(0, |set| set.partition);
-    // A stopped database has no pods, so Kubernetes would complete the upgrade.
+    // Revert a stopped database to the old tag. It has no pods, so Kubernetes would otherwise complete the upgrade.
     let old = upgrade::previous_tag(database, current).filter(|_| is_mixed && !database.spec.running);
-    // A rollback needs the upgrade status, and later reconciles have no other record of it.
+    // Keep the upgrade status: a rollback needs it, and it is recorded nowhere else.
     let upgrade = database.status.as_ref().and_then(|status| status.upgrade.clone()).filter(|_| is_mixed);
-    RolloutPlan { min_partition, upgrade, ..RolloutPlan::hold(old.unwrap_or_else(|| tag.to_owned()), reason) }
+    RolloutPlan { min_partition, upgrade, ..RolloutPlan::hold_version(old.unwrap_or_else(|| tag.to_owned()), reason) }
 }
 
 /// The server version that last ran on the data; empty if none has. `None` if an older controller did not record it.
@@ -131,10 +131,10 @@ pub(super) fn is_mid_upgrade(database: &Database, observed: &ObservedState) -> b
     observed.set.as_ref().zip(current).is_some_and(|(set, current)| !same_major(database, &set.version, &current))
 }
 
-/// Whether both have the same major version, so that either can use the other's data without converting it.
+/// Whether two versions share a major version, so that either server can use the other's data without converting it.
 pub(super) fn same_major(database: &Database, one: &str, other: &str) -> bool {
     let (one, other) = (version_parts(one), version_parts(other));
-    let shared = one.len().min(other.len()).min(major_parts(database));
+    let shared = one.len().min(other.len()).min(major_part_count(database));
     one[..shared] == other[..shared]
 }
 
@@ -149,12 +149,13 @@ fn version_parts(text: &str) -> Vec<u32> {
 /// `hash` identifies the desired pods.
 pub(super) fn partition(database: &Database, observed: &ObservedState, hash: &str, now: &str) -> i32 {
     let last = scale::pod_count(database, observed) - 1;
-    let Some(set) = observed.set.as_ref().filter(|_| database.spec.running && !is_down(database, observed, now)) else {
+    let Some(set) = observed.set.as_ref().filter(|_| database.spec.running && !has_lasting_outage(database, observed, now))
+    else {
         return 0;
     };
     let is_new = !template::same_pods(&set.made_of, hash);
     // Outside the maintenance window no rollout starts, but one that has updated a pod continues.
-    if window_wait(database, now).is_some() && (is_new || observed.renewed.is_empty()) {
+    if maintenance_window_blocker(database, now).is_some() && (is_new || observed.renewed.is_empty()) {
         return last + 1;
     }
     if is_new {
@@ -164,7 +165,7 @@ pub(super) fn partition(database: &Database, observed: &ObservedState, hash: &st
         return 0;
     }
     let next = next_pod(database, observed) + i32::from(blocked_reason(database, observed).is_some());
-    // Never rises during a major upgrade: a pod recreated just then would get a server that cannot read its data.
+    // Never raise the partition during a major upgrade: a recreated pod would get the old server, which cannot read its data.
     if is_mid_upgrade(database, observed) { next.min(set.partition) } else { next }
 }
 
@@ -179,9 +180,9 @@ pub(super) fn has_copy(database: &Database, observed: &ObservedState, ordinal: i
     observed.view.as_ref().is_some_and(|view| synced_pods(view).any(|copy| copy == pod))
 }
 
-/// The other pods that lack data, if stopping pod `ordinal` would stop writes. StatefulSets ignore disruption budgets.
+/// The unsynced pods because of which stopping pod `ordinal` would stop writes. Needed because rollouts ignore disruption budgets.
 fn blocking_pods(database: &Database, observed: &ObservedState, ordinal: i32) -> Vec<String> {
-    // Older servers cannot replicate from a newer primary. They get data only once they are replaced.
+    // Older servers cannot replicate from a newer primary, so during an upgrade an unsynced pod is always replaceable.
     let has_old_image = observed.set.as_ref().is_some_and(|set| set.older.is_some());
     let is_upgrading = has_old_image || database.status.as_ref().is_some_and(|status| status.upgrade.is_some());
     if is_upgrading && observed.view.is_some() && !has_copy(database, observed, ordinal) {
@@ -190,16 +191,16 @@ fn blocking_pods(database: &Database, observed: &ObservedState, ordinal: i32) ->
     let pods = scale::pod_count(database, observed);
     let missing = (0..pods).filter(|other| *other != ordinal && !has_copy(database, observed, *other));
     let mut missing: Vec<String> = missing.map(|other| format!("{}-{other}", name(database))).collect();
-    missing.extend(witness::absent(observed).map(str::to_owned));
+    missing.extend(witness::unavailable_name(observed).map(str::to_owned));
     let spare = usize::try_from((pods - 1) / 2 - 1).unwrap_or(0);
     let annotation = database.metadata.annotations.as_ref().and_then(|all| all.get(FORCE_REPLACE));
     let forced =
         annotation.and_then(|value| value.parse().ok()).is_some_and(|value: i64| Some(value) == database.metadata.generation);
-    if primary_runs(observed) && missing.len() > spare && !forced { missing } else { Vec::new() }
+    if has_running_primary(observed) && missing.len() > spare && !forced { missing } else { Vec::new() }
 }
 
-/// If no agent replies, the fault may be on the controller's side. A primary that takes no writes may recover from a stall.
-fn primary_runs(observed: &ObservedState) -> bool {
+/// Uses pod labels if no agent replies, as the fault may be the controller's. A stalled primary counts, because it may recover.
+fn has_running_primary(observed: &ObservedState) -> bool {
     observed.view.as_ref().map_or(observed.has_primary, |view| running_primary(view).is_some())
 }
 
@@ -225,52 +226,53 @@ pub(super) fn blocked_reason(database: &Database, observed: &ObservedState) -> O
 pub(super) fn switchover_step(database: &Database, observed: &ObservedState, hash: &str, partition: i32) -> Option<Step> {
     let (set, view) = observed.set.as_ref().zip(observed.view.as_ref()).filter(|_| database.spec.running)?;
     let ordinal = |pod: &str| pod.strip_prefix(name(database))?.strip_prefix('-')?.parse::<i32>().ok();
-    let pod = serving::pod(view)?;
+    let pod = serving::writable_pod(view)?;
     let primary = ordinal(pod).filter(|primary| *primary >= partition)?;
-    // An older controller's hash has another format, so its pods may be unchanged.
+    // Ignore a hash in an older controller's format: it differs even if the pods are unchanged.
     let is_new = set.made_of.contains('/') && !template::same_pods(&set.made_of, hash);
     let first = synced_pods(view).filter_map(|copy| Some((ordinal(copy)?, copy))).min().filter(|(first, _)| *first < primary);
     let (_, to) = first.filter(|_| is_new || !observed.renewed.contains(&primary))?;
     Some(Step::MakeWay { pod: pod.to_owned(), to: to.to_owned() })
 }
 
-/// A StatefulSet that cannot be updated asks for [`switchover_step`] at every reconcile, and each rollback ends all sessions.
+/// Limits retries of [`switchover_step`]. A stuck StatefulSet requests it at every reconcile, and each failed switchover ends all
+/// sessions.
 pub(super) fn may_switch_over(observed: &ObservedState, now: &str) -> bool {
     let now_ms = now.parse::<Timestamp>().map_or(0, |now| now.as_millisecond().unsigned_abs());
     let history = observed.view.iter().flat_map(|view| view.history.iter().rev());
     let failures = history.take_while(|change| change.former == Some(change.member));
     let ages = failures.map(|change| Duration::from_millis(now_ms.saturating_sub(change.at_ms)));
-    let ages: Vec<Duration> = ages.filter(|age| *age < FAILURE_WINDOW).collect();
+    let ages: Vec<Duration> = ages.filter(|age| *age < SWITCHOVER_FAILURE_WINDOW).collect();
     ages.first().is_none_or(|newest| retry::SWITCHOVER.allows(u32::try_from(ages.len()).unwrap_or(u32::MAX), *newest))
 }
 
 /// Why no server may be restarted now.
-pub(super) fn window_wait(database: &Database, now: &str) -> Option<String> {
+pub(super) fn maintenance_window_blocker(database: &Database, now: &str) -> Option<String> {
     let text = database.spec.restarts.as_deref()?;
-    let Some(window) = Window::parse(text) else {
+    let Some(window) = MaintenanceWindow::parse(text) else {
         return Some(format!("`restarts: {text}` has no known time zone: use the form Sun 02:00-05:00 Europe/Berlin"));
     };
     let is_open = now.parse().is_ok_and(|now| window.is_open(now));
     (!is_open).then(|| format!("a change is waiting for the maintenance window, {text}: remove `restarts` to apply it now"))
 }
 
-fn is_down(database: &Database, observed: &ObservedState, now: &str) -> bool {
+fn has_lasting_outage(database: &Database, observed: &ObservedState, now: &str) -> bool {
     let conditions = database.status.as_ref().map(|status| status.conditions.as_slice()).unwrap_or_default();
     let since = conditions.iter().find(|condition| condition.type_ == "Serving" && condition.status == "False");
     let since = since.and_then(|condition| condition.last_transition_time.parse::<Timestamp>().ok());
     let now = now.parse::<Timestamp>().ok();
-    let is_lasting = since.zip(now).is_some_and(|(since, now)| now.as_second() - since.as_second() >= DOWN_AFTER_S);
+    let is_lasting = since.zip(now).is_some_and(|(since, now)| now.as_second() - since.as_second() >= OUTAGE_THRESHOLD_S);
     is_lasting && observed.view.as_ref().map_or(!observed.has_primary, serving::has_no_primary)
 }
 
 impl RolloutPlan {
     /// A rolling update of all servers to `tag`.
     pub(super) fn rolling(tag: String) -> Self {
-        Self { tag, min_partition: 0, steps: Vec::new(), upgrade: None, finding: Ok(()) }
+        Self { tag, min_partition: 0, steps: Vec::new(), upgrade: None, version_check: Ok(()) }
     }
 
     /// Keeps the servers at `tag` for now.
-    pub(super) fn hold(tag: String, reason: (&'static str, String)) -> Self {
-        Self { finding: Err(reason), ..Self::rolling(tag) }
+    pub(super) fn hold_version(tag: String, reason: (&'static str, String)) -> Self {
+        Self { version_check: Err(reason), ..Self::rolling(tag) }
     }
 }

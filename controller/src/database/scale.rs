@@ -1,7 +1,7 @@
 //! The pod count of a database, which can differ from the desired member count.
 //!
-//! Surplus pods may have the only copies, and the old members form the quorum until they have left. So they are removed only when
-//! all remaining members have the data, and a stopped database restarts with its previous pod count.
+//! In a scale-down, the surplus pods may have the only copies of the data, and count toward the quorum until they have left. So
+//! they are removed only when all remaining members have the data, and a stopped database restarts with its previous pod count.
 
 use super::kind::Database;
 use super::observed::ObservedState;
@@ -45,20 +45,25 @@ mod tests {
     use serde_json::json;
 
     use super::super::plan::plan;
-    use super::super::plan::tests::{database, healthy, reason};
+    use super::super::plan::tests::{condition_summary, database, healthy_state};
     use super::*;
 
     #[test]
     fn scale_down_waits_until_remaining_members_run_and_have_the_data() {
         let mut database = database(json!({ "engine": "postgres", "members": 1 }));
-        let mut observed = healthy(&database);
+        let mut observed = healthy_state(&database);
         observed.set.as_mut().unwrap().members = 3;
         assert_eq!(pod_count(&database, &observed), 1);
         let view = observed.view.as_mut().unwrap();
         (view.primary, view.members[0].state, view.members[1].state) = (Some(2), "starting".to_owned(), "running".to_owned());
         assert_eq!(pod_count(&database, &observed), 3);
         let planned = plan(&database, &observed, "2026-01-01T00:00:00Z");
-        assert!(planned.status.says.contains("shop-0 has not"), "{} {}", reason(&planned, "Settled"), planned.status.says);
+        assert!(
+            planned.status.says.contains("shop-0 has not"),
+            "{} {}",
+            condition_summary(&planned, "Settled"),
+            planned.status.says
+        );
         (observed.view, database.spec.running) = (None, false);
         assert_eq!(pod_count(&database, &observed), 3, "asleep");
         database.spec.members = 5;
@@ -66,14 +71,14 @@ mod tests {
     }
 
     #[test]
-    fn scale_up_is_blocked_by_a_foreign_claim() {
+    fn scale_up_is_blocked_by_an_unrelated_claim_with_a_conflicting_name() {
         let database = database(json!({ "engine": "postgres", "members": 5 }));
-        let mut observed = healthy(&database);
+        let mut observed = healthy_state(&database);
         observed.set.as_mut().unwrap().members = 3;
         assert_eq!(pod_count(&database, &observed), 5);
         observed.in_the_way = vec!["PersistentVolumeClaim data-shop-4".to_owned()];
         assert_eq!(pod_count(&database, &observed), 3);
         let planned = plan(&database, &observed, "2026-01-01T00:00:00Z");
-        assert_eq!(reason(&planned, "Settled"), "False NameTaken", "{}", planned.status.says);
+        assert_eq!(condition_summary(&planned, "Settled"), "False NameTaken", "{}", planned.status.says);
     }
 }

@@ -23,7 +23,8 @@ pub(super) fn annotations(spec: &DatabaseSpec) -> Option<&BTreeMap<String, Strin
     spec.service_account.as_ref().map(|account| &account.annotations).filter(|annotations| !annotations.is_empty())
 }
 
-/// Completes the metadata of a pod that uses the identity. Clouds inject it when a pod is created, so a change must replace pods.
+/// Adds a hash of the ServiceAccount's annotations to a pod, so that a change replaces it: clouds inject the identity only at pod
+/// creation.
 pub(super) fn annotate_pod(spec: &DatabaseSpec, metadata: &mut Value) {
     let Some(annotations) = annotations(spec) else { return };
     metadata["annotations"][names::SERVICE_ACCOUNT_HASH] = json!(fingerprint(&json!(annotations).to_string()));

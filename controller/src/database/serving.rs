@@ -1,18 +1,18 @@
-//! The condition `Serving`, from the verdict of [`regent_core::serving`].
+//! Computes the `Serving` condition (whether writes succeed) from the verdict of [`regent_core::serving`].
 
 use regent_core::Reason;
 
 use super::kind::{Condition, Database};
 use super::observed::ObservedState;
-use super::plan::{Finding, name, running_primary};
+use super::plan::{ConditionResult, name, running_primary};
 use crate::cluster::members::View;
 
 /// The pod on which a write would succeed.
-pub(super) fn pod(view: &View) -> Option<&str> {
+pub(super) fn writable_pod(view: &View) -> Option<&str> {
     running_primary(view).filter(|_| view.not_serving().is_none())
 }
 
-/// Whether no server runs under a lease. A primary that is only overloaded or blocked still has sessions to lose.
+/// Whether no primary runs with a valid lease. An overloaded or blocked primary still counts as running: it has sessions to lose.
 pub(super) fn has_no_primary(view: &View) -> bool {
     let cause = view.not_serving().and_then(|serving| serving.cause());
     running_primary(view).is_none() || matches!(cause, Some(Reason::QuorumLost | Reason::NoPrimary | Reason::LeaseExpired))
@@ -24,14 +24,14 @@ pub(super) fn is_outage(condition: &Condition) -> bool {
     condition.type_ == "Serving" && condition.status == "False" && !has_other_cause
 }
 
-pub(super) fn finding(database: &Database, observed: &ObservedState) -> Finding {
+pub(super) fn check(database: &Database, observed: &ObservedState) -> ConditionResult {
     if !database.spec.running {
         return Err(("Sleeping", "the database is stopped: set running: true to start it".to_owned()));
     }
-    if observed.view.as_ref().and_then(pod).is_some() {
+    if observed.view.as_ref().and_then(writable_pod).is_some() {
         return Ok(());
     }
-    // The message of `NoPrimary` changes with each step of a failover, and each change would be a write to the API server.
+    // Use a fixed message for `NoPrimary`: the agent's changes with each step of a failover, and each change costs a status write.
     let verdict = observed.view.as_ref().and_then(View::not_serving).filter(|serving| serving.cause() != Some(Reason::NoPrimary));
     let cause = verdict
         .map(|serving| (serving.cause().unwrap_or(Reason::NoPrimary).code(), format!("{}. {}", serving.message, serving.remedy)));
@@ -52,7 +52,7 @@ mod tests {
     use serde_json::json;
 
     use crate::database::plan::plan;
-    use crate::database::plan::tests::{database, healthy, reason};
+    use crate::database::plan::tests::{condition_summary, database, healthy_state};
     use crate::database::rollout::partition;
 
     const START: &str = "2026-01-01T00:00:00Z";
@@ -61,12 +61,12 @@ mod tests {
     fn only_a_lasting_loss_of_the_primary_lets_a_rollout_replace_all_pods() {
         for (cause, later) in [("QuorumLost", 0), ("ProbeFailing", 3), ("CommitsWaiting", 3)] {
             let mut database = database(json!({ "engine": "postgres" }));
-            let mut observed = healthy(&database);
+            let mut observed = healthy_state(&database);
             let view = observed.view.as_mut().unwrap();
             view.members.truncate(1);
             view.serving = serde_json::from_value(json!({ "ok": false, "reason": cause, "message": "", "remedy": "" })).unwrap();
             let first = plan(&database, &observed, START);
-            assert_eq!((reason(&first, "Serving"), first.status.serving.as_str()), (format!("False {cause}"), "none"));
+            assert_eq!((condition_summary(&first, "Serving"), first.status.serving.as_str()), (format!("False {cause}"), "none"));
             database.status = Some(first.status);
             assert_eq!(partition(&database, &observed, "changed", START), 3, "{cause}");
             assert_eq!(partition(&database, &observed, "changed", "2026-01-01T00:02:00Z"), later, "{cause}");

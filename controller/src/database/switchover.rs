@@ -11,7 +11,7 @@ pub const SWITCHOVER: &str = "regent.dev/switchover";
 /// The suffix of a running switchover's status message in release `2485ba03`, which has no field `from`.
 const LEGACY_SUFFIX: &str = " hands over";
 /// Selects the best replica.
-const ANY: &str = "any";
+const ANY_REPLICA: &str = "any";
 /// How long a switchover waits for a replica or a lock.
 const MAX_WAIT: SignedDuration = SignedDuration::from_secs(60);
 
@@ -20,19 +20,19 @@ pub(super) fn step(database: &Database, observed: &ObservedState, now: Timestamp
     let stored = database.status.as_ref().and_then(|status| status.switchover.clone());
     let annotations = database.metadata.annotations.as_ref();
     let Some(request) = annotations.and_then(|annotations| annotations.get(SWITCHOVER)) else {
-        return (None, stored.map(cancelled));
+        return (None, stored.map(cancel_wait));
     };
     let report = |message: &str| Some(Switchover { asked: request.clone(), says: message.to_owned(), ..Switchover::default() });
     let primary = observed.view.as_ref().and_then(running_primary);
     let mut progress = String::new();
-    if let Some(wait) = waiting(database, request) {
+    if let Some(wait) = stored_wait(database, request) {
         let blocker = &wait.blocker;
-        // Attempts take up almost all of the wait, so the blocker stays visible during them.
+        // Keep the last blocker in the status during a retry, because retries take up almost all of the wait.
         progress = format!("; last blocker: {blocker}");
         if primary.is_some_and(|primary| primary != wait.primary) {
             return (None, report("refused: the primary changed while the switchover waited"));
         }
-        // The controller may have been down since the last attempt. Users do not expect a switchover that late.
+        // Give up after `MAX_WAIT`, even if the controller was down meanwhile: users do not expect a switchover that late.
         if !wait.since.parse().is_ok_and(|since| now.duration_since(since) < MAX_WAIT) {
             return (None, report(&format!("refused: the switchover would stall writes: {blocker}")));
         }
@@ -53,32 +53,38 @@ pub(super) fn step(database: &Database, observed: &ObservedState, now: Timestamp
     if to == primary {
         return (None, report(&format!("{to} is primary")));
     }
-    if to != ANY && !view.members.iter().any(|member| member.name == to) {
+    if to != ANY_REPLICA && !view.members.iter().any(|member| member.name == to) {
         let members: Vec<&str> = view.members.iter().map(|member| member.name.as_str()).collect();
         return (None, report(&format!("refused: {} has no member '{to}'; it has {}", name(database), members.join(", "))));
     }
     if view.witness().is_some_and(|witness| witness.name == to) {
         return (None, report(&format!("refused: {to} is a witness and has no database; name a replica")));
     }
-    let to = (to != ANY).then(|| to.to_owned());
+    let to = (to != ANY_REPLICA).then(|| to.to_owned());
     let running =
         report(&format!("{primary} hands over{progress}")).map(|status| Switchover { from: Some(primary.to_owned()), ..status });
     (Some(Step::HandOver { pod: primary.to_owned(), to }), running)
 }
 
 /// The status after the agent of `primary` has declined `request` for now, because of `blocker`.
-pub(super) fn postponed(database: &Database, request: String, primary: String, blocker: &str, now: Timestamp) -> Switchover {
-    let since = waiting(database, &request).and_then(|wait| wait.since.parse().ok()).unwrap_or(now);
+pub(super) fn postponed_status(
+    database: &Database,
+    request: String,
+    primary: String,
+    blocker: &str,
+    now: Timestamp,
+) -> Switchover {
+    let since = stored_wait(database, &request).and_then(|wait| wait.since.parse().ok()).unwrap_or(now);
     let waiting = Some(SwitchoverWait { primary, since: since.to_string(), blocker: blocker.to_owned() });
     Switchover { asked: request, says: format!("waiting, writes continue: {blocker}"), waiting, from: None }
 }
 
-fn waiting<'a>(database: &'a Database, request: &str) -> Option<&'a SwitchoverWait> {
+fn stored_wait<'a>(database: &'a Database, request: &str) -> Option<&'a SwitchoverWait> {
     database.status.as_ref()?.switchover.as_ref().filter(|stored| stored.asked == request)?.waiting.as_ref()
 }
 
 /// Removing the annotation cancels a switchover that waits.
-fn cancelled(mut switchover: Switchover) -> Switchover {
+fn cancel_wait(mut switchover: Switchover) -> Switchover {
     if switchover.waiting.take().is_some() {
         "cancelled: the annotation was removed".clone_into(&mut switchover.says);
     }
@@ -110,17 +116,18 @@ mod tests {
         ObservedState { view: Some(view), ..ObservedState::default() }
     }
 
-    fn shop() -> Database {
+    fn test_database() -> Database {
         Database::new("shop", serde_json::from_value(json!({ "engine": "mysql" })).unwrap())
     }
 
     /// A database whose switchover was declined at each of these seconds.
     fn declined_at(seconds: &[i64]) -> Database {
-        let mut database = shop();
-        database.metadata.annotations = Some([(SWITCHOVER.to_owned(), ANY.to_owned())].into());
+        let mut database = test_database();
+        database.metadata.annotations = Some([(SWITCHOVER.to_owned(), ANY_REPLICA.to_owned())].into());
         for second in seconds {
             let now = START + SignedDuration::from_secs(*second);
-            let switchover = Some(postponed(&database, ANY.to_owned(), "shop-0".to_owned(), "replay is blocked", now));
+            let switchover =
+                Some(postponed_status(&database, ANY_REPLICA.to_owned(), "shop-0".to_owned(), "replay is blocked", now));
             database.status = Some(DatabaseStatus { switchover, ..DatabaseStatus::default() });
         }
         database
@@ -138,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_attempt_names_the_blocker_until_it_succeeds() {
+    fn retried_switchover_reports_its_last_blocker_until_it_succeeds() {
         let mut database = declined_at(&[0]);
         let switchover = step(&database, &with_primary(0), START).1;
         assert_eq!(switchover.as_ref().unwrap().says, "shop-0 hands over; last blocker: replay is blocked");
@@ -147,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failover_or_a_removed_annotation_ends_the_wait() {
+    fn failover_or_removed_annotation_cancels_a_waiting_switchover() {
         let mut unannotated = declined_at(&[0]);
         unannotated.metadata.annotations = None;
         for (request, status) in [step(&declined_at(&[0]), &with_primary(1), START), step(&unannotated, &with_primary(0), START)]
@@ -157,8 +164,8 @@ mod tests {
     }
 
     #[test]
-    fn each_request_runs_once_and_an_invalid_one_gives_the_reason() {
-        let (observed, mut database) = (with_primary(0), shop());
+    fn switchover_request_runs_once_and_an_invalid_request_reports_why() {
+        let (observed, mut database) = (with_primary(0), test_database());
         let submit = |database: &mut Database, value: &str| {
             database.metadata.annotations = Some([(SWITCHOVER.to_owned(), value.to_owned())].into());
             step(database, &observed, START)

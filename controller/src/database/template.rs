@@ -28,7 +28,7 @@ pub const OWNER: &str = pod_env::APP_OWNER;
 const READER: &str = pod_env::APP_READER;
 /// The Secret key of the script that created the read-only account of older databases.
 const READER_SCRIPT: &str = "accounts.sql";
-pub(super) const INSTANCE: &str = "app.kubernetes.io/instance";
+pub(super) const INSTANCE_LABEL: &str = "app.kubernetes.io/instance";
 
 /// How the owner and read-only accounts are created at bootstrap. It never changes, as that would replace pods needlessly.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub enum ExtraAccounts {
     None,
     /// An init script creates the read-only account. There is no separate owner.
     Script,
-    /// The agent creates them.
+    /// The agent creates both accounts.
     Agent,
 }
 
@@ -61,7 +61,7 @@ pub struct RenderInput {
     pub had: Option<CurrentTuning>,
     /// Agents run as a separate user.
     pub own_user: bool,
-    /// The ServiceAccount outlives the Database, because the disposal CronJob may need its cloud identity.
+    /// The ServiceAccount outlives the Database, because the CronJob that deletes expired backups may need its cloud identity.
     pub keeps_account: bool,
     /// The NetworkPolicy also covers a witness.
     pub has_witness: bool,
@@ -69,7 +69,7 @@ pub struct RenderInput {
 
 /// All objects of one database.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Rendered {
+pub struct RenderedObjects {
     objects: Vec<Object>,
     /// The value of the [`SPEC_HASH`] annotation.
     pub of: String,
@@ -82,7 +82,7 @@ pub fn same_pods(before: &str, now: &str) -> bool {
     pod_hash(before).is_some_and(|before| Some(before) == pod_hash(now))
 }
 
-fn objects(database: &Database, shape: &RenderInput) -> Vec<Object> {
+fn objects(database: &Database, input: &RenderInput) -> Vec<Object> {
     let name = database.metadata.name.as_deref().unwrap_or_default();
     let object = |kind: Kind, mut body: Value| {
         body["apiVersion"] = json!(kind.api_version());
@@ -95,12 +95,12 @@ fn objects(database: &Database, shape: &RenderInput) -> Vec<Object> {
         account.body["metadata"]["annotations"] = json!(annotations);
     }
     let mut objects = vec![
-        if shape.keeps_account { account.orphan() } else { account },
-        object(Kind::NetworkPolicy, json!({ "spec": network_policy(name, &database.spec, shape.has_witness) })),
-        object(Kind::StatefulSet, json!({ "spec": set_spec(name, database, shape) })),
+        if input.keeps_account { account.orphan() } else { account },
+        object(Kind::NetworkPolicy, json!({ "spec": network_policy(name, &database.spec, input.has_witness) })),
+        object(Kind::StatefulSet, json!({ "spec": stateful_set_spec(name, database, input) })),
     ];
     for set in objects.iter_mut().filter(|object| object.kind == Kind::StatefulSet) {
-        set.body["metadata"]["annotations"] = json!({ MEMBERS: shape.members.to_string() });
+        set.body["metadata"]["annotations"] = json!({ MEMBERS: input.members.to_string() });
     }
     objects
 }
@@ -121,12 +121,12 @@ pub fn owner(database: &Database) -> Value {
 }
 
 fn labels(name: &str, engine: Engine) -> Value {
-    json!({ "app.kubernetes.io/name": engine.as_str(), INSTANCE: name, "app.kubernetes.io/component": "database" })
+    json!({ "app.kubernetes.io/name": engine.as_str(), INSTANCE_LABEL: name, "app.kubernetes.io/component": "database" })
 }
 
 /// Includes Regent's cluster label, because unrelated pods may have the same instance label.
 pub(super) fn selector(name: &str) -> Value {
-    json!({ "matchLabels": { names::CLUSTER: name, INSTANCE: name } })
+    json!({ "matchLabels": { names::CLUSTER: name, INSTANCE_LABEL: name } })
 }
 
 /// Members reach each other, and the namespace's pods reach the database. The API port is open to all, but changes need the token.
@@ -148,7 +148,7 @@ fn network_policy(name: &str, spec: &DatabaseSpec, has_witness: bool) -> Value {
 }
 
 /// The spec of a claim for one pod.
-pub(super) fn claim(storage: &str, class: Option<&String>) -> Value {
+pub(super) fn claim_spec(storage: &str, class: Option<&String>) -> Value {
     let mut claim = json!({ "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": storage } } });
     if let Some(class) = class {
         claim["storageClassName"] = json!(class);
@@ -157,29 +157,29 @@ pub(super) fn claim(storage: &str, class: Option<&String>) -> Value {
 }
 
 /// The members' pod template, with `spec.pod` merged into it.
-pub(super) fn pod(database: &Database, shape: &RenderInput) -> Value {
-    let mut template = template(super::plan::name(database), database, shape);
+pub(super) fn pod_template(database: &Database, input: &RenderInput) -> Value {
+    let mut template = base_template(super::plan::name(database), database, input);
     service_account::annotate_pod(&database.spec, &mut template["metadata"]);
-    if let Some(existing) = &database.spec.pod {
-        json_patch::merge(&mut template, existing);
+    if let Some(overrides) = &database.spec.pod {
+        json_patch::merge(&mut template, overrides);
         keep_durability(&mut template, &database.spec);
     }
-    // Afterwards, because a merge replaces the whole list.
+    // Add the backup volumes after the merge, which replaces lists as a whole.
     if let Some(all) = template.pointer_mut("/spec/volumes").and_then(Value::as_array_mut) {
-        let from = spec_source(database).or_else(|| shape.from.clone()).and_then(|from| from.claim);
-        let mut added = volumes::of_pod(database, from.as_ref());
+        let from = spec_source(database).or_else(|| input.from.clone()).and_then(|from| from.claim);
+        let mut added = volumes::pod_volumes(database, from.as_ref());
         let claim = |volume: &Value| volume.pointer("/persistentVolumeClaim/claimName").cloned();
-        added.retain(|new| claim(new).is_none() || all.iter().all(|existing| claim(existing) != claim(new)));
+        added.retain(|new| claim(new).is_none() || all.iter().all(|overrides| claim(overrides) != claim(new)));
         all.extend(added);
     }
     template
 }
 
-fn set_spec(name: &str, database: &Database, shape: &RenderInput) -> Value {
+fn stateful_set_spec(name: &str, database: &Database, input: &RenderInput) -> Value {
     let spec = &database.spec;
-    let (claim, template) = (claim(&shape.storage, spec.storage_class.as_ref()), pod(database, shape));
+    let (claim, template) = (claim_spec(&input.storage, spec.storage_class.as_ref()), pod_template(database, input));
     json!({
-        "replicas": if spec.running { shape.members } else { 0 },
+        "replicas": if spec.running { input.members } else { 0 },
         "serviceName": format!("{name}-peers"),
         "podManagementPolicy": "Parallel",
         "revisionHistoryLimit": 3,
@@ -197,7 +197,7 @@ fn keep_durability(template: &mut Value, spec: &DatabaseSpec) {
     let annotations = template.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
     let Some(annotations) = annotations.filter(|_| spec.durability != Durability::default()) else { return };
     let text = annotations.get(SETTINGS).and_then(Value::as_str).unwrap_or("{}");
-    // The webhook rejects invalid JSON.
+    // Leave invalid JSON unchanged, for the webhook to reject.
     let Ok(mut settings) = serde_json::from_str::<Map<String, Value>>(text) else { return };
     let wanted = json!(spec.durability.as_str());
     if settings.insert("durability".to_owned(), wanted.clone()) != Some(wanted) {
@@ -205,13 +205,13 @@ fn keep_durability(template: &mut Value, spec: &DatabaseSpec) {
     }
 }
 
-fn template(name: &str, database: &Database, shape: &RenderInput) -> Value {
-    let RenderInput { version, others, .. } = shape;
+fn base_template(name: &str, database: &Database, input: &RenderInput) -> Value {
+    let RenderInput { version, others, .. } = input;
     let spec = &database.spec;
     let mut labels = labels(name, spec.engine);
     labels[names::INJECT] = json!(names::ENABLED);
     labels[names::CLUSTER] = json!(name);
-    // A service mesh redirects traffic before its proxy runs, so the member could not start.
+    // Opt out of Istio: it redirects traffic before its proxy runs, so the member could not start.
     labels["sidecar.istio.io/inject"] = json!("false");
     let mut volumes = vec![json!({ "name": "tmp", "emptyDir": {} })];
     let mut mounts = vec![
@@ -219,13 +219,13 @@ fn template(name: &str, database: &Database, shape: &RenderInput) -> Value {
         json!({ "name": "tmp", "mountPath": "/tmp" }),
     ];
     if spec.engine == Engine::Postgres {
-        // Parallel queries share memory here, and a container has 64 MiB of it.
+        // Parallel queries use /dev/shm, so mount a volume in place of a container's default 64 MiB.
         volumes.push(json!({ "name": "shm", "emptyDir": { "medium": "Memory" } }));
         mounts.push(json!({ "name": "shm", "mountPath": "/dev/shm" }));
     }
     let mut scripts: Vec<Value> = Vec::new();
     if *others == ExtraAccounts::Script {
-        // Before the schema, whose scripts may grant it more.
+        // Create the read-only account before the schema scripts run, because they may grant it more privileges.
         let items = json!([{ "key": READER_SCRIPT, "path": "00-regent-accounts.sql" }]);
         scripts.push(json!({ "secret": { "name": Account::Reader.secret(name), "items": items, "optional": true } }));
     }
@@ -235,7 +235,7 @@ fn template(name: &str, database: &Database, shape: &RenderInput) -> Value {
         mounts.push(json!({ "name": SCHEMA, "mountPath": "/docker-entrypoint-initdb.d", "readOnly": true }));
     }
     json!({
-        "metadata": { "labels": labels, "annotations": annotations(database, shape) },
+        "metadata": { "labels": labels, "annotations": annotations(database, input) },
         "spec": {
             // The webhook removes the gate, so a pod that it missed waits instead of running without an agent.
             "schedulingGates": [{ "name": names::GATE }],
@@ -322,7 +322,7 @@ fn spec_source(database: &Database) -> Option<SourceLocation> {
     })
 }
 
-/// The repository: the official image's, or a mirror's.
+/// The server image without its tag: the official image, or a mirror.
 fn image(spec: &DatabaseSpec) -> String {
     spec.image.clone().unwrap_or_else(|| format!("docker.io/library/{}", spec.engine.as_str()))
 }
@@ -341,7 +341,7 @@ fn env_vars(name: &str, engine: Engine, accounts: ExtraAccounts) -> Value {
     if accounts == ExtraAccounts::Agent {
         let extra = [(OWNER, Account::Owner), (READER, Account::Reader)];
         all.extend(extra.into_iter().flat_map(|(variable, account)| {
-            // Read only at bootstrap.
+            // The Secret is optional, because the password is read only at bootstrap.
             let from = json!({ "secretKeyRef": { "name": account.secret(name), "key": "password", "optional": true } });
             [
                 json!({ "name": variable, "value": account.user() }),
@@ -352,11 +352,11 @@ fn env_vars(name: &str, engine: Engine, accounts: ExtraAccounts) -> Value {
     Value::Array(all)
 }
 
-impl Rendered {
+impl RenderedObjects {
     /// Hashes the objects rather than the spec, because another controller version may render the same spec differently.
     #[must_use]
-    pub fn new(database: &Database, shape: &RenderInput) -> Self {
-        let objects = objects(database, shape);
+    pub fn new(database: &Database, input: &RenderInput) -> Self {
+        let objects = objects(database, input);
         let bodies: Vec<&Value> = objects.iter().map(|object| &object.body).collect();
         let pods: Vec<&Value> = bodies.iter().map(|body| &body["spec"]["template"]).collect();
         let of = format!("{}/{}", fingerprint(&json!(bodies).to_string()), fingerprint(&json!(pods).to_string()));
@@ -392,7 +392,7 @@ mod tests {
     }
 
     fn render_set(spec: Value, version: &str) -> Value {
-        let shape = RenderInput {
+        let input = RenderInput {
             version: version.to_owned(),
             storage: "10Gi".to_owned(),
             members: 3,
@@ -400,7 +400,7 @@ mod tests {
             own_user: true,
             ..RenderInput::default()
         };
-        Rendered::new(&database(spec), &shape).objects(0).pop().unwrap().body
+        RenderedObjects::new(&database(spec), &input).objects(0).pop().unwrap().body
     }
 
     #[test]
@@ -437,8 +437,8 @@ mod tests {
     fn spec_hash_distinguishes_pod_changes_from_other_changes() {
         let hash = |spec: Value, version: &str| {
             let database = database(spec);
-            let shape = RenderInput { version: version.to_owned(), members: database.spec.members, ..RenderInput::default() };
-            Rendered::new(&database, &shape).of
+            let input = RenderInput { version: version.to_owned(), members: database.spec.members, ..RenderInput::default() };
+            RenderedObjects::new(&database, &input).of
         };
         let (base, scaled) = (json!({ "engine": "mysql" }), json!({ "engine": "mysql", "members": 5, "protected": false }));
         let first = hash(base.clone(), "8.4");

@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 
 use super::kind::{DatabaseSpec, Engine};
 pub use crate::compat::database_tune::*;
-use crate::inject::bytes;
+use crate::inject::parse_bytes;
 
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 
-/// The database parameters of the pods, with their origins.
+/// The database parameters of the pods, each with the spec field that it comes from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tuned {
     pub values: BTreeMap<String, String>,
@@ -31,33 +31,34 @@ pub struct CurrentTuning {
 
 impl Tuned {
     /// Derives the parameters; `spec.settings` override them. `storage` is the initial volume size, so that an expansion restarts
-    /// no server. Nor does a controller upgrade: servers keep their `current` parameters until the spec changes.
+    /// no server. Servers keep their `current` parameters until the spec changes, so that a controller upgrade restarts none
+    /// either.
     #[must_use]
     pub fn of(spec: &DatabaseSpec, storage: &str, current: Option<&CurrentTuning>) -> Self {
-        let memory = bytes(&spec.memory).unwrap_or(2 * GIB);
-        let mut params = size_params(spec.engine, memory, bytes(storage).unwrap_or(10 * GIB));
-        let is_running = |tuned: &Self| {
-            current.is_some_and(|current| current.settings == tuned.values && cores(&current.cpu) == cores(&spec.cpu))
+        let memory = parse_bytes(&spec.memory).unwrap_or(2 * GIB);
+        let mut params = size_params(spec.engine, memory, parse_bytes(storage).unwrap_or(10 * GIB));
+        let matches_current = |tuned: &Self| {
+            current.is_some_and(|current| current.settings == tuned.values && parse_cores(&current.cpu) == parse_cores(&spec.cpu))
         };
-        let basic = Self::with(spec, &params);
+        let basic = Self::with_overrides(spec, &params);
         params.extend(
-            concurrency_params(spec.engine, memory, cores(&spec.cpu))
+            concurrency_params(spec.engine, memory, parse_cores(&spec.cpu))
                 .into_iter()
                 .map(|(name, value, origin)| (name, value.to_string(), origin)),
         );
-        let mut tuned = Self::with(spec, &params);
-        if let Some(earlier) = [&basic, &tuned].into_iter().find(|earlier| is_running(earlier)) {
+        let mut tuned = Self::with_overrides(spec, &params);
+        if let Some(earlier) = [&basic, &tuned].into_iter().find(|earlier| matches_current(earlier)) {
             return earlier.clone();
         }
         if spec.engine == Engine::Mysql {
-            for (name, value) in buffer_pool::exact(buffer_pool::budget(memory), &spec.settings) {
+            for (name, value) in buffer_pool::aligned_settings(buffer_pool::budget(memory), &spec.settings) {
                 tuned.set(name, value.to_string(), "memory");
             }
         }
         tuned
     }
 
-    fn with(spec: &DatabaseSpec, derived: &[(&'static str, String, &'static str)]) -> Self {
+    fn with_overrides(spec: &DatabaseSpec, derived: &[(&'static str, String, &'static str)]) -> Self {
         let mut tuned = Self::default();
         for (name, value, origin) in derived {
             tuned.set(name, value.clone(), origin);
@@ -79,7 +80,7 @@ impl Tuned {
 fn size_params(engine: Engine, memory: u64, storage: u64) -> Vec<(&'static str, String, &'static str)> {
     // The WAL or redo log is for crash recovery. More than a tenth of the volume has no benefit.
     let log_mib = (storage / 10).clamp(GIB / 2, 8 * GIB) / MIB;
-    // Leaves space for data on a small volume. A new MySQL member has two redo logs while it clones.
+    // Cap the log to leave space for data on a small volume. A new MySQL member has two redo logs while it clones.
     let cap_mib = (storage / 8 / MIB).max(32);
     if engine == Engine::Postgres {
         let mib = |bytes: u64| format!("{}MB", bytes / MIB);
@@ -99,7 +100,7 @@ fn size_params(engine: Engine, memory: u64, storage: u64) -> Vec<(&'static str, 
 }
 
 /// Parses a CPU quantity ("2", "1.5", "500m") into whole cores, rounding down.
-fn cores(text: &str) -> u64 {
+fn parse_cores(text: &str) -> u64 {
     let milli = text.strip_suffix('m').and_then(|milli| milli.parse::<u64>().ok());
     let whole = text.split_once('.').map_or(text, |(whole, _)| whole);
     milli.map_or_else(|| whole.parse().unwrap_or(1), |milli| milli / 1000)

@@ -18,7 +18,7 @@ use super::backup::catalog;
 use super::kind::{Database, Upgrade};
 use super::observed::ObservedState;
 use super::plan::{Step, name, synced_pods};
-use super::rollout::{RolloutPlan, refused, same_major, window_wait};
+use super::rollout::{RolloutPlan, maintenance_window_blocker, refuse_version_change, same_major};
 use super::{restore, scale};
 
 /// Annotation: confirms the version for all members, after the canary has it. Any suffix after a `/` makes it a new confirmation.
@@ -29,7 +29,7 @@ pub const UPGRADE: &str = "regent.dev/upgrade";
 pub(super) struct VersionChange<'c> {
     /// Tag of the image in the pod template.
     pub(super) tag: &'c str,
-    /// The version that the server last reported for the data.
+    /// The server version that last ran on the data.
     pub(super) current: &'c str,
     /// The tag in the spec.
     pub(super) wanted: &'c str,
@@ -37,9 +37,9 @@ pub(super) struct VersionChange<'c> {
 
 /// Which pods get the new major version. The fields are the reason code and the status message.
 enum Stage {
-    /// None yet: a backup must be requested.
+    /// No pod yet: a backup must be requested first.
     NeedsBackup,
-    /// None yet.
+    /// No pod yet, for the given reason.
     Waiting(String),
     /// Only the last pod.
     Canary(&'static str, String),
@@ -60,31 +60,34 @@ pub(super) fn plan_upgrade(database: &Database, observed: &ObservedState, change
     if let Some(via) = versions.and_then(|(current, wanted)| intermediate_lts(engine, current, wanted)) {
         let via = format!("{}.{}", via.0, via.1);
         let message = format!("an upgrade from {current} to {wanted} must go through {via}: set `version: \"{via}\"` first");
-        return refused(database, observed, tag, current, ("VersionTooFar", message));
+        return refuse_version_change(database, observed, tag, current, ("VersionTooFar", message));
     }
     let from = match same_major(database, tag, current) {
         true => tag.to_owned(),
-        // Official images are also tagged with the full version.
+        // If the old tag was not recorded, use the full server version, which is also a tag of the official images.
         false => previous_tag(database, current)
             .unwrap_or_else(|| versions.map_or_else(|| tag.to_owned(), |(current, _)| current.display(engine))),
     };
     let recorded = database.status.as_ref().and_then(|status| status.upgrade.as_ref()).filter(|recorded| recorded.to == wanted);
     let since = recorded.map_or(now, |recorded| &recorded.since).to_owned();
     let mut upgrade = Upgrade { from, to: wanted.to_owned(), since, ..Upgrade::default() };
-    let mut rollout = match stage(database, observed, change, &upgrade, now) {
+    let mut rollout = match current_stage(database, observed, change, &upgrade, now) {
         Stage::NeedsBackup => {
             let record = catalog::backup_object(database, &backup_name(database, &upgrade));
             let message = format!("the upgrade to {wanted} is waiting for a running backup");
-            RolloutPlan { steps: vec![Step::Apply(record)], ..RolloutPlan::hold(upgrade.from.clone(), ("UpgradeWaits", message)) }
+            RolloutPlan {
+                steps: vec![Step::Apply(record)],
+                ..RolloutPlan::hold_version(upgrade.from.clone(), ("UpgradeWaits", message))
+            }
         }
-        Stage::Waiting(message) => RolloutPlan::hold(upgrade.from.clone(), ("UpgradeWaits", message)),
+        Stage::Waiting(message) => RolloutPlan::hold_version(upgrade.from.clone(), ("UpgradeWaits", message)),
         Stage::Canary(reason, message) => RolloutPlan {
             min_partition: scale::pod_count(database, observed) - 1,
-            ..RolloutPlan::hold(wanted.to_owned(), (reason, message))
+            ..RolloutPlan::hold_version(wanted.to_owned(), (reason, message))
         },
         Stage::AllPods => RolloutPlan::rolling(wanted.to_owned()),
     };
-    upgrade.says = match &rollout.finding {
+    upgrade.says = match &rollout.version_check {
         Ok(()) => format!("upgrading the servers to {wanted} one at a time, the primary last"),
         Err(("WaitsForWord", message)) => {
             format!(
@@ -98,11 +101,17 @@ pub(super) fn plan_upgrade(database: &Database, observed: &ObservedState, change
     rollout
 }
 
-fn stage(database: &Database, observed: &ObservedState, change: VersionChange<'_>, upgrade: &Upgrade, now: &str) -> Stage {
+fn current_stage(
+    database: &Database,
+    observed: &ObservedState,
+    change: VersionChange<'_>,
+    upgrade: &Upgrade,
+    now: &str,
+) -> Stage {
     let started = observed.set.is_some() && !same_major(database, change.tag, change.current);
     let confirmed = confirmed_version(database) == Some(change.wanted);
     match (database.spec.running, started) {
-        // Kubernetes rolls out everything while there are no pods.
+        // Without pods, Kubernetes applies the new version to all of them. So a stopped database proceeds only if confirmed.
         (false, true) if confirmed => Stage::AllPods,
         (false, _) => Stage::Waiting(format!("the upgrade to {} is waiting: the database is stopped", change.wanted)),
         (true, true) => canary_stage(database, observed, change.wanted, confirmed, now),
@@ -115,7 +124,7 @@ fn initial_stage(database: &Database, observed: &ObservedState, wanted: &str, co
     let (spec, waiting) =
         (&database.spec, |message: String| Stage::Waiting(format!("the upgrade to {wanted} is waiting: {message}")));
     let Some(view) = observed.view.as_ref().filter(|view| !super::serving::has_no_primary(view)) else {
-        // The rollback came too late: the old version cannot start on this data.
+        // If all data is already upgraded, the old version cannot start and a rollback is too late. Finish the upgrade then.
         return if all_data_too_new(observed, "") { Stage::AllPods } else { waiting("there is no primary".to_owned()) };
     };
     if restore::is_pending(database) {
@@ -165,7 +174,7 @@ fn canary_stage(database: &Database, observed: &ObservedState, wanted: &str, con
         last.is_some_and(|last| same_major(database, &last.version, wanted)) && synced_pods(view).any(|copy| copy == pod)
     });
     let past_canary = observed.renewed.iter().any(|number| *number < last) || all_data_too_new(observed, &pod);
-    match (canary_ready, confirmed, window_wait(database, now)) {
+    match (canary_ready, confirmed, maintenance_window_blocker(database, now)) {
         // A rollout that went past the canary is completed.
         _ if past_canary => Stage::AllPods,
         (false, _, Some(message)) if observed.renewed.is_empty() => Stage::Canary("WaitsForWindow", message),

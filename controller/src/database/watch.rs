@@ -45,10 +45,11 @@ pub async fn run(
 ) {
     let context = Arc::new(ReconcileContext { client: clients.acting, agent_port, defaults, metrics, heartbeat });
     let scopes: Vec<Option<&String>> = if namespaces.is_empty() { vec![None] } else { namespaces.iter().map(Some).collect() };
-    join_all(scopes.into_iter().map(|namespace| run_in(clients.watching.clone(), namespace, Arc::clone(&context)))).await;
+    join_all(scopes.into_iter().map(|namespace| run_in_namespace(clients.watching.clone(), namespace, Arc::clone(&context))))
+        .await;
 }
 
-async fn run_in(client: Client, namespace: Option<&String>, context: Arc<ReconcileContext>) {
+async fn run_in_namespace(client: Client, namespace: Option<&String>, context: Arc<ReconcileContext>) {
     let (databases, sets, backups): (Api<Database>, Api<StatefulSet>, Api<Backup>) = match namespace {
         Some(namespace) => (
             Api::namespaced(client.clone(), namespace),
@@ -75,9 +76,9 @@ async fn run_in(client: Client, namespace: Option<&String>, context: Arc<Reconci
 async fn on_change(database: Arc<Database>, context: Arc<ReconcileContext>) -> Result<Action, ReconcileError> {
     context.heartbeat.beat();
     context.metrics.record(&database);
-    // The cache may lack the last status that was written, and a plan from it would erase the ID of a restore.
+    // Read the Database again: the cache may lack the last written status, and planning from it would erase a restore's ID.
     let current = find::<Database>(&context.client, &database.namespace().unwrap_or_default(), &database.name_any()).await?;
-    // Kubernetes garbage-collects the objects of a deleted Database.
+    // Nothing to do for a deleted Database: Kubernetes garbage-collects its objects.
     let Some(database) = current.filter(|database| database.metadata.deletion_timestamp.is_none()) else {
         return Ok(Action::await_change());
     };

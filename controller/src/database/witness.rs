@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 
 use super::connection::fingerprint;
 use super::kind::Database;
-use super::observed::{ObservedSet, ObservedState};
-use super::plan::{Finding, Step, name, synced_pods};
+use super::observed::{ObservedState, ObservedStatefulSet};
+use super::plan::{ConditionResult, Step, name, synced_pods};
 use super::template::{self, RenderInput, SPEC_HASH};
 use crate::cluster::members::{Member, View};
 use crate::cluster::objects::{Kind, Object};
@@ -26,7 +26,7 @@ const SHARED_ANNOTATIONS: [&str; 5] =
 #[serde(rename_all = "camelCase")]
 pub struct WitnessSpec {
     /// Size of its volume. Immutable.
-    #[serde(default = "one_gib")]
+    #[serde(default = "default_storage")]
     #[schemars(regex(pattern = r"^[1-9][0-9]{0,2}Gi$"), length(max = 5))]
     pub storage: String,
     /// StorageClass of its volume. Default: that of the members. Immutable.
@@ -42,7 +42,7 @@ pub struct WitnessSpec {
     pub tolerations: Vec<Value>,
 }
 
-fn one_gib() -> String {
+fn default_storage() -> String {
     "1Gi".to_owned()
 }
 
@@ -50,7 +50,7 @@ fn one_gib() -> String {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ObservedWitness {
     spec_hash: String,
-    runs: bool,
+    is_running: bool,
     rolled_out: bool,
     /// Why its pod does not run.
     problem: Option<String>,
@@ -58,18 +58,18 @@ pub struct ObservedWitness {
 
 impl ObservedWitness {
     pub(super) fn of(set: &StatefulSet, problem: Option<String>) -> Self {
-        let ObservedSet { made_of: spec_hash, members, rolled_out, .. } = ObservedSet::of(set);
-        Self { spec_hash, runs: members > 0, rolled_out, problem }
+        let ObservedStatefulSet { made_of: spec_hash, members, rolled_out, .. } = ObservedStatefulSet::of(set);
+        Self { spec_hash, is_running: members > 0, rolled_out, problem }
     }
 }
 
-/// Plans the witness's next step. `members_change`: the members' StatefulSet is written in this round.
-pub(super) fn plan(database: &Database, observed: &ObservedState, members_change: bool) -> (Option<Step>, Finding) {
+/// Plans the witness's next step. `members_change`: this reconcile also writes the members' StatefulSet.
+pub(super) fn plan(database: &Database, observed: &ObservedState, members_change: bool) -> (Option<Step>, ConditionResult) {
     let changing = |message: &str| Err(("Changing", message.to_owned()));
     let runs = should_run(database, observed);
     let wanted = database.spec.witness.as_ref().map(|witness| stateful_set(database, witness));
     let Some(found) = &observed.witness else {
-        // Scheduled first, it could take one of only two nodes that fit a database.
+        // Wait until both members are scheduled, or the witness could take one of only two nodes that fit a database.
         return match wanted.filter(|_| runs) {
             Some(set) => ((observed.nodes.len() >= 2).then_some(Step::Apply(set)), changing("creating the witness")),
             None => (None, Ok(())),
@@ -78,16 +78,16 @@ pub(super) fn plan(database: &Database, observed: &ObservedState, members_change
     let outdated = wanted.filter(|set| runs && set.body["metadata"]["annotations"][SPEC_HASH] != found.spec_hash);
     let members_are_steady =
         !members_change && observed.set.as_ref().is_some_and(|set| set.rolled_out) && synced_count(observed) >= 2;
-    // Without a view, only a pod that is not ready is known to have no vote.
-    let has_no_vote = observed.view.as_ref().map_or(!found.runs || !found.rolled_out, |_| !votes(observed));
+    // If no agent replies, assume that the witness votes unless its pod is stopped or not ready.
+    let has_no_vote = observed.view.as_ref().map_or(!found.is_running || !found.rolled_out, |_| !is_voting(observed));
     match outdated {
         Some(set) if members_are_steady || has_no_vote => (Some(Step::Apply(set)), changing("updating the witness")),
-        _ if runs != found.runs => {
-            let step = Step::Scale { set: names::witness_set(name(database)), replicas: i32::from(runs) };
+        _ if runs != found.is_running => {
+            let step = Step::Scale { set: names::witness_set_name(name(database)), replicas: i32::from(runs) };
             (Some(step), changing(if runs { "starting the witness" } else { "stopping the witness" }))
         }
         Some(_) => (None, Err(("WaitsForCopies", "the witness is updated when both members have caught up".to_owned()))),
-        None if database.spec.running && database.spec.witness.is_none() && member(observed).is_some() => {
+        None if database.spec.running && database.spec.witness.is_none() && witness_member(observed).is_some() => {
             (None, changing("the witness leaves when three members have caught up"))
         }
         None => (None, Ok(())),
@@ -97,7 +97,7 @@ pub(super) fn plan(database: &Database, observed: &ObservedState, members_change
 /// A witness that was removed from the spec keeps its vote until a third member has one.
 fn should_run(database: &Database, observed: &ObservedState) -> bool {
     let is_needed = |view: &View| view.witness().is_some() && !view.can_drop_witness(database.spec.members);
-    let runs = observed.witness.as_ref().is_some_and(|found| found.runs);
+    let runs = observed.witness.as_ref().is_some_and(|found| found.is_running);
     database.spec.running && (database.spec.witness.is_some() || observed.view.as_ref().map_or(runs, is_needed))
 }
 
@@ -105,33 +105,33 @@ fn synced_count(observed: &ObservedState) -> usize {
     observed.view.as_ref().map_or(0, |view| synced_pods(view).count())
 }
 
-fn member(observed: &ObservedState) -> Option<&Member> {
+fn witness_member(observed: &ObservedState) -> Option<&Member> {
     observed.view.as_ref()?.witness()
 }
 
-fn votes(observed: &ObservedState) -> bool {
-    member(observed).is_some_and(Member::votes)
+fn is_voting(observed: &ObservedState) -> bool {
+    witness_member(observed).is_some_and(Member::is_reachable_voter)
 }
 
 /// The name of a witness that belongs to the cluster, but is down or about to restart.
-pub(super) fn absent(observed: &ObservedState) -> Option<&str> {
-    let is_steady = votes(observed) && observed.witness.as_ref().is_none_or(|found| found.rolled_out);
-    member(observed).filter(|_| !is_steady).map(|witness| witness.name.as_str())
+pub(super) fn unavailable_name(observed: &ObservedState) -> Option<&str> {
+    let is_steady = is_voting(observed) && observed.witness.as_ref().is_none_or(|found| found.rolled_out);
+    witness_member(observed).filter(|_| !is_steady).map(|witness| witness.name.as_str())
 }
 
 /// Whether the witness that the spec asks for has its vote.
-pub(super) fn redundancy(database: &Database, observed: &ObservedState) -> Finding {
-    if database.spec.witness.is_none() || (votes(observed) && absent(observed).is_none()) {
+pub(super) fn check_voting(database: &Database, observed: &ObservedState) -> ConditionResult {
+    if database.spec.witness.is_none() || (is_voting(observed) && unavailable_name(observed).is_none()) {
         return Ok(());
     }
     let cause = observed.witness.as_ref().and_then(|found| found.problem.clone());
-    let cause = cause.unwrap_or_else(|| format!("see kubectl logs {}-0", names::witness_set(name(database))));
+    let cause = cause.unwrap_or_else(|| format!("see kubectl logs {}-0", names::witness_set_name(name(database))));
     Err(("WitnessMissing", format!("the witness does not vote, so failover is not possible; it needs a third node: {cause}")))
 }
 
 fn stateful_set(database: &Database, witness: &WitnessSpec) -> Object {
-    let (cluster, name) = (database.name_any(), names::witness_set(name(database)));
-    let claim = template::claim(&witness.storage, witness.storage_class.as_ref().or(database.spec.storage_class.as_ref()));
+    let (cluster, name) = (database.name_any(), names::witness_set_name(name(database)));
+    let claim = template::claim_spec(&witness.storage, witness.storage_class.as_ref().or(database.spec.storage_class.as_ref()));
     let mut body = json!({
         "apiVersion": Kind::StatefulSet.api_version(), "kind": Kind::StatefulSet.as_str(),
         "metadata": template::metadata(database, &cluster),
@@ -152,10 +152,10 @@ fn stateful_set(database: &Database, witness: &WitnessSpec) -> Object {
 }
 
 fn pod(database: &Database, witness: &WitnessSpec) -> Value {
-    let mut members = template::pod(database, &RenderInput::default());
+    let mut members = template::pod_template(database, &RenderInput::default());
     let mut metadata = members["metadata"].take();
-    // Without the instance label, the members' selector and spread constraint do not count it.
-    let labels = json!({ names::WITNESS: "true", "app.kubernetes.io/component": "witness", template::INSTANCE: null });
+    // Remove the instance label, so that the members' selector and spread constraint do not count the witness.
+    let labels = json!({ names::WITNESS: "true", "app.kubernetes.io/component": "witness", template::INSTANCE_LABEL: null });
     json_patch::merge(&mut metadata, &json!({ "labels": labels }));
     if let Some(annotations) = metadata["annotations"].as_object_mut() {
         annotations.retain(|key, _| SHARED_ANNOTATIONS.contains(&key.as_str()));

@@ -15,21 +15,22 @@ use crate::names::ClusterName;
 use crate::rest::problem::Problem;
 use crate::rest::upstream::{Kind, Upstream};
 
-const REVIEW_BATCH: usize = 16;
-const READS: [&str; 8] =
+const CONCURRENT_ACCESS_REVIEWS: usize = 16;
+const READ_PATHS: [&str; 8] =
     ["/cluster", "/backups", "/restore", "/endpoints", "/notifications", "/performance", "/resources", "/logs"];
-const CHANGES: [&str; 6] = ["/switchover", "/pause", "/resume", "/backups", "/restore", "/notifications/test"];
+const WRITE_PATHS: [&str; 6] = ["/switchover", "/pause", "/resume", "/backups", "/restore", "/notifications/test"];
 
 /// The caller's role for one database, or for the whole namespace if `name` is empty.
 ///
-/// An admin can read the cluster's token anyway. An operator can already request or undo the same through the `Database`.
+/// No role adds privileges: an admin can already read the cluster's token, and an operator can request or undo the same actions
+/// by editing the `Database`.
 pub(super) async fn identify(caller: &Upstream, namespace: &str, name: &str) -> Result<Identity, Problem> {
     let secret = ClusterName::parse(name).map(|cluster| cluster.shared()).unwrap_or_default();
     let (user, reads, edits, has_token) = try_join4(
-        caller.user(),
-        caller.may("get", Kind::Database, namespace, name),
-        caller.may("patch", Kind::Database, namespace, name),
-        caller.may("get", Kind::Secret, namespace, &secret),
+        caller.user_name(),
+        caller.is_allowed("get", Kind::Database, namespace, name),
+        caller.is_allowed("patch", Kind::Database, namespace, name),
+        caller.is_allowed("get", Kind::Secret, namespace, &secret),
     )
     .await?;
     let role = match (reads, edits, has_token) {
@@ -44,18 +45,18 @@ pub(super) async fn identify(caller: &Upstream, namespace: &str, name: &str) -> 
     Ok(Identity { name: user, role })
 }
 
-/// The least role for a request to an agent. `None` if the console has no use for it.
+/// The minimum role for a request to an agent. `None` for paths that the console does not need, which are not forwarded.
 pub(super) fn required_role(method: &Method, path: &str, take_over: bool) -> Option<Role> {
     match *method {
-        Method::GET if READS.contains(&path) => Some(Role::to_read(path)),
-        Method::POST if CHANGES.contains(&path) => Some(Role::to_change(path, take_over)),
+        Method::GET if READ_PATHS.contains(&path) => Some(Role::to_read(path)),
+        Method::POST if WRITE_PATHS.contains(&path) => Some(Role::to_change(path, take_over)),
         _ => None,
     }
 }
 
-/// Where the caller may list databases. A tenant cannot list namespaces, so the gateway tries those that it knows of.
-pub(super) async fn namespaces(caller: &Upstream, client: &Client, watched: &[String]) -> Result<Value, Problem> {
-    let (user, all) = (caller.user().await?, caller.may("list", Kind::Database, "", "").await?);
+/// The namespaces in which the caller may list databases. Tenants cannot list namespaces, so each known one is checked.
+pub(super) async fn allowed_namespaces(caller: &Upstream, client: &Client, watched: &[String]) -> Result<Value, Problem> {
+    let (user, all) = (caller.user_name().await?, caller.is_allowed("list", Kind::Database, "", "").await?);
     let mut known: BTreeSet<String> = watched.iter().cloned().collect();
     if watched.is_empty() {
         let (api, everything) = (Api::<Database>::all(client.clone()), ListParams::default());
@@ -67,8 +68,9 @@ pub(super) async fn namespaces(caller: &Upstream, client: &Client, watched: &[St
         return Ok(json!({ "all": watched.is_empty(), "namespaces": known }));
     }
     let (known, mut allowed) = (Vec::from_iter(known), Vec::new());
-    for batch in known.chunks(REVIEW_BATCH) {
-        let verdicts = try_join_all(batch.iter().map(|namespace| caller.may("list", Kind::Database, namespace, ""))).await?;
+    for batch in known.chunks(CONCURRENT_ACCESS_REVIEWS) {
+        let verdicts =
+            try_join_all(batch.iter().map(|namespace| caller.is_allowed("list", Kind::Database, namespace, ""))).await?;
         allowed.extend(batch.iter().zip(verdicts).filter_map(|(namespace, may)| may.then_some(namespace)));
     }
     Ok(json!({ "all": false, "namespaces": allowed }))
@@ -79,8 +81,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_listed_paths_are_forwarded_and_no_change_is_for_viewers() {
-        assert!(CHANGES.iter().all(|path| required_role(&Method::POST, path, false) > Some(Role::View)));
+    fn only_listed_paths_are_forwarded_and_viewers_cannot_write() {
+        assert!(WRITE_PATHS.iter().all(|path| required_role(&Method::POST, path, false) > Some(Role::View)));
         assert_eq!(required_role(&Method::GET, "/logs", false), Some(Role::Admin));
         for (method, path) in [(Method::GET, "/logs/"), (Method::POST, "/journal"), (Method::DELETE, "/backups")] {
             assert_eq!(required_role(&method, path, false), None, "{method} {path}");

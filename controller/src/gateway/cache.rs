@@ -1,4 +1,4 @@
-//! Remembers replies of the API server briefly. A page polls each member three times a second.
+//! Caches API server replies briefly, because the console polls each member three times a second.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -8,7 +8,7 @@ use tokio::sync::OnceCell;
 
 use crate::rest::problem::Problem;
 
-/// Beyond this, values are loaded for each request.
+/// When the cache is full, new keys are loaded for each request.
 const ENTRIES_MAX: usize = 1024;
 
 type Slot<T> = Arc<OnceCell<Result<T, Problem>>>;
@@ -23,7 +23,7 @@ impl<T: Clone> Cache<T> {
         Self { ttl, entries: Mutex::default() }
     }
 
-    /// Concurrent requests for one key share one `load`. A refusal is remembered, but a failure is not.
+    /// Concurrent requests for one key share one `load`. Client errors (4xx) are cached, but server errors (5xx) are not.
     pub(super) async fn get(&self, key: String, load: impl Future<Output = Result<T, Problem>>) -> Result<T, Problem> {
         let load = async move {
             match load.await {

@@ -27,9 +27,9 @@ use crate::names::{self, ClusterName};
 use crate::rest::problem::Problem;
 use crate::rest::route;
 
-/// An agent waits up to 1.5 s for the Raft leader's view.
+/// Covers the 1.5 s that an agent may wait for the Raft leader's view.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
-const CHECK_PODS: &str = "check the database's status and its pods";
+const CHECK_PODS_HINT: &str = "check the database's status and its pods";
 
 pub(super) struct Cluster {
     namespace: String,
@@ -59,9 +59,9 @@ impl Cluster {
         let mut pods: Vec<String> =
             (0..set.and_then(|set| set.spec?.replicas).unwrap_or(0)).map(|n| format!("{name}-{n}")).collect();
         if pods.is_empty() {
-            return Err(Problem::new(StatusCode::CONFLICT, &format!("the database {name} has no pods"), CHECK_PODS));
+            return Err(Problem::new(StatusCode::CONFLICT, &format!("the database {name} has no pods"), CHECK_PODS_HINT));
         }
-        let witness = format!("{}-0", names::witness_set(name.as_str()));
+        let witness = format!("{}-0", names::witness_set_name(name.as_str()));
         pods.extend(found.iter().map(Pod::name_any).find(|pod| *pod == witness));
         let found: Vec<Pod> = found.into_iter().filter(|pod| pods.contains(&pod.name_any())).collect();
         let agents = AgentClient::new(&found, names::API_PORT, record.as_ref(), secret.as_ref());
@@ -75,7 +75,7 @@ impl Cluster {
         json!({ "cluster": self.name.as_str(), "members": members })
     }
 
-    /// The gateway checks the role itself, because the agent sees an admin's token.
+    /// Forwards a request to the agent of `pod`. Checks the caller's role first, because the agent sees only an admin token.
     pub(super) async fn forward(
         &self,
         caller: &Identity,
@@ -84,7 +84,7 @@ impl Cluster {
         path: &str,
         body: &Value,
     ) -> Result<Reply, Problem> {
-        let mut query = route::query(head.uri.query().unwrap_or_default());
+        let mut query = route::parse_query(head.uri.query().unwrap_or_default());
         let needed = access::required_role(&head.method, path, query.contains_key("take_over")).ok_or_else(Problem::not_found)?;
         if let Err(reason) = caller.require(needed) {
             let address = query.get(CLIENT_ADDRESS).and_then(Value::as_str).unwrap_or_default();
@@ -109,7 +109,7 @@ impl Cluster {
             Err(error @ (AgentError::Broken { .. } | AgentError::Timeout(_))) if is_change => {
                 Err(Problem::new(StatusCode::GATEWAY_TIMEOUT, &error.to_string(), "check whether the request took effect"))
             }
-            Err(error) => Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, &error.to_string(), CHECK_PODS)),
+            Err(error) => Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, &error.to_string(), CHECK_PODS_HINT)),
         }
     }
 
@@ -123,23 +123,23 @@ impl Cluster {
             status: Some(StatusCode::FORBIDDEN.as_u16()),
             error: reason.to_owned(),
         };
-        if !self.agents.record(&Reported { at_ms: now_ms(), request }).await {
+        if !self.agents.record_audit_entry(&Reported { at_ms: now_ms(), request }).await {
             tracing::warn!(namespace = self.namespace, database = %self.name, reason, "No member recorded a refused request");
         }
     }
 
     /// Fails only if no member can be read.
     pub(super) async fn journals(&self, from_ms: u64) -> Result<Journals, Problem> {
-        let results = join_all(self.pods.iter().map(|pod| read_pages(from_ms, move |path| self.page(pod, path)))).await;
+        let results = join_all(self.pods.iter().map(|pod| read_pages(from_ms, move |path| self.journal_page(pod, path)))).await;
         let mut journals = Journals::default();
         self.pods.iter().zip(results).for_each(|(pod, result)| journals.add(pod, result));
         match journals.missing.first().filter(|_| journals.missing.len() == self.pods.len()) {
-            Some(missing) => Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, &missing.error, CHECK_PODS)),
+            Some(missing) => Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, &missing.error, CHECK_PODS_HINT)),
             None => Ok(journals),
         }
     }
 
-    async fn page(&self, pod: &str, path: String) -> Result<Page, String> {
+    async fn journal_page(&self, pod: &str, path: String) -> Result<Page, String> {
         let reply = self.agents.send(pod, Request::get(&path), READ_TIMEOUT).await.map_err(|error| error.to_string())?;
         match reply.status {
             StatusCode::OK => reply.json().map_err(|error| format!("invalid journal: {error}")),

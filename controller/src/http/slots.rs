@@ -1,4 +1,4 @@
-//! Decides which connection a full port closes for a new one.
+//! Decides which connection to evict when a port is at its connection limit.
 //!
 //! A running request protects its connection. But a client can prolong a request by sending or reading slowly, so only half of
 //! the slots can be protected. The port therefore always has a connection to evict.
@@ -14,47 +14,48 @@ const CONNECTIONS_MAX: usize = 512;
 /// The slots of one port.
 pub(super) struct Slots {
     limiter: Arc<Limiter>,
-    protections: Arc<Semaphore>,
+    guard_permits: Arc<Semaphore>,
 }
 
 /// An admitted connection.
 pub(super) struct Client {
     pub(super) address: IpAddr,
     pub(super) slot: Slot,
-    protections: Arc<Semaphore>,
+    guard_permits: Arc<Semaphore>,
 }
 
 /// Prevents the eviction of a connection until it is dropped.
-pub(super) struct Protection {
+pub(super) struct EvictionGuard {
     client: Arc<Client>,
     _permit: OwnedSemaphorePermit,
 }
 
 impl Slots {
     pub(super) fn new() -> Self {
-        // Behind an Ingress, all clients have one address.
+        // No lower limit per address: behind an Ingress, all clients share one.
         let limiter = Limiter::new(Limits { all: CONNECTIONS_MAX, each: CONNECTIONS_MAX, yields: Eviction::Oldest });
-        Self { limiter, protections: Arc::new(Semaphore::new(CONNECTIONS_MAX / 2)) }
+        Self { limiter, guard_permits: Arc::new(Semaphore::new(CONNECTIONS_MAX / 2)) }
     }
 
     pub(super) fn admit(&self, address: IpAddr) -> Option<Arc<Client>> {
-        Some(Arc::new(Client { address, slot: self.limiter.acquire(address)?, protections: Arc::clone(&self.protections) }))
+        Some(Arc::new(Client { address, slot: self.limiter.acquire(address)?, guard_permits: Arc::clone(&self.guard_permits) }))
     }
 }
 
 impl Client {
-    /// A request that gets no protection is still served, and its connection is the last of its address to be evicted.
-    pub(super) fn begin_request(self: &Arc<Self>) -> Option<Protection> {
-        let Ok(permit) = Arc::clone(&self.protections).try_acquire_owned() else {
+    /// Protects the connection from eviction if a permit is free. Otherwise the request is still served, and its connection is
+    /// evicted last among those from its address.
+    pub(super) fn begin_request(self: &Arc<Self>) -> Option<EvictionGuard> {
+        let Ok(permit) = Arc::clone(&self.guard_permits).try_acquire_owned() else {
             self.slot.set_idle();
             return None;
         };
         self.slot.set_active();
-        Some(Protection { client: Arc::clone(self), _permit: permit })
+        Some(EvictionGuard { client: Arc::clone(self), _permit: permit })
     }
 }
 
-impl Drop for Protection {
+impl Drop for EvictionGuard {
     fn drop(&mut self) {
         self.client.slot.set_idle();
     }

@@ -7,7 +7,7 @@ use super::agent;
 use super::facts::Facts;
 use super::options::Options;
 use super::refusal::Refusal;
-use super::review::adds_label;
+use super::review::adds_inject_label;
 use super::sidecars;
 use super::write;
 use crate::names;
@@ -37,15 +37,15 @@ pub(crate) fn replica_refusal(request: &Value) -> Option<Refusal> {
     let spec = &request["object"]["spec"];
     let replicas = spec["replicas"].as_i64().unwrap_or(1);
     let mode = match spec["template"]["metadata"]["annotations"][names::EXISTING_DATA].as_str()? {
-        // After the adoption, further members can clone the data.
-        "adopt" if adds_label(request) => "adopt",
+        // Check only the update that starts the adoption. Scaling up later is safe, because new members clone the data.
+        "adopt" if adds_inject_label(request) => "adopt",
         "return" => "return",
         _ => return None,
     };
     (replicas > 1).then_some(Refusal::SeveralServers { wish: mode, replicas })
 }
 
-/// The warning about Regent-managed arguments, which only the original server gets.
+/// Warns that arguments which Regent manages apply only to the original server, not after the adoption.
 pub(crate) fn arguments_warning(adoption: Option<Adoption>, managed: &[String]) -> Option<String> {
     (adoption == Some(Adoption::Adopt) && !managed.is_empty()).then(|| {
         format!(

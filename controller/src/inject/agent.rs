@@ -13,42 +13,42 @@ use crate::names::{self, ClusterName};
 
 /// The agent's container.
 pub(crate) const AGENT: &str = "regent-agent";
-/// The container that copies the binary.
+/// The init container that copies Regent's binary into the pod.
 pub(crate) const INSTALL: &str = "regent-install";
 /// The container that creates the agent's directory before a user's sidecar mounts the volume.
 pub(crate) const MKDIR: &str = "regent-folder";
 /// The container that changes the owner of the agent's directory.
 pub(crate) const CHOWN: &str = "regent-home";
-/// Volume with the binary.
-pub(crate) const BIN: &str = "regent-bin";
+/// Volume with Regent's binary.
+pub(crate) const BIN_VOLUME: &str = "regent-bin";
 /// Volume with the server's sockets.
-pub(crate) const RUN: &str = "regent-run";
+pub(crate) const RUN_VOLUME: &str = "regent-run";
 /// Volume with the supervisor's socket. A container that mounts it could impersonate the agent.
-pub(crate) const CONTROL: &str = "regent-door";
+pub(crate) const CONTROL_VOLUME: &str = "regent-door";
 /// Volume with the cluster's Secret.
-pub(crate) const SECRET: &str = "regent-secret";
+pub(crate) const SECRET_VOLUME: &str = "regent-secret";
 /// Volume with the token for the API server.
-pub(crate) const TOKEN: &str = "regent-token";
+pub(crate) const TOKEN_VOLUME: &str = "regent-token";
 /// Volume with `passwd` and `group` entries for the database's user, if the image has none.
-pub(crate) const PASSWD: &str = "regent-passwd";
+pub(crate) const PASSWD_VOLUME: &str = "regent-passwd";
 /// An optional user-provided volume for the Raft log, which otherwise is in a directory of the data volume.
-pub(crate) const RAFT: &str = "regent-raft";
-/// Annotations that become the files of [`PASSWD`].
+pub(crate) const RAFT_VOLUME: &str = "regent-raft";
+/// Annotations that become the files of [`PASSWD_VOLUME`].
 const PASSWD_LINE: &str = "regent.dev/passwd";
 const GROUP_LINE: &str = "regent.dev/group";
 
 const CONTROL_DIR: &str = "/run/regent-door";
-const SOCKET: &str = "/run/regent-door/supervisor.sock";
+const SUPERVISOR_SOCKET: &str = "/run/regent-door/supervisor.sock";
 const RUN_DIR: &str = "/run/regent/db";
 pub(crate) const STATE_DIR: &str = "/var/lib/regent";
 /// The only subdirectory of the agent's directory that the archive container sees.
-pub(crate) const EXCHANGE: &str = "exchange";
+pub(crate) const SHARED_SUBDIR: &str = "exchange";
 pub(super) const SECRET_DIR: &str = "/etc/regent/secret";
 /// Kubernetes mounts the ServiceAccount token here in every container that has no other mount at this path.
 pub(crate) const TOKEN_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// Where [`install`] mounts the data volume to detect an existing database.
+/// Where [`install_container`] mounts the data volume to detect an existing database.
 const DATA_MOUNT: &str = "/volume";
-/// Where [`install`] mounts the whole volume to create the agent's directory.
+/// Where [`install_container`] mounts the whole volume to create the agent's directory.
 pub(super) const STATE_MOUNT: &str = "/state";
 /// Succeeds once the API and the Raft store are open, and while the agent's event loop runs.
 const PROBE_PATH: &str = "/liveness";
@@ -64,9 +64,10 @@ pub(crate) struct PodContext {
 }
 
 /// The database container's command: the supervisor, followed by the server command.
-pub(crate) fn supervise(facts: &Facts) -> Value {
+pub(crate) fn supervisor_command(facts: &Facts) -> Value {
     let (data, agent) = (data_dir(facts), agent_uid(facts).map(|user| user.to_string()));
-    let mut args = vec!["/regent-bin/regent", "supervise", "--socket", SOCKET, "--data-dir", &data, "--run-dir", RUN_DIR];
+    let mut args =
+        vec!["/regent-bin/regent", "supervise", "--socket", SUPERVISOR_SOCKET, "--data-dir", &data, "--run-dir", RUN_DIR];
     args.extend(agent.iter().flat_map(|user| ["--agent", user]));
     args.push("--");
     args.extend(facts.program.iter().map(String::as_str));
@@ -76,32 +77,32 @@ pub(crate) fn supervise(facts: &Facts) -> Value {
 /// The mounts that are added to the database container.
 pub(crate) fn database_mounts(facts: &Facts) -> Vec<Value> {
     let mut mounts = vec![
-        json!({ "name": BIN, "mountPath": "/regent-bin", "readOnly": true }),
-        json!({ "name": RUN, "mountPath": "/run/regent" }),
-        json!({ "name": CONTROL, "mountPath": CONTROL_DIR }),
+        json!({ "name": BIN_VOLUME, "mountPath": "/regent-bin", "readOnly": true }),
+        json!({ "name": RUN_VOLUME, "mountPath": "/run/regent" }),
+        json!({ "name": CONTROL_VOLUME, "mountPath": CONTROL_DIR }),
     ];
     if facts.nameless {
-        // They replace the image's files.
-        let file = |name: &str| json!({ "name": PASSWD, "mountPath": format!("/etc/{name}"), "subPath": name, "readOnly": true });
+        // The image has no name for this UID, so replace its /etc/passwd and /etc/group.
+        let file =
+            |name: &str| json!({ "name": PASSWD_VOLUME, "mountPath": format!("/etc/{name}"), "subPath": name, "readOnly": true });
         mounts.extend(["passwd", "group"].map(file));
     }
     mounts
 }
 
-/// Mounts that hide the agent's directory wherever `mounts` expose the whole data volume. This protects the protocol state,
-/// because a container cannot rename or remove a mount. `own_raft`: the Raft log has its own volume.
-pub(crate) fn mask_mounts(facts: &Facts, mounts: &[Value], own_raft: bool) -> Vec<Value> {
+/// Mounts that hide the agent's directory wherever `mounts` expose the whole data volume. This protects the Raft state, because a
+/// container cannot rename or remove a mount.
+pub(crate) fn mask_mounts(facts: &Facts, mounts: &[Value], has_raft_volume: bool) -> Vec<Value> {
     let is_whole = |mount: &&Value| {
         let has = |name: &str| mount[name].as_str().is_some_and(|path| !path.is_empty());
         mount["name"] == facts.data.volume.as_str() && !has("subPath") && !has("subPathExpr")
     };
-    let paths = mounts.iter().filter(is_whole).filter_map(|mount| mount["mountPath"].as_str()).filter(|_| !own_raft);
-    let mask =
-        |path: &str| json!({ "name": BIN, "mountPath": format!("{}/{AGENT}", path.trim_end_matches('/')), "readOnly": true });
+    let paths = mounts.iter().filter(is_whole).filter_map(|mount| mount["mountPath"].as_str()).filter(|_| !has_raft_volume);
+    let mask = |path: &str| json!({ "name": BIN_VOLUME, "mountPath": format!("{}/{AGENT}", path.trim_end_matches('/')), "readOnly": true });
     paths.map(mask).collect()
 }
 
-/// The mount at [`TOKEN_DIR`]. `volume` is [`TOKEN`], or [`BIN`] to withhold the token.
+/// The mount at [`TOKEN_DIR`]. `volume` is [`TOKEN_VOLUME`], or [`BIN_VOLUME`] to withhold the token.
 pub(crate) fn token_mount(volume: &str) -> Value {
     json!({ "name": volume, "mountPath": TOKEN_DIR, "readOnly": true })
 }
@@ -118,11 +119,11 @@ pub(crate) fn annotations(facts: &Facts, version: &str) -> Vec<(&'static str, St
 }
 
 /// The volumes with the cluster's Secret and the token for the API server.
-pub(super) fn credentials(cluster: &ClusterName) -> [Value; 2] {
+pub(super) fn credential_volumes(cluster: &ClusterName) -> [Value; 2] {
     [
         // Only the pod's fsGroup can read the keys.
-        json!({ "name": SECRET, "secret": { "secretName": cluster.shared(), "defaultMode": 0o440 } }),
-        json!({ "name": TOKEN, "projected": { "defaultMode": 0o440, "sources": [
+        json!({ "name": SECRET_VOLUME, "secret": { "secretName": cluster.shared(), "defaultMode": 0o440 } }),
+        json!({ "name": TOKEN_VOLUME, "projected": { "defaultMode": 0o440, "sources": [
             { "serviceAccountToken": { "path": "token", "expirationSeconds": 3600 } },
             { "configMap": { "name": "kube-root-ca.crt", "items": [{ "key": "ca.crt", "path": "ca.crt" }] } },
             { "downwardAPI": { "items": [
@@ -135,31 +136,31 @@ pub(super) fn credentials(cluster: &ClusterName) -> [Value; 2] {
 /// Volumes that the pod gets.
 pub(crate) fn volumes(facts: &Facts) -> Vec<Value> {
     let mut volumes = vec![
-        json!({ "name": BIN, "emptyDir": {} }),
-        json!({ "name": RUN, "emptyDir": { "medium": "Memory", "sizeLimit": "16Mi" } }),
-        json!({ "name": CONTROL, "emptyDir": { "medium": "Memory", "sizeLimit": "1Mi" } }),
+        json!({ "name": BIN_VOLUME, "emptyDir": {} }),
+        json!({ "name": RUN_VOLUME, "emptyDir": { "medium": "Memory", "sizeLimit": "16Mi" } }),
+        json!({ "name": CONTROL_VOLUME, "emptyDir": { "medium": "Memory", "sizeLimit": "1Mi" } }),
     ];
-    volumes.extend(credentials(&facts.cluster));
-    volumes.extend(facts.client_rules.as_deref().map(client_rules::volume));
+    volumes.extend(credential_volumes(&facts.cluster));
+    volumes.extend(facts.client_rules_secret.as_deref().map(client_rules::volume));
     volumes.extend(notifications::volume(&facts.notifications));
-    volumes.extend(facts.migration.as_deref().map(migration::volume));
+    volumes.extend(facts.migration_secret.as_deref().map(migration::volume));
     if facts.nameless {
         let file = |path: &str, annotation: &str| {
             let field = format!("metadata.annotations['{annotation}']");
             json!({ "path": path, "fieldRef": { "apiVersion": "v1", "fieldPath": field } })
         };
         let items = [file("passwd", PASSWD_LINE), file("group", GROUP_LINE)];
-        volumes.push(json!({ "name": PASSWD, "downwardAPI": { "items": items } }));
+        volumes.push(json!({ "name": PASSWD_VOLUME, "downwardAPI": { "items": items } }));
     }
     volumes
 }
 
-/// The init container that copies the binary. It fails on an existing database unless the user chose what to do with it, so a
-/// rollout stops at its first pod and the others keep serving. Without `own_raft` (a separate volume), the Raft log is on the
-/// data volume, in a directory that the agent's user must own.
-pub(crate) fn install(facts: &Facts, options: &Options, own_raft: bool) -> Value {
+/// The init container that copies Regent's binary. It fails on an existing database unless the user chose what to do with it, so
+/// a rollout stops at its first pod and the others keep serving. Without `has_raft_volume`, the Raft log is on the data volume,
+/// in a directory that the agent's user must own.
+pub(crate) fn install_container(facts: &Facts, options: &Options, has_raft_volume: bool) -> Value {
     let mut command = vec!["/regent", "install"];
-    let mut mounts = vec![json!({ "name": BIN, "mountPath": "/regent-bin" })];
+    let mut mounts = vec![json!({ "name": BIN_VOLUME, "mountPath": "/regent-bin" })];
     if let Some(dir) = facts.data.folder.as_ref().filter(|_| !facts.leaves_data) {
         command.extend(["--volume", DATA_MOUNT]);
         let mut mount = json!({ "name": facts.data.volume, "mountPath": DATA_MOUNT, "readOnly": true });
@@ -171,14 +172,14 @@ pub(crate) fn install(facts: &Facts, options: &Options, own_raft: bool) -> Value
     // A separate Raft volume needs preparation only if other containers or users share it.
     let uses_exchange = facts.backups.policy.is_some() || facts.adoption == Some(Adoption::Adopt);
     let is_needed = uses_exchange || facts.agent_user != AgentUser::Database;
-    let state_dir = match own_raft {
+    let state_dir = match has_raft_volume {
         false => Some((format!("{STATE_MOUNT}/{AGENT}"), facts.data.volume.as_str())),
-        true => is_needed.then(|| (STATE_MOUNT.to_owned(), RAFT)),
+        true => is_needed.then(|| (STATE_MOUNT.to_owned(), RAFT_VOLUME)),
     };
     if let Some((dir, volume)) = &state_dir {
         command.extend(["--make", dir]);
-        // A volume's root cannot change its owner, but group access is enough there.
-        command.extend(facts.agent_user.install_flag().filter(|flag| !own_raft || *flag == "--share"));
+        // A volume's root cannot change its owner, so a Raft volume only gets group access (`--share`).
+        command.extend(facts.agent_user.install_flag().filter(|flag| !has_raft_volume || *flag == "--share"));
         mounts.push(json!({ "name": volume, "mountPath": STATE_MOUNT }));
     }
     command.push("/regent-bin/regent");
@@ -189,7 +190,7 @@ pub(crate) fn install(facts: &Facts, options: &Options, own_raft: bool) -> Value
         "command": command,
         "volumeMounts": mounts,
         "resources": options.resources,
-        "securityContext": confined(facts, facts.account.uid),
+        "securityContext": member_security_context(facts, facts.account.uid),
         "terminationMessagePolicy": "FallbackToLogsOnError",
     })
 }
@@ -197,7 +198,7 @@ pub(crate) fn install(facts: &Facts, options: &Options, own_raft: bool) -> Value
 /// Creates the agent's directory early, so that it can be masked in a user's sidecar that starts before `install`.
 /// `detects_data`: also check for an existing database, which must wait until the user's init containers have prepared the
 /// volume.
-pub(crate) fn mkdir(install: &Value, facts: &Facts, detects_data: bool) -> Value {
+pub(crate) fn mkdir_container(install: &Value, facts: &Facts, detects_data: bool) -> Value {
     let mut container = install.clone();
     container["name"] = json!(MKDIR);
     if detects_data {
@@ -213,12 +214,12 @@ pub(crate) fn mkdir(install: &Value, facts: &Facts, detects_data: bool) -> Value
 
 /// The container that runs as the agent's separate user, if one is needed. It takes ownership of the directory that `install`
 /// shared, or shares it before the agent reverts to the database's user. `is_early`: it runs before the user's sidecars.
-pub(crate) fn chown(install: &Value, facts: &Facts, own_raft: bool, is_early: bool) -> Option<Value> {
-    let dir = if own_raft { STATE_MOUNT.to_owned() } else { format!("{STATE_MOUNT}/{AGENT}") };
+pub(crate) fn chown_container(install: &Value, facts: &Facts, has_raft_volume: bool, is_early: bool) -> Option<Value> {
+    let dir = if has_raft_volume { STATE_MOUNT.to_owned() } else { format!("{STATE_MOUNT}/{AGENT}") };
     let (user, flag) = match facts.agent_user {
-        AgentUser::Own { user, strict } if !own_raft => (user, (!strict).then_some("--or-group")),
-        AgentUser::Former(user) => (user, Some("--share")),
-        AgentUser::Database | AgentUser::Own { .. } => return None,
+        AgentUser::Separate { user, must_own_dir: strict } if !has_raft_volume => (user, (!strict).then_some("--or-group")),
+        AgentUser::RevertingFrom(user) => (user, Some("--share")),
+        AgentUser::Database | AgentUser::Separate { .. } => return None,
     };
     let mut command = vec!["/regent", "folder"];
     command.extend(flag);
@@ -227,29 +228,29 @@ pub(crate) fn chown(install: &Value, facts: &Facts, own_raft: bool, is_early: bo
     let mut container = install.clone();
     container["name"] = json!(CHOWN);
     container["command"] = json!(command);
-    container["securityContext"] = confined(facts, user);
+    container["securityContext"] = member_security_context(facts, user);
     if let Some(mounts) = container["volumeMounts"].as_array_mut() {
         mounts.retain(|mount| mount["mountPath"] == STATE_MOUNT);
     }
     Some(container)
 }
 
-/// The agent, a native sidecar. `own_raft`: the pod has a volume for the Raft log.
-pub(crate) fn agent(facts: &Facts, options: &Options, pod: &PodContext, own_raft: bool) -> Value {
-    let state = match own_raft {
-        true => json!({ "name": RAFT, "mountPath": STATE_DIR }),
+/// The agent's container, as a native sidecar.
+pub(crate) fn agent_sidecar(facts: &Facts, options: &Options, pod: &PodContext, has_raft_volume: bool) -> Value {
+    let state = match has_raft_volume {
+        true => json!({ "name": RAFT_VOLUME, "mountPath": STATE_DIR }),
         false => json!({ "name": facts.data.volume, "mountPath": STATE_DIR, "subPath": AGENT }),
     };
     let mut mounts = vec![
-        json!({ "name": RUN, "mountPath": "/run/regent" }),
-        json!({ "name": CONTROL, "mountPath": CONTROL_DIR }),
+        json!({ "name": RUN_VOLUME, "mountPath": "/run/regent" }),
+        json!({ "name": CONTROL_VOLUME, "mountPath": CONTROL_DIR }),
         state,
-        json!({ "name": SECRET, "mountPath": SECRET_DIR, "readOnly": true }),
-        token_mount(TOKEN),
+        json!({ "name": SECRET_VOLUME, "mountPath": SECRET_DIR, "readOnly": true }),
+        token_mount(TOKEN_VOLUME),
     ];
-    mounts.extend(facts.inherited.mounts.iter().cloned());
-    let security = confined(facts, agent_uid(facts).unwrap_or(facts.account.uid));
-    let mut agent = container(options, &env(facts, options, pod), &mounts, &security);
+    mounts.extend(facts.inherited_env.mounts.iter().cloned());
+    let security = member_security_context(facts, agent_uid(facts).unwrap_or(facts.account.uid));
+    let mut agent = container(options, &member_env(facts, options, pod), &mounts, &security);
     agent["restartPolicy"] = json!("Always");
     agent
 }
@@ -263,7 +264,7 @@ pub(super) fn container(options: &Options, env: &[Value], mounts: &[Value], secu
             "periodSeconds": period, "timeoutSeconds": timeout, "failureThreshold": failures, "successThreshold": 1,
         })
     };
-    // A hung agent ignores SIGTERM. Without this it would get the pod's long grace period, which is meant for switchovers.
+    // A hung agent ignores SIGTERM, so shorten the grace period after a failed probe. The pod's long one is meant for switchovers.
     let with_grace = |mut probe: Value| {
         probe["terminationGracePeriodSeconds"] = json!(PROBE_GRACE_S);
         probe
@@ -291,7 +292,7 @@ pub(super) fn container(options: &Options, env: &[Value], mounts: &[Value], secu
     })
 }
 
-fn env(facts: &Facts, options: &Options, pod: &PodContext) -> Vec<Value> {
+fn member_env(facts: &Facts, options: &Options, pod: &PodContext) -> Vec<Value> {
     let slice_port = facts.slice_port.unwrap_or(options.slice_port);
     let mut values: Vec<(&str, String)> = vec![
         (pod_env::CLUSTER, facts.cluster.to_string()),
@@ -299,11 +300,11 @@ fn env(facts: &Facts, options: &Options, pod: &PodContext) -> Vec<Value> {
         (pod_env::DATA_DIR, data_dir(facts)),
         (pod_env::RUN_DIR, RUN_DIR.to_owned()),
         (pod_env::STATE_DIR, STATE_DIR.to_owned()),
-        (pod_env::EXCHANGE_DIR, format!("{STATE_DIR}/{EXCHANGE}")),
+        (pod_env::EXCHANGE_DIR, format!("{STATE_DIR}/{SHARED_SUBDIR}")),
         (pod_env::SECRET_DIR, SECRET_DIR.to_owned()),
-        // For `kubectl exec … /regentctl switchover`: who may do that may read the token anyway.
+        // For `kubectl exec … /regentctl switchover`. Anyone who may exec into the container can read the token anyway.
         ("REGENTCTL_TOKEN_FILE", format!("{SECRET_DIR}/token")),
-        (pod_env::SUPERVISOR_SOCKET, SOCKET.to_owned()),
+        (pod_env::SUPERVISOR_SOCKET, SUPERVISOR_SOCKET.to_owned()),
         (pod_env::DB_PORT, facts.port.to_string()),
         (pod_env::SUBDOMAIN, pod.subdomain.clone()),
         (pod_env::GRACE_SECONDS, pod.grace_seconds.to_string()),
@@ -324,15 +325,15 @@ fn env(facts: &Facts, options: &Options, pod: &PodContext) -> Vec<Value> {
     if let Some(settings) = &facts.settings {
         values.push((pod_env::SETTINGS, settings.clone()));
     }
-    values.extend(facts.backups.policy.as_ref().map(|kept| (BackupPlan::VARIABLE, kept.plan.to_string())));
-    values.extend(facts.performance.then(|| (pod_env::PERFORMANCE, true.to_string())));
+    values.extend(facts.backups.policy.as_ref().map(|kept| (BackupPlan::VARIABLE, kept.settings.to_string())));
+    values.extend(facts.samples_performance.then(|| (pod_env::PERFORMANCE, true.to_string())));
     if let Some(percent) = &facts.verify_percent {
         values.push((pod_env::VERIFY_PERCENT, percent.clone()));
     }
     if !facts.server_settings.is_empty() {
         values.push((pod_env::SERVER_SETTINGS, json!(facts.server_settings).to_string()));
     }
-    environment(values, &facts.inherited.env)
+    environment(values, &facts.inherited_env.env)
 }
 
 /// Literal values, then the `inherited` entries, then the pod's own fields.
@@ -353,7 +354,7 @@ pub(super) fn environment(values: Vec<(&str, String)>, inherited: &[Value]) -> V
     env
 }
 
-/// Copies in progress are stored next to it, on the same volume.
+/// The server's data directory. It is below the mount, so that copies in progress can be stored beside it on the same volume.
 fn data_dir(facts: &Facts) -> String {
     format!("{}/regent/data", facts.data.mount)
 }
@@ -361,13 +362,13 @@ fn data_dir(facts: &Facts) -> String {
 /// The agent's UID, if it differs from the database's.
 fn agent_uid(facts: &Facts) -> Option<i64> {
     match facts.agent_user {
-        AgentUser::Own { user, .. } => Some(user),
-        AgentUser::Database | AgentUser::Former(_) => None,
+        AgentUser::Separate { user, .. } => Some(user),
+        AgentUser::Database | AgentUser::RevertingFrom(_) => None,
     }
 }
 
-/// A security context that meets the `restricted` Pod Security Standard.
-pub(super) fn restricted(user: i64) -> Value {
+/// A security context that meets the `restricted_context` Pod Security Standard.
+pub(super) fn restricted_context(user: i64) -> Value {
     json!({
         "runAsNonRoot": true,
         "runAsUser": user,
@@ -378,9 +379,9 @@ pub(super) fn restricted(user: i64) -> Value {
     })
 }
 
-/// [`restricted`], with the database's group.
-fn confined(facts: &Facts, user: i64) -> Value {
-    let mut context = restricted(user);
+/// [`restricted_context`], with the database's group.
+fn member_security_context(facts: &Facts, user: i64) -> Value {
+    let mut context = restricted_context(user);
     if let Some(gid) = facts.account.gid {
         context["runAsGroup"] = json!(gid);
     }
@@ -388,11 +389,11 @@ fn confined(facts: &Facts, user: i64) -> Value {
 }
 
 /// Fills in missing fields of the database container's security context. Existing values stay.
-pub(crate) fn restrict(context: &mut Map<String, Value>, facts: &Facts) {
+pub(crate) fn apply_security_defaults(context: &mut Map<String, Value>, facts: &Facts) {
     let adds = context.get("capabilities").map(|capabilities| &capabilities["add"]);
     let is_admin =
         adds.and_then(Value::as_array).is_some_and(|adds| adds.iter().any(|add| add == "SYS_ADMIN" || add == "CAP_SYS_ADMIN"));
-    // The API server rejects these together with `allowPrivilegeEscalation: false`.
+    // The API server rejects `allowPrivilegeEscalation: false` on a privileged or SYS_ADMIN container, so leave it unset there.
     let escalates = is_admin || context.get("privileged") == Some(&json!(true));
     let mut set_default = |name: &str, value: Value| {
         context.entry(name.to_owned()).or_insert(value);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use regent_core::{EngineKind, Settings};
 
 use super::adoption::{self, Adoption};
-use super::backup::{self, Backups, bad};
+use super::backup::{self, Backups, invalid_annotation};
 use super::notifications::{self, NotificationTarget};
 use super::refusal::Refusal;
 use super::{backup_tuning, client_rules, migration, older_image, user};
@@ -41,7 +41,7 @@ pub(crate) struct Annotations {
     pub(crate) data_dir: Option<String>,
     pub(crate) container: Option<String>,
     pub(crate) port: Option<u16>,
-    pub(crate) settings: Option<String>,
+    pub(crate) cluster_settings: Option<String>,
     pub(crate) server_settings: BTreeMap<String, String>,
     pub(crate) verify_percent: Option<String>,
     pub(crate) notifications: Vec<NotificationTarget>,
@@ -50,14 +50,14 @@ pub(crate) struct Annotations {
     pub(crate) client_rules: Option<String>,
     /// The Secret with the source server of an online migration.
     pub(crate) migration: Option<String>,
-    pub(crate) first_id: Option<u32>,
+    pub(crate) first_member_id: Option<u32>,
     pub(crate) slice_port: Option<SlicePort>,
     pub(crate) repoint: Repoint,
     /// The API accepts its token over plain HTTP, where it can be intercepted.
-    pub(crate) plain_token: bool,
+    pub(crate) allows_plaintext_token: bool,
     pub(crate) agent_user: Option<user::UserMode>,
     /// An existing database on the volume does not block the start. Without `adoption` it is left untouched and not served.
-    pub(crate) allows_existing: bool,
+    pub(crate) allows_existing_data: bool,
     pub(crate) adoption: Option<Adoption>,
     pub(crate) backups: Backups,
     /// The image whose binaries serve the data until it is upgraded.
@@ -103,18 +103,18 @@ impl Repoint {
 
     /// Reads a pod's annotation. `None` if its value is invalid.
     pub(crate) fn of(annotations: Option<&BTreeMap<String, String>>) -> Option<Self> {
-        annotations.and_then(|all| all.get(REPOINT)).map_or_else(|| Some(Self::default()), |value| repoint(value).ok())
+        annotations.and_then(|all| all.get(REPOINT)).map_or_else(|| Some(Self::default()), |value| parse_repoint(value).ok())
     }
 }
 
 impl Annotations {
-    /// The agent would not start with settings that its engine does not have.
+    /// Refuses settings that `engine` does not support, because the agent would not start with them.
     pub(crate) fn check_settings(&self, engine: EngineKind) -> Result<(), Refusal> {
         self.backups.policy.iter().try_for_each(|policy| policy.check(engine))?;
         let throttles = |text: &&str| serde_json::from_str::<Settings>(text).is_ok_and(|settings| settings.max_backlog_ms > 0);
-        match self.settings.as_deref().filter(throttles) {
+        match self.cluster_settings.as_deref().filter(throttles) {
             Some(value) if engine == EngineKind::Postgres => {
-                Err(bad(SETTINGS, value, regent_core::settings::THROTTLE_UNSUPPORTED))
+                Err(invalid_annotation(SETTINGS, value, regent_core::settings::THROTTLE_UNSUPPORTED))
             }
             _ => Ok(()),
         }
@@ -123,38 +123,41 @@ impl Annotations {
     pub(crate) fn parse(all: &BTreeMap<String, String>) -> Result<Self, Refusal> {
         let mut parsed = Self {
             backups: backup::parse(all)?,
-            client_rules: backup::secret(all, client_rules::SECRET)?,
-            migration: backup::secret(all, migration::SECRET)?,
+            client_rules: backup::secret_name(all, client_rules::SECRET)?,
+            migration: backup::secret_name(all, migration::SECRET)?,
             older_image: older_image::parse(all)?,
             ..Self::default()
         };
         for (name, value) in all {
             match name.as_str() {
-                ENGINE => parsed.engine = Some(value.parse().map_err(|_| bad(ENGINE, value, "use mysql, mariadb or postgres"))?),
-                ENTRYPOINT => parsed.entrypoint = Some(entrypoint(value)?),
-                DATA_DIR => parsed.data_dir = Some(data_dir(value)?),
+                ENGINE => {
+                    parsed.engine =
+                        Some(value.parse().map_err(|_| invalid_annotation(ENGINE, value, "use mysql, mariadb or postgres"))?)
+                }
+                ENTRYPOINT => parsed.entrypoint = Some(parse_entrypoint(value)?),
+                DATA_DIR => parsed.data_dir = Some(parse_data_dir(value)?),
                 CONTAINER => parsed.container = Some(value.clone()),
-                PORT => parsed.port = Some(port(value)?),
-                SETTINGS => parsed.settings = Some(settings(value)?),
-                SERVER_SETTINGS => parsed.server_settings = server_settings(value)?,
-                VERIFY_PERCENT => parsed.verify_percent = Some(percent(value)?),
-                PERFORMANCE => parsed.performance = boolean(PERFORMANCE, value)?,
+                PORT => parsed.port = Some(parse_port(value)?),
+                SETTINGS => parsed.cluster_settings = Some(parse_settings(value)?),
+                SERVER_SETTINGS => parsed.server_settings = parse_server_settings(value)?,
+                VERIFY_PERCENT => parsed.verify_percent = Some(parse_percent(value)?),
+                PERFORMANCE => parsed.performance = parse_bool(PERFORMANCE, value)?,
                 notifications::ANNOTATION => parsed.notifications = notifications::parse(value)?,
-                ROUTER_ENDPOINT => parsed.slice_port = Some(slice_port(value)?),
-                REPOINT => parsed.repoint = repoint(value)?,
-                TOKEN_NEEDS_TLS => parsed.plain_token = !boolean(TOKEN_NEEDS_TLS, value)?,
+                ROUTER_ENDPOINT => parsed.slice_port = Some(parse_slice_port(value)?),
+                REPOINT => parsed.repoint = parse_repoint(value)?,
+                TOKEN_NEEDS_TLS => parsed.allows_plaintext_token = !parse_bool(TOKEN_NEEDS_TLS, value)?,
                 user::ANNOTATION => parsed.agent_user = Some(user::parse(value)?),
                 names::EXISTING_DATA => {
                     parsed.adoption = adoption::parse(value)?;
-                    parsed.allows_existing = true;
+                    parsed.allows_existing_data = true;
                 }
-                migration::FIRST_ID => parsed.first_id = Some(first_id(value)?),
+                migration::FIRST_MEMBER_ID => parsed.first_member_id = Some(parse_first_id(value)?),
                 names::INJECTED_BY
                 | names::SERVICE_ACCOUNT_HASH
                 | client_rules::SECRET
                 | migration::SECRET
                 | older_image::IMAGE => {}
-                other if backup::NAMES.contains(&other) || backup_tuning::NAMES.contains(&other) => {}
+                other if backup::ANNOTATIONS.contains(&other) || backup_tuning::ANNOTATIONS.contains(&other) => {}
                 other if other.starts_with("regent.dev/") => parsed.unknown.push(other.to_owned()),
                 _ => {}
             }
@@ -162,68 +165,73 @@ impl Annotations {
         if parsed.migration.is_some() && (parsed.adoption.is_some() || parsed.backups.origin.is_some()) {
             let hint = "a cluster can have only one data source: remove this annotation, or regent.dev/existing-data and \
                 regent.dev/from";
-            return Err(bad(migration::SECRET, &all[migration::SECRET], hint));
+            return Err(invalid_annotation(migration::SECRET, &all[migration::SECRET], hint));
         }
         if parsed.adoption.is_some() && parsed.backups.origin.is_some() {
             let hint = "a cluster can have only one data source: remove this annotation, or regent.dev/from";
-            return Err(bad(names::EXISTING_DATA, &all[names::EXISTING_DATA], hint));
+            return Err(invalid_annotation(names::EXISTING_DATA, &all[names::EXISTING_DATA], hint));
         }
         Ok(parsed)
     }
 }
 
-fn entrypoint(value: &str) -> Result<Vec<String>, Refusal> {
+fn parse_entrypoint(value: &str) -> Result<Vec<String>, Refusal> {
     let args: Option<Vec<String>> = serde_json::from_str(value).ok();
     let valid = args.filter(|args| args.first().is_some_and(|program| !program.is_empty()));
     valid.ok_or_else(|| {
-        bad(ENTRYPOINT, value, "use a JSON array of strings with the server binary first, for example [\"mysqld\"]")
+        invalid_annotation(
+            ENTRYPOINT,
+            value,
+            "use a JSON array of strings with the server binary first, for example [\"mysqld\"]",
+        )
     })
 }
 
-fn data_dir(value: &str) -> Result<String, Refusal> {
+fn parse_data_dir(value: &str) -> Result<String, Refusal> {
     let trimmed = value.trim_end_matches('/');
     let valid = trimmed.starts_with('/') && !trimmed.split('/').any(|part| part == ".." || part == ".");
-    if valid { Ok(trimmed.to_owned()) } else { Err(bad(DATA_DIR, value, "give an absolute path without '..'")) }
+    if valid { Ok(trimmed.to_owned()) } else { Err(invalid_annotation(DATA_DIR, value, "give an absolute path without '..'")) }
 }
 
-fn port(value: &str) -> Result<u16, Refusal> {
+fn parse_port(value: &str) -> Result<u16, Refusal> {
     let port = value.parse().ok().filter(|port| *port != 0);
-    port.ok_or_else(|| bad(PORT, value, "give a number from 1 to 65535"))
+    port.ok_or_else(|| invalid_annotation(PORT, value, "give a number from 1 to 65535"))
 }
 
-/// The member ID is also the server ID, and later members count up from it.
-fn first_id(value: &str) -> Result<u32, Refusal> {
+/// The limit leaves room below 2^32, because the member ID is also the server ID and later members count up from it.
+fn parse_first_id(value: &str) -> Result<u32, Refusal> {
     let id = value.parse().ok().filter(|id| (1..=4_000_000_000).contains(id));
-    id.ok_or_else(|| bad(migration::FIRST_ID, value, "give a number from 1 to 4000000000, for example 101"))
+    id.ok_or_else(|| invalid_annotation(migration::FIRST_MEMBER_ID, value, "give a number from 1 to 4000000000, for example 101"))
 }
 
 /// Applies the agent's validation at admission, where the user sees the error.
-fn settings(value: &str) -> Result<String, Refusal> {
-    let settings: Settings = serde_json::from_str(value).map_err(|error| bad(SETTINGS, value, error.to_string()))?;
-    settings.check().map_err(|error| bad(SETTINGS, value, error.to_string()))?;
+fn parse_settings(value: &str) -> Result<String, Refusal> {
+    let settings: Settings =
+        serde_json::from_str(value).map_err(|error| invalid_annotation(SETTINGS, value, error.to_string()))?;
+    settings.check().map_err(|error| invalid_annotation(SETTINGS, value, error.to_string()))?;
     Ok(value.to_owned())
 }
 
-fn server_settings(value: &str) -> Result<BTreeMap<String, String>, Refusal> {
+fn parse_server_settings(value: &str) -> Result<BTreeMap<String, String>, Refusal> {
     let hint = "use a JSON object of strings, for example {\"max_connections\": \"500\"}";
-    serde_json::from_str(value).map_err(|_| bad(SERVER_SETTINGS, value, hint))
+    serde_json::from_str(value).map_err(|_| invalid_annotation(SERVER_SETTINGS, value, hint))
 }
 
-fn percent(value: &str) -> Result<String, Refusal> {
+fn parse_percent(value: &str) -> Result<String, Refusal> {
     let valid = value.parse::<f64>().is_ok_and(|percent| (0.0..=50.0).contains(&percent));
-    if valid { Ok(value.to_owned()) } else { Err(bad(VERIFY_PERCENT, value, "give a number from 0 (off) to 50")) }
+    if valid { Ok(value.to_owned()) } else { Err(invalid_annotation(VERIFY_PERCENT, value, "give a number from 0 (off) to 50")) }
 }
 
-fn slice_port(value: &str) -> Result<SlicePort, Refusal> {
-    boolean(ROUTER_ENDPOINT, value).map(|router| if router { SlicePort::Router } else { SlicePort::Database })
+fn parse_slice_port(value: &str) -> Result<SlicePort, Refusal> {
+    parse_bool(ROUTER_ENDPOINT, value).map(|router| if router { SlicePort::Router } else { SlicePort::Database })
 }
 
-fn boolean(name: &'static str, value: &str) -> Result<bool, Refusal> {
-    value.parse().map_err(|_| bad(name, value, "use \"true\" or \"false\""))
+fn parse_bool(name: &'static str, value: &str) -> Result<bool, Refusal> {
+    value.parse().map_err(|_| invalid_annotation(name, value, "use \"true\" or \"false\""))
 }
 
-fn repoint(value: &str) -> Result<Repoint, Refusal> {
+fn parse_repoint(value: &str) -> Result<Repoint, Refusal> {
     let all = [Repoint::EndpointSlice, Repoint::ServiceSelector, Repoint::PodLabel];
     let found = all.into_iter().find(|repoint| repoint.as_str() == value);
-    found.ok_or_else(|| bad(REPOINT, value, "use endpointSlice, serviceSelector or podLabel"))
+    found.ok_or_else(|| invalid_annotation(REPOINT, value, "use endpointSlice, serviceSelector or podLabel"))
 }

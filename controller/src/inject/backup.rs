@@ -24,20 +24,20 @@ pub(crate) struct BackupRepository {
     /// The Secret with the repository's options.
     pub(crate) secret: Option<String>,
     /// The Secret with the encryption key.
-    pub(crate) key: Option<String>,
+    pub(crate) key_secret: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct BackupPolicy {
     pub(crate) repo: BackupRepository,
-    /// Keys of the configuration file, such as `interval_s`, `at` and `keep`.
-    pub(crate) plan: Value,
+    /// The backup settings, with the keys of the configuration file, such as `interval_s`, `at` and `keep`.
+    pub(crate) settings: Value,
     /// The memory limit of the archive container.
     pub(crate) memory: Option<String>,
     pub(crate) cpu: Option<String>,
 }
 
-/// A backup of another cluster, or of an earlier incarnation of this one.
+/// The backup to bootstrap from: of another cluster, or of an earlier cluster with this name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Origin {
     pub(crate) repo: BackupRepository,
@@ -52,22 +52,36 @@ const STORE: &str = "regent.dev/backup-store";
 const SECRET: &str = "regent.dev/backup-secret";
 const KEY: &str = "regent.dev/backup-key-secret";
 const INTERVAL: &str = "regent.dev/backup-interval";
-const AT: &str = "regent.dev/backup-at";
+const SCHEDULE: &str = "regent.dev/backup-at";
 const DRILL_AT: &str = "regent.dev/backup-drill-at";
 const SCRUB_AT: &str = "regent.dev/backup-scrub-at";
 const DUMP_AT: &str = "regent.dev/backup-dump-at";
-const KEEP: &str = "regent.dev/backup-keep";
+const RETENTION: &str = "regent.dev/backup-keep";
 const DISPOSE_AFTER: &str = "regent.dev/backup-dispose-after";
 pub(super) const MEMORY: &str = "regent.dev/backup-memory";
 const FROM: &str = "regent.dev/from";
 const FROM_SECRET: &str = "regent.dev/from-secret";
 const FROM_KEY: &str = "regent.dev/from-key-secret";
 
-pub(crate) const NAMES: [&str; 14] =
-    [STORE, SECRET, KEY, INTERVAL, AT, DRILL_AT, SCRUB_AT, DUMP_AT, KEEP, DISPOSE_AFTER, MEMORY, FROM, FROM_SECRET, FROM_KEY];
+pub(crate) const ANNOTATIONS: [&str; 14] = [
+    STORE,
+    SECRET,
+    KEY,
+    INTERVAL,
+    SCHEDULE,
+    DRILL_AT,
+    SCRUB_AT,
+    DUMP_AT,
+    RETENTION,
+    DISPOSE_AFTER,
+    MEMORY,
+    FROM,
+    FROM_SECRET,
+    FROM_KEY,
+];
 
 /// The prefix of a snapshot ID in [`FROM`]. A `+` and a cluster's repository path may follow, to replay its WAL or binlog.
-pub(crate) const SNAPSHOT: &str = "snapshot:";
+pub(crate) const SNAPSHOT_PREFIX: &str = "snapshot:";
 
 /// The user-provided volume of a `file://` repository.
 pub(crate) const VOLUME: &str = "regent-backup";
@@ -88,12 +102,12 @@ pub(crate) fn parse(all: &BTreeMap<String, String>) -> Result<Backups, Refusal> 
     let policy = match all.get(STORE) {
         Some(url) => Some(backup_tuning::parse(all, parse_policy(all, url)?)?),
         None => {
-            if let Some(name) = [SECRET, KEY, INTERVAL, AT, DRILL_AT, SCRUB_AT, DUMP_AT, KEEP, DISPOSE_AFTER, MEMORY]
+            if let Some(name) = [SECRET, KEY, INTERVAL, SCHEDULE, DRILL_AT, SCRUB_AT, DUMP_AT, RETENTION, DISPOSE_AFTER, MEMORY]
                 .into_iter()
-                .chain(backup_tuning::NAMES)
+                .chain(backup_tuning::ANNOTATIONS)
                 .find(|name| all.contains_key(*name))
             {
-                return Err(bad(name, &all[name], format!("backups need the annotation {STORE}: {URL_HINT}")));
+                return Err(invalid_annotation(name, &all[name], format!("backups need the annotation {STORE}: {URL_HINT}")));
             }
             None
         }
@@ -102,7 +116,7 @@ pub(crate) fn parse(all: &BTreeMap<String, String>) -> Result<Backups, Refusal> 
         Some(text) => Some(parse_origin(all, text, policy.as_ref())?),
         None => {
             if let Some(name) = [FROM_SECRET, FROM_KEY].into_iter().find(|name| all.contains_key(*name)) {
-                return Err(bad(name, &all[name], format!("without {FROM} nothing is restored")));
+                return Err(invalid_annotation(name, &all[name], format!("without {FROM} nothing is restored")));
             }
             None
         }
@@ -112,16 +126,16 @@ pub(crate) fn parse(all: &BTreeMap<String, String>) -> Result<Backups, Refusal> 
 
 /// Parses `snapshot:ID`, `snapshot:ID+URL` or `URL`.
 fn parse_origin(all: &BTreeMap<String, String>, text: &str, policy: Option<&BackupPolicy>) -> Result<Origin, Refusal> {
-    let Some(snapshot) = text.strip_prefix(SNAPSHOT) else { return parse_origin_url(all, text, policy) };
+    let Some(snapshot) = text.strip_prefix(SNAPSHOT_PREFIX) else { return parse_origin_url(all, text, policy) };
     let (id, archive) = snapshot.split_once('+').map_or((snapshot, None), |(id, archive)| (id, Some(archive)));
     if id.is_empty() || !id.chars().all(|c| c.is_ascii_alphanumeric() || c == '-') {
-        return Err(bad(FROM, text, "use snapshot: followed by the ID of a snapshot Backup"));
+        return Err(invalid_annotation(FROM, text, "use snapshot: followed by the ID of a snapshot Backup"));
     }
     let archive = archive.map(|archive| parse_origin_url(all, archive, policy)).transpose()?;
     Ok(Origin { snapshot: Some(id.to_owned()), ..archive.unwrap_or_default() })
 }
 
-pub(super) fn bad(name: &'static str, value: &str, hint: impl Into<String>) -> Refusal {
+pub(super) fn invalid_annotation(name: &'static str, value: &str, hint: impl Into<String>) -> Refusal {
     Refusal::BadAnnotation { name, value: value.to_owned(), wanted: hint.into() }
 }
 
@@ -130,33 +144,37 @@ fn parse_policy(all: &BTreeMap<String, String>, url: &str) -> Result<BackupPolic
     let mut plan = json!({});
     if let Some(text) = all.get(INTERVAL) {
         let seconds = text.parse::<u64>().ok().filter(|seconds| (1..=3600).contains(seconds));
-        plan["interval_s"] = json!(seconds.ok_or_else(|| bad(INTERVAL, text, "give seconds, from 1 to 3600"))?);
+        plan["interval_s"] = json!(seconds.ok_or_else(|| invalid_annotation(INTERVAL, text, "give seconds, from 1 to 3600"))?);
     }
-    if let Some(text) = all.get(AT) {
-        check_time(AT, text)?;
+    if let Some(text) = all.get(SCHEDULE) {
+        check_schedule(SCHEDULE, text)?;
         plan["at"] = json!(text);
     }
     for (name, key) in [(DRILL_AT, "drill_at"), (SCRUB_AT, "scrub_at"), (DUMP_AT, "dump_at")] {
         let Some(text) = all.get(name) else { continue };
         if text != "off" {
-            check_time(name, text)?;
+            check_schedule(name, text)?;
         }
         plan[key] = json!(text);
     }
-    if let Some(text) = all.get(KEEP) {
+    if let Some(text) = all.get(RETENTION) {
         plan["keep"] = parse_retention(text)?;
     }
     if let Some(text) = all.get(DISPOSE_AFTER) {
-        let days = deadline(text, all.get(KEEP).map(String::as_str)).map_err(|error| bad(DISPOSE_AFTER, text, error))?;
+        let days = parse_max_age(text, all.get(RETENTION).map(String::as_str))
+            .map_err(|error| invalid_annotation(DISPOSE_AFTER, text, error))?;
         plan["dispose_after_days"] = json!(days);
     }
     let memory = all.get(MEMORY).map(|text| {
         let number = text.strip_suffix("Mi").or_else(|| text.strip_suffix("Gi")).and_then(|number| number.parse::<u32>().ok());
-        number.filter(|number| *number > 0).map(|_| text.clone()).ok_or_else(|| bad(MEMORY, text, "use a size such as 1Gi"))
+        number
+            .filter(|number| *number > 0)
+            .map(|_| text.clone())
+            .ok_or_else(|| invalid_annotation(MEMORY, text, "use a size such as 1Gi"))
     });
     Ok(BackupPolicy {
-        repo: BackupRepository { url: url.to_owned(), secret: secret(all, SECRET)?, key: secret(all, KEY)? },
-        plan,
+        repo: BackupRepository { url: url.to_owned(), secret: secret_name(all, SECRET)?, key_secret: secret_name(all, KEY)? },
+        settings: plan,
         memory: memory.transpose()?,
         cpu: None,
     })
@@ -168,7 +186,7 @@ fn parse_origin_url(all: &BTreeMap<String, String>, text: &str, policy: Option<&
         s3://bucket/path/NAMESPACE/shop?at=2026-11-21T10:00:00Z";
     let (path, query) = text.split_once('?').unwrap_or((text, ""));
     let parts = path.trim_end_matches('/').rsplit_once('/').filter(|(url, cluster)| !url.ends_with('/') && !cluster.is_empty());
-    let (url, cluster) = parts.ok_or_else(|| bad(FROM, text, hint))?;
+    let (url, cluster) = parts.ok_or_else(|| invalid_annotation(FROM, text, hint))?;
     check_url(FROM, text, url)?;
     let (mut target, mut history) = (Vec::new(), None);
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
@@ -179,24 +197,24 @@ fn parse_origin_url(all: &BTreeMap<String, String>, text: &str, policy: Option<&
             }
             Some(("at", _)) if target.is_empty() => {
                 let example = "`at` is not a valid time: use the form 2026-11-21T10:00:00Z, always with the time zone";
-                return Err(bad(FROM, text, example));
+                return Err(invalid_annotation(FROM, text, example));
             }
             Some(("before", transaction)) if target.is_empty() && !transaction.is_empty() => {
                 target = vec![format!("--before={transaction}")];
             }
-            _ => return Err(bad(FROM, text, hint)),
+            _ => return Err(invalid_annotation(FROM, text, hint)),
         }
     }
     if target.is_empty() {
         target.push("--latest".to_owned());
     }
     let target = history.into_iter().chain(target).collect();
-    // Defaults to the cluster's own credentials, which also fit its earlier incarnations.
+    // Default to this cluster's own backup credentials, which also fit the backups of an earlier cluster with this name.
     let own = policy.map(|policy| &policy.repo);
     let repo = BackupRepository {
         url: url.to_owned(),
-        secret: secret(all, FROM_SECRET)?.or_else(|| own?.secret.clone()),
-        key: secret(all, FROM_KEY)?.or_else(|| own?.key.clone()),
+        secret: secret_name(all, FROM_SECRET)?.or_else(|| own?.secret.clone()),
+        key_secret: secret_name(all, FROM_KEY)?.or_else(|| own?.key_secret.clone()),
     };
     Ok(Origin { repo, cluster: cluster.to_owned(), target, snapshot: None })
 }
@@ -210,11 +228,11 @@ fn check_url(name: &'static str, text: &str, url: &str) -> Result<(), Refusal> {
         }
         _ => false,
     };
-    if valid { Ok(()) } else { Err(bad(name, text, URL_HINT)) }
+    if valid { Ok(()) } else { Err(invalid_annotation(name, text, URL_HINT)) }
 }
 
 /// Checks the syntax roughly. Only the pod can validate the time zone.
-fn check_time(name: &'static str, text: &str) -> Result<(), Refusal> {
+fn check_schedule(name: &'static str, text: &str) -> Result<(), Refusal> {
     let words: Vec<&str> = text.split_whitespace().collect();
     let time = words.first().and_then(|word| word.split_once(':')).and_then(|(hour, minute)| {
         let (hour, minute) = (hour.parse::<u8>().ok()?, minute.parse::<u8>().ok()?);
@@ -224,7 +242,7 @@ fn check_time(name: &'static str, text: &str) -> Result<(), Refusal> {
     if valid {
         Ok(())
     } else {
-        Err(bad(name, text, "use a time such as \"02:30 Europe/Berlin\", or a cron expression: \"30 2 * * 1-5\""))
+        Err(invalid_annotation(name, text, "use a time such as \"02:30 Europe/Berlin\", or a cron expression: \"30 2 * * 1-5\""))
     }
 }
 
@@ -236,14 +254,20 @@ fn parse_retention(text: &str) -> Result<Value, Refusal> {
         let number = unit.and_then(|(letter, name)| Some((name, word.strip_suffix(letter)?.parse::<u32>().ok()?)));
         match number.filter(|(name, number)| (*name, *number) != ("days", 0)) {
             Some((name, number)) => keep[name] = json!(number),
-            None => return Err(bad(KEEP, text, "specify days, weeks and months, for example \"7d 4w 12m\"; at least one day")),
+            None => {
+                return Err(invalid_annotation(
+                    RETENTION,
+                    text,
+                    "specify days, weeks and months, for example \"7d 4w 12m\"; at least one day",
+                ));
+            }
         }
     }
     Ok(keep)
 }
 
-/// The days of a disposal deadline, if the retention fits within it.
-pub(crate) fn deadline(text: &str, retention: Option<&str>) -> Result<u32, String> {
+/// Parses the maximum backup age in days. Fails if the retention does not fit within it.
+pub(crate) fn parse_max_age(text: &str, retention: Option<&str>) -> Result<u32, String> {
     let (days, keep) =
         (parse_deadline(text)?, parse_retention(retention.unwrap_or_default()).map_err(|refusal| refusal.to_string())?);
     let defaults = [("days", 7), ("weeks", 4), ("months", 12)];
@@ -251,11 +275,15 @@ pub(crate) fn deadline(text: &str, retention: Option<&str>) -> Result<u32, Strin
 }
 
 /// Reads an annotation that names a Secret.
-pub(crate) fn secret(all: &BTreeMap<String, String>, name: &'static str) -> Result<Option<String>, Refusal> {
+pub(crate) fn secret_name(all: &BTreeMap<String, String>, name: &'static str) -> Result<Option<String>, Refusal> {
     let Some(text) = all.get(name) else { return Ok(None) };
     let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '-' | '.');
     let valid = !text.is_empty() && text.len() <= 253 && text.chars().all(is_allowed) && !text.starts_with(['-', '.']);
-    if valid { Ok(Some(text.clone())) } else { Err(bad(name, text, "give the name of a Secret in the pod's namespace")) }
+    if valid {
+        Ok(Some(text.clone()))
+    } else {
+        Err(invalid_annotation(name, text, "give the name of a Secret in the pod's namespace"))
+    }
 }
 
 impl Backups {
@@ -275,7 +303,7 @@ impl Backups {
             "all pods must share a backup directory: add a shared volume named {VOLUME} to the pod template (NFS, or a claim \
              with ReadWriteMany; no volumeClaimTemplate)"
         );
-        Err(bad(name, &repo.url, hint))
+        Err(invalid_annotation(name, &repo.url, hint))
     }
 }
 
@@ -295,10 +323,11 @@ mod tests {
 
     #[test]
     fn annotations_map_to_configuration_keys() {
-        let all = [(STORE, "s3://b/p"), (SECRET, "keys"), (INTERVAL, "10"), (AT, "02:30 Europe/Berlin"), (KEEP, "14d 0w")];
+        let all =
+            [(STORE, "s3://b/p"), (SECRET, "keys"), (INTERVAL, "10"), (SCHEDULE, "02:30 Europe/Berlin"), (RETENTION, "14d 0w")];
         let policy = parsed(&all).unwrap().policy.unwrap();
-        assert_eq!(policy.plan, json!({ "interval_s": 10, "at": "02:30 Europe/Berlin", "keep": { "days": 14, "weeks": 0 } }));
-        assert_eq!((policy.repo.secret.as_deref(), policy.repo.key), (Some("keys"), None));
+        assert_eq!(policy.settings, json!({ "interval_s": 10, "at": "02:30 Europe/Berlin", "keep": { "days": 14, "weeks": 0 } }));
+        assert_eq!((policy.repo.secret.as_deref(), policy.repo.key_secret), (Some("keys"), None));
     }
 
     #[test]
@@ -326,9 +355,9 @@ mod tests {
             &[(SECRET, "keys")],
             &[(STORE, "s3://b"), (SECRET, "My Keys")],
             &[(STORE, "s3://b"), (INTERVAL, "0")],
-            &[(STORE, "s3://b"), (AT, "2 o'clock")],
-            &[(STORE, "s3://b"), (KEEP, "a week")],
-            &[(STORE, "s3://b"), (KEEP, "0d")],
+            &[(STORE, "s3://b"), (SCHEDULE, "2 o'clock")],
+            &[(STORE, "s3://b"), (RETENTION, "a week")],
+            &[(STORE, "s3://b"), (RETENTION, "0d")],
             &[(STORE, "s3://b"), (DISPOSE_AFTER, "90d")],
             &[(STORE, "s3://b"), (DISPOSE_AFTER, "2y")],
             &[(STORE, "s3://b"), (MEMORY, "much")],

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::Container;
 use regent_core::EngineKind;
 use regent_core::server_settings::{BadServerSetting, check_value, is_tolerated};
 
-use super::expansion::{Unresolved, Variables};
+use super::expansion::{UnresolvedVariable, Variables};
 use super::images::KnownImage;
 use super::refusal::Refusal;
 
@@ -50,7 +50,7 @@ pub(crate) fn parse(
     let args = container.command.iter().chain(&container.args).flatten().map(|arg| variables.expand(arg));
     let args: Vec<String> = args
         .collect::<Result<_, _>>()
-        .map_err(|Unresolved(variable)| Refusal::HiddenVariable { container: container.name.clone(), variable })?;
+        .map_err(|UnresolvedVariable(variable)| Refusal::HiddenVariable { container: container.name.clone(), variable })?;
     let mut args = args.iter().map(String::as_str).peekable();
     while args.next_if(|arg| known.entrypoints.contains(arg)).is_some() {}
     let alias = args.next_if(|arg| known.aliases.contains(arg));
@@ -125,7 +125,7 @@ impl ServerCommand {
         match name {
             "datadir" | "data_directory" => self.data_dir = Some(value.trim_end_matches('/').to_owned()),
             "port" => self.port = Some(value.parse().ok()?),
-            // The server runs as the container's user; only root may change that.
+            // Ignore `--user`: the server runs as the container's user, and only root could switch.
             "user" => {}
             _ => {
                 self.settings.insert(name.to_owned(), value);

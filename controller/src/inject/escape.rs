@@ -6,20 +6,21 @@ use std::collections::HashSet;
 
 use serde_json::Value;
 
-const LISTS: [&str; 2] = ["initContainers", "containers"];
+const CONTAINER_LISTS: [&str; 2] = ["initContainers", "containers"];
 
 /// Escapes every variable, command and argument of the pod `spec` that was not copied from the pod spec `original`.
 pub(crate) fn escape_added(spec: &mut Value, original: &Value) {
-    let originals: Vec<&Value> = LISTS.iter().flat_map(|list| items(original, list)).collect();
+    let originals: Vec<&Value> = CONTAINER_LISTS.iter().flat_map(|list| items(original, list)).collect();
     let copied: HashSet<&Value> = originals.iter().flat_map(|container| items(container, "env")).collect();
-    for list in LISTS {
+    for list in CONTAINER_LISTS {
         for container in items_mut(spec, list) {
             let added = items_mut(container, "env").filter(|entry| !copied.contains(&**entry));
             added.filter_map(|entry| entry.get_mut("value")).for_each(escape);
             let before = originals.iter().find(|before| before["name"] == container["name"]);
             for field in ["command", "args"] {
                 if before.is_none_or(|before| before[field] != container[field]) {
-                    // In the database container, the template's own entrypoint follows the supervisor's `--`.
+                    // In the database container, stop at the supervisor's `--`: the user's own entrypoint follows, and stays
+                    // unescaped.
                     items_mut(container, field).take_while(|word| before.is_none() || **word != "--").for_each(escape);
                 }
             }

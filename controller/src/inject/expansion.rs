@@ -1,4 +1,4 @@
-//! `$(NAME)` in a container's arguments: the kubelet replaces it there, and nowhere else.
+//! Expands `$(NAME)` in a container's arguments. The kubelet would no longer do so once they have become database parameters.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ pub(super) struct Variables {
 
 /// A variable whose value cannot be read here.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Unresolved(pub(super) String);
+pub(super) struct UnresolvedVariable(pub(super) String);
 
 impl Variables {
     pub(super) fn of(container: &Container) -> Self {
@@ -31,7 +31,7 @@ impl Variables {
     }
 
     /// Expands `text` as the kubelet does: `$$` becomes `$`, and an undefined name stays as it is.
-    pub(super) fn expand(&self, text: &str) -> Result<String, Unresolved> {
+    pub(super) fn expand(&self, text: &str) -> Result<String, UnresolvedVariable> {
         let (mut expanded, mut rest) = (String::new(), text);
         while let Some(at) = rest.find('$') {
             expanded.push_str(&rest[..at]);
@@ -42,8 +42,8 @@ impl Variables {
             } else if let Some((name, after)) = rest.strip_prefix('(').and_then(|inner| inner.split_once(')')) {
                 match self.known.get(name) {
                     Some(Some(value)) => expanded.push_str(value),
-                    Some(None) => return Err(Unresolved(name.to_owned())),
-                    None if self.has_env_from => return Err(Unresolved(name.to_owned())),
+                    Some(None) => return Err(UnresolvedVariable(name.to_owned())),
+                    None if self.has_env_from => return Err(UnresolvedVariable(name.to_owned())),
                     None => expanded.push_str(&format!("$({name})")),
                 }
                 rest = after;
@@ -62,7 +62,7 @@ mod tests {
 
     use super::*;
 
-    fn expand(container: Value, text: &str) -> Result<String, Unresolved> {
+    fn expand(container: Value, text: &str) -> Result<String, UnresolvedVariable> {
         Variables::of(&serde_json::from_value(container).unwrap()).expand(text)
     }
 
@@ -79,9 +79,9 @@ mod tests {
         {
             assert_eq!(expand(container(), text).unwrap(), expected, "{text}");
         }
-        assert_eq!(expand(container(), "$(SECRET)"), Err(Unresolved("SECRET".to_owned())));
+        assert_eq!(expand(container(), "$(SECRET)"), Err(UnresolvedVariable("SECRET".to_owned())));
         let mut env_from = container();
         env_from["envFrom"] = json!([{ "secretRef": { "name": "s" } }]);
-        assert_eq!(expand(env_from, "$(OTHER)"), Err(Unresolved("OTHER".to_owned())));
+        assert_eq!(expand(env_from, "$(OTHER)"), Err(UnresolvedVariable("OTHER".to_owned())));
     }
 }

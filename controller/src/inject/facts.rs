@@ -31,7 +31,7 @@ pub struct Subject<'a> {
     pub labels: &'a BTreeMap<String, String>,
     pub annotations: &'a BTreeMap<String, String>,
     pub spec: &'a PodSpec,
-    /// Volumes that the StatefulSet adds, for a template.
+    /// The names of the StatefulSet's volume claim templates. Empty when analyzing a pod.
     pub claims: &'a [String],
 }
 
@@ -41,7 +41,7 @@ pub struct Account {
     pub uid: i64,
     /// `None` means the image's default group.
     pub gid: Option<i64>,
-    /// Whether the webhook must set them on the container.
+    /// Whether the webhook must set the UID and GID on the container.
     pub set: bool,
 }
 
@@ -63,7 +63,7 @@ pub struct Facts {
     pub leaves_data: bool,
     pub(crate) adoption: Option<Adoption>,
     /// The original arguments of an adopted server, if `server_settings` omits some of them.
-    pub(crate) old_arguments: Vec<String>,
+    pub(crate) original_arguments: Vec<String>,
     pub account: Account,
     pub(crate) agent_user: AgentUser,
     /// Settings of the cluster, JSON.
@@ -71,11 +71,11 @@ pub struct Facts {
     /// The percentage of one CPU that data verification may use. Already validated.
     pub verify_percent: Option<String>,
     pub(crate) notifications: Vec<NotificationTarget>,
-    pub(crate) performance: bool,
+    pub(crate) samples_performance: bool,
     /// The Secret with the user's client authentication rules.
-    pub(crate) client_rules: Option<String>,
+    pub(crate) client_rules_secret: Option<String>,
     /// The Secret with the source server of an online migration.
-    pub(crate) migration: Option<String>,
+    pub(crate) migration_secret: Option<String>,
     /// The port in the primary's EndpointSlice, if the pod overrides it.
     pub slice_port: Option<SlicePort>,
     /// How clients find the primary.
@@ -88,7 +88,7 @@ pub struct Facts {
     pub(crate) backups: Backups,
     /// The image whose binaries serve the data until it is upgraded.
     pub(crate) older_image: Option<String>,
-    pub(crate) inherited: InheritedVariables,
+    pub(crate) inherited_env: InheritedVariables,
     pub warnings: Vec<String>,
 }
 
@@ -105,12 +105,12 @@ impl Facts {
         if spec.host_network == Some(true) {
             return Err(Refusal::HostNetwork);
         }
-        let index = find_database(&spec.containers, &annotations, known)?;
+        let index = find_database_container(&spec.containers, &annotations, known)?;
         let container = &spec.containers[index];
         let image = container.image.as_deref().unwrap_or_default();
         let known = KnownImage::find(known, image);
         let engine = annotations.engine.or_else(|| known.map(|known| known.engine)).ok_or_else(|| unknown_image(container))?;
-        // A known image of another engine says nothing about this one.
+        // Ignore the known image's defaults if the annotation names another engine.
         let known = known.filter(|known| known.engine == engine);
         let mut server = command::parse(known, annotations.entrypoint.as_deref(), engine, container)?;
         let managed = if annotations.adoption.is_some() { server.remove_managed(engine) } else { Vec::new() };
@@ -123,9 +123,9 @@ impl Facts {
         annotations.backups.check_volume(spec, claims)?;
         annotations.check_settings(engine)?;
         older_image::check(annotations.older_image.as_ref(), engine, image)?;
-        let account = account(container, spec, known, image)?;
+        let account = os_account(container, spec, known, image)?;
         let agent_user = AgentUser::of(annotations.agent_user, annotations.adoption, account.uid, spec)?;
-        // Only the tag identifies an Alpine image, which has another UID.
+        // An image pinned only by digest may be Alpine, which has another UID. So assume that it needs a `passwd` entry.
         let untagged = image.contains('@') && Reference::parse(image).tag.is_empty();
         let unnamed = |known: &KnownImage| known.lacks_name || untagged || known.account(image).0 != account.uid;
         let nameless = engine == EngineKind::Postgres && known.is_some_and(unnamed);
@@ -133,17 +133,17 @@ impl Facts {
         let mut inherited = variables::inherit(container, &variables);
         client_rules::configure(&mut inherited, engine, annotations.client_rules.as_deref())?;
         notifications::configure(&mut inherited, &annotations.notifications);
-        migration::configure(&mut inherited, annotations.migration.as_deref(), annotations.first_id);
+        migration::configure(&mut inherited, annotations.migration.as_deref(), annotations.first_member_id);
         let mut settings = server.settings;
         settings.extend(annotations.server_settings);
         settings.iter().try_for_each(|(name, value)| server_settings::check_value(engine, name, value))?;
         let mut warnings = warnings(container, spec, engine, &annotations.unknown, &inherited);
         warnings.extend(same_uid_warning(spec, index, account.uid));
-        // Only a warning, because existing pods had these parameters before the check was added.
+        // Warn about these SQL parameters rather than refuse them, because existing pods had them before the check was added.
         let ignored = settings.iter().filter_map(|(name, value)| server_settings::check_init_sql(engine, name, value).err());
         warnings.extend(ignored.map(|error| format!("this is ignored: {error}")));
         warnings.extend(adoption::arguments_warning(annotations.adoption, &managed));
-        if data.folder.is_none() && !annotations.allows_existing {
+        if data.folder.is_none() && !annotations.allows_existing_data {
             warnings.push(SUB_PATH_WARNING.to_owned());
         }
         Ok(Self {
@@ -154,24 +154,24 @@ impl Facts {
             server_settings: settings,
             port,
             data,
-            leaves_data: annotations.allows_existing,
+            leaves_data: annotations.allows_existing_data,
             adoption: annotations.adoption,
-            old_arguments: if managed.is_empty() { Vec::new() } else { server.arguments },
+            original_arguments: if managed.is_empty() { Vec::new() } else { server.arguments },
             account,
             agent_user,
-            settings: annotations.settings,
+            settings: annotations.cluster_settings,
             verify_percent: annotations.verify_percent,
             notifications: annotations.notifications,
-            performance: annotations.performance,
-            client_rules: annotations.client_rules,
-            migration: annotations.migration,
+            samples_performance: annotations.performance,
+            client_rules_secret: annotations.client_rules,
+            migration_secret: annotations.migration,
             slice_port: annotations.slice_port,
             repoint: annotations.repoint,
-            plain_token: annotations.plain_token,
+            plain_token: annotations.allows_plaintext_token,
             nameless,
             backups: annotations.backups,
             older_image: annotations.older_image,
-            inherited,
+            inherited_env: inherited,
             warnings,
         })
     }
@@ -186,7 +186,7 @@ impl Variables {
 }
 
 /// Returns the index of the database container.
-fn find_database(containers: &[Container], annotations: &Annotations, known: &[KnownImage]) -> Result<usize, Refusal> {
+fn find_database_container(containers: &[Container], annotations: &Annotations, known: &[KnownImage]) -> Result<usize, Refusal> {
     let names = |indexes: &[usize]| {
         let names: Vec<&str> = indexes.iter().map(|index| containers[*index].name.as_str()).collect();
         names.join(", ")
@@ -241,7 +241,7 @@ fn check_ports(spec: &PodSpec, database: usize, engine: EngineKind, port: u16) -
     if reserved.contains(&i32::from(port)) {
         return Err(Refusal::PortTaken { container: spec.containers[database].name.clone(), port: i32::from(port) });
     }
-    // A finished init container holds no port, but a native sidecar keeps running.
+    // Check native sidecars too. Other init containers have finished, and hold no port.
     let sidecars = spec.init_containers.iter().flatten().filter(|init| init.restart_policy.as_deref() == Some("Always"));
     for container in spec.containers.iter().chain(sidecars) {
         for taken in container.ports.iter().flatten().map(|port| port.container_port) {
@@ -254,7 +254,7 @@ fn check_ports(spec: &PodSpec, database: usize, engine: EngineKind, port: u16) -
     Ok(())
 }
 
-fn account(container: &Container, spec: &PodSpec, known: Option<&KnownImage>, image: &str) -> Result<Account, Refusal> {
+fn os_account(container: &Container, spec: &PodSpec, known: Option<&KnownImage>, image: &str) -> Result<Account, Refusal> {
     let own = container.security_context.as_ref();
     let pod = spec.security_context.as_ref();
     let uid = own.and_then(|own| own.run_as_user).or_else(|| pod.and_then(|pod| pod.run_as_user));

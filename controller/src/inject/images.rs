@@ -1,7 +1,7 @@
 //! Known images with their server command, data directory and user.
 //!
-//! A pod does not contain its image's ENTRYPOINT, so only this table can start the server without user configuration. Registry,
-//! tag and digest are ignored, except that some tags imply another user.
+//! A pod spec does not show its image's ENTRYPOINT, so [`KNOWN`] supplies the server command unless the user configures one.
+//! Registry, tag and digest are ignored, except that some tags imply another user.
 
 use regent_core::EngineKind;
 
@@ -12,7 +12,7 @@ pub struct KnownImage {
     pub engine: EngineKind,
     /// The server binary: an absolute path, or a name on the image's PATH.
     pub program: &'static str,
-    /// The image's entrypoint scripts. A `command` or first argument among them still starts this server.
+    /// The image's entrypoint scripts. A command that begins with one of them is recognized as starting this server.
     pub entrypoints: &'static [&'static str],
     /// Other names of the server binary.
     pub aliases: &'static [&'static str],
@@ -21,7 +21,7 @@ pub struct KnownImage {
     /// The server's user.
     pub uid: i64,
     pub gid: i64,
-    /// Overrides the UID and GID for tags that contain the text.
+    /// Pairs of a tag substring and the UID and GID that images with such a tag use instead.
     pub tag_users: &'static [(&'static str, i64)],
     /// Names of the variables for the application's account.
     pub variables: Variables,
@@ -229,7 +229,7 @@ impl<'a> Reference<'a> {
         };
         let repository = match path.split_once('/') {
             Some((host, rest)) if host.contains(['.', ':']) || host == "localhost" => {
-                // In a private registry, a bare `mysql` could be any image.
+                // Keep a private registry's host before a bare name, so that it does not match: `mysql` there could be any image.
                 if rest.contains('/') || host.ends_with("docker.io") { rest } else { path }
             }
             _ => path,

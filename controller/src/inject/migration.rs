@@ -7,8 +7,8 @@ use super::variables::InheritedVariables;
 
 /// Annotation: the Secret with the keys `from`, `login`, `password` and optionally `ca.crt`, `closed-by-hand` and `logical`.
 pub(crate) const SECRET: &str = "regent.dev/move-in-secret";
-/// Annotation: the first member's ID. It is also the server ID, and source servers often use 1.
-pub(crate) const FIRST_ID: &str = "regent.dev/first-id";
+/// Annotation: the first member's ID. It is also the server ID, so it must differ from the source server's, which is often 1.
+pub(crate) const FIRST_MEMBER_ID: &str = "regent.dev/first-id";
 /// Volume with the Secret.
 pub(crate) const VOLUME: &str = "regent-move-in";
 const MOUNT_PATH: &str = "/etc/regent/move-in";

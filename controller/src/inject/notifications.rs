@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn targets_that_the_agent_would_refuse_are_refused() {
+    fn duplicate_or_malformed_notification_targets_are_refused() {
         let slack = |secret: &str| json!({ "format": "slack", "secret": secret });
         assert!(parse(&json!([slack("a"), slack("b")]).to_string()).is_ok());
         for wrong in [json!([slack("a"), slack("a")]), json!([slack("../a")]), slack("a"), json!([{ "secret": "a" }])] {

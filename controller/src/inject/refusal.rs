@@ -9,7 +9,7 @@ use crate::names::BadClusterName;
 pub enum Refusal {
     #[error("the pod cannot be read: {0}")]
     Unreadable(String),
-    /// Other pods have no stable name and no volume of their own.
+    /// Pods outside a StatefulSet have no stable name and no volume of their own.
     #[error(
         "only pods of a StatefulSet can be members: move the label regent.dev/inject to a StatefulSet's pod template, or \
          remove it"
@@ -50,7 +50,7 @@ pub enum Refusal {
         /// A hint at valid values.
         wanted: String,
     },
-    /// The agent would refuse to start such a server.
+    /// A database parameter with which the agent would refuse to start the server.
     #[error("{0} (it comes from the container's arguments, or from the annotation regent.dev/server-settings)")]
     ServerSetting(#[from] BadServerSetting),
     /// A database without Regent runs already.
@@ -84,7 +84,7 @@ pub enum Refusal {
         wish: &'static str,
         replicas: i64,
     },
-    /// Members of a running cluster would become those of another.
+    /// The cluster name would change while its members run.
     #[error(
         "the name of the cluster (label regent.dev/cluster of the pod template) would change from '{from}' to '{to}' while it \
          runs: its pods would restart with different passwords and hang; keep the name"

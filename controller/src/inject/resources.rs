@@ -2,10 +2,11 @@
 
 use serde_json::{Map, Value, json};
 
-/// The minimum for an agent in a `Guaranteed` pod, in millionths, so that it renews its lease in time under load.
+/// An agent's minimum in a `Guaranteed` pod, in millionths of a core or byte, so that it renews its lease in time under load.
 const MIN_CPU: i128 = 250_000;
 const MIN_MEMORY: i128 = 1_000_000 << 27;
 
+/// Quantity suffixes and their values in millionths.
 const UNITS: [(&str, i128); 15] = [
     ("n", 0),
     ("u", 1),
@@ -26,33 +27,33 @@ const UNITS: [(&str, i128); 15] = [
 
 /// Adjusts `wanted` so that a `Guaranteed` pod keeps its class, and thus its eviction order and dedicated CPUs: requests must
 /// equal limits. `full_cpu`: the container may need its whole CPU limit, as an agent that routes clients does.
-pub(crate) fn fit(spec: &Value, wanted: &Value, full_cpu: bool) -> Value {
+pub(crate) fn fit_qos_class(spec: &Value, wanted: &Value, full_cpu: bool) -> Value {
     if !is_guaranteed(spec) {
         return wanted.clone();
     }
     let (requests, limits) = (&wanted["requests"], &wanted["limits"]);
-    let requested = |name: &str, min: i128| amount(&requests[name]).unwrap_or(0).max(min);
-    let cpu = match amount(&limits["cpu"]) {
+    let requested = |name: &str, min: i128| parse_millionths(&requests[name]).unwrap_or(0).max(min);
+    let cpu = match parse_millionths(&limits["cpu"]) {
         Some(limit) if full_cpu => limit,
         limit => requested("cpu", MIN_CPU).min(limit.unwrap_or(i128::MAX)),
     };
-    let memory = amount(&limits["memory"]).unwrap_or_else(|| requested("memory", MIN_MEMORY));
+    let memory = parse_millionths(&limits["memory"]).unwrap_or_else(|| requested("memory", MIN_MEMORY));
     let mut fitted = wanted.clone();
     for kind in ["requests", "limits"] {
-        fitted[kind]["cpu"] = json!(quantity(cpu));
-        fitted[kind]["memory"] = json!(quantity(memory));
+        fitted[kind]["cpu"] = json!(format_quantity(cpu));
+        fitted[kind]["memory"] = json!(format_quantity(memory));
     }
     fitted
 }
 
 /// Raises pod-level resources by `added`. They must cover the sum of the containers' requests and each container's limit.
-pub(crate) fn raise(spec: &mut Value, added: &Value) {
+pub(crate) fn raise_pod_totals(spec: &mut Value, added: &Value) {
     for kind in ["requests", "limits"] {
         let Some(totals) = spec["resources"][kind].as_object().cloned() else { continue };
         let sum = |(name, total): (&String, &Value)| {
-            // A lone request or limit counts for both, because the pod's request must not exceed its limit.
-            let extra = [kind, "limits", "requests"].into_iter().find_map(|kind| amount(&added[kind][name]))?;
-            Some((name.clone(), json!(quantity(amount(total)? + extra))))
+            // If only a request or only a limit is given, add it to both, because the pod's request must not exceed its limit.
+            let extra = [kind, "limits", "requests"].into_iter().find_map(|kind| parse_millionths(&added[kind][name]))?;
+            Some((name.clone(), json!(format_quantity(parse_millionths(total)? + extra))))
         };
         let mut raised = totals.clone();
         raised.extend(totals.iter().filter_map(sum).collect::<Map<String, Value>>());
@@ -66,27 +67,27 @@ fn is_guaranteed(spec: &Value) -> bool {
         ["requests", "limits"].iter().any(|kind| resources[kind].as_object().is_some_and(|all| !all.is_empty()))
     };
     if is_set(&spec["resources"]) {
-        return is_fixed(&spec["resources"]);
+        return requests_equal_limits(&spec["resources"]);
     }
     let lists = ["containers", "initContainers"].map(|list| spec[list].as_array().map(Vec::as_slice).unwrap_or_default());
-    lists.concat().iter().all(|container| is_fixed(&container["resources"]))
+    lists.concat().iter().all(|container| requests_equal_limits(&container["resources"]))
 }
 
 /// Whether limits are set and the requests equal them. A missing request defaults to its limit.
-fn is_fixed(resources: &Value) -> bool {
+fn requests_equal_limits(resources: &Value) -> bool {
     ["cpu", "memory"].iter().all(|name| {
-        let limit = amount(&resources["limits"][name]).filter(|limit| *limit > 0);
-        limit.is_some() && (resources["requests"][name].is_null() || amount(&resources["requests"][name]) == limit)
+        let limit = parse_millionths(&resources["limits"][name]).filter(|limit| *limit > 0);
+        limit.is_some() && (resources["requests"][name].is_null() || parse_millionths(&resources["requests"][name]) == limit)
     })
 }
 
 /// Parses a Kubernetes quantity into bytes.
-pub(crate) fn bytes(quantity: &str) -> Option<u64> {
-    u64::try_from(amount(&Value::from(quantity))? / 1_000_000).ok()
+pub(crate) fn parse_bytes(quantity: &str) -> Option<u64> {
+    u64::try_from(parse_millionths(&Value::from(quantity))? / 1_000_000).ok()
 }
 
 /// Parses a Kubernetes quantity into millionths. `None` if it is invalid or has an exponent.
-pub(super) fn amount(quantity: &Value) -> Option<i128> {
+pub(super) fn parse_millionths(quantity: &Value) -> Option<i128> {
     let text = quantity.as_str().map_or_else(|| quantity.to_string(), str::to_owned);
     let (number, unit) = text.split_at(text.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(text.len()));
     let factor = if unit.is_empty() { 1_000_000 } else { UNITS.iter().find(|(name, _)| *name == unit)?.1 };
@@ -98,7 +99,7 @@ pub(super) fn amount(quantity: &Value) -> Option<i128> {
 }
 
 /// Formats a quantity in the largest unit that gives a whole number.
-fn quantity(millionths: i128) -> String {
+fn format_quantity(millionths: i128) -> String {
     let binary = ["Gi", "Mi", "Ki"].into_iter().filter_map(|name| UNITS.iter().find(|(unit, _)| *unit == name));
     let found = binary
         .filter(|(_, factor)| millionths % factor == 0)
@@ -124,16 +125,19 @@ mod tests {
             ("128M", 128_000_000_000_000),
         ];
         for (text, millionths) in table {
-            assert_eq!(amount(&json!(text)), Some(millionths), "{text}");
+            assert_eq!(parse_millionths(&json!(text)), Some(millionths), "{text}");
         }
-        assert_eq!(amount(&json!("1.12345678é")), None);
-        assert_eq!(amount(&json!(2)), Some(2_000_000));
-        assert_eq!((amount(&json!("1e3")), amount(&Value::Null), amount(&json!("x"))), (None, None, None));
+        assert_eq!(parse_millionths(&json!("1.12345678é")), None);
+        assert_eq!(parse_millionths(&json!(2)), Some(2_000_000));
+        assert_eq!(
+            (parse_millionths(&json!("1e3")), parse_millionths(&Value::Null), parse_millionths(&json!("x"))),
+            (None, None, None)
+        );
     }
 
     #[test]
     fn sums_are_formatted_in_readable_units() {
-        let sum = |a, b| quantity(amount(&json!(a)).unwrap() + amount(&json!(b)).unwrap());
+        let sum = |a, b| format_quantity(parse_millionths(&json!(a)).unwrap() + parse_millionths(&json!(b)).unwrap());
         assert_eq!(
             [sum("2", "50m"), sum("1", "1"), sum("4Gi", "64Mi"), sum("1G", "64Mi")],
             ["2050m", "2", "4160Mi", "1067108864"]

@@ -49,11 +49,11 @@ pub fn answer(body: &Value, known: &[KnownImage], options: &Options) -> Result<A
     let object = &request["object"];
     let mut response = json!({ "uid": uid, "allowed": true });
     let outcome = match (object["kind"].as_str(), request["operation"].as_str()) {
-        (Some("Pod"), Some("CREATE")) if opts_in(&object["metadata"]) => {
+        (Some("Pod"), Some("CREATE")) if has_inject_label(&object["metadata"]) => {
             review_pod(request, object, &mut response, known, options)
         }
-        (Some("StatefulSet"), Some("CREATE" | "UPDATE")) if opts_in(&object["spec"]["template"]["metadata"]) => {
-            review_set(request, &mut response, known, options)
+        (Some("StatefulSet"), Some("CREATE" | "UPDATE")) if has_inject_label(&object["spec"]["template"]["metadata"]) => {
+            review_stateful_set(request, &mut response, known, options)
         }
         (Some("StatefulSet"), Some("UPDATE")) if would_leave_regent(request) => Outcome::Leaves,
         _ => Outcome::Skipped,
@@ -70,7 +70,7 @@ pub fn refusal(request: &Value, message: String) -> Answer {
 }
 
 /// Allows `request` with a JSON patch.
-pub(crate) fn patched(request: &Value, patch: &Value) -> Value {
+pub(crate) fn allow_with_patch(request: &Value, patch: &Value) -> Value {
     let patch = base64(patch.to_string().as_bytes());
     envelope(&json!({ "uid": request["uid"], "allowed": true, "patchType": "JSONPatch", "patch": patch }))
 }
@@ -80,32 +80,32 @@ fn envelope(response: &Value) -> Value {
 }
 
 /// Whether an update adds the inject label to an existing StatefulSet.
-pub(crate) fn adds_label(request: &Value) -> bool {
+pub(crate) fn adds_inject_label(request: &Value) -> bool {
     let old = &request["oldObject"];
-    old.is_object() && !opts_in(&old["spec"]["template"]["metadata"])
+    old.is_object() && !has_inject_label(&old["spec"]["template"]["metadata"])
 }
 
 /// The old and new cluster name, if an update changes it.
-pub(crate) fn renames(request: &Value) -> Option<(String, String)> {
+pub(crate) fn cluster_name_change(request: &Value) -> Option<(String, String)> {
     let old = &request["oldObject"];
-    let (from, to) = (cluster_of(old), cluster_of(&request["object"]));
-    (opts_in(&old["spec"]["template"]["metadata"]) && from != to).then(|| (from.to_owned(), to.to_owned()))
+    let (from, to) = (cluster_name(old), cluster_name(&request["object"]));
+    (has_inject_label(&old["spec"]["template"]["metadata"]) && from != to).then(|| (from.to_owned(), to.to_owned()))
 }
 
 /// The cluster label of a StatefulSet's template, or else the StatefulSet's name.
-pub(crate) fn cluster_of(set: &Value) -> &str {
+pub(crate) fn cluster_name(set: &Value) -> &str {
     let label = set["spec"]["template"]["metadata"]["labels"][names::CLUSTER].as_str();
     label.or_else(|| set["metadata"]["name"].as_str()).unwrap_or_default()
 }
 
-fn opts_in(metadata: &Value) -> bool {
+fn has_inject_label(metadata: &Value) -> bool {
     metadata["labels"][names::INJECT] == names::ENABLED
 }
 
 fn review_pod(request: &Value, pod: &Value, response: &mut Value, known: &[KnownImage], options: &Options) -> Outcome {
     match inject(pod, known, options) {
         Ok(injection) => {
-            warn(response, &injection.warnings);
+            add_warnings(response, &injection.warnings);
             if injection.patch.is_empty() {
                 return Outcome::Skipped;
             }
@@ -123,7 +123,7 @@ fn review_pod(request: &Value, pod: &Value, response: &mut Value, known: &[Known
 }
 
 /// Checks that a StatefulSet's pods can be injected. Refusing a pod is too late, because Kubernetes stops the old one first.
-fn review_set(request: &Value, response: &mut Value, known: &[KnownImage], options: &Options) -> Outcome {
+fn review_stateful_set(request: &Value, response: &mut Value, known: &[KnownImage], options: &Options) -> Outcome {
     let injection = inject(&first_pod(&request["object"]), known, options);
     let refusal = match injection {
         Err(refusal) => refusal.to_string(),
@@ -131,7 +131,7 @@ fn review_set(request: &Value, response: &mut Value, known: &[KnownImage], optio
         Ok(injection) => match adoption::replica_refusal(request) {
             Some(refusal) => refusal.to_string(),
             None => {
-                warn(response, &injection.warnings);
+                add_warnings(response, &injection.warnings);
                 return Outcome::Judged { refusal: None };
             }
         },
@@ -143,16 +143,16 @@ fn review_set(request: &Value, response: &mut Value, known: &[KnownImage], optio
 /// Whether empty databases would replace running unmanaged ones without the user's consent.
 fn would_abandon_data(request: &Value) -> bool {
     let (old, new) = (&request["oldObject"]["spec"], &request["object"]["spec"]["template"]["metadata"]);
-    let runs_unmanaged = old.is_object() && !opts_in(&old["template"]["metadata"]) && old["replicas"] != 0;
+    let runs_unmanaged = old.is_object() && !has_inject_label(&old["template"]["metadata"]) && old["replicas"] != 0;
     runs_unmanaged && new["annotations"][names::EXISTING_DATA].is_null()
 }
 
 /// Whether members would restart one by one as standalone servers while the others serve, typically after a rollback.
 fn would_leave_regent(request: &Value) -> bool {
-    opts_in(&request["oldObject"]["spec"]["template"]["metadata"]) && request["object"]["spec"]["replicas"] != 0
+    has_inject_label(&request["oldObject"]["spec"]["template"]["metadata"]) && request["object"]["spec"]["replicas"] != 0
 }
 
-fn warn(response: &mut Value, warnings: &[String]) {
+fn add_warnings(response: &mut Value, warnings: &[String]) {
     if !warnings.is_empty() {
         response["warnings"] = json!(warnings.iter().map(|text| format!("regent: {text}")).collect::<Vec<_>>());
     }

@@ -1,8 +1,9 @@
 //! Helper containers that run the database image: WAL or binlog archiving, base backups, and bootstrap from a backup or existing
 //! data. Each has its own memory, and only they have the repository's credentials.
 //!
-//! Code stored in the data may run there as the database's user. So none of them has the cluster's CA or access to the
-//! supervisor. The long-running one has no API server access, and sees only the exchange directory of the agent.
+//! Code stored in the database may run in these helpers as the database's user. So none has the cluster's CA or access to the
+//! supervisor. The archiver has no API server access, and sees only the agent's exchange directory, a subdirectory for shared
+//! status files.
 //!
 //! ```text
 //!   regent-install ─► regent-restore (exits) ─► regent-home (exits) ─► regent-archive (sidecar) ─► regent-agent, database
@@ -26,19 +27,17 @@ const ADOPT: &str = "regent-adopt";
 /// Undoes an adoption.
 pub(crate) const RETURN: &str = "regent-return";
 
-/// Reserved container names.
-pub(crate) const CONTAINERS: [&str; 6] = [ARCHIVE, RESTORE, ADOPT, RETURN, snapshot::RESET, older_image::NAME];
-/// Reserved volume names.
-pub(crate) const VOLUMES: [&str; 6] =
-    [PASSWORDS, "regent-backup-secret", "regent-backup-key", "regent-from-secret", "regent-from-key", older_image::NAME];
+pub(crate) const RESERVED_CONTAINERS: [&str; 6] = [ARCHIVE, RESTORE, ADOPT, RETURN, snapshot::RESET_CONTAINER, older_image::NAME];
+pub(crate) const RESERVED_VOLUMES: [&str; 6] =
+    [PASSWORDS_VOLUME, "regent-backup-secret", "regent-backup-key", "regent-from-secret", "regent-from-key", older_image::NAME];
 /// Volume with only the database passwords of the cluster's Secret.
-pub(super) const PASSWORDS: &str = "regent-passwords";
+pub(super) const PASSWORDS_VOLUME: &str = "regent-passwords";
 
 /// The path of Regent's binary in the database container.
-pub(super) const REGENT: &str = "/regent-bin/regent";
-/// Nothing listens on this path. A helper's own supervisors create their sockets next to it.
-pub(super) const SOCKET: &str = "/run/regent/supervisor.sock";
-/// Where the adopt container mounts its records, because it may later have no access to the agent's directory.
+pub(super) const REGENT_BINARY: &str = "/regent-bin/regent";
+/// The supervisor socket path given to helpers. Nothing listens on it: a helper's own supervisors create their sockets beside it.
+pub(super) const HELPER_SOCKET: &str = "/run/regent/supervisor.sock";
+/// The adopt container's separate mount of the exchange directory, because it may later lose access to the agent's directory.
 const EXCHANGE_MOUNT: &str = "/run/regent-exchange";
 /// The entry of a Secret that holds the encryption key.
 const KEY_FILE: &str = "key";
@@ -50,15 +49,15 @@ pub(super) const COPIED_FIELDS: [&str; 5] = ["image", "imagePullPolicy", "securi
 pub(super) struct RepoAccess {
     pub(super) mounts: Vec<Value>,
     pub(super) volumes: Vec<Value>,
-    pub(super) options: Option<String>,
-    key: Option<String>,
+    pub(super) options_path: Option<String>,
+    key_path: Option<String>,
 }
 
 /// Adds the helpers that the annotations ask for. `spec` must already have the agent and the supervisor.
 pub(crate) fn add(spec: &mut Value, facts: &Facts) {
     let starts_servers = facts.backups.policy.is_some() || facts.backups.origin.is_some() || facts.adoption.is_some();
     if let Some(volumes) = spec["volumes"].as_array_mut().filter(|_| starts_servers) {
-        volumes.push(passwords(&json!(facts.cluster.shared())));
+        volumes.push(passwords_volume(&json!(facts.cluster.shared())));
     }
     if let Some(policy) = &facts.backups.policy {
         add_archive(spec, facts, policy);
@@ -68,24 +67,24 @@ pub(crate) fn add(spec: &mut Value, facts: &Facts) {
     }
     let adopter = match facts.adoption {
         Some(Adoption::Adopt) => {
-            let mut helper = with_exchange_dir(new_helper(spec, facts, ADOPT, &json!([REGENT, "adopt", "--kubernetes"])));
-            if !facts.old_arguments.is_empty() {
-                add_env(&mut helper, pod_env::OLD_ARGUMENTS, &json!(facts.old_arguments).to_string());
+            let mut helper = with_exchange_dir(new_helper(spec, facts, ADOPT, &json!([REGENT_BINARY, "adopt", "--kubernetes"])));
+            if !facts.original_arguments.is_empty() {
+                add_env(&mut helper, pod_env::OLD_ARGUMENTS, &json!(facts.original_arguments).to_string());
             }
             helper
         }
         Some(Adoption::Return) => {
-            new_helper(spec, facts, RETURN, &json!([REGENT, "adopt", "--kubernetes", "--undo", "--only-primary"]))
+            new_helper(spec, facts, RETURN, &json!([REGENT_BINARY, "adopt", "--kubernetes", "--undo", "--only-primary"]))
         }
         None => return,
     };
-    insert(spec, with_server_resources(adopter, spec, facts), RepoAccess::default());
+    insert_helper(spec, with_server_resources(adopter, spec, facts), RepoAccess::default());
 }
 
-/// The [`PASSWORDS`] volume for the cluster's `secret`.
-pub(super) fn passwords(secret: &Value) -> Value {
+/// The [`PASSWORDS_VOLUME`] volume for the cluster's `secret`.
+pub(super) fn passwords_volume(secret: &Value) -> Value {
     let items = ["admin", "replication", "application"].map(|key| json!({ "key": key, "path": key }));
-    json!({ "name": PASSWORDS, "secret": { "secretName": secret, "defaultMode": 0o440, "items": items, "optional": true } })
+    json!({ "name": PASSWORDS_VOLUME, "secret": { "secretName": secret, "defaultMode": 0o440, "items": items, "optional": true } })
 }
 
 fn with_exchange_dir(mut helper: Value) -> Value {
@@ -100,7 +99,7 @@ fn with_exchange_dir(mut helper: Value) -> Value {
     helper
 }
 
-/// For a helper that exits before the database starts.
+/// Gives a helper the database container's resources. Only for helpers that exit before the database starts.
 fn with_server_resources(mut helper: Value, spec: &Value, facts: &Facts) -> Value {
     let resources = &spec["containers"][facts.container]["resources"];
     if !resources.is_null() {
@@ -111,21 +110,21 @@ fn with_server_resources(mut helper: Value, spec: &Value, facts: &Facts) -> Valu
 
 fn add_archive(spec: &mut Value, facts: &Facts, policy: &BackupPolicy) {
     let mut access = RepoAccess::of(&policy.repo, "backup");
-    let mut settings = policy.plan.clone();
+    let mut settings = policy.settings.clone();
     settings["store"] = json!(policy.repo.url);
-    settings["options_file"] = json!(access.options);
-    settings["key_file"] = json!(access.key);
+    settings["options_file"] = json!(access.options_path);
+    settings["key_file"] = json!(access.key_path);
     if has_volume(spec, backup::SCRATCH) {
         settings["scratch"] = json!(backup::SCRATCH_DIR);
         access.mounts.push(json!({ "name": backup::SCRATCH, "mountPath": backup::SCRATCH_DIR }));
     }
-    let mut helper = new_helper(spec, facts, ARCHIVE, &json!([REGENT, "archive", "--kubernetes"]));
+    let mut helper = new_helper(spec, facts, ARCHIVE, &json!([REGENT_BINARY, "archive", "--kubernetes"]));
     helper["restartPolicy"] = json!("Always");
     add_env(&mut helper, pod_env::BACKUP, &settings.to_string());
-    let resources = resources::fit(spec, &policy.resources(facts.engine), policy.cpu.is_some());
-    resources::raise(spec, &resources);
+    let resources = resources::fit_qos_class(spec, &policy.resources(facts.engine), policy.cpu.is_some());
+    resources::raise_pod_totals(spec, &resources);
     helper["resources"] = resources;
-    insert(spec, helper, access);
+    insert_helper(spec, helper, access);
 }
 
 fn add_restore(spec: &mut Value, facts: &Facts, origin: &Origin) {
@@ -135,17 +134,17 @@ fn add_restore(spec: &mut Value, facts: &Facts, origin: &Origin) {
         mount["name"] = json!(backup::FROM_VOLUME);
     }
     let mut command = match &origin.snapshot {
-        Some(id) => vec![REGENT, "volume", "--kubernetes", "--founds", id],
-        None => vec![REGENT, "restore", "--kubernetes", "--founds"],
+        Some(id) => vec![REGENT_BINARY, "volume", "--kubernetes", "--founds", id],
+        None => vec![REGENT_BINARY, "restore", "--kubernetes", "--founds"],
     };
     if !origin.repo.url.is_empty() {
         command.extend(["--from", &origin.cluster, "--store", &origin.repo.url]);
     }
-    command.extend(access.options.iter().flat_map(|options| ["--store-options", options]));
-    command.extend(access.key.iter().flat_map(|key| ["--key", key]));
+    command.extend(access.options_path.iter().flat_map(|options| ["--store-options", options]));
+    command.extend(access.key_path.iter().flat_map(|key| ["--key", key]));
     command.extend(origin.target.iter().map(String::as_str));
     let helper = new_helper(spec, facts, RESTORE, &json!(command));
-    insert(spec, with_server_resources(helper, spec, facts), access);
+    insert_helper(spec, with_server_resources(helper, spec, facts), access);
     if let Some(id) = &origin.snapshot {
         snapshot::add_reset(spec, facts, id);
     }
@@ -153,18 +152,18 @@ fn add_restore(spec: &mut Value, facts: &Facts, origin: &Origin) {
 
 /// A container with the database's image and volumes, the agent's environment, and the agent's files that helpers may see.
 fn new_helper(spec: &Value, facts: &Facts, name: &str, command: &Value) -> Value {
-    let (database, agent) = (&spec["containers"][facts.container], agent_of(spec));
+    let (database, agent) = (&spec["containers"][facts.container], agent_container(spec));
     let fields = COPIED_FIELDS.iter().filter(|field| !database[**field].is_null());
     let mut helper: Map<String, Value> = fields.map(|field| ((*field).to_owned(), database[*field].clone())).collect();
     helper.insert("name".to_owned(), json!(name));
     helper.insert("command".to_owned(), command.clone());
     helper.insert("env".to_owned(), environment(agent, database));
-    let mounts = merge(&database["volumeMounts"], &agent["volumeMounts"], "mountPath");
+    let mounts = merge_by_key(&database["volumeMounts"], &agent["volumeMounts"], "mountPath");
     helper
         .insert("volumeMounts".to_owned(), mounts.into_iter().filter_map(|mount| helper_mount(mount, name == ARCHIVE)).collect());
     helper.insert("terminationMessagePolicy".to_owned(), json!("FallbackToLogsOnError"));
     let mut helper = Value::Object(helper);
-    replace_env(&mut helper, pod_env::SUPERVISOR_SOCKET, SOCKET);
+    replace_env(&mut helper, pod_env::SUPERVISOR_SOCKET, HELPER_SOCKET);
     add_env(&mut helper, pod_env::SERVER_COMMAND, &json!(facts.program).to_string());
     helper
 }
@@ -176,30 +175,30 @@ pub(super) fn environment(agent: &Value, database: &Value) -> Value {
         let name = entry["name"].as_str().unwrap_or_default().trim_end_matches("_FILE");
         ![OWNER_PASSWORD, READER_PASSWORD, pod_env::NOTIFICATIONS].contains(&name)
     };
-    merge(&agent["env"], &database["env"], "name").into_iter().filter(is_needed).collect()
+    merge_by_key(&agent["env"], &database["env"], "name").into_iter().filter(is_needed).collect()
 }
 
-/// Restricts or drops a mount of the database or the agent for a helper. `is_sidecar`: it keeps running after the agent starts.
+/// Restricts or drops a mount of the database or the agent for a helper. `is_sidecar`: the helper keeps running beside the agent.
 pub(super) fn helper_mount(mut mount: Value, is_sidecar: bool) -> Option<Value> {
-    if [agent::CONTROL, migration::VOLUME, notifications::VOLUME].iter().any(|only_agent| mount["name"] == *only_agent) {
+    if [agent::CONTROL_VOLUME, migration::VOLUME, notifications::VOLUME].iter().any(|only_agent| mount["name"] == *only_agent) {
         return None;
     }
     if mount["mountPath"] == agent::TOKEN_DIR {
         // A bootstrap helper needs the token to ask which member bootstraps, whatever the database mounts there.
-        return Some(agent::token_mount(if is_sidecar { agent::BIN } else { agent::TOKEN }));
+        return Some(agent::token_mount(if is_sidecar { agent::BIN_VOLUME } else { agent::TOKEN_VOLUME }));
     }
-    if mount["name"] == agent::SECRET {
-        mount["name"] = json!(PASSWORDS);
+    if mount["name"] == agent::SECRET_VOLUME {
+        mount["name"] = json!(PASSWORDS_VOLUME);
     }
     if is_sidecar && mount["mountPath"] == agent::STATE_DIR {
         let dir = mount["subPath"].as_str().map(|dir| format!("{dir}/")).unwrap_or_default();
-        mount["subPath"] = json!(dir + agent::EXCHANGE);
+        mount["subPath"] = json!(dir + agent::SHARED_SUBDIR);
     }
     Some(mount)
 }
 
-/// Merges two lists by `key`, and `first` wins. The entries of `second` come earlier, because others may refer to them.
-pub(super) fn merge(first: &Value, second: &Value, key: &str) -> Vec<Value> {
+/// Merges two lists by `key`, and `first` wins. Entries of `second` come earlier, because variables in `first` may refer to them.
+pub(super) fn merge_by_key(first: &Value, second: &Value, key: &str) -> Vec<Value> {
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let first = list(first);
     let mut all: Vec<Value> =
@@ -212,7 +211,7 @@ fn has_volume(spec: &Value, name: &str) -> bool {
     spec["volumes"].as_array().is_some_and(|volumes| volumes.iter().any(|volume| volume["name"] == name))
 }
 
-fn agent_of(spec: &Value) -> &Value {
+fn agent_container(spec: &Value) -> &Value {
     let inits = spec["initContainers"].as_array().map(Vec::as_slice).unwrap_or_default();
     inits.iter().find(|container| container["name"] == agent::AGENT).unwrap_or(&Value::Null)
 }
@@ -232,9 +231,9 @@ pub(super) fn replace_env(container: &mut Value, name: &str, value: &str) {
 
 /// Inserts a helper before the agent, which must start last and stop first. Bootstrap helpers precede the archiver. The archiver
 /// follows the ownership change of the agent's directory, which would discard its mounts on the old directory.
-fn insert(spec: &mut Value, mut container: Value, access: RepoAccess) {
+fn insert_helper(spec: &mut Value, mut container: Value, access: RepoAccess) {
     if let Some(mounts) = container["volumeMounts"].as_array_mut() {
-        // A `file://` repository may already be mounted there.
+        // Skip paths that are already mounted, as a `file://` repository may be.
         let is_new = |mount: &Value| mounts.iter().all(|other| other["mountPath"] != mount["mountPath"]);
         let new: Vec<Value> = access.mounts.into_iter().filter(is_new).collect();
         mounts.extend(new);
@@ -253,16 +252,18 @@ impl RepoAccess {
     /// `prefix` distinguishes the volume names and mount paths of each helper.
     pub(super) fn of(repo: &BackupRepository, prefix: &str) -> Self {
         let mut access = Self::default();
-        access.options = access.secret(repo.secret.as_ref(), &format!("{prefix}-secret"));
-        access.key = access.secret(repo.key.as_ref(), &format!("{prefix}-key")).map(|dir| format!("{dir}/{KEY_FILE}"));
+        access.options_path = access.mount_secret(repo.secret.as_ref(), &format!("{prefix}-secret"));
+        access.key_path =
+            access.mount_secret(repo.key_secret.as_ref(), &format!("{prefix}-key")).map(|dir| format!("{dir}/{KEY_FILE}"));
         if repo.is_directory() {
             access.mounts.push(json!({ "name": backup::VOLUME, "mountPath": backup::DIRECTORY }));
         }
         access
     }
 
-    /// Mounts a Secret and returns its path. It is optional: missing backups are reported, but must not keep the database down.
-    fn secret(&mut self, secret: Option<&String>, label: &str) -> Option<String> {
+    /// Mounts a Secret and returns its path. The Secret is optional: without it backups fail visibly, but the database still
+    /// starts.
+    fn mount_secret(&mut self, secret: Option<&String>, label: &str) -> Option<String> {
         let (name, path) = (format!("regent-{label}"), format!("/etc/regent/{label}"));
         let secret = json!({ "secretName": secret?, "defaultMode": 0o440, "optional": true });
         self.volumes.push(json!({ "name": name, "secret": secret }));

@@ -7,33 +7,34 @@ use k8s_openapi::api::core::v1::Pod;
 use regent_core::pod_env;
 use serde_json::{Value, json};
 
-use super::agent::{AGENT, BIN, CHOWN, INSTALL, MKDIR, SECRET, STATE_MOUNT};
+use super::agent::{AGENT, BIN_VOLUME, CHOWN, INSTALL, MKDIR, SECRET_VOLUME, STATE_MOUNT};
 use super::facts::Facts;
 use super::sidecars::{
-    COPIED_FIELDS, PASSWORDS, REGENT, SOCKET, add_env, environment, helper_mount, merge, passwords, replace_env,
+    COPIED_FIELDS, HELPER_SOCKET, PASSWORDS_VOLUME, REGENT_BINARY, add_env, environment, helper_mount, merge_by_key,
+    passwords_volume, replace_env,
 };
 use super::{escape_added, older_image};
 use crate::names;
 
 /// The container that moves the source cluster's agent directory aside.
-pub(super) const RESET: &str = "regent-renew";
+pub(super) const RESET_CONTAINER: &str = "regent-renew";
 /// Volume types that hold no database data, so the verification pod may mount them.
-const SAFE_VOLUMES: [&str; 6] = ["emptyDir", "secret", "configMap", "projected", "downwardAPI", "csi"];
+const SAFE_VOLUME_TYPES: [&str; 6] = ["emptyDir", "secret", "configMap", "projected", "downwardAPI", "csi"];
 /// The fields that helper pods copy from a member's pod spec.
-pub(super) const POD_FIELDS: [&str; 6] =
+pub(super) const COPIED_POD_FIELDS: [&str; 6] =
     ["serviceAccountName", "securityContext", "imagePullSecrets", "nodeSelector", "tolerations", "runtimeClassName"];
 
-/// The template of the pod that verifies snapshot `id`. `claim` is the spec of its ephemeral volume. Fails if `live` is not a
-/// member's pod.
-pub(crate) fn verifier_pod(live: &Pod, id: &str, claim: &Value) -> Result<Value, String> {
-    let (spec, name) = (json!(live.spec), live.metadata.name.as_deref().unwrap_or_default());
+/// The template of the pod that verifies snapshot `id`. `claim` is the spec of its ephemeral volume. Fails if `member` has no
+/// agent.
+pub(crate) fn verifier_pod(member: &Pod, id: &str, claim: &Value) -> Result<Value, String> {
+    let (spec, name) = (json!(member.spec), member.metadata.name.as_deref().unwrap_or_default());
     let list = |field: &str| spec[field].as_array().cloned().unwrap_or_default();
-    let supervised = list("containers").into_iter().find(|container| container["command"][0] == REGENT);
+    let supervised = list("containers").into_iter().find(|container| container["command"][0] == REGENT_BINARY);
     let init = |wanted: &str| list("initContainers").into_iter().find(|container| container["name"] == wanted);
     let (Some(database), Some(agent), Some(install)) = (supervised, init(AGENT), init(INSTALL)) else {
         return Err(format!("pod {name} has no agent"));
     };
-    let mounts = merge(&database["volumeMounts"], &agent["volumeMounts"], "mountPath");
+    let mounts = merge_by_key(&database["volumeMounts"], &agent["volumeMounts"], "mountPath");
     let own = format!("data-{name}");
     let volumes: Vec<Value> = list("volumes").into_iter().filter_map(|volume| verifier_volume(volume, &own, claim)).collect();
     let has_volume = |mount: &Value| volumes.iter().any(|volume| volume["name"] == mount["name"]);
@@ -41,8 +42,8 @@ pub(crate) fn verifier_pod(live: &Pod, id: &str, claim: &Value) -> Result<Value,
     let program: Vec<Value> = args.into_iter().skip_while(|arg| arg != "--").skip(1).collect();
     let mut container = json!({
         "name": "regent-check",
-        "command": [REGENT, "volume", "--kubernetes", id],
-        "env": merge(&json!([{ "name": "POD_NAME", "value": name }]), &environment(&agent, &database), "name"),
+        "command": [REGENT_BINARY, "volume", "--kubernetes", id],
+        "env": merge_by_key(&json!([{ "name": "POD_NAME", "value": name }]), &environment(&agent, &database), "name"),
         "volumeMounts": mounts.into_iter().filter_map(|mount| helper_mount(mount, true)).filter(has_volume).collect::<Vec<_>>(),
         "resources": { "requests": { "cpu": "50m", "memory": "128Mi" }, "limits": { "cpu": "1", "memory": "1Gi" } },
         "terminationMessagePolicy": "FallbackToLogsOnError",
@@ -50,7 +51,7 @@ pub(crate) fn verifier_pod(live: &Pod, id: &str, claim: &Value) -> Result<Value,
     for field in COPIED_FIELDS.iter().filter(|field| !database[**field].is_null()) {
         container[*field] = database[*field].clone();
     }
-    replace_env(&mut container, pod_env::SUPERVISOR_SOCKET, SOCKET);
+    replace_env(&mut container, pod_env::SUPERVISOR_SOCKET, HELPER_SOCKET);
     add_env(&mut container, pod_env::SERVER_COMMAND, &json!(program).to_string());
     let older = init(older_image::NAME).map(|older| binary_copier(older, &container["resources"], has_volume));
     let inits: Vec<Value> = [installer(&install)].into_iter().chain(older).collect();
@@ -62,15 +63,15 @@ pub(crate) fn verifier_pod(live: &Pod, id: &str, claim: &Value) -> Result<Value,
         "containers": [container],
         "volumes": volumes,
     });
-    for field in POD_FIELDS.iter().filter(|field| !spec[**field].is_null()) {
+    for field in COPIED_POD_FIELDS.iter().filter(|field| !spec[**field].is_null()) {
         pod[*field] = spec[*field].clone();
     }
     escape_added(&mut pod, &spec);
-    // Regent's annotations include the `passwd` entries. Others may apply only to the member's network.
-    let own = live.metadata.annotations.iter().flatten().filter(|(key, _)| key.starts_with("regent.dev/"));
+    // Copy only Regent's annotations, which include the `passwd` entries. Others may apply only to the member's network.
+    let own = member.metadata.annotations.iter().flatten().filter(|(key, _)| key.starts_with("regent.dev/"));
     let mut annotations: BTreeMap<&str, &str> = own.map(|(key, value)| (key.as_str(), value.as_str())).collect();
     annotations.insert("linkerd.io/inject", "disabled");
-    // It has no cluster label, because it is not a member.
+    // The verification pod gets no cluster label, because it is not a member.
     let labels = json!({ names::MANAGED_BY: names::REGENT, "sidecar.istio.io/inject": "false" });
     Ok(json!({ "metadata": { "labels": labels, "annotations": annotations }, "spec": pod }))
 }
@@ -81,18 +82,19 @@ fn verifier_volume(volume: Value, data_claim: &str, claim: &Value) -> Option<Val
     if volume["persistentVolumeClaim"]["claimName"] == data_claim {
         return Some(json!({ "name": volume["name"], "ephemeral": { "volumeClaimTemplate": { "spec": claim } } }));
     }
-    if volume["name"] == SECRET {
-        return Some(passwords(&volume["secret"]["secretName"]));
+    if volume["name"] == SECRET_VOLUME {
+        return Some(passwords_volume(&volume["secret"]["secretName"]));
     }
-    if volume["name"] == PASSWORDS {
+    if volume["name"] == PASSWORDS_VOLUME {
         return None;
     }
     let sources = volume["projected"]["sources"].as_array();
     let has_token = sources.into_iter().flatten().any(|source| !source["serviceAccountToken"].is_null());
-    (!has_token && SAFE_VOLUMES.iter().any(|kind| !volume[*kind].is_null())).then_some(volume)
+    (!has_token && SAFE_VOLUME_TYPES.iter().any(|kind| !volume[*kind].is_null())).then_some(volume)
 }
 
-/// Adds [`RESET`] before the containers that prepare the agent's directory, unless that is on a separate volume.
+/// Adds [`RESET_CONTAINER`] before the containers that prepare the agent's directory, unless that directory is on a separate
+/// volume.
 pub(super) fn add_reset(spec: &mut Value, facts: &Facts, id: &str) {
     let Some(inits) = spec["initContainers"].as_array_mut() else { return };
     let Some(mut reset) = inits.iter().find(|container| container["name"] == INSTALL).cloned() else { return };
@@ -103,7 +105,7 @@ pub(super) fn add_reset(spec: &mut Value, facts: &Facts, id: &str) {
     let parts = [STATE_MOUNT, sub_path, "regent/data"];
     let data: Vec<&str> = parts.into_iter().filter(|part| !part.is_empty()).collect();
     let dir = format!("{STATE_MOUNT}/{AGENT}");
-    reset["name"] = json!(RESET);
+    reset["name"] = json!(RESET_CONTAINER);
     reset["command"] = json!(["/regent", "volume", "--kubernetes", "--renews", dir, "--data", data.join("/"), id]);
     reset["volumeMounts"] = json!([mount]);
     let preparers = [MKDIR, CHOWN, INSTALL];
@@ -111,15 +113,15 @@ pub(super) fn add_reset(spec: &mut Value, facts: &Facts, id: &str) {
     inits.insert(index.unwrap_or(0), reset);
 }
 
-/// Copies the binary, and touches nothing else.
+/// The install container, reduced to copying Regent's binary.
 fn installer(install: &Value) -> Value {
     let mut installer = install.clone();
-    installer["command"] = json!(["/regent", "install", REGENT]);
-    installer["volumeMounts"] = json!([{ "name": BIN, "mountPath": "/regent-bin" }]);
+    installer["command"] = json!(["/regent", "install", REGENT_BINARY]);
+    installer["volumeMounts"] = json!([{ "name": BIN_VOLUME, "mountPath": "/regent-bin" }]);
     installer
 }
 
-/// The container that copies the binaries for data of an older version. The verifier's resources are enough for that.
+/// The container that copies an older PostgreSQL version's binaries, limited to the verification pod's volumes and resources.
 fn binary_copier(mut older: Value, resources: &Value, has_volume: impl Fn(&Value) -> bool) -> Value {
     if let Some(mounts) = older["volumeMounts"].as_array_mut() {
         mounts.retain(has_volume);

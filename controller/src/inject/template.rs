@@ -11,7 +11,7 @@ pub fn first_pod(set: &Value) -> Value {
     let name = set["metadata"]["name"].as_str().unwrap_or("set");
     let mut pod = set["spec"]["template"].clone();
     if Option::<PodTemplateSpec>::deserialize(&pod).is_err() {
-        // Writing into it could panic. Injection refuses it as unreadable.
+        // Return a malformed template unchanged, because writing into it could panic. Injection then refuses it as unreadable.
         return pod;
     }
     pod["apiVersion"] = json!("v1");

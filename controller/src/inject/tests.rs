@@ -41,7 +41,7 @@ fn pod(image: &str, mount: &str) -> Value {
     })
 }
 
-fn mysql() -> Value {
+fn mysql_pod() -> Value {
     pod("mysql:8.4", "/var/lib/mysql")
 }
 

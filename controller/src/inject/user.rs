@@ -17,10 +17,9 @@ const MAX_UID: i64 = 65_535;
 /// The annotation's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum UserMode {
-    /// A separate user.
-    Own,
+    Separate,
     /// A separate user, but on some volumes the database's user keeps owning the agent's directory.
-    PreferOwn,
+    PreferSeparate,
     /// The database's user.
     Database,
 }
@@ -29,52 +28,53 @@ pub(crate) enum UserMode {
 pub(crate) enum AgentUser {
     /// The database's user.
     Database,
-    /// A separate user.
-    Own {
+    Separate {
         user: i64,
         /// Whether the pod fails to start if the volume does not let this user own the agent's directory.
-        strict: bool,
+        must_own_dir: bool,
     },
-    /// Reverts to the database's user. This former UID first shares its files.
-    Former(i64),
+    /// Reverts to the database's user. Holds the agent's former UID, which must first share its files.
+    RevertingFrom(i64),
 }
 
 pub(crate) fn parse(value: &str) -> Result<UserMode, Refusal> {
     match value {
-        "own" => Ok(UserMode::Own),
-        PREFER_OWN => Ok(UserMode::PreferOwn),
+        "own" => Ok(UserMode::Separate),
+        PREFER_OWN => Ok(UserMode::PreferSeparate),
         "database" => Ok(UserMode::Database),
-        _ => Err(bad(value, format!("use own, {PREFER_OWN}, or database (the agent runs as the database's user)"))),
+        _ => {
+            Err(invalid_annotation(value, format!("use own, {PREFER_OWN}, or database (the agent runs as the database's user)")))
+        }
     }
 }
 
-fn bad(value: &str, hint: String) -> Refusal {
+fn invalid_annotation(value: &str, hint: String) -> Refusal {
     Refusal::BadAnnotation { name: ANNOTATION, value: value.to_owned(), wanted: hint }
 }
 
 impl AgentUser {
     /// `db_uid` is the server's user. `mode` is the annotation, if it is set.
     pub(crate) fn of(mode: Option<UserMode>, adoption: Option<Adoption>, db_uid: i64, spec: &PodSpec) -> Result<Self, Refusal> {
-        // A template without an assigned UID is only validated.
+        // A template that has no platform-assigned UID yet is only validated, so it needs no separate user.
         let Some(mode) = mode.filter(|_| db_uid != PLACEHOLDER_UID) else { return Ok(Self::Database) };
-        // In a namespace's assigned UID range, the next UID also belongs to the namespace.
+        // A high UID comes from the namespace's assigned range (OpenShift), so use the next UID of that range.
         let user = if db_uid > MAX_UID { db_uid + 1 } else { AGENT_UID };
         if mode == UserMode::Database || adoption == Some(Adoption::Return) {
-            return Ok(Self::Former(user));
+            return Ok(Self::RevertingFrom(user));
         }
         let pod_uid = spec.security_context.as_ref().and_then(|pod| pod.run_as_user);
         let mut all = spec.containers.iter().chain(spec.init_containers.iter().flatten());
         let taken =
             all.find(|other| other.security_context.as_ref().and_then(|context| context.run_as_user).or(pod_uid) == Some(user));
         match taken {
-            Some(other) => Err(bad(
-                if mode == UserMode::Own { "own" } else { PREFER_OWN },
+            Some(other) => Err(invalid_annotation(
+                if mode == UserMode::Separate { "own" } else { PREFER_OWN },
                 format!(
                     "container '{}' runs as the user that the agent would have ({user}): give it another runAsUser",
                     other.name
                 ),
             )),
-            None => Ok(Self::Own { user, strict: mode == UserMode::Own }),
+            None => Ok(Self::Separate { user, must_own_dir: mode == UserMode::Separate }),
         }
     }
 
@@ -82,8 +82,8 @@ impl AgentUser {
     pub(crate) fn install_flag(self) -> Option<&'static str> {
         match self {
             Self::Database => None,
-            Self::Own { .. } => Some("--share"),
-            Self::Former(_) => Some("--take"),
+            Self::Separate { .. } => Some("--share"),
+            Self::RevertingFrom(_) => Some("--take"),
         }
     }
 }

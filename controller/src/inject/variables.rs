@@ -27,7 +27,7 @@ pub(crate) struct InheritedVariables {
 const INIT_SCRIPTS: &str = "/docker-entrypoint-initdb.d";
 
 /// Variables of the official images that are ignored, and what to do instead.
-const IGNORED: &[(&str, &str)] = &[
+const IGNORED_VARIABLES: &[(&str, &str)] = &[
     ("MYSQL_RANDOM_ROOT_PASSWORD", ROOT_HINT),
     ("MYSQL_ALLOW_EMPTY_PASSWORD", ROOT_HINT),
     ("MYSQL_ONETIME_PASSWORD", "change the password of root yourself"),
@@ -44,7 +44,7 @@ const IGNORED: &[(&str, &str)] = &[
 ];
 
 /// Switches that Bitnami's charts always set, mostly to `no`. They cause a warning only when they are on.
-const SWITCHES: &[(&str, &str)] = &[
+const IGNORED_SWITCHES: &[(&str, &str)] = &[
     ("POSTGRESQL_ENABLE_TLS", TLS_HINT),
     ("MYSQL_ENABLE_SSL", TLS_HINT),
     ("MARIADB_ENABLE_SSL", TLS_HINT),
@@ -74,8 +74,8 @@ pub(crate) fn inherit(container: &Container, variables: &Variables) -> Inherited
     for (target, names) in mapping {
         inherited.add(container, target, names);
     }
-    let ignored = IGNORED.iter().filter(|(name, _)| variable(container, name).is_some());
-    for (name, hint) in ignored.chain(SWITCHES.iter().filter(|(name, _)| is_on(container, name))) {
+    let ignored = IGNORED_VARIABLES.iter().filter(|(name, _)| variable(container, name).is_some());
+    for (name, hint) in ignored.chain(IGNORED_SWITCHES.iter().filter(|(name, _)| is_on(container, name))) {
         inherited.warnings.push(format!("{name} is ignored: {hint}"));
     }
     let is_subdir = |mount: &&VolumeMount| {
@@ -85,7 +85,7 @@ pub(crate) fn inherit(container: &Container, variables: &Variables) -> Inherited
     for mount in mounts(container).filter(is_subdir) {
         inherited.warnings.push(format!("scripts in {} are not run: mount them at {INIT_SCRIPTS} itself", mount.mount_path));
     }
-    // The scripts run in the database container, so those in the image are found too.
+    // Pass only the path. Init scripts run in the database container, so those built into the image are found too.
     inherited.env.push(json!({ "name": pod_env::INIT_SCRIPTS, "value": INIT_SCRIPTS }));
     inherited
 }
@@ -104,8 +104,8 @@ impl InheritedVariables {
                 return self.add_file(container, target, name, &entry);
             }
         }
-        // Which `envFrom` source has the variable is unknown here. The kubelet skips missing keys and the last entry wins, which
-        // is the preferred name in the last source.
+        // Any `envFrom` source may have the variable, so reference them all. The kubelet skips missing keys and the last entry
+        // wins, which is the preferred name in the last source.
         for source in names.iter().rev().flat_map(|name| env_from_refs(container, name)) {
             self.env.push(json!({ "name": target, "valueFrom": source }));
         }

@@ -6,23 +6,23 @@ use k8s_openapi::api::core::v1::PodSpec;
 use regent_core::pod_env;
 use serde_json::{Value, json};
 
-use super::agent::{self, AGENT, RAFT, SECRET, SECRET_DIR, STATE_DIR, TOKEN};
+use super::agent::{self, AGENT, RAFT_VOLUME, SECRET_DIR, SECRET_VOLUME, STATE_DIR, TOKEN_VOLUME};
 use super::annotations::Annotations;
 use super::facts::Subject;
 use super::variables::InheritedVariables;
-use super::write::{finalize, list};
+use super::write::{ensure_array, finalize};
 use super::{Options, Refusal, notifications, user};
 use crate::names::{self, ClusterName};
 
-/// The agent reads it in `regent_node::pod`.
-const VARIABLE: &str = "REGENT_WITNESS";
+/// The environment variable that makes an agent a witness. It is read in `regent_node::pod`.
+const WITNESS_ENV_VAR: &str = "REGENT_WITNESS";
 
 /// Whether the placeholder is an agent already.
 pub(super) fn is_injected(spec: &PodSpec) -> bool {
-    spec.containers.iter().flat_map(|container| container.env.iter().flatten()).any(|variable| variable.name == VARIABLE)
+    spec.containers.iter().flat_map(|container| container.env.iter().flatten()).any(|variable| variable.name == WITNESS_ENV_VAR)
 }
 
-/// Changes `pod`, which is the JSON of `subject`.
+/// Injects the witness agent into `pod`, which is the JSON of `subject`.
 pub(super) fn write(pod: &mut Value, subject: Subject<'_>, options: &Options) -> Result<(), Refusal> {
     let (cluster, index) = check(subject, pod["metadata"]["name"].as_str().unwrap_or_default())?;
     let annotations = Annotations::parse(subject.annotations)?;
@@ -32,20 +32,20 @@ pub(super) fn write(pod: &mut Value, subject: Subject<'_>, options: &Options) ->
 
     let spec = &mut pod["spec"];
     let user = subject.spec.security_context.as_ref().and_then(|pod| pod.run_as_user).unwrap_or(user::AGENT_UID);
-    let mut agent = agent::container(options, &vars.env, &vars.mounts, &agent::restricted(user));
+    let mut agent = agent::container(options, &vars.env, &vars.mounts, &agent::restricted_context(user));
     let placeholder = &mut spec["containers"][index];
     if placeholder["resources"].as_object().is_some_and(|resources| !resources.is_empty()) {
         agent["resources"] = placeholder["resources"].take();
     }
     *placeholder = agent;
-    list(spec, "volumes")
-        .extend(agent::credentials(&cluster).into_iter().chain(notifications::volume(&annotations.notifications)));
+    ensure_array(spec, "volumes")
+        .extend(agent::credential_volumes(&cluster).into_iter().chain(notifications::volume(&annotations.notifications)));
     spec["subdomain"] = json!(cluster.peers());
     if spec["securityContext"]["fsGroup"].is_null() {
         spec["securityContext"]["fsGroup"] = json!(user);
     }
-    // On a database member's node, one failure would take two of the three votes. A third member is exempt, because it replaces
-    // the witness and may need its node.
+    // Keep the witness off the members' nodes, where one failure would take two of the three votes. A third member is exempt,
+    // because it replaces the witness and may need its node.
     let third = format!("{}-2", subject.owner.trim_end_matches(names::WITNESS_SUFFIX));
     let anti_affinity = json!({
         "topologyKey": "kubernetes.io/hostname",
@@ -54,12 +54,12 @@ pub(super) fn write(pod: &mut Value, subject: Subject<'_>, options: &Options) ->
             "matchExpressions": [{ "key": "statefulset.kubernetes.io/pod-name", "operator": "NotIn", "values": [third] }],
         },
     });
-    list(&mut spec["affinity"]["podAntiAffinity"], "requiredDuringSchedulingIgnoredDuringExecution").push(anti_affinity);
+    ensure_array(&mut spec["affinity"]["podAntiAffinity"], "requiredDuringSchedulingIgnoredDuringExecution").push(anti_affinity);
     finalize(spec);
     Ok(())
 }
 
-/// Returns the cluster and the placeholder's index.
+/// Validates a witness pod. Returns the cluster name and the placeholder container's index.
 fn check(Subject { owner, labels, spec, .. }: Subject<'_>, pod: &str) -> Result<(ClusterName, usize), Refusal> {
     let members = owner.strip_suffix(names::WITNESS_SUFFIX);
     let members = members.ok_or(Refusal::Witness("the name of the database's StatefulSet followed by -witness"))?;
@@ -68,7 +68,7 @@ fn check(Subject { owner, labels, spec, .. }: Subject<'_>, pod: &str) -> Result<
     if pod != format!("{owner}-0") {
         return Err(Refusal::Witness("replicas: 1"));
     }
-    if !spec.volumes.iter().flatten().any(|volume| volume.name == RAFT && volume.persistent_volume_claim.is_some()) {
+    if !spec.volumes.iter().flatten().any(|volume| volume.name == RAFT_VOLUME && volume.persistent_volume_claim.is_some()) {
         return Err(Refusal::Witness("a volumeClaimTemplate named regent-raft, because its vote must survive a restart"));
     }
     if spec.host_network == Some(true) {
@@ -83,20 +83,20 @@ fn variables(cluster: &ClusterName, annotations: &Annotations) -> Result<Inherit
     let mut vars = InheritedVariables::default();
     notifications::configure(&mut vars, &annotations.notifications);
     let mut values = vec![
-        (VARIABLE, true.to_string()),
+        (WITNESS_ENV_VAR, true.to_string()),
         (pod_env::CLUSTER, cluster.to_string()),
         (pod_env::ENGINE, engine.to_string()),
         (pod_env::SUBDOMAIN, cluster.peers()),
-        (pod_env::TOKEN_NEEDS_TLS, (!annotations.plain_token).to_string()),
+        (pod_env::TOKEN_NEEDS_TLS, (!annotations.allows_plaintext_token).to_string()),
         ("REGENTCTL_TOKEN_FILE", format!("{SECRET_DIR}/token")),
         ("REGENT_LOG_FORMAT", "json".to_owned()),
     ];
-    values.extend(annotations.settings.clone().map(|settings| (pod_env::SETTINGS, settings)));
+    values.extend(annotations.cluster_settings.clone().map(|settings| (pod_env::SETTINGS, settings)));
     vars.env = agent::environment(values, &vars.env);
     vars.mounts.extend([
-        json!({ "name": RAFT, "mountPath": STATE_DIR }),
-        json!({ "name": SECRET, "mountPath": SECRET_DIR, "readOnly": true }),
-        agent::token_mount(TOKEN),
+        json!({ "name": RAFT_VOLUME, "mountPath": STATE_DIR }),
+        json!({ "name": SECRET_VOLUME, "mountPath": SECRET_DIR, "readOnly": true }),
+        agent::token_mount(TOKEN_VOLUME),
     ]);
     Ok(vars)
 }

@@ -34,46 +34,50 @@ pub(crate) fn check_names(spec: &PodSpec) -> Result<(), Refusal> {
     let taken = |kind, name: &str| Refusal::NameTaken { what: kind, name: name.to_owned() };
     let reserved = [agent::AGENT, agent::INSTALL, agent::MKDIR, agent::CHOWN];
     for container in spec.containers.iter().chain(spec.init_containers.iter().flatten()) {
-        if reserved.iter().chain(&sidecars::CONTAINERS).any(|name| *name == container.name) {
+        if reserved.iter().chain(&sidecars::RESERVED_CONTAINERS).any(|name| *name == container.name) {
             return Err(taken("container", &container.name));
         }
     }
     let reserved = [
-        agent::BIN,
-        agent::RUN,
-        agent::CONTROL,
-        agent::SECRET,
-        agent::TOKEN,
-        agent::PASSWD,
+        agent::BIN_VOLUME,
+        agent::RUN_VOLUME,
+        agent::CONTROL_VOLUME,
+        agent::SECRET_VOLUME,
+        agent::TOKEN_VOLUME,
+        agent::PASSWD_VOLUME,
         client_rules::VOLUME,
         migration::VOLUME,
         super::notifications::VOLUME,
     ];
-    match spec.volumes.iter().flatten().find(|volume| reserved.iter().chain(&sidecars::VOLUMES).any(|name| *name == volume.name))
+    match spec
+        .volumes
+        .iter()
+        .flatten()
+        .find(|volume| reserved.iter().chain(&sidecars::RESERVED_VOLUMES).any(|name| *name == volume.name))
     {
         Some(volume) => Err(taken("volume", &volume.name)),
         None => Ok(()),
     }
 }
 
-/// Changes `pod`, which is the JSON of `spec`.
+/// Injects the agent and the supervisor into `pod`. `spec` is its parsed pod spec.
 pub(crate) fn write(pod: &mut Value, facts: &Facts, spec: &PodSpec, options: &Options) {
     let routes = facts.slice_port.unwrap_or(options.slice_port) == SlicePort::Router;
-    let options = &Options { resources: resources::fit(&pod["spec"], &options.resources, routes), ..options.clone() };
-    let metadata = child(pod, "metadata");
-    let labels = child(metadata, "labels");
+    let options = &Options { resources: resources::fit_qos_class(&pod["spec"], &options.resources, routes), ..options.clone() };
+    let metadata = ensure_object(pod, "metadata");
+    let labels = ensure_object(metadata, "labels");
     labels[names::CLUSTER] = json!(facts.cluster.as_str());
-    let annotations = child(metadata, "annotations");
+    let annotations = ensure_object(metadata, "annotations");
     for (name, value) in agent::annotations(facts, &options.version) {
         annotations[name] = json!(value);
     }
-    // This volume is disposable. Without the annotation, the autoscaler would never remove the node.
+    // Mark the binary's volume as safe to evict, or the cluster autoscaler would never remove the node.
     let evictable = match annotations[names::EVICTABLE].as_str() {
-        Some(existing) => format!("{existing},{}", agent::BIN),
-        None => agent::BIN.to_owned(),
+        Some(existing) => format!("{existing},{}", agent::BIN_VOLUME),
+        None => agent::BIN_VOLUME.to_owned(),
     };
-    annotations[names::EVICTABLE] = json!(older_image::evictable(evictable, facts));
-    let out = child(pod, "spec");
+    annotations[names::EVICTABLE] = json!(older_image::add_evictable_volume(evictable, facts));
+    let out = ensure_object(pod, "spec");
     let grace_seconds = spec.termination_grace_period_seconds.unwrap_or(0).max(options.grace_seconds);
     out["terminationGracePeriodSeconds"] = json!(grace_seconds);
     let subdomain = spec.subdomain.clone().filter(|name| !name.is_empty()).unwrap_or_else(|| facts.cluster.peers());
@@ -83,43 +87,45 @@ pub(crate) fn write(pod: &mut Value, facts: &Facts, spec: &PodSpec, options: &Op
         out["serviceAccountName"] = json!("default");
     }
     finalize(out);
-    set_fs_group(child(out, "securityContext"), facts);
-    spread(out, spec, facts);
-    list(out, "volumes").extend(agent::volumes(facts));
+    set_fs_group(ensure_object(out, "securityContext"), facts);
+    spread_across_nodes(out, spec, facts);
+    ensure_array(out, "volumes").extend(agent::volumes(facts));
     if out.get("resources").is_some() {
-        resources::raise(out, &options.resources);
+        resources::raise_pod_totals(out, &options.resources);
     }
-    let own_raft = spec.volumes.iter().flatten().any(|volume| volume.name == agent::RAFT);
-    for container in list(out, "containers") {
-        mask_agent_dir(container, facts, own_raft);
+    let has_raft_volume = spec.volumes.iter().flatten().any(|volume| volume.name == agent::RAFT_VOLUME);
+    for container in ensure_array(out, "containers") {
+        mask_agent_dir(container, facts, has_raft_volume);
     }
-    write_database(&mut out["containers"][facts.container], facts, spec.automount_service_account_token == Some(true));
-    let inits = list(out, "initContainers");
-    add_init_containers(inits, agent::install(facts, options, own_raft), facts, own_raft);
-    inits.push(agent::agent(facts, options, &agent::PodContext { subdomain, grace_seconds }, own_raft));
-    older_image::mount(out, facts);
+    modify_database_container(&mut out["containers"][facts.container], facts, spec.automount_service_account_token == Some(true));
+    let inits = ensure_array(out, "initContainers");
+    add_init_containers(inits, agent::install_container(facts, options, has_raft_volume), facts, has_raft_volume);
+    inits.push(agent::agent_sidecar(facts, options, &agent::PodContext { subdomain, grace_seconds }, has_raft_volume));
+    older_image::mount_binaries(out, facts);
     sidecars::add(out, facts);
-    older_image::add(out, facts);
+    older_image::add_init_container(out, facts);
 }
 
 /// Adds the init containers that copy the binary and give the agent's directory to its user.
-fn add_init_containers(inits: &mut Vec<Value>, install: Value, facts: &Facts, own_raft: bool) {
+fn add_init_containers(inits: &mut Vec<Value>, install: Value, facts: &Facts, has_raft_volume: bool) {
     // Init containers that prepare the volume see all of it. Sidecars must not see the agent's directory.
     let sidecars = inits.iter_mut().enumerate().filter(|(_, container)| container["restartPolicy"] == "Always");
-    let masked: Vec<usize> = sidecars.filter_map(|(index, one)| mask_agent_dir(one, facts, own_raft).then_some(index)).collect();
+    let masked: Vec<usize> =
+        sidecars.filter_map(|(index, one)| mask_agent_dir(one, facts, has_raft_volume).then_some(index)).collect();
     let index = masked.first().copied().unwrap_or(inits.len());
-    let own_user = matches!(facts.agent_user, AgentUser::Own { .. });
-    // The ownership change replaces the directory and discards a sidecar's mask, so it runs before the sidecars if possible.
+    let own_user = matches!(facts.agent_user, AgentUser::Separate { .. });
+    // The chown replaces the agent's directory and discards the mounts that hide it, so run it before the sidecars if possible.
     let is_early = own_user && !masked.is_empty() && can_chown_early(&inits[index..], facts);
-    let mkdir = (!masked.is_empty()).then(|| agent::mkdir(&install, facts, is_early));
-    let chown = agent::chown(&install, facts, own_raft, is_early);
+    let mkdir = (!masked.is_empty()).then(|| agent::mkdir_container(&install, facts, is_early));
+    let chown = agent::chown_container(&install, facts, has_raft_volume, is_early);
     let (share, early, late) = match (own_user, is_early) {
         (false, _) => (chown, None, None),
         (true, true) => (None, chown, None),
         (true, false) => (None, None, chown),
     };
     inits.splice(index..index, share.into_iter().chain(mkdir).chain(early));
-    // Last, because the user's init containers may prepare the volume, and the agent must be the first sidecar to stop.
+    // Install runs last, because the user's init containers may prepare the volume, and the agent must be the first sidecar to
+    // stop.
     inits.push(install);
     inits.extend(late);
 }
@@ -139,41 +145,45 @@ pub(crate) fn finalize(spec: &mut Value) {
     if let Some(Value::Array(gates)) = spec.get_mut("schedulingGates") {
         gates.retain(|gate| gate["name"] != names::GATE);
     }
-    set_dns_options(child(spec, "dnsConfig"));
+    set_dns_options(ensure_object(spec, "dnsConfig"));
 }
 
 /// Masks the agent's directory wherever `container` could see it. Returns whether it added a mask.
-fn mask_agent_dir(container: &mut Value, facts: &Facts, own_raft: bool) -> bool {
+fn mask_agent_dir(container: &mut Value, facts: &Facts, has_raft_volume: bool) -> bool {
     let Some(mounts) = container.get_mut("volumeMounts").and_then(Value::as_array_mut) else { return false };
-    let masks = agent::mask_mounts(facts, mounts, own_raft);
+    let masks = agent::mask_mounts(facts, mounts, has_raft_volume);
     let any = !masks.is_empty();
     mounts.extend(masks);
     any
 }
 
 /// `has_token`: the user explicitly requested the ServiceAccount token.
-fn write_database(container: &mut Value, facts: &Facts, has_token: bool) {
-    container["command"] = agent::supervise(facts);
+fn modify_database_container(container: &mut Value, facts: &Facts, has_token: bool) {
+    container["command"] = agent::supervisor_command(facts);
     if let Some(fields) = container.as_object_mut() {
-        // Only the supervisor stops the server, and a failed server probe must not kill the supervisor.
+        // Remove probes and hooks: only the supervisor stops the server, and a failed server probe must not kill the supervisor.
         for field in ["args", "livenessProbe", "readinessProbe", "startupProbe", "lifecycle"] {
             fields.remove(field);
         }
     }
-    let mounts = list(container, "volumeMounts");
-    // With the token, code in this container could redirect all clients. Without any mount here, Kubernetes would add it again.
-    mounts.iter_mut().filter(|mount| !has_token && is_token(mount)).for_each(|mount| *mount = agent::token_mount(agent::BIN));
+    let mounts = ensure_array(container, "volumeMounts");
+    // The ServiceAccount token would let this container redirect all clients. Mount another volume there, or Kubernetes re-adds it.
+    mounts
+        .iter_mut()
+        .filter(|mount| !has_token && is_automounted_token(mount))
+        .for_each(|mount| *mount = agent::token_mount(agent::BIN_VOLUME));
     let taken: Vec<Value> = mounts.iter().map(|mount| mount["mountPath"].clone()).collect();
-    // The pod may already mount its own `passwd` or `group` file.
+    // Keep the pod's own `passwd` or `group` mount, if it has one.
     let added = agent::database_mounts(facts);
-    mounts.extend(added.into_iter().filter(|mount| mount["name"] != agent::PASSWD || !taken.contains(&mount["mountPath"])));
-    if let Value::Object(context) = child(container, "securityContext") {
-        agent::restrict(context, facts);
+    mounts
+        .extend(added.into_iter().filter(|mount| mount["name"] != agent::PASSWD_VOLUME || !taken.contains(&mount["mountPath"])));
+    if let Value::Object(context) = ensure_object(container, "securityContext") {
+        agent::apply_security_defaults(context, facts);
     }
 }
 
 /// Whether this is the token that Kubernetes mounts automatically.
-fn is_token(mount: &Value) -> bool {
+fn is_automounted_token(mount: &Value) -> bool {
     mount["mountPath"] == agent::TOKEN_DIR && mount["name"].as_str().is_some_and(|name| name.starts_with("kube-api-access-"))
 }
 
@@ -191,7 +201,7 @@ fn set_fs_group(context: &mut Value, facts: &Facts) {
 }
 
 /// Spreads members across nodes where possible, unless the user has a placement rule.
-fn spread(out: &mut Value, spec: &PodSpec, facts: &Facts) {
+fn spread_across_nodes(out: &mut Value, spec: &PodSpec, facts: &Facts) {
     let has_spread = spec.topology_spread_constraints.as_ref().is_some_and(|rules| !rules.is_empty());
     let has_anti_affinity = spec.affinity.as_ref().is_some_and(|affinity| affinity.pod_anti_affinity.is_some());
     if has_spread || has_anti_affinity {
@@ -205,10 +215,10 @@ fn spread(out: &mut Value, spec: &PodSpec, facts: &Facts) {
     }]);
 }
 
-/// Retries a DNS lookup after 1 s instead of 5 s, unless the user chose otherwise. Replicas resolve the new primary before the
-/// loss of a node, which may host a DNS server, is detected.
+/// Retries a DNS lookup after 1 s instead of 5 s, unless the user chose otherwise. In a failover, replicas resolve the new
+/// primary while a DNS server on the lost node may still be in use.
 fn set_dns_options(dns: &mut Value) {
-    let options = list(dns, "options");
+    let options = ensure_array(dns, "options");
     for (name, value) in [("timeout", "1"), ("attempts", "5")] {
         if !options.iter().any(|option| option["name"] == name) {
             options.push(json!({ "name": name, "value": value }));
@@ -224,7 +234,7 @@ fn set_dns_options(dns: &mut Value) {
 }
 
 /// The object under `name`, created if it is missing or null.
-fn child<'v>(parent: &'v mut Value, name: &str) -> &'v mut Value {
+fn ensure_object<'v>(parent: &'v mut Value, name: &str) -> &'v mut Value {
     let child = &mut parent[name];
     if child.is_null() {
         *child = Value::Object(Map::new());
@@ -233,7 +243,7 @@ fn child<'v>(parent: &'v mut Value, name: &str) -> &'v mut Value {
 }
 
 /// The list under `name`, created if it is missing or null.
-pub(super) fn list<'v>(parent: &'v mut Value, name: &str) -> &'v mut Vec<Value> {
+pub(super) fn ensure_array<'v>(parent: &'v mut Value, name: &str) -> &'v mut Vec<Value> {
     let list = &mut parent[name];
     if !list.is_array() {
         *list = Value::Array(Vec::new());

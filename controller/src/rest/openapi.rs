@@ -9,21 +9,28 @@ use crate::database::kind::{DatabaseSpec, DatabaseStatus, Recovery};
 /// Path, method, summary, request schema, success status and response schema.
 type Endpoint = (&'static str, &'static str, &'static str, Option<&'static str>, u16, &'static str);
 
-const ITEM: &str = "/api/v1/databases/{namespace}/{name}";
+const DATABASE_PATH: &str = "/api/v1/databases/{namespace}/{name}";
 
 const ENDPOINTS: [Endpoint; 16] = [
     ("/api/v1/databases", "get", "List the databases that you may see.", None, 200, "Databases"),
     ("/api/v1/databases", "post", "Create a database. Idempotent.", Some("NewDatabase"), 201, "Database"),
-    (ITEM, "get", "Get a database and its status.", None, 200, "Database"),
+    (DATABASE_PATH, "get", "Get a database and its status.", None, 200, "Database"),
     (
-        ITEM,
+        DATABASE_PATH,
         "patch",
         "Change fields (RFC 7396). With If-Match, only if the database is unchanged.",
         Some("DatabaseSpec"),
         200,
         "Database",
     ),
-    (ITEM, "delete", "Delete the database, if `protected` is false. Volumes and backups are retained.", None, 202, "Message"),
+    (
+        DATABASE_PATH,
+        "delete",
+        "Delete the database, if `protected` is false. Volumes and backups are retained.",
+        None,
+        202,
+        "Message",
+    ),
     ("/connection", "get", "Get connection details. Needs permission to read Secrets.", None, 200, "Connection"),
     ("/backups", "get", "List backups and the point-in-time recovery window.", None, 200, "MadeBackups"),
     ("/backups", "post", "Start a backup, or a volume snapshot with `method: snapshot`.", Some("Name"), 201, "MadeBackup"),
@@ -57,7 +64,7 @@ pub(super) fn document() -> Value {
     for endpoint in &ENDPOINTS {
         let (path, method, ..) = *endpoint;
         let is_relative = !path.starts_with("/api") && path != "/openapi.json";
-        let path = if is_relative { format!("{ITEM}{path}") } else { path.to_owned() };
+        let path = if is_relative { format!("{DATABASE_PATH}{path}") } else { path.to_owned() };
         let entry = paths.entry(path.clone()).or_insert_with(|| json!({}));
         entry[method] = operation(&path, endpoint);
     }
@@ -91,7 +98,7 @@ fn operation(path: &str, (_, method, summary, body, status, response): &Endpoint
             parameters.extend([param("query", "namespace", false), param("header", "Last-Event-ID", false)]);
         }
         (_, "get") if path.ends_with("/connection") => parameters.push(param("query", "account", false)),
-        (ITEM, "patch") => parameters.push(param("header", "If-Match", false)),
+        (DATABASE_PATH, "patch") => parameters.push(param("header", "If-Match", false)),
         (_, "post") if path != "/api/v1/databases" && !path.ends_with("/restore") => {
             parameters.push(param("header", "Idempotency-Key", false));
         }
@@ -124,7 +131,7 @@ fn schemas() -> Map<String, Value> {
         ("Recovery", generator.subschema_for::<Recovery>()),
     ];
     let mut schemas = generator.take_definitions(true);
-    // Inlined schemas are missing from the definitions.
+    // Add the inlined schemas, which the generator omits from its definitions.
     for (name, schema) in types {
         schemas.entry(name).or_insert_with(|| schema.into());
     }

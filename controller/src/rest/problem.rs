@@ -15,16 +15,16 @@ pub(crate) struct Problem {
     detail: String,
     remedy: &'static str,
     /// The `Allow` header of a 405 reply.
-    allows: Option<&'static str>,
+    allowed_methods: Option<&'static str>,
 }
 
 impl Problem {
     pub(crate) fn new(status: StatusCode, detail: &str, remedy: &'static str) -> Self {
-        Self { status, detail: detail.to_owned(), remedy, allows: None }
+        Self { status, detail: detail.to_owned(), remedy, allowed_methods: None }
     }
 
     /// For a caller who may not be authenticated: `cause` goes only to the log.
-    pub(crate) fn logged(status: StatusCode, detail: &'static str, cause: impl Display, remedy: &'static str) -> Self {
+    pub(crate) fn with_logged_cause(status: StatusCode, detail: &'static str, cause: impl Display, remedy: &'static str) -> Self {
         tracing::warn!(cause = cause.to_string(), "{detail}");
         Self::new(status, &format!("{detail}: see the log of the Database API"), remedy)
     }
@@ -35,7 +35,10 @@ impl Problem {
 
     pub(crate) fn not_allowed(methods: &'static str) -> Self {
         let detail = "method not allowed for this path";
-        Self { allows: Some(methods), ..Self::new(StatusCode::METHOD_NOT_ALLOWED, detail, "GET /openapi.json lists them") }
+        Self {
+            allowed_methods: Some(methods),
+            ..Self::new(StatusCode::METHOD_NOT_ALLOWED, detail, "GET /openapi.json lists them")
+        }
     }
 
     pub(crate) fn status(&self) -> StatusCode {
@@ -55,7 +58,7 @@ impl Problem {
         if matches!(self.status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {
             headers.insert(RETRY_AFTER, HeaderValue::from_static("5"));
         }
-        match self.allows {
+        match self.allowed_methods {
             Some(methods) => super::with_allow(response, methods),
             None => response,
         }

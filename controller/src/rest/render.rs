@@ -1,4 +1,4 @@
-//! Renders Kubernetes objects for API clients, without the envelope.
+//! Renders Kubernetes objects as flat JSON for API clients.
 
 use hyper::StatusCode;
 use k8s_openapi::api::core::v1::Secret;
@@ -31,7 +31,7 @@ pub(super) fn database(mut object: Value) -> Value {
 }
 
 pub(super) fn backup(object: &Value) -> Value {
-    // The default status stands for none.
+    // Show the CRD's default status, which has an empty state, as null.
     let status = Some(&object["status"]).filter(|status| status["state"] != "");
     json!({ "name": object["metadata"]["name"], "database": object["spec"]["database"], "status": status })
 }

@@ -12,7 +12,7 @@ use crate::database::backup::Backup;
 use crate::database::kind::Engine;
 use crate::database::restore::origin::version_of;
 use crate::http::Reply;
-use crate::inject::bytes;
+use crate::inject::parse_bytes;
 
 /// The fields that the new database inherits from the source.
 const COPIED_FIELDS: [&str; 12] = [
@@ -38,13 +38,13 @@ pub(super) async fn restore(upstream: &Upstream, old: &NamespacedName, mut body:
     let mut spec = restore_spec(&found, old, &new, at)?;
     let mut keys = Vec::new();
     if new.namespace != old.namespace {
-        // A caller who may not list backups can set the version explicitly.
+        // Ignore listing errors: a caller who may not list backups can set the version explicitly.
         let backups = upstream.list_all(Kind::Backup, &old.namespace).await.map(Value::Array).unwrap_or_default();
         use_backup_version(&mut spec, &old.name, &serde_json::from_value::<Vec<Backup>>(backups).unwrap_or_default(), at);
         // The repository's Secrets are copied with the caller's permissions.
         for field in ["secret", "keySecret"] {
             let Some(name) = spec["from"][field].as_str() else { continue };
-            let source = NamespacedName { name: route::object_name(name)?, ..old.clone() };
+            let source = NamespacedName { name: route::parse_object_name(name)?, ..old.clone() };
             let name = format!("{}-from{}", new.name, if field == "secret" { "" } else { "-key" });
             keys.push((
                 NamespacedName { namespace: new.namespace.clone(), name: name.clone() },
@@ -57,7 +57,7 @@ pub(super) async fn restore(upstream: &Upstream, old: &NamespacedName, mut body:
         spec[field] = value;
     }
     let (status, created) = super::create(upstream, Kind::Database, &new, spec).await?;
-    // The new Database owns the copies, so they are created after it. Its pods wait for them.
+    // Create the Secret copies after the Database, because it owns them. Its pods wait for them.
     for (id, data) in keys {
         copy_secret(upstream, &id, data, &created).await?;
     }
@@ -70,7 +70,7 @@ fn parse_time(text: &Value) -> Result<Timestamp, Problem> {
 }
 
 fn restore_spec(found: &Value, old: &NamespacedName, new: &NamespacedName, at: Option<Timestamp>) -> Result<Value, Problem> {
-    // The status also includes the installation's defaults.
+    // Prefer the backup configuration in the status, which includes the installation's defaults.
     let backup = [&found["status"]["backup"], &found["spec"]["backup"]].into_iter().find(|backup| !backup.is_null());
     let backup = backup.cloned().unwrap_or_default();
     let Some(repo) = backup["store"].as_str().filter(|repo| !matches!(*repo, "" | "none")) else {
@@ -87,12 +87,12 @@ fn restore_spec(found: &Value, old: &NamespacedName, new: &NamespacedName, at: O
         .map(|field| ((*field).to_owned(), found["spec"][*field].clone()))
         .collect();
     // Automatic expansion may have made the volumes larger than the spec says.
-    let grown = found["status"]["storage"].as_str().and_then(bytes);
-    if grown > found["spec"]["storage"].as_str().and_then(bytes) {
+    let grown = found["status"]["storage"].as_str().and_then(parse_bytes);
+    if grown > found["spec"]["storage"].as_str().and_then(parse_bytes) {
         spec.insert("storage".to_owned(), found["status"]["storage"].clone());
     }
     if new.namespace == old.namespace {
-        // The controller resolves the repository, its keys and the version, because the caller may not read the installation's.
+        // Let the controller resolve the repository, keys and version, because the caller may not read the installation's Secrets.
         let mut from = json!({ "database": old.name });
         if let Some(at) = at {
             from["at"] = json!(at.to_string());
@@ -139,7 +139,7 @@ async fn copy_secret(upstream: &Upstream, id: &NamespacedName, data: Value, owne
     });
     let body = json!({ "metadata": { "ownerReferences": [owner] }, "type": "Opaque", "data": data });
     match upstream.create(Kind::Secret, id, body).await {
-        // The same request, sent twice.
+        // An identical Secret means that the request was repeated, which counts as success.
         Err(error) if error.status() == StatusCode::CONFLICT && upstream.get(Kind::Secret, id).await?["data"] == data => Ok(()),
         result => result.map(drop),
     }

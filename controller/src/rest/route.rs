@@ -33,12 +33,12 @@ pub(crate) enum Route {
 }
 
 /// The longest name of a namespace.
-const LABEL_MAX: usize = 63;
+const MAX_NAMESPACE_LEN: usize = 63;
 
 pub(crate) fn find(method: &Method, path: &str) -> Result<Route, Problem> {
     let parts: Vec<&str> = path.trim_end_matches('/').split('/').skip(1).collect();
     let id = |namespace: &str, name: &str| {
-        Ok::<_, Problem>(NamespacedName { namespace: self::namespace(namespace)?, name: self::name(name)? })
+        Ok::<_, Problem>(NamespacedName { namespace: self::parse_namespace(namespace)?, name: self::parse_name(name)? })
     };
     let one_of = |all: &[(&Method, Route)], methods: &'static str| {
         let found = all.iter().find(|(known, _)| *known == method);
@@ -77,7 +77,7 @@ pub(crate) fn find(method: &Method, path: &str) -> Result<Route, Problem> {
 }
 
 /// Validates the name of a database, pod or backup.
-pub(crate) fn name(text: &str) -> Result<String, Problem> {
+pub(crate) fn parse_name(text: &str) -> Result<String, Problem> {
     let shown: String = text.chars().take(60).collect();
     let detail = format!("'{shown}' is not a valid name");
     ClusterName::parse(text).map(|name| name.to_string()).map_err(|_| {
@@ -90,7 +90,7 @@ pub(crate) fn name(text: &str) -> Result<String, Problem> {
 }
 
 /// Validates an object name that comes from a stored spec.
-pub(crate) fn object_name(text: &str) -> Result<String, Problem> {
+pub(crate) fn parse_object_name(text: &str) -> Result<String, Problem> {
     let is_alnum = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let ends_ok = text.bytes().next().is_some_and(is_alnum) && text.bytes().last().is_some_and(is_alnum);
     if ends_ok
@@ -107,11 +107,11 @@ pub(crate) fn object_name(text: &str) -> Result<String, Problem> {
     ))
 }
 
-pub(crate) fn namespace(text: &str) -> Result<String, Problem> {
+pub(crate) fn parse_namespace(text: &str) -> Result<String, Problem> {
     if crate::names::is_dns_label(text) {
         return Ok(text.to_owned());
     }
-    let shown: String = text.chars().take(LABEL_MAX).collect();
+    let shown: String = text.chars().take(MAX_NAMESPACE_LEN).collect();
     let detail = format!("'{shown}' is not a valid namespace name");
     Err(Problem::new(StatusCode::BAD_REQUEST, &detail, "use lower-case letters, digits and '-'"))
 }
@@ -129,17 +129,17 @@ pub(crate) fn take_name(body: &mut Map<String, Value>, default: Option<&str>) ->
         )
     };
     let (raw_ns, raw_name) = (raw_ns.ok_or_else(|| missing("namespace"))?, raw_name.ok_or_else(|| missing("name"))?);
-    Ok(NamespacedName { namespace: namespace(&raw_ns)?, name: name(&raw_name)? })
+    Ok(NamespacedName { namespace: parse_namespace(&raw_ns)?, name: parse_name(&raw_name)? })
 }
 
 /// Decodes a query. The last of duplicate parameters wins.
-pub(crate) fn query(text: &str) -> Map<String, Value> {
+pub(crate) fn parse_query(text: &str) -> Map<String, Value> {
     let decoded = |text: &str| percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into_owned();
     let pairs = text.split('&').filter(|pair| !pair.is_empty()).map(|pair| pair.split_once('=').unwrap_or((pair, "")));
     pairs.map(|(name, value)| (decoded(name), json!(decoded(value)))).collect()
 }
 
-/// Accepts the spellings of Kubernetes and of the agent's API too. A dry run that was ignored would be a real change.
+/// Accepts every spelling of `dryRun` that Kubernetes and the agent's API use, because ignoring one would make a real change.
 pub(crate) fn is_dry_run(query: &Map<String, Value>) -> Result<bool, Problem> {
     let given = query.iter().find(|(name, _)| name.replace(['_', '-'], "").eq_ignore_ascii_case("dryrun"));
     match given.and_then(|(_, value)| value.as_str()) {
@@ -176,16 +176,16 @@ mod tests {
 
     #[test]
     fn object_name_cannot_contain_a_path() {
-        assert!(object_name("keys.of-prod").is_ok());
+        assert!(parse_object_name("keys.of-prod").is_ok());
         for wrong in ["", "a/../b", "a?x", "..", "A", "-a"] {
-            assert!(object_name(wrong).is_err(), "{wrong:?}");
+            assert!(parse_object_name(wrong).is_err(), "{wrong:?}");
         }
     }
 
     #[test]
     fn query_is_percent_decoded() {
         assert_eq!(
-            query("namespace=a%26b&limit=5&x"),
+            parse_query("namespace=a%26b&limit=5&x"),
             *json!({ "namespace": "a&b", "limit": "5", "x": "" }).as_object().unwrap()
         );
     }

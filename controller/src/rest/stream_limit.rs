@@ -1,4 +1,4 @@
-//! Divides the event streams among users. One user may have all of them until another one asks.
+//! Shares the limited event streams fairly among users. One user may hold all of them until another opens one.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -10,17 +10,17 @@ pub(super) type Eviction = oneshot::Receiver<()>;
 pub(super) struct StreamLimit {
     capacity: usize,
     /// The holder of each stream, oldest first.
-    open: Mutex<Vec<(String, oneshot::Sender<()>)>>,
+    open_streams: Mutex<Vec<(String, oneshot::Sender<()>)>>,
 }
 
 impl StreamLimit {
     pub(super) fn new(capacity: usize) -> Self {
-        Self { capacity, open: Mutex::default() }
+        Self { capacity, open_streams: Mutex::default() }
     }
 
-    /// At the limit, ends the oldest stream of the holder with the most. `None` if `user` already has a fair share.
+    /// At the limit, ends the oldest stream of the user with the most streams. `None` if `user` already has a fair share.
     pub(super) fn admit(&self, user: &str) -> Option<Eviction> {
-        let (holder, mut open) = (holder(user), self.open.lock().unwrap_or_else(PoisonError::into_inner));
+        let (holder, mut open) = (quota_key(user), self.open_streams.lock().unwrap_or_else(PoisonError::into_inner));
         open.retain(|(_, stream)| !stream.is_closed());
         if open.len() >= self.capacity {
             let count = |holder: &str| open.iter().filter(|(other, _)| other == holder).count();
@@ -34,8 +34,8 @@ impl StreamLimit {
     }
 }
 
-/// The service accounts of a namespace count as one, because a tenant can create any number of them.
-fn holder(user: &str) -> &str {
+/// All service accounts of a namespace count as one user, because a tenant can create any number of them.
+fn quota_key(user: &str) -> &str {
     user.rsplit_once(':').filter(|_| user.starts_with("system:serviceaccount:")).map_or(user, |(namespace, _)| namespace)
 }
 
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_become_equal_however_many_accounts_a_namespace_has() {
+    fn namespaces_get_equal_stream_shares_however_many_service_accounts_they_have() {
         let limit = StreamLimit::new(4);
         let open =
             |prefix: &str| (0..9).filter_map(|n| limit.admit(&format!("system:serviceaccount:{prefix}:{n}"))).collect::<Vec<_>>();

@@ -40,7 +40,7 @@ impl Kind {
         }
     }
 
-    fn version(self) -> &'static str {
+    fn api_version(self) -> &'static str {
         if self == Self::Secret { "v1" } else { "regent.dev/v1alpha1" }
     }
 
@@ -56,7 +56,7 @@ impl Kind {
     fn path(self, namespace: Option<&str>) -> String {
         let (root, plural) = (if self == Self::Secret { "api" } else { "apis" }, self.plural());
         let scope = namespace.map(|namespace| format!("/namespaces/{namespace}")).unwrap_or_default();
-        format!("/{root}/{}{scope}/{plural}", self.version())
+        format!("/{root}/{}{scope}/{plural}", self.api_version())
     }
 }
 
@@ -75,15 +75,15 @@ impl Upstream {
     }
 
     /// The name by which Kubernetes knows the caller.
-    pub(crate) async fn user(&self) -> Result<String, Problem> {
+    pub(crate) async fn user_name(&self) -> Result<String, Problem> {
         let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews".to_owned();
         let review = self.send(Method::POST, path, Some(("application/json", &json!({})))).await?;
         Ok(review["status"]["userInfo"]["username"].as_str().unwrap_or_default().to_owned())
     }
 
     /// Whether Kubernetes allows the caller `verb`. An empty namespace or name means all.
-    pub(crate) async fn may(&self, verb: &str, kind: Kind, namespace: &str, name: &str) -> Result<bool, Problem> {
-        let group = kind.version().split_once('/').map_or("", |(group, _)| group);
+    pub(crate) async fn is_allowed(&self, verb: &str, kind: Kind, namespace: &str, name: &str) -> Result<bool, Problem> {
+        let group = kind.api_version().split_once('/').map_or("", |(group, _)| group);
         let access = json!({ "verb": verb, "group": group, "resource": kind.plural(), "namespace": namespace, "name": name });
         let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews".to_owned();
         let body = json!({ "spec": { "resourceAttributes": access } });
@@ -96,15 +96,15 @@ impl Upstream {
 
     /// Uses the query's `namespace`, `limit` and `continue`.
     pub(crate) async fn list(&self, kind: Kind, query: &Map<String, Value>) -> Result<Value, Problem> {
-        let limit = match text(query, "limit") {
+        let limit = match query_param(query, "limit") {
             Some(limit) => limit.parse::<u32>().ok().filter(|limit| (1..=PAGE_SIZE).contains(limit)).ok_or_else(|| {
                 let detail = format!("limit must be a number from 1 to {PAGE_SIZE}");
                 Problem::new(StatusCode::BAD_REQUEST, &detail, "leave it out")
             })?,
             None => PAGE_SIZE,
         };
-        let next = text(query, "continue").map(|next| format!("&continue={}", encoded(next))).unwrap_or_default();
-        self.send(Method::GET, format!("{}?limit={limit}{next}", scope(kind, query)?), None).await
+        let next = query_param(query, "continue").map(|next| format!("&continue={}", percent_encode(next))).unwrap_or_default();
+        self.send(Method::GET, format!("{}?limit={limit}{next}", collection_path(kind, query)?), None).await
     }
 
     /// Lists all objects of a namespace, page by page.
@@ -124,7 +124,7 @@ impl Upstream {
 
     /// Adds the kind and name to `body`. Unknown fields are rejected.
     pub(crate) async fn create(&self, kind: Kind, id: &NamespacedName, mut body: Value) -> Result<Value, Problem> {
-        body["apiVersion"] = json!(kind.version());
+        body["apiVersion"] = json!(kind.api_version());
         body["kind"] = json!(kind.as_str());
         let owners = body["metadata"]["ownerReferences"].take();
         body["metadata"] = json!({ "name": id.name, "namespace": id.namespace, "ownerReferences": owners });
@@ -148,8 +148,8 @@ impl Upstream {
         query: &Map<String, Value>,
         since: Option<&str>,
     ) -> Result<impl futures_util::Stream<Item = kube::Result<WatchEvent<Value>>> + Send + use<>, Problem> {
-        let since = since.map(|since| format!("&resourceVersion={}", encoded(since))).unwrap_or_default();
-        let scope = scope(Kind::Database, query)?;
+        let since = since.map(|since| format!("&resourceVersion={}", percent_encode(since))).unwrap_or_default();
+        let scope = collection_path(Kind::Database, query)?;
         let path = format!("{scope}?watch=true&allowWatchBookmarks=true&timeoutSeconds={WATCH_SECONDS}{since}");
         let request = self.request(Method::GET, path, None)?;
         Ok(call("watch databases", self.client.request_events::<Value>(request)).await?)
@@ -177,15 +177,15 @@ impl Upstream {
     }
 }
 
-fn scope(kind: Kind, query: &Map<String, Value>) -> Result<String, Problem> {
-    let namespace = text(query, "namespace").map(route::namespace).transpose()?;
+fn collection_path(kind: Kind, query: &Map<String, Value>) -> Result<String, Problem> {
+    let namespace = query_param(query, "namespace").map(route::parse_namespace).transpose()?;
     Ok(kind.path(namespace.as_deref()))
 }
 
-fn text<'q>(query: &'q Map<String, Value>, name: &str) -> Option<&'q str> {
+fn query_param<'q>(query: &'q Map<String, Value>, name: &str) -> Option<&'q str> {
     query.get(name).and_then(Value::as_str).filter(|text| !text.is_empty())
 }
 
-fn encoded(text: &str) -> String {
+fn percent_encode(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }

@@ -6,7 +6,7 @@
 //!   signer: old                                     signer: old              signer: new             signer: new
 //! ```
 //!
-//! So an API server can verify the served certificate even if it sees a new bundle late.
+//! Both CAs are trusted during a rotation, so an API server that loads a new bundle late can still verify the webhook.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -55,17 +55,18 @@ pub enum CertificateError {
     Unreadable,
 }
 
+// Names of the Secret's entries.
 const CA: &str = "ca.crt";
 const CA_KEY: &str = "ca.key";
 const NEXT_CA: &str = "next-ca.crt";
 const NEXT_CA_KEY: &str = "next-ca.key";
 const OLD_CA: &str = "old-ca.crt";
-const SERVING: &str = "tls.crt";
+const SERVING_CERT: &str = "tls.crt";
 const SERVING_KEY: &str = "tls.key";
 /// When the rotation phase started, in Unix seconds.
-const SINCE: &str = "phase-since";
+const PHASE_START: &str = "phase-since";
 /// A certificate is renewed when less than this fraction of its lifetime is left.
-const RENEW_AT: f64 = 1.0 / 3.0;
+const RENEWAL_THRESHOLD: f64 = 1.0 / 3.0;
 
 impl Default for Lifetimes {
     fn default() -> Self {
@@ -75,11 +76,11 @@ impl Default for Lifetimes {
 }
 
 impl Material {
-    /// `None` if an entry is missing or invalid.
+    /// Reads the certificates and key from the Secret's data. `None` if an entry is missing or invalid.
     #[must_use]
     pub fn of(stored: &SecretData) -> Option<Self> {
         let bundle = [CA, NEXT_CA, OLD_CA].into_iter().filter_map(|key| stored.get(key)).flatten().copied().collect();
-        let (certificate, key) = (stored.get(SERVING)?.clone(), stored.get(SERVING_KEY)?.clone());
+        let (certificate, key) = (stored.get(SERVING_CERT)?.clone(), stored.get(SERVING_KEY)?.clone());
         stored.get(CA)?;
         let end = validity(&certificate)?.end;
         Some(Self { bundle, certificate, key, end })
@@ -91,7 +92,7 @@ pub fn validity(pem: &[u8]) -> Option<Validity> {
     Validity::of(&CertificateDer::from_pem_slice(pem).ok()?)
 }
 
-/// The Secret's next data, for a server with these host names. `None` if nothing must change.
+/// Advances the rotation for a server named `hosts`. Returns the Secret's new data, or `None` if no change is due.
 pub fn next(
     stored: &SecretData,
     hosts: &[String],
@@ -99,42 +100,42 @@ pub fn next(
     now: Timestamp,
 ) -> Result<Option<SecretData>, CertificateError> {
     let ca = stored.get(CA).filter(|_| stored.contains_key(CA_KEY)).and_then(|pem| validity(pem));
-    let serving = stored.get(SERVING).filter(|_| stored.contains_key(SERVING_KEY)).and_then(|pem| validity(pem));
+    let serving = stored.get(SERVING_CERT).filter(|_| stored.contains_key(SERVING_KEY)).and_then(|pem| validity(pem));
     let (Some(ca), Some(serving)) = (ca, serving) else { return regenerate(stored, hosts, ttl, now).map(Some) };
     if ca.end <= now {
         // An expired CA is no longer trusted, so no overlap is needed.
         return regenerate(stored, hosts, ttl, now).map(Some);
     }
-    let mut after = stored.clone();
-    let waited = phase_start(stored).is_none_or(|since| now.duration_since(since) >= signed(ttl.overlap));
+    let mut updated = stored.clone();
+    let overlap_elapsed = phase_start(stored).is_none_or(|since| now.duration_since(since) >= to_signed_duration(ttl.overlap));
     if stored.contains_key(NEXT_CA) && stored.contains_key(NEXT_CA_KEY) {
-        if !waited && serving.end > now {
+        if !overlap_elapsed && serving.end > now {
             return Ok(None);
         }
         // Switch to the announced CA.
-        let old = after.remove(CA);
-        let (next, key) = (after.remove(NEXT_CA), after.remove(NEXT_CA_KEY));
-        after.extend(
+        let old = updated.remove(CA);
+        let (next, key) = (updated.remove(NEXT_CA), updated.remove(NEXT_CA_KEY));
+        updated.extend(
             [(OLD_CA, old), (CA, next), (CA_KEY, key)].into_iter().filter_map(|(name, pem)| Some((name.to_owned(), pem?))),
         );
-        issue_serving(&mut after, hosts, ttl, now)?;
-        begin_phase(&mut after, now);
-        return Ok(Some(after));
+        issue_serving_certificate(&mut updated, hosts, ttl, now)?;
+        begin_phase(&mut updated, now);
+        return Ok(Some(updated));
     }
-    if stored.contains_key(OLD_CA) && waited {
-        after.remove(OLD_CA);
-        begin_phase(&mut after, now);
-        return Ok(Some(after));
+    if stored.contains_key(OLD_CA) && overlap_elapsed {
+        updated.remove(OLD_CA);
+        begin_phase(&mut updated, now);
+        return Ok(Some(updated));
     }
-    if ca.left(now) < RENEW_AT && !stored.contains_key(OLD_CA) {
+    if ca.left(now) < RENEWAL_THRESHOLD && !stored.contains_key(OLD_CA) {
         let (certificate, key) = create_ca(ttl, now)?;
-        after.extend([(NEXT_CA.to_owned(), certificate), (NEXT_CA_KEY.to_owned(), key)]);
-        begin_phase(&mut after, now);
-        return Ok(Some(after));
+        updated.extend([(NEXT_CA.to_owned(), certificate), (NEXT_CA_KEY.to_owned(), key)]);
+        begin_phase(&mut updated, now);
+        return Ok(Some(updated));
     }
-    if serving.left(now) < RENEW_AT && serving.end < ca.end {
-        issue_serving(&mut after, hosts, ttl, now)?;
-        return Ok(Some(after));
+    if serving.left(now) < RENEWAL_THRESHOLD && serving.end < ca.end {
+        issue_serving_certificate(&mut updated, hosts, ttl, now)?;
+        return Ok(Some(updated));
     }
     Ok(None)
 }
@@ -145,17 +146,17 @@ fn regenerate(before: &SecretData, hosts: &[String], ttl: &Lifetimes, now: Times
     let mut stored = before.clone();
     stored.retain(|name, _| ![NEXT_CA, NEXT_CA_KEY, OLD_CA].contains(&name.as_str()));
     stored.extend([(CA.to_owned(), certificate), (CA_KEY.to_owned(), key)]);
-    issue_serving(&mut stored, hosts, ttl, now)?;
+    issue_serving_certificate(&mut stored, hosts, ttl, now)?;
     begin_phase(&mut stored, now);
     Ok(stored)
 }
 
 fn begin_phase(stored: &mut SecretData, now: Timestamp) {
-    stored.insert(SINCE.to_owned(), now.as_second().to_string().into_bytes());
+    stored.insert(PHASE_START.to_owned(), now.as_second().to_string().into_bytes());
 }
 
 fn phase_start(stored: &SecretData) -> Option<Timestamp> {
-    let seconds = std::str::from_utf8(stored.get(SINCE)?).ok()?.parse().ok()?;
+    let seconds = std::str::from_utf8(stored.get(PHASE_START)?).ok()?.parse().ok()?;
     Timestamp::from_second(seconds).ok()
 }
 
@@ -176,7 +177,12 @@ fn ca_params() -> CertificateParams {
 }
 
 /// Stores a new serving certificate, signed by the CA in `stored`.
-fn issue_serving(stored: &mut SecretData, hosts: &[String], ttl: &Lifetimes, now: Timestamp) -> Result<(), CertificateError> {
+fn issue_serving_certificate(
+    stored: &mut SecretData,
+    hosts: &[String],
+    ttl: &Lifetimes,
+    now: Timestamp,
+) -> Result<(), CertificateError> {
     let text = |key: &str| stored.get(key).and_then(|pem| std::str::from_utf8(pem).ok()).ok_or(CertificateError::Unreadable);
     let issuer = Issuer::new(ca_params(), KeyPair::from_pem(text(CA_KEY)?)?);
     let ca = stored.get(CA).and_then(|pem| validity(pem)).ok_or(CertificateError::Unreadable)?;
@@ -185,12 +191,12 @@ fn issue_serving(stored: &mut SecretData, hosts: &[String], ttl: &Lifetimes, now
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     params.use_authority_key_identifier_extension = true;
-    // It must not outlive its CA.
+    // Cap the lifetime, so that the serving certificate does not outlive its CA.
     let left = Duration::try_from(ca.end.duration_since(now)).unwrap_or_default();
     set_validity(&mut params, now, ttl.serving.min(left))?;
     let key = KeyPair::generate()?;
     let certificate = params.signed_by(&key, &issuer)?;
-    stored.insert(SERVING.to_owned(), certificate.pem().into_bytes());
+    stored.insert(SERVING_CERT.to_owned(), certificate.pem().into_bytes());
     stored.insert(SERVING_KEY.to_owned(), key.serialize_pem().into_bytes());
     Ok(())
 }
@@ -203,13 +209,13 @@ fn subject(common_name: &str) -> DistinguishedName {
 
 /// Backdates the start by an hour, for clocks that are behind.
 fn set_validity(params: &mut CertificateParams, now: Timestamp, lifetime: Duration) -> Result<(), CertificateError> {
-    let at = |second: i64| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(u64::try_from(second).unwrap_or(0));
-    params.not_before = at(now.as_second() - 3600);
-    params.not_after = at(now.checked_add(signed(lifetime))?.as_second());
+    let to_date_time = |second: i64| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(u64::try_from(second).unwrap_or(0));
+    params.not_before = to_date_time(now.as_second() - 3600);
+    params.not_after = to_date_time(now.checked_add(to_signed_duration(lifetime))?.as_second());
     Ok(())
 }
 
-fn signed(duration: Duration) -> jiff::SignedDuration {
+fn to_signed_duration(duration: Duration) -> jiff::SignedDuration {
     jiff::SignedDuration::try_from(duration).unwrap_or(jiff::SignedDuration::MAX)
 }
 
@@ -223,12 +229,12 @@ mod tests {
         vec![HOST.to_owned()]
     }
 
-    fn at(days: f64) -> Timestamp {
+    fn at_day(days: f64) -> Timestamp {
         #[allow(clippy::cast_possible_truncation, reason = "some years of seconds")]
         Timestamp::from_second(1_800_000_000 + (days * 86_400.0) as i64).unwrap()
     }
 
-    /// Whether a client that trusts `bundle` accepts what `stored` serves.
+    /// Whether a client that trusts `bundle` accepts the serving certificate in `stored`.
     fn accepts(bundle: &[u8], stored: &SecretData, now: Timestamp) -> bool {
         let mut roots = rustls::RootCertStore::empty();
         for certificate in CertificateDer::pem_slice_iter(bundle) {
@@ -236,7 +242,7 @@ mod tests {
         }
         let provider = std::sync::Arc::new(rustls::crypto::ring::default_provider());
         let verifier = rustls::client::WebPkiServerVerifier::builder_with_provider(roots.into(), provider).build().unwrap();
-        let leaf = CertificateDer::from_pem_slice(&stored[SERVING]).unwrap();
+        let leaf = CertificateDer::from_pem_slice(&stored[SERVING_CERT]).unwrap();
         let seconds = u64::try_from(now.as_second()).unwrap();
         let now = rustls::pki_types::UnixTime::since_unix_epoch(Duration::from_secs(seconds));
         use rustls::client::danger::ServerCertVerifier;
@@ -246,22 +252,22 @@ mod tests {
     #[test]
     fn an_empty_secret_is_filled_and_then_left_alone() {
         let ttl = Lifetimes::default();
-        let stored = next(&SecretData::new(), &hosts(), &ttl, at(0.0)).unwrap().unwrap();
-        assert!(accepts(&Material::of(&stored).unwrap().bundle, &stored, at(1.0)));
+        let stored = next(&SecretData::new(), &hosts(), &ttl, at_day(0.0)).unwrap().unwrap();
+        assert!(accepts(&Material::of(&stored).unwrap().bundle, &stored, at_day(1.0)));
         for day in 0..60 {
-            assert_eq!(next(&stored, &hosts(), &ttl, at(f64::from(day))).unwrap(), None, "day {day}");
+            assert_eq!(next(&stored, &hosts(), &ttl, at_day(f64::from(day))).unwrap(), None, "day {day}");
         }
     }
 
     #[test]
     fn client_with_a_stale_bundle_accepts_ten_years_of_rotations() {
-        // Two steps of the loop below.
+        // The client's bundle is up to two half-day steps old, so the overlap must be one day.
         let ttl = Lifetimes { overlap: Duration::from_secs(86_400), ..Lifetimes::default() };
-        let mut stored = next(&SecretData::new(), &hosts(), &ttl, at(0.0)).unwrap().unwrap();
+        let mut stored = next(&SecretData::new(), &hosts(), &ttl, at_day(0.0)).unwrap().unwrap();
         let mut stale = Material::of(&stored).unwrap().bundle;
         let mut cas = std::collections::BTreeSet::from([stored[CA].clone()]);
         for half_days in 0..(3650 * 2) {
-            let now = at(f64::from(half_days) / 2.0);
+            let now = at_day(f64::from(half_days) / 2.0);
             let before = Material::of(&stored).unwrap().bundle;
             if let Some(after) = next(&stored, &hosts(), &ttl, now).unwrap() {
                 stored = after;
@@ -277,21 +283,21 @@ mod tests {
     #[test]
     fn broken_or_expired_secret_is_regenerated() {
         let ttl = Lifetimes::default();
-        let good = next(&SecretData::new(), &hosts(), &ttl, at(0.0)).unwrap().unwrap();
-        for key in [CA, CA_KEY, SERVING, SERVING_KEY] {
+        let good = next(&SecretData::new(), &hosts(), &ttl, at_day(0.0)).unwrap().unwrap();
+        for key in [CA, CA_KEY, SERVING_CERT, SERVING_KEY] {
             let mut broken = good.clone();
             broken.remove(key);
-            let repaired = next(&broken, &hosts(), &ttl, at(1.0)).unwrap().unwrap();
-            assert!(accepts(&Material::of(&repaired).unwrap().bundle, &repaired, at(1.0)), "{key}");
+            let repaired = next(&broken, &hosts(), &ttl, at_day(1.0)).unwrap().unwrap();
+            assert!(accepts(&Material::of(&repaired).unwrap().bundle, &repaired, at_day(1.0)), "{key}");
         }
-        let renewed = next(&good, &hosts(), &ttl, at(400.0)).unwrap().unwrap();
-        assert!(accepts(&Material::of(&renewed).unwrap().bundle, &renewed, at(400.0)));
+        let renewed = next(&good, &hosts(), &ttl, at_day(400.0)).unwrap().unwrap();
+        assert!(accepts(&Material::of(&renewed).unwrap().bundle, &renewed, at_day(400.0)));
     }
 
     #[test]
     fn a_serving_certificate_never_outlives_its_ca() {
         let ttl = Lifetimes { serving: Duration::from_secs(400 * 86_400), ..Lifetimes::default() };
-        let stored = next(&SecretData::new(), &hosts(), &ttl, at(0.0)).unwrap().unwrap();
-        assert!(validity(&stored[SERVING]).unwrap().end <= validity(&stored[CA]).unwrap().end);
+        let stored = next(&SecretData::new(), &hosts(), &ttl, at_day(0.0)).unwrap().unwrap();
+        assert!(validity(&stored[SERVING_CERT]).unwrap().end <= validity(&stored[CA]).unwrap().end);
     }
 }

@@ -8,14 +8,14 @@ use serde_json::{Value, json};
 
 use crate::client::{ApiError, call};
 
-/// Puts `bundle` into every webhook of the configuration `name`, where it is not there yet. Returns whether it wrote.
+/// Sets the CA bundle of every webhook in the configuration `name`. Returns whether any needed the update.
 ///
 /// # Errors
 /// A conflict means that the configuration changed concurrently, and the call should be retried.
 pub async fn trust(client: Client, name: &str, bundle: &[u8]) -> Result<bool, ApiError> {
     let api: Api<MutatingWebhookConfiguration> = Api::all(client);
     let found = call(format!("read MutatingWebhookConfiguration {name}"), api.get(name)).await?;
-    let operations = operations(&found, bundle);
+    let operations = patch_operations(&found, bundle);
     if operations.is_empty() {
         return Ok(false);
     }
@@ -26,16 +26,16 @@ pub async fn trust(client: Client, name: &str, bundle: &[u8]) -> Result<bool, Ap
     Ok(true)
 }
 
-/// The JSON patch; it fails rather than change another version of the object.
-fn operations(found: &MutatingWebhookConfiguration, bundle: &[u8]) -> Vec<Value> {
+/// Builds the JSON patch. It tests `resourceVersion`, so it fails if the object changed after it was read.
+fn patch_operations(configuration: &MutatingWebhookConfiguration, bundle: &[u8]) -> Vec<Value> {
     let bundle = ByteString(bundle.to_vec());
-    let webhooks = found.webhooks.iter().flatten().enumerate();
+    let webhooks = configuration.webhooks.iter().flatten().enumerate();
     let webhooks = webhooks.filter(|(_, webhook)| webhook.client_config.ca_bundle.as_ref() != Some(&bundle));
     let mut operations: Vec<Value> = webhooks
         .map(|(index, _)| json!({ "op": "add", "path": format!("/webhooks/{index}/clientConfig/caBundle"), "value": bundle }))
         .collect();
     if !operations.is_empty() {
-        let version = &found.metadata.resource_version;
+        let version = &configuration.metadata.resource_version;
         operations.insert(0, json!({ "op": "test", "path": "/metadata/resourceVersion", "value": version }));
     }
     operations
@@ -52,13 +52,13 @@ mod tests {
                 "clientConfig": { "caBundle": bundle.map(|bytes| ByteString(bytes.to_vec())) } })
         };
         let found = json!({ "metadata": { "resourceVersion": "7" }, "webhooks": [entry(Some(b"new")), entry(None), entry(Some(b"old"))] });
-        let operations = operations(&serde_json::from_value(found).unwrap(), b"new");
+        let operations = patch_operations(&serde_json::from_value(found).unwrap(), b"new");
         let paths: Vec<&Value> = operations.iter().map(|operation| &operation["path"]).collect();
         assert_eq!(
             paths,
             ["/metadata/resourceVersion", "/webhooks/1/clientConfig/caBundle", "/webhooks/2/clientConfig/caBundle"]
         );
         let good = json!({ "metadata": {}, "webhooks": [entry(Some(b"new"))] });
-        assert!(super::operations(&serde_json::from_value(good).unwrap(), b"new").is_empty());
+        assert!(super::patch_operations(&serde_json::from_value(good).unwrap(), b"new").is_empty());
     }
 }

@@ -12,7 +12,7 @@ use crate::client::{ApiError, call};
 use crate::cluster::api::Objects;
 use crate::cluster::objects::{Kind, is_claimed};
 use crate::cluster::preflight;
-use crate::inject::review::{adds_label, cluster_of, renames};
+use crate::inject::review::{adds_inject_label, cluster_name, cluster_name_change};
 use crate::inject::{Refusal, runs_member, runs_unmanaged};
 use crate::names::{self, ClusterName};
 
@@ -37,39 +37,42 @@ impl<'a> LiveState<'a> {
         let mode = &self.request["oldObject"]["spec"]["template"]["metadata"]["annotations"][names::EXISTING_DATA];
         let adopted = mode == "adopt" || mode == "return";
         let refusal = if adopted { Refusal::LeavesAdopted } else { Refusal::LeavesRegent };
-        fail_closed(self.has_cluster().await.map(|runs| runs.then(|| refusal.to_string())))
+        fail_closed(self.has_running_cluster().await.map(|runs| runs.then(|| refusal.to_string())))
     }
 
+    /// The refusal message if the change would take over unmanaged pods, add a blocked cluster, or rename a running one.
     async fn find_conflict(&self) -> Result<Option<String>, ApiError> {
         let set = &self.request["object"];
-        // A StatefulSet adopts every pod that matches its selector, including orphans and pods created before Regent was installed.
+        // A StatefulSet adopts every pod that matches its selector, including orphans and pods created before Regent was
+        // installed. Unmanaged pods therefore need the user's consent, given by the existing-data annotation.
         let consented = !set["spec"]["template"]["metadata"]["annotations"][names::EXISTING_DATA].is_null();
         if !consented && self.pods().await?.iter().any(runs_unmanaged) {
             return Ok(Some(Refusal::ExistingData.to_string()));
         }
-        if adds_label(self.request) {
-            // With an obstacle, a running pod would be replaced by one that waits forever.
+        if adds_inject_label(self.request) {
+            // Refuse if the cluster cannot be created (e.g. a name is taken): the replacement pods would wait forever.
             let Ok(set) = serde_json::from_value::<StatefulSet>(set.clone()) else { return Ok(None) };
-            return Ok(preflight::obstacle(self.client, &set).await?.map(|obstacle| obstacle.without_owner().to_string()));
+            return Ok(preflight::find_creation_blocker(self.client, &set)
+                .await?
+                .map(|obstacle| obstacle.without_owner().to_string()));
         }
-        match renames(self.request) {
-            Some((from, to)) if self.has_cluster().await? && self.owns_name().await? => {
+        match cluster_name_change(self.request) {
+            Some((from, to)) if self.has_running_cluster().await? && self.owns_cluster_name().await? => {
                 Ok(Some(Refusal::Renamed { from, to }.to_string()))
             }
             _ => Ok(None),
         }
     }
 
-    /// Whether the StatefulSet owned its old cluster name. One whose name conflicted with another cluster's must be able to
-    /// change it.
-    async fn owns_name(&self) -> Result<bool, ApiError> {
+    /// Whether the StatefulSet owned its old cluster name. If another cluster had that name, a rename must be allowed.
+    async fn owns_cluster_name(&self) -> Result<bool, ApiError> {
         let Ok(old) = serde_json::from_value::<StatefulSet>(self.request["oldObject"].clone()) else { return Ok(false) };
-        preflight::obstacle(self.client, &old).await.map(|obstacle| obstacle.is_none())
+        preflight::find_creation_blocker(self.client, &old).await.map(|obstacle| obstacle.is_none())
     }
 
     /// Whether the old StatefulSet has running members of a bootstrapped cluster. Before the bootstrap there is no data to lose.
-    async fn has_cluster(&self) -> Result<bool, ApiError> {
-        let Ok(cluster) = ClusterName::parse(cluster_of(&self.request["oldObject"])) else { return Ok(false) };
+    async fn has_running_cluster(&self) -> Result<bool, ApiError> {
+        let Ok(cluster) = ClusterName::parse(cluster_name(&self.request["oldObject"])) else { return Ok(false) };
         let objects = Objects::new(self.client.clone(), self.namespace());
         let bootstrapped = objects.get(Kind::ConfigMap, &cluster.shared()).await?.as_ref().is_some_and(is_claimed);
         Ok(bootstrapped && self.pods().await?.iter().any(runs_member))

@@ -1,4 +1,5 @@
-//! Renews the certificate. Runs every 20 s, sooner after a failure. It needs no other trigger, since hours are left when it acts.
+//! Checks the webhook certificate for renewal every 20 s, sooner after a failure. Polling is enough, because renewal starts hours
+//! before the expiry.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,27 +15,27 @@ use super::store::Store;
 pub use crate::compat::webhook_renewal::*;
 use crate::health::Heartbeat;
 
-const PERIOD: Duration = Duration::from_secs(20);
-const RETRY: Duration = Duration::from_secs(2);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(20);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Where the certificate comes from.
 pub enum Source {
-    /// Our own CA, in a Secret.
+    /// A self-signed CA that the controller keeps in a Secret.
     Own(Box<Own>),
     /// Files that cert-manager maintains. Its CA injector updates the bundle.
     Files(PathBuf),
 }
 
-/// Our own CA.
+/// The controller's self-signed CA: where it is stored, and where its bundle is published.
 pub struct Own {
     pub store: Store,
     /// The webhook configuration whose CA bundle to update. `None` if it is managed externally.
     pub configuration: Option<String>,
-    /// Updates the configuration.
+    /// The client that patches the webhook configuration.
     pub client: Client,
 }
 
-/// Refreshes `serving` until `stop`.
+/// Keeps the certificate in `serving` up to date until `stop` is cancelled.
 pub async fn renew(source: Source, serving: Arc<Serving>, heartbeat: Arc<Heartbeat>, stop: CancellationToken) {
     let mut failed = false;
     loop {
@@ -43,12 +44,12 @@ pub async fn renew(source: Source, serving: Arc<Serving>, heartbeat: Arc<Heartbe
                 if std::mem::take(&mut failed) {
                     tracing::info!("webhook certificate refresh works again");
                 }
-                PERIOD
+                REFRESH_INTERVAL
             }
             Err(error) => {
                 failed = true;
                 tracing::warn!(error = format!("{error:#}"), "webhook certificate cannot be refreshed");
-                RETRY
+                RETRY_INTERVAL
             }
         };
         heartbeat.beat();
@@ -65,15 +66,15 @@ pub async fn refresh(source: &Source, serving: &Serving) -> anyhow::Result<()> {
         Source::Own(own) => {
             let Own { store, configuration, client } = &**own;
             let material = store.refresh(Timestamp::now()).await?;
-            let trusted = match configuration {
+            let bundle_result = match configuration {
                 Some(name) => trust(client.clone(), name, &material.bundle).await.map(|_| ()),
                 None => Ok(()),
             };
-            // Serve it even if the bundle update failed, because the existing bundle may already contain its CA.
+            // Serve the certificate even if the bundle update failed: the existing bundle may already contain its CA.
             if serving.set(&material.certificate, &material.key)? {
                 tracing::info!(until = %material.end, "webhook certificate in use");
             }
-            trusted?;
+            bundle_result?;
         }
         Source::Files(dir) => {
             if serving.load(dir)? {

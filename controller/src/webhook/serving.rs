@@ -15,11 +15,11 @@ use super::certificates;
 /// The certificate in use.
 #[derive(Debug, Default)]
 pub struct Serving {
-    current: RwLock<Option<Current>>,
+    current: RwLock<Option<LoadedCertificate>>,
 }
 
 #[derive(Debug)]
-struct Current {
+struct LoadedCertificate {
     pem: (Vec<u8>, Vec<u8>),
     key: Arc<CertifiedKey>,
     expiry: Timestamp,
@@ -37,7 +37,7 @@ pub enum ServingError {
 impl Serving {
     /// Replaces the certificate, and returns whether it changed. On an error the previous one stays in use.
     pub fn set(&self, certificate: &[u8], key: &[u8]) -> Result<bool, ServingError> {
-        let same = |current: &Current| current.pem.0 == certificate && current.pem.1 == key;
+        let same = |current: &LoadedCertificate| current.pem.0 == certificate && current.pem.1 == key;
         if self.current.read().is_ok_and(|current| current.as_ref().is_some_and(same)) {
             return Ok(false);
         }
@@ -48,7 +48,8 @@ impl Serving {
         let provider = rustls::crypto::ring::default_provider();
         let certified = CertifiedKey::from_der(chain, private, &provider).map_err(|error| unusable(&error))?;
         let validity = certificates::validity(certificate).ok_or_else(|| unusable(&"its dates cannot be read"))?;
-        let current = Current { pem: (certificate.to_vec(), key.to_vec()), key: Arc::new(certified), expiry: validity.end };
+        let current =
+            LoadedCertificate { pem: (certificate.to_vec(), key.to_vec()), key: Arc::new(certified), expiry: validity.end };
         if let Ok(mut slot) = self.current.write() {
             *slot = Some(current);
         }

@@ -1,4 +1,4 @@
-//! The Secret with the CA and the serving certificate. Replicas agree by compare-and-swap: the first writer wins.
+//! Stores the CA and serving certificate in a Secret. Controller replicas write by compare-and-swap: the first wins.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::names;
 /// The entry with the key from which the clusters' API tokens are derived.
 const TOKEN_KEY: &str = "token.key";
 /// The limit of compare-and-swap attempts. After that, the next refresh tries again.
-const ATTEMPTS: usize = 5;
+const MAX_ATTEMPTS: usize = 5;
 
 pub struct Store {
     api: Api<Secret>,
@@ -31,7 +31,7 @@ pub enum StoreError {
     Api(#[from] ApiError),
     #[error(transparent)]
     Certificate(#[from] CertificateError),
-    #[error("Secret {0} changed {ATTEMPTS} times while it was being written")]
+    #[error("Secret {0} changed {MAX_ATTEMPTS} times while it was being written")]
     Contended(String),
 }
 
@@ -44,9 +44,9 @@ impl Store {
 
     /// Creates or rotates the certificates as needed at `now`, and returns the current ones.
     pub async fn refresh(&self, now: Timestamp) -> Result<Material, StoreError> {
-        for _ in 0..ATTEMPTS {
+        for _ in 0..MAX_ATTEMPTS {
             let found = call(format!("read Secret {}", self.name), self.api.get_opt(&self.name)).await?;
-            let stored = stored(found.as_ref());
+            let stored = secret_data(found.as_ref());
             let Some(wanted) = certificates::next(&stored, &self.hosts, &self.lifetimes, now)? else {
                 return Ok(Material::of(&stored).ok_or(CertificateError::Unreadable)?);
             };
@@ -64,9 +64,9 @@ impl Store {
 
     /// The key from which the clusters' API tokens are derived. The first replica to ask creates it.
     pub async fn token_key(&self) -> Result<Vec<u8>, StoreError> {
-        for _ in 0..ATTEMPTS {
+        for _ in 0..MAX_ATTEMPTS {
             let found = call(format!("read Secret {}", self.name), self.api.get_opt(&self.name)).await?;
-            let mut stored = stored(found.as_ref());
+            let mut stored = secret_data(found.as_ref());
             if let Some(key) = stored.get(TOKEN_KEY) {
                 return Ok(key.clone());
             }
@@ -86,7 +86,7 @@ impl Store {
             wanted.iter().map(|(key, value)| (key.clone(), ByteString(value.clone()))).collect();
         let params = PostParams { field_manager: Some(names::FIELD_MANAGER.to_owned()), ..PostParams::default() };
         match found {
-            // The resourceVersion in it makes this a compare-and-swap.
+            // The Secret still has the resourceVersion that was read, which makes the replace a compare-and-swap.
             Some(mut secret) => {
                 let action = format!("write Secret {}", secret.name_any());
                 secret.data = Some(data);
@@ -103,7 +103,7 @@ impl Store {
     }
 }
 
-fn stored(secret: Option<&Secret>) -> SecretData {
+fn secret_data(secret: Option<&Secret>) -> SecretData {
     let data = secret.and_then(|secret| secret.data.clone()).unwrap_or_default();
     data.into_iter().map(|(key, value)| (key, value.0)).collect()
 }

@@ -1,4 +1,4 @@
-//! The webhook's Secret: replicas agree, and the configuration trusts what is served.
+//! Tests that controller replicas agree on the certificates and the token key in the webhook's Secret.
 
 use std::sync::Arc;
 

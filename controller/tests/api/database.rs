@@ -15,10 +15,10 @@ use regent_controller::database::backup::Backup;
 use regent_controller::database::kind::Database;
 use serde_json::{Value, json};
 
-use super::support::{TEST_LABEL, World, from, until, world};
+use super::support::{TEST_LABEL, World, from_json, poll_until, world};
 
 /// A port on which nothing listens.
-const NO_AGENT: u16 = 9;
+const CLOSED_AGENT_PORT: u16 = 9;
 
 /// A fresh namespace, with the CRDs installed.
 pub(crate) async fn world_with_crds() -> Option<World> {
@@ -33,19 +33,19 @@ pub(crate) async fn world_with_crds() -> Option<World> {
         }
     }
     let (databases, backups) = (world.api::<Database>(), world.api::<Backup>());
-    until("the CRDs are served", async || {
+    poll_until("the CRDs are served", async || {
         databases.list(&Default::default()).await.ok().zip(backups.list(&Default::default()).await.ok())
     })
     .await;
     Some(world)
 }
 
-async fn create(world: &World, name: &str, spec: Value) -> Result<Database, String> {
-    // Untyped, as users write it. The Rust types would reject some specs before the API server does.
+async fn create_database(world: &World, name: &str, spec: Value) -> Result<Database, String> {
+    // Send untyped JSON, because the Rust types would reject some invalid specs before the API server sees them.
     let api: Api<DynamicObject> =
         Api::namespaced_with(world.client.clone(), &world.namespace, &ApiResource::erase::<Database>(&()));
     let wanted =
-        from(json!({ "apiVersion": "regent.dev/v1alpha1", "kind": "Database", "metadata": { "name": name }, "spec": spec }));
+        from_json(json!({ "apiVersion": "regent.dev/v1alpha1", "kind": "Database", "metadata": { "name": name }, "spec": spec }));
     let created = api.create(&PostParams::default(), &wanted).await.map_err(|error| error.to_string())?;
     created.try_parse().map_err(|error| error.to_string())
 }
@@ -64,13 +64,13 @@ async fn patch_spec(world: &World, name: &str, spec: Value) -> Result<Database, 
 #[tokio::test]
 async fn database_object_creates_its_resources_and_reports_status() {
     let Some(world) = world_with_crds().await else { return };
-    let shop = create(&world, "shop", json!({ "engine": "postgres" })).await.unwrap();
+    let shop = create_database(&world, "shop", json!({ "engine": "postgres" })).await.unwrap();
     assert_eq!(
         (shop.spec.members, shop.spec.storage.as_str(), shop.spec.protected),
         (3, "10Gi", true),
         "the API server applies defaults"
     );
-    reconcile(&world.client, &shop, NO_AGENT).await.unwrap();
+    reconcile(&world.client, &shop, CLOSED_AGENT_PORT).await.unwrap();
     let set = world.api::<StatefulSet>().get("shop").await.unwrap();
     assert_eq!(set.owner_references()[0].uid, shop.uid().unwrap());
     let status = world.api::<Database>().get("shop").await.unwrap().status.unwrap();
@@ -78,17 +78,17 @@ async fn database_object_creates_its_resources_and_reports_status() {
 
     // Stand in for the cluster controller, which creates the Secret, and for Kubernetes, which creates the volumes.
     let secret = json!({ "metadata": { "name": "shop-regent" }, "stringData": { "application": "first" } });
-    world.api::<Secret>().create(&PostParams::default(), &from(secret)).await.unwrap();
+    world.api::<Secret>().create(&PostParams::default(), &from_json(secret)).await.unwrap();
     let claim = json!({
         "metadata": { "name": "data-shop-0", "labels": { "regent.dev/cluster": "shop" } },
         "spec": { "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "10Gi" } } },
     });
     let claims = world.api::<PersistentVolumeClaim>();
-    claims.create(&PostParams::default(), &from(claim)).await.unwrap();
+    claims.create(&PostParams::default(), &from_json(claim)).await.unwrap();
     let bound = json!({ "status": { "phase": "Bound", "capacity": { "storage": "10Gi" } } });
     claims.patch_status("data-shop-0", &PatchParams::default(), &Patch::Merge(bound)).await.unwrap();
     let larger = patch_spec(&world, "shop", json!({ "storage": "20Gi", "members": 5 })).await.unwrap();
-    reconcile(&world.client, &larger, NO_AGENT).await.unwrap();
+    reconcile(&world.client, &larger, CLOSED_AGENT_PORT).await.unwrap();
     assert_eq!(world.api::<StatefulSet>().get("shop").await.unwrap().spec.unwrap().replicas, Some(5));
     let app = world.api::<Secret>().get("shop-app").await.unwrap().data.unwrap();
     let uri = format!("postgresql://app:first@shop-primary.{}.svc:5432/app", world.namespace);
@@ -105,7 +105,7 @@ async fn database_object_creates_its_resources_and_reports_status() {
 async fn invalid_specs_and_changes_are_rejected_at_admission() {
     let Some(world) = world_with_crds().await else { return };
     let good = json!({ "engine": "mysql", "storage": "10Gi" });
-    create(&world, "good", good.clone()).await.unwrap();
+    create_database(&world, "good", good.clone()).await.unwrap();
     for (name, wrong, expected) in [
         ("a", json!({}), "spec.engine"),
         ("b", json!({ "engine": "oracle" }), "supported values"),
@@ -123,10 +123,10 @@ async fn invalid_specs_and_changes_are_rejected_at_admission() {
         ("n", json!({ "engine": "mysql", "initScripts": "a", "firstSchema": "a" }), "set only one"),
         ("1-shop", good.clone(), "starts with a letter"),
     ] {
-        let refused = create(&world, name, wrong.clone()).await.expect_err(&wrong.to_string());
+        let refused = create_database(&world, name, wrong.clone()).await.expect_err(&wrong.to_string());
         assert!(refused.contains(expected), "{wrong}: {refused}");
     }
-    // No volume of this size exists yet, so it can still be reduced.
+    // No 200Gi volume is ever created, so the requested size can be reduced again.
     patch_spec(&world, "good", json!({ "storage": "200Gi" })).await.unwrap();
     let status = Patch::Merge(json!({ "status": { "volumes": "10Gi" } }));
     world.api::<Database>().patch_status("good", &PatchParams::default(), &status).await.unwrap();
@@ -146,7 +146,7 @@ async fn invalid_specs_and_changes_are_rejected_at_admission() {
 #[tokio::test]
 async fn witness_volume_is_immutable_and_its_removal_needs_a_third_member() {
     let Some(world) = world_with_crds().await else { return };
-    create(&world, "shop", json!({ "engine": "mariadb", "members": 2, "witness": {} })).await.unwrap();
+    create_database(&world, "shop", json!({ "engine": "mariadb", "members": 2, "witness": {} })).await.unwrap();
     for (witness, message) in [(json!(null), "third member"), (json!({ "storageClass": "fast" }), "cannot change")] {
         assert!(patch_spec(&world, "shop", json!({ "witness": witness })).await.unwrap_err().contains(message));
     }
@@ -154,11 +154,11 @@ async fn witness_volume_is_immutable_and_its_removal_needs_a_third_member() {
 }
 
 #[tokio::test]
-async fn the_default_status_is_not_ready_and_counts_as_none() {
+async fn new_database_is_not_ready_and_ignores_a_restore_set_at_creation() {
     let Some(world) = world_with_crds().await else { return };
-    let shop = create(&world, "shop", json!({ "engine": "mariadb", "restoreTo": "latest" })).await.unwrap();
+    let shop = create_database(&world, "shop", json!({ "engine": "mariadb", "restoreTo": "latest" })).await.unwrap();
     assert_eq!(shop.status.as_ref().unwrap().observed_generation, -1);
-    reconcile(&world.client, &shop, NO_AGENT).await.unwrap();
+    reconcile(&world.client, &shop, CLOSED_AGENT_PORT).await.unwrap();
     let status = world.api::<Database>().get("shop").await.unwrap().status.unwrap();
     assert!(status.conditions.iter().any(|condition| condition.type_ == "Reconciling"));
     let message = status.restore.unwrap().says;
@@ -172,7 +172,7 @@ async fn the_default_status_is_not_ready_and_counts_as_none() {
 async fn both_spellings_of_init_scripts_give_the_same_immutable_spec() {
     let Some(world) = world_with_crds().await else { return };
     for (name, field) in [("old", "firstSchema"), ("new", "initScripts")] {
-        let created = create(&world, name, json!({ "engine": "mysql", field: "tables" })).await.unwrap();
+        let created = create_database(&world, name, json!({ "engine": "mysql", field: "tables" })).await.unwrap();
         assert_eq!(created.spec.first_schema.as_deref(), Some("tables"));
         assert!(patch_spec(&world, name, json!({ field: "other" })).await.unwrap_err().contains("only at creation"));
     }
@@ -182,9 +182,11 @@ async fn both_spellings_of_init_scripts_give_the_same_immutable_spec() {
 async fn statuses_of_an_earlier_release_gain_aliases_when_the_controller_starts() {
     let Some(world) = world_with_crds().await else { return };
     let (databases, backups) = (world.api::<Database>(), world.api::<Backup>());
-    reconcile(&world.client, &create(&world, "shop", json!({ "engine": "mysql" })).await.unwrap(), NO_AGENT).await.unwrap();
-    reconcile(&world.client, &databases.get("shop").await.unwrap(), NO_AGENT).await.unwrap();
-    let manifest = from(json!({ "metadata": { "name": "orphan" }, "spec": { "database": "deleted" } }));
+    reconcile(&world.client, &create_database(&world, "shop", json!({ "engine": "mysql" })).await.unwrap(), CLOSED_AGENT_PORT)
+        .await
+        .unwrap();
+    reconcile(&world.client, &databases.get("shop").await.unwrap(), CLOSED_AGENT_PORT).await.unwrap();
+    let manifest = from_json(json!({ "metadata": { "name": "orphan" }, "spec": { "database": "deleted" } }));
     backups.create(&PostParams::default(), &manifest).await.unwrap();
     let (missing, stale) = (json!({ "status": { "message": null } }), json!({ "status": { "says": "damaged" } }));
     databases.patch_status("shop", &PatchParams::default(), &Patch::Merge(missing)).await.unwrap();
@@ -192,8 +194,9 @@ async fn statuses_of_an_earlier_release_gain_aliases_when_the_controller_starts(
 
     let (clients, namespaces) =
         (Clients { acting: world.client.clone(), watching: world.client.clone() }, [world.namespace.clone()]);
-    let controller = database::watch::run(clients, &namespaces, NO_AGENT, Default::default(), Arc::default(), Arc::default());
-    let updated = until("both statuses have the message", async || {
+    let controller =
+        database::watch::run(clients, &namespaces, CLOSED_AGENT_PORT, Default::default(), Arc::default(), Arc::default());
+    let updated = poll_until("both statuses have the message", async || {
         let (shop, orphan) = (raw_status::<Database>(&world, "shop").await, raw_status::<Backup>(&world, "orphan").await);
         (shop["message"] == shop["says"] && orphan["message"] == "damaged").then_some(())
     });
@@ -204,9 +207,9 @@ async fn statuses_of_an_earlier_release_gain_aliases_when_the_controller_starts(
 }
 
 #[tokio::test]
-async fn from_can_be_removed_and_not_changed() {
+async fn spec_from_can_be_removed_but_not_changed() {
     let Some(world) = world_with_crds().await else { return };
-    create(&world, "shop", json!({ "engine": "mariadb", "from": { "store": "s3://a/b/c" } })).await.unwrap();
+    create_database(&world, "shop", json!({ "engine": "mariadb", "from": { "store": "s3://a/b/c" } })).await.unwrap();
     let refused = patch_spec(&world, "shop", json!({ "from": { "store": "s3://a/b/d" } })).await.unwrap_err();
     assert!(refused.contains("`from` applies only at creation"), "{refused}");
     patch_spec(&world, "shop", json!({ "from": null })).await.unwrap();
@@ -216,14 +219,14 @@ async fn from_can_be_removed_and_not_changed() {
 async fn a_backup_that_is_recreated_without_status_and_uid_keeps_its_base_backup() {
     let Some(world) = world_with_crds().await else { return };
     let spec = json!({ "engine": "postgres", "backup": { "store": "s3://a/b" } });
-    let (shop, backups) = (create(&world, "shop", spec).await.unwrap(), world.api::<Backup>());
+    let (shop, backups) = (create_database(&world, "shop", spec).await.unwrap(), world.api::<Backup>());
     let manifest = |annotations: Value| -> Backup {
-        from(json!({ "metadata": { "name": "kept", "annotations": annotations }, "spec": { "database": "shop" } }))
+        from_json(json!({ "metadata": { "name": "kept", "annotations": annotations }, "spec": { "database": "shop" } }))
     };
     backups.create(&PostParams::default(), &manifest(json!({}))).await.unwrap();
     let taken = json!({ "status": { "state": "Verified", "id": "b1", "at": "2026-01-01T00:00:00Z" } });
     backups.patch_status("kept", &PatchParams::default(), &Patch::Merge(taken)).await.unwrap();
-    reconcile(&world.client, &shop, NO_AGENT).await.unwrap();
+    reconcile(&world.client, &shop, CLOSED_AGENT_PORT).await.unwrap();
 
     let saved = backups.get("kept").await.unwrap();
     assert_eq!(json!(saved.status)["conditions"][0]["status"], "True", "the status of an earlier release becomes Ready");
@@ -231,7 +234,7 @@ async fn a_backup_that_is_recreated_without_status_and_uid_keeps_its_base_backup
     backups.patch("kept", &PatchParams::default(), &release).await.unwrap();
     backups.delete("kept", &Default::default()).await.unwrap();
     backups.create(&PostParams::default(), &manifest(json!(saved.annotations()))).await.unwrap();
-    reconcile(&world.client, &shop, NO_AGENT).await.unwrap();
+    reconcile(&world.client, &shop, CLOSED_AGENT_PORT).await.unwrap();
     assert_eq!(backups.get("kept").await.unwrap().status.unwrap().id, "b1");
 }
 
@@ -239,23 +242,23 @@ async fn a_backup_that_is_recreated_without_status_and_uid_keeps_its_base_backup
 async fn pending_backup_reports_the_reason() {
     let Some(world) = world_with_crds().await else { return };
     let backups = world.api::<Backup>();
-    let manifest = from(json!({ "metadata": { "name": "early" }, "spec": { "database": "shop" } }));
+    let manifest = from_json(json!({ "metadata": { "name": "early" }, "spec": { "database": "shop" } }));
     backups.create(&PostParams::default(), &manifest).await.unwrap();
     let message = async || backups.get("early").await.unwrap().status.unwrap().says;
     assert!(message().await.contains("spec.database"));
-    let shop = create(&world, "shop", json!({ "engine": "postgres" })).await.unwrap();
-    reconcile(&world.client, &shop, NO_AGENT).await.unwrap();
+    let shop = create_database(&world, "shop", json!({ "engine": "postgres" })).await.unwrap();
+    reconcile(&world.client, &shop, CLOSED_AGENT_PORT).await.unwrap();
     assert!(message().await.contains("no backup repository"));
     assert_eq!(raw_status::<Backup>(&world, "early").await["message"], message().await);
 }
 
 #[tokio::test]
-async fn foreign_object_is_not_modified() {
+async fn existing_object_not_owned_by_the_database_is_not_modified() {
     let Some(world) = world_with_crds().await else { return };
-    let foreign: ServiceAccount = from(json!({ "metadata": { "name": "shop", "labels": { "team": "a" } } }));
+    let foreign: ServiceAccount = from_json(json!({ "metadata": { "name": "shop", "labels": { "team": "a" } } }));
     let before = world.api::<ServiceAccount>().create(&PostParams::default(), &foreign).await.unwrap();
-    let shop = create(&world, "shop", json!({ "engine": "mariadb" })).await.unwrap();
-    reconcile(&world.client, &shop, NO_AGENT).await.unwrap();
+    let shop = create_database(&world, "shop", json!({ "engine": "mariadb" })).await.unwrap();
+    reconcile(&world.client, &shop, CLOSED_AGENT_PORT).await.unwrap();
     assert_eq!(
         world.api::<ServiceAccount>().get("shop").await.unwrap().metadata.resource_version,
         before.metadata.resource_version
@@ -268,12 +271,12 @@ async fn foreign_object_is_not_modified() {
 #[tokio::test]
 async fn a_foreign_service_with_the_name_of_the_proxy_is_not_changed_published_or_deleted() {
     let Some(world) = world_with_crds().await else { return };
-    let foreign = from(json!({ "metadata": { "name": "shop-proxy" }, "spec": { "ports": [{ "port": 80 }] } }));
+    let foreign = from_json(json!({ "metadata": { "name": "shop-proxy" }, "spec": { "ports": [{ "port": 80 }] } }));
     let before = world.api::<Service>().create(&PostParams::default(), &foreign).await.unwrap();
-    create(&world, "shop", json!({ "engine": "mariadb" })).await.unwrap();
+    create_database(&world, "shop", json!({ "engine": "mariadb" })).await.unwrap();
     for proxy in [json!({}), Value::Null] {
         let shop = patch_spec(&world, "shop", json!({ "proxy": proxy })).await.unwrap();
-        reconcile(&world.client, &shop, NO_AGENT).await.unwrap();
+        reconcile(&world.client, &shop, CLOSED_AGENT_PORT).await.unwrap();
         assert_eq!(world.api::<Service>().get("shop-proxy").await.unwrap(), before);
         assert_eq!(world.api::<Database>().get("shop").await.unwrap().status.unwrap().proxy, None);
         assert!(world.api::<StatefulSet>().get_opt("shop").await.unwrap().is_some());
@@ -291,15 +294,17 @@ fn chart_crds_match_the_generated_ones() {
     assert_eq!(found, wanted, "regenerate it with REGENT_UPDATE_KINDS=1, and review the diff");
 }
 
-/// It would mount that cluster's Secret, and its requests would go to that cluster's agents.
+/// Otherwise the Database would mount the other cluster's Secret, and send its requests to that cluster's agents.
 #[tokio::test]
 async fn a_database_does_not_take_the_cluster_name_of_another_stateful_set() {
     let Some(world) = world_with_crds().await else { return };
-    let foreign = world.create_set(super::support::set("theirs")).await;
+    let foreign = world.create_stateful_set(super::support::stateful_set_manifest("theirs")).await;
     world.create_pod(&foreign, "theirs-0", "127.0.0.1").await;
     let label = Patch::Merge(json!({ "metadata": { "labels": { "regent.dev/cluster": "shop" } } }));
     world.api::<Pod>().patch("theirs-0", &PatchParams::default(), &label).await.unwrap();
-    reconcile(&world.client, &create(&world, "shop", json!({ "engine": "mysql" })).await.unwrap(), NO_AGENT).await.unwrap();
+    reconcile(&world.client, &create_database(&world, "shop", json!({ "engine": "mysql" })).await.unwrap(), CLOSED_AGENT_PORT)
+        .await
+        .unwrap();
     assert!(world.api::<StatefulSet>().get_opt("shop").await.unwrap().is_none());
     let message = world.api::<Database>().get("shop").await.unwrap().status.unwrap().says;
     assert!(message.contains("Pod theirs-0"), "{message}");

@@ -1,4 +1,4 @@
-//! Two replicas and one Lease.
+//! Tests leader election between two controller replicas that share a Kubernetes Lease.
 
 use std::sync::Arc;
 

@@ -8,11 +8,11 @@ use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use super::database::world_with_crds;
-use super::rest::{ApiClient, anonymous, serve, token};
-use super::support::{config, from, until};
+use super::rest::{ApiClient, anonymous_client, editor_token, serve};
+use super::support::{admin_config, from_json, poll_until};
 
 #[tokio::test]
-async fn an_editor_reaches_only_databases_of_the_namespace_and_only_as_operator() {
+async fn editor_gets_only_operator_access_to_databases_in_their_own_namespace() {
     let Some(world) = world_with_crds().await else { return };
     for (name, manager) in [("shop", "regent-databases"), ("foreign", "Helm")] {
         let pod = json!({ "metadata": { "labels": { "app": name } }, "spec": { "containers": [{ "name": "a", "image": "a" }] } });
@@ -20,13 +20,17 @@ async fn an_editor_reaches_only_databases_of_the_namespace_and_only_as_operator(
             "metadata": { "name": name, "labels": { "app.kubernetes.io/managed-by": manager } },
             "spec": { "serviceName": name, "selector": { "matchLabels": { "app": name } }, "template": pod },
         });
-        world.api::<StatefulSet>().create(&PostParams::default(), &from(set)).await.unwrap();
+        world.api::<StatefulSet>().create(&PostParams::default(), &from_json(set)).await.unwrap();
     }
     let (stop, ns) = (CancellationToken::new(), &world.namespace);
-    let port = serve(Gateway::new(Client::try_from(config().await).unwrap(), anonymous().await, Vec::new()), stop.clone()).await;
-    let (editor, visible) = (ApiClient { port, token: token(&world).await }, json!({ "all": false, "namespaces": [ns] }));
-    until("the permissions take effect", async || (editor.call("GET", "/api/namespaces", "").await.1 == visible).then_some(()))
-        .await;
+    let port =
+        serve(Gateway::new(Client::try_from(admin_config().await).unwrap(), anonymous_client().await, Vec::new()), stop.clone())
+            .await;
+    let (editor, visible) = (ApiClient { port, token: editor_token(&world).await }, json!({ "all": false, "namespaces": [ns] }));
+    poll_until("the permissions take effect", async || {
+        (editor.call("GET", "/api/namespaces", "").await.1 == visible).then_some(())
+    })
+    .await;
 
     for (method, path, expected) in [
         ("GET", format!("{ns}/shop/members"), 200),

@@ -1,7 +1,7 @@
-//! The controller against a real API server: `chaos/kube/up.sh --level api`, or what `REGENT_TEST_KUBECONFIG` names.
+//! Tests the controller against a real API server, from `REGENT_TEST_KUBECONFIG` or `chaos/kube/up.sh --level api`.
 //!
-//! The tests create pods and their status themselves. A full cluster does not interfere: it cannot create pods for these
-//! StatefulSets, whose ServiceAccount does not exist, and it schedules none.
+//! The tests create pods and set their status themselves. They also work on a full Kubernetes cluster: it creates no pods for
+//! these StatefulSets, whose ServiceAccount does not exist, and does not schedule the tests' pods.
 #![allow(clippy::unwrap_used, reason = "in a test a panic is the message")]
 
 mod certificates;

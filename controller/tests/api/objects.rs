@@ -11,20 +11,21 @@ use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use regent_controller::cluster::queue::Depth;
 use serde_json::json;
 
-use crate::support::{World, from, set, world};
+use crate::support::{World, from_json, stateful_set_manifest, world};
 
-const SLICE_MANAGER: &str = "endpointslice.kubernetes.io/managed-by";
+const SLICE_MANAGER_LABEL: &str = "endpointslice.kubernetes.io/managed-by";
 
 /// The versions of all objects in the namespace that the controller may write, except those that Kubernetes creates.
-async fn versions(world: &World) -> BTreeMap<String, String> {
+async fn resource_versions(world: &World) -> BTreeMap<String, String> {
     let mut versions = BTreeMap::new();
     macro_rules! add {
         ($kind:ty) => {
             for object in world.api::<$kind>().list(&ListParams::default()).await.unwrap().items {
                 let metadata = object.metadata;
                 let name = format!("{} {}", stringify!($kind), metadata.name.unwrap());
-                let kubernetes =
-                    metadata.labels.is_some_and(|labels| labels.get(SLICE_MANAGER).is_some_and(|by| by.ends_with("k8s.io")));
+                let kubernetes = metadata
+                    .labels
+                    .is_some_and(|labels| labels.get(SLICE_MANAGER_LABEL).is_some_and(|by| by.ends_with("k8s.io")));
                 if !kubernetes && name != "ConfigMap kube-root-ca.crt" {
                     // Kubernetes writes a PodDisruptionBudget's status, so only its generation is compared.
                     let spec = metadata.generation.filter(|_| stringify!($kind) == "PodDisruptionBudget");
@@ -46,10 +47,10 @@ async fn versions(world: &World) -> BTreeMap<String, String> {
 #[tokio::test]
 async fn stateful_set_gets_its_objects_and_reconciling_is_idempotent() {
     let Some(world) = world().await else { return };
-    let created = world.create_set(set("db")).await;
+    let created = world.create_stateful_set(stateful_set_manifest("db")).await;
     let reconciler = world.reconciler();
-    reconciler.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
-    let first = versions(&world).await;
+    reconciler.reconcile(&world.reconcile_key("db"), Depth::Objects).await.unwrap();
+    let first = resource_versions(&world).await;
     let names: Vec<&str> = first.keys().map(String::as_str).collect();
     assert_eq!(
         names,
@@ -67,10 +68,10 @@ async fn stateful_set_gets_its_objects_and_reconciling_is_idempotent() {
             "Service db-routers",
         ]
     );
-    reconciler.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
-    assert_eq!(versions(&world).await, first);
+    reconciler.reconcile(&world.reconcile_key("db"), Depth::Objects).await.unwrap();
+    assert_eq!(resource_versions(&world).await, first);
 
-    let slice = world.slice("db-primary-v4").await;
+    let slice = world.endpoint_slice("db-primary-v4").await;
     assert!(slice.endpoints.is_empty());
     assert_eq!(slice.metadata.annotations.unwrap()["regent.dev/epoch"], "0");
     assert_eq!(slice.metadata.labels.unwrap()["endpointslice.kubernetes.io/managed-by"], "regent.dev");
@@ -83,38 +84,38 @@ async fn stateful_set_gets_its_objects_and_reconciling_is_idempotent() {
     assert_eq!(keys, ["admin", "application", "ca.crt", "ca.key", "proxy-token", "replication", "token"]);
     let record: ConfigMap = world.api().get("db-regent").await.unwrap();
     assert_eq!(record.data.unwrap()["ca.crt"].as_bytes(), data["ca.crt"].0, "the CA is published before any agent starts");
-    // The volumes outlive the StatefulSet, so their passwords must too.
+    // The Secret has no owner: the volumes outlive the StatefulSet, so their passwords must too.
     assert!(secret.metadata.owner_references.is_none());
 }
 
 #[tokio::test]
 async fn missing_or_non_headless_service_causes_an_event_with_a_remedy() {
     let Some(world) = world().await else { return };
-    world.create_set(set("db")).await;
+    world.create_stateful_set(stateful_set_manifest("db")).await;
     let reconciler = world.reconciler();
-    reconciler.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
-    let message = world.event("db", "NoPodNames").await;
+    reconciler.reconcile(&world.reconcile_key("db"), Depth::Objects).await.unwrap();
+    let message = world.wait_for_event("db", "NoPodNames").await;
     assert!(message.contains("db-headless") && message.contains("does not exist"), "{message}");
 
     let mut plain = json!({ "metadata": { "name": "web" }, "spec": { "ports": [{ "port": 3306 }] } });
-    world.api::<Service>().create(&PostParams::default(), &from(plain.clone())).await.unwrap();
-    let mut other = set("web");
+    world.api::<Service>().create(&PostParams::default(), &from_json(plain.clone())).await.unwrap();
+    let mut other = stateful_set_manifest("web");
     other["spec"]["serviceName"] = json!("web");
-    world.create_set(other).await;
-    reconciler.reconcile(&world.key("web"), Depth::Objects).await.unwrap();
-    let message = world.event("web", "NoPodNames").await;
+    world.create_stateful_set(other).await;
+    reconciler.reconcile(&world.reconcile_key("web"), Depth::Objects).await.unwrap();
+    let message = world.wait_for_event("web", "NoPodNames").await;
     assert!(message.contains("is not headless") && message.contains("clusterIP: None"), "{message}");
 
     plain["metadata"]["name"] = json!("good");
     plain["spec"]["clusterIP"] = json!("None");
-    world.api::<Service>().create(&PostParams::default(), &from(plain)).await.unwrap();
-    let mut third = set("good");
+    world.api::<Service>().create(&PostParams::default(), &from_json(plain)).await.unwrap();
+    let mut third = stateful_set_manifest("good");
     third["spec"]["serviceName"] = json!("good");
     third["spec"]["replicas"] = json!(1);
-    world.create_set(third).await;
-    reconciler.reconcile(&world.key("good"), Depth::Objects).await.unwrap();
-    // This Event would come after one about the Service.
-    world.event("good", "OneMember").await;
+    world.create_stateful_set(third).await;
+    reconciler.reconcile(&world.reconcile_key("good"), Depth::Objects).await.unwrap();
+    // `OneMember` is emitted after any `NoPodNames` Event, so wait for it before checking that there is none.
+    world.wait_for_event("good", "OneMember").await;
     let events = world.api::<k8s_openapi::api::events::v1::Event>().list(&ListParams::default()).await.unwrap().items;
     let is_for_good =
         |event: &&k8s_openapi::api::events::v1::Event| event.regarding.as_ref().and_then(|on| on.name.as_deref()) == Some("good");
@@ -122,15 +123,15 @@ async fn missing_or_non_headless_service_causes_an_event_with_a_remedy() {
 }
 
 #[tokio::test]
-async fn foreign_service_is_not_modified_and_no_objects_are_created() {
+async fn service_name_conflict_prevents_creating_or_modifying_any_object() {
     let Some(world) = world().await else { return };
-    world.create_set(set("db")).await;
-    let foreign: Service = from(json!({ "metadata": { "name": "db-primary" }, "spec": { "ports": [{ "port": 1 }] } }));
+    world.create_stateful_set(stateful_set_manifest("db")).await;
+    let foreign: Service = from_json(json!({ "metadata": { "name": "db-primary" }, "spec": { "ports": [{ "port": 1 }] } }));
     world.api::<Service>().create(&PostParams::default(), &foreign).await.unwrap();
-    let before = versions(&world).await;
-    world.reconciler().reconcile(&world.key("db"), Depth::Objects).await.unwrap();
-    assert_eq!(versions(&world).await, before);
-    let text = world.event("db", "NameTaken").await;
+    let before = resource_versions(&world).await;
+    world.reconciler().reconcile(&world.reconcile_key("db"), Depth::Objects).await.unwrap();
+    assert_eq!(resource_versions(&world).await, before);
+    let text = world.wait_for_event("db", "NameTaken").await;
     assert!(text.contains("Service db-primary") && text.contains("regent.dev/cluster"), "{text}");
 }
 
@@ -138,8 +139,8 @@ async fn foreign_service_is_not_modified_and_no_objects_are_created() {
 async fn clusters_of_the_same_name_in_two_namespaces_are_independent() {
     let (Some(one), Some(other)) = (world().await, world().await) else { return };
     for world in [&one, &other] {
-        world.create_set(set("db")).await;
-        world.reconciler().reconcile(&world.key("db"), Depth::Objects).await.unwrap();
+        world.create_stateful_set(stateful_set_manifest("db")).await;
+        world.reconciler().reconcile(&world.reconcile_key("db"), Depth::Objects).await.unwrap();
     }
     let secrets = [one.api::<Secret>().get("db-regent").await.unwrap(), other.api::<Secret>().get("db-regent").await.unwrap()];
     let [one_data, other_data] = secrets.map(|secret| secret.data.unwrap());
@@ -152,49 +153,49 @@ async fn clusters_of_the_same_name_in_two_namespaces_are_independent() {
 #[tokio::test]
 async fn two_stateful_sets_cannot_share_a_cluster() {
     let Some(world) = world().await else { return };
-    let mut second = set("two");
+    let mut second = stateful_set_manifest("two");
     second["spec"]["template"]["metadata"]["labels"]["regent.dev/cluster"] = json!("db");
-    world.create_set(set("db")).await;
-    world.create_set(second).await;
+    world.create_stateful_set(stateful_set_manifest("db")).await;
+    world.create_stateful_set(second).await;
     let reconciler = world.reconciler();
-    reconciler.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
-    let before = versions(&world).await;
-    reconciler.reconcile(&world.key("two"), Depth::Objects).await.unwrap();
-    assert_eq!(versions(&world).await, before);
-    let text = world.event("two", "NameTaken").await;
+    reconciler.reconcile(&world.reconcile_key("db"), Depth::Objects).await.unwrap();
+    let before = resource_versions(&world).await;
+    reconciler.reconcile(&world.reconcile_key("two"), Depth::Objects).await.unwrap();
+    assert_eq!(resource_versions(&world).await, before);
+    let text = world.wait_for_event("two", "NameTaken").await;
     assert!(text.contains("belongs to the cluster of StatefulSet db"), "{text}");
 }
 
 #[tokio::test]
 async fn a_template_that_cannot_be_injected_gets_an_event_and_no_objects() {
     let Some(world) = world().await else { return };
-    let mut wrong = set("db");
+    let mut wrong = stateful_set_manifest("db");
     wrong["spec"]["template"]["spec"]["hostNetwork"] = json!(true);
-    world.create_set(wrong).await;
-    world.reconciler().reconcile(&world.key("db"), Depth::Objects).await.unwrap();
-    assert!(versions(&world).await.is_empty());
-    assert!(world.event("db", "HostNetwork").await.contains("remove it"));
+    world.create_stateful_set(wrong).await;
+    world.reconciler().reconcile(&world.reconcile_key("db"), Depth::Objects).await.unwrap();
+    assert!(resource_versions(&world).await.is_empty());
+    assert!(world.wait_for_event("db", "HostNetwork").await.contains("remove it"));
 }
 
 #[tokio::test]
 async fn nonzero_start_ordinal_is_refused_until_the_cluster_is_bootstrapped() {
     let Some(world) = world().await else { return };
-    let mut shifted = set("db");
+    let mut shifted = stateful_set_manifest("db");
     shifted["spec"]["ordinals"] = json!({ "start": 1 });
-    world.create_set(shifted).await;
+    world.create_stateful_set(shifted).await;
     let reconciler = world.reconciler();
-    reconciler.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
-    assert!(versions(&world).await.is_empty());
-    let text = world.event("db", "FirstOrdinal").await;
+    reconciler.reconcile(&world.reconcile_key("db"), Depth::Objects).await.unwrap();
+    assert!(resource_versions(&world).await.is_empty());
+    let text = world.wait_for_event("db", "FirstOrdinal").await;
     assert!(text.contains("spec.ordinals.start is 1") && text.contains("set start to 0"), "{text}");
     let start = |start: i32| Patch::Merge(json!({ "spec": { "ordinals": { "start": start } } }));
     world.api::<StatefulSet>().patch("db", &PatchParams::default(), &start(0)).await.unwrap();
-    reconciler.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
+    reconciler.reconcile(&world.reconcile_key("db"), Depth::Objects).await.unwrap();
     let claim = Patch::Merge(json!({ "data": { "founded": "nonce" } }));
     world.api::<ConfigMap>().patch("db-regent", &PatchParams::default(), &claim).await.unwrap();
     world.api::<StatefulSet>().patch("db", &PatchParams::default(), &start(1)).await.unwrap();
     world.api::<Service>().delete("db-peers", &DeleteParams::default()).await.unwrap();
-    reconciler.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
+    reconciler.reconcile(&world.reconcile_key("db"), Depth::Objects).await.unwrap();
     assert!(world.service("db-peers").await.is_some(), "a bootstrapped cluster does not need its first member");
 }
 
@@ -202,11 +203,11 @@ async fn nonzero_start_ordinal_is_refused_until_the_cluster_is_bootstrapped() {
 async fn one_and_two_replicas_are_warned_about() {
     let Some(world) = world().await else { return };
     for (name, replicas, reason) in [("one", 1, "OneMember"), ("two", 2, "TwoMembers")] {
-        let mut small = set(name);
+        let mut small = stateful_set_manifest(name);
         small["spec"]["replicas"] = json!(replicas);
-        world.create_set(small).await;
-        world.reconciler().reconcile(&world.key(name), Depth::Objects).await.unwrap();
-        assert!(world.event(name, reason).await.contains("set replicas to 3"));
+        world.create_stateful_set(small).await;
+        world.reconciler().reconcile(&world.reconcile_key(name), Depth::Objects).await.unwrap();
+        assert!(world.wait_for_event(name, reason).await.contains("set replicas to 3"));
     }
 }
 
@@ -215,23 +216,23 @@ async fn no_disruption_budget_is_created_if_the_user_has_one() {
     let Some(world) = world().await else { return };
     let own =
         json!({ "metadata": { "name": "own" }, "spec": { "minAvailable": 1, "selector": { "matchLabels": { "app": "db" } } } });
-    world.api::<PodDisruptionBudget>().create(&PostParams::default(), &from(own)).await.unwrap();
-    world.create_set(set("db")).await;
-    world.reconciler().reconcile(&world.key("db"), Depth::Objects).await.unwrap();
+    world.api::<PodDisruptionBudget>().create(&PostParams::default(), &from_json(own)).await.unwrap();
+    world.create_stateful_set(stateful_set_manifest("db")).await;
+    world.reconciler().reconcile(&world.reconcile_key("db"), Depth::Objects).await.unwrap();
     assert!(world.api::<PodDisruptionBudget>().get_opt("db-regent").await.unwrap().is_none());
 }
 
 #[tokio::test]
-async fn existing_secret_and_claimed_bootstrap_record_are_not_overwritten() {
+async fn existing_secret_and_bootstrap_config_map_are_not_overwritten() {
     let Some(world) = world().await else { return };
-    let created = world.create_set(set("db")).await;
-    let existing: Secret = from(json!({ "metadata": { "name": "db-regent" }, "stringData": { "admin": "mine" } }));
+    let created = world.create_stateful_set(stateful_set_manifest("db")).await;
+    let existing: Secret = from_json(json!({ "metadata": { "name": "db-regent" }, "stringData": { "admin": "mine" } }));
     world.api::<Secret>().create(&PostParams::default(), &existing).await.unwrap();
     let reconciler = world.reconciler();
-    reconciler.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
+    reconciler.reconcile(&world.reconcile_key("db"), Depth::Objects).await.unwrap();
     let claim = Patch::Merge(json!({ "data": { "founded": "nonce" } }));
     world.api::<ConfigMap>().patch("db-regent", &PatchParams::default(), &claim).await.unwrap();
-    reconciler.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
+    reconciler.reconcile(&world.reconcile_key("db"), Depth::Objects).await.unwrap();
     let secret: Secret = world.api().get("db-regent").await.unwrap();
     assert_eq!(
         secret.data.unwrap().into_iter().map(|(key, value)| (key, value.0)).collect::<Vec<_>>(),
@@ -242,28 +243,28 @@ async fn existing_secret_and_claimed_bootstrap_record_are_not_overwritten() {
     // A deleted Secret is not recreated while a pod has a copy of it.
     world.create_pod(&created, "db-0", "10.0.0.1").await;
     world.api::<Secret>().delete("db-regent", &DeleteParams::default()).await.unwrap();
-    reconciler.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
+    reconciler.reconcile(&world.reconcile_key("db"), Depth::Objects).await.unwrap();
     assert!(world.api::<Secret>().get_opt("db-regent").await.unwrap().is_none());
-    let message = world.event("db", "SecretMissing").await;
+    let message = world.wait_for_event("db", "SecretMissing").await;
     assert!(message.contains("from a backup") && message.contains("pod db-0"), "{message}");
     world.api::<Pod>().delete("db-0", &DeleteParams::default().grace_period(0)).await.unwrap();
-    reconciler.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
+    reconciler.reconcile(&world.reconcile_key("db"), Depth::Objects).await.unwrap();
     world.api::<Secret>().get("db-regent").await.expect("the Secret is recreated when no pod has the old one");
-    world.event("db", "SecretRenewed").await;
+    world.wait_for_event("db", "SecretRenewed").await;
 }
 
 #[tokio::test]
-async fn bootstrap_record_follows_volume_retention_and_the_secret_is_always_kept() {
+async fn bootstrap_config_map_follows_volume_retention_and_the_secret_is_always_kept() {
     let Some(world) = world().await else { return };
     let retention = |when: &str| json!({ "whenDeleted": when, "whenScaled": "Retain" });
-    let mut ephemeral = set("db");
+    let mut ephemeral = stateful_set_manifest("db");
     ephemeral["spec"]["persistentVolumeClaimRetentionPolicy"] = retention("Delete");
-    world.create_set(ephemeral).await;
+    world.create_stateful_set(ephemeral).await;
     let reconciler = world.reconciler();
     for (when, owned) in [("Delete", true), ("Retain", false), ("Delete", true)] {
         let change = Patch::Merge(json!({ "spec": { "persistentVolumeClaimRetentionPolicy": retention(when) } }));
         world.api::<StatefulSet>().patch("db", &PatchParams::default(), &change).await.unwrap();
-        reconciler.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
+        reconciler.reconcile(&world.reconcile_key("db"), Depth::Objects).await.unwrap();
         let record: ConfigMap = world.api().get("db-regent").await.unwrap();
         assert_eq!(record.metadata.owner_references.is_some_and(|owners| !owners.is_empty()), owned, "{when}");
         let secret: Secret = world.api().get("db-regent").await.unwrap();
@@ -272,10 +273,10 @@ async fn bootstrap_record_follows_volume_retention_and_the_secret_is_always_kept
 }
 
 #[tokio::test]
-async fn gated_pod_that_was_not_injected_causes_an_event() {
+async fn uninjected_pod_with_a_scheduling_gate_causes_an_event() {
     let Some(world) = world().await else { return };
-    let created = world.create_set(set("db")).await;
-    let mut pod = set("db")["spec"]["template"].clone();
+    let created = world.create_stateful_set(stateful_set_manifest("db")).await;
+    let mut pod = stateful_set_manifest("db")["spec"]["template"].clone();
     let owner =
         json!({ "apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db", "uid": created.metadata.uid, "controller": true });
     pod["metadata"]["name"] = json!("db-0");
@@ -283,21 +284,21 @@ async fn gated_pod_that_was_not_injected_causes_an_event() {
     pod["spec"]["schedulingGates"] = json!([{ "name": "regent.dev/inject" }]);
     pod["spec"]["serviceAccountName"] = json!("default");
     pod["spec"]["volumes"] = json!([{ "name": "data", "emptyDir": {} }]);
-    world.api::<Pod>().create(&PostParams::default(), &from(pod)).await.unwrap();
-    world.reconciler().reconcile(&world.key("db"), Depth::Objects).await.unwrap();
-    assert!(world.event("db", "NotInjected").await.contains("delete pod db-0"));
+    world.api::<Pod>().create(&PostParams::default(), &from_json(pod)).await.unwrap();
+    world.reconciler().reconcile(&world.reconcile_key("db"), Depth::Objects).await.unwrap();
+    assert!(world.wait_for_event("db", "NotInjected").await.contains("delete pod db-0"));
 }
 
 #[tokio::test]
 async fn orphaned_slices_are_adopted_by_the_next_stateful_set() {
     let Some(world) = world().await else { return };
-    let created = world.create_set(set("db")).await;
+    let created = world.create_stateful_set(stateful_set_manifest("db")).await;
     let reconciler = world.reconciler();
-    reconciler.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
+    reconciler.reconcile(&world.reconcile_key("db"), Depth::Objects).await.unwrap();
     let orphan = Patch::Merge(json!({ "metadata": { "ownerReferences": null } }));
     world.api::<EndpointSlice>().patch("db-primary-v4", &PatchParams::default(), &orphan).await.unwrap();
-    reconciler.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
-    let owners = world.slice("db-primary-v4").await.metadata.owner_references.unwrap();
+    reconciler.reconcile(&world.reconcile_key("db"), Depth::Objects).await.unwrap();
+    let owners = world.endpoint_slice("db-primary-v4").await.metadata.owner_references.unwrap();
     assert_eq!(Some(&owners[0].uid), created.metadata.uid.as_ref());
 }
 
@@ -305,16 +306,16 @@ async fn orphaned_slices_are_adopted_by_the_next_stateful_set() {
 #[tokio::test]
 async fn orphans_that_cannot_be_adopted_are_reported_and_do_not_block_reconciling() {
     let Some(world) = world().await else { return };
-    world.create_set(set("db")).await;
-    world.reconciler().reconcile(&world.key("db"), Depth::Objects).await.unwrap();
+    world.create_stateful_set(stateful_set_manifest("db")).await;
+    world.reconciler().reconcile(&world.reconcile_key("db"), Depth::Objects).await.unwrap();
     let orphan = Patch::Merge(json!({ "metadata": { "ownerReferences": null } }));
     for name in ["db-primary", "db-peers"] {
         world.api::<Service>().patch(name, &PatchParams::default(), &orphan).await.unwrap();
     }
     world.api::<EndpointSlice>().patch("db-primary-v4", &PatchParams::default(), &orphan).await.unwrap();
     world.api::<Service>().delete("db-routers", &DeleteParams::default()).await.unwrap();
-    world.reconciler_without_delete().await.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
+    world.reconciler_without_delete().await.reconcile(&world.reconcile_key("db"), Depth::Objects).await.unwrap();
     assert!(world.service("db-routers").await.is_some(), "the reconcile completed");
-    let message = world.event("db", "Orphans").await;
+    let message = world.wait_for_event("db", "Orphans").await;
     assert!(message.contains("Service db-primary") && !message.contains("db-routers"), "{message}");
 }

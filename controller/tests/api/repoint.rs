@@ -1,4 +1,4 @@
-//! Changing `regent.dev/repoint`, the way clients find the primary, never routes them to two pods.
+//! Tests that changing `regent.dev/repoint` (how the primary Service finds its pod) never routes clients to two pods.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Pod, Service};
@@ -7,88 +7,88 @@ use kube::api::{DeleteParams, Patch, PatchParams};
 use regent_controller::cluster::queue::Depth;
 use serde_json::{Value, json};
 
-use crate::support::{World, set, until, world};
+use crate::support::{World, poll_until, stateful_set_manifest, world};
 
-const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
+const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
 
-async fn repoint(world: &World, mode: &str) {
+async fn set_routing_mode(world: &World, mode: &str) {
     let annotations = json!({ "regent.dev/repoint": mode });
     let patch = Patch::Merge(json!({ "spec": { "template": { "metadata": { "annotations": annotations } } } }));
     world.api::<StatefulSet>().patch("db", &PatchParams::default(), &patch).await.unwrap();
 }
 
-/// Writes the Service as an agent does with `serviceSelector`.
-async fn select(world: &World, epoch: &str, pod: &str) {
+/// Points the primary Service at `pod`, as an agent does in `serviceSelector` mode.
+async fn select_primary_pod(world: &World, epoch: &str, pod: &str) {
     let annotations = json!({ "regent.dev/epoch": epoch, "regent.dev/holder": pod });
-    let selector = json!({ POD_NAME: pod, "regent.dev/cluster": null, "regent.dev/role": null });
+    let selector = json!({ POD_NAME_LABEL: pod, "regent.dev/cluster": null, "regent.dev/role": null });
     let patch = Patch::Merge(json!({ "metadata": { "annotations": annotations }, "spec": { "selector": selector } }));
     world.api::<Service>().patch("db-primary", &PatchParams::default(), &patch).await.unwrap();
 }
 
-async fn selector(world: &World) -> Value {
+async fn primary_service_selector(world: &World) -> Value {
     json!(world.service("db-primary").await.unwrap().spec.unwrap().selector)
 }
 
 #[tokio::test]
 async fn only_the_newest_primary_is_routed_and_labeled_after_each_mode_change() {
     let Some(world) = world().await else { return };
-    let owner = world.create_set(set("db")).await;
-    let (reconciler, key) = (world.reconciler(), world.key("db"));
+    let owner = world.create_stateful_set(stateful_set_manifest("db")).await;
+    let (reconciler, key) = (world.reconciler(), world.reconcile_key("db"));
     reconciler.reconcile(&key, Depth::Objects).await.unwrap();
     let old = world.create_pod(&owner, "db-0", "10.9.4.1").await;
     world.create_pod(&owner, "db-1", "10.9.4.2").await;
-    world.publish("db-primary-v4", "7", &old).await;
+    world.publish_primary("db-primary-v4", "7", &old).await;
 
-    repoint(&world, "serviceSelector").await;
+    set_routing_mode(&world, "serviceSelector").await;
     reconciler.reconcile(&key, Depth::Objects).await.unwrap();
-    assert_eq!(world.slice("db-primary-v4").await.endpoints.len(), 1, "its pods have not changed yet");
-    select(&world, "8", "db-1").await;
+    assert_eq!(world.endpoint_slice("db-primary-v4").await.endpoints.len(), 1, "its pods have not changed yet");
+    select_primary_pod(&world, "8", "db-1").await;
     reconciler.reconcile(&key, Depth::Objects).await.unwrap();
-    assert!(world.slice("db-primary-v4").await.endpoints.is_empty());
-    assert_eq!(selector(&world).await, json!({ POD_NAME: "db-1" }));
+    assert!(world.endpoint_slice("db-primary-v4").await.endpoints.is_empty());
+    assert_eq!(primary_service_selector(&world).await, json!({ POD_NAME_LABEL: "db-1" }));
     assert_eq!((world.role_of("db-0").await, world.role_of("db-1").await), ("unknown".to_owned(), "primary".to_owned()));
 
-    // Without any selector, Kubernetes would leave db-1 in the slices that it created itself.
-    repoint(&world, "endpointSlice").await;
-    world.publish("db-primary-v4", "9", &old).await;
+    // The selector must stay but match no pod. Without one, Kubernetes would leave db-1 in its own EndpointSlices.
+    set_routing_mode(&world, "endpointSlice").await;
+    world.publish_primary("db-primary-v4", "9", &old).await;
     reconciler.reconcile(&key, Depth::Objects).await.unwrap();
-    assert_eq!(selector(&world).await, json!({ POD_NAME: "" }));
-    assert_eq!(world.slice("db-primary-v4").await.endpoints.len(), 1);
+    assert_eq!(primary_service_selector(&world).await, json!({ POD_NAME_LABEL: "" }));
+    assert_eq!(world.endpoint_slice("db-primary-v4").await.endpoints.len(), 1);
     assert_eq!((world.role_of("db-0").await, world.role_of("db-1").await), ("primary".to_owned(), "unknown".to_owned()));
 
-    repoint(&world, "podLabel").await;
+    set_routing_mode(&world, "podLabel").await;
     reconciler.reconcile(&key, Depth::Objects).await.unwrap();
-    assert_eq!(selector(&world).await, json!({ "regent.dev/cluster": "db", "regent.dev/role": "primary" }));
-    repoint(&world, "endpointSlice").await;
+    assert_eq!(primary_service_selector(&world).await, json!({ "regent.dev/cluster": "db", "regent.dev/role": "primary" }));
+    set_routing_mode(&world, "endpointSlice").await;
     reconciler.reconcile(&key, Depth::Objects).await.unwrap();
-    assert_eq!(selector(&world).await, json!({ POD_NAME: "" }));
+    assert_eq!(primary_service_selector(&world).await, json!({ POD_NAME_LABEL: "" }));
 }
 
 #[tokio::test]
 async fn new_empty_slices_do_not_replace_an_active_selector() {
     let Some(world) = world().await else { return };
-    let mut by_selector = set("db");
+    let mut by_selector = stateful_set_manifest("db");
     by_selector["spec"]["template"]["metadata"]["annotations"] = json!({ "regent.dev/repoint": "serviceSelector" });
-    let owner = world.create_set(by_selector).await;
-    let (reconciler, key) = (world.reconciler(), world.key("db"));
+    let owner = world.create_stateful_set(by_selector).await;
+    let (reconciler, key) = (world.reconciler(), world.reconcile_key("db"));
     reconciler.reconcile(&key, Depth::Objects).await.unwrap();
     world.create_pod(&owner, "db-1", "10.9.5.2").await;
-    select(&world, "5", "db-1").await;
+    select_primary_pod(&world, "5", "db-1").await;
     reconciler.reconcile(&key, Depth::Objects).await.unwrap();
-    repoint(&world, "endpointSlice").await;
+    set_routing_mode(&world, "endpointSlice").await;
     for _ in 0..2 {
         reconciler.reconcile(&key, Depth::Objects).await.unwrap();
-        assert_eq!(selector(&world).await, json!({ POD_NAME: "db-1" }));
+        assert_eq!(primary_service_selector(&world).await, json!({ POD_NAME_LABEL: "db-1" }));
     }
 }
 
 #[tokio::test]
 async fn pods_keep_their_permissions_until_the_rollout_replaces_them() {
     let Some(world) = world().await else { return };
-    let owner = world.create_set(set("db")).await;
-    let (reconciler, key) = (world.reconciler(), world.key("db"));
+    let owner = world.create_stateful_set(stateful_set_manifest("db")).await;
+    let (reconciler, key) = (world.reconciler(), world.reconcile_key("db"));
     world.create_pod(&owner, "db-0", "10.9.6.1").await;
-    repoint(&world, "serviceSelector").await;
+    set_routing_mode(&world, "serviceSelector").await;
     let granted = async || {
         reconciler.reconcile(&key, Depth::Objects).await.unwrap();
         let role: Role = world.api().get("db-regent-agent").await.unwrap();
@@ -101,6 +101,6 @@ async fn pods_keep_their_permissions_until_the_rollout_replaces_them() {
     let strings = |strings: &[&str]| strings.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
     assert_eq!(granted().await, (strings(&["services", "endpointslices"]), strings(&["default", "nobody"])));
     world.api::<Pod>().delete("db-0", &DeleteParams::default()).await.unwrap();
-    until("the pod is gone", async || world.api::<Pod>().get_opt("db-0").await.unwrap().is_none().then_some(())).await;
+    poll_until("the pod is gone", async || world.api::<Pod>().get_opt("db-0").await.unwrap().is_none().then_some(())).await;
     assert_eq!(granted().await, (strings(&["services"]), strings(&["nobody"])));
 }

@@ -21,7 +21,7 @@ use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
 use super::database::world_with_crds;
-use super::support::{World, config, from, until};
+use super::support::{World, admin_config, from_json, poll_until};
 
 pub(super) struct ApiClient {
     pub(super) port: u16,
@@ -29,7 +29,7 @@ pub(super) struct ApiClient {
 }
 
 impl ApiClient {
-    /// Status and body.
+    /// Sends a request, and returns the HTTP status and the JSON body.
     pub(super) async fn call(&self, method: &str, path: &str, body: impl ToString) -> (u16, Value) {
         let mut reply = self.send(method, path, body.to_string()).await;
         let status = reply.status().as_u16();
@@ -49,29 +49,30 @@ impl ApiClient {
 }
 
 /// A token of the namespace's default ServiceAccount, which may manage databases and nothing else.
-pub(super) async fn token(world: &World) -> String {
+pub(super) async fn editor_token(world: &World) -> String {
     let verbs = ["get", "list", "watch", "create", "patch", "delete"];
     let role =
         json!({ "metadata": { "name": "edit" }, "rules": [{ "apiGroups": ["regent.dev"], "resources": ["*"], "verbs": verbs }] });
-    world.api::<Role>().create(&PostParams::default(), &from(role)).await.unwrap();
+    world.api::<Role>().create(&PostParams::default(), &from_json(role)).await.unwrap();
     let binding = json!({
         "metadata": { "name": "edit" },
         "roleRef": { "apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "edit" },
         "subjects": [{ "kind": "ServiceAccount", "name": "default", "namespace": world.namespace }],
     });
-    world.api::<RoleBinding>().create(&PostParams::default(), &from(binding)).await.unwrap();
-    let request: TokenRequest = from(json!({ "spec": { "audiences": [] } }));
+    world.api::<RoleBinding>().create(&PostParams::default(), &from_json(binding)).await.unwrap();
+    let request: TokenRequest = from_json(json!({ "spec": { "audiences": [] } }));
     let accounts = world.api::<ServiceAccount>();
     let created = accounts.create_token_request("default", &PostParams::default(), &request).await.unwrap();
     created.status.unwrap().token
 }
 
-pub(super) async fn anonymous() -> Client {
-    let mut config = config().await;
+pub(super) async fn anonymous_client() -> Client {
+    let mut config = admin_config().await;
     config.auth_info = AuthInfo::default();
     Client::try_from(config).unwrap()
 }
 
+/// Serves plain HTTP on a free port, and returns that port.
 pub(super) async fn serve(service: impl Service, stop: CancellationToken) -> u16 {
     let port = Port::open(0).await.unwrap();
     let number = port.number().unwrap();
@@ -83,10 +84,10 @@ pub(super) async fn serve(service: impl Service, stop: CancellationToken) -> u16
 async fn only_authorized_callers_can_manage_databases_over_http() {
     let Some(world) = world_with_crds().await else { return };
     let stop = CancellationToken::new();
-    let port = serve(Rest::new(anonymous().await), stop.clone()).await;
-    let (user, ns) = (ApiClient { port, token: token(&world).await }, &world.namespace);
+    let port = serve(Rest::new(anonymous_client().await), stop.clone()).await;
+    let (user, ns) = (ApiClient { port, token: editor_token(&world).await }, &world.namespace);
     let (list, item) = ("/api/v1/databases", format!("/api/v1/databases/{ns}/shop"));
-    until("the permissions take effect", async || {
+    poll_until("the permissions take effect", async || {
         (user.call("GET", &format!("{list}?namespace={ns}"), "").await.0 == 200).then_some(())
     })
     .await;
@@ -117,7 +118,7 @@ async fn only_authorized_callers_can_manage_databases_over_http() {
     let (status, changed) = user.call("PATCH", &item, json!({ "members": 5 })).await;
     assert_eq!((status, &changed["members"]), (200, &json!(5)));
     let secret = json!({ "metadata": { "name": "shop-app" }, "stringData": { "password": "p" } });
-    world.api::<Secret>().create(&PostParams::default(), &from(secret)).await.unwrap();
+    world.api::<Secret>().create(&PostParams::default(), &from_json(secret)).await.unwrap();
     assert_eq!(user.call("GET", &format!("{item}/connection"), "").await.0, 403, "that needs the right to read Secrets");
     let (status, reply) = user.call("POST", &format!("{item}/switchover"), json!({ "to": "shop-1" })).await;
     let shop = world.api::<Database>().get("shop").await.unwrap();

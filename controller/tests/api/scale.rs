@@ -23,7 +23,7 @@ use regent_controller::webhook::serving::Serving;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use crate::support::{KEY, set, world};
+use crate::support::{TOKEN_KEY, stateful_set_manifest, world};
 
 /// The agents of a cluster, all behind one port.
 #[derive(Default)]
@@ -33,8 +33,8 @@ struct MockAgents {
     requests: AtomicU32,
 }
 
-/// A server's certificate, and the CA that signed it.
-fn identity() -> (Arc<rustls::ServerConfig>, String) {
+/// Generates a server's TLS configuration, and returns it with the PEM of its CA.
+fn generate_tls_identity() -> (Arc<rustls::ServerConfig>, String) {
     let data = next(&SecretData::new(), &["agent".to_owned()], &Lifetimes::default(), Timestamp::now()).unwrap().unwrap();
     let material = Material::of(&data).unwrap();
     let serving = Arc::new(Serving::default());
@@ -43,7 +43,7 @@ fn identity() -> (Arc<rustls::ServerConfig>, String) {
 }
 
 impl MockAgents {
-    fn view(&self) -> Value {
+    fn cluster_view(&self) -> Value {
         let member = |id: &u64| json!({ "id": id, "name": format!("db-{}", id - 1), "peer_address": format!("db-{}.db-peers.shop.svc:7001", id - 1), "state": if *id == 1 { "running" } else { "streaming" } });
         let members: Vec<Value> = self.members.lock().unwrap().iter().map(member).collect();
         json!({ "leader": 2, "primary": 1, "members": members })
@@ -51,11 +51,11 @@ impl MockAgents {
 }
 
 impl Service for MockAgents {
-    fn answer(&self, request: Request<Incoming>) -> BoxFuture<'_, Reply> {
+    fn handle_request(&self, request: Request<Incoming>) -> BoxFuture<'_, Reply> {
         self.requests.fetch_add(1, Ordering::Relaxed);
         let path = request.uri().path().to_owned();
         let answer = match (request.method(), path.strip_prefix("/members/")) {
-            (&Method::GET, None) => reply(StatusCode::OK, "application/json", self.view().to_string()),
+            (&Method::GET, None) => reply(StatusCode::OK, "application/json", self.cluster_view().to_string()),
             (&Method::DELETE, Some(id)) => {
                 let given = request.headers().get("authorization").map(|value| value.to_str().unwrap().to_owned());
                 // Like real agents: fewer than three voters tolerate no failure, so the removal needs `force`.
@@ -84,20 +84,20 @@ impl Service for MockAgents {
 async fn members_are_removed_one_at_a_time_after_a_scale_down() {
     let Some(world) = world().await else { return };
     let name = ClusterName::parse("db").unwrap();
-    let token = Tokens::new(KEY).of(&world.namespace, &name);
+    let token = Tokens::new(TOKEN_KEY).of(&world.namespace, &name);
     let agents = Arc::new(MockAgents { members: Mutex::new(vec![1, 2, 3, 4, 5]), token, ..MockAgents::default() });
-    let (config, ca) = identity();
+    let (config, ca) = generate_tls_identity();
     let port = Port::open(0).await.unwrap();
-    let reconciler = world.reconciler_for(port.number().unwrap());
+    let reconciler = world.reconciler_with_port(port.number().unwrap());
     let stop = CancellationToken::new();
     tokio::spawn(port.serve(Some(config), Arc::clone(&agents) as Arc<dyn Service>, stop.clone()));
-    let mut five = set("db");
+    let mut five = stateful_set_manifest("db");
     five["spec"]["replicas"] = json!(5);
-    let owner = world.create_set(five).await;
+    let owner = world.create_stateful_set(five).await;
     for number in 0..5 {
         world.create_pod(&owner, &format!("db-{number}"), "127.0.0.1").await;
     }
-    let key = world.key("db");
+    let key = world.reconcile_key("db");
     reconciler.reconcile(&key, Depth::Objects).await.unwrap();
     assert_eq!(*agents.members.lock().unwrap(), [1, 2, 3, 4, 5]);
     let record = world.api::<ConfigMap>();
@@ -108,7 +108,7 @@ async fn members_are_removed_one_at_a_time_after_a_scale_down() {
     publish_ca(None).await;
     reconciler.reconcile(&key, Depth::Janitor).await.unwrap();
     assert_eq!(world.role_of("db-1").await, "replica", "older agents publish no CA");
-    publish_ca(Some(&identity().1)).await;
+    publish_ca(Some(&generate_tls_identity().1)).await;
     let requests = agents.requests.load(Ordering::Relaxed);
     reconciler.reconcile(&key, Depth::Janitor).await.unwrap();
     assert_eq!(
@@ -117,19 +117,19 @@ async fn members_are_removed_one_at_a_time_after_a_scale_down() {
         "no request goes to an agent with a certificate from another CA"
     );
     publish_ca(Some(&ca)).await;
-    let evictable = async || {
+    let max_unavailable = async || {
         let budget: PodDisruptionBudget = world.api().get("db-regent").await.unwrap();
         budget.spec.unwrap().max_unavailable
     };
-    // A pod with a new volume is ready, but has no data yet.
+    // Simulate a pod with a new volume. It is ready but has no data yet, so the budget must allow no eviction.
     agents.members.lock().unwrap().retain(|member| *member != 4);
     reconciler.reconcile(&key, Depth::Janitor).await.unwrap();
-    assert_eq!(evictable().await, Some(IntOrString::Int(0)));
+    assert_eq!(max_unavailable().await, Some(IntOrString::Int(0)));
     reconciler.reconcile(&key, Depth::Objects).await.unwrap();
-    assert_eq!(evictable().await, Some(IntOrString::Int(0)), "the next full reconcile keeps the budget");
+    assert_eq!(max_unavailable().await, Some(IntOrString::Int(0)), "the next full reconcile keeps the budget");
     *agents.members.lock().unwrap() = vec![1, 2, 3, 4, 5];
     reconciler.reconcile(&key, Depth::Janitor).await.unwrap();
-    assert_eq!(evictable().await, Some(IntOrString::Int(1)));
+    assert_eq!(max_unavailable().await, Some(IntOrString::Int(1)));
     let smaller = Patch::Merge(json!({ "spec": { "replicas": 3 } }));
     world.api::<k8s_openapi::api::apps::v1::StatefulSet>().patch("db", &PatchParams::default(), &smaller).await.unwrap();
     reconciler.reconcile(&key, Depth::Objects).await.unwrap();
@@ -142,8 +142,8 @@ async fn members_are_removed_one_at_a_time_after_a_scale_down() {
     reconciler.reconcile(&key, Depth::Janitor).await.unwrap();
     reconciler.reconcile(&key, Depth::Janitor).await.unwrap();
     assert_eq!(*agents.members.lock().unwrap(), [1, 2, 3]);
-    assert!(world.event("db", "MemberRemoved").await.contains("db-"));
-    // Scaling below three is explicit consent to less fault tolerance.
+    assert!(world.wait_for_event("db", "MemberRemoved").await.contains("db-"));
+    // Scaling below three is explicit consent to less fault tolerance, so the controller forces the removal.
     let two = Patch::Merge(json!({ "spec": { "replicas": 2 } }));
     world.api::<k8s_openapi::api::apps::v1::StatefulSet>().patch("db", &PatchParams::default(), &two).await.unwrap();
     reconciler.reconcile(&key, Depth::Janitor).await.unwrap();
@@ -156,7 +156,7 @@ async fn members_are_removed_one_at_a_time_after_a_scale_down() {
 async fn agent_reports_whether_a_deleted_pod_is_still_the_primary() {
     let agents = Arc::new(MockAgents { members: Mutex::new(vec![1, 2]), ..MockAgents::default() });
     let port = Port::open(0).await.unwrap();
-    let (config, ca) = identity();
+    let (config, ca) = generate_tls_identity();
     let (host, number, stop) = (IpAddr::from([127, 0, 0, 1]), port.number().unwrap(), CancellationToken::new());
     let served = tokio::spawn(port.serve(Some(config), agents, stop.clone()));
     let trust = Trust::from_pem(Some(&ca));
@@ -173,11 +173,11 @@ async fn token_is_sent_only_to_agents_verified_by_the_cluster_ca() {
     let agents =
         Arc::new(MockAgents { members: Mutex::new(vec![1, 2, 3, 4]), token: "second".to_owned(), ..MockAgents::default() });
     let port = Port::open(0).await.unwrap();
-    let (config, ca) = identity();
+    let (config, ca) = generate_tls_identity();
     let (host, number, stop) = (IpAddr::from([127, 0, 0, 1]), port.number().unwrap(), CancellationToken::new());
     let served = tokio::spawn(port.serve(Some(config), Arc::clone(&agents) as Arc<dyn Service>, stop.clone()));
     let tokens = || ["first", "second"].map(str::to_owned);
-    for other in [identity().1, "no certificate".to_owned()] {
+    for other in [generate_tls_identity().1, "no certificate".to_owned()] {
         let refused = remove(host, number, &Trust::from_pem(Some(&other)), 4, tokens()).await.unwrap_err().to_string();
         assert!(refused.contains("certificate"), "{refused}");
     }

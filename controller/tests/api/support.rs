@@ -1,4 +1,4 @@
-//! An API server for all tests, a namespace for each.
+//! Test fixtures. All tests share one Kubernetes API server, and each test gets its own namespace.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -27,7 +27,7 @@ use serde_json::{Value, json};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 /// The key from which API tokens are derived in tests.
-pub(crate) const KEY: &[u8] = b"test";
+pub(crate) const TOKEN_KEY: &[u8] = b"test";
 /// Marks objects that outlive a test. `chaos/kube/test.sh` deletes them from a cluster that it did not start.
 pub(crate) const TEST_LABEL: &str = "regent.dev/test";
 /// The Kubernetes cluster that is started if `REGENT_TEST_KUBECONFIG` is not set.
@@ -66,7 +66,7 @@ fn kubeconfig() -> PathBuf {
 }
 
 /// The client configuration of a cluster admin.
-pub(crate) async fn config() -> Config {
+pub(crate) async fn admin_config() -> Config {
     let path = tokio::task::spawn_blocking(kubeconfig).await.unwrap();
     Config::from_custom_kubeconfig(Kubeconfig::read_from(path).unwrap(), &KubeConfigOptions::default()).await.unwrap()
 }
@@ -78,26 +78,28 @@ pub(crate) async fn world() -> Option<World> {
         return None;
     }
     let _already = rustls::crypto::ring::default_provider().install_default();
-    let clients = Clients::new(config().await).unwrap();
+    let clients = Clients::new(admin_config().await).unwrap();
     let client = clients.acting.clone();
     let namespace = format!("ctl-{}-{}", std::process::id(), NEXT_ID.fetch_add(1, Ordering::Relaxed));
-    let object: Namespace = from(json!({ "metadata": { "name": namespace, "labels": { TEST_LABEL: "api" } } }));
+    let object: Namespace = from_json(json!({ "metadata": { "name": namespace, "labels": { TEST_LABEL: "api" } } }));
     Api::<Namespace>::all(client.clone()).create(&PostParams::default(), &object).await.unwrap();
     let metrics = Arc::new(Metrics::new(Arc::new(Serving::default())).unwrap());
     let events = Events::start(client.clone(), Some("test".to_owned()));
     let world = World { clients, client, namespace, metrics, events };
-    // Pods are not admitted without this account, and a bare API server does not create it.
-    let _may_exist =
-        world.api::<ServiceAccount>().create(&PostParams::default(), &from(json!({ "metadata": { "name": "default" } }))).await;
+    // Create the default ServiceAccount: pods are not admitted without it, and a bare API server does not create it.
+    let _may_exist = world
+        .api::<ServiceAccount>()
+        .create(&PostParams::default(), &from_json(json!({ "metadata": { "name": "default" } })))
+        .await;
     Some(world)
 }
 
-pub(crate) fn from<T: serde::de::DeserializeOwned>(value: Value) -> T {
+pub(crate) fn from_json<T: serde::de::DeserializeOwned>(value: Value) -> T {
     serde_json::from_value(value).unwrap()
 }
 
 /// Polls until `probe` returns a value.
-pub(crate) async fn until<T>(what: &str, mut probe: impl AsyncFnMut() -> Option<T>) -> T {
+pub(crate) async fn poll_until<T>(what: &str, mut probe: impl AsyncFnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Some(found) = probe().await {
@@ -108,8 +110,8 @@ pub(crate) async fn until<T>(what: &str, mut probe: impl AsyncFnMut() -> Option<
     }
 }
 
-/// A StatefulSet of MySQL that asks for injection.
-pub(crate) fn set(name: &str) -> Value {
+/// The manifest of a MySQL StatefulSet with the inject label.
+pub(crate) fn stateful_set_manifest(name: &str) -> Value {
     json!({
         "metadata": { "name": name },
         "spec": {
@@ -139,13 +141,14 @@ impl World {
         Api::namespaced(self.client.clone(), &self.namespace)
     }
 
+    /// A reconciler that reaches no agent, because nothing listens on port 9.
     pub(crate) fn reconciler(&self) -> Reconciler {
-        self.reconciler_for(9)
+        self.reconciler_with_port(9)
     }
 
-    /// A reconciler that calls agents on `port`. Nothing listens on port 9.
-    pub(crate) fn reconciler_for(&self, port: u16) -> Reconciler {
-        Reconciler::new(self.client.clone(), self.events.clone(), Arc::clone(&self.metrics), Tokens::new(KEY), port)
+    /// A reconciler that calls agents on `port`.
+    pub(crate) fn reconciler_with_port(&self, port: u16) -> Reconciler {
+        Reconciler::new(self.client.clone(), self.events.clone(), Arc::clone(&self.metrics), Tokens::new(TOKEN_KEY), port)
     }
 
     /// A reconciler with all permissions in this namespace except delete.
@@ -153,33 +156,33 @@ impl World {
         let verbs = ["get", "list", "watch", "create", "update", "patch", "bind", "escalate"];
         let role =
             json!({ "metadata": { "name": "most" }, "rules": [{ "apiGroups": ["*"], "resources": ["*"], "verbs": verbs }] });
-        self.api::<Role>().create(&PostParams::default(), &from(role)).await.unwrap();
+        self.api::<Role>().create(&PostParams::default(), &from_json(role)).await.unwrap();
         let binding = json!({
             "metadata": { "name": "most" },
             "roleRef": { "apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "most" },
             "subjects": [{ "apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": self.namespace }],
         });
-        self.api::<RoleBinding>().create(&PostParams::default(), &from(binding)).await.unwrap();
-        let mut config = config().await;
+        self.api::<RoleBinding>().create(&PostParams::default(), &from_json(binding)).await.unwrap();
+        let mut config = admin_config().await;
         config.auth_info.impersonate = Some(self.namespace.clone());
         let client = Clients::new(config).unwrap().acting;
         let services: Api<Service> = Api::namespaced(client.clone(), &self.namespace);
-        until("the permissions take effect", async || services.list(&ListParams::default()).await.ok()).await;
-        Reconciler::new(client, self.events.clone(), Arc::clone(&self.metrics), Tokens::new(KEY), 9)
+        poll_until("the permissions take effect", async || services.list(&ListParams::default()).await.ok()).await;
+        Reconciler::new(client, self.events.clone(), Arc::clone(&self.metrics), Tokens::new(TOKEN_KEY), 9)
     }
 
-    pub(crate) fn key(&self, name: &str) -> Key {
+    pub(crate) fn reconcile_key(&self, name: &str) -> Key {
         (self.namespace.clone(), name.to_owned())
     }
 
-    pub(crate) async fn create_set(&self, set: Value) -> StatefulSet {
-        self.api::<StatefulSet>().create(&PostParams::default(), &from(set)).await.unwrap()
+    pub(crate) async fn create_stateful_set(&self, set: Value) -> StatefulSet {
+        self.api::<StatefulSet>().create(&PostParams::default(), &from_json(set)).await.unwrap()
     }
 
     /// A running pod of `set`.
     pub(crate) async fn create_pod(&self, set: &StatefulSet, name: &str, address: &str) -> Pod {
         let owner = set.metadata.name.clone().unwrap();
-        let pod: Pod = from(json!({
+        let pod: Pod = from_json(json!({
             "metadata": {
                 "name": name,
                 "labels": { "regent.dev/cluster": owner },
@@ -194,16 +197,16 @@ impl World {
     }
 
     /// Writes the EndpointSlice as the agent of `pod` does, and retries after a conflict with the controller.
-    pub(crate) async fn publish(&self, slice: &str, epoch: &str, pod: &Pod) -> EndpointSlice {
+    pub(crate) async fn publish_primary(&self, slice: &str, epoch: &str, pod: &Pod) -> EndpointSlice {
         let api = self.api::<EndpointSlice>();
         let name = pod.metadata.name.clone().unwrap();
         let address = pod.status.as_ref().unwrap().pod_ip.clone();
-        until("the slice is written", async || {
+        poll_until("the slice is written", async || {
             let mut slice: EndpointSlice = api.get(slice).await.unwrap();
             let annotations = slice.metadata.annotations.get_or_insert_default();
             annotations.insert("regent.dev/epoch".to_owned(), epoch.to_owned());
             annotations.insert("regent.dev/holder".to_owned(), name.clone());
-            slice.endpoints = vec![from(json!({
+            slice.endpoints = vec![from_json(json!({
                 "addresses": [address], "conditions": { "ready": true },
                 "targetRef": { "kind": "Pod", "name": name, "namespace": self.namespace, "uid": pod.metadata.uid },
             }))];
@@ -216,7 +219,7 @@ impl World {
         .await
     }
 
-    pub(crate) async fn slice(&self, name: &str) -> EndpointSlice {
+    pub(crate) async fn endpoint_slice(&self, name: &str) -> EndpointSlice {
         self.api::<EndpointSlice>().get(name).await.unwrap()
     }
 
@@ -229,9 +232,9 @@ impl World {
         pod.metadata.labels.unwrap_or_default().get("regent.dev/role").cloned().unwrap_or_default()
     }
 
-    /// The text of the Event with this reason on `name`.
-    pub(crate) async fn event(&self, name: &str, reason: &str) -> String {
-        until(&format!("an Event {reason} on {name}"), async || {
+    /// Waits for an Event with `reason` on the object `name`, and returns its message.
+    pub(crate) async fn wait_for_event(&self, name: &str, reason: &str) -> String {
+        poll_until(&format!("an Event {reason} on {name}"), async || {
             let events = self.api::<Event>().list(&ListParams::default()).await.unwrap().items;
             let regards = |event: &Event| event.regarding.as_ref().and_then(|regarding| regarding.name.as_deref()) == Some(name);
             events.into_iter().find(|event| regards(event) && event.reason.as_deref() == Some(reason))?.note

@@ -8,33 +8,36 @@ use regent_controller::cluster::watch::{Scope, run};
 use regent_controller::health::Heartbeat;
 use tokio_util::sync::CancellationToken;
 
-use crate::support::{set, until, world};
+use crate::support::{poll_until, stateful_set_manifest, world};
 
 #[tokio::test]
-async fn a_new_stateful_set_a_deleted_service_and_a_dead_pod_are_noticed() {
+async fn watch_loop_reacts_to_new_stateful_set_deleted_service_and_deleted_pod() {
     let Some(world) = world().await else { return };
     let (stop, heartbeat) = (CancellationToken::new(), Arc::new(Heartbeat::new()));
     let scope = Scope { namespaces: vec![world.namespace.clone()] };
     let running = run(Arc::new(world.reconciler()), world.clients.clone(), scope, Arc::clone(&heartbeat), stop.clone());
     let running = tokio::spawn(running);
-    let owner = world.create_set(set("db")).await;
-    until("the Service is created", async || world.service("db-primary").await).await;
-    until("the slice is created", async || {
+    let owner = world.create_stateful_set(stateful_set_manifest("db")).await;
+    poll_until("the Service is created", async || world.service("db-primary").await).await;
+    poll_until("the slice is created", async || {
         world.api::<k8s_openapi::api::discovery::v1::EndpointSlice>().get_opt("db-primary-v4").await.unwrap()
     })
     .await;
-    // The slice is written before the Service of the replicas.
-    let before = until("the replicas' Service is created", async || world.service("db-replicas").await).await.metadata.uid;
+    // The replicas' Service is created after the EndpointSlice, so wait for it too.
+    let before = poll_until("the replicas' Service is created", async || world.service("db-replicas").await).await.metadata.uid;
     world.api::<Service>().delete("db-replicas", &DeleteParams::default()).await.unwrap();
-    until("the Service is recreated", async || {
+    poll_until("the Service is recreated", async || {
         world.service("db-replicas").await.filter(|service| service.metadata.uid != before)
     })
     .await;
     let pod = world.create_pod(&owner, "db-0", "10.9.3.1").await;
-    world.publish("db-primary-v4", "2", &pod).await;
-    until("the primary is labelled", async || (world.role_of("db-0").await == "primary").then_some(())).await;
+    world.publish_primary("db-primary-v4", "2", &pod).await;
+    poll_until("the primary is labelled", async || (world.role_of("db-0").await == "primary").then_some(())).await;
     world.api::<k8s_openapi::api::core::v1::Pod>().delete("db-0", &DeleteParams::default().grace_period(0)).await.unwrap();
-    until("the endpoint is removed", async || world.slice("db-primary-v4").await.endpoints.is_empty().then_some(())).await;
+    poll_until("the endpoint is removed", async || {
+        world.endpoint_slice("db-primary-v4").await.endpoints.is_empty().then_some(())
+    })
+    .await;
     assert!(heartbeat.age().is_some());
     stop.cancel();
     running.await.unwrap();

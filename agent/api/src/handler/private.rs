@@ -30,10 +30,10 @@ impl Handler {
             Ok(caller) if head.method == Method::GET => return result_reply(self.read_private(&caller, path, query).await),
             Ok(_) => match read(body).await {
                 Err(reply) => *reply,
-                Ok(body) if path == "/journal" => return result_reply(self.record_reported(&record, &body)),
+                Ok(body) if path == "/journal" => return result_reply(self.record_external_request(&record, &body)),
                 Ok(body) if proxy::PATHS.contains(&path) => {
                     let reply = result_reply(self.handle_proxy(head, path, &body, &peer).await);
-                    // The other requests are frequent, and change nothing.
+                    // Audit only issued certificates. Other proxy requests are frequent, and change nothing.
                     if path != regent_proxyapi::CERTIFICATE || !reply.status().is_success() {
                         return reply;
                     }
@@ -42,12 +42,12 @@ impl Handler {
                 }
                 Ok(body) => {
                     audit::add_parameters(&mut record, path, &body);
-                    // If the caller hangs up or the agent dies, this entry is all that remains.
+                    // Record the request before running it, in case the caller disconnects or the agent dies.
                     self.record(record.clone());
                     match path {
                         _ if let Err(error) = actions::check_dry_run(path, query, &body) => result_reply(Err(error)),
                         "/notifications/test" => result_reply(self.test_notifications(&record).await),
-                        _ => self.change(&head.method, path, &body, query).await,
+                        _ => self.apply_change(&head.method, path, &body, query).await,
                     }
                 }
             },
@@ -67,9 +67,9 @@ impl Handler {
         self.diagnostics()?.test_notifications(record.actor.as_deref().unwrap_or_default()).await
     }
 
-    fn record_reported(&self, reporter: &Request, body: &[u8]) -> Result<Value, ActError> {
+    fn record_external_request(&self, reporter: &Request, body: &[u8]) -> Result<Value, ActError> {
         let Reported { at_ms, request } = serde_json::from_slice(body).map_err(|error| ActError::Invalid(error.to_string()))?;
-        self.diagnostics()?.record(audit::reported(&request, reporter), Some(at_ms));
+        self.diagnostics()?.record_request(audit::external_entry(&request, reporter), Some(at_ms));
         Ok(json!({}))
     }
 
@@ -79,7 +79,7 @@ impl Handler {
 
     fn record(&self, request: Request) {
         if let Some(diagnostics) = &self.diagnostics {
-            diagnostics.record(request, None);
+            diagnostics.record_request(request, None);
         }
     }
 }
@@ -99,7 +99,7 @@ fn authorize(caller: Identity, method: &Method, path: &str, query: &Query, peer:
     if needed == Role::Proxy && !peer.tls {
         return Err((StatusCode::FORBIDDEN, "a proxy's requests are accepted only over TLS: use https://".to_owned()));
     }
-    if path == "/passwords" && peer.exposed {
+    if path == "/passwords" && peer.is_remote_plaintext {
         return Err((StatusCode::FORBIDDEN, "passwords are accepted only over TLS: use https://".to_owned()));
     }
     Ok(caller)

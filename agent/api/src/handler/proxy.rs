@@ -16,7 +16,7 @@ use crate::slot::MovableSlot;
 use crate::{ActError, Action, ProxyBackend};
 
 pub(super) const PATHS: [&str; 6] = [WATCH, REPORT, LOGIN, USER_VARIABLES, STORED_PROGRAMS, CERTIFICATE];
-/// The total for all proxies, which may share one address behind NAT.
+/// The connection limit for all proxies together. There is none per address, because proxies may share one behind NAT.
 const CONNECTIONS_MAX: usize = 4096;
 
 pub(crate) struct ProxyHandler {
@@ -34,12 +34,12 @@ impl ProxyHandler {
     async fn dispatch(&self, path: &str, body: &[u8], peer: &Peer) -> Result<Value, ActError> {
         Ok(match path {
             WATCH => json!(self.backend.watch(Watch { address: peer.address, ..parse(body)? }).await?),
-            LOGIN => json!(self.backend.login(parse(body)?).await?),
+            LOGIN => json!(self.backend.verify_login(parse(body)?).await?),
             USER_VARIABLES => json!(self.backend.user_variables().await?),
             STORED_PROGRAMS => json!(self.backend.stored_programs().await?),
-            CERTIFICATE => json!(self.backend.certificate(parse(body)?).await?),
+            CERTIFICATE => json!(self.backend.issue_certificate(parse(body)?).await?),
             _ => {
-                self.backend.report(parse(body)?);
+                self.backend.record_report(parse(body)?);
                 Value::Null
             }
         })
@@ -60,11 +60,12 @@ impl Handler {
         }
     }
 
-    /// Proxies are surveyed only after the checks have passed, so a caller's retries cost their sessions nothing.
+    /// Adds the sessions that each proxy would close to a dry run. Proxies are asked only if the checks pass, so retries do not
+    /// disturb sessions.
     pub(super) async fn dry_run_with_proxies(&self, action: Action) -> Result<Value, ActError> {
-        let mut plan = self.backend.act(action).await?;
+        let mut plan = self.backend.run_action(action).await?;
         let Some(proxies) = &self.proxies else { return Ok(plan) };
-        let surveyed = proxies.backend.survey().await;
+        let surveyed = proxies.backend.survey_sessions().await;
         if !surveyed.is_empty() {
             plan["proxies"] = json!(surveyed);
         }

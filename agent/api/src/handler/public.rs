@@ -1,4 +1,4 @@
-//! Requests that need no credentials. Whatever comes from the agent passes through an [`Audience`].
+//! Requests that need no credentials. Replies are redacted for anonymous callers ([`Audience`]).
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ pub(super) const PATHS: [&str; 8] = ["/patroni", "/cluster", "/history", "/confi
 
 const NO_BACKUPS: &str =
     "this member takes no backups: its configuration has no `backup` section, or `regent archive` is not running on it";
-/// The status must stay readable while the disk with the token files hangs.
+/// Callers count as anonymous after this, so that the status stays readable while the disk with the token files hangs.
 const TOKEN_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Handler {
@@ -39,23 +39,23 @@ impl Handler {
         if !with_body {
             return reply(status, "application/json", Bytes::new());
         }
-        let mut reply = json(Audience::Anonymous, "/patroni", &patroni::member(&member, &cluster, &self.backend.server()));
+        let mut reply = json(Audience::Anonymous, "/patroni", &patroni::member_json(&member, &cluster, &self.backend.server()));
         *reply.status_mut() = status;
         reply
     }
 
-    /// Wrong credentials count as none, so a stale token does not blind a monitoring system.
+    /// Treats a caller with wrong credentials as anonymous, so that a monitoring system with a stale token still gets the status.
     pub(super) async fn handle_public(&self, path: &str, headers: &HeaderMap, peer: Peer) -> Reply {
         let caller = timeout(TOKEN_TIMEOUT, self.auth.authenticate(peer, headers)).await;
         if matches!(caller, Ok(Ok(caller)) if caller.role >= Role::View) {
-            return self.read(path, Audience::Authenticated).await;
+            return self.read_status(path, Audience::Authenticated).await;
         }
-        let mut reply = self.read(path, Audience::Anonymous).await;
+        let mut reply = self.read_status(path, Audience::Anonymous).await;
         reply.headers_mut().insert("regent-details", HeaderValue::from_static("withheld"));
         reply
     }
 
-    async fn read(&self, path: &str, audience: Audience) -> Reply {
+    async fn read_status(&self, path: &str, audience: Audience) -> Reply {
         let backend = &self.backend;
         let mut cluster = match path {
             "/cluster" => backend.told_cluster().await,
@@ -68,7 +68,7 @@ impl Handler {
             "/patroni" => {
                 let mut member = backend.member();
                 names.apply_to_member(&mut member);
-                json(audience, path, &patroni::member(&member, &cluster, &backend.server()))
+                json(audience, path, &patroni::member_json(&member, &cluster, &backend.server()))
             }
             "/cluster" => json(audience, path, &patroni::cluster_with_history(cluster)),
             "/history" => json(audience, path, &cluster.history),
@@ -84,13 +84,15 @@ impl Handler {
                     json(audience, path, &status)
                 }
                 Ok(None) => error_reply(StatusCode::NOT_FOUND, "no restore was requested on this member"),
-                Err(error) => error_reply(super::act_error(&error).status(), &audience.message(&error.to_string())),
+                Err(error) => {
+                    error_reply(super::action_error_reply(&error).status(), &audience.filter_message(&error.to_string()))
+                }
             },
             _ => {
                 self.metrics.backup.observe(backend.backups().await.as_ref());
                 self.metrics.observe(&backend.member(), &cluster);
-                let text = TextEncoder::new().encode_to_string(&audience.metrics(self.metrics.gather()));
-                encoded(audience, prometheus::TEXT_FORMAT, text)
+                let text = TextEncoder::new().encode_to_string(&audience.filter_metrics(self.metrics.gather()));
+                encoded_reply(audience, prometheus::TEXT_FORMAT, text)
             }
         }
     }
@@ -99,12 +101,12 @@ impl Handler {
 fn json(audience: Audience, path: &str, value: &impl Serialize) -> Reply {
     // The filter runs first, so a standard key shows exactly what its released key shows.
     let body = audience.json(path, value).map(|body| with_standard_keys(path, &String::from_utf8_lossy(&body)));
-    encoded(audience, "application/json", body)
+    encoded_reply(audience, "application/json", body)
 }
 
-fn encoded(audience: Audience, media: &'static str, body: Result<impl Into<Bytes>, impl ToString>) -> Reply {
+fn encoded_reply(audience: Audience, media: &'static str, body: Result<impl Into<Bytes>, impl ToString>) -> Reply {
     match body {
         Ok(body) => reply(StatusCode::OK, media, body),
-        Err(error) => error_reply(StatusCode::INTERNAL_SERVER_ERROR, &audience.message(&error.to_string())),
+        Err(error) => error_reply(StatusCode::INTERNAL_SERVER_ERROR, &audience.filter_message(&error.to_string())),
     }
 }

@@ -4,7 +4,7 @@ use prometheus::{Error, GaugeVec, IntCounter, Registry};
 use regent_core::counts::ServerCounters;
 use regent_core::view::{MemberView, VolumeView};
 
-use super::register::{advance, counter, gauges};
+use super::register::{counter, gauges, mirror_counter};
 
 /// Statistics of the database server and its data volume.
 #[derive(Clone, Debug)]
@@ -14,7 +14,7 @@ pub struct DatabaseMetrics {
     transactions: IntCounter,
     oldest_transaction: GaugeVec,
     longest_statement: GaugeVec,
-    waiting: GaugeVec,
+    waiting_sessions: GaugeVec,
     cache_hits: IntCounter,
     cache_misses: IntCounter,
     temp_files: IntCounter,
@@ -34,7 +34,7 @@ impl DatabaseMetrics {
             transactions: total("regent_db_transactions_total", "Transactions that have ended.")?,
             oldest_transaction: optional("regent_db_oldest_transaction_seconds", "Age of the oldest open transaction.")?,
             longest_statement: optional("regent_db_longest_statement_seconds", "Duration of the longest running statement.")?,
-            waiting: optional("regent_db_waiting_sessions", "Sessions that wait for a lock.")?,
+            waiting_sessions: optional("regent_db_waiting_sessions", "Sessions that wait for a lock.")?,
             cache_hits: total("regent_db_cache_hits_total", "Pages that were found in the server's cache.")?,
             cache_misses: total("regent_db_cache_misses_total", "Pages that were not found in the server's cache.")?,
             temp_files: total("regent_db_temporary_files_total", "Temporary files or tables that were written to disk.")?,
@@ -52,14 +52,14 @@ impl DatabaseMetrics {
         set(&self.connections_max, float(counts.and_then(|counts| counts.connections_max)));
         set(&self.oldest_transaction, counts.and_then(|counts| counts.oldest_transaction_s));
         set(&self.longest_statement, counts.and_then(|counts| counts.longest_statement_s));
-        set(&self.waiting, float(counts.and_then(|counts| counts.waiting)));
+        set(&self.waiting_sessions, float(counts.and_then(|counts| counts.waiting)));
         set(&self.xid_age, float(counts.and_then(|counts| counts.id_age)));
         let Some(counts) = counts else { return };
-        advance(&self.transactions, counts.transactions);
-        advance(&self.cache_hits, counts.cache_hits);
-        advance(&self.cache_misses, counts.cache_misses);
-        advance(&self.temp_files, counts.temporary);
-        // Database sizes are not part of every sample.
+        mirror_counter(&self.transactions, counts.transactions);
+        mirror_counter(&self.cache_hits, counts.cache_hits);
+        mirror_counter(&self.cache_misses, counts.cache_misses);
+        mirror_counter(&self.temp_files, counts.temporary);
+        // Keep the previous database sizes if this sample has none.
         if !counts.databases.is_empty() {
             self.size.reset();
             counts.databases.iter().for_each(|(name, bytes)| self.size.with_label_values(&[name]).set(*bytes as f64));

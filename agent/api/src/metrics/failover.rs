@@ -6,7 +6,7 @@ use prometheus::{Counter, Error, Gauge, HistogramVec, IntCounterVec, IntGauge, R
 use regent_core::EngineKind;
 use regent_core::state::PromotionReason;
 
-use super::register::{PHASES, add, counters, gauge, histograms, int_gauge};
+use super::register::{PHASE_BUCKETS, counters, gauge, histograms, int_gauge, register_collector};
 
 #[derive(Clone, Debug)]
 pub struct FailoverMetrics {
@@ -23,11 +23,11 @@ pub struct FailoverMetrics {
 /// A phase of a failover. Each starts when the previous one ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// From the last moment known to be writable to the decision.
+    /// From when the old primary was last known to be writable until the decision to fail over.
     Detect,
-    /// Until the old epoch is over.
+    /// Until the old primary can no longer accept writes.
     Fence,
-    /// Until enough members have stopped receiving and answered.
+    /// Until enough replicas have stopped replicating and reported their positions.
     Freeze,
     /// Until the new primary is selected.
     Choose,
@@ -60,8 +60,17 @@ impl FailoverMetrics {
         let metrics = Self {
             failovers: counters(registry, "regent_failovers_total", "Unplanned promotions.", &["reason", "result"])?,
             switchovers: counters(registry, "regent_switchovers_total", "Requested switchovers.", &["result"])?,
-            phase: histograms(registry, "regent_failover_phase_seconds", "Time of each phase of a failover.", "phase", PHASES)?,
-            outage: add(registry, Counter::new("regent_write_outage_seconds_total", "Time without writes that has ended.")?)?,
+            phase: histograms(
+                registry,
+                "regent_failover_phase_seconds",
+                "Time of each phase of a failover.",
+                "phase",
+                PHASE_BUCKETS,
+            )?,
+            outage: register_collector(
+                registry,
+                Counter::new("regent_write_outage_seconds_total", "Time without writes that has ended.")?,
+            )?,
             last_timestamp: gauge(
                 registry,
                 "regent_last_failover_timestamp_seconds",
@@ -106,18 +115,19 @@ impl FailoverMetrics {
         self.outage.inc_by(duration.as_secs_f64());
     }
 
+    /// Records the duration of one failover phase.
     pub fn phase(&self, phase: Phase, elapsed: Duration) {
         self.phase.with_label_values(&[phase.as_str()]).observe(elapsed.as_secs_f64());
     }
 
-    pub fn set_last(&self, engine: EngineKind, last: LastFailover) {
+    pub fn set_last_failover(&self, engine: EngineKind, last: LastFailover) {
         self.last_timestamp.set(last.timestamp_seconds);
         self.last_duration.set(last.duration.as_secs_f64());
-        self.set_lost(engine, last.lost);
+        self.set_data_loss(engine, last.lost);
     }
 
     /// Corrects the data loss of the last failover.
-    pub fn set_lost(&self, engine: EngineKind, lost: u64) {
+    pub fn set_data_loss(&self, engine: EngineKind, lost: u64) {
         let lost = i64::try_from(lost).unwrap_or(i64::MAX);
         let is_bytes = engine == EngineKind::Postgres;
         self.last_lost_bytes.set(if is_bytes { lost } else { 0 });
@@ -142,7 +152,7 @@ impl Phase {
     /// In chronological order.
     pub const ALL: [Self; 6] = [Self::Detect, Self::Fence, Self::Freeze, Self::Choose, Self::Promote, Self::Publish];
 
-    /// Its label, and its name in the history.
+    /// The phase's name in metric labels and in the promotion history.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use prometheus::{Error, Histogram, HistogramVec, IntCounterVec, Registry};
 
-use super::register::{FAST, counters, histogram, histograms};
+use super::register::{FAST_BUCKETS, counters, histogram, histograms};
 
 #[derive(Clone, Debug)]
 pub struct LeaseMetrics {
-    renew: Histogram,
-    denied: IntCounterVec,
+    renewal_duration: Histogram,
+    renewal_failures: IntCounterVec,
     fences: IntCounterVec,
 }
 
@@ -22,8 +22,18 @@ pub struct ProbeMetrics {
 impl LeaseMetrics {
     pub fn register(registry: &Registry) -> Result<Self, Error> {
         let metrics = Self {
-            renew: histogram(registry, "regent_renew_duration_seconds", "Time from a renewal to its grant.", FAST)?,
-            denied: counters(registry, "regent_renew_failures_total", "Lease renewals that were not granted.", &["reason"])?,
+            renewal_duration: histogram(
+                registry,
+                "regent_renew_duration_seconds",
+                "Time from a renewal to its grant.",
+                FAST_BUCKETS,
+            )?,
+            renewal_failures: counters(
+                registry,
+                "regent_renew_failures_total",
+                "Lease renewals that were not granted.",
+                &["reason"],
+            )?,
             fences: counters(registry, "regent_fence_total", "Fences of the local server.", &["method", "result"])?,
         };
         for method in ["soft", "stop", "kill"] {
@@ -31,22 +41,22 @@ impl LeaseMetrics {
             metrics.fences.with_label_values(&[method, "failed"]);
         }
         for reason in ["denied", "timeout", "no_leader"] {
-            metrics.denied.with_label_values(&[reason]);
+            metrics.renewal_failures.with_label_values(&[reason]);
         }
         Ok(metrics)
     }
 
     /// Records the time from a renewal request to its grant.
     pub fn renewed(&self, elapsed: Duration) {
-        self.renew.observe(elapsed.as_secs_f64());
+        self.renewal_duration.observe(elapsed.as_secs_f64());
     }
 
-    /// `reason` is `denied`, `timeout` or `no_leader`.
+    /// Counts a failed lease renewal. `reason` is `denied`, `timeout` or `no_leader`.
     pub fn renew_failed(&self, reason: &str) {
-        self.denied.with_label_values(&[reason]).inc();
+        self.renewal_failures.with_label_values(&[reason]).inc();
     }
 
-    /// `method` is `soft`, `stop` or `kill`.
+    /// Counts an attempt to fence the local server. `method` is `soft`, `stop` or `kill`.
     pub fn fenced(&self, method: &str, ok: bool) {
         self.fences.with_label_values(&[method, if ok { "ok" } else { "failed" }]).inc();
     }
@@ -55,7 +65,13 @@ impl LeaseMetrics {
 impl ProbeMetrics {
     pub fn register(registry: &Registry) -> Result<Self, Error> {
         let metrics = Self {
-            duration: histograms(registry, "regent_probe_duration_seconds", "Time of a successful probe.", "probe", FAST)?,
+            duration: histograms(
+                registry,
+                "regent_probe_duration_seconds",
+                "Time of a successful probe.",
+                "probe",
+                FAST_BUCKETS,
+            )?,
             failures: counters(registry, "regent_probe_failures_total", "Probes that failed.", &["probe", "reason"])?,
         };
         for probe in ["kept", "connect", "write"] {
@@ -69,7 +85,7 @@ impl ProbeMetrics {
         self.duration.with_label_values(&[probe]).observe(elapsed.as_secs_f64());
     }
 
-    /// `reason` is a fixed label (`timeout`, `refused`, `error`), never a message.
+    /// Counts a failed probe. `reason` is a fixed label (`timeout`, `refused`, `error`), never a message.
     pub fn failed(&self, probe: &str, reason: &str) {
         self.failures.with_label_values(&[probe, reason]).inc();
     }

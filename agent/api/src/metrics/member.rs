@@ -44,7 +44,7 @@ pub struct MemberMetrics {
     rejoin_progress: GaugeVec,
     errors: IntGaugeVec,
     report_age: GaugeVec,
-    slots: GaugeVec,
+    cdc_retained_bytes: GaugeVec,
 }
 
 impl MemberMetrics {
@@ -110,7 +110,12 @@ impl MemberMetrics {
                 "Persistent errors that need attention; absent when resolved.",
                 &["what"],
             )?,
-            slots: gauges(registry, "regent_change_slot_kept_bytes", "WAL retained for a CDC consumer.", &["slot", "active"])?,
+            cdc_retained_bytes: gauges(
+                registry,
+                "regent_change_slot_kept_bytes",
+                "WAL retained for a CDC consumer.",
+                &["slot", "active"],
+            )?,
             report_age: optional("regent_report_age_seconds", "Age of the last report that the Raft leader accepted.")?,
         })
     }
@@ -154,17 +159,17 @@ impl MemberMetrics {
         if let Some(build) = member.builds.as_ref().and_then(|builds| builds.supervisor.as_ref()) {
             self.supervisor_build.with_label_values(&[&build.version, &build.commit]).set(1);
         }
-        self.slots.reset();
+        self.cdc_retained_bytes.reset();
         for slot in member.capture.iter().flat_map(|capture| &capture.slots) {
             let active = if slot.active { "true" } else { "false" };
-            self.slots.with_label_values(&[slot.name.as_str(), active]).set(slot.kept_bytes as f64);
+            self.cdc_retained_bytes.with_label_values(&[slot.name.as_str(), active]).set(slot.kept_bytes as f64);
         }
         self.observe_sync(cluster);
         self.observe_serving(member, cluster);
     }
 
     fn observe_serving(&self, member: &MemberView, cluster: &ClusterView) {
-        // A scrape is answered from memory, and other followers do not get the primary's reports.
+        // Export this only on the primary or the Raft leader, or without a leader: other members do not get the primary's reports.
         let is_informed = cluster.primary == Some(member.id) || cluster.leader.is_none_or(|leader| leader == member.id);
         let serving = is_informed.then(|| Serving::of(cluster));
         set_optional(&self.serving, serving.as_ref().map(|serving| f64::from(serving.ok)));

@@ -30,7 +30,7 @@ impl ProcessMetrics {
         })
     }
 
-    /// A value that cannot be read stays unchanged.
+    /// Updates the metrics. A value that cannot be read stays unchanged.
     pub fn observe(&self) {
         let _guard = self.scrape_lock.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(seconds) = fs::read_to_string("/proc/self/stat").ok().and_then(|stat| cpu_seconds(&stat)) {

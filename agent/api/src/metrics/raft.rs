@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use prometheus::{Error, Histogram, IntCounter, IntGauge, Registry};
 
-use super::register::{FAST, counter, histogram, int_gauge};
+use super::register::{FAST_BUCKETS, counter, histogram, int_gauge};
 
 #[derive(Clone, Debug)]
 pub struct RaftMetrics {
@@ -41,12 +41,12 @@ impl RaftMetrics {
             leader_changes: counter(registry, "regent_raft_leader_changes_total", "Changes of the Raft leader seen.")?,
             commit_index: int_gauge(registry, "regent_raft_commit_index", "Index of the newest committed entry.")?,
             applied_index: int_gauge(registry, "regent_raft_applied_index", "Index of the newest applied entry.")?,
-            fsync: histogram(registry, "regent_raft_fsync_duration_seconds", "Time of a sync of the Raft log.", FAST)?,
+            fsync: histogram(registry, "regent_raft_fsync_duration_seconds", "Time of a sync of the Raft log.", FAST_BUCKETS)?,
             last_leader: Arc::new(AtomicU64::new(0)),
         })
     }
 
-    /// Counts a leader change if the leader differs from the last known one.
+    /// Updates the gauges, and counts a leader change if the leader differs from the last known one.
     pub fn observe(&self, state: &RaftState) {
         let to_i64 = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
         self.is_leader.set(i64::from(state.is_leader));

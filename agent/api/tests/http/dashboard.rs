@@ -23,7 +23,7 @@ use crate::program::{Program, free_port};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Series that this setup lacks: it has no MySQL, running clone, published Service or controller.
-const ABSENT: [&str; 4] =
+const ABSENT_SERIES: [&str; 4] =
     ["regent_replication_lag_transactions", "regent_rejoin_progress_ratio", "regent_published{", "regent_controller_"];
 
 /// One agent's API, with all metrics that an agent registers.
@@ -32,7 +32,7 @@ struct Agent {
     _router: Router,
 }
 
-fn agent(fake: &FakeAgent, member: &str) -> Agent {
+fn start_agent(fake: &FakeAgent, member: &str) -> Agent {
     let registry = Metrics::registry("shop", member).expect("labels");
     let metrics = Arc::new(Metrics::register(&registry).expect("figures"));
     KubeMetrics::register(&registry).expect("figures of Kubernetes");
@@ -41,14 +41,14 @@ fn agent(fake: &FakeAgent, member: &str) -> Agent {
     metrics.probes.failed("write", "timeout");
     metrics.failover.phase(Phase::Promote, Duration::from_millis(12));
     let last = LastFailover { timestamp_seconds: 1.7e9, duration: Duration::from_millis(71), lost: 0 };
-    metrics.failover.set_last(EngineKind::Postgres, last);
+    metrics.failover.set_last_failover(EngineKind::Postgres, last);
     metrics.failover.ended(PromotionReason::Crash, true);
     metrics.member.set_error("disk_full", true);
-    metrics.database.update(Some(&counts()));
+    metrics.database.update(Some(&sample_counters()));
     Agent { api: Api::start(ApiOptions::new(any), Arc::new(fake.clone()), metrics).expect("the API starts"), _router: router }
 }
 
-fn counts() -> ServerCounters {
+fn sample_counters() -> ServerCounters {
     ServerCounters {
         connections: Some(7),
         connections_max: Some(100),
@@ -65,7 +65,7 @@ fn counts() -> ServerCounters {
 }
 
 /// Substitutes the variables as Grafana would.
-fn expand(query: &str) -> String {
+fn expand_variables(query: &str) -> String {
     query.replace("$namespace", "db").replace("$cluster", "shop").replace("$__rate_interval", "10s")
 }
 
@@ -74,7 +74,7 @@ fn dashboard_queries() -> Vec<(String, String)> {
     let text = include_str!("../../../../charts/regent/files/dashboard.json");
     let page: Value = serde_json::from_str(text).expect("the dashboard is JSON");
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
-    let expr = |value: &Value| expand(value.as_str().expect("a query"));
+    let expr = |value: &Value| expand_variables(value.as_str().expect("a query"));
     let mut queries = Vec::new();
     for panel in list(&page["panels"]) {
         let title = panel["title"].as_str().expect("a title").to_owned();
@@ -85,7 +85,7 @@ fn dashboard_queries() -> Vec<(String, String)> {
 }
 
 /// Starts Prometheus on the agents and waits until it has scraped each of them several times.
-async fn prometheus(agents: &[&Agent], directory: &std::path::Path) -> (Program, SocketAddr) {
+async fn start_prometheus(agents: &[&Agent], directory: &std::path::Path) -> (Program, SocketAddr) {
     let port = free_port(25_900);
     let targets: Vec<String> = agents.iter().map(|agent| format!("'{}'", agent.api.address())).collect();
     let text = format!(
@@ -146,7 +146,7 @@ async fn poll_query(address: SocketAddr, query: &str, may_be_absent: bool) -> Re
 }
 
 /// A one-hour-old base backup, with archived WAL.
-fn backups() -> BackupStatus {
+fn sample_backup_status() -> BackupStatus {
     let base = BaseStatus { at_ms: 1_700_000_000_000, stored: 1 << 30, verified: true, ..BaseStatus::default() };
     BackupStatus {
         at_ms: 1_700_003_600_000,
@@ -163,15 +163,16 @@ fn backups() -> BackupStatus {
 #[tokio::test]
 async fn every_dashboard_query_returns_data_from_a_real_scrape() {
     let fake = FakeAgent::new();
-    fake.with(|state| state.backups = Some(backups()));
-    let (one, two) = (agent(&fake, "db-1"), agent(&fake.other(2), "db-2"));
+    fake.with_state(|state| state.backups = Some(sample_backup_status()));
+    let (one, two) = (start_agent(&fake, "db-1"), start_agent(&fake.for_member(2), "db-2"));
     let directory = tempfile::tempdir().expect("directory");
-    let (_program, address) = prometheus(&[&one, &two], directory.path()).await;
+    let (_program, address) = start_prometheus(&[&one, &two], directory.path()).await;
     let queries = dashboard_queries();
     assert!(queries.len() > 60, "only {} queries were found", queries.len());
     let mut failures = Vec::new();
     for (title, query) in queries {
-        let may_be_absent = ABSENT.iter().any(|name| query.contains(name)) || query.ends_with("== 1") || query.ends_with("> 0");
+        let may_be_absent =
+            ABSENT_SERIES.iter().any(|name| query.contains(name)) || query.ends_with("== 1") || query.ends_with("> 0");
         match poll_query(address, &query, may_be_absent).await {
             Ok(samples) if samples.is_empty() && !may_be_absent => failures.push(format!("{title}: no data: {query}")),
             Ok(_) => {}
@@ -184,9 +185,9 @@ async fn every_dashboard_query_returns_data_from_a_real_scrape() {
 #[tokio::test]
 async fn panels_show_the_values_that_agents_report() {
     let fake = FakeAgent::new();
-    let (one, two) = (agent(&fake, "db-1"), agent(&fake.other(2), "db-2"));
+    let (one, two) = (start_agent(&fake, "db-1"), start_agent(&fake.for_member(2), "db-2"));
     let directory = tempfile::tempdir().expect("directory");
-    let (_program, address) = prometheus(&[&one, &two], directory.path()).await;
+    let (_program, address) = start_prometheus(&[&one, &two], directory.path()).await;
     let queries = dashboard_queries();
     let query_of =
         |title: &str| queries.iter().find(|(panel, _)| panel == title).map(|(_, query)| query.clone()).expect("a panel");

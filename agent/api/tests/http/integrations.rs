@@ -26,7 +26,7 @@ fn start(fake: &FakeAgent, member: &str) -> (Api, Arc<Metrics>) {
     let registry = Metrics::registry("shop", member).expect("labels");
     let metrics = Arc::new(Metrics::register(&registry).expect("figures"));
     let any: SocketAddr = "127.0.0.1:0".parse().expect("address");
-    // An agent also registers these metrics. The router's stay registered after it is dropped.
+    // An agent also registers the Kubernetes and router metrics. They stay registered after the router is dropped.
     KubeMetrics::register(&registry).expect("figures of Kubernetes");
     Router::start(RouterOptions { read_only: Some(any), ..RouterOptions::new(any) }, &registry).expect("router");
     let options = ApiOptions::new(any);
@@ -45,7 +45,7 @@ fn record_all(metrics: &Metrics) {
     metrics.failover.ended(PromotionReason::Switchover, true);
     metrics.failover.phase(Phase::Promote, elapsed);
     let last = LastFailover { timestamp_seconds: 1.7e9, duration: Duration::from_millis(71), lost: 0 };
-    metrics.failover.set_last(EngineKind::Postgres, last);
+    metrics.failover.set_last_failover(EngineKind::Postgres, last);
     metrics.rejoin.ended("reclone", true, elapsed);
     metrics.raft.observe(&RaftState { is_leader: true, leader: Some(1), term: 3, commit_index: 9, applied_index: 9 });
     metrics.raft.observe(&RaftState { is_leader: false, leader: Some(2), term: 4, commit_index: 9, applied_index: 9 });
@@ -54,14 +54,14 @@ fn record_all(metrics: &Metrics) {
 }
 
 /// A fake database that identifies itself by sending `letter`.
-async fn database(letter: u8) -> SocketAddr {
+async fn start_fake_database(letter: u8) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("listen");
     let address = listener.local_addr().expect("bound");
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             tokio::spawn(async move {
                 stream.write_all(&[letter]).await.ok();
-                // Until the client goes away.
+                // Keep the connection open until the client closes it.
                 tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.ok();
             });
         }
@@ -76,8 +76,8 @@ async fn read_letter(port: u16) -> Option<char> {
     Some(char::from(letter[0]))
 }
 
-/// Waits until only `expected` has replied for three check intervals, because HAProxy starts with all servers up. Returns the
-/// time until the first of these replies.
+/// Waits until only the database `expected` has replied for three check intervals, because HAProxy starts with all servers up.
+/// Returns the time until its first such reply.
 async fn wait_for_letter(port: u16, expected: char) -> Duration {
     let started = Instant::now();
     let mut since = None;
@@ -131,8 +131,8 @@ async fn metrics_pass_promtool_and_are_all_documented() {
 #[tokio::test]
 async fn haproxy_with_the_usual_configuration_follows_the_primary() {
     let fake = FakeAgent::new();
-    let (one, two) = (start(&fake, "db-1").0, start(&fake.other(2), "db-2").0);
-    let (a, b) = (database(b'A').await, database(b'B').await);
+    let (one, two) = (start(&fake, "db-1").0, start(&fake.for_member(2), "db-2").0);
+    let (a, b) = (start_fake_database(b'A').await, start_fake_database(b'B').await);
     let (writes, reads) = (free_port(25_700), free_port(25_700));
     let mut text = String::from("global\n    maxconn 100\ndefaults\n    mode tcp\n    retries 2\n    timeout client 30m\n");
     text.push_str("    timeout connect 4s\n    timeout server 30m\n    timeout check 5s\n");
@@ -163,7 +163,7 @@ async fn haproxy_with_the_usual_configuration_follows_the_primary() {
 #[tokio::test]
 async fn prometheus_scrapes_the_metrics() {
     let fake = FakeAgent::new();
-    let ((one, metrics), (two, _)) = (start(&fake, "db-1"), start(&fake.other(2), "db-2"));
+    let ((one, metrics), (two, _)) = (start(&fake, "db-1"), start(&fake.for_member(2), "db-2"));
     record_all(&metrics);
     let directory = tempfile::tempdir().expect("directory");
     let port = free_port(25_800);

@@ -30,7 +30,7 @@ fn start(fake: &FakeAgent, options: ApiOptions) -> Api {
     Api::start(options, Arc::new(fake.clone()), Arc::new(metrics)).expect("the API starts")
 }
 
-fn with_token() -> (ApiOptions, tempfile::NamedTempFile) {
+fn options_with_token() -> (ApiOptions, tempfile::NamedTempFile) {
     let file = tempfile::NamedTempFile::new().expect("file");
     std::fs::write(file.path(), format!("{TOKEN}\n")).expect("written");
     (ApiOptions { token_file: Some(file.path().to_owned()), ..options() }, file)
@@ -41,7 +41,7 @@ async fn status(address: SocketAddr, path: &str) -> u16 {
 }
 
 /// The health checks in the order of the columns of `health_row`.
-const PATHS: [&str; 11] = [
+const HEALTH_PATHS: [&str; 11] = [
     "/",
     "/primary",
     "/leader",
@@ -58,7 +58,7 @@ const PATHS: [&str; 11] = [
 /// One character per path: `x` for status 200, otherwise `.`.
 async fn health_row(address: SocketAddr) -> String {
     let mut passed = String::new();
-    for path in PATHS {
+    for path in HEALTH_PATHS {
         passed.push(if status(address, path).await == 200 { 'x' } else { '.' });
     }
     passed
@@ -67,20 +67,20 @@ async fn health_row(address: SocketAddr) -> String {
 #[tokio::test]
 async fn health_checks_reflect_the_member_state() {
     let fake = FakeAgent::new();
-    let (one, two) = (start(&fake, options()), start(&fake.other(2), options()));
+    let (one, two) = (start(&fake, options()), start(&fake.for_member(2), options()));
     // Order:                                               / pri lea rep rdo syn asy ros hea rea liv
     assert_eq!(health_row(one.address()).await, "xxx.x..xxxx", "primary");
     assert_eq!(health_row(two.address()).await, "...xxx.xxxx", "replica in the sync set");
-    fake.with(|state| state.cluster.sync.mode = SyncMode::Degraded);
+    fake.with_state(|state| state.cluster.sync.mode = SyncMode::Degraded);
     assert_eq!(health_row(two.address()).await, "...xx.x.xxx", "replica while degraded");
-    let two_fake = fake.other(2);
+    let two_fake = fake.for_member(2);
     for role in [Role::Frozen, Role::Detached, Role::Promoting] {
-        two_fake.with_me(|me| me.role = role);
+        two_fake.with_own_view(|me| me.role = role);
         assert_eq!(health_row(two.address()).await, "........x.x", "{role:?}");
     }
-    two_fake.with_me(|me| me.server = ServerStatus::Stopped);
+    two_fake.with_own_view(|me| me.server = ServerStatus::Stopped);
     assert_eq!(health_row(two.address()).await, "..........x", "stopped");
-    fake.with(|state| state.alive = false);
+    fake.with_state(|state| state.alive = false);
     assert_eq!(health_row(two.address()).await, "...........", "agent stuck");
 }
 
@@ -91,14 +91,14 @@ async fn primary_needs_a_writable_server_and_a_lease_of_the_newest_epoch() {
     let fresh = fake::cluster();
     type Fault = fn(&FakeAgent);
     let faults: [(&str, Fault); 7] = [
-        ("not writable", |fake| fake.with_me(|me| me.writable = false)),
-        ("no lease", |fake| fake.with_me(|me| me.lease_ms = None)),
-        ("lease over", |fake| fake.with_me(|me| me.lease_ms = Some(0))),
-        ("server hangs", |fake| fake.with_me(|me| me.server = ServerStatus::Unhealthy)),
-        ("newer epoch", |fake| fake.with(|state| state.cluster.epoch = fake::epoch(8))),
-        ("another appointed", |fake| fake.with(|state| state.cluster.primary = Some(MemberId(2)))),
+        ("not writable", |fake| fake.with_own_view(|me| me.writable = false)),
+        ("no lease", |fake| fake.with_own_view(|me| me.lease_ms = None)),
+        ("lease over", |fake| fake.with_own_view(|me| me.lease_ms = Some(0))),
+        ("server hangs", |fake| fake.with_own_view(|me| me.server = ServerStatus::Unhealthy)),
+        ("newer epoch", |fake| fake.with_state(|state| state.cluster.epoch = fake::epoch(8))),
+        ("another appointed", |fake| fake.with_state(|state| state.cluster.primary = Some(MemberId(2)))),
         ("vacated", |fake| {
-            fake.with(|state| state.cluster.phase = Some(Phase::Vacated { reason: "stopped".to_owned(), position: None }));
+            fake.with_state(|state| state.cluster.phase = Some(Phase::Vacated { reason: "stopped".to_owned(), position: None }));
         }),
     ];
     for (case, inject) in faults {
@@ -107,13 +107,13 @@ async fn primary_needs_a_writable_server_and_a_lease_of_the_newest_epoch() {
         for path in ["/primary", "/", "/master", "/read-write", "/leader", "/read-only", "/readiness"] {
             assert_eq!(status(api.address(), path).await, 503, "{case} {path}");
         }
-        fake.with(|state| state.cluster = fresh.clone());
+        fake.with_state(|state| state.cluster = fresh.clone());
     }
 }
 
 #[tokio::test]
 async fn lag_limit_accepts_bytes_transactions_or_time_and_fails_unknown_lag() {
-    let fake = FakeAgent::new().other(2);
+    let fake = FakeAgent::new().for_member(2);
     let api = start(&fake, options());
     let cases = [
         ("/replica?lag=1000", 200),
@@ -132,11 +132,11 @@ async fn lag_limit_accepts_bytes_transactions_or_time_and_fails_unknown_lag() {
     for (path, expected) in cases {
         assert_eq!(status(api.address(), path).await, expected, "{path}");
     }
-    fake.with_me(|me| me.lag = None);
+    fake.with_own_view(|me| me.lag = None);
     assert_eq!(status(api.address(), "/replica?lag=1TB").await, 503);
     assert_eq!(status(api.address(), "/replica").await, 200);
-    fake.with(|state| state.cluster.engine = Some(EngineKind::Mysql));
-    fake.with_me(|me| me.lag = Some(5));
+    fake.with_state(|state| state.cluster.engine = Some(EngineKind::Mysql));
+    fake.with_own_view(|me| me.lag = Some(5));
     assert_eq!(status(api.address(), "/replica?lag=5").await, 200);
     assert!(get(api.address(), "/replica?lag=10MB").await.body.contains("transactions"));
 }
@@ -163,14 +163,14 @@ async fn unknown_restore_status_returns_503_instead_of_404() {
     let fake = FakeAgent::new();
     let api = start(&fake, options());
     assert_eq!(status(api.address(), "/restore").await, 404);
-    fake.with(|state| state.error = Some(ActError::Unavailable("the disk is slow".to_owned())));
+    fake.with_state(|state| state.error = Some(ActError::Unavailable("the disk is slow".to_owned())));
     assert_eq!(status(api.address(), "/restore").await, 503);
 }
 
 #[tokio::test]
 async fn status_json_is_compatible_with_patroni() {
     let fake = FakeAgent::new();
-    let (one, two) = (start(&fake, options()), start(&fake.other(2), options()));
+    let (one, two) = (start(&fake, options()), start(&fake.for_member(2), options()));
     let primary = get(one.address(), "/patroni").await.json();
     assert_eq!(primary["state"], "running");
     assert_eq!(primary["role"], "primary");
@@ -181,7 +181,7 @@ async fn status_json_is_compatible_with_patroni() {
     assert_eq!(primary["replication"][0]["application_name"], "db-2");
     assert_eq!(primary["replication"][0]["sync_state"], "quorum");
     assert_eq!(primary["regent"]["lease_ms"], 2500);
-    fake.with(|state| state.cluster.paused = true);
+    fake.with_state(|state| state.cluster.paused = true);
     let replica = get(two.address(), "/replica").await.json();
     assert_eq!(replica["role"], "replica");
     assert_eq!(replica["replication_state"], "streaming");
@@ -194,16 +194,16 @@ async fn status_json_is_compatible_with_patroni() {
     assert_eq!(cluster["members"][1]["state"], "streaming");
     assert_eq!(cluster["members"][1]["lag"], 1000);
     let view: regent_core::view::ClusterView = serde_json::from_value(cluster).expect("still a ClusterView");
-    fake.with(|state| state.cluster.status = "details withheld".to_owned());
-    assert_eq!(view, fake.with(|state| state.cluster.clone()));
+    fake.with_state(|state| state.cluster.status = "details withheld".to_owned());
+    assert_eq!(view, fake.with_state(|state| state.cluster.clone()));
 }
 
 #[tokio::test]
-async fn messages_need_the_token() {
-    let (fake, (options, _file)) = (FakeAgent::new(), with_token());
+async fn status_messages_are_withheld_without_a_token() {
+    let (fake, (options, _file)) = (FakeAgent::new(), options_with_token());
     let api = start(&fake, options);
-    fake.with_me(|me| me.why_not = "secret [DiskFull]".to_owned());
-    fake.with(|state| state.error = Some(ActError::Unavailable("secret [DiskFull]".to_owned())));
+    fake.with_own_view(|me| me.why_not = "secret [DiskFull]".to_owned());
+    fake.with_state(|state| state.error = Some(ActError::Unavailable("secret [DiskFull]".to_owned())));
     for path in ["/cluster", "/patroni/", "/restore", "/primary"] {
         let public = get(api.address(), path).await.body;
         assert!(public.contains("details withheld [DiskFull]") && !public.contains("secret"), "{public}");
@@ -212,18 +212,18 @@ async fn messages_need_the_token() {
 }
 
 #[tokio::test]
-async fn changes_need_the_token() {
+async fn cluster_changes_require_a_valid_token() {
     let fake = FakeAgent::new();
     let tokenless = start(&fake, options());
     assert_eq!(send(tokenless.address(), "POST", "/pause", &[BEARER], "").await.status, 403, "no token configured");
-    let (options, file) = with_token();
+    let (options, file) = options_with_token();
     let api = start(&fake, options);
     for (method, path) in [("POST", "/switchover"), ("POST", "/reinitialize"), ("PATCH", "/config"), ("PUT", "/log-level")] {
         assert_eq!(send(api.address(), method, path, &[], "{}").await.status, 401, "{path}");
         let wrong = ("authorization", "Bearer 0123456789abcdef0124");
         assert_eq!(send(api.address(), method, path, &[wrong], "{}").await.status, 401, "{path}");
     }
-    assert!(fake.with(|state| state.actions.is_empty()));
+    assert!(fake.with_state(|state| state.actions.is_empty()));
     assert_eq!(send(api.address(), "POST", "/pause", &[BEARER], "").await.status, 200);
     std::fs::write(file.path(), "another-token-of-a-good-length").expect("rotated");
     assert_eq!(send(api.address(), "POST", "/resume", &[BEARER], "").await.status, 401);
@@ -235,7 +235,7 @@ async fn changes_need_the_token() {
 #[tokio::test]
 async fn actions_reach_the_backend_and_errors_map_to_status_codes() {
     let fake = FakeAgent::new();
-    let (options, _file) = with_token();
+    let (options, _file) = options_with_token();
     let api = start(&fake, options);
     let post = async |path: &str, body: &str| send(api.address(), "POST", path, &[BEARER], body).await;
     assert_eq!(post("/switchover?dry_run", r#"{"candidate":"db-2","leader":"db-1"}"#).await.status, 200);
@@ -256,7 +256,7 @@ async fn actions_reach_the_backend_and_errors_map_to_status_codes() {
         Action::Verify { member: None },
         Action::Cut(BarrierRequest { id: "0a-1b".to_owned(), over: false }),
     ];
-    assert_eq!(fake.with(|state| state.actions.clone()), expected);
+    assert_eq!(fake.with_state(|state| state.actions.clone()), expected);
     for path in ["/reinitialize", "/pause", "/resume", "/verify"] {
         let reply = post(&format!("{path}?dry_run"), "").await;
         assert!(reply.status == 422 && reply.json()["error"].to_string().contains("no dry run"), "{reply:?}");
@@ -265,7 +265,7 @@ async fn actions_reach_the_backend_and_errors_map_to_status_codes() {
     for (method, path) in [("POST", "/pause"), ("POST", "/backups"), ("DELETE", "/members/db-3")] {
         assert_eq!(send(api.address(), method, path, &[BEARER], r#"{"dry_run":true}"#).await.status, 422, "{path}");
     }
-    assert_eq!(fake.with(|state| state.actions.len()), expected.len(), "a question is no order");
+    assert_eq!(fake.with_state(|state| state.actions.len()), expected.len(), "a question is no order");
     for (path, body, status) in [
         ("/switchover", r#"{"to":"db-9"}"#, 422),
         ("/switchover", r#"{"leader":"db-2"}"#, 409),
@@ -285,7 +285,7 @@ async fn actions_reach_the_backend_and_errors_map_to_status_codes() {
         (ActError::Unavailable("no leader".to_owned()), 503),
         (ActError::Unknown("the leader did not answer".to_owned()), 504),
     ] {
-        fake.with(|state| state.error = Some(error.clone()));
+        fake.with_state(|state| state.error = Some(error.clone()));
         let reply = post("/pause", "").await;
         assert_eq!((reply.status, reply.json()["error"].as_str()), (status, Some(error.to_string().as_str())));
     }
@@ -294,29 +294,29 @@ async fn actions_reach_the_backend_and_errors_map_to_status_codes() {
 #[tokio::test]
 async fn settings_are_read_checked_and_changed() {
     let fake = FakeAgent::new();
-    let (options, _file) = with_token();
+    let (options, _file) = options_with_token();
     let api = start(&fake, options);
     let current: Settings = serde_json::from_value(get(api.address(), "/config").await.json()).expect("settings");
     assert_eq!(current, Settings::default());
     let patch = async |path: &str, body: &str| send(api.address(), "PATCH", path, &[BEARER], body).await;
     let dry = patch("/config?dry_run=true", r#"{"durability":"strict"}"#).await.json();
     assert_eq!(dry["settings"]["durability"], "strict");
-    assert!(fake.with(|state| state.actions.is_empty()));
+    assert!(fake.with_state(|state| state.actions.is_empty()));
     assert_eq!(patch("/config", r#"{"required_acks":2}"#).await.status, 200);
-    assert_eq!(fake.with(|state| state.settings.required_acks), 2);
+    assert_eq!(fake.with_state(|state| state.settings.required_acks), 2);
     let refused = patch("/config", r#"{"stop_budget_ms":2900}"#).await;
     assert_eq!(refused.status, 422);
     assert!(refused.body.contains("raise lease_ms"), "{refused:?}");
     assert_eq!(patch("/config", r#"{"pause":true}"#).await.status, 200);
-    assert!(fake.with(|state| state.cluster.paused));
+    assert!(fake.with_state(|state| state.cluster.paused));
     assert_eq!(send(api.address(), "PUT", "/log-level", &[BEARER], "regent=debug").await.status, 200);
-    assert_eq!(fake.with(|state| state.log_filter.clone()), "regent=debug");
+    assert_eq!(fake.with_state(|state| state.log_filter.clone()), "regent=debug");
     assert_eq!(send(api.address(), "PUT", "/log-level", &[BEARER], "!").await.status, 422);
 }
 
 #[tokio::test]
-async fn bodies_headers_and_time_are_bounded() {
-    let (options, _file) = with_token();
+async fn oversized_body_is_rejected_and_incomplete_header_times_out() {
+    let (options, _file) = options_with_token();
     let options = ApiOptions { header_timeout: Duration::from_millis(200), ..options };
     let api = start(&FakeAgent::new(), options);
     let large = json!({ "to": "x".repeat(70_000) }).to_string();
@@ -344,8 +344,8 @@ async fn idle_connection_is_evicted_and_shutdown_closes_the_port() {
 #[tokio::test]
 async fn messages_name_members_and_are_withheld_under_both_keys() {
     let fake = FakeAgent::new();
-    fake.with(|state| state.cluster.members[1].why_not = "cannot reach m1".to_owned());
-    let (options, _file) = with_token();
+    fake.with_state(|state| state.cluster.members[1].why_not = "cannot reach m1".to_owned());
+    let (options, _file) = options_with_token();
     let api = start(&fake, options);
     for (headers, expected) in [(&[BEARER][..], "cannot reach db-1"), (&[][..], "details withheld")] {
         let view = send(api.address(), "GET", "/cluster", headers, "").await.json();

@@ -23,7 +23,7 @@ const BEARER: (&str, &str) = ("authorization", "Bearer 0123456789abcdef0123");
 struct Fixture {
     ca: Authority,
     certs: Arc<ApiCerts>,
-    joiner: Identity,
+    unprivileged_client: Identity,
     fake: FakeAgent,
     api: Api,
     _token: tempfile::NamedTempFile,
@@ -32,8 +32,8 @@ struct Fixture {
 impl Fixture {
     fn new(timeout: Duration) -> Self {
         let ca = Authority::new();
-        let joiner = ca.identity("newcomer", EXPIRY_YEAR);
-        let certs = ApiCerts::new(ca.server(&ca.identity("localhost", EXPIRY_YEAR)), Some(&joiner));
+        let unprivileged_client = ca.issue("newcomer", EXPIRY_YEAR);
+        let certs = ApiCerts::new(ca.server_config(&ca.issue("localhost", EXPIRY_YEAR)), Some(&unprivileged_client));
         let token = tempfile::NamedTempFile::new().expect("file");
         std::fs::write(token.path(), "0123456789abcdef0123\n").expect("written");
         let options = ApiOptions {
@@ -49,7 +49,7 @@ impl Fixture {
         let registry = Metrics::registry("shop", "db-1").expect("labels");
         let metrics = Arc::new(Metrics::register(&registry).expect("figures"));
         let api = Api::start(options, Arc::new(fake.clone()), metrics).expect("the API starts");
-        Self { ca, certs, joiner, fake, api, _token: token }
+        Self { ca, certs, unprivileged_client, fake, api, _token: token }
     }
 
     fn address(&self) -> SocketAddr {
@@ -86,21 +86,21 @@ async fn connect(
 #[tokio::test]
 async fn only_privileged_certificates_of_the_cluster_ca_allow_changes() {
     let env = Fixture::new(Duration::from_secs(20));
-    assert_eq!(env.post(Some(&env.ca.identity("operator", EXPIRY_YEAR)), &[]).await, Ok(200));
-    assert!(env.fake.with(|env| env.cluster.paused));
-    let actions = env.fake.with(|env| env.actions.len());
+    assert_eq!(env.post(Some(&env.ca.issue("operator", EXPIRY_YEAR)), &[]).await, Ok(200));
+    assert!(env.fake.with_state(|env| env.cluster.paused));
+    let actions = env.fake.with_state(|env| env.actions.len());
 
     assert_eq!(env.post(None, &[]).await, Ok(401), "no certificate");
-    assert_eq!(env.post(Some(&env.joiner), &[]).await, Ok(401), "a certificate that gives no right");
-    let foreign = Authority::new().identity("operator", EXPIRY_YEAR);
+    assert_eq!(env.post(Some(&env.unprivileged_client), &[]).await, Ok(401), "a certificate that gives no right");
+    let foreign = Authority::new().issue("operator", EXPIRY_YEAR);
     assert!(env.post(Some(&foreign), &[]).await.is_err(), "signed by another authority");
     assert!(env.post(Some(&foreign), &[BEARER]).await.is_err(), "a token does not make it trusted");
-    let expired = env.ca.identity("operator", 2021);
+    let expired = env.ca.issue("operator", 2021);
     assert!(env.post(Some(&expired), &[]).await.is_err(), "expired");
-    assert_eq!(env.fake.with(|env| env.actions.len()), actions, "nothing was asked of the agent");
+    assert_eq!(env.fake.with_state(|env| env.actions.len()), actions, "nothing was asked of the agent");
 
     assert_eq!(env.post(None, &[BEARER]).await, Ok(200), "the token");
-    assert_eq!(env.post(Some(&env.joiner), &[BEARER]).await, Ok(200), "the token beside a powerless certificate");
+    assert_eq!(env.post(Some(&env.unprivileged_client), &[BEARER]).await, Ok(200), "the token beside a powerless certificate");
 }
 
 #[tokio::test]
@@ -116,7 +116,7 @@ async fn plain_http_allows_reads_and_needs_a_token_for_changes() {
     assert_eq!(get(env.address(), "/primary").await.status, 200);
     assert_eq!(get(env.address(), "/cluster").await.status, 200);
     assert_eq!(send(env.address(), "POST", "/pause", &[], "").await.status, 401);
-    assert!(env.fake.with(|env| env.actions.is_empty()));
+    assert!(env.fake.with_state(|env| env.actions.is_empty()));
     assert_eq!(send(env.address(), "POST", "/pause", &[BEARER], "").await.status, 200, "from this very machine");
     let stream = connect(env.address(), &env.ca, None).await.expect("TLS");
     assert_eq!(send_over(stream, "GET", "/primary", &[], "").await.status, 200);
@@ -143,9 +143,9 @@ async fn idle_and_stalled_handshakes_release_their_slots() {
 async fn renewed_certificates_apply_to_the_next_connection() {
     let env = Fixture::new(Duration::from_secs(20));
     let renewed = Authority::new();
-    let operator = renewed.identity("operator", EXPIRY_YEAR);
+    let operator = renewed.issue("operator", EXPIRY_YEAR);
     assert!(connect(env.address(), &renewed, Some(&operator)).await.is_err(), "not yet");
-    env.certs.renew(renewed.server(&renewed.identity("localhost", EXPIRY_YEAR)));
+    env.certs.renew(renewed.server_config(&renewed.issue("localhost", EXPIRY_YEAR)));
     let stream = connect(env.address(), &renewed, Some(&operator)).await.expect("trusted now");
     assert_eq!(send_over(stream, "POST", "/pause", &[], "").await.status, 200);
 }

@@ -44,7 +44,7 @@ impl Authority {
     }
 
     /// Issues a certificate for `name` that expires on 1 January of `expiry_year`.
-    pub(crate) fn identity(&self, name: &str, expiry_year: i32) -> Identity {
+    pub(crate) fn issue(&self, name: &str, expiry_year: i32) -> Identity {
         let key = KeyPair::generate().expect("key");
         let mut params = CertificateParams::new(vec![name.to_owned()]).expect("params");
         params.not_before = rcgen::date_time_ymd(2020, 1, 1);
@@ -59,7 +59,7 @@ impl Authority {
     }
 
     /// A server configuration that presents `identity` and verifies client certificates.
-    pub(crate) fn server(&self, identity: &Identity) -> Arc<ServerConfig> {
+    pub(crate) fn server_config(&self, identity: &Identity) -> Arc<ServerConfig> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&self.roots), Arc::clone(&provider))
             .allow_unauthenticated()
@@ -96,7 +96,7 @@ impl Certificates for ApiCerts {
         Arc::clone(&self.config.lock().expect("lock"))
     }
 
-    fn may_change(&self, verified: &[CertificateDer<'_>]) -> bool {
+    fn is_admin_certificate(&self, verified: &[CertificateDer<'_>]) -> bool {
         verified.first().is_some_and(|leaf| Some(leaf.as_ref()) != self.unprivileged.as_ref().map(AsRef::as_ref))
     }
 }

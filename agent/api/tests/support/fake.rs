@@ -28,19 +28,19 @@ pub(crate) struct FakeState {
     pub(crate) roll_back: bool,
     /// The next switchover promotes this member, regardless of the request.
     pub(crate) forced_target: Option<MemberId>,
-    /// The next switchover is aborted before any promotion.
+    /// The next switchover is aborted before any member is promoted.
     pub(crate) abort: bool,
     pub(crate) log_filter: String,
 }
 
-/// An agent whose state the test sets. Clones share it, as agents share a cluster; `me` differs.
+/// An agent whose state the test sets. All fake agents of one cluster share that state, and differ only in `me`.
 #[derive(Clone, Debug)]
 pub(crate) struct FakeAgent {
     me: MemberId,
     state: Arc<Mutex<FakeState>>,
 }
 
-/// Built from JSON, so that new optional fields need no change here.
+/// A member's status. It is built from JSON, so that new optional fields need no change here.
 pub(crate) fn member(id: u64, role: Role, epoch: u64) -> MemberView {
     let primary = role == Role::Primary;
     let view = json!({
@@ -88,25 +88,25 @@ impl FakeAgent {
     }
 
     /// Another member's agent in the same cluster.
-    pub(crate) fn other(&self, me: u64) -> Self {
+    pub(crate) fn for_member(&self, me: u64) -> Self {
         Self { me: MemberId(me), state: Arc::clone(&self.state) }
     }
 
     /// Reads or changes the shared state.
-    pub(crate) fn with<T>(&self, change: impl FnOnce(&mut FakeState) -> T) -> T {
+    pub(crate) fn with_state<T>(&self, change: impl FnOnce(&mut FakeState) -> T) -> T {
         change(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Changes this member.
+    /// Changes this member's status.
     #[allow(dead_code, reason = "not every test binary changes members")]
-    pub(crate) fn with_me(&self, change: impl FnOnce(&mut MemberView)) {
+    pub(crate) fn with_own_view(&self, change: impl FnOnce(&mut MemberView)) {
         let me = self.me;
-        self.with(|state| change(state.cluster.members.iter_mut().find(|member| member.id == me).expect("a member")));
+        self.with_state(|state| change(state.cluster.members.iter_mut().find(|member| member.id == me).expect("a member")));
     }
 
     /// Makes `to` the primary of the next epoch.
     pub(crate) fn promote(&self, to: MemberId, reason: PromotionReason) {
-        self.with(|state| {
+        self.with_state(|state| {
             let cluster = &mut state.cluster;
             let (former, epoch) = (cluster.primary, cluster.epoch.next());
             cluster.epoch = epoch;
@@ -135,7 +135,7 @@ impl FakeAgent {
 
     fn abort_switchover(&self) {
         self.promote(MemberId(1), PromotionReason::Switchover);
-        self.with(|state| {
+        self.with_state(|state| {
             let cluster = &mut state.cluster;
             cluster.epoch = Epoch(7);
             let entry = cluster.history.last_mut().expect("just pushed");
@@ -144,12 +144,14 @@ impl FakeAgent {
     }
 
     fn switch_over(&self, to: Option<MemberId>) {
-        let (old, roll_back) = self.with(|state| (state.cluster.primary.expect("a primary"), state.roll_back));
-        if self.with(|state| state.abort) {
+        let (old, roll_back) = self.with_state(|state| (state.cluster.primary.expect("a primary"), state.roll_back));
+        if self.with_state(|state| state.abort) {
             return self.abort_switchover();
         }
-        let to =
-            self.with(|state| state.forced_target).or(to).unwrap_or_else(|| MemberId(if old == MemberId(2) { 1 } else { 2 }));
+        let to = self
+            .with_state(|state| state.forced_target)
+            .or(to)
+            .unwrap_or_else(|| MemberId(if old == MemberId(2) { 1 } else { 2 }));
         if roll_back {
             self.promote(old, PromotionReason::Restart);
         } else {
@@ -161,15 +163,15 @@ impl FakeAgent {
 #[async_trait]
 impl Backend for FakeAgent {
     fn member(&self) -> MemberView {
-        self.with(|state| state.cluster.members.iter().find(|member| member.id == self.me).expect("a member").clone())
+        self.with_state(|state| state.cluster.members.iter().find(|member| member.id == self.me).expect("a member").clone())
     }
 
     fn cluster(&self) -> ClusterView {
-        self.with(|state| state.cluster.clone())
+        self.with_state(|state| state.cluster.clone())
     }
 
     fn settings(&self) -> Settings {
-        self.with(|state| state.settings.clone())
+        self.with_state(|state| state.settings.clone())
     }
 
     fn server(&self) -> ServerFacts {
@@ -177,19 +179,19 @@ impl Backend for FakeAgent {
     }
 
     fn alive(&self) -> bool {
-        self.with(|state| state.alive)
+        self.with_state(|state| state.alive)
     }
 
     async fn backups(&self) -> Option<BackupStatus> {
-        self.with(|state| state.backups.clone().filter(|_| state.cluster.primary == Some(self.me)))
+        self.with_state(|state| state.backups.clone().filter(|_| state.cluster.primary == Some(self.me)))
     }
 
     async fn restore(&self) -> Result<Option<RestoreStatus>, ActError> {
-        self.with(|state| state.error.clone()).map_or(Ok(None), Err)
+        self.with_state(|state| state.error.clone()).map_or(Ok(None), Err)
     }
 
-    async fn act(&self, action: Action) -> Result<Value, ActError> {
-        let refusal = self.with(|state| {
+    async fn run_action(&self, action: Action) -> Result<Value, ActError> {
+        let refusal = self.with_state(|state| {
             state.actions.push(action.clone());
             state.error.clone()
         });
@@ -202,8 +204,8 @@ impl Backend for FakeAgent {
             }
             Action::Switchover { to, .. } => self.switch_over(to),
             Action::Failover { to, .. } => self.promote(to.unwrap_or(MemberId(2)), PromotionReason::Forced),
-            Action::Pause(paused) => self.with(|state| state.cluster.paused = paused),
-            Action::SetSettings(settings) => self.with(|state| state.settings = settings),
+            Action::Pause(paused) => self.with_state(|state| state.cluster.paused = paused),
+            Action::SetSettings(settings) => self.with_state(|state| state.settings = settings),
             Action::Reinit { .. } | Action::Recover { .. } | Action::Restore { .. } | Action::Verify { .. } => {}
             Action::HandOver { .. } | Action::TakeBack { .. } | Action::Cut(_) => {}
             Action::Remove { dry_run: true, member, .. } => {
@@ -215,16 +217,16 @@ impl Backend for FakeAgent {
                     json!({ "user": request.account, "old_until": (request.keep_s > 0).then_some(1_800_000_000 + request.keep_s) }),
                 );
             }
-            Action::Remove { member, .. } => self.with(|state| state.cluster.members.retain(|view| view.id != member)),
+            Action::Remove { member, .. } => self.with_state(|state| state.cluster.members.retain(|view| view.id != member)),
         }
-        Ok(json!({ "epoch": self.with(|state| state.cluster.epoch) }))
+        Ok(json!({ "epoch": self.with_state(|state| state.cluster.epoch) }))
     }
 
     fn set_log_level(&self, filter: &str) -> Result<(), String> {
         if filter.contains('!') {
             return Err(format!("'{filter}' is no filter: write for example info,regent=debug"));
         }
-        self.with(|state| state.log_filter = filter.to_owned());
+        self.with_state(|state| state.log_filter = filter.to_owned());
         Ok(())
     }
 }

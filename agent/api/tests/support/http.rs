@@ -45,7 +45,7 @@ where
     }
     request.push_str("\r\n");
     request.push_str(body);
-    // The server may refuse and close before it has read all.
+    // Ignore write errors: the server may refuse the request and close before reading all of it.
     let _ = stream.write_all(request.as_bytes()).await;
     let mut bytes = Vec::new();
     let _ = timeout(Duration::from_secs(10), stream.read_to_end(&mut bytes)).await.in_time("an answer");

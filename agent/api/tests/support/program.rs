@@ -9,7 +9,7 @@ pub(crate) struct Program(Child);
 
 static NEXT_PORT: AtomicU16 = AtomicU16::new(0);
 
-/// A port of `first..first + 100` that is free now; for programs that cannot tell which one the kernel chose.
+/// A currently free port in `first..first + 100`, for programs that cannot report a kernel-chosen port.
 pub(crate) fn free_port(first: u16) -> u16 {
     for _ in 0..100 {
         let port = first + NEXT_PORT.fetch_add(1, Ordering::Relaxed) % 100;
@@ -21,7 +21,7 @@ pub(crate) fn free_port(first: u16) -> u16 {
 }
 
 /// Panics with installation instructions if `name` is not installed.
-pub(crate) fn require(name: &str, package: &str) {
+pub(crate) fn require_installed(name: &str, package: &str) {
     let found = std::env::var_os("PATH").is_some_and(|path| std::env::split_paths(&path).any(|dir| dir.join(name).is_file()));
     assert!(
         found,
@@ -31,7 +31,7 @@ pub(crate) fn require(name: &str, package: &str) {
 
 impl Program {
     pub(crate) fn start(name: &str, package: &str, arguments: &[&str]) -> Self {
-        require(name, package);
+        require_installed(name, package);
         let child = Command::new(name).args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).spawn();
         Self(child.unwrap_or_else(|error| panic!("start {name}: {error}")))
     }
@@ -47,7 +47,7 @@ impl Drop for Program {
 /// Runs `name` with `input` on stdin. Returns whether it succeeded, and its stdout and stderr.
 #[allow(dead_code, reason = "not every test binary runs a filter")]
 pub(crate) fn run_with_input(name: &str, package: &str, arguments: &[&str], input: &str) -> (bool, String) {
-    require(name, package);
+    require_installed(name, package);
     let mut command = Command::new(name);
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap_or_else(|error| panic!("start {name}: {error}"));

@@ -4,8 +4,8 @@
 
 use regent_engine::mysql_family::tokens::significant;
 
-/// Returns whether the statement had such an option.
-pub(super) fn blank(sql: &mut [u8]) -> bool {
+/// Overwrites the directory options in `sql` with spaces. Returns whether there were any.
+pub(super) fn blank_directory_options(sql: &mut [u8]) -> bool {
     let tokens = significant(sql);
     let upper = sql.to_ascii_uppercase();
     let word = |index: usize| tokens.get(index).map_or(&[][..], |token| &upper[token.clone()]);
@@ -19,7 +19,7 @@ pub(super) fn blank(sql: &mut [u8]) -> bool {
         if !matches!(word(path).first(), Some(b'\'' | b'"')) {
             continue;
         }
-        // Commas between table options are optional. Those between partitions are not.
+        // Also blank an adjacent comma, but only between table options: commas between partitions are required.
         let count = |sign: &[u8]| (0..first).filter(|at| word(*at) == sign).count();
         let comma = [first - 1, path + 1].into_iter().find(|at| word(*at) == b"," && sql[tokens[*at].start] == b',');
         for index in (first..=path).chain(comma.filter(|_| count(b"(") == count(b")"))) {
@@ -36,7 +36,7 @@ mod tests {
 
     fn blanked(sql: &str) -> String {
         let mut bytes = sql.as_bytes().to_vec();
-        blank(&mut bytes);
+        blank_directory_options(&mut bytes);
         String::from_utf8(bytes).unwrap().split_whitespace().collect::<Vec<_>>().join(" ")
     }
 

@@ -6,7 +6,7 @@ use regent_logformat::binlog::{self, uuid};
 use super::{Gtid, HEADER};
 
 /// The highest GTID transaction number that MySQL assigns.
-const NUMBER_MAX: u64 = i64::MAX.unsigned_abs();
+const MAX_GTID_NUMBER: u64 = i64::MAX.unsigned_abs();
 
 /// Reads a little-endian integer of `len` bytes.
 pub(super) fn uint_at(event: &[u8], at: usize, len: usize) -> Option<u64> {
@@ -21,30 +21,30 @@ pub(super) fn untagged_gtid(event: &[u8]) -> Option<(Gtid, u64)> {
     let micros = uint_at(event, HEADER + 42, 7)?;
     let micros = if micros & HAS_ORIGINAL == 0 { micros } else { uint_at(event, HEADER + 49, 7)? };
     let number = uint_at(event, HEADER + 17, 8)?;
-    (1..=NUMBER_MAX).contains(&number).then_some((Gtid::Mysql { source, number }, micros))
+    (1..=MAX_GTID_NUMBER).contains(&number).then_some((Gtid::Mysql { source, number }, micros))
 }
 
 /// Layout (MySQL's serialization library): version, size, last non-ignorable field ID, then the fields by ID.
 pub(super) fn tagged_gtid(event: &[u8]) -> Option<(Gtid, u64)> {
     let mut rest = event.get(HEADER..)?;
-    let (_version, _size, _last_required) = (varlen(&mut rest)?, varlen(&mut rest)?, varlen(&mut rest)?);
+    let (_version, _size, _last_required) = (read_varint(&mut rest)?, read_varint(&mut rest)?, read_varint(&mut rest)?);
     let (mut source, mut number, mut tag) = (Vec::new(), 0, String::new());
     loop {
-        match varlen(&mut rest)? {
-            0 | 4 | 5 => _ = varlen(&mut rest)?,
-            1 => source = (0..16).map(|_| u8::try_from(varlen(&mut rest)?).ok()).collect::<Option<Vec<u8>>>()?,
-            // Signed, and never below 1.
-            2 => number = varlen(&mut rest)? >> 1,
+        match read_varint(&mut rest)? {
+            0 | 4 | 5 => _ = read_varint(&mut rest)?,
+            1 => source = (0..16).map(|_| u8::try_from(read_varint(&mut rest)?).ok()).collect::<Option<Vec<u8>>>()?,
+            // The transaction number is signed but never below 1, so drop the sign bit.
+            2 => number = read_varint(&mut rest)? >> 1,
             3 => {
-                let length = usize::try_from(varlen(&mut rest)?).ok()?;
+                let length = usize::try_from(read_varint(&mut rest)?).ok()?;
                 tag = String::from_utf8(rest.get(..length)?.to_vec()).ok()?;
                 rest = &rest[length..];
             }
             6 => {
                 let source = if tag.is_empty() { uuid(&source) } else { format!("{}:{tag}", uuid(&source)) };
-                let immediate = varlen(&mut rest)?;
+                let immediate = read_varint(&mut rest)?;
                 // The original commit time follows only if it differs.
-                let micros = if varlen(&mut rest) == Some(7) { varlen(&mut rest)? } else { immediate };
+                let micros = if read_varint(&mut rest) == Some(7) { read_varint(&mut rest)? } else { immediate };
                 return (number > 0).then_some((Gtid::Mysql { source, number }, micros));
             }
             _ => return None,
@@ -53,7 +53,7 @@ pub(super) fn tagged_gtid(event: &[u8]) -> Option<(Gtid, u64)> {
 }
 
 /// Reads a variable-length integer. Its size is the first byte's trailing one bits plus one. The other bits are the value.
-fn varlen(rest: &mut &[u8]) -> Option<u64> {
+fn read_varint(rest: &mut &[u8]) -> Option<u64> {
     let extra = usize::try_from(rest.first()?.trailing_ones()).ok()?;
     let bytes = rest.get(..=extra)?;
     *rest = &rest[extra + 1..];
@@ -74,7 +74,7 @@ pub(super) fn previous_gtids(event: &[u8]) -> Option<GtidSet> {
         at += 16;
         if with_tags {
             let mut rest = event.get(at..)?;
-            let (before, length) = (rest.len(), usize::try_from(varlen(&mut rest)?).ok()?);
+            let (before, length) = (rest.len(), usize::try_from(read_varint(&mut rest)?).ok()?);
             let tag = std::str::from_utf8(rest.get(..length)?).ok()?;
             if !tag.is_empty() {
                 source = format!("{source}:{tag}");
@@ -85,7 +85,7 @@ pub(super) fn previous_gtids(event: &[u8]) -> Option<GtidSet> {
         at += 8;
         for _ in 0..intervals {
             let (from, end) = (uint_at(event, at, 8)?, uint_at(event, at + 8, 8)?);
-            if from == 0 || end <= from || end > NUMBER_MAX {
+            if from == 0 || end <= from || end > MAX_GTID_NUMBER {
                 return None;
             }
             set.insert(&source, from, end - 1);
@@ -161,12 +161,12 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn varlen_decodes_one_to_nine_bytes() {
+    fn varint_decodes_one_to_nine_bytes() {
         for (bytes, number) in
             [(vec![0b10], 1), (vec![0b1111_1011, 0xff, 0b111], 65535), (vec![0xff, 1, 0, 0, 0, 0, 0, 0, 0x80], 1 << 63 | 1)]
         {
             let mut rest = bytes.as_slice();
-            assert_eq!((varlen(&mut rest), rest.len()), (Some(number), 0));
+            assert_eq!((read_varint(&mut rest), rest.len()), (Some(number), 0));
         }
     }
 }

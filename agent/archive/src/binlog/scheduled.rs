@@ -1,4 +1,5 @@
-//! Tracks the status of scheduled events in a binlog. An applier sets the same status for enabled and disabled events.
+//! Tracks from the binlog which scheduled events are disabled. A replay loses this, because the applier gives enabled and
+//! disabled events the same status.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,7 @@ use regent_engine::mysql_family::tokens::{significant, unquoted};
 /// Whether a scheduled event is disabled, by database and name in lower case.
 pub(crate) type DisabledEvents = BTreeMap<(String, String), bool>;
 
-/// `None` if the statement is not about an event.
+/// Updates `events` from one statement. `None` if the statement is not about a scheduled event.
 pub(super) fn track(database: &str, sql: &[u8], events: &mut DisabledEvents) -> Option<()> {
     let words: Vec<String> =
         significant(sql).into_iter().map(|token| String::from_utf8_lossy(&sql[token]).to_lowercase()).collect();

@@ -12,15 +12,15 @@ use super::{HEADER, Header, MAGIC, directories, kind};
 
 static CRC: crc::Crc<u32> = crc::Crc::<u32>::new(&crc::CRC_32_ISO_HDLC);
 
-/// Blanks the directory options in the file, and records the status of its scheduled events.
+/// Blanks the `DATA DIRECTORY` and `INDEX DIRECTORY` options in a relay log, and records the status of its scheduled events.
 pub(crate) fn prepare_replay(path: &Path, events: &mut DisabledEvents) -> io::Result<()> {
     visit(path, |database, sql| {
         scheduled::track(&String::from_utf8_lossy(database).to_lowercase(), sql, events);
-        directories::blank(sql)
+        directories::blank_directory_options(sql)
     })
 }
 
-/// Calls `visitor` with the default database and the text of each statement. It returns whether it has edited the text.
+/// Calls `visitor` with the default database and the text of each statement. The visitor returns whether it edited the text.
 fn visit(path: &Path, mut visitor: impl FnMut(&[u8], &mut [u8]) -> bool) -> io::Result<()> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
     let (mut reader, mut offset) = (BufReader::new(&file), MAGIC.len() as u64);
@@ -44,7 +44,7 @@ fn visit(path: &Path, mut visitor: impl FnMut(&[u8], &mut [u8]) -> bool) -> io::
     Ok(())
 }
 
-/// `None` if the query event stays as it is.
+/// Passes a query event to `visitor`, and updates its checksum. `None` if the event is unchanged.
 fn edit(event: &mut [u8], visitor: &mut impl FnMut(&[u8], &mut [u8]) -> bool) -> Option<()> {
     let database = HEADER + 13 + usize::try_from(uint_at(event, HEADER + 11, 2)?).ok()?;
     let database = database..database + usize::from(*event.get(HEADER + 8)?);

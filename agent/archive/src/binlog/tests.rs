@@ -65,6 +65,6 @@ fn scan_stops_before_a_rejected_transaction() {
     let mut scanner = Scanner::new(EngineKind::Mysql, Position::empty(EngineKind::Mysql));
     let acknowledged = position("1-7");
     let (consumed, stop) = scanner.scan(&log, &mut |start| start.gtid.is_in(&acknowledged)).expect("good");
-    assert_eq!((stop, &log[consumed..consumed + 40]), (Stop::Rejected, &gtid(8)[..40]));
+    assert_eq!((stop, &log[consumed..consumed + 40]), (StopReason::Rejected, &gtid(8)[..40]));
     assert_eq!(scanner.position(), &acknowledged);
 }

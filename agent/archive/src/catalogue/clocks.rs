@@ -6,9 +6,9 @@
 //!                             12:09:00 is here ▲            ▲ and here
 //! ```
 //!
-//! A restore stops at the first occurrence and warns, because the operator could not otherwise notice the second. If they are far
-//! apart it refuses: a clock that was a day ahead for a minute has passed every time of that day, and that minute is never the
-//! intended target.
+//! A restore stops at the first occurrence and warns, because the operator could not otherwise notice the second. If the two are
+//! far apart, the restore is refused: a clock that briefly jumped a day ahead skipped over every time of that day, and the moment
+//! of the jump is never the intended target.
 
 use std::fmt;
 
@@ -46,7 +46,7 @@ impl Catalogue {
         })
     }
 
-    /// Refuses a time whose two occurrences are far apart. The error gives the position of the second.
+    /// Refuses a time whose two occurrences are far apart. The error gives the log position of the second occurrence.
     pub(super) fn check_unambiguous(&self, at: Timestamp) -> Result<(), Refusal> {
         let Some((index, behind, _)) = self.find_clock_reset(at).filter(|(_, behind, _)| *behind > MAX_SKEW) else {
             return Ok(());
@@ -62,7 +62,8 @@ impl Catalogue {
         Err(Refusal { why, before: None, after: None })
     }
 
-    /// The first piece whose clock was back before `at` after the archive had passed it, and how far that clock was behind.
+    /// The first piece (log chunk) archived after the clock was set back from after `at` to before it, and how far the clock was
+    /// behind.
     fn find_clock_reset(&self, at: Timestamp) -> Option<(usize, SignedDuration, &Piece)> {
         let all = self
             .lineage
@@ -77,7 +78,7 @@ impl Catalogue {
         changes.rev().find_map(|(index, pair)| {
             let (old, new) = (pair[0].complete, self.epochs.get(&pair[1].reign)?);
             let behind = old.duration_since(new.at);
-            // The old primary's last writes may be in the new primary's first pieces.
+            // The ambiguous range extends into the new primary's first pieces, which may hold the old primary's last writes.
             let end = self.lineage[index + 1..].iter().map(|piece| piece.complete).find(|complete| *complete > old);
             let is_within = new.at <= at && end.is_none_or(|end| at <= end);
             let first = self.epochs.get(&pair[0].reign).map(|start| start.member.clone()).unwrap_or_default();
@@ -117,7 +118,7 @@ mod tests {
     use super::*;
     use crate::layout::{EpochId, EpochStart, Piece};
 
-    fn at(second: i64) -> Timestamp {
+    fn timestamp(second: i64) -> Timestamp {
         Timestamp::from_second(second).expect("an instant")
     }
 
@@ -127,7 +128,7 @@ mod tests {
             number,
             extents: Vec::new(),
             reaches: Position::empty(EngineKind::Mysql),
-            complete: at(complete),
+            complete: timestamp(complete),
             behind_s: 0,
             after: None,
             ended: Vec::new(),
@@ -148,13 +149,23 @@ mod tests {
         ];
         let start = |reign, second, member: &str| {
             let position = Position::empty(EngineKind::Mysql);
-            (reign, EpochStart { reign, position, at: at(second), member: member.to_owned(), follows: None, promoted_ms: None })
+            (
+                reign,
+                EpochStart {
+                    reign,
+                    position,
+                    at: timestamp(second),
+                    member: member.to_owned(),
+                    follows: None,
+                    promoted_ms: None,
+                },
+            )
         };
         let start = BTreeMap::from([start(one, 100, "m1"), start(two, 500, "m2")]);
         let catalogue = Catalogue::new(Vec::new(), BTreeMap::from(pieces), start);
         let ambiguous = AmbiguousTime { first: "m1".to_owned(), then: "m2".to_owned(), behind: SignedDuration::from_secs(100) };
         for (second, expected) in [(499, None), (550, Some(&ambiguous)), (605, Some(&ambiguous)), (611, None)] {
-            assert_eq!(catalogue.ambiguity(at(second)).as_ref(), expected, "{second}");
+            assert_eq!(catalogue.ambiguity(timestamp(second)).as_ref(), expected, "{second}");
         }
     }
 
@@ -168,9 +179,12 @@ mod tests {
             Catalogue::new(Vec::new(), BTreeMap::from([(epoch, pieces)]), BTreeMap::new())
         };
         let (near, far) = (with_jump(100), with_jump(86_400));
-        assert!(near.ambiguity(at(1030)).is_some_and(|twice| twice.to_string().contains("went back by 90 s")));
-        assert_eq!((near.ambiguity(at(995)), near.ambiguity(at(1101)), near.check_unambiguous(at(1030))), (None, None, Ok(())));
-        assert!(far.check_unambiguous(at(20_000)).is_err_and(|refusal| refusal.why.contains("--before")));
-        assert_eq!(far.check_unambiguous(at(995)), Ok(()));
+        assert!(near.ambiguity(timestamp(1030)).is_some_and(|twice| twice.to_string().contains("went back by 90 s")));
+        assert_eq!(
+            (near.ambiguity(timestamp(995)), near.ambiguity(timestamp(1101)), near.check_unambiguous(timestamp(1030))),
+            (None, None, Ok(()))
+        );
+        assert!(far.check_unambiguous(timestamp(20_000)).is_err_and(|refusal| refusal.why.contains("--before")));
+        assert_eq!(far.check_unambiguous(timestamp(995)), Ok(()));
     }
 }

@@ -1,4 +1,5 @@
-//! A catalog with omitted pieces (see [`crate::summary`]), and the pieces that each query needs. Pure.
+//! A catalog that omits most pieces (archived WAL or binlog chunks; see [`crate::summary`]), and the pieces that each query
+//! needs. Does no I/O.
 //!
 //! A query gives the same result as on the full catalog once none of its pieces is omitted. Loading pieces can reveal that others
 //! are needed, so the caller repeats until none is missing.
@@ -11,7 +12,7 @@ use jiff::Timestamp;
 use super::clocks::primary_clock;
 use super::{Catalogue, RecoveryTarget, Span, TargetTxn};
 use crate::damage::Damage;
-use crate::disposal::first_since;
+use crate::disposal::first_piece_since;
 use crate::layout::{EpochId, Piece};
 use crate::lineage::common_prefix;
 use crate::retention::MIN_PAUSE;
@@ -22,13 +23,13 @@ pub(crate) type PieceId = (EpochId, u64);
 
 pub(super) struct SearchResult {
     pub(super) index: usize,
-    /// The search had to guess about the pieces that are omitted before this index.
-    guessed: Option<usize>,
+    /// Set if the result depends on the omitted pieces before this index, which must then be loaded.
+    uncertain_index: Option<usize>,
 }
 
 impl Catalogue {
-    /// Declares that pieces are omitted, not lost, before each of these.
-    pub(crate) fn omitting(mut self, mut omitted: BTreeMap<PieceId, Omitted>) -> Self {
+    /// Records that the pieces before each key of `omitted` are merely not loaded, so they do not count as a gap.
+    pub(crate) fn with_omitted(mut self, mut omitted: BTreeMap<PieceId, Omitted>) -> Self {
         let mut skipped = 0;
         for (index, piece) in self.lineage.iter().enumerate() {
             if let Some(omitted) = omitted.remove(&(piece.reign, piece.number)) {
@@ -37,13 +38,14 @@ impl Catalogue {
             }
             self.full_indexes.push(index + skipped);
         }
-        self.with_breaks()
+        self.with_gap_indexes()
     }
 
-    /// Like `partition_point` on the full lineage, with the same probes. They matter where a failover has reused positions.
+    /// Binary search that probes the same indexes as `partition_point` over all pieces. Where a failover has reused positions,
+    /// other probes could give another result.
     pub(super) fn search(&self, is_before: impl Fn(&Piece) -> bool) -> SearchResult {
         let Some(last) = self.full_indexes.last() else {
-            return SearchResult { index: self.lineage.partition_point(is_before), guessed: None };
+            return SearchResult { index: self.lineage.partition_point(is_before), uncertain_index: None };
         };
         let index_of = |full: usize| self.full_indexes.partition_point(|other| *other < full);
         let mut guessed = None;
@@ -62,7 +64,7 @@ impl Catalogue {
             }
             size -= size / 2;
         }
-        SearchResult { index: index_of(low + usize::from(probe(low))), guessed }
+        SearchResult { index: index_of(low + usize::from(probe(low))), uncertain_index: guessed }
     }
 
     /// The pieces that every query needs: where each epoch ends, and where the replay of each base backup starts.
@@ -70,7 +72,7 @@ impl Catalogue {
         let mut indexes: Vec<usize> =
             self.omitted_where(|before, after| !is_monotonic(&before.reaches, &after.reaches)).collect();
         for base in &self.bases {
-            let SearchResult { index, guessed } = self.first_new(base);
+            let SearchResult { index, uncertain_index: guessed } = self.first_new_piece(base);
             indexes.extend([
                 index,
                 guessed.unwrap_or_else(|| self.possible_file_start(index)),
@@ -91,15 +93,15 @@ impl Catalogue {
             }
             (_, None | Some(TargetTxn::Xid(_))) => Vec::new(),
             (_, Some(txn)) => {
-                let SearchResult { index, guessed } = self.search(|piece| !txn.is_in_archive(&piece.reaches));
+                let SearchResult { index, uncertain_index: guessed } = self.search(|piece| !txn.is_in_archive(&piece.reaches));
                 self.with_predecessors([guessed.unwrap_or(index)])
             }
         }
     }
 
-    /// The additional pieces that [`crate::disposal::due`] needs.
+    /// The additional pieces that [`crate::disposal::due`] needs to find what exceeds the maximum backup age.
     pub(crate) fn needed_for_disposal(&self, cutoff: Timestamp) -> Vec<PieceId> {
-        let first = first_since(&self.lineage, cutoff).unwrap_or_else(|| self.lineage.len().saturating_sub(1));
+        let first = first_piece_since(&self.lineage, cutoff).unwrap_or_else(|| self.lineage.len().saturating_sub(1));
         let at_cutoff = self.omitted_where(|before, after| before.complete < cutoff && cutoff <= after.complete);
         self.with_predecessors(at_cutoff.chain([
             first.saturating_sub(1),
@@ -114,8 +116,8 @@ impl Catalogue {
         if let TargetTxn::Xid(id) = self.target_txn(target)? { Some(id) } else { None }
     }
 
-    /// Limits the position of a stored header to what survived the next failover.
-    pub(crate) fn trim(&self, mut piece: Piece) -> Piece {
+    /// Limits a piece's end position to what survived the next failover.
+    pub(crate) fn trim_to_epoch_end(&self, mut piece: Piece) -> Piece {
         if let Some(end) = self.epoch_ends.get(&piece.reign) {
             piece.reaches = common_prefix(&piece.reaches, end);
         }
@@ -132,7 +134,7 @@ impl Catalogue {
             .collect()
     }
 
-    /// The stored size of the lineage's pieces.
+    /// The size of the archived WAL or binlog in the repository, including omitted pieces.
     pub(crate) fn log_bytes(&self) -> u64 {
         self.lineage.iter().map(|piece| piece.stored).chain(self.omitted.values().map(|omitted| omitted.stored)).sum()
     }
@@ -142,14 +144,14 @@ impl Catalogue {
         TargetTxn::parse(text, &self.bases.first()?.manifest.position).ok()
     }
 
-    /// [`Catalogue::file_start`], or the index after omitted pieces in which the file may start later.
+    /// [`Catalogue::file_start`], or the index after a later run of omitted pieces that may contain the file's start.
     fn possible_file_start(&self, first: usize) -> usize {
         let (start, Some(file)) = (self.file_start(first), self.continued_file(first)) else { return first };
         let from = if start < first { start + 1 } else { 0 };
         self.omitted.range(from..=first).rfind(|(_, omitted)| omitted.may_start_file(file)).map_or(start, |(index, _)| *index)
     }
 
-    /// The same for [`Catalogue::restart_point`].
+    /// [`Catalogue::restart_point`], or the index after a later run of omitted pieces that contains a restart point.
     fn possible_restart_point(&self, first: usize) -> usize {
         if self.continued_file(first).is_none() || self.lineage[first].standalone {
             return first;

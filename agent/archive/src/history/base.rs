@@ -16,9 +16,9 @@ use crate::catalogue::BaseBackup;
 use crate::error::Error;
 use crate::layout::{BaseId, Manifest, Verified, name};
 use crate::paged::chain::CHAIN_MAX;
-use crate::{checksum, parts, seal};
+use crate::{checksum, object_codec, parts};
 
-/// The checksums of a backup's stored parts. They are separate from the manifest, which every plan reads.
+/// The checksums of a backup's stored parts. They are kept out of the manifest, because every restore plan reads that.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Checksums {
     pub(super) parts: BTreeMap<u64, String>,
@@ -103,8 +103,9 @@ impl BackupHistory {
     ) -> Result<StoredPart, Error> {
         let repo = self.repo.clone();
         let seal = move || {
-            let sealed = seal::seal(&read()?, repo.key()).map_err(Error::local("compress", Path::new("a part of the backup")))?;
-            Ok((StoredPart { number, bytes: sealed.len() as u64, checksum: checksum::of(&sealed) }, sealed))
+            let sealed = object_codec::encode(&read()?, repo.key())
+                .map_err(Error::local("compress", Path::new("a part of the backup")))?;
+            Ok((StoredPart { number, bytes: sealed.len() as u64, checksum: checksum::compute(&sealed) }, sealed))
         };
         let (part, sealed) = self.repo.limits().run(seal).await?;
         self.repo.with_long_retry().put(&name::part(base, number), sealed).await.map(|()| part)
@@ -125,7 +126,7 @@ impl BackupHistory {
         let (repo, name) = (self.repo.with_long_retry(), name::part(base, number));
         let sealed = repo.get(&name).await?;
         let open = move || {
-            let part = seal::open(&sealed, repo.key()).map_err(|reason| Error::damaged(&name, reason))?;
+            let part = object_codec::decode(&sealed, repo.key()).map_err(|reason| Error::damaged(&name, reason))?;
             Ok((consume(&name, &part)?, part.len() as u64))
         };
         let (result, size) = self.repo.limits().run(open).await?;
@@ -134,11 +135,11 @@ impl BackupHistory {
     }
 
     pub(crate) async fn commit_base(&self, base: &BaseId, mut manifest: Manifest, checksums: &Checksums) -> Result<(), Error> {
-        let history = Self::of(self.repo.with_long_retry());
+        let history = Self::from_repository(self.repo.with_long_retry());
         (manifest.encrypted, manifest.recipients) = (self.repo.key().is_some(), self.repo.recipients());
         (manifest.parts, manifest.stored) = (checksums.parts.len() as u64, checksums.stored);
         history.repo.put_record(&name::checksums(base), checksums).await?;
-        // Retention may have mistaken an upload that took days for an aborted one.
+        // Check that all parts still exist: retention may have deleted an upload that took days as an aborted upload.
         history.check_complete(base, &manifest).await?;
         history.repo.put_record(&name::manifest(base), &manifest).await
     }
@@ -237,7 +238,7 @@ impl BackupHistory {
         self.repo.put_record(&name::verified(base), verified).await
     }
 
-    /// Deletes a base backup, its records first, so that a partly deleted one is never listed. Idempotent.
+    /// Deletes a base backup. Its manifest goes before its parts, so a partly deleted backup is never listed. Idempotent.
     pub async fn delete_base(&self, base: &BaseId) -> Result<(), Error> {
         self.repo.delete(&name::verified(base)).await?;
         self.repo.delete(&name::manifest(base)).await?;

@@ -1,4 +1,4 @@
-//! Lists and deletes the objects that are past the disposal deadline. It touches only names that Regent writes.
+//! Lists and deletes the objects that exceed the maximum backup age (disposal). It touches only names that Regent writes.
 
 use std::collections::BTreeSet;
 
@@ -14,10 +14,10 @@ use crate::layout::{BaseId, EpochId, Piece, name};
 pub struct Disposable {
     /// Base backups, finished or not.
     pub bases: Vec<BaseId>,
-    /// Of these, the incremental backups that are within the deadline themselves.
+    /// The incremental backups in `bases` that are not too old themselves, but depend on a backup that is.
     pub dependents: Vec<BaseId>,
     /// The time of the newest finished base backup, whether it is retained or not.
-    pub newest: Option<Timestamp>,
+    pub newest_backup_time: Option<Timestamp>,
     /// Logical dumps, finished or not.
     pub dumps: Vec<BaseId>,
     /// The number of WAL or binlog objects.
@@ -29,9 +29,9 @@ pub struct Disposable {
     /// The time of the oldest remaining WAL or binlog.
     pub log_since: Option<Timestamp>,
     /// Manifests and indexes.
-    listings: Vec<String>,
-    data: Vec<String>,
-    /// Pieces by number: there can be millions.
+    metadata_objects: Vec<String>,
+    data_objects: Vec<String>,
+    /// Archived WAL or binlog chunks, by number instead of by name, because there can be millions.
     pieces: Vec<(EpochId, Vec<u64>)>,
 }
 
@@ -39,7 +39,7 @@ impl Disposable {
     /// Whether there is nothing to delete.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.listings.is_empty() && self.data.is_empty() && self.log_objects == 0
+        self.metadata_objects.is_empty() && self.data_objects.is_empty() && self.log_objects == 0
     }
 }
 
@@ -53,8 +53,12 @@ impl BackupHistory {
         let leaves_bases = catalogue.bases().iter().any(|base| !due.bases.contains(&base.id));
         let recent = catalogue.bases().iter().filter(|base| base.manifest.at >= cutoff && due.bases.contains(&base.id));
         let (dependents, newest) = (recent.map(|base| base.id.clone()).collect(), catalogue.bases().last());
-        let mut found =
-            Disposable { leaves_bases, dependents, newest: newest.map(|base| base.manifest.at), ..Disposable::default() };
+        let mut found = Disposable {
+            leaves_bases,
+            dependents,
+            newest_backup_time: newest.map(|base| base.manifest.at),
+            ..Disposable::default()
+        };
         found.bases = self.add_bases(&mut found, "", due.bases).await?;
         self.add_dumps(&mut found, cutoff).await?;
         let Some((bound, last)) = due.log_before.zip(catalogue.lineage().last().cloned()) else { return Ok(found) };
@@ -66,19 +70,19 @@ impl BackupHistory {
             let is_kept = |piece: &&Piece| piece.reign == epoch && piece.number >= kept;
             found.log_since = found.log_since.or_else(|| Some(outline.catalogue.lineage().iter().find(is_kept)?.complete));
         }
-        // Deletes the summary with the last of the archive, because no archiver may be left to do it.
+        // If no WAL or binlog remains, delete the archive summary too, because no archiver may be left to do it.
         if found.log_since.is_none() {
-            found.listings.extend(self.summary_names().await?.into_iter().map(|(_, name)| name));
+            found.metadata_objects.extend(self.summary_names().await?.into_iter().map(|(_, name)| name));
         }
         Ok(found)
     }
 
     /// Deletes manifests and indexes first, so a crash leaves no incomplete backup listed. The next run finds the rest.
     pub async fn dispose(&self, found: &Disposable) -> Result<(), Error> {
-        for name in &found.listings {
+        for name in &found.metadata_objects {
             self.repo.delete(name).await?;
         }
-        self.repo.delete_all(found.data.clone()).await?;
+        self.repo.delete_all(found.data_objects.clone()).await?;
         for (epoch, numbers) in &found.pieces {
             self.delete_pieces(*epoch, numbers).await?;
         }
@@ -94,19 +98,20 @@ impl BackupHistory {
         Ok(())
     }
 
-    /// Returns those of `due` that have objects. A file system still lists the empty directory of a deleted backup.
+    /// Adds the objects of the `due` backups, and returns the backups that have any: a file system still lists a deleted backup's
+    /// empty directory.
     async fn add_bases(&self, found: &mut Disposable, prefix: &str, due: Vec<BaseId>) -> Result<Vec<BaseId>, Error> {
         let mut existing = BTreeSet::new();
-        // In reverse, each verification is deleted before its manifest, and each backup before its parent.
+        // Reverse order deletes each verification before its manifest, and each backup before its parent.
         for base in due.iter().rev() {
             let dir = name::base(base);
             for (file, bytes) in self.repo.list(&format!("{prefix}{dir}"), None).await?.into_iter().rev() {
                 let object = format!("{dir}/{file}");
                 let part = file.strip_prefix("part/").and_then(|number| number.parse().ok());
                 if object == name::manifest(base) || object == name::verified(base) {
-                    found.listings.push(format!("{prefix}{object}"));
+                    found.metadata_objects.push(format!("{prefix}{object}"));
                 } else if object == name::checksums(base) || part.is_some_and(|part| object == name::part(base, part)) {
-                    found.data.push(format!("{prefix}{object}"));
+                    found.data_objects.push(format!("{prefix}{object}"));
                 } else {
                     continue;
                 }
@@ -117,7 +122,7 @@ impl BackupHistory {
         Ok(existing.into_iter().cloned().collect())
     }
 
-    /// Adds an epoch's pieces before a number. Returns the first retained number.
+    /// Adds an epoch's pieces numbered below `before`. Returns the first retained number.
     async fn add_log(
         &self,
         found: &mut Disposable,
@@ -128,14 +133,14 @@ impl BackupHistory {
         let indexes = self.index_ranges(epoch).await?;
         let before = align_to_indexes(&indexes, before, is_open);
         let pieces = self.repo.numbered_before(&format!("{}/{epoch}", name::LOG), before).await?;
-        // The catalog omits what a former primary archived after it was replaced.
+        // Check the newest piece's own time, because the catalog omits what a former primary archived after it was replaced.
         if let Some((newest, _)) = pieces.last()
             && self.find_header(epoch, *newest).await?.is_some_and(|newest| newest.complete >= cutoff)
         {
             return Ok(0);
         }
         let indexes = indexes.into_iter().filter(|(_, last)| *last < before);
-        found.listings.extend(indexes.map(|(first, last)| name::index(epoch, first, last)));
+        found.metadata_objects.extend(indexes.map(|(first, last)| name::index(epoch, first, last)));
         found.log_objects += pieces.len() as u64;
         found.bytes += pieces.iter().map(|(_, bytes)| bytes).sum::<u64>();
         found.pieces.push((epoch, pieces.into_iter().map(|(number, _)| number).collect()));
@@ -143,7 +148,8 @@ impl BackupHistory {
     }
 }
 
-/// Lowers `before` until no remaining index names a deleted piece. In an open epoch, the archiver will still index the rest.
+/// Lowers `before` until no remaining index lists a deleted piece. If the epoch `is_open`, unindexed pieces are kept too, because
+/// the archiver will still index them.
 fn align_to_indexes(indexes: &[(u64, u64)], before: u64, is_open: bool) -> u64 {
     let before = if is_open { before.min(indexes.last().map_or(0, |(_, last)| last.saturating_add(1))) } else { before };
     indexes.iter().rev().fold(before, |before, (first, last)| if *last >= before { before.min(*first) } else { before })
@@ -154,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_index_names_a_deleted_piece() {
+    fn deletion_bound_is_lowered_so_no_remaining_index_lists_a_deleted_chunk() {
         let indexes = [(1, 10), (11, 20), (15, 30)];
         assert_eq!([10, 11, 25, 35].map(|before| align_to_indexes(&indexes, before, false)), [1, 11, 11, 35]);
         assert_eq!([align_to_indexes(&indexes, 35, true), align_to_indexes(&[], 35, true)], [31, 0]);

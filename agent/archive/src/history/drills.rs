@@ -12,7 +12,7 @@ impl BackupHistory {
     /// Stores an outcome, and deletes the oldest ones.
     pub async fn record_drill(&self, drill: &Drill) -> Result<(), Error> {
         let numbers = self.drill_numbers().await?;
-        // The new one sorts last even if this machine's clock is behind.
+        // Number the new outcome so that it sorts last even if this machine's clock is behind.
         let number = numbers.last().map_or(0, |last| last.saturating_add(1)).max(drill.at_ms);
         self.repo.put_record(&name::drill(number), drill).await?;
         for old in numbers.iter().rev().skip(RETAINED_DRILLS) {
@@ -26,7 +26,7 @@ impl BackupHistory {
 
     pub async fn last_drill(&self) -> Result<Option<Drill>, Error> {
         match self.drill_numbers().await?.last() {
-            Some(number) => self.reopened().find_record(&name::drill(*number)).await,
+            Some(number) => self.without_known_damage().find_record(&name::drill(*number)).await,
             None => Ok(None),
         }
     }

@@ -7,7 +7,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use super::base::Checksums;
 use super::{BackupHistory, Overview, Progress, ProgressFn};
-use crate::damage::{Damage, MISSING};
+use crate::damage::{Damage, MISSING_REASON};
 use crate::error::Error;
 use crate::layout::{BaseId, Manifest, Verified, name};
 use crate::parts;
@@ -21,7 +21,7 @@ impl BackupHistory {
     /// Sends no request yet.
     #[must_use]
     pub fn dumps(&self) -> Dumps {
-        Dumps(Self::of(self.repo.subdir(name::DUMPS)))
+        Dumps(Self::from_repository(self.repo.subdir(name::DUMPS)))
     }
 }
 
@@ -43,7 +43,7 @@ impl Dumps {
         };
         let stored: Result<(), E> = stored.await;
         if stored.is_err() {
-            // Retention deletes what this cannot.
+            // If this cleanup fails, retention deletes the parts later.
             let _ignored = self.0.delete_base(&id).await;
         }
         stored.map(|()| id)
@@ -77,7 +77,7 @@ impl Dumps {
     /// Writes the script of a dump.
     pub async fn export(&self, id: &BaseId, output: impl AsyncWrite + Unpin, progress: ProgressFn<'_>) -> Result<(), Error> {
         let qualify = |error| {
-            Damage::of(&error).map(with_dump_prefix).map_or(error, |damage| Error::damaged(&damage.object, damage.reason))
+            Damage::from_error(&error).map(with_dump_prefix).map_or(error, |damage| Error::damaged(&damage.object, damage.reason))
         };
         self.download(id, output, progress).await.map_err(qualify)
     }
@@ -85,7 +85,7 @@ impl Dumps {
     async fn download(&self, id: &BaseId, mut output: impl AsyncWrite + Unpin, progress: ProgressFn<'_>) -> Result<(), Error> {
         let (manifest, write_error) = (self.0.manifest(id).await?, || Error::local("write", Path::new("the dump")));
         if let Some(absent) = self.0.absent_parts(id, &manifest).await?.first() {
-            return Err(Error::damaged(&name::part(id, *absent), MISSING));
+            return Err(Error::damaged(&name::part(id, *absent), MISSING_REASON));
         }
         let mut done = 0;
         for number in 0..manifest.parts {
@@ -100,13 +100,13 @@ impl Dumps {
         output.flush().await.map_err(write_error())
     }
 
-    /// Lists the dumps. `recorded` is the damage of the whole history.
+    /// Lists the dumps. `recorded` lists the known damaged objects of the whole backup history.
     pub async fn overview(&self, recorded: &[Damage]) -> Result<Overview, Error> {
         self.0.assume_damaged(&recorded.iter().filter_map(strip_dump_prefix).collect::<Vec<_>>());
         let mut overview = Overview::from(&self.catalogue().await?);
         overview.bases.iter_mut().for_each(|dump| dump.verified = None);
         overview.unusable.values_mut().for_each(|reason| reason.insert_str(0, name::DUMPS));
-        overview.unusable.extend(self.0.with_other_keys(&overview.bases).into_iter().filter(|_| self.0.is_encrypted()));
+        overview.unusable.extend(self.0.undecryptable_bases(&overview.bases).into_iter().filter(|_| self.0.is_encrypted()));
         Ok(Overview { damage: overview.damage.into_iter().map(with_dump_prefix).collect(), ..overview })
     }
 
@@ -116,11 +116,11 @@ impl Dumps {
     }
 
     /// Whether this dump is finished.
-    pub async fn has(&self, id: &BaseId) -> bool {
+    pub async fn is_finished(&self, id: &BaseId) -> bool {
         self.0.manifest(id).await.is_ok()
     }
 
-    /// Deletes by the rules for base backups. `all` are the cluster's dumps in all its histories.
+    /// Deletes expired dumps by the retention rules for base backups. `all` are the cluster's dumps in all its histories.
     pub async fn expire(
         &self,
         policy: &RetentionPolicy,
@@ -142,7 +142,7 @@ impl Dumps {
     }
 }
 
-/// Gives the object of a dump its name within the backup history.
+/// Makes a damaged object's name relative to the backup history instead of the dump folder.
 pub(super) fn with_dump_prefix(damage: Damage) -> Damage {
     Damage { object: format!("{}{}", name::DUMPS, damage.object), ..damage }
 }
@@ -160,8 +160,9 @@ mod tests {
     use crate::Repository;
 
     #[tokio::test]
-    async fn failed_dump_is_deleted_and_others_obey_retention_and_disposal() {
-        let history = BackupHistory::of(Repository::of(std::sync::Arc::new(object_store::memory::InMemory::new()), None));
+    async fn failed_dump_is_deleted_and_finished_dumps_obey_retention_and_maximum_age() {
+        let history =
+            BackupHistory::from_repository(Repository::of(std::sync::Arc::new(object_store::memory::InMemory::new()), None));
         let (dumps, day) = (history.dumps(), |day: i64| Timestamp::from_second(day * 86_400).unwrap());
         let store = async |taken, producer: Result<(), Error>| {
             let manifest = Manifest::new(EngineKind::Mysql, Position::empty(EngineKind::Mysql), day(taken));

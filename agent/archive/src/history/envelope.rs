@@ -1,4 +1,4 @@
-//! The stored format of a WAL or binlog piece: one line of JSON, then the compressed and encrypted bytes. Pure.
+//! The stored format of a piece (archived WAL or binlog chunk): a JSON header line, then the compressed and encrypted bytes.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,14 +6,14 @@ use crate::checksum;
 use crate::error::Error;
 use crate::layout::{EpochStart, Piece};
 
-/// The fields of that line which no index repeats. Earlier releases wrote none, and ignore them.
+/// The header fields that are not copied into indexes. Earlier releases neither write nor read them.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Envelope {
-    /// The checksum of the bytes after the line.
+    /// The checksum of the bytes after the header line.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) body: Option<String>,
-    /// The header events of the binlog file that a standalone piece continues, in hexadecimal. They hold no user data.
+    /// If a replay can start at this piece in mid-file: the binlog file's header events, in hexadecimal. They hold no user data.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) file_header: String,
     /// In the first piece of an epoch: a second copy of the epoch's start record.
@@ -31,12 +31,12 @@ struct HeaderLine<'a> {
 }
 
 impl Envelope {
-    pub(super) fn wrap(self, piece: &Piece, sealed: &[u8]) -> serde_json::Result<Vec<u8>> {
-        let line = serde_json::to_vec(&HeaderLine { piece, envelope: Self { body: Some(checksum::of(sealed)), ..self } })?;
-        Ok([&checksum::stamp(&line), b"\n".as_slice(), sealed].concat())
+    pub(super) fn wrap(self, piece: &Piece, encoded: &[u8]) -> serde_json::Result<Vec<u8>> {
+        let line = serde_json::to_vec(&HeaderLine { piece, envelope: Self { body: Some(checksum::compute(encoded)), ..self } })?;
+        Ok([&checksum::append_to_json(&line), b"\n".as_slice(), encoded].concat())
     }
 
-    /// Returns the header, the envelope and the sealed bytes. The beginning of the object is enough.
+    /// Returns the piece header, the envelope and the still encoded body. The beginning of the object is enough.
     pub(super) fn split<'a>(name: &str, object: &'a [u8]) -> Result<(Piece, Self, &'a [u8]), Error> {
         let end = object.iter().position(|byte| *byte == b'\n').ok_or_else(|| Error::damaged(name, "it has no header"))?;
         let (line, damaged) = (&object[..end], |reason| Error::damaged(name, reason));

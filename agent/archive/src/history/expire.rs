@@ -5,7 +5,7 @@ use crate::error::Error;
 use crate::layout::{EpochId, name};
 use crate::retention::Expired;
 
-/// Pieces in one bulk delete.
+/// Pieces (archived WAL or binlog chunks) per bulk delete.
 const DELETE_BATCH: usize = 1000;
 
 impl BackupHistory {
@@ -33,7 +33,7 @@ impl BackupHistory {
         Ok(())
     }
 
-    /// For the pieces that no index lists.
+    /// Finds the pieces by listing the directory, so it also deletes those that are in no index.
     async fn delete_pieces_before(&self, epoch: EpochId, before: u64) -> Result<(), Error> {
         let rest = self.repo.numbered_before(&format!("{}/{epoch}", name::LOG), before).await?;
         self.delete_pieces(epoch, &Vec::from_iter(rest.into_iter().map(|(number, _)| number))).await

@@ -19,7 +19,7 @@ const NON_BACKUP_DIRS: [&str; 2] = ["journal", "disposals"];
 #[non_exhaustive]
 pub struct Predecessor {
     pub cluster_id: String,
-    /// The restore replaced its data. Otherwise it may still exist elsewhere, merely stopped.
+    /// The restore replaced that cluster's data. Otherwise the cluster may still exist elsewhere, merely stopped.
     pub replaced: bool,
 }
 
@@ -34,7 +34,7 @@ impl Repository {
         Ok(histories)
     }
 
-    /// The forks of `history`, itself included, that no operator has abandoned. More than one need a decision.
+    /// The forks of `history`, itself included, that no operator has abandoned. If there are several, an operator must choose.
     pub async fn open_forks(&self, cluster: &str, history: &str) -> Result<Vec<String>, Error> {
         let mut forks = self.list_dirs(cluster).await?;
         forks.retain(|id| fork::root(id) == fork::root(history));
@@ -60,11 +60,11 @@ impl BackupHistory {
                 Err(Error::Invalid(Reason::BackupIncompatible.tag(message)))
             }
             Err(Error::Missing { .. }) => self.repo.put_record(name::HISTORY, record).await,
-            read => self.tolerate(read).map(drop),
+            read => self.tolerate_unreadable(read).map(drop),
         }
     }
 
-    /// Without its record, a history is described by its oldest base backup.
+    /// Reads the history's record. If that is missing, derives it from the oldest base backup.
     async fn read_record(&self, cluster: &str, id: String) -> Result<Option<HistoryRecord>, Error> {
         if let Some(record) = self.find_record::<HistoryRecord>(name::HISTORY).await? {
             return Ok(Some(record));
@@ -90,7 +90,7 @@ impl BackupHistory {
         Self { fork_point: Some(fork.last.unwrap_or_default()), ..self }
     }
 
-    /// Records an operator's decision about this fork. It deletes no backup.
+    /// Records whether an operator has abandoned this fork. Deletes no backup.
     pub async fn set_abandoned(&self, is_abandoned: bool) -> Result<(), Error> {
         match (is_abandoned, self.repo.exists(name::ABANDONED).await?) {
             (true, false) => self.repo.put_record(name::ABANDONED, &serde_json::json!({ "at": Timestamp::now() })).await,
@@ -99,7 +99,7 @@ impl BackupHistory {
         }
     }
 
-    /// The cluster that this one continues.
+    /// The cluster that this cluster was restored from.
     pub async fn predecessor(&self) -> Result<Option<Predecessor>, Error> {
         self.find_record(name::PREDECESSOR).await
     }

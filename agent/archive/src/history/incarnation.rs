@@ -1,4 +1,4 @@
-//! The backups of one data incarnation, as retention sees them.
+//! The backups of one data incarnation, as retention sees them. Each restore of a cluster starts a new incarnation.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::retention::{Expired, RetentionPeriods, RetentionPolicy};
 /// The base backups of a data incarnation, without its WAL or binlog archive.
 #[derive(Clone, Debug)]
 pub struct Incarnation {
-    /// Its backup history.
+    /// The incarnation's backup history.
     pub place: BackupHistory,
     /// The names of all base backups, finished or not.
     pub names: Vec<BaseId>,
@@ -68,10 +68,10 @@ impl Outline {
         periods.expired(&self.catalogue, names, is_current)
     }
 
-    /// The time against which backups age. It excludes cluster downtime and forward clock jumps, which look the same.
+    /// The time against which backups age. It excludes long archiving pauses, whether from downtime or a forward clock jump.
     #[must_use]
     pub fn retention_clock(&self, policy: &RetentionPolicy, now: Timestamp) -> Timestamp {
-        policy.clock(&self.catalogue.pauses(now), now)
+        policy.retention_time(&self.catalogue.pauses(now), now)
     }
 }
 
@@ -82,7 +82,8 @@ impl Incarnation {
         Ok(Self { place: history, names, bases })
     }
 
-    /// Returns the overview and what has expired, and updates the summary. `is_current`: this is the current incarnation.
+    /// Returns the overview and what has expired, and updates the archive summary. `is_current`: no restore has replaced this
+    /// incarnation.
     pub async fn survey(&self, periods: &RetentionPeriods, is_current: bool) -> Result<(Overview, Expired), Error> {
         let outline = self.outline().await?;
         Ok((outline.overview(), outline.expired(periods, &self.names, is_current)))
@@ -91,7 +92,7 @@ impl Incarnation {
     /// Reads the archive's summary, and updates it.
     pub async fn outline(&self) -> Result<Outline, Error> {
         let outline = self.place.outline_of(self.bases.clone()).await?;
-        // A full repository refuses the upload, and needs expiry most.
+        // Only warn: a full repository refuses this upload, and must still get its expired backups deleted.
         if let Err(error) = outline.save().await {
             tracing::warn!(%error, "Cannot replace the archive summary: planning a restore may take longer");
         }

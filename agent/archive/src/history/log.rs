@@ -12,7 +12,7 @@ use crate::catalogue::Plan;
 use crate::error::Error;
 use crate::layout::{Piece, name};
 use crate::log_files::{LogAssembler, base_segment};
-use crate::seal;
+use crate::object_codec;
 
 /// Restored WAL or binlog files, to be replayed in order.
 #[derive(Clone, Debug, PartialEq)]
@@ -22,7 +22,7 @@ pub struct Log {
     pub files: Vec<PathBuf>,
     /// The position after all files are replayed on the plan's base backup.
     pub reaches: Position,
-    /// MariaDB: no commit times were recorded around the target time, so the binlog's own timestamps decided.
+    /// MariaDB: no commit times were recorded around the target time, so the cut relies on the binlog's less precise timestamps.
     pub is_coarse: bool,
 }
 
@@ -31,21 +31,22 @@ impl BackupHistory {
     ///
     /// # Errors
     ///
-    /// The target is not empty or too small, pieces are missing or damaged, the key is wrong.
+    /// The target is not empty or too small, archived log chunks are missing or damaged, or the key is wrong.
     pub async fn fetch_log(&self, plan: &Plan, dest: &Path, progress: ProgressFn<'_>) -> Result<Log, Error> {
         self.fetch_pieces(plan, &plan.pieces, Vec::new(), dest, progress).await
     }
 
     /// Like [`BackupHistory::fetch_log`], but it downloads nothing that the restored base backup in `data` already has.
     pub async fn fetch_log_after(&self, data: &Path, plan: &Plan, dest: &Path, progress: ProgressFn<'_>) -> Result<Log, Error> {
-        let (data, first) = (data.to_owned(), Plan { pieces: Vec::from_iter(plan.needed().first().cloned()), ..plan.clone() });
+        let (data, first) =
+            (data.to_owned(), Plan { pieces: Vec::from_iter(plan.needed_pieces().first().cloned()), ..plan.clone() });
         match blocking(move || Ok(base_segment::prefix(&first, &data))).await? {
-            Some(prefix) => self.fetch_pieces(plan, plan.needed(), prefix, dest, progress).await,
+            Some(prefix) => self.fetch_pieces(plan, plan.needed_pieces(), prefix, dest, progress).await,
             None => self.fetch_log(plan, dest, progress).await,
         }
     }
 
-    /// Returns the piece with the header of its binlog file and its bytes.
+    /// Downloads a piece (archived log chunk). Returns its metadata, the header events of its binlog file, and its log bytes.
     async fn fetch_piece(&self, piece: &Piece) -> Result<(Piece, Vec<u8>, Vec<u8>), Error> {
         if piece.is_idle() {
             return Ok((piece.clone(), Vec::new(), Vec::new()));
@@ -55,7 +56,7 @@ impl BackupHistory {
         blocking(move || {
             let (piece, envelope, sealed) = Envelope::split(&name, &object)?;
             let file_header = hex::decode(envelope.file_header).map_err(|reason| Error::damaged(&name, reason))?;
-            Ok((piece, file_header, seal::open(sealed, repo.key()).map_err(|reason| Error::damaged(&name, reason))?))
+            Ok((piece, file_header, object_codec::decode(sealed, repo.key()).map_err(|reason| Error::damaged(&name, reason))?))
         })
         .await
     }

@@ -1,4 +1,5 @@
-//! The latest scrub, and the latest failure of each task. They are in the repository, so the primary sees every member's.
+//! The latest scrub (checksum check of all objects), and the latest failure of each task. They are stored in the repository, so
+//! the primary sees those of every member.
 
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
@@ -9,7 +10,7 @@ use crate::damage::Damage;
 use crate::error::Error;
 use crate::layout::name;
 
-const SCRUB: &str = "scrub";
+const SCRUB_DIR: &str = "scrub";
 
 /// Work that a member does on a schedule or by command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,20 +39,20 @@ pub struct Failure {
 #[serde(default)]
 #[non_exhaustive]
 pub struct Scrub {
-    /// When it ended. `None` if there was no scrub yet.
+    /// When the scrub ended. `None` if there was no scrub yet.
     pub at: Option<Timestamp>,
-    /// The number of data objects that it read.
+    /// The number of data objects that the scrub read.
     pub objects: u64,
-    /// Their size.
+    /// The total size of those objects.
     pub bytes: u64,
-    /// Of these, the encrypted objects of earlier releases. They have no checksum, and the configured key cannot decrypt them.
+    /// Objects that could not be verified: earlier releases stored no checksum, and the configured key cannot decrypt them.
     pub unchecked: u64,
     /// The objects that cannot be read.
     pub damage: Vec<Damage>,
 }
 
 impl Task {
-    /// Its name in messages.
+    /// The task's name in messages.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -67,7 +68,7 @@ impl Task {
 }
 
 impl BackupHistory {
-    /// The names of all outcomes. They change whenever an outcome does.
+    /// The object names of all outcomes. Each new outcome gets a new name, so the list reveals any change.
     pub async fn outcome_names(&self) -> Result<Vec<String>, Error> {
         Ok(self.repo.list(name::OUTCOMES, None).await?.into_iter().map(|(name, _)| name).collect())
     }
@@ -76,7 +77,7 @@ impl BackupHistory {
     pub async fn failures(&self) -> Result<Vec<Failure>, Error> {
         let mut failures = Vec::new();
         for task in [Task::Backup, Task::Dump, Task::Scrub] {
-            failures.extend(self.latest::<Failure>(&task.failure_dir()).await?);
+            failures.extend(self.latest_outcome::<Failure>(&task.failure_dir()).await?);
         }
         Ok(failures)
     }
@@ -84,35 +85,35 @@ impl BackupHistory {
     /// Records how a run ended. `error` is `None` for a success.
     pub async fn record_run(&self, task: Task, member: &str, error: Option<String>) -> Result<(), Error> {
         let failure = error.map(|error| Failure { task, at: Timestamp::now(), member: member.to_owned(), error });
-        self.replace(&task.failure_dir(), failure.as_ref()).await
+        self.replace_outcome(&task.failure_dir(), failure.as_ref()).await
     }
 
-    /// The recorded damage.
+    /// The last scrub's result, plus the damage recorded since.
     pub async fn last_scrub(&self) -> Result<Scrub, Error> {
-        Ok(self.latest(SCRUB).await?.unwrap_or_default())
+        Ok(self.latest_outcome(SCRUB_DIR).await?.unwrap_or_default())
     }
 
     /// Replaces the recorded damage.
     pub async fn record_scrub(&self, scrub: &Scrub) -> Result<(), Error> {
-        self.replace(SCRUB, Some(scrub)).await
+        self.replace_outcome(SCRUB_DIR, Some(scrub)).await
     }
 
-    async fn latest<T: DeserializeOwned>(&self, kind: &str) -> Result<Option<T>, Error> {
+    async fn latest_outcome<T: DeserializeOwned>(&self, kind: &str) -> Result<Option<T>, Error> {
         let Some(number) = self.outcome_numbers(kind).await?.pop() else { return Ok(None) };
         // The next run replaces an unreadable outcome, so it is not recorded as damage.
-        self.reopened().find_record(&name::outcome(kind, number)).await
+        self.without_known_damage().find_record(&name::outcome(kind, number)).await
     }
 
-    async fn replace<T: Serialize + Sync>(&self, kind: &str, outcome: Option<&T>) -> Result<(), Error> {
+    async fn replace_outcome<T: Serialize + Sync>(&self, kind: &str, outcome: Option<&T>) -> Result<(), Error> {
         let older = self.outcome_numbers(kind).await?;
         if let Some(outcome) = outcome {
-            // The new one sorts last even if this machine's clock is behind.
+            // Number the new outcome so that it sorts last even if this machine's clock is behind.
             let now = Timestamp::now().as_millisecond().unsigned_abs();
             let number = older.last().map_or(now, |last| now.max(last.saturating_add(1)));
             self.repo.put_record(&name::outcome(kind, number), outcome).await?;
         }
         let deleted = self.repo.delete_all(older.into_iter().map(|number| name::outcome(kind, number)).collect()).await;
-        // Credentials without the right to delete can still record.
+        // Ignore a failed delete if an outcome was stored, so that credentials without delete permission can still record.
         if outcome.is_some() { Ok(()) } else { deleted }
     }
 

@@ -1,4 +1,5 @@
-//! Queries a backup history through its summary, and reads piece headers only where a result depends on them.
+//! Queries a backup history through its summary, and reads the headers of pieces (archived WAL or binlog chunks) only where a
+//! result depends on them. Headers are summarized and loaded in blocks of consecutive pieces.
 
 mod planner;
 
@@ -15,26 +16,26 @@ use crate::layout::{BaseId, EpochId, EpochStart, HistoryRecord, Piece, name};
 use crate::selection::HistoryPlan;
 use crate::summary::{self, Block, Source};
 
-/// The blocks that still grow: the newest indexes, and the pieces after them.
+/// The number of trailing blocks that still grow: one of the newest indexes, and one of the unindexed pieces after them.
 const GROWING_BLOCKS: usize = 2;
 
-/// Gives the same results as a [`Catalogue`], without holding every piece header.
+/// A sparse catalog: gives the same results as a [`Catalogue`], without holding every piece header.
 #[derive(Debug)]
 pub struct Outline {
     history: BackupHistory,
     /// The epochs that have a directory in the archive, even an empty one.
     epochs: Vec<EpochId>,
-    starts: BTreeMap<EpochId, EpochStart>,
+    epoch_starts: BTreeMap<EpochId, EpochStart>,
     blocks: Vec<Block>,
-    /// The number of summarized blocks. The others still grow, and are always loaded.
-    summarized: usize,
+    /// The number of leading blocks that are summarized. Later blocks still grow, and are always loaded.
+    summarized_count: usize,
     /// All headers of the loaded blocks, by index into `blocks`.
-    loaded: BTreeMap<usize, Vec<Piece>>,
-    /// Whether the stored summary differs.
-    has_changed: bool,
-    /// See [`Outline::skip`].
-    skipped: BTreeMap<BaseId, String>,
-    /// It must not leave the crate: its plans lack the omitted pieces.
+    loaded_headers: BTreeMap<usize, Vec<Piece>>,
+    /// Whether the summary in the repository differs from `blocks`.
+    is_summary_outdated: bool,
+    /// The base backups that plans must not start from, each with the reason.
+    skipped_bases: BTreeMap<BaseId, String>,
+    /// Must not leave the crate, because its plans lack the pieces that are not loaded.
     pub(super) catalogue: Catalogue,
 }
 
@@ -51,7 +52,7 @@ impl BackupHistory {
     /// Like [`Catalogue::plan_from`]: plans the recovery of a copy that is not in the repository.
     pub async fn plan_from(&self, copy: BaseBackup, target: &RecoveryTarget) -> Result<Result<Plan, Refusal>, Error> {
         let mut outline = self.outline_of(vec![copy.clone()]).await?;
-        outline.load_for(target).await?;
+        outline.load_for_target(target).await?;
         let mut planned = outline.catalogue.clone().plan_from(copy, target);
         if let Ok(plan) = &mut planned {
             outline.expand_plan(plan).await?;
@@ -68,7 +69,7 @@ impl Outline {
     }
 
     async fn plan_once(&mut self, record: HistoryRecord, target: &RecoveryTarget) -> Result<HistoryPlan, Error> {
-        self.load_for(target).await?;
+        self.load_for_target(target).await?;
         let mut result = HistoryPlan::of(record, &self.catalogue, target);
         if let Ok((plan, _)) = &mut result.found {
             self.expand_plan(plan).await?;
@@ -95,11 +96,15 @@ impl Outline {
 
     /// Brings the stored summary up to date.
     pub(super) async fn save(&self) -> Result<(), Error> {
-        let blocks: Vec<&Block> = self.blocks[..self.summarized].iter().filter(|block| block.is_complete()).collect();
-        if self.has_changed && self.history.fork_point.is_none() { self.history.replace_summary(&blocks).await } else { Ok(()) }
+        let blocks: Vec<&Block> = self.blocks[..self.summarized_count].iter().filter(|block| block.is_complete()).collect();
+        if self.is_summary_outdated && self.history.fork_point.is_none() {
+            self.history.replace_summary(&blocks).await
+        } else {
+            Ok(())
+        }
     }
 
-    /// The objects with the headers of each block.
+    /// For each block, the repository objects that hold its headers.
     pub(super) fn sources(&self) -> impl Iterator<Item = (EpochId, Vec<Source>)> {
         self.blocks.iter().map(|block| (block.epoch, block.sources.clone()))
     }
@@ -125,13 +130,13 @@ impl Outline {
         outline.attach_bases(history.bases().await?).await.map(|()| outline)
     }
 
-    /// A header can be damaged after it was summarized. Returns whether `result` failed for that reason.
+    /// If `result` failed because the summary is stale (a header was damaged since), rereads all indexes and returns true.
     async fn reread_if_stale<T>(&mut self, result: &Result<T, Error>) -> Result<bool, Error> {
         if !matches!(result, Err(Error::Damaged { name, .. }) if name == name::SUMMARY) {
             return Ok(false);
         }
-        let (bases, skipped) = (self.bases().to_vec(), std::mem::take(&mut self.skipped));
-        *self = Self { skipped, ..Box::pin(Self::read_log(&self.history, ready(Ok(Vec::new())))).await? };
+        let (bases, skipped) = (self.bases().to_vec(), std::mem::take(&mut self.skipped_bases));
+        *self = Self { skipped_bases: skipped, ..Box::pin(Self::read_log(&self.history, ready(Ok(Vec::new())))).await? };
         self.attach_bases(bases).await.map(|()| true)
     }
 
@@ -155,7 +160,7 @@ impl Outline {
 
     /// Reuses the valid blocks of the stored summary, and summarizes the rest block by block.
     async fn read_log(history: &BackupHistory, summary: impl Future<Output = Result<Vec<Block>, Error>>) -> Result<Self, Error> {
-        let (listed, stored) = tokio::try_join!(history.sources(), summary)?;
+        let (listed, stored) = tokio::try_join!(history.header_sources(), summary)?;
         let (stored_blocks, epochs) = (stored.len(), listed.iter().map(|(epoch, _)| *epoch).collect::<Vec<_>>());
         let mut blocks = summary::blocks(&listed, stored);
         let is_growing = |block: &&Block| block.kept.is_empty() && Some(&block.epoch) == epochs.last();
@@ -172,10 +177,20 @@ impl Outline {
             }
             Ok(())
         });
-        // An epoch's record is stored before its pieces, so after the listing none is missed.
+        // Read the epoch records after the listing: each is stored before its pieces, so none is missed.
         let (starts, ()) = tokio::try_join!(history.epochs(), summarize.try_collect::<()>())?;
         let (skipped, catalogue) = Default::default();
-        Ok(Self { history: history.clone(), epochs, starts, blocks, summarized, loaded, has_changed, skipped, catalogue })
+        Ok(Self {
+            history: history.clone(),
+            epochs,
+            epoch_starts: starts,
+            blocks,
+            summarized_count: summarized,
+            loaded_headers: loaded,
+            is_summary_outdated: has_changed,
+            skipped_bases: skipped,
+            catalogue,
+        })
     }
 
     /// Adds the few pieces that each base backup needs to the summary, so that their blocks need not stay loaded.
@@ -190,27 +205,27 @@ impl Outline {
                 let block = &mut self.blocks[index];
                 // A block without a newly pinned piece stays loaded, or it would be read again and again.
                 if pins.iter().any(|pin| block.omits(*pin))
-                    && let Some(pieces) = self.loaded.remove(&index)
+                    && let Some(pieces) = self.loaded_headers.remove(&index)
                 {
                     let epoch = block.epoch;
                     block.summarize(&pieces, |number| pins.contains(&(epoch, number)));
-                    self.has_changed = true;
+                    self.is_summary_outdated = true;
                 }
             }
             self.rebuild(self.bases().to_vec());
         }
     }
 
-    async fn load_for(&mut self, target: &RecoveryTarget) -> Result<(), Error> {
+    async fn load_for_target(&mut self, target: &RecoveryTarget) -> Result<(), Error> {
         match self.catalogue.transaction_id(target) {
-            Some(id) => self.load_blocks(&self.unloaded(|block| block.may_contain_xid(id))).await,
+            Some(id) => self.load_blocks(&self.unloaded_blocks(|block| block.may_contain_xid(id))).await,
             None => self.load_needed(|catalogue| catalogue.needed_for_target(target)).await,
         }
     }
 
     /// Loads the first few blocks that omit one of these pieces, and returns their indexes.
     async fn load_batch(&mut self, needed: &[PieceId]) -> Result<Vec<usize>, Error> {
-        let mut blocks = self.unloaded(|block| needed.iter().any(|piece| block.omits(*piece)));
+        let mut blocks = self.unloaded_blocks(|block| needed.iter().any(|piece| block.omits(*piece)));
         blocks.truncate(BLOCK_DOWNLOADS);
         self.load_blocks(&blocks).await?;
         Ok(blocks)
@@ -219,26 +234,26 @@ impl Outline {
     async fn load_blocks(&mut self, blocks: &[usize]) -> Result<(), Error> {
         if !blocks.is_empty() {
             let headers: Vec<Vec<Piece>> = self.headers(blocks.to_vec()).try_collect().await?;
-            self.loaded.extend(blocks.iter().copied().zip(headers));
+            self.loaded_headers.extend(blocks.iter().copied().zip(headers));
             self.rebuild(self.bases().to_vec());
         }
         Ok(())
     }
 
-    /// Replaces a plan's pieces with all pieces of the same range.
+    /// Fills in the pieces that the sparse catalog omitted from a plan.
     async fn expand_plan(&self, plan: &mut Plan) -> Result<(), Error> {
         let epochs = plan.pieces.chunk_by(|a, b| a.reign == b.reign);
         let ranges: BTreeMap<_, _> = epochs.map(|all| (all[0].reign, all[0].number..=all[all.len() - 1].number)).collect();
         let is_planned = |piece: &Piece| ranges.get(&piece.reign).is_some_and(|range| range.contains(&piece.number));
-        let loaded = self.loaded.values().flatten().filter(|piece| is_planned(piece));
-        let mut pieces: Vec<Piece> = loaded.map(|piece| self.catalogue.trim(piece.clone())).collect();
+        let loaded = self.loaded_headers.values().flatten().filter(|piece| is_planned(piece));
+        let mut pieces: Vec<Piece> = loaded.map(|piece| self.catalogue.trim_to_epoch_end(piece.clone())).collect();
         let mut headers =
-            self.headers(self.unloaded(|block| ranges.get(&block.epoch).is_some_and(|range| block.overlaps(range))));
+            self.headers(self.unloaded_blocks(|block| ranges.get(&block.epoch).is_some_and(|range| block.overlaps(range))));
         while let Some(batch) = headers.try_next().await? {
-            pieces.extend(batch.into_iter().filter(is_planned).map(|piece| self.catalogue.trim(piece)));
+            pieces.extend(batch.into_iter().filter(is_planned).map(|piece| self.catalogue.trim_to_epoch_end(piece)));
         }
         pieces.sort_by_key(|piece| (piece.reign, piece.number));
-        // Only the last position of a plan has PostgreSQL's timeline history.
+        // Keep the plan's last position, because only that has PostgreSQL's timeline history.
         if let Some((last, planned)) = pieces.last_mut().zip(plan.pieces.pop()) {
             last.reaches = planned.reaches;
         }
@@ -246,7 +261,8 @@ impl Outline {
         Ok(())
     }
 
-    /// Reads summarized blocks again. A piece that was deleted meanwhile must not vanish from a plan unnoticed.
+    /// Rereads the headers of summarized blocks. Fails if they changed, so that a deleted piece cannot vanish from a plan
+    /// unnoticed.
     fn headers(&self, blocks: Vec<usize>) -> impl Stream<Item = Result<Vec<Piece>, Error>> + Unpin {
         const CHANGED: &str = "the archive no longer matches it: try again, and delete this folder if the error remains";
         self.history.headers(sources(&self.blocks, &blocks)).zip(stream::iter(blocks)).map(|(pieces, block)| {
@@ -256,15 +272,17 @@ impl Outline {
         })
     }
 
-    fn unloaded(&self, is_wanted: impl Fn(&Block) -> bool) -> Vec<usize> {
-        (0..self.blocks.len()).filter(|block| !self.loaded.contains_key(block) && is_wanted(&self.blocks[*block])).collect()
+    fn unloaded_blocks(&self, is_wanted: impl Fn(&Block) -> bool) -> Vec<usize> {
+        (0..self.blocks.len())
+            .filter(|block| !self.loaded_headers.contains_key(block) && is_wanted(&self.blocks[*block]))
+            .collect()
     }
 
     fn rebuild(&mut self, bases: Vec<BaseBackup>) {
         let mut pieces: BTreeMap<EpochId, Vec<Piece>> = self.epochs.iter().map(|epoch| (*epoch, Vec::new())).collect();
         let mut omitted = BTreeMap::new();
         for (index, block) in self.blocks.iter().enumerate() {
-            let loaded = self.loaded.get(&index);
+            let loaded = self.loaded_headers.get(&index);
             pieces.entry(block.epoch).or_default().extend_from_slice(loaded.unwrap_or(&block.kept));
             if loaded.is_none() {
                 omitted.extend(block.omitted.iter().map(|(next, run)| ((block.epoch, *next), run.clone())));
@@ -275,8 +293,8 @@ impl Outline {
             pieces.values_mut().for_each(|pieces| pieces.retain(|piece| piece.id() <= last));
             damage.retain(|damage| damage.pieces().is_none_or(|range| *range.start() <= last));
         }
-        self.catalogue = Catalogue::new(bases, pieces, self.starts.clone()).omitting(omitted).with_damage(damage);
-        self.catalogue.unusable.extend(self.skipped.clone());
+        self.catalogue = Catalogue::new(bases, pieces, self.epoch_starts.clone()).with_omitted(omitted).with_damage(damage);
+        self.catalogue.unusable.extend(self.skipped_bases.clone());
     }
 }
 

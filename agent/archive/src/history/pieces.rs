@@ -1,4 +1,4 @@
-//! Archived pieces of WAL or binlog, their headers, and the indexes that list many headers at once.
+//! Pieces (archived chunks of WAL or binlog), their headers, and the indexes that list many headers at once.
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -7,9 +7,9 @@ use super::envelope::Envelope;
 use super::{BackupHistory, PARALLEL_READS, blocking};
 use crate::error::Error;
 use crate::layout::{EpochId, Piece, name};
-use crate::seal;
+use crate::object_codec;
 
-/// The prefix of a piece that usually contains its header.
+/// Bytes read from the start of a piece, which usually cover its header.
 const HEADER_PREFIX_LEN: u64 = 16 << 10;
 
 impl BackupHistory {
@@ -29,14 +29,14 @@ impl BackupHistory {
     }
 
     /// The headers of an epoch's newest pieces, which are in no index yet.
-    pub(crate) async fn unindexed(&self, epoch: EpochId) -> Result<Vec<Piece>, Error> {
+    pub(crate) async fn unindexed_headers(&self, epoch: EpochId) -> Result<Vec<Piece>, Error> {
         let indexed = self.indexes(epoch).await?.last().map(|(_, last, _)| *last);
         let rest = self.repo.numbered_after(&format!("{}/{epoch}", name::LOG), indexed).await?;
         self.find_headers(epoch, rest.into_iter().map(|(number, _)| number).collect()).await
     }
 
     pub(super) async fn find_headers(&self, epoch: EpochId, numbers: Vec<u64>) -> Result<Vec<Piece>, Error> {
-        // A disposal may delete a piece after it was listed.
+        // Skip missing pieces: the maximum backup age may delete a piece after it was listed.
         let headers = stream::iter(numbers).map(|number| self.find_header(epoch, number)).buffered(2 * PARALLEL_READS);
         Ok(headers.try_collect::<Vec<_>>().await?.into_iter().flatten().collect())
     }
@@ -50,18 +50,18 @@ impl BackupHistory {
         Envelope::split(&name, &start).map(|(piece, envelope, _)| (piece, envelope))
     }
 
-    /// A header, or `None` if the piece is damaged or was deleted. The disposal deadline can delete even the newest.
+    /// A header, or `None` if the piece is damaged or was deleted. The maximum backup age can delete even the newest piece.
     pub(crate) async fn find_header(&self, epoch: EpochId, number: u64) -> Result<Option<Piece>, Error> {
-        Ok(self.tolerate(self.read_header(epoch, number).await)?.map(|(piece, _)| piece))
+        Ok(self.tolerate_unreadable(self.read_header(epoch, number).await)?.map(|(piece, _)| piece))
     }
 
-    /// Encodes a piece: its header, then the bytes of its extents in order.
-    pub(crate) async fn seal_piece(&self, piece: Piece, envelope: Envelope, bytes: Vec<u8>) -> Result<(Piece, Bytes), Error> {
+    /// Encodes a piece: its header, then its compressed and encrypted log bytes.
+    pub(crate) async fn encode_piece(&self, piece: Piece, envelope: Envelope, bytes: Vec<u8>) -> Result<(Piece, Bytes), Error> {
         let repo = self.repo.clone();
         blocking(move || {
-            let sealed = seal::seal(&bytes, repo.key()).map_err(|error| Error::damaged("a piece", error))?;
-            let piece = Piece { stored: sealed.len() as u64, ..piece.without_ancestors() };
-            let object = envelope.wrap(&piece, &sealed).map_err(|error| Error::damaged("a piece", error))?;
+            let encoded = object_codec::encode(&bytes, repo.key()).map_err(|error| Error::damaged("a piece", error))?;
+            let piece = Piece { stored: encoded.len() as u64, ..piece.without_ancestors() };
+            let object = envelope.wrap(&piece, &encoded).map_err(|error| Error::damaged("a piece", error))?;
             Ok((piece, object.into()))
         })
         .await
@@ -89,13 +89,13 @@ impl BackupHistory {
         });
         let listed: Vec<Piece> = [first.clone()].into_iter().chain(next).collect();
         let text = serde_json::to_vec(&listed).map_err(|error| Error::damaged(&name, error))?;
-        let sealed = seal::seal(&text, None).map_err(|error| Error::damaged(&name, error))?;
-        self.repo.put(&name, sealed).await
+        let encoded = object_codec::encode(&text, None).map_err(|error| Error::damaged(&name, error))?;
+        self.repo.put(&name, encoded).await
     }
 }
 
-pub(super) fn parse_index(name: &str, sealed: &[u8]) -> Result<Vec<Piece>, Error> {
-    let text = seal::open(sealed, None).map_err(|reason| Error::damaged(name, reason))?;
+pub(super) fn parse_index(name: &str, encoded: &[u8]) -> Result<Vec<Piece>, Error> {
+    let text = object_codec::decode(encoded, None).map_err(|reason| Error::damaged(name, reason))?;
     let pieces: Vec<Piece> = serde_json::from_slice(&text).map_err(|error| Error::damaged(name, error))?;
     Ok(pieces.into_iter().map(Piece::shrunk).collect())
 }

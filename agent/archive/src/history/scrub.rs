@@ -12,19 +12,19 @@ use crate::catalogue::{BaseBackup, PieceId};
 use crate::damage::Damage;
 use crate::error::Error;
 use crate::layout::{BaseId, Piece, name};
-use crate::{checksum, seal};
+use crate::{checksum, object_codec};
 
 /// Objects that are read at once. Each takes up to 32 MiB of memory.
 const PARALLEL_CHECKS: usize = 3;
 /// A smaller object counts as this size against the rate limit, which therefore limits requests too.
-const REQUEST_BYTES: u64 = 256 << 10;
-/// Beyond this number of damaged runs in the archive, further damage extends the last run.
-const RUNS_MAX: usize = 1000;
+const MIN_REQUEST_BYTES: u64 = 256 << 10;
+/// Beyond this many ranges of damaged pieces (archived log chunks), further damage extends the last range.
+const MAX_DAMAGED_RANGES: usize = 1000;
 
 /// The result for one object.
 enum CheckResult {
     Intact(u64),
-    /// It has no checksum, and the key does not decrypt it.
+    /// The object has no checksum, and the key does not decrypt it.
     Unchecked(u64),
     Damaged(Damage),
 }
@@ -51,7 +51,7 @@ impl Tally<'_> {
 impl BackupHistory {
     /// Checks the base backups, the dumps and the archive, within the rate limit. It needs no key, and writes nothing.
     pub async fn scrub(&self, progress: ProgressFn<'_>) -> Result<Scrub, Error> {
-        let (history, dumps) = (self.reopened(), self.dumps().0);
+        let (history, dumps) = (self.without_known_damage(), self.dumps().0);
         let (outline, stored_dumps) = (Outline::from_indexes(&history).await?, dumps.bases().await?);
         let sizes = outline.bases().iter().chain(&stored_dumps).map(|base| base.manifest.stored);
         let mut tally = Tally { scrub: Scrub::default(), total: sizes.sum::<u64>() + outline.catalogue.log_bytes(), progress };
@@ -62,7 +62,7 @@ impl BackupHistory {
         }
         history.scrub_log(&outline, &mut tally).await?;
         history.find_record::<crate::HistoryRecord>(name::HISTORY).await?;
-        // Retention may have deleted objects meanwhile. The catalog knows which are still meant to exist.
+        // Retention may have deleted objects meanwhile, so reread the catalog and report only those that should still exist.
         let mut damage = history.outline().await?.catalogue.damage;
         damage.extend(dumps.outline().await?.catalogue.damage.into_iter().map(with_dump_prefix));
         Ok(Scrub { at: Some(Timestamp::now()), damage, ..tally.scrub })
@@ -71,7 +71,7 @@ impl BackupHistory {
     /// Stops at the first part that makes the backup useless.
     async fn scrub_base(&self, base: &BaseBackup, tally: &mut Tally<'_>) -> Result<(), Error> {
         let checksums = self.checksums(&base.id).await?;
-        // Only the releases that write checksums record the keys.
+        // A release that records recipients also writes checksums, so here their absence is damage.
         if checksums.parts.is_empty() && !base.manifest.recipients.is_empty() {
             self.note_missing(&name::checksums(&base.id));
         }
@@ -79,7 +79,7 @@ impl BackupHistory {
         let mut checks = checks.buffered(PARALLEL_CHECKS);
         while let Some(checked) = checks.try_next().await? {
             if let Some(damage) = tally.add(checked)
-                && !self.note_part(damage).await?
+                && !self.note_damaged_part(damage).await?
             {
                 break;
             }
@@ -89,13 +89,13 @@ impl BackupHistory {
 
     async fn scrub_log(&self, outline: &Outline, tally: &mut Tally<'_>) -> Result<(), Error> {
         let mut runs = Vec::new();
-        // One block at a time: a download that is not polled for minutes would time out.
+        // Fetch one block of headers at a time, because a download that is not polled for minutes would time out.
         for block in outline.sources() {
             let pieces: Vec<Piece> = self.headers(vec![block]).try_concat().await?;
             let checks = stream::iter(&pieces).map(|piece| async move { Ok((piece, self.check_piece(piece.id()).await?)) });
             let record = |(piece, checked)| {
                 if let Some(damage) = tally.add(checked) {
-                    add_to_runs(&mut runs, piece, damage);
+                    add_to_ranges(&mut runs, piece, damage);
                 }
                 std::future::ready(Ok::<_, Error>(()))
             };
@@ -105,7 +105,7 @@ impl BackupHistory {
         Ok(())
     }
 
-    /// Reads one part or piece again. `None` if it is intact, or is neither.
+    /// Rereads a suspect backup part or log piece. `None` if it is intact, or is another kind of object.
     pub(super) async fn recheck(&self, suspect: &Damage) -> Result<Option<Damage>, Error> {
         let checked = match (suspect.part(), suspect.pieces()) {
             (Some((base, number)), _) => self.check_part(&base, number, &self.checksums(&base).await?).await?,
@@ -129,10 +129,12 @@ impl BackupHistory {
         Ok(())
     }
 
-    /// Notes a damaged part. Returns whether it is harmless: only the next incremental backup reads page hashes.
-    pub(super) async fn note_part(&self, mut damage: Damage) -> Result<bool, Error> {
+    /// Records a damaged part. Returns true if it is harmless because it holds page hashes, which only the next incremental
+    /// backup reads.
+    pub(super) async fn note_damaged_part(&self, mut damage: Damage) -> Result<bool, Error> {
         if let Some((base, number)) = damage.part().filter(|(base, _)| base.is_paged()) {
-            damage.harmless = self.reopened().tolerate(self.is_hash_part(&base, number).await)?.unwrap_or(false);
+            damage.harmless =
+                self.without_known_damage().tolerate_unreadable(self.is_hash_part(&base, number).await)?.unwrap_or(false);
         }
         let harmless = damage.harmless;
         self.note_damage(damage);
@@ -141,18 +143,18 @@ impl BackupHistory {
 
     async fn check_part(&self, base: &BaseId, number: u64, checksums: &Checksums) -> Result<CheckResult, Error> {
         let expected = checksums.parts.get(&number).cloned();
-        self.check(name::part(base, number), move |_, object| Ok((object, expected))).await
+        self.check_object(name::part(base, number), move |_, object| Ok((object, expected))).await
     }
 
     async fn check_piece(&self, (epoch, number): PieceId) -> Result<CheckResult, Error> {
-        self.check(name::piece(epoch, number), |name, object| {
+        self.check_object(name::piece(epoch, number), |name, object| {
             Envelope::split(name, object).map(|(_, envelope, sealed)| (sealed, envelope.body))
         })
         .await
     }
 
-    /// `unwrap` returns the sealed bytes of the object, and their checksum if one was stored.
-    async fn check(
+    /// `unwrap` returns the object's compressed and encrypted body, and its checksum if one was stored.
+    async fn check_object(
         &self,
         name: String,
         unwrap: impl for<'a> FnOnce(&str, &'a [u8]) -> Result<(&'a [u8], Option<String>), Error> + Send + 'static,
@@ -160,27 +162,27 @@ impl BackupHistory {
         let repo = self.repo.with_long_retry();
         let object = repo.get(&name).await;
         let bytes = object.as_ref().map_or(0, |object| object.len() as u64);
-        repo.limits().throttle(bytes.max(REQUEST_BYTES)).await;
+        repo.limits().throttle(bytes.max(MIN_REQUEST_BYTES)).await;
         let verified = blocking(move || match unwrap(&name, &object?)? {
-            (sealed, Some(sum)) if checksum::of(sealed) == sum => Ok(()),
-            (_, Some(_)) => Err(Error::damaged(&name, checksum::MISMATCH)),
-            (sealed, None) => seal::open(sealed, repo.key()).map(drop).map_err(|reason| Error::damaged(&name, reason)),
+            (sealed, Some(sum)) if checksum::compute(sealed) == sum => Ok(()),
+            (_, Some(_)) => Err(Error::damaged(&name, checksum::MISMATCH_REASON)),
+            (sealed, None) => object_codec::decode(sealed, repo.key()).map(drop).map_err(|reason| Error::damaged(&name, reason)),
         });
         let Err(error) = verified.await else { return Ok(CheckResult::Intact(bytes)) };
-        let damage = Damage::of(&error).ok_or(error)?;
+        let damage = Damage::from_error(&error).ok_or(error)?;
         Ok(if damage.needs_another_key() { CheckResult::Unchecked(bytes) } else { CheckResult::Damaged(damage) })
     }
 }
 
-/// A lifecycle rule can delete a million pieces, so neighbours share one entry.
-fn add_to_runs(runs: &mut Vec<Damage>, piece: &Piece, damage: Damage) {
-    let is_full = runs.len() >= RUNS_MAX;
+/// Merges consecutive damaged pieces into one entry, because a bucket lifecycle rule can delete a million of them.
+fn add_to_ranges(ranges: &mut Vec<Damage>, piece: &Piece, damage: Damage) {
+    let is_full = ranges.len() >= MAX_DAMAGED_RANGES;
     let joins = |run: &&mut Damage| {
         let Some((epoch, last)) = run.pieces().map(|range| *range.end()) else { return false };
         epoch == piece.reign && (is_full || last + 1 == piece.number) && (piece.is_idle() || !run.harmless)
     };
-    match runs.last_mut().filter(joins) {
+    match ranges.last_mut().filter(joins) {
         Some(run) => run.through = Some(piece.number),
-        None => runs.push(Damage { harmless: piece.is_idle(), ..damage }),
+        None => ranges.push(Damage { harmless: piece.is_idle(), ..damage }),
     }
 }

@@ -1,4 +1,5 @@
-//! Reads and replaces the stored summary, and reads the headers that its blocks summarize.
+//! Reads and replaces the archive summary, a cache of the headers of pieces (archived log chunks). Also reads the full headers,
+//! in blocks of consecutive pieces.
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -9,21 +10,23 @@ use super::{BackupHistory, PARALLEL_READS, blocking};
 use crate::damage::Damage;
 use crate::error::Error;
 use crate::layout::{BaseId, EpochId, Piece, name};
-use crate::seal;
+use crate::object_codec;
 use crate::summary::{Block, Source, index_sources};
 
-/// Blocks that are downloaded at once, and that are parsed at once. A parsed block takes some megabytes.
+/// How many blocks are downloaded at once.
 pub(super) const BLOCK_DOWNLOADS: usize = 4;
+/// How many blocks are parsed at once. A parsed block takes some megabytes.
 const BLOCK_PARSERS: usize = 2;
 
-/// The most pieces that are read one by one in place of a damaged index. It bounds the work that a stray name can cause.
+/// The most pieces that are read one by one in place of a damaged index. It bounds the work that a bogus index name can cause.
 const REREAD_MAX: u64 = 1 << 16;
 
 /// The objects of one block: compressed indexes with their names, or single headers.
 type Downloaded = (Vec<(String, Source, Result<Bytes, Error>)>, Vec<Piece>);
 
-/// A directory listing is not atomic: it can show a new piece but not its predecessor. Adds such numbers, to be read anyway.
-fn with_skipped(listed: Vec<(u64, u64)>, mut previous: Option<u64>) -> Vec<(u64, u64)> {
+/// Fills small gaps in the listed numbers, because a directory listing is not atomic: it can show a new piece but not its
+/// predecessor.
+fn fill_listing_gaps(listed: Vec<(u64, u64)>, mut previous: Option<u64>) -> Vec<(u64, u64)> {
     const SKIPPED_MAX: usize = 16;
     let fill = |(number, bytes): (u64, u64)| {
         let skipped = previous.replace(number).map_or(number, |previous| previous + 1)..number;
@@ -34,7 +37,7 @@ fn with_skipped(listed: Vec<(u64, u64)>, mut previous: Option<u64>) -> Vec<(u64,
 
 impl BackupHistory {
     /// The indexes and the unindexed pieces of each epoch, in order.
-    pub(super) async fn sources(&self) -> Result<Vec<(EpochId, Vec<Source>)>, Error> {
+    pub(super) async fn header_sources(&self) -> Result<Vec<(EpochId, Vec<Source>)>, Error> {
         let list = |epoch: EpochId| async move {
             let (indexes, dir) = (index_sources(&self.indexes(epoch).await?), format!("{}/{epoch}", name::LOG));
             let first = indexes.first().map_or(0, |source| source.from);
@@ -46,7 +49,7 @@ impl BackupHistory {
                 }
             };
             let (before, after) = tokio::try_join!(before, self.repo.numbered_after(&dir, indexes.last().map(|last| last.to)))?;
-            let after = with_skipped(after, indexes.last().map(|last| last.to));
+            let after = fill_listing_gaps(after, indexes.last().map(|last| last.to));
             let single = |(number, bytes)| Source { from: number, to: number, index: None, bytes };
             Ok((epoch, before.into_iter().map(single).chain(indexes).chain(after.into_iter().map(single)).collect()))
         };
@@ -60,14 +63,14 @@ impl BackupHistory {
         downloads.map_ok(|(epoch, downloaded)| self.parse(epoch, downloaded)).try_buffered(BLOCK_PARSERS)
     }
 
-    /// An index only repeats headers, so those that it cannot give are read from the pieces.
+    /// Parses a block's indexes. Headers that an index lacks, or that a damaged index held, are read from the pieces themselves.
     async fn parse(&self, epoch: EpochId, (indexes, mut pieces): Downloaded) -> Result<Vec<Piece>, Error> {
         let parse = |(name, source, sealed): (String, Source, Result<Bytes, Error>)| {
             (source, sealed.and_then(|sealed| parse_index(&name, &sealed)))
         };
         for (Source { from, to, .. }, parsed) in blocking(move || Ok(indexes.into_iter().map(parse).collect::<Vec<_>>())).await? {
             let mut listed = parsed.or_else(|error| {
-                self.note_damage(Damage::of(&error).ok_or(error)?);
+                self.note_damage(Damage::from_error(&error).ok_or(error)?);
                 Ok::<_, Error>(Vec::new())
             })?;
             listed.retain(|piece| piece.number >= from);
@@ -93,9 +96,9 @@ impl BackupHistory {
         Ok((join_all(indexes).await, self.find_headers(epoch, singles).await?))
     }
 
-    /// The newest summary. It is empty if there is none or it is damaged: the indexes have the same facts.
+    /// The newest summary. Empty if it is missing or damaged, which is safe because the indexes have the same information.
     pub(super) async fn summary(&self) -> Result<Vec<Block>, Error> {
-        // The archiver may replace it between the two requests.
+        // Retry once, because the archiver may replace the summary between the listing and the download.
         for _ in 0..2 {
             let Some((_, name)) = self.summary_names().await?.pop() else { break };
             let sealed = match self.repo.get(&name).await {
@@ -103,7 +106,8 @@ impl BackupHistory {
                 Err(Error::Damaged { .. }) => break,
                 sealed => sealed?,
             };
-            let blocks = seal::open(&sealed, None).and_then(|text| serde_json::from_slice(&text).map_err(|why| why.to_string()));
+            let blocks =
+                object_codec::decode(&sealed, None).and_then(|text| serde_json::from_slice(&text).map_err(|why| why.to_string()));
             return Ok(blocks.inspect_err(|why| tracing::warn!(name, why, "Ignoring the archive summary")).unwrap_or_default());
         }
         Ok(Vec::new())
@@ -116,7 +120,7 @@ impl BackupHistory {
             let number = older.last().map_or(1, |(number, _)| number.saturating_add(1));
             let name = format!("{}/{number:010}-{}", name::SUMMARY, BaseId::generate());
             let text = serde_json::to_vec(blocks).map_err(|error| Error::damaged(&name, error))?;
-            self.repo.put(&name, seal::seal(&text, None).map_err(|error| Error::damaged(&name, error))?).await?;
+            self.repo.put(&name, object_codec::encode(&text, None).map_err(|error| Error::damaged(&name, error))?).await?;
         }
         self.repo.delete_all(older.into_iter().map(|(_, name)| name).collect()).await
     }

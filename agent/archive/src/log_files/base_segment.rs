@@ -1,4 +1,5 @@
-//! Takes the beginning of a WAL segment from the base backup, so that a restore needs no piece that is older than the backup. Blocks.
+//! Takes the beginning of a WAL segment from the base backup, so that a restore needs no archived WAL older than the backup. Uses
+//! blocking I/O.
 
 use std::path::Path;
 
@@ -8,14 +9,14 @@ use regent_sys::fs;
 use super::{parse_segment_name, segment_size};
 use crate::catalogue::Plan;
 
-const PAGE: usize = 8 << 10;
+const PAGE_SIZE: usize = 8 << 10;
 /// Where a page header has the LSN of its page.
 const PAGE_ADDRESS: std::ops::Range<usize> = 8..16;
 
-/// The bytes of the segment that precede [`Plan::needed`]. `None` if the restored backup in `data` lacks them.
+/// The bytes of the segment before the plan's first needed WAL chunk. `None` if the restored backup in `data` lacks them.
 pub(crate) fn prefix(plan: &Plan, data: &Path) -> Option<Vec<u8>> {
     let Position::Postgres(base) = &plan.position else { return None };
-    let first = plan.needed().iter().flat_map(|piece| &piece.extents).find(|extent| !extent.file.ends_with(".history"))?;
+    let first = plan.needed_pieces().iter().flat_map(|piece| &piece.extents).find(|extent| !extent.file.ends_with(".history"))?;
     let wal = data.join("pg_wal");
     let mut segments = fs::read_dir(&wal).ok()?.flatten().filter(|file| file.file_name().len() == first.file.len());
     let size = segments.find_map(|file| segment_size(&file.path()).ok())?;
@@ -26,7 +27,8 @@ pub(crate) fn prefix(plan: &Plan, data: &Path) -> Option<Vec<u8>> {
     let start = Some(number * size).filter(|start| start + first.offset <= base.lsn.0)?;
     let mut bytes = fs::read(wal.join(format!("{:08X}{}", base.timeline, first.file.get(8..)?))).ok()?;
     bytes.truncate(usize::try_from(first.offset).ok()?);
-    // The server reuses old segments under new names.
+    // Check each page's address, because the server recycles old segments under new names.
     let is_current = |(page, lsn): (&[u8], u64)| page.get(PAGE_ADDRESS) == Some(&lsn.to_le_bytes());
-    (bytes.len() as u64 == first.offset && bytes.chunks(PAGE).zip((start..).step_by(PAGE)).all(is_current)).then_some(bytes)
+    (bytes.len() as u64 == first.offset && bytes.chunks(PAGE_SIZE).zip((start..).step_by(PAGE_SIZE)).all(is_current))
+        .then_some(bytes)
 }

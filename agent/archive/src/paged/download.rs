@@ -1,4 +1,4 @@
-//! Restores a paged backup: creates its files, then writes the pages of its chain, oldest backup first.
+//! Restores a page-level backup: creates its files, then writes the pages of the full backup and of each incremental, oldest first.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,15 +9,15 @@ use std::sync::Arc;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use regent_sys::fs::{self, OpenOptions, Permissions};
 
-use super::format::{Index, Run, runs};
+use super::format::{Index, Run, parse_runs};
 use crate::error::Error;
 use crate::history::writers::Writers;
 use crate::history::{BackupHistory, Progress, ProgressFn, blocking};
 use crate::layout::{BaseId, Manifest, name};
 use crate::parts::{self, Item};
 
-/// The directory that is being restored. Blocks.
-struct Target {
+/// The directory that is being restored. Its methods use blocking I/O.
+struct RestoreDir {
     root: PathBuf,
     /// The size and mode of each file.
     files: BTreeMap<PathBuf, (u64, u32)>,
@@ -42,7 +42,7 @@ impl BackupHistory {
     ) -> Result<(), Error> {
         let (chain, index, writers) = (self.chain(id, manifest).await?, self.index(id, manifest).await?, Writers::default());
         let (gate, root, name) = (writers.gate(), dest.to_owned(), id.to_string());
-        let target = Arc::new(blocking(move || gate.run(|| Target::create(root, &name, index))).await?);
+        let target = Arc::new(blocking(move || gate.run(|| RestoreDir::create(root, &name, index))).await?);
         let (parts, mut done) = (chain.iter().map(|(_, manifest)| manifest.parts).sum::<u64>(), 0);
         let mut count_part = || {
             done += 1;
@@ -60,14 +60,14 @@ impl BackupHistory {
         &self,
         id: &BaseId,
         manifest: &Manifest,
-        target: &Arc<Target>,
+        target: &Arc<RestoreDir>,
         writers: &Writers,
         mut count_part: impl FnMut(),
     ) -> Result<(), Error> {
         let (index, is_full) = (Arc::new(self.index(id, manifest).await?), manifest.parent.is_none());
         let apply = |number| {
             let (gate, target, index) = (writers.gate(), Arc::clone(target), Arc::clone(&index));
-            self.read_part(id, number, move |name, part| gate.run(|| target.write(&index, &runs(name, part)?, is_full)))
+            self.read_part(id, number, move |name, part| gate.run(|| target.write(&index, &parse_runs(name, part)?, is_full)))
         };
         let numbers: Vec<u64> =
             (0..manifest.parts.saturating_sub(1)).filter(|number| !index.hash_parts.contains(number)).collect();
@@ -83,8 +83,8 @@ impl BackupHistory {
     }
 }
 
-impl Target {
-    /// Files stay writable until [`Target::set_modes`].
+impl RestoreDir {
+    /// Files stay writable until [`RestoreDir::set_modes`].
     fn create(root: PathBuf, name: &str, index: Index) -> Result<Self, Error> {
         let (mut items, mut files) = (index.items.into_values().collect::<Vec<_>>(), BTreeMap::new());
         for item in &mut items {
@@ -96,7 +96,7 @@ impl Target {
         Ok(Self { root, files })
     }
 
-    /// Returns the size of all runs, including those of files that a later backup no longer has.
+    /// Writes runs of adjacent pages. Returns the size of all runs, including those of files that a later backup no longer has.
     fn write(&self, index: &Index, runs: &[Run<'_>], is_full: bool) -> Result<u64, Error> {
         for runs in runs.chunk_by(|a, b| a.file == b.file) {
             if let Some((path, (size, _))) = index.path_of(runs[0].file).and_then(|path| self.files.get_key_value(path)) {
@@ -110,7 +110,7 @@ impl Target {
     fn set_modes(&self) -> Result<(), Error> {
         self.files.iter().try_for_each(|(path, (_, mode))| {
             let path = self.root.join(path);
-            fs::set_permissions(&path, Permissions::from_mode(mode & parts::FILE_MODES))
+            fs::set_permissions(&path, Permissions::from_mode(mode & parts::FILE_MODE_MASK))
                 .map_err(Error::local("set the mode of", &path))
         })
     }
@@ -121,9 +121,9 @@ fn write_runs(path: &Path, size: u64, runs: &[Run<'_>], is_full: bool) -> io::Re
     // Zeros of an incremental backup replace older contents, so they cannot be left as holes.
     runs.iter().try_for_each(|run| {
         if is_full {
-            parts::write_sparse(&file, run.offset, run.before(size))
+            parts::write_sparse(&file, run.offset, run.bytes_before(size))
         } else {
-            file.write_all_at(run.before(size), run.offset)
+            file.write_all_at(run.bytes_before(size), run.offset)
         }
     })
 }

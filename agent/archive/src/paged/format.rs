@@ -1,7 +1,7 @@
-//! The parts of a paged backup. Pure.
+//! The format of the parts (repository objects) of a page-level backup. Does no I/O.
 //!
-//! The last part is the [`Index`], as JSON. Every other part holds either pages or their hashes: the bytes of its runs, the list of
-//! runs as JSON, and the length of that list (8 bytes, little endian).
+//! The last part is the [`Index`], as JSON. Every other part holds either pages or their hashes: the bytes of its runs
+//! (contiguous ranges), the list of runs as JSON, and the length of that list (8 bytes, little endian).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -12,18 +12,18 @@ use crate::error::Error;
 use crate::parts::Item;
 
 /// The unit of comparison: a PostgreSQL page, or half an InnoDB page. A file's last page may be shorter.
-pub(super) const PAGE: usize = 8 << 10;
+pub(super) const PAGE_SIZE: usize = 8 << 10;
 /// Bytes of a page's BLAKE3 hash that are kept.
 pub(super) const HASH_LEN: usize = 16;
 /// A part is complete at this size.
 const PART_SIZE: usize = 16 << 20;
-/// Upper bound of a run's size in the list.
+/// Upper bound of one run's entry in a part's JSON list, in bytes.
 const RUN_ENTRY_MAX: usize = 48;
 
-/// What a backup restores, and where it is.
+/// A backup's table of contents.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Index {
-    /// Everything in the data directory, by the number that runs use. Files have their size, but no contents.
+    /// Everything in the data directory, keyed by the number in [`Run::file`]. Files have their size, but no contents.
     pub(super) items: BTreeMap<u64, Item>,
     /// The parts that hold hashes.
     pub(super) hash_parts: BTreeSet<u64>,
@@ -55,11 +55,11 @@ pub(super) fn hash(page: &[u8]) -> [u8; HASH_LEN] {
 
 /// The size of the hashes of a file's first `bytes`.
 pub(super) fn hash_bytes(bytes: u64) -> u64 {
-    bytes.div_ceil(PAGE as u64) * HASH_LEN as u64
+    bytes.div_ceil(PAGE_SIZE as u64) * HASH_LEN as u64
 }
 
 /// The runs of the part `name`.
-pub(super) fn runs<'a>(name: &str, part: &'a [u8]) -> Result<Vec<Run<'a>>, Error> {
+pub(super) fn parse_runs<'a>(name: &str, part: &'a [u8]) -> Result<Vec<Run<'a>>, Error> {
     let truncated = || Error::damaged(name, "it is truncated");
     let (rest, length) = part.split_last_chunk().ok_or_else(truncated)?;
     let start = usize::try_from(u64::from_le_bytes(*length)).ok().and_then(|length| rest.len().checked_sub(length));
@@ -84,8 +84,8 @@ impl Index {
 }
 
 impl Run<'_> {
-    /// The bytes before `end`. A later backup may have a shorter file.
-    pub(super) fn before(&self, end: u64) -> &[u8] {
+    /// The run's bytes before file offset `end`, for a file that has shrunk in a later backup.
+    pub(super) fn bytes_before(&self, end: u64) -> &[u8] {
         let length = usize::try_from(end.saturating_sub(self.offset)).unwrap_or(usize::MAX);
         &self.bytes[..length.min(self.bytes.len())]
     }
@@ -94,7 +94,7 @@ impl Run<'_> {
 impl PartBuilder {
     pub(super) fn push(&mut self, file: u64, offset: u64, bytes: &[u8]) {
         if self.is_empty() {
-            self.bytes.reserve_exact(PART_SIZE + 2 * PAGE);
+            self.bytes.reserve_exact(PART_SIZE + 2 * PAGE_SIZE);
         }
         match self.runs.last_mut() {
             Some((last, start, length)) if *last == file && *start + *length as u64 == offset => *length += bytes.len(),

@@ -1,4 +1,4 @@
-//! The page hashes of a parent backup. They take 0.2 % of the database's size, so they are in a temporary file. Blocks.
+//! The page hashes of a parent backup. They take 0.2 % of the database's size, so they are in a temporary file. Uses blocking I/O.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -38,7 +38,8 @@ impl PageHashes {
     pub(super) fn apply(&self, index: &Index, runs: &[Run<'_>]) -> Result<(), Error> {
         for run in runs {
             let Some(range) = index.path_of(run.file).and_then(|path| self.ranges.get(path)) else { continue };
-            let written = self.file.write_all_at(run.before(range.end - range.start), range.start.saturating_add(run.offset));
+            let written =
+                self.file.write_all_at(run.bytes_before(range.end - range.start), range.start.saturating_add(run.offset));
             written.map_err(Error::local("write a temporary file in", &self.directory))?;
         }
         Ok(())

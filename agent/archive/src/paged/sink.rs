@@ -1,4 +1,4 @@
-//! Cuts incoming files into pages, and packs the changed pages into parts. Blocks.
+//! Splits incoming files into pages, and packs the changed pages into parts for upload. Uses blocking I/O.
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read};
@@ -8,7 +8,7 @@ use std::time::Instant;
 use regent_sys::fs;
 use tokio::sync::mpsc;
 
-use super::format::{HASH_LEN, Index, PAGE, PartBuilder, hash, hash_bytes};
+use super::format::{HASH_LEN, Index, PAGE_SIZE, PartBuilder, hash, hash_bytes};
 use super::hashes::PageHashes;
 use crate::error::Error;
 use crate::limits::Limits;
@@ -40,25 +40,25 @@ struct Entry {
     number: u64,
     item: Item,
     /// The start of an incomplete page. `None` unless this is an open file.
-    tail: Option<Vec<u8>>,
+    partial_page: Option<Vec<u8>>,
 }
 
 #[derive(Debug)]
 struct Packer {
-    parent: Option<PageHashes>,
+    parent_hashes: Option<PageHashes>,
     limits: Limits,
     output: mpsc::Sender<Output>,
     index: Index,
     pages: PartBuilder,
     hashes: PartBuilder,
-    parts: u64,
+    part_count: u64,
     bytes_read: u64,
 }
 
 impl Sink {
     pub(super) fn new(index: Index, parent: Option<PageHashes>, limits: Limits, output: mpsc::Sender<Output>) -> Self {
         let (pages, hashes) = Default::default();
-        let packer = Packer { parent, limits, output, index, pages, hashes, parts: 0, bytes_read: 0 };
+        let packer = Packer { parent_hashes: parent, limits, output, index, pages, hashes, part_count: 0, bytes_read: 0 };
         Self { entries: BTreeMap::new(), next_entry: 0, packer }
     }
 
@@ -108,8 +108,8 @@ impl Sink {
             Some(_) => return Err(out_of_order(path)),
             None => self.add(Item::empty_file(path, mode)).map(|()| 0)?,
         };
-        for start in (end..offset).step_by(PAGE) {
-            self.append(path, &[0; PAGE][..usize::try_from(offset - start).map_or(PAGE, |gap| gap.min(PAGE))])?;
+        for start in (end..offset).step_by(PAGE_SIZE) {
+            self.append(path, &[0; PAGE_SIZE][..usize::try_from(offset - start).map_or(PAGE_SIZE, |gap| gap.min(PAGE_SIZE))])?;
         }
         self.append(path, bytes)
     }
@@ -137,26 +137,26 @@ impl Sink {
     fn add(&mut self, item: Item) -> Result<(), Error> {
         item.check().map_err(|reason| Error::Invalid(format!("the backup would not be restorable: {reason}")))?;
         let tail = matches!(item, Item::File { .. }).then(Vec::new);
-        self.entries.insert(item.path().to_owned(), Entry { number: self.next_entry, item, tail });
+        self.entries.insert(item.path().to_owned(), Entry { number: self.next_entry, item, partial_page: tail });
         self.next_entry += 1;
         Ok(())
     }
 
     fn append(&mut self, path: &Path, mut bytes: &[u8]) -> Result<(), Error> {
-        let Some(Entry { number, item: Item::File { size, .. }, tail: Some(tail) }) = self.entries.get_mut(path) else {
+        let Some(Entry { number, item: Item::File { size, .. }, partial_page: Some(tail) }) = self.entries.get_mut(path) else {
             return Err(out_of_order(path));
         };
         let mut offset = *size - tail.len() as u64;
         *size += bytes.len() as u64;
         if !tail.is_empty()
-            && let Some(rest_of_page) = bytes.split_off(..PAGE - tail.len())
+            && let Some(rest_of_page) = bytes.split_off(..PAGE_SIZE - tail.len())
         {
             tail.extend_from_slice(rest_of_page);
             self.packer.pack(*number, path, offset, tail)?;
             tail.clear();
-            offset += PAGE as u64;
+            offset += PAGE_SIZE as u64;
         }
-        let (pages, rest) = bytes.split_at(bytes.len() - bytes.len() % PAGE);
+        let (pages, rest) = bytes.split_at(bytes.len() - bytes.len() % PAGE_SIZE);
         tail.extend_from_slice(rest);
         self.packer.pack(*number, path, offset, pages)
     }
@@ -168,18 +168,18 @@ fn out_of_order(path: &Path) -> Error {
 
 impl Entry {
     fn close(&mut self, packer: &mut Packer) -> Result<(), Error> {
-        let (Item::File { path, size, .. }, Some(tail)) = (&self.item, self.tail.take()) else { return Ok(()) };
+        let (Item::File { path, size, .. }, Some(tail)) = (&self.item, self.partial_page.take()) else { return Ok(()) };
         packer.pack(self.number, path, size - tail.len() as u64, &tail)
     }
 }
 
 impl Packer {
-    /// Stores those of the `pages` at `start` that the parent does not have.
+    /// Stores the pages that differ from the parent backup. `start` is the file offset of `pages`.
     fn pack(&mut self, file: u64, path: &Path, start: u64, pages: &[u8]) -> Result<(), Error> {
         let range = start..start + pages.len() as u64;
-        let known = self.parent.as_ref().map(|parent| parent.read(path, range.clone())).transpose()?.unwrap_or_default();
+        let known = self.parent_hashes.as_ref().map(|parent| parent.read(path, range.clone())).transpose()?.unwrap_or_default();
         let mut known = known.chunks(HASH_LEN);
-        for (offset, page) in range.step_by(PAGE).zip(pages.chunks(PAGE)) {
+        for (offset, page) in range.step_by(PAGE_SIZE).zip(pages.chunks(PAGE_SIZE)) {
             let hash = hash(page);
             if known.next() != Some(&hash) {
                 self.pages.push(file, offset, page);
@@ -188,10 +188,10 @@ impl Packer {
                 self.flush(PartBuilder::is_full)?;
             }
         }
-        self.count(pages.len() as u64)
+        self.throttle_and_report(pages.len() as u64)
     }
 
-    fn count(&mut self, bytes: u64) -> Result<(), Error> {
+    fn throttle_and_report(&mut self, bytes: u64) -> Result<(), Error> {
         std::thread::sleep(self.limits.pause_for(bytes, Instant::now()));
         self.bytes_read += bytes;
         if self.bytes_read % PROGRESS_STEP < bytes || self.output.is_closed() {
@@ -208,7 +208,7 @@ impl Packer {
         }
         if is_due(&self.hashes) {
             let part = self.hashes.take();
-            self.index.hash_parts.insert(self.parts);
+            self.index.hash_parts.insert(self.part_count);
             self.send_part(part)?;
         }
         Ok(())
@@ -222,8 +222,8 @@ impl Packer {
     }
 
     fn send_part(&mut self, bytes: Vec<u8>) -> Result<(), Error> {
-        self.parts += 1;
-        self.send(Output::Part { number: self.parts - 1, bytes })
+        self.part_count += 1;
+        self.send(Output::Part { number: self.part_count - 1, bytes })
     }
 
     fn send(&self, output: Output) -> Result<(), Error> {

@@ -11,7 +11,7 @@ use proptest::test_runner::RngSeed;
 use regent_core::backup::Drill;
 use regent_core::{EngineKind, Position};
 
-use super::format::PAGE;
+use super::format::PAGE_SIZE;
 use super::{Sink, UploadOptions};
 use crate::history::blocking;
 use crate::layout::name;
@@ -64,19 +64,20 @@ async fn restore(history: &BackupHistory, id: &BaseId) -> Result<Files, Error> {
     Ok(entries.map(|entry| (entry.file_name().into_string().unwrap(), std::fs::read(entry.path()).unwrap())).collect())
 }
 
-fn table(pages: usize) -> Files {
-    let mut noise = vec![0; pages * PAGE];
+fn random_table_file(pages: usize) -> Files {
+    let mut noise = vec![0; pages * PAGE_SIZE];
     blake3::Hasher::new().finalize_xof().fill(&mut noise);
     Files::from([("table".to_owned(), noise)])
 }
 
 async fn next_is_incremental(history: &BackupHistory) -> bool {
-    history.manifest(&back_up(history, &table(2), PAGE).await).await.unwrap().parent.is_some()
+    history.manifest(&back_up(history, &random_table_file(2), PAGE_SIZE).await).await.unwrap().parent.is_some()
 }
 
 /// Uses few distinct values, so that files shrink, disappear, and return with pages of an older backup.
 fn any_files() -> impl Strategy<Value = Files> {
-    let contents = vec(0..2_u8, 0..7).prop_map(|halves| halves.iter().map(|byte| [*byte; PAGE / 2]).collect::<Vec<_>>().concat());
+    let contents =
+        vec(0..2_u8, 0..7).prop_map(|halves| halves.iter().map(|byte| [*byte; PAGE_SIZE / 2]).collect::<Vec<_>>().concat());
     proptest::collection::btree_map("[ab]", contents, 0..3)
 }
 
@@ -84,7 +85,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, rng_seed: RngSeed::Fixed(37), ..ProptestConfig::default() })]
 
     #[test]
-    fn every_backup_of_a_chain_restores_its_own_files(versions in vec((any_files(), 1000..3 * PAGE), 6)) {
+    fn every_backup_of_a_chain_restores_its_own_files(versions in vec((any_files(), 1000..3 * PAGE_SIZE), 6)) {
         tokio::runtime::Runtime::new().unwrap().block_on(async {
             let history = history(&Arc::default(), "");
             for (depth, (files, chunk)) in (1..).zip(&versions) {
@@ -98,9 +99,9 @@ proptest! {
 
 #[tokio::test]
 async fn incremental_size_is_proportional_to_changed_pages() {
-    let (history, mut files) = (history(&Arc::default(), ""), table(2100));
+    let (history, mut files) = (history(&Arc::default(), ""), random_table_file(2100));
     let full = back_up(&history, &files, 1 << 20).await;
-    files.get_mut("table").unwrap().iter_mut().step_by(100 * PAGE).for_each(|byte| *byte ^= 1);
+    files.get_mut("table").unwrap().iter_mut().step_by(100 * PAGE_SIZE).for_each(|byte| *byte ^= 1);
     let incremental = back_up(&history, &files, 1 << 20).await;
     assert!(history.manifest(&incremental).await.unwrap().stored * 90 < history.manifest(&full).await.unwrap().stored);
     assert!(restore(&history, &incremental).await.unwrap() == files);
@@ -109,15 +110,15 @@ async fn incremental_size_is_proportional_to_changed_pages() {
 #[tokio::test]
 async fn a_replaced_or_removed_file_leaves_no_pages() {
     let (history, path) = (history(&Arc::default(), ""), Path::new("table"));
-    back_up(&history, &table(2), PAGE).await;
+    back_up(&history, &random_table_file(2), PAGE_SIZE).await;
     let id = upload(&history, |mut sink| {
-        sink.file(path, 0o600, &[1; PAGE][..])?;
-        sink.file(path, 0o600, &table(2)["table"][..])?;
+        sink.file(path, 0o600, &[1; PAGE_SIZE][..])?;
+        sink.file(path, 0o600, &random_table_file(2)["table"][..])?;
         sink.file(Path::new("dropped"), 0o600, &[1][..])?;
         sink.remove(Path::new("dropped"))?;
         sink.finish()
     });
-    assert!(restore(&history, &id.await.unwrap()).await.unwrap() == table(2));
+    assert!(restore(&history, &id.await.unwrap()).await.unwrap() == random_table_file(2));
 }
 
 #[tokio::test]
@@ -136,7 +137,7 @@ async fn invalid_or_unfinished_source_creates_no_backup() {
 }
 
 #[tokio::test]
-async fn a_new_or_public_key_starts_a_new_chain() {
+async fn changed_or_public_only_key_forces_a_full_backup() {
     let (bucket, keys) = (Arc::default(), [(); 2].map(|()| age::pq::Identity::generate()));
     let [old, new] = keys.each_ref().map(|key| key.to_string().expose_secret().to_owned());
     let (both, public) = (format!("{old}\n{new}"), keys[1].to_public().to_string());
@@ -145,16 +146,19 @@ async fn a_new_or_public_key_starts_a_new_chain() {
     {
         assert_eq!(next_is_incremental(&history(&bucket, keys)).await, expected);
     }
-    let newest = back_up(&history(&bucket, &new), &table(3), PAGE).await;
-    assert!(restore(&history(&bucket, &new), &newest).await.unwrap() == table(3));
+    let newest = back_up(&history(&bucket, &new), &random_table_file(3), PAGE_SIZE).await;
+    assert!(restore(&history(&bucket, &new), &newest).await.unwrap() == random_table_file(3));
     assert!(restore(&history(&bucket, &old), &newest).await.unwrap_err().to_string().contains("another key"));
 }
 
 #[tokio::test]
-async fn a_missing_or_damaged_part_of_an_ancestor_starts_a_new_chain() {
+async fn missing_or_damaged_ancestor_forces_a_full_backup() {
     for is_missing in [true, false] {
         let history = history(&Arc::default(), "");
-        let (full, child) = (back_up(&history, &table(1), PAGE).await, back_up(&history, &table(2), PAGE).await);
+        let (full, child) = (
+            back_up(&history, &random_table_file(1), PAGE_SIZE).await,
+            back_up(&history, &random_table_file(2), PAGE_SIZE).await,
+        );
         history.repo.delete(&name::part(&full, 0)).await.unwrap();
         if !is_missing {
             history.repo.put(&name::part(&full, 0), "rot").await.unwrap();
@@ -167,9 +171,9 @@ async fn a_missing_or_damaged_part_of_an_ancestor_starts_a_new_chain() {
 }
 
 #[tokio::test]
-async fn interrupted_expiry_hides_orphans_and_fails_dependent_uploads() {
+async fn deleting_a_parent_manifest_hides_its_incrementals_and_fails_their_uploads() {
     let (history, empty) = (history(&Arc::default(), ""), tempfile::tempdir().unwrap());
-    let full = back_up(&history, &table(1), PAGE).await;
+    let full = back_up(&history, &random_table_file(1), PAGE_SIZE).await;
     assert!(next_is_incremental(&history).await);
     let (sink, upload) = history.begin_upload(&options()).await.unwrap();
     let uploaded = upload.transfer_tree(sink, empty.path(), 0, &|_| ()).await.unwrap();

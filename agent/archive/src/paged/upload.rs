@@ -1,4 +1,4 @@
-//! Chooses the parent of a paged backup, and stores what its [`Sink`] produces.
+//! Chooses the parent of a page-level backup, and uploads what its [`Sink`] produces.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::layout::{BaseId, Manifest, name};
 pub struct UploadOptions {
     /// The member that takes the backup, as in [`Manifest::member`].
     pub member: String,
-    /// `None` takes a full backup.
+    /// Days between full backups. `None` always takes a full backup.
     pub full_every_days: Option<u32>,
     /// An existing directory for the parent's page hashes.
     pub temporary_dir: PathBuf,
@@ -52,7 +52,7 @@ impl BackupHistory {
         let (output, input) = mpsc::channel(1);
         let index = Index { recipients: self.repo.recipients(), ..Index::default() };
         let sink = Sink::new(index, hashes, self.repo.limits().clone(), output);
-        Ok((sink, Upload { history: self.clone(), id: BaseId::generate().paged(parent.is_some()), parent, input }))
+        Ok((sink, Upload { history: self.clone(), id: BaseId::generate().with_type_suffix(parent.is_some()), parent, input }))
     }
 
     async fn find_parent(&self, options: &UploadOptions) -> Result<Option<(BaseId, PageHashes)>, Error> {
@@ -83,14 +83,15 @@ impl BackupHistory {
             if let Some(damage) = recorded.iter().find(|damage| damage.part().is_some_and(|(base, _)| base == id)) {
                 return Err(Error::damaged(&damage.object, &damage.reason));
             }
-            // Earlier releases record a damaged part only in the error of a restore.
+            // Also check the last restore drill's error, because earlier releases record a damaged part only there.
             if failure.contains(&name::base(&id)) {
                 return Err(Error::Invalid(format!("the last restore drill failed: {failure}")));
             }
             let index = Arc::new(self.index(&id, &manifest).await?);
             for number in &index.hash_parts {
                 let (hashes, index) = (Arc::clone(&hashes), Arc::clone(&index));
-                self.read_part(&id, *number, move |name, part| hashes.apply(&index, &super::format::runs(name, part)?)).await?;
+                self.read_part(&id, *number, move |name, part| hashes.apply(&index, &super::format::parse_runs(name, part)?))
+                    .await?;
             }
         }
         Ok(Arc::into_inner(hashes).expect("each reader has returned"))
@@ -130,7 +131,7 @@ impl Upload {
         progress: ProgressFn<'_>,
     ) -> Result<Uploaded, Error> {
         let root = root.to_owned();
-        // The sink outlives a failed read, so the first error is the cause.
+        // Keep the sink alive after a failed read, so that the read error is reported instead of the upload's "ended early".
         let read = async {
             let (result, sink) = blocking(move || Ok((sink.tree(&root), sink))).await?;
             result?;

@@ -8,7 +8,7 @@ use regent_core::backup::Requests;
 const PAGE_SIZE: usize = 1000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum RequestKind {
     Put,
     Get,
     List,
@@ -20,13 +20,13 @@ pub(super) enum Kind {
 pub(super) struct Counters([AtomicU64; 4]);
 
 impl Counters {
-    pub(super) fn increment(&self, kind: Kind) {
+    pub(super) fn increment(&self, kind: RequestKind) {
         self.add(kind, 1);
     }
 
     /// Counts the requests for the pages of a listing after the first.
     pub(super) fn add_pages(&self, names: usize) {
-        self.add(Kind::List, (names / PAGE_SIZE) as u64);
+        self.add(RequestKind::List, (names / PAGE_SIZE) as u64);
     }
 
     pub(super) fn snapshot(&self) -> Requests {
@@ -34,12 +34,12 @@ impl Counters {
         Requests { put, get, list, delete }
     }
 
-    fn add(&self, kind: Kind, count: u64) {
+    fn add(&self, kind: RequestKind, count: u64) {
         let index = match kind {
-            Kind::Put => 0,
-            Kind::Get => 1,
-            Kind::List => 2,
-            Kind::Delete => 3,
+            RequestKind::Put => 0,
+            RequestKind::Get => 1,
+            RequestKind::List => 2,
+            RequestKind::Delete => 3,
         };
         self.0[index].fetch_add(count, Ordering::Relaxed);
     }

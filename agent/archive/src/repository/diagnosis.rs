@@ -12,8 +12,8 @@ use crate::error::Error;
 /// "No space left on device".
 const ENOSPC: i32 = 28;
 /// Error codes that affect every request, not just one object.
-const WRONG_CLOCK: [&str; 2] = ["RequestTimeTooSkewed", "RequestExpired"];
-const WRONG_KEY: [&str; 6] =
+const CLOCK_SKEW_CODES: [&str; 2] = ["RequestTimeTooSkewed", "RequestExpired"];
+const BAD_CREDENTIAL_CODES: [&str; 6] =
     ["InvalidAccessKeyId", "SignatureDoesNotMatch", "InvalidToken", "ExpiredToken", "invalid_grant", "AuthenticationFailed"];
 
 /// Whether the object store does not support create-if-absent.
@@ -38,7 +38,8 @@ pub(super) fn was_reset(error: &object_store::Error) -> bool {
 pub(super) fn explain_read(url: &str, object: &str, error: &object_store::Error) -> Error {
     let (text, errno) = (error_chain(error), io_error(error).and_then(Errno::from_io_error));
     let has = |words: &[&str]| words.iter().any(|word| text.contains(word));
-    let is_forbidden = matches!(error, object_store::Error::PermissionDenied { .. }) && !has(&WRONG_KEY) && !has(&WRONG_CLOCK);
+    let is_forbidden =
+        matches!(error, object_store::Error::PermissionDenied { .. }) && !has(&BAD_CREDENTIAL_CODES) && !has(&CLOCK_SKEW_CODES);
     let reason = if has(&["InvalidObjectState", "BlobArchived", "BlobBeingRehydrated"]) {
         let named = text.split_once("<StorageClass>").and_then(|(_, rest)| rest.split('<').next());
         let class = named.unwrap_or_else(|| if has(&["InvalidObjectState"]) { "Glacier" } else { "Archive" });
@@ -71,10 +72,10 @@ pub(super) fn explain(url: &str, subject: &str, error: &object_store::Error) -> 
     if local.is_some_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
         return refused("this user may not read or write there: change the owner or the mode of the directory");
     }
-    if has(&WRONG_CLOCK) {
+    if has(&CLOCK_SKEW_CODES) {
         return refused("the repository rejects the request signature because this host's clock is wrong: synchronize the clock");
     }
-    if has(&WRONG_KEY) {
+    if has(&BAD_CREDENTIAL_CODES) {
         return refused("the access key is unknown, or its secret is wrong: correct them in backup.options_file");
     }
     if has(&["NoSuchBucket", "ContainerNotFound", "The specified bucket does not exist"]) {
@@ -94,7 +95,8 @@ pub(super) fn explain(url: &str, subject: &str, error: &object_store::Error) -> 
     }
 }
 
-/// A store may echo the request's headers in its XML reply, and a URL's query may be a signature. The backup status is public.
+/// Strips URL queries and most of an XML reply, because they may hold signatures or request headers, and the backup status is
+/// public.
 fn without_credentials(text: &str) -> String {
     let (head, reply) = text.split_once('<').unwrap_or((text, ""));
     let element = |name| reply.split_once(name)?.1.split('<').next();
@@ -151,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_error_keeps_its_code_and_loses_credentials() {
+    fn unknown_error_keeps_its_code_but_has_credentials_redacted() {
         let reply = "<Error><Code>Odd</Code><Message>Try later.</Message><Token-0>secret</Token-0></Error>";
         let error = explain_reply(&format!("GET https://store/a?sig=secret 400: {reply}")).to_string();
         assert!(error.ends_with("GET https://store/a 400: Odd Try later."), "{error}");
@@ -161,7 +163,7 @@ mod tests {
     fn offline_object_names_its_storage_class_and_bad_credentials_are_no_damage() {
         let read = |body: &str| {
             let error = object_store::Error::PermissionDenied { path: String::new(), source: body.into() };
-            crate::Damage::of(&explain_read("s3://shop", "log/1", &error)).map(|damage| damage.reason)
+            crate::Damage::from_error(&explain_read("s3://shop", "log/1", &error)).map(|damage| damage.reason)
         };
         assert!(
             read("<Code>InvalidObjectState</Code><StorageClass>DEEP_ARCHIVE</StorageClass>").unwrap().contains("DEEP_ARCHIVE")

@@ -41,9 +41,9 @@ impl Directory {
     ) -> Result<T> {
         let (root, file) = (self.root.clone(), self.root.join(location.as_ref()));
         let result = tokio::task::spawn_blocking(move || match work(&file) {
-            // NFS with `root_squash` denies root what it grants the owner.
+            // Retry as the directory's owner, because NFS with `root_squash` denies access to root.
             Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::ACCESS | Errno::PERM)) => {
-                fs::as_owner_of(&files::owner(&root, &file).ok_or(error)?, || work(&file))?
+                fs::as_owner_of(&files::non_root_owner(&root, &file).ok_or(error)?, || work(&file))?
             }
             result => result,
         });
@@ -60,12 +60,12 @@ impl Directory {
     }
 
     async fn descendants(self, prefix: Path) -> Result<Vec<ObjectMeta>> {
-        // Links can form a cycle.
+        // Track visited directories, because symbolic links can form a cycle.
         let (mut pending, mut visited, mut objects) = (vec![prefix], BTreeSet::new(), Vec::new());
         while let Some(prefix) = pending.pop() {
             for (location, meta) in self.children(&prefix).await? {
                 if meta.is_file() {
-                    objects.push(object(location, &meta));
+                    objects.push(object_meta(location, &meta));
                 } else if visited.insert((meta.dev(), meta.ino())) {
                     pending.push(location);
                 }
@@ -99,7 +99,7 @@ impl ObjectStore for Directory {
         let (meta, range, bytes) = self.run(location, read).await?;
         Ok(GetResult {
             payload: GetResultPayload::Stream(stream::iter([Ok(bytes.into())]).boxed()),
-            meta: object(location.clone(), &meta),
+            meta: object_meta(location.clone(), &meta),
             range,
             attributes: Default::default(),
             extensions: Default::default(),
@@ -122,7 +122,7 @@ impl ObjectStore for Directory {
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
         let mut result = ListResult { common_prefixes: Vec::new(), objects: Vec::new(), extensions: Default::default() };
         for (location, meta) in self.children(&prefix.cloned().unwrap_or_default()).await? {
-            if meta.is_dir() { result.common_prefixes.push(location) } else { result.objects.push(object(location, &meta)) }
+            if meta.is_dir() { result.common_prefixes.push(location) } else { result.objects.push(object_meta(location, &meta)) }
         }
         Ok(result)
     }
@@ -142,7 +142,7 @@ impl fmt::Display for Directory {
     }
 }
 
-fn object(location: Path, meta: &Metadata) -> ObjectMeta {
+fn object_meta(location: Path, meta: &Metadata) -> ObjectMeta {
     let last_modified = meta.modified().expect("Linux records modification times").into();
     ObjectMeta { location, last_modified, size: meta.len(), e_tag: None, version: None }
 }

@@ -65,7 +65,7 @@ pub fn system_trust(ca_file: Option<&Path>) -> Result<ClientConfig, Error> {
         Some(roots.add_parsable_certificates(certificates.filter_map(Result::ok)).0).filter(|count| *count > 0)
     });
     if system.is_none() {
-        // Small images have no bundle.
+        // Fall back to the built-in roots, because small container images have no CA bundle.
         roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
     }
     // Always uses the ring provider, whatever the process default is.
@@ -82,20 +82,20 @@ impl HttpConnector for Connector {
         let mut client = reqwest::Client::builder()
             .tls_backend_preconfigured(self.tls_config.clone())
             .https_only(!allow_http)
-            .connect_timeout(duration(options, ClientConfigKey::ConnectTimeout)?.unwrap_or(CONNECT_TIMEOUT))
+            .connect_timeout(duration_option(options, ClientConfigKey::ConnectTimeout)?.unwrap_or(CONNECT_TIMEOUT))
             .user_agent(concat!("regent/", env!("CARGO_PKG_VERSION")));
         if let Some(proxy) = options.get_config_value(&ClientConfigKey::ProxyUrl) {
             let excludes = options.get_config_value(&ClientConfigKey::ProxyExcludes);
             let excludes = excludes.as_deref().and_then(reqwest::NoProxy::from_string);
             client = client.proxy(reqwest::Proxy::all(proxy).map_err(http_error)?.no_proxy(excludes));
         }
-        let timeout = duration(options, ClientConfigKey::Timeout)?.unwrap_or(STALL_TIMEOUT);
-        let stall = duration(options, ClientConfigKey::ReadTimeout)?.unwrap_or(timeout);
-        Ok(HttpClient::new(progress::Client { inner: client.build().map_err(http_error)?, stall }))
+        let timeout = duration_option(options, ClientConfigKey::Timeout)?.unwrap_or(STALL_TIMEOUT);
+        let stall = duration_option(options, ClientConfigKey::ReadTimeout)?.unwrap_or(timeout);
+        Ok(HttpClient::new(progress::Client { inner: client.build().map_err(http_error)?, stall_timeout: stall }))
     }
 }
 
-fn duration(options: &ClientOptions, key: ClientConfigKey) -> object_store::Result<Option<Duration>> {
+fn duration_option(options: &ClientOptions, key: ClientConfigKey) -> object_store::Result<Option<Duration>> {
     let Some(text) = options.get_config_value(&key) else { return Ok(None) };
     let seconds = text.parse().ok().map(Duration::from_secs);
     let parsed = seconds.or_else(|| text.parse::<jiff::SignedDuration>().ok()?.try_into().ok());

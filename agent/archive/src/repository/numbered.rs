@@ -1,29 +1,30 @@
-//! Lists one end of a directory with millions of numbered objects. Both functions return sorted numbers with sizes.
+//! Lists the oldest or newest of millions of numbered objects in a directory. Results are sorted numbers with sizes.
 
 use futures_util::TryStreamExt as _;
 use futures_util::future::try_join_all;
 use object_store::ObjectStoreExt as _;
 
-use super::{Kind, Repository, local_path};
+use super::{Repository, RequestKind, local_path};
 use crate::error::Error;
 
 /// This many consecutive missing numbers end the search in a directory.
 const PROBE_WINDOW: u64 = 256;
-/// This many names in order show that a store sorts its listings. Directories and S3 Express do not.
+/// After this many names in order, assume that the store sorts its listings and stop early. File systems and S3 Express do not
+/// sort.
 const SORTED_SAMPLE: usize = 500;
 
 impl Repository {
-    /// The objects after a number, or all.
+    /// The objects numbered above `after`, or all objects if it is `None`.
     pub(crate) async fn numbered_after(&self, dir: &str, after: Option<u64>) -> Result<Vec<(u64, u64)>, Error> {
         if let Some(after) = after.filter(|_| local_path(&self.url).is_some()) {
-            return self.retry(Kind::List, dir, || self.probe(dir, after)).await;
+            return self.retry(RequestKind::List, dir, || self.probe(dir, after)).await;
         }
         let names = self.list(dir, after.map(file_name).as_deref()).await?;
         let parse = |(name, bytes): (String, u64)| Some((name.parse().ok().filter(|number| file_name(*number) == name)?, bytes));
         Ok(names.into_iter().filter_map(parse).collect())
     }
 
-    /// A directory can only be listed whole, but a file is found quickly by its name.
+    /// Looks up successive numbers by name, which is fast, because a file system directory can only be listed whole.
     async fn probe(&self, dir: &str, mut after: u64) -> object_store::Result<Vec<(u64, u64)>> {
         let size = |number: u64| async move {
             match self.inner.head(&self.path(&format!("{dir}/{}", file_name(number)))).await {
@@ -43,7 +44,7 @@ impl Repository {
         }
     }
 
-    /// The objects before a number.
+    /// The objects numbered below `before`.
     pub(crate) async fn numbered_before(&self, dir: &str, before: u64) -> Result<Vec<(u64, u64)>, Error> {
         let root = self.path(dir);
         let list = || async {
@@ -64,7 +65,7 @@ impl Repository {
             found.sort_unstable();
             Ok(found)
         };
-        self.retry(Kind::List, dir, list).await
+        self.retry(RequestKind::List, dir, list).await
     }
 }
 

@@ -63,7 +63,7 @@ fn read_option_dir(path: &FilePath) -> Result<Options, Error> {
     for entry in std::fs::read_dir(path).map_err(read_error())? {
         let file = entry.map_err(read_error())?.path();
         let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default().to_ascii_lowercase();
-        // `url` is the repository's location, not an option. Names that start with a dot belong to the mount.
+        // Skip `url`, which is the repository's location, and names that start with a dot, which belong to the Secret mount.
         if name == "ca.crt" {
             options.insert(CA_FILE.to_owned(), file.display().to_string());
         } else if !name.starts_with('.') && name != "url" && file.is_file() {
@@ -167,20 +167,20 @@ fn no_retries() -> RetryConfig {
 mod tests {
     use super::*;
 
-    fn refusal(url: &str, options: &[(&str, &str)]) -> String {
+    fn build_error(url: &str, options: &[(&str, &str)]) -> String {
         let options = options.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         build(url, options).expect_err("refused").to_string()
     }
 
     #[test]
     fn misspelt_url_or_option_is_reported_before_any_request() {
-        assert!(refusal("s4://shop/x", &[]).contains("'s4://' is not a supported repository type"));
-        assert!(refusal("shop/x", &[]).contains("is not a URL"));
-        assert!(refusal("s3:///x", &[]).contains("names no bucket"));
-        assert!(refusal("file://backups", &[]).contains("absolute path"));
-        assert!(refusal("file:///no/such/place", &[]).contains("create or mount it"));
+        assert!(build_error("s4://shop/x", &[]).contains("'s4://' is not a supported repository type"));
+        assert!(build_error("shop/x", &[]).contains("is not a URL"));
+        assert!(build_error("s3:///x", &[]).contains("names no bucket"));
+        assert!(build_error("file://backups", &[]).contains("absolute path"));
+        assert!(build_error("file:///no/such/place", &[]).contains("create or mount it"));
         let keys = [("aws_access_key_id", "a"), ("aws_secret_acess_key", "b")];
-        assert!(refusal("s3://shop/x", &keys).contains("'aws_secret_acess_key'"));
+        assert!(build_error("s3://shop/x", &keys).contains("'aws_secret_acess_key'"));
     }
 
     #[test]

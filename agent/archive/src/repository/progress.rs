@@ -15,13 +15,13 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 /// An upload makes progress each time the connection takes this many bytes.
-const CHUNK: usize = 16 << 10;
+const CHUNK_SIZE: usize = 16 << 10;
 
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) inner: reqwest::Client,
     /// The longest time without a byte sent or received.
-    pub(super) stall: Duration,
+    pub(super) stall_timeout: Duration,
 }
 
 #[async_trait]
@@ -29,7 +29,7 @@ impl HttpService for Client {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let (mut parts, body) = request.into_parts();
         let (body, progress) = (body.collect().await?.to_bytes(), Arc::new(Notify::new()));
-        let body = if body.len() > CHUNK {
+        let body = if body.len() > CHUNK_SIZE {
             parts.headers.insert(hyper::header::CONTENT_LENGTH, body.len().into());
             in_chunks(body, Arc::clone(&progress))
         } else {
@@ -41,17 +41,17 @@ impl HttpService for Client {
             tokio::select! {
                 response = &mut sent => break response.map_err(request_error)?,
                 () = progress.notified() => {}
-                () = sleep(self.stall) => return Err(stall_error(self.stall)),
+                () = sleep(self.stall_timeout) => return Err(stall_error(self.stall_timeout)),
             }
         };
-        Ok(hyper::Response::<reqwest::Body>::from(response).map(|body| with_stall_timeout(body, self.stall)))
+        Ok(hyper::Response::<reqwest::Body>::from(response).map(|body| with_stall_timeout(body, self.stall_timeout)))
     }
 }
 
 fn in_chunks(body: Bytes, progress: Arc<Notify>) -> reqwest::Body {
-    let chunks = (0..body.len()).step_by(CHUNK).map(move |start| {
+    let chunks = (0..body.len()).step_by(CHUNK_SIZE).map(move |start| {
         progress.notify_one();
-        Ok::<_, Infallible>(Frame::data(body.slice(start..body.len().min(start + CHUNK))))
+        Ok::<_, Infallible>(Frame::data(body.slice(start..body.len().min(start + CHUNK_SIZE))))
     });
     reqwest::Body::wrap(StreamBody::new(stream::iter(chunks)))
 }
@@ -64,7 +64,7 @@ fn with_stall_timeout(body: reqwest::Body, stall: Duration) -> HttpResponseBody 
     HttpResponseBody::new(StreamBody::new(frames))
 }
 
-/// The URL may carry a signature.
+/// Strips the URL, because it may carry a signature.
 fn request_error(error: reqwest::Error) -> HttpError {
     HttpError::new(HttpErrorKind::Request, error.without_url())
 }

@@ -7,13 +7,13 @@ use tokio::net::{TcpSocket, TcpStream};
 
 use super::{Repository, StoreSettings};
 
-const NO_CHECKSUM: &str =
+const MISSING_CHECKSUM_REPLY: &str =
     "Content-MD5 OR x-amz-checksum- HTTP header is required for Put Object requests with Object Lock parameters";
 
 #[derive(Clone, Copy, PartialEq)]
 enum Bucket {
     ObjectLock,
-    /// Takes 10 MiB a second.
+    /// Accepts uploads at 10 MiB a second.
     Slow,
 }
 
@@ -28,7 +28,7 @@ async fn serve(stream: TcpStream, bucket: Bucket) -> std::io::Result<()> {
         }
     }
     let is_refused = bucket == Bucket::ObjectLock && !head.contains("\nx-amz-checksum-sha256:");
-    let (status, body) = if is_refused { ("400 Bad Request", NO_CHECKSUM) } else { ("200 OK", "") };
+    let (status, body) = if is_refused { ("400 Bad Request", MISSING_CHECKSUM_REPLY) } else { ("200 OK", "") };
     let reply = format!("HTTP/1.1 {status}\r\netag: \"1\"\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len());
     stream.write_all(reply.as_bytes()).await
 }

@@ -6,7 +6,8 @@
 //!   epoch 6, by m1                  └ continues here: its binlog has that piece's last transaction, with the same time
 //! ```
 //!
-//! A former primary that is promoted again reuses the numbers of transactions that a failover discarded.
+//! A former primary that is promoted again reuses the GTIDs of transactions that a failover discarded, so commit times are
+//! compared too.
 
 use std::collections::BTreeMap;
 
@@ -22,14 +23,14 @@ use crate::layout::{EpochId, EpochStart, Piece, name};
 use crate::lineage::common_prefix;
 use crate::tail::{Tail, TailError, find_in_binlogs};
 
-/// Pieces at the end of an epoch that are compared with the server's own log.
+/// How many pieces (archived log chunks) at the end of an epoch are compared with the server's own log.
 const COMPARED_PIECES: u64 = 64;
 const PARALLEL_READS: usize = 16;
 
 impl Shipper {
     /// Finds the end of the archive, and the same position in the server's WAL or binlog.
     pub(super) async fn begin(&mut self, primary: &PrimaryInfo) -> Result<EpochRun, Error> {
-        self.history = self.history.reopened();
+        self.history = self.history.without_known_damage();
         let epochs = self.history.epochs().await?;
         self.history.check_access().await?;
         self.check_no_fork(primary, &epochs).await?;
@@ -39,7 +40,7 @@ impl Shipper {
         }
         let previous = match recorded {
             Some(recorded) => recorded.follows,
-            None => self.last_before(primary, &epochs).await?,
+            None => self.find_previous_piece(primary, &epochs).await?,
         };
         let stored = match previous {
             Some((epoch, number)) => self.history.find_header(epoch, number).await?.map(|mut piece| {
@@ -53,25 +54,25 @@ impl Shipper {
         let complete = stored.as_ref().map_or(primary.asked, |(_, complete)| *complete);
         // Ignores discarded transactions, which this server does not have.
         let previous_end = stored.map(|(stored, _)| common_prefix(&stored, &primary.held));
-        let (data, position, stored) = (self.data.clone(), primary.held.clone(), previous_end.clone());
+        let (data, position, stored) = (self.data_dir.clone(), primary.held.clone(), previous_end.clone());
         let start = blocking(move || Tail::begin(&data, stored.as_ref(), &position).map_err(read_error)).await?;
         let record = recorded.cloned().unwrap_or_else(|| EpochStart {
             reign: primary.reign,
             position: primary.held.clone(),
             at: primary.asked,
             member: primary.member.clone(),
-            follows: previous.filter(|_| start.after.is_none()),
+            follows: previous.filter(|_| start.gap_end.is_none()),
             promoted_ms: primary.promotion(primary.reign).map(|promotion| promotion.at_ms),
         });
-        // A damaged record is not overwritten. The first piece has a copy.
+        // A damaged epoch record is not overwritten, because the epoch's first piece carries a copy.
         if recorded.is_none() && !self.history.is_damaged(&name::epoch(primary.reign)) {
             self.history.begin_epoch(&record).await?;
         }
-        let complete = if start.after.is_some() { primary.asked } else { complete };
+        let complete = if start.gap_end.is_some() { primary.asked } else { complete };
         Ok(EpochRun {
             epoch_start: Some(record),
             previous_end,
-            ..EpochRun::new(primary.reign, 1, start.tail, start.after, complete)
+            ..EpochRun::new(primary.reign, 1, start.tail, start.gap_end, complete)
         })
     }
 
@@ -80,7 +81,7 @@ impl Shipper {
         let piece = self.history.find_header(primary.reign, number).await?;
         let last = piece.iter().flat_map(|piece| &piece.extents).rfind(|extent| !extent.file.ends_with(".history")).cloned();
         let (previous_end, complete) = piece.map_or((None, primary.asked), |piece| (Some(piece.reaches), piece.complete));
-        let (data, position, end) = (self.data.clone(), primary.held.clone(), last.clone().zip(previous_end.clone()));
+        let (data, position, end) = (self.data_dir.clone(), primary.held.clone(), last.clone().zip(previous_end.clone()));
         let start = blocking(move || {
             let resumed = end.ok_or_else(|| TailError::Purged("the end of the archive".to_owned()));
             match resumed.and_then(|(last, archived)| Tail::resume(&data, &last, &archived, &position)) {
@@ -88,20 +89,20 @@ impl Shipper {
                 Err(TailError::Other(error)) => Err(error),
                 Err(TailError::Purged(what)) => {
                     tracing::warn!(what, "Cannot continue the WAL or binlog archive: a new base backup is needed");
-                    Tail::begin(&data, None, &position).map(|start| (start.tail, start.after)).map_err(read_error)
+                    Tail::begin(&data, None, &position).map(|start| (start.tail, start.gap_end)).map_err(read_error)
                 }
             }
         });
         let (tail, after) = start.await?;
         let mut run = EpochRun::new(primary.reign, number + 1, tail, after, complete);
-        (run.last, run.previous_end) = (last, previous_end);
-        // Indexes must have no gaps, or readers would miss the pieces in between.
-        run.unindexed = self.history.unindexed(primary.reign).await?;
+        (run.last_extent, run.previous_end) = (last, previous_end);
+        // Reload the unindexed pieces, so that the next index leaves no gap in which readers would miss pieces.
+        run.unindexed = self.history.unindexed_headers(primary.reign).await?;
         Ok(run)
     }
 
     /// The newest piece of an older epoch whose position denotes the same transactions on this server.
-    async fn last_before(
+    async fn find_previous_piece(
         &self,
         primary: &PrimaryInfo,
         epochs: &BTreeMap<EpochId, EpochStart>,
@@ -112,22 +113,22 @@ impl Shipper {
                 next = record.follows.and_then(|(epoch, _)| epochs.get(&epoch));
                 continue;
             };
-            if is_unambiguous(record, primary) {
+            if has_unique_positions(record, primary) {
                 return Ok(Some((record.reign, number)));
             }
-            return self.last_common(record.reign, number).await;
+            return self.last_common_piece(record.reign, number).await;
         }
         Ok(None)
     }
 
     /// The newest piece of an epoch whose last transaction this server has, too.
-    async fn last_common(&self, epoch_id: EpochId, newest: u64) -> Result<Option<(EpochId, u64)>, Error> {
+    async fn last_common_piece(&self, epoch_id: EpochId, newest: u64) -> Result<Option<(EpochId, u64)>, Error> {
         let numbers = (1..=newest).rev().take(usize::try_from(COMPARED_PIECES).unwrap_or(usize::MAX));
         let headers = stream::iter(numbers).map(|number| self.history.find_header(epoch_id, number)).buffered(PARALLEL_READS);
         let pieces: Vec<Option<Piece>> = headers.try_collect().await?;
         let ends: Vec<(u64, (String, Timestamp))> =
             pieces.into_iter().flatten().filter_map(|piece| Some((piece.number, piece.last?))).collect();
-        let (data, candidates) = (self.data.clone(), ends.iter().map(|(_, last)| last.clone()).collect::<Vec<_>>());
+        let (data, candidates) = (self.data_dir.clone(), ends.iter().map(|(_, last)| last.clone()).collect::<Vec<_>>());
         let found = blocking(move || find_in_binlogs(&data, &candidates).map_err(read_error)).await?;
         let common = ends.iter().zip(found).find(|(_, found)| *found).map(|((number, _), _)| (epoch_id, *number));
         if common.is_none() {
@@ -141,13 +142,13 @@ impl Shipper {
 pub(super) fn may_be_retry(piece: &Piece, existing: &Piece) -> bool {
     let start = |piece: &Piece| piece.extents.first().map(|extent| (extent.file.clone(), extent.offset));
     let same_lineage = existing.reaches.contains(&piece.reaches) || piece.reaches.contains(&existing.reaches);
-    // The previous archiver may have found nothing new, or the timeline may have changed within one of the two.
+    // Equal previous ends suffice, because the first extents differ if the old archiver found nothing new or the timeline changed.
     existing.previous_end.is_some() && existing.previous_end == piece.previous_end
         || same_lineage && start(existing) == start(piece)
 }
 
 /// Whether the positions of an older epoch cannot have been reused since.
-fn is_unambiguous(old: &EpochStart, primary: &PrimaryInfo) -> bool {
+fn has_unique_positions(old: &EpochStart, primary: &PrimaryInfo) -> bool {
     if old.reign.generation != primary.reign.generation {
         return false;
     }

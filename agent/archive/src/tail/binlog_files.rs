@@ -10,11 +10,11 @@ use regent_core::position::Position;
 use regent_sys::fs::{self, File};
 
 use super::{Batch, TailError, TailStart, io_error};
-use crate::binlog::{Scanner, Stop};
+use crate::binlog::{Scanner, StopReason};
 use crate::error::Error;
 use crate::layout::Extent;
 
-const INDEX: &str = "binlog.index";
+const INDEX_FILE: &str = "binlog.index";
 const READ_SIZE: usize = 4 << 20;
 /// A buffer with less free space than this counts as full.
 const MIN_READ: usize = 64 << 10;
@@ -22,14 +22,14 @@ const MIN_READ: usize = 64 << 10;
 /// A read cursor in the binlogs.
 #[derive(Debug)]
 pub(crate) struct Tail {
-    data: PathBuf,
+    data_dir: PathBuf,
     engine: EngineKind,
     file: String,
     scanner: Scanner,
     /// Length of the file's header events, if they must still be sent because archived transactions were skipped.
-    pending_header: u64,
-    /// The name and the header events of the file that was continued last.
-    header: (String, Vec<u8>),
+    pending_header_len: u64,
+    /// The file name and header events that [`Tail::header_before`] read last.
+    cached_header: (String, Vec<u8>),
 }
 
 impl Tail {
@@ -58,14 +58,14 @@ impl Tail {
             let next = names.iter().skip_while(|other| *other != name).nth(1);
             let complete = next.is_some() || !follows || archived.contains(durable) || tail.has_more()?;
             if follows && complete {
-                return Ok(TailStart { tail: super::Tail::Binlog(Box::new(tail)), after: None });
+                return Ok(TailStart { tail: super::Tail::Binlog(Box::new(tail)), gap_end: None });
             }
             break;
         }
-        let newest = names.last().ok_or_else(|| TailError::Purged(data.join(INDEX).display().to_string()))?;
+        let newest = names.last().ok_or_else(|| TailError::Purged(data.join(INDEX_FILE).display().to_string()))?;
         let mut tail = Self::new(data, engine, newest, durable.clone());
         tail.skip_archived(&mut |txn| txn.gtid.is_in(durable))?;
-        Ok(TailStart { tail: super::Tail::Binlog(Box::new(tail)), after: Some(durable.clone()) })
+        Ok(TailStart { tail: super::Tail::Binlog(Box::new(tail)), gap_end: Some(durable.clone()) })
     }
 
     pub(super) fn resume(data: &Path, engine: EngineKind, last: &Extent, archived: &Position) -> Result<Self, TailError> {
@@ -92,12 +92,12 @@ impl Tail {
 
     fn new(data: &Path, engine: EngineKind, file: &str, position: Position) -> Self {
         Self {
-            data: data.to_owned(),
+            data_dir: data.to_owned(),
             engine,
             file: file.to_owned(),
             scanner: Scanner::new(engine, position),
-            pending_header: 0,
-            header: Default::default(),
+            pending_header_len: 0,
+            cached_header: Default::default(),
         }
     }
 
@@ -105,21 +105,22 @@ impl Tail {
         &mut self,
         bytes: &[u8],
         accept: &mut dyn FnMut(&crate::binlog::TxnStart) -> bool,
-    ) -> Result<(usize, Stop), TailError> {
+    ) -> Result<(usize, StopReason), TailError> {
         let result = self.scanner.scan(bytes, accept);
-        result
-            .map_err(|reason| Error::Invalid(format!("the binary log {}: {reason}", self.data.join(&self.file).display())).into())
+        result.map_err(|reason| {
+            Error::Invalid(format!("the binary log {}: {reason}", self.data_dir.join(&self.file).display())).into()
+        })
     }
 
     /// Advances over the transactions that pass `accept`, without sending them.
     fn skip(&mut self, accept: &mut dyn FnMut(&crate::binlog::TxnStart) -> bool) -> Result<(), TailError> {
-        let path = self.data.join(&self.file);
+        let path = self.data_dir.join(&self.file);
         let file = fs::open(&path).map_err(io_error("read", &path))?;
         let mut bytes = vec![0; READ_SIZE];
         loop {
             let read = file.read_at(&mut bytes, self.scanner.offset()).map_err(io_error("read", &path))?;
             let (consumed, stop) = self.scan(&bytes[..read], accept)?;
-            if stop == Stop::Rejected || consumed == 0 {
+            if stop == StopReason::Rejected || consumed == 0 {
                 return Ok(());
             }
         }
@@ -128,18 +129,18 @@ impl Tail {
     /// Skips archived transactions. The file's header is still sent, because a binlog is unreadable without it.
     fn skip_archived(&mut self, is_archived: &mut dyn FnMut(&crate::binlog::TxnStart) -> bool) -> Result<(), TailError> {
         self.skip(&mut |_| false)?;
-        self.pending_header = self.scanner.offset();
+        self.pending_header_len = self.scanner.offset();
         self.skip(is_archived)?;
         self.scanner.finish_txn();
-        if self.scanner.offset() == self.pending_header {
+        if self.scanner.offset() == self.pending_header_len {
             self.scanner = Scanner::new(self.engine, self.scanner.position().clone());
-            self.pending_header = 0;
+            self.pending_header_len = 0;
         }
         Ok(())
     }
 
     fn has_more(&self) -> Result<bool, TailError> {
-        let path = self.data.join(&self.file);
+        let path = self.data_dir.join(&self.file);
         path.metadata().map(|meta| meta.len() > self.scanner.offset()).map_err(io_error("inspect", &path))
     }
 
@@ -150,25 +151,25 @@ impl Tail {
             end: Position::empty(self.engine),
             xid_ranges: Vec::new(),
             last_txn: None,
-            standalone: self.scanner.is_between_transactions(),
+            can_start_replay: self.scanner.is_between_transactions(),
             file_header: Vec::new(),
             has_more: false,
         };
         loop {
             // Checked before reading: a file that already has a successor is complete.
             let next = self.next_file()?;
-            let path = self.data.join(&self.file);
+            let path = self.data_dir.join(&self.file);
             let file = fs::open(&path).map_err(io_error("read", &path))?;
             if self.engine == EngineKind::Mariadb {
-                // MariaDB reports transactions that a power failure could still undo.
+                // Sync the file first, because MariaDB reports transactions that a power failure could still undo.
                 file.sync_data().map_err(io_error("sync", &path))?;
             }
-            if self.pending_header > 0 {
-                let mut header = vec![0; usize::try_from(self.pending_header).unwrap_or(0)];
+            if self.pending_header_len > 0 {
+                let mut header = vec![0; usize::try_from(self.pending_header_len).unwrap_or(0)];
                 file.read_exact_at(&mut header, 0).map_err(io_error("read", &path))?;
-                batch.extents.push(Extent { file: self.file.clone(), offset: 0, bytes: self.pending_header });
+                batch.extents.push(Extent { file: self.file.clone(), offset: 0, bytes: self.pending_header_len });
                 batch.bytes.append(&mut header);
-                self.pending_header = 0;
+                self.pending_header_len = 0;
             }
             let (from, space, before) =
                 (self.scanner.offset(), max_len.saturating_sub(batch.bytes.len()).max(MIN_READ), batch.bytes.len());
@@ -180,10 +181,10 @@ impl Tail {
             if batch.bytes.len() > before {
                 batch.extents.push(Extent { file: self.file.clone(), offset: from, bytes: consumed as u64 });
             }
-            if at_end && stop == Stop::EndOfInput {
+            if at_end && stop == StopReason::EndOfInput {
                 self.scanner.finish_txn();
             }
-            if stop == Stop::Rejected {
+            if stop == StopReason::Rejected {
                 break;
             }
             if !at_end || batch.bytes.len() + MIN_READ > max_len {
@@ -201,8 +202,8 @@ impl Tail {
             self.scanner.next_file();
         }
         batch.end = self.scanner.position().clone();
-        batch.last_txn = self.scanner.take_last().map(|last| (last.gtid.to_string(), last.at));
-        if let Some(first) = batch.extents.first().filter(|first| batch.standalone && first.offset > 0) {
+        batch.last_txn = self.scanner.take_last_txn().map(|last| (last.gtid.to_string(), last.timestamp));
+        if let Some(first) = batch.extents.first().filter(|first| batch.can_start_replay && first.offset > 0) {
             batch.file_header = self.header_before(first)?;
         }
         Ok(batch)
@@ -210,19 +211,19 @@ impl Tail {
 
     /// The events before the first transaction of the extent's file.
     fn header_before(&mut self, extent: &Extent) -> Result<Vec<u8>, TailError> {
-        if self.header.0 != extent.file {
-            let (path, mut bytes) = (self.data.join(&extent.file), Vec::new());
+        if self.cached_header.0 != extent.file {
+            let (path, mut bytes) = (self.data_dir.join(&extent.file), Vec::new());
             let max_len = usize::try_from(extent.offset).unwrap_or(READ_SIZE).min(READ_SIZE);
             fs::open(&path).and_then(|file| read_at(&file, 0, max_len, &mut bytes)).map_err(io_error("read", &path))?;
-            let mut start = Self::new(&self.data, self.engine, &extent.file, Position::empty(self.engine));
+            let mut start = Self::new(&self.data_dir, self.engine, &extent.file, Position::empty(self.engine));
             let (length, _) = start.scan(&bytes, &mut |_| false)?;
-            self.header = (extent.file.clone(), bytes[..length].to_vec());
+            self.cached_header = (extent.file.clone(), bytes[..length].to_vec());
         }
-        Ok(self.header.1.clone())
+        Ok(self.cached_header.1.clone())
     }
 
     fn next_file(&self) -> Result<Option<String>, TailError> {
-        let names = binlog_names(&self.data)?;
+        let names = binlog_names(&self.data_dir)?;
         let mut from = names.into_iter().skip_while(|name| *name != self.file);
         from.next().ok_or_else(|| TailError::Purged(self.file.clone()))?;
         Ok(from.next())
@@ -236,7 +237,7 @@ pub(super) fn find_in_binlogs(data: &Path, candidates: &[(String, Timestamp)]) -
     let engine = if is_mariadb { EngineKind::Mariadb } else { EngineKind::Mysql };
     for name in binlog_names(data)? {
         Tail::new(data, engine, &name, Position::empty(engine)).skip(&mut |txn| {
-            let same = |(gtid, at): &(String, Timestamp)| *at == txn.at && *gtid == txn.gtid.to_string();
+            let same = |(gtid, at): &(String, Timestamp)| *at == txn.timestamp && *gtid == txn.gtid.to_string();
             if let Some(index) = candidates.iter().position(same) {
                 found[index] = true;
             }
@@ -254,7 +255,7 @@ fn read_at(file: &File, offset: u64, max_len: usize, buffer: &mut Vec<u8>) -> st
 
 /// Oldest first.
 fn binlog_names(data: &Path) -> Result<Vec<String>, TailError> {
-    let path = data.join(INDEX);
+    let path = data.join(INDEX_FILE);
     let text = fs::read_to_string(&path).map_err(io_error("read", &path))?;
     Ok(text.lines().filter_map(|line| line.rsplit('/').next()).filter(|name| !name.is_empty()).map(str::to_owned).collect())
 }

@@ -15,14 +15,12 @@ use crate::wal::Scanner;
 /// A read cursor in the WAL.
 #[derive(Debug)]
 pub(crate) struct Tail {
-    wal: PathBuf,
-    /// Size of a segment.
-    size: u64,
-    /// LSN of the next byte.
-    next: u64,
+    wal_dir: PathBuf,
+    segment_size: u64,
+    next_lsn: u64,
     scanner: Scanner,
     /// The timelines whose history files must still be sent.
-    histories: Vec<u32>,
+    pending_histories: Vec<u32>,
 }
 
 impl Tail {
@@ -36,17 +34,23 @@ impl Tail {
         let archived = archived.map(|archived| common_prefix(archived, &current)).filter(|archived| current.contains(archived));
         let at = |lsn: u64| {
             let next = lsn / size * size;
-            Self { wal: wal.clone(), size, next, scanner: Scanner::new(size, next), histories: histories.clone() }
+            Self {
+                wal_dir: wal.clone(),
+                segment_size: size,
+                next_lsn: next,
+                scanner: Scanner::new(size, next),
+                pending_histories: histories.clone(),
+            }
         };
         if let Some(Position::Postgres(archived)) = archived {
             let tail = at(archived.lsn.0);
             if wal.join(tail.segment_name(durable)).exists() {
-                return Ok(TailStart { tail: super::Tail::Wal(Box::new(tail)), after: None });
+                return Ok(TailStart { tail: super::Tail::Wal(Box::new(tail)), gap_end: None });
             }
         }
         let tail = at(durable.lsn.0);
-        let after = normalize_timeline(WalPosition { lsn: Lsn(tail.next), ..durable.clone() });
-        Ok(TailStart { tail: super::Tail::Wal(Box::new(tail)), after: Some(Position::Postgres(after)) })
+        let after = normalize_timeline(WalPosition { lsn: Lsn(tail.next_lsn), ..durable.clone() });
+        Ok(TailStart { tail: super::Tail::Wal(Box::new(tail)), gap_end: Some(Position::Postgres(after)) })
     }
 
     pub(super) fn resume(data: &Path, last: &Extent, durable: &WalPosition) -> Result<Self, TailError> {
@@ -54,10 +58,16 @@ impl Tail {
         let size = segment_size(&wal)?;
         let (_, number) = parse_segment_name(&last.file, size).ok_or_else(|| TailError::Purged(last.file.clone()))?;
         let next = number * size;
-        let mut tail = Self { wal, size, next, scanner: Scanner::new(size, next), histories: Vec::new() };
+        let mut tail = Self {
+            wal_dir: wal,
+            segment_size: size,
+            next_lsn: next,
+            scanner: Scanner::new(size, next),
+            pending_histories: Vec::new(),
+        };
         // Scans from the start of the segment, to find the record boundaries.
         let until = WalPosition { lsn: Lsn(next + last.offset + last.bytes), ..durable.clone() };
-        while tail.next < until.lsn.0 {
+        while tail.next_lsn < until.lsn.0 {
             tail.read(&until, usize::try_from(size).unwrap_or(usize::MAX))?;
         }
         Ok(tail)
@@ -65,27 +75,27 @@ impl Tail {
 
     /// The segment with the next byte, named for the timeline that has the complete segment.
     fn segment_name(&self, durable: &WalPosition) -> String {
-        let (number, per_file) = (self.next / self.size, (1 << 32) / self.size);
-        let ancestor = durable.ancestors.iter().find(|(_, fork)| fork.0 >= (number + 1) * self.size);
+        let (number, per_file) = (self.next_lsn / self.segment_size, (1 << 32) / self.segment_size);
+        let ancestor = durable.ancestors.iter().find(|(_, fork)| fork.0 >= (number + 1) * self.segment_size);
         let timeline = ancestor.map_or(durable.timeline, |(timeline, _)| *timeline);
         format!("{timeline:08X}{:08X}{:08X}", number / per_file, number % per_file)
     }
 
     pub(super) fn read(&mut self, durable: &WalPosition, max_len: usize) -> Result<Batch, TailError> {
         let (mut extents, mut bytes, mut xids) = (Vec::new(), Vec::new(), Vec::new());
-        for timeline in std::mem::take(&mut self.histories) {
+        for timeline in std::mem::take(&mut self.pending_histories) {
             let name = format!("{timeline:08X}.history");
-            // A cloned member lacks the history files of old timelines.
-            if let Ok(history) = fs::read(self.wal.join(&name)) {
+            // Skip a missing file, because a cloned member lacks the history files of old timelines.
+            if let Ok(history) = fs::read(self.wal_dir.join(&name)) {
                 extents.push(Extent { file: name, offset: 0, bytes: history.len() as u64 });
                 bytes.extend(history);
             }
         }
-        while self.next < durable.lsn.0 && bytes.len() < max_len {
-            let (name, offset) = (self.segment_name(durable), self.next % self.size);
-            let path = self.wal.join(&name);
+        while self.next_lsn < durable.lsn.0 && bytes.len() < max_len {
+            let (name, offset) = (self.segment_name(durable), self.next_lsn % self.segment_size);
+            let path = self.wal_dir.join(&name);
             let space = (max_len - bytes.len()) as u64;
-            let len = (self.size - offset).min(durable.lsn.0 - self.next).min(space);
+            let len = (self.segment_size - offset).min(durable.lsn.0 - self.next_lsn).min(space);
             let file = fs::open(&path).map_err(io_error("read", &path))?;
             let start = bytes.len();
             bytes.resize(start + usize::try_from(len).unwrap_or(0), 0);
@@ -101,23 +111,23 @@ impl Tail {
                 true
             });
             extents.push(Extent { file: name, offset, bytes: len });
-            self.next += len;
+            self.next_lsn += len;
         }
-        let end = normalize_timeline(WalPosition { lsn: Lsn(self.next), ..durable.clone() });
+        let end = normalize_timeline(WalPosition { lsn: Lsn(self.next_lsn), ..durable.clone() });
         Ok(Batch {
             extents,
             bytes,
             end: Position::Postgres(end),
             xid_ranges: to_ranges(xids),
             last_txn: None,
-            standalone: true,
+            can_start_replay: true,
             file_header: Vec::new(),
-            has_more: self.next < durable.lsn.0,
+            has_more: self.next_lsn < durable.lsn.0,
         })
     }
 }
 
-/// All segments of a server have one size.
+/// Takes the size from any segment file, because all segments of a server have the same size.
 fn segment_size(wal: &Path) -> Result<u64, TailError> {
     let files = fs::read_dir(wal).map_err(io_error("read", wal))?.filter_map(Result::ok);
     let segment =

@@ -1,4 +1,4 @@
-//! A thread that notes when the primary's binlog grows.
+//! A thread that records when the primary's binlog grows. A window is a byte range and the time span in which it was written.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,9 +12,9 @@ use super::Window;
 use crate::layout::Extent;
 
 /// The sampling interval. This is the precision of a recovery target on MariaDB.
-const PERIOD: Duration = Duration::from_millis(10);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
 /// The most windows that are buffered during a repository outage. Beyond this, adjacent ones are merged.
-const BUFFERED_MAX: usize = 1 << 18;
+const MAX_BUFFERED_WINDOWS: usize = 1 << 18;
 
 /// Samples until it is dropped.
 #[derive(Clone, Debug)]
@@ -22,29 +22,29 @@ pub(crate) struct Sampler(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
-    data: PathBuf,
+    data_dir: PathBuf,
     /// Number and size of the newest binlog, and when the last sample began.
-    last: Option<(u64, u64, i64)>,
-    /// The modification time of that file, if the last sample found it grown.
+    last_sample: Option<(u64, u64, i64)>,
+    /// The newest binlog's modification time, if the last sample found that it had grown.
     modified: Option<SystemTime>,
-    /// Not yet archived, by the number of the file.
+    /// The windows that are not archived yet, by binlog file number.
     windows: BTreeMap<u64, Vec<Window>>,
 }
 
 impl Sampler {
     pub(crate) fn start(data: &Path) -> std::io::Result<Self> {
-        let state = Arc::new(Mutex::new(State { data: data.to_owned(), ..State::default() }));
+        let state = Arc::new(Mutex::new(State { data_dir: data.to_owned(), ..State::default() }));
         let weak = Arc::downgrade(&state);
         std::thread::Builder::new().name("binlog-times".to_owned()).spawn(move || {
             while let Some(state) = weak.upgrade() {
                 state.lock().unwrap_or_else(PoisonError::into_inner).sample();
-                std::thread::sleep(PERIOD);
+                std::thread::sleep(SAMPLE_INTERVAL);
             }
         })?;
         Ok(Self(state))
     }
 
-    /// The windows of an extent that was just read, with offsets relative to it. Forgets older ones. Blocks.
+    /// The windows of a byte range that was just read, with offsets relative to it. Drops older windows. Uses blocking I/O.
     pub(crate) fn take(&self, extent: &Extent) -> Vec<Window> {
         let Some(file) = file_number(&extent.file) else { return Vec::new() };
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -61,23 +61,23 @@ impl Sampler {
 impl State {
     fn sample(&mut self) {
         let started = Timestamp::now().as_microsecond();
-        let newest = match self.last {
-            Some((file, size, after)) => self.follow(file, size, after),
-            None => self.newest(),
+        let newest = match self.last_sample {
+            Some((file, size, after)) => self.record_growth(file, size, after),
+            None => self.newest_binlog(),
         };
-        self.last = newest.map(|(file, size)| (file, size, started));
-        if self.windows.values().map(Vec::len).sum::<usize>() > BUFFERED_MAX {
+        self.last_sample = newest.map(|(file, size)| (file, size, started));
+        if self.windows.values().map(Vec::len).sum::<usize>() > MAX_BUFFERED_WINDOWS {
             self.windows.values_mut().for_each(merge_pairs);
         }
     }
 
-    fn newest(&self) -> Option<(u64, u64)> {
-        let file = file_number(fs::read_to_string(self.data.join("binlog.index")).ok()?.lines().next_back()?)?;
+    fn newest_binlog(&self) -> Option<(u64, u64)> {
+        let file = file_number(fs::read_to_string(self.data_dir.join("binlog.index")).ok()?.lines().next_back()?)?;
         Some((file, self.path(file).metadata().ok()?.len()))
     }
 
     /// Notes what was written since `after`, across rotations. Returns the newest file and its size.
-    fn follow(&mut self, mut file: u64, mut size: u64, after: i64) -> Option<(u64, u64)> {
+    fn record_growth(&mut self, mut file: u64, mut size: u64, after: i64) -> Option<(u64, u64)> {
         loop {
             // Checked first: a file that has a successor gets no more transactions.
             let is_rotated = self.path(file + 1).exists();
@@ -97,14 +97,14 @@ impl State {
     }
 
     fn path(&self, file: u64) -> PathBuf {
-        self.data.join(format!("binlog.{file:06}"))
+        self.data_dir.join(format!("binlog.{file:06}"))
     }
 }
 
 /// Once a file stops growing, its modification time dates its last write more exactly than a sample does.
 fn date_last_byte(windows: &mut Vec<Window>, modified: SystemTime) {
     let (Some(last), Ok(modified)) = (windows.last_mut(), Timestamp::try_from(modified)) else { return };
-    // A network file system may have another clock.
+    // Ignore a modification time outside the window, because a network file system may have another clock.
     if (last.after..=last.before).contains(&modified.as_microsecond()) {
         let byte = Window { from: last.to - 1, after: modified.as_microsecond(), ..*last };
         last.to = byte.from;
@@ -131,7 +131,7 @@ mod tests {
         let write = |name: &str, text: &str| std::fs::write(data.path().join(name), text).expect("a file");
         write("binlog.index", "./binlog.000007\n");
         write("binlog.000007", "old");
-        let mut state = State { data: data.path().to_owned(), ..State::default() };
+        let mut state = State { data_dir: data.path().to_owned(), ..State::default() };
         state.sample();
         let written = Timestamp::now().as_microsecond();
         write("binlog.000007", "old, new");

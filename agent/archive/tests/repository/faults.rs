@@ -36,7 +36,7 @@ struct FaultyStore {
     inner: InMemory,
     fault: Fault,
     /// Every nth upload has the fault.
-    every: u32,
+    fault_interval: u32,
     requests: AtomicU32,
 }
 
@@ -49,7 +49,7 @@ impl fmt::Display for FaultyStore {
 #[async_trait]
 impl ObjectStore for FaultyStore {
     async fn put_opts(&self, location: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
-        let faulty = self.requests.fetch_add(1, Ordering::Relaxed).is_multiple_of(self.every);
+        let faulty = self.requests.fetch_add(1, Ordering::Relaxed).is_multiple_of(self.fault_interval);
         let failed = |source: std::io::Error| Err(object_store::Error::Generic { store: "test", source: Box::new(source) });
         match self.fault {
             Fault::Full => failed(std::io::Error::from_raw_os_error(28)),
@@ -89,7 +89,7 @@ impl ObjectStore for FaultyStore {
 }
 
 fn faulty_history(fault: Fault, every: u32) -> BackupHistory {
-    let store = FaultyStore { inner: InMemory::new(), fault, every, requests: AtomicU32::new(0) };
+    let store = FaultyStore { inner: InMemory::new(), fault, fault_interval: every, requests: AtomicU32::new(0) };
     BackupHistory::open(&Repository::of(Arc::new(store), None), "shop", "1")
 }
 
@@ -128,7 +128,7 @@ async fn full_repository_is_reported_and_lists_no_partial_backup() {
 #[tokio::test]
 async fn cancelled_upload_can_be_deleted() {
     let (history, from) = (faulty_history(Fault::Hangs, 2), tempfile::tempdir().expect("a directory"));
-    // Two parts, of which one is stored.
+    // The file needs two parts: one upload hangs, and the other succeeds.
     std::fs::File::create(from.path().join("table")).and_then(|file| file.set_len(20 << 20)).expect("written");
     let (base, stored) = (BaseId::generate(), Notify::new());
     let progress = |_| stored.notify_one();

@@ -27,9 +27,9 @@ enum Step {
 #[derive(Default)]
 struct Model {
     now: i64,
-    written: u64,
+    written_txns: u64,
     epoch: u64,
-    after: Option<u64>,
+    gap_end: Option<u64>,
     bases: Vec<BaseBackup>,
     pieces: BTreeMap<EpochId, Vec<Piece>>,
     epochs: BTreeMap<EpochId, EpochStart>,
@@ -44,7 +44,7 @@ struct Model {
     diverged: Vec<bool>,
 }
 
-fn at(second: i64) -> Timestamp {
+fn timestamp(second: i64) -> Timestamp {
     Timestamp::from_second(second).expect("an instant")
 }
 
@@ -62,23 +62,23 @@ fn gtids(origins: impl IntoIterator<Item = (u64, u64)>) -> Position {
 
 impl Model {
     fn run(steps: &[Step]) -> Self {
-        let mut model = Self { after: Some(0), ..Self::default() };
+        let mut model = Self { gap_end: Some(0), ..Self::default() };
         model.start_epoch(None);
         for step in steps {
             model.now += 1;
             match *step {
                 Step::Archive(count) => {
-                    model.written += count;
-                    let written = model.written;
+                    model.written_txns += count;
+                    let written = model.written_txns;
                     model.archive(written);
                 }
                 Step::Gap(count) => {
-                    model.written += count;
+                    model.written_txns += count;
                     model.gap();
                 }
                 Step::Failover(excess) => {
-                    let written = model.written;
-                    if excess > 0 && model.after.is_none() {
+                    let written = model.written_txns;
+                    if excess > 0 && model.gap_end.is_none() {
                         model.archive(written + excess);
                     }
                     model.fail_over();
@@ -96,11 +96,11 @@ impl Model {
     fn fail_over(&mut self) {
         let last = self.pieces.get(&epoch_id(self.epoch)).and_then(|pieces| pieces.last());
         let last = last.map(|piece| (piece.reign, piece.number));
-        self.start_epoch(last.filter(|_| self.after.is_none()));
+        self.start_epoch(last.filter(|_| self.gap_end.is_none()));
     }
 
     /// Each server with its last sequence number. Every epoch has its own server, and they share one sequence.
-    fn lineage(&self, sequence: u64) -> Vec<(u64, u64)> {
+    fn last_gtid_per_server(&self, sequence: u64) -> Vec<(u64, u64)> {
         let ends = self.epoch_starts.iter().skip(1).copied().chain([u64::MAX]);
         let epochs = self.epoch_starts.iter().copied().zip(ends).zip(1..);
         epochs.filter(|((from, _), _)| sequence > *from).map(|((_, to), server)| (server, sequence.min(to))).collect()
@@ -108,20 +108,20 @@ impl Model {
 
     /// The position that a primary reports.
     fn position(&self, sequence: u64) -> Position {
-        gtids(self.lineage(sequence))
+        gtids(self.last_gtid_per_server(sequence))
     }
 
     fn start_epoch(&mut self, follows: Option<(EpochId, u64)>) {
         self.epoch += 1;
-        self.epoch_starts.push(self.written);
+        self.epoch_starts.push(self.written_txns);
         let epoch = epoch_id(self.epoch);
-        if follows.is_none() && self.after.is_none() {
+        if follows.is_none() && self.gap_end.is_none() {
             self.gap();
         }
         let start = EpochStart {
             reign: epoch,
-            position: self.position(self.written),
-            at: at(self.now),
+            position: self.position(self.written_txns),
+            at: timestamp(self.now),
             member: "m1".to_owned(),
             follows,
             promoted_ms: None,
@@ -129,16 +129,16 @@ impl Model {
         self.epochs.insert(epoch, start);
     }
 
-    /// Restarts the archive. Only backups that have everything up to now can use it.
+    /// Restarts the archive after a gap. Only backups that have everything up to now can roll forward past it.
     fn gap(&mut self) {
-        self.after = Some(self.written);
+        self.gap_end = Some(self.written_txns);
         for ((position, diverged), growing) in self.positions.iter().zip(&self.diverged).zip(&mut self.growing) {
-            *growing &= *position >= self.written + u64::from(*diverged);
+            *growing &= *position >= self.written_txns + u64::from(*diverged);
         }
     }
 
     fn archive(&mut self, end: u64) {
-        let after = self.after.take().map(|after| self.position(after));
+        let after = self.gap_end.take().map(|after| self.position(after));
         let end = self.position(end);
         let pieces = self.pieces.entry(epoch_id(self.epoch)).or_default();
         let number = pieces.len() as u64 + 1;
@@ -147,7 +147,7 @@ impl Model {
             number,
             extents: vec![Extent { file: "binlog.000001".to_owned(), offset: (number - 1) * 10, bytes: 10 }],
             reaches: end,
-            complete: at(self.now),
+            complete: timestamp(self.now),
             behind_s: 0,
             after,
             ended: Vec::new(),
@@ -158,7 +158,7 @@ impl Model {
         });
         for base in 0..self.bases.len() {
             // Divergence is undetectable until the new primary has written as many transactions.
-            if self.growing[base] && self.diverged[base] && self.written >= self.positions[base] {
+            if self.growing[base] && self.diverged[base] && self.written_txns >= self.positions[base] {
                 (self.growing[base], self.windows[base]) = (false, (1, 0));
             }
         }
@@ -169,12 +169,12 @@ impl Model {
         }
     }
 
-    /// A backup's position has only the last GTID.
+    /// Takes a backup with `excess` transactions that a failover will discard. Its position has only the last GTID.
     fn take_backup(&mut self, excess: u64) {
-        let position = self.written + excess;
-        let writer = if excess > 0 { Some((self.epoch, position)) } else { self.lineage(position).pop() };
-        let manifest = Manifest::new(EngineKind::Mariadb, gtids(writer), at(self.now));
-        let id = BaseId::new(at(self.now), u32::try_from(self.bases.len()).expect("few"));
+        let position = self.written_txns + excess;
+        let writer = if excess > 0 { Some((self.epoch, position)) } else { self.last_gtid_per_server(position).pop() };
+        let manifest = Manifest::new(EngineKind::Mariadb, gtids(writer), timestamp(self.now));
+        let id = BaseId::new(timestamp(self.now), u32::try_from(self.bases.len()).expect("few"));
         self.bases.push(BaseBackup { id, manifest, verified: None });
         self.windows.push((self.now, self.now));
         self.growing.push(true);
@@ -206,7 +206,7 @@ proptest! {
         let model = Model::run(&steps);
         let catalogue = model.catalogue();
         let possible = model.windows.iter().any(|(from, to)| (*from..=*to).contains(&target));
-        match catalogue.plan_restore(&RecoveryTarget::At(at(target))) {
+        match catalogue.plan_restore(&RecoveryTarget::At(timestamp(target))) {
             Ok(plan) => {
                 prop_assert!(possible, "{target}: {plan:?}");
                 let starts = plan.pieces.first().is_none_or(|piece| piece.extents[0].offset == 0);
@@ -219,14 +219,14 @@ proptest! {
                 }
             }
         }
-        let within = catalogue.window().iter().any(|span| span.from <= at(target) && at(target) <= span.to);
+        let within = catalogue.window().iter().any(|span| span.from <= timestamp(target) && timestamp(target) <= span.to);
         prop_assert_eq!(within, possible);
     }
 
     #[test]
     fn external_copy_gets_the_same_plan_as_a_stored_backup(steps in steps(), target in 0_i64..45) {
         let model = Model::run(&steps);
-        let target = RecoveryTarget::At(at(target));
+        let target = RecoveryTarget::At(timestamp(target));
         let with = |bases: Vec<BaseBackup>| Catalogue::new(bases, model.pieces.clone(), model.epochs.clone());
         for base in &model.bases {
             let stored = with(vec![base.clone()]).plan_restore(&target).ok();
@@ -238,16 +238,16 @@ proptest! {
     fn disposal_keeps_recent_objects_and_what_recent_backups_need(steps in steps(), cutoff in 0_i64..40) {
         let model = Model::run(&steps);
         let names: Vec<BaseId> = model.bases.iter().map(|base| base.id.clone()).collect();
-        let due = regent_archive::disposal::due(&model.catalogue(), &names, at(cutoff), false);
-        let (old, recent): (Vec<BaseBackup>, Vec<BaseBackup>) = model.bases.iter().cloned().partition(|base| base.manifest.at < at(cutoff));
+        let due = regent_archive::disposal::due(&model.catalogue(), &names, timestamp(cutoff), false);
+        let (old, recent): (Vec<BaseBackup>, Vec<BaseBackup>) = model.bases.iter().cloned().partition(|base| base.manifest.at < timestamp(cutoff));
         prop_assert!(due.bases.iter().eq(old.iter().map(|base| &base.id)));
         let is_kept = |piece: &Piece| Some((piece.reign, piece.number)) >= due.log_before;
         let mut pieces = model.pieces.clone();
         let before = Catalogue::new(recent.clone(), pieces.clone(), model.epochs.clone());
-        prop_assert!(before.lineage().iter().all(|piece| is_kept(piece) || piece.complete < at(cutoff)));
+        prop_assert!(before.lineage().iter().all(|piece| is_kept(piece) || piece.complete < timestamp(cutoff)));
         pieces.values_mut().for_each(|pieces| pieces.retain(is_kept));
         let after = Catalogue::new(recent, pieces, model.epochs.clone());
-        for target in (0..=model.now).map(|second| RecoveryTarget::At(at(second))) {
+        for target in (0..=model.now).map(|second| RecoveryTarget::At(timestamp(second))) {
             prop_assert_eq!(after.plan_restore(&target), before.plan_restore(&target));
         }
     }
@@ -263,9 +263,9 @@ proptest! {
         let last_begin = if is_undetected { 0 } else { model.now };
         // Time passes, so that the window begins at each second of the model.
         for begin in 0..=last_begin {
-            let expired = policy.expired(&catalogue, &names, at(begin + i64::from(days) * 86_400));
+            let expired = policy.expired(&catalogue, &names, timestamp(begin + i64::from(days) * 86_400));
             let old = model.bases.iter().zip(&model.diverged);
-            let old = old.filter(|(base, diverged)| !**diverged && base.manifest.at <= at(begin));
+            let old = old.filter(|(base, diverged)| !**diverged && base.manifest.at <= timestamp(begin));
             prop_assert!(old.rev().skip(1).all(|(base, _)| expired.bases.contains(&base.id)), "an old backup is retained");
             prop_assert!(model.bases.is_empty() || expired.bases.len() < model.bases.len(), "the last good base is gone");
             let bases = model.bases.iter().filter(|base| !expired.bases.contains(&base.id)).cloned().collect();
@@ -278,7 +278,7 @@ proptest! {
             }
             let after = Catalogue::new(bases, pieces, model.epochs.clone());
             for second in begin..=model.now {
-                let target = RecoveryTarget::At(at(second));
+                let target = RecoveryTarget::At(timestamp(second));
                 prop_assert!(after.plan_restore(&target).is_ok() || catalogue.plan_restore(&target).is_err(), "second {second}");
             }
         }
@@ -286,13 +286,13 @@ proptest! {
 }
 
 #[test]
-fn replaced_incarnation_follows_retention_and_eventually_expires() {
+fn history_replaced_by_a_restore_follows_retention_and_eventually_expires() {
     let model = Model::run(&[Step::Base, Step::Archive(2), Step::Base, Step::Archive(1)]);
     let (catalogue, names) = (model.catalogue(), model.bases.iter().map(|base| base.id.clone()).collect::<Vec<_>>());
     let policy = RetentionPolicy { days: 7, weeks: 0, months: 0 };
-    // The same backups twice: as an earlier incarnation, and as the current one.
+    // Evaluate the same backups twice: as a history that a restore has replaced, and as the current history.
     let expired = |days: i64, policy: RetentionPolicy| {
-        let periods = policy.periods(catalogue.bases(), at(model.now + days * 86_400));
+        let periods = policy.periods(catalogue.bases(), timestamp(model.now + days * 86_400));
         [false, true].map(|is_current| periods.expired(&catalogue, &names, is_current).bases.len())
     };
     assert_eq!(expired(1, policy), [0, 0]);
@@ -305,7 +305,7 @@ fn archive_awaiting_its_first_backup_is_kept_even_if_not_known_as_current() {
     let model = Model::run(&[Step::Archive(2)]);
     let new = model.catalogue();
     let log_before = |days: i64| {
-        RetentionPolicy::default().periods(new.bases(), at(model.now + days * 86_400)).expired(&new, &[], false).log_before
+        RetentionPolicy::default().periods(new.bases(), timestamp(model.now + days * 86_400)).expired(&new, &[], false).log_before
     };
     assert_eq!(log_before(1), None);
     assert!(log_before(8).is_some(), "nothing is kept for ever");

@@ -1,8 +1,8 @@
 //! The Raft leader's heartbeat schedule.
 //!
-//! No follower starts an election before three times the minimum timeout, and each lease renewal reaches all of them. So a
-//! healthy cluster needs one heartbeat between two renewals. But a leader steps down after the maximum timeout without a
-//! majority, so each skipped heartbeat shortens the stall that it can survive.
+//! No follower starts an election before three times the minimum election timeout, and each lease renewal reaches all followers.
+//! So a healthy cluster needs only one heartbeat between two renewals. But a leader steps down after the maximum election timeout
+//! without a majority, so each skipped heartbeat shortens the stall that it can survive.
 
 use std::time::Duration;
 
@@ -10,15 +10,15 @@ use tokio::time::Instant;
 
 use super::options::Timings;
 
-/// Heartbeats sent at the fast rate after a late one: a minute with the default lease.
-const FAST_COUNT: u32 = 600;
+/// How many heartbeats are sent at the fast rate after one was sent late. That lasts a minute with the default lease.
+const FAST_HEARTBEATS: u32 = 600;
 
 #[derive(Debug)]
 pub(super) struct HeartbeatSchedule {
     /// The interval while a member does not respond, or this machine is busy.
-    fast: Duration,
-    /// The delay after the newest message that all members acknowledged.
-    slow: Duration,
+    fast_interval: Duration,
+    /// The normal interval, counted from the newest message that all members acknowledged.
+    slow_interval: Duration,
     last_sent: Option<Instant>,
     /// Remaining heartbeats at the fast rate.
     fast_left: u32,
@@ -26,21 +26,21 @@ pub(super) struct HeartbeatSchedule {
 
 impl HeartbeatSchedule {
     pub(super) fn new(timings: Timings) -> Self {
-        let fast = Duration::from_millis(timings.heartbeat_ms);
-        // Slightly more than half the renewal interval, and less than the silence after which a follower starts its ticker.
-        let slow = (fast * 11 / 4).min(Duration::from_millis(timings.election_min_ms * 11 / 12));
-        Self { fast, slow, last_sent: None, fast_left: 0 }
+        let fast_interval = Duration::from_millis(timings.heartbeat_ms);
+        // Slightly more than half the lease renewal interval, and less than the silence that starts a follower's election timer.
+        let slow_interval = (fast_interval * 11 / 4).min(Duration::from_millis(timings.election_min_ms * 11 / 12));
+        Self { fast_interval, slow_interval, last_sent: None, fast_left: 0 }
     }
 
     /// When the next heartbeat is due. `acked` is the send time of the newest message that all members acknowledged.
-    pub(super) fn due(&self, now: Instant, acked: Option<Instant>) -> Instant {
-        let earliest = self.last_sent.map_or(now, |sent| sent + self.fast);
-        acked.filter(|_| self.fast_left == 0).map_or(earliest, |acked| earliest.max(acked + self.slow))
+    pub(super) fn next_due(&self, now: Instant, acked: Option<Instant>) -> Instant {
+        let earliest = self.last_sent.map_or(now, |sent| sent + self.fast_interval);
+        acked.filter(|_| self.fast_left == 0).map_or(earliest, |acked| earliest.max(acked + self.slow_interval))
     }
 
     pub(super) fn record_sent(&mut self, due: Instant, now: Instant) {
-        let late = now.saturating_duration_since(due) > self.fast / 2;
-        self.fast_left = if late { FAST_COUNT } else { self.fast_left.saturating_sub(1) };
+        let late = now.saturating_duration_since(due) > self.fast_interval / 2;
+        self.fast_left = if late { FAST_HEARTBEATS } else { self.fast_left.saturating_sub(1) };
         self.last_sent = Some(now);
     }
 }
@@ -63,23 +63,23 @@ mod tests {
     fn round_acknowledged_by_all_delays_the_next_heartbeat() {
         let at = Instant::now();
         let schedule = after_heartbeat(at, MS);
-        assert_eq!(schedule.due(at, Some(at)), at + 275 * MS);
-        assert_eq!(schedule.due(at + 230 * MS, Some(at + 225 * MS)), at + 500 * MS);
+        assert_eq!(schedule.next_due(at, Some(at)), at + 275 * MS);
+        assert_eq!(schedule.next_due(at + 230 * MS, Some(at + 225 * MS)), at + 500 * MS);
     }
 
     #[test]
     fn heartbeats_are_fast_while_a_member_does_not_respond() {
         let at = Instant::now();
         let schedule = after_heartbeat(at, MS);
-        assert_eq!([None, Some(at - 275 * MS)].map(|acked| schedule.due(at, acked)), [at + 100 * MS; 2]);
+        assert_eq!([None, Some(at - 275 * MS)].map(|acked| schedule.next_due(at, acked)), [at + 100 * MS; 2]);
     }
 
     #[test]
     fn late_heartbeat_switches_to_the_fast_rate_for_a_while() {
         let at = Instant::now();
         let mut schedule = after_heartbeat(at, 80 * MS);
-        assert_eq!(schedule.due(at, Some(at)), at + 100 * MS);
-        (0..FAST_COUNT).for_each(|_| schedule.record_sent(at, at));
-        assert_eq!(schedule.due(at, Some(at)), at + 275 * MS);
+        assert_eq!(schedule.next_due(at, Some(at)), at + 100 * MS);
+        (0..FAST_HEARTBEATS).for_each(|_| schedule.record_sent(at, at));
+        assert_eq!(schedule.next_due(at, Some(at)), at + 275 * MS);
     }
 }

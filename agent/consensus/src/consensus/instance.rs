@@ -14,19 +14,19 @@ use super::options::Timings;
 use super::timers::RaftTimers;
 use super::watcher::Watcher;
 use crate::peer::Peers;
-use crate::peer::network::Factory;
+use crate::peer::network::NetworkFactory;
 use crate::raft::{CurrentRaft, Raft};
-use crate::store::{LogStore, Machine};
+use crate::store::{LogStore, StateMachine};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// What all instances of one member share.
+/// Starts Raft instances, and holds the state that survives their restarts.
 pub(super) struct Launcher {
     pub(super) cluster: String,
     pub(super) peers: Arc<Peers>,
     pub(super) log: LogStore,
-    /// Has applied nothing. Each instance gets a clone.
-    pub(super) machine: Machine,
+    /// A state machine with no entries applied. Each instance gets a clone.
+    pub(super) machine: StateMachine,
 }
 
 pub(super) struct Runner {
@@ -41,14 +41,15 @@ pub(super) struct Runner {
 impl Launcher {
     pub(super) async fn start(&self, timings: Timings) -> Result<Raft, String> {
         let config = timings.config(&self.cluster).validate().map_err(|error| error.to_string())?;
-        let factory = Factory { peers: Arc::clone(&self.peers), append_timeout: Duration::from_millis(timings.election_max_ms) };
+        let factory =
+            NetworkFactory { peers: Arc::clone(&self.peers), append_timeout: Duration::from_millis(timings.election_max_ms) };
         let raft = Raft::new(self.peers.own_id.0, Arc::new(config), factory, self.log.clone(), self.machine.clone()).await;
         raft.map_err(|error| error.to_string())
     }
 
     async fn restart(&self, old: &Raft, timings: Timings) -> Result<Raft, String> {
         old.shutdown().await.map_err(|error| error.to_string())?;
-        // A new instance assumes that all it reads is durable. Like every Raft write, this has no timeout.
+        // Flush first, because a new instance assumes that all it reads is durable. Like every Raft write, this has no timeout.
         self.log.flush().await.map_err(|error| error.to_string())?;
         let released = async {
             while self.machine.has_clones() {
@@ -65,11 +66,11 @@ impl Runner {
     pub(super) async fn run(mut self, mut timings: Timings) {
         loop {
             let raft = self.current.get();
-            let grace = Duration::from_millis(timings.election_min_ms);
+            let election_delay = Duration::from_millis(timings.election_min_ms);
             let timers = RaftTimers {
                 raft: raft.clone(),
                 schedule: HeartbeatSchedule::new(timings),
-                grace,
+                election_delay,
                 leader_contact: self.leader_contact.clone(),
             };
             self.watcher.metrics = raft.metrics();

@@ -14,9 +14,9 @@ pub struct Leadership {
     /// This agent is the leader *and* has applied an entry of its own term, so it sees all that earlier leaders committed. Stays
     /// true after a loss of quorum; see [`Leadership::last_quorum_acked_ms`].
     pub is_leader: bool,
-    /// When one of the three fields above last changed.
+    /// When `leader`, `term` or `is_leader` last changed.
     pub since: Instant,
-    /// On the leader: the last acknowledgement by a majority. A change of this field alone wakes no watcher.
+    /// On the leader: when a majority last acknowledged it. A change of this field alone wakes no watcher.
     pub last_quorum_acked: Option<Instant>,
 }
 
@@ -26,7 +26,7 @@ impl Leadership {
         Self { leader: None, term: 0, is_leader: false, since: Instant::now(), last_quorum_acked: None }
     }
 
-    /// The age of the last acknowledgement by a majority. `None` unless this agent is the leader and has one.
+    /// The time since a majority last acknowledged this leader. `None` on other members, and before the first acknowledgement.
     #[must_use]
     pub fn last_quorum_acked_ms(&self) -> Option<u64> {
         self.last_quorum_acked.map(|at| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX))

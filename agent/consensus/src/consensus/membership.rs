@@ -32,18 +32,18 @@ pub enum MembershipError {
     /// The change is not allowed now.
     #[error("cannot change the membership: {0}")]
     Refused(String),
-    /// It may have been applied, or may be later. Check `metrics().voters` before the next change.
+    /// The change may have been applied, or may be applied later. Check `metrics().voters` before the next change.
     #[error("outcome of the membership change unknown: {0}")]
     Unknown(String),
 }
 
 impl Consensus {
-    /// Sets the initial voters and their addresses. They must include this member, and all must have been admitted. This must
-    /// happen exactly once per cluster, which the caller records outside the members. Repeating the call on the same member with
-    /// the same voters does nothing.
+    /// Sets the initial voters and their addresses. They must include this member, and all must have been admitted. The caller
+    /// must ensure that this happens only once per cluster, with a record kept outside the members. Repeating the call on the
+    /// same member with the same voters does nothing.
     pub async fn initialise(&self, members: BTreeMap<MemberId, String>) -> Result<(), InitialiseError> {
         if members.contains_key(&self.id()) {
-            // Durable before the first vote for itself.
+            // The admission must be durable before this member first votes for itself.
             self.admit().await.map_err(|error| InitialiseError::Stopped(error.to_string()))?;
         }
         let nodes: BTreeMap<u64, BasicNode> = members.iter().map(|(id, address)| (id.0, BasicNode::new(address))).collect();
@@ -62,12 +62,12 @@ impl Consensus {
     pub async fn add_learner(&self, id: MemberId, address: &str, timeout: Duration) -> Result<(), MembershipError> {
         self.peers().set_address(id, address);
         let change = ChangeMembers::AddNodes(BTreeMap::from([(id.0, BasicNode::new(address))]));
-        self.change(change, true, timeout).await
+        self.change_membership(change, true, timeout).await
     }
 
     /// Gives a vote to a member that was added as a learner.
     pub async fn promote_voter(&self, id: MemberId, timeout: Duration) -> Result<(), MembershipError> {
-        self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id.0])), true, timeout).await
+        self.change_membership(ChangeMembers::AddVoterIds(BTreeSet::from([id.0])), true, timeout).await
     }
 
     /// Removes a voter or learner. A leader that removes itself steps down. The removed member is not notified: stop it.
@@ -75,9 +75,9 @@ impl Consensus {
         let view = self.metrics();
         let ids = BTreeSet::from([id.0]);
         if view.voters.contains(&id) {
-            self.change(ChangeMembers::RemoveVoters(ids), false, timeout).await
+            self.change_membership(ChangeMembers::RemoveVoters(ids), false, timeout).await
         } else {
-            self.change(ChangeMembers::RemoveNodes(ids), false, timeout).await
+            self.change_membership(ChangeMembers::RemoveNodes(ids), false, timeout).await
         }
     }
 
@@ -88,25 +88,25 @@ impl Consensus {
             return Err(MembershipError::Refused(format!("{old} is not a voter")));
         }
         voters.insert(new.0);
-        self.change(ChangeMembers::ReplaceAllVoters(voters), false, timeout).await
+        self.change_membership(ChangeMembers::ReplaceAllVoters(voters), false, timeout).await
     }
 
     /// Completes a joint membership that a leader left behind, by switching to its target voters.
-    pub async fn finish_joint(&self, timeout: Duration) -> Result<(), MembershipError> {
+    pub async fn finish_joint_consensus(&self, timeout: Duration) -> Result<(), MembershipError> {
         let voters = self.target_voters();
-        self.change(ChangeMembers::ReplaceAllVoters(voters), true, timeout).await
+        self.change_membership(ChangeMembers::ReplaceAllVoters(voters), true, timeout).await
     }
 
-    async fn change(
+    async fn change_membership(
         &self,
         change: ChangeMembers<u64, BasicNode>,
         retain: bool,
         timeout: Duration,
     ) -> Result<(), MembershipError> {
         let work = async {
-            // With concurrent changes, openraft may report success for both and leave a joint membership.
+            // Run one change at a time: for concurrent changes, openraft may report success and leave a joint membership.
             let _guard = self.membership_lock().lock().await;
-            outcome(self.raft().change_membership(change, retain).await)
+            to_membership_result(self.raft().change_membership(change, retain).await)
         };
         match tokio::time::timeout(timeout, work).await {
             Ok(result) => result,
@@ -117,7 +117,7 @@ impl Consensus {
 
 type WriteResult = Result<ClientWriteResponse<Types>, RaftError<Types, ClientWriteError<Types>>>;
 
-fn outcome(result: WriteResult) -> Result<(), MembershipError> {
+fn to_membership_result(result: WriteResult) -> Result<(), MembershipError> {
     match result {
         Ok(_) => Ok(()),
         Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {

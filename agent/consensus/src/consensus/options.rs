@@ -68,7 +68,7 @@ impl Timings {
     }
 
     /// A live leader reaches all members within this time.
-    pub(super) fn silence_max(self) -> Duration {
+    pub(super) fn max_leader_silence(self) -> Duration {
         Duration::from_millis(self.election_max_ms + self.heartbeat_ms)
     }
 
@@ -81,11 +81,12 @@ impl Timings {
     pub(crate) fn config(self, cluster: &str) -> Config {
         Config {
             cluster_name: cluster.to_owned(),
-            // Only the timeout of a heartbeat: `RaftTimers` sends them. A later reply renews no lease, and drops the connection.
+            // This only sets the reply timeout, because `RaftTimers` sends the heartbeats. A late reply renews no lease, and
+            // drops the connection.
             heartbeat_interval: 2 * self.heartbeat_ms,
             election_timeout_min: self.election_min_ms,
             election_timeout_max: self.election_max_ms,
-            // No suppression: each heartbeat confirms the quorum.
+            // Never skip a heartbeat, because each one confirms the quorum.
             heartbeat_min_interval: Some(0),
             // A member that was cut off must not raise the term when it comes back.
             enable_pre_vote: Some(true),

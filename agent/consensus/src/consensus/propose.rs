@@ -17,12 +17,12 @@ use crate::raft::CurrentRaft;
 /// The longest wait for a leadership change before a retry.
 const LEADER_POLL: Duration = Duration::from_millis(20);
 
-/// A proposal whose result is not known to be applied.
+/// A proposal that failed, or whose outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     #[error("this member is not the Raft leader{}", .0.map(|leader| format!(", {leader} is")).unwrap_or_default())]
     NotLeader(Option<MemberId>),
-    /// It may have been applied, may be later, or never: read the state after the next leader's first entry.
+    /// The command may have been applied, or may be later. To find out, read the state after the next leader's first entry.
     #[error("outcome unknown: {0}")]
     Unknown(String),
     /// It was not accepted, and will never be applied.
@@ -42,8 +42,8 @@ pub(crate) struct Proposer {
 }
 
 impl Proposer {
-    /// Never forwards the proposal.
-    pub(crate) async fn local(&self, command: Command, timeout: Duration) -> Result<Applied, ProposeError> {
+    /// Proposes to the local Raft node, and never forwards to the leader.
+    pub(crate) async fn propose_locally(&self, command: Command, timeout: Duration) -> Result<Applied, ProposeError> {
         check_encoding(&command)?;
         let unknown = |reason: &dyn std::fmt::Display| ProposeError::Unknown(reason.to_string());
         match tokio::time::timeout(timeout, self.raft.get().client_write(command)).await {
@@ -59,7 +59,7 @@ impl Proposer {
     }
 
     /// Proposes to the current leader. Retries until the deadline, but only if the command was definitely not proposed.
-    pub(crate) async fn via_leader(&self, command: Command, timeout: Duration) -> Result<Applied, ProposeError> {
+    pub(crate) async fn propose_via_leader(&self, command: Command, timeout: Duration) -> Result<Applied, ProposeError> {
         check_encoding(&command)?;
         let deadline = Instant::now() + timeout;
         let mut leadership = self.leadership.clone();
@@ -70,8 +70,8 @@ impl Proposer {
             }
             let leader = leadership.borrow_and_update().leader;
             let result = match leader {
-                Some(leader) if leader == self.own_id => self.local(command.clone(), left).await,
-                Some(leader) => self.remote(leader, &command, left).await,
+                Some(leader) if leader == self.own_id => self.propose_locally(command.clone(), left).await,
+                Some(leader) => self.forward_to(leader, &command, left).await,
                 None => Err(ProposeError::NotLeader(None)),
             };
             match result {
@@ -86,11 +86,11 @@ impl Proposer {
         }
     }
 
-    async fn remote(&self, leader: MemberId, command: &Command, timeout: Duration) -> Result<Applied, ProposeError> {
+    async fn forward_to(&self, leader: MemberId, command: &Command, timeout: Duration) -> Result<Applied, ProposeError> {
         let reply = self.peers.call(leader, &PeerRequest::Propose(command.clone()), timeout).await;
         match reply {
             Ok(PeerReply::Applied(applied)) => Ok(applied),
-            // A proposal that failed on the leader may still be in its log.
+            // The outcome is unknown, because a proposal that failed on the leader may still be in its log.
             Ok(PeerReply::Failed(reason)) => Err(ProposeError::Unknown(reason)),
             Ok(other) => Err(ProposeError::Unknown(format!("{leader} answered {other:?} to a proposal"))),
             Err(error) if error.outcome_unknown() => Err(ProposeError::Unknown(error.to_string())),
@@ -103,7 +103,7 @@ impl Proposer {
     }
 
     pub(crate) async fn handle_forwarded(&self, command: Command, timeout: Duration) -> PeerReply {
-        match self.local(command, timeout).await {
+        match self.propose_locally(command, timeout).await {
             Ok(applied) => PeerReply::Applied(applied),
             Err(ProposeError::NotLeader(leader)) => PeerReply::NotLeader(leader),
             Err(error) => PeerReply::Failed(error.to_string()),
@@ -111,7 +111,7 @@ impl Proposer {
     }
 }
 
-/// An undecodable command would stop every member that has it in its log. JSON cannot represent NaN or infinity.
+/// Rejects a command that cannot be decoded again, such as one with NaN or infinity. It would stop every member that logs it.
 fn check_encoding(command: &Command) -> Result<(), ProposeError> {
     let refused = |error: serde_json::Error| ProposeError::Refused(format!("the command cannot be stored: {error}"));
     let bytes = serde_json::to_vec(command).map_err(refused)?;

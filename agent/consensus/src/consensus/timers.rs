@@ -4,7 +4,7 @@
 //! hears its leader, that adds no safety and causes half of all wake-ups. So it runs only while an election may be due.
 //!
 //! ```text
-//!   leader      heartbeats from here, as [`HeartbeatSchedule`] says                                   ticker off
+//!   leader      this module sends heartbeats by the [`HeartbeatSchedule`]                             ticker off
 //!   follower    hears its leader: no election is due for as long as the shortest time-out             ticker off
 //!               silence ─► ticker on, until a leader is heard again
 //! ```
@@ -19,12 +19,12 @@ use tokio::time::{Instant, sleep_until};
 use super::heartbeat::HeartbeatSchedule;
 use crate::raft::{Metrics, Raft};
 
-/// Runs until Raft ends.
+/// Sends heartbeats, and turns openraft's ticker on and off, until Raft stops.
 pub(super) struct RaftTimers {
     pub(super) raft: Raft,
     pub(super) schedule: HeartbeatSchedule,
     /// No election is due for this long after a message from the leader.
-    pub(super) grace: Duration,
+    pub(super) election_delay: Duration,
     /// When the last message from a leader arrived.
     pub(super) leader_contact: watch::Receiver<Instant>,
 }
@@ -35,10 +35,10 @@ impl RaftTimers {
         loop {
             let is_leader = server.borrow_and_update().state == ServerState::Leader;
             let running = match is_leader {
-                true => self.lead(&mut metrics).await,
+                true => self.step_as_leader(&mut metrics).await,
                 false => tokio::select! {
                     changed = server.changed() => changed.ok(),
-                    result = self.follow() => result,
+                    result = self.step_as_follower() => result,
                 },
             };
             if running.is_none() {
@@ -48,10 +48,10 @@ impl RaftTimers {
     }
 
     /// Waits until the next heartbeat is sent or a reply arrives. Returns `None` if Raft has stopped.
-    async fn lead(&mut self, metrics: &mut Metrics) -> Option<()> {
+    async fn step_as_leader(&mut self, metrics: &mut Metrics) -> Option<()> {
         self.raft.runtime_config().tick(false);
         let now = Instant::now();
-        let due = self.schedule.due(now, acked_by_all(metrics, now)).max(now);
+        let due = self.schedule.next_due(now, acked_by_all(metrics, now)).max(now);
         if due > now {
             tokio::select! {
                 biased;
@@ -63,9 +63,9 @@ impl RaftTimers {
         self.raft.trigger().heartbeat().await.ok()
     }
 
-    /// Waits for a message from a leader, or for the end of `grace`. Returns `None` if Raft has stopped.
-    async fn follow(&mut self) -> Option<()> {
-        let until = *self.leader_contact.borrow_and_update() + self.grace;
+    /// Waits for a message from a leader, or until an election may be due. Returns `None` if Raft has stopped.
+    async fn step_as_follower(&mut self) -> Option<()> {
+        let until = *self.leader_contact.borrow_and_update() + self.election_delay;
         let due = until <= Instant::now();
         self.raft.runtime_config().tick(due);
         tokio::select! {

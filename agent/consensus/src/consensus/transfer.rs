@@ -1,8 +1,8 @@
 //! Raft leadership transfer.
 //!
-//! During a transfer, openraft's leader accepts no proposals and sends no heartbeats, and it stays so if the target never takes
-//! over. If the other members' logs are behind, their election would take longer than the primary's lease allows. So the old
-//! leader must step down and start an election itself.
+//! During a transfer, openraft's leader accepts no proposals and sends no heartbeats, even if the target never takes over. If the
+//! other members' logs are behind, their election would take longer than the primary's lease allows. So the old leader must step
+//! down and start an election itself.
 
 use std::time::Duration;
 
@@ -32,8 +32,8 @@ impl Consensus {
         let mut leadership = self.leadership();
         let stopped = |error: String| MembershipError::Unknown(error);
         self.raft().trigger().transfer_leader(to.0).await.map_err(|error| stopped(error.to_string()))?;
-        // A separate task, because the caller may stop waiting earlier.
-        tokio::spawn(abort_transfer(self.raft(), view.term, to, self.timings().silence_max()));
+        // Abort a stuck transfer from a separate task, because the caller may stop waiting earlier.
+        tokio::spawn(abort_transfer(self.raft(), view.term, to, self.timings().max_leader_silence()));
         let waited = tokio::time::timeout(timeout, leadership.wait_for(|leadership| leadership.leader == Some(to))).await;
         let unknown = || MembershipError::Unknown(format!("{to} did not become Raft leader within {} ms", timeout.as_millis()));
         waited.map_err(|_| unknown())?.map(drop).map_err(|error| stopped(error.to_string()))
@@ -49,8 +49,8 @@ async fn abort_transfer(raft: Raft, term: u64, to: MemberId, delay: Duration) {
         return;
     }
     tracing::info!(%to, term, "No member took over the Raft leadership: starting an election");
-    // Simulates the vote request that `to` should have sent. An unused vote is harmless, and if `to` is the leader by now,
-    // nothing changes.
+    // Step down by simulating the vote request that `to` should have sent. An unused vote is harmless, and if `to` is the leader
+    // by now, nothing changes.
     let request = VoteRequest {
         vote: Vote::new(term + 1, to.0),
         last_log_id: Some(LogId::new_term_index(term + 1, 0)),

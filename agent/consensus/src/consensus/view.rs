@@ -7,7 +7,7 @@ use regent_core::MemberId;
 use serde::Serialize;
 
 use crate::raft::Types;
-use crate::store::disk::DiskTimes;
+use crate::store::disk::WriteLatency;
 
 /// Raft as one member sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -37,11 +37,11 @@ pub struct RaftView {
     pub peers: BTreeMap<MemberId, PeerRaftView>,
     /// Duration of the last write to disk, microseconds.
     pub fsync_last_us: u64,
-    /// Longest since the start, microseconds.
+    /// The longest disk write since startup, in microseconds.
     pub fsync_max_us: u64,
-    /// Sum since the start, microseconds.
+    /// The total time of disk writes since startup, in microseconds.
     pub fsync_sum_us: u64,
-    /// Writes since the start.
+    /// The number of disk writes since startup.
     pub fsync_count: u64,
 }
 
@@ -55,7 +55,7 @@ pub struct PeerRaftView {
 }
 
 impl RaftView {
-    pub(crate) fn new(metrics: &RaftMetrics<Types>, disk: &DiskTimes) -> Self {
+    pub(crate) fn new(metrics: &RaftMetrics<Types>, disk: &WriteLatency) -> Self {
         let age = |at: std::time::Duration| u64::try_from(at.as_millis()).unwrap_or(u64::MAX);
         let mut peers: BTreeMap<MemberId, PeerRaftView> = BTreeMap::new();
         for (id, matched) in metrics.replication.iter().flatten().filter(|(id, _)| **id != metrics.id) {

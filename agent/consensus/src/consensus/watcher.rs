@@ -34,7 +34,7 @@ impl Watcher {
             let is_closed = tokio::select! {
                 changed = self.metrics.changed() => changed.is_err(),
                 changed = self.applied.changed() => changed.is_err(),
-                // Its sender lives as long as the disk's thread.
+                // This channel closes only if the disk thread exits.
                 changed = self.disk_failure.changed() => changed.is_err(),
             };
             if is_closed && self.publish().await.is_none() {
@@ -72,7 +72,7 @@ impl Watcher {
             self.peers.set_address(*id, &info.peer_address);
         }
         if let Some(created) = &applied.state.created
-            && let Err(error) = self.dir.lock().await.learn_cluster(&created.cluster_id).await
+            && let Err(error) = self.dir.lock().await.pin_cluster_id(&created.cluster_id).await
         {
             return Some(error.to_string());
         }

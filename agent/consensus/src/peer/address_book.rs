@@ -26,7 +26,7 @@ impl AddressBook {
     }
 
     /// Records an address, unless the member already has one.
-    pub(crate) fn learn(&self, member: MemberId, address: &str) {
+    pub(crate) fn set_if_absent(&self, member: MemberId, address: &str) {
         if !address.is_empty() {
             self.addresses().entry(member).or_insert_with(|| address.to_owned());
         }
@@ -50,7 +50,7 @@ impl AddressBook {
     }
 
     fn addresses(&self) -> MutexGuard<'_, BTreeMap<MemberId, String>> {
-        // Each change is one insertion: a panic elsewhere cannot leave it half done.
+        // Ignore poisoning: each change is one insertion, so a panic cannot leave it half done.
         self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,4 +1,4 @@
-//! Per-caller limits on request body memory and concurrent data copies.
+//! Per-caller limits on request body memory and concurrent clones.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -8,8 +8,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::RAFT_BODY_MAX;
 
-/// Total bytes of one caller's large bodies. The next body is not read until it fits.
-const BODIES_MAX: usize = RAFT_BODY_MAX;
+/// The limit on the total bytes of one caller's large request bodies. A further body is not read until it fits.
+const TOTAL_BODY_MAX: usize = RAFT_BODY_MAX;
 /// Bodies up to this size never wait, so that heartbeats and votes do not queue behind a snapshot. The connection limit bounds
 /// their number.
 const SMALL_BODY: usize = 64 << 10;
@@ -31,7 +31,7 @@ impl Budgets {
         if size <= SMALL_BODY {
             return None;
         }
-        let permits = u32::try_from(size.min(BODIES_MAX)).unwrap_or(u32::MAX);
+        let permits = u32::try_from(size.min(TOTAL_BODY_MAX)).unwrap_or(u32::MAX);
         // The semaphore is never closed.
         self.get(caller).bytes.acquire_many_owned(permits).await.ok()
     }
@@ -49,7 +49,7 @@ impl Budgets {
 
 impl Default for Budget {
     fn default() -> Self {
-        Self { bytes: Arc::new(Semaphore::new(BODIES_MAX)), clones: Arc::new(Semaphore::new(CLONES_MAX)) }
+        Self { bytes: Arc::new(Semaphore::new(TOTAL_BODY_MAX)), clones: Arc::new(Semaphore::new(CLONES_MAX)) }
     }
 }
 
@@ -62,11 +62,11 @@ mod tests {
     #[tokio::test]
     async fn large_bodies_of_one_caller_wait_and_heartbeats_do_not() {
         let (budgets, faulty, other) = (Budgets::default(), MemberId(1), MemberId(2));
-        let first = budgets.reserve(faulty, BODIES_MAX).await;
+        let first = budgets.reserve(faulty, TOTAL_BODY_MAX).await;
         assert!(first.is_some() && budgets.reserve(faulty, SMALL_BODY + 1).now_or_never().is_none());
         assert!(budgets.reserve(faulty, 200).now_or_never().is_some(), "a heartbeat");
-        assert!(budgets.reserve(other, BODIES_MAX).now_or_never().is_some(), "another member");
+        assert!(budgets.reserve(other, TOTAL_BODY_MAX).now_or_never().is_some(), "another member");
         drop(first);
-        assert!(budgets.reserve(faulty, 2 * BODIES_MAX).now_or_never().is_some(), "it is refused later, when it is read");
+        assert!(budgets.reserve(faulty, 2 * TOTAL_BODY_MAX).now_or_never().is_some(), "it is refused later, when it is read");
     }
 }

@@ -66,7 +66,7 @@ async fn exchange(
 ) -> Result<PeerReply, String> {
     let body = serde_json::to_vec(request).map_err(|error| format!("encode the request: {error}"))?;
     let stream = TcpStream::connect(addr).await.map_err(|error| format!("connect to {addr}: {error}"))?;
-    socket::tune(&stream, timeout).map_err(|error| format!("set socket options: {error}"))?;
+    socket::configure(&stream, timeout).map_err(|error| format!("set socket options: {error}"))?;
     let name = ServerName::try_from(SERVER_NAME).map_err(|error| error.to_string())?;
     let connector = TlsConnector::from(tls.any_member_config());
     let stream = connector.connect(name, stream).await.map_err(|error| format!("TLS with {addr}: {error}"))?;

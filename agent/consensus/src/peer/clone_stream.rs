@@ -9,7 +9,7 @@ use hyper::body::Incoming;
 
 /// The longest pause in a clone, at either end. The donor's backup tool may wait for a statement that alters a table.
 pub(crate) const CHUNK_TIMEOUT: Duration = Duration::from_secs(1800);
-/// How long a receiver may read nothing. Its disk may stall or its machine may be gone, and no other member can clone meanwhile.
+/// How long a clone's recipient may read nothing. It must time out, because a stalled or dead one blocks all other clones.
 pub(crate) const RECEIVER_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// An incoming clone. Only one chunk is in memory, and the donor waits until the next is requested.
@@ -34,7 +34,7 @@ impl CloneStream {
             match frame {
                 None => return Ok(None),
                 Some(Err(error)) => return Err(io::Error::other(format!("receive a donation: {error}"))),
-                // Trailers carry nothing.
+                // Skip HTTP trailers, which carry no data.
                 Some(Ok(frame)) => {
                     if let Ok(data) = frame.into_data() {
                         return Ok(Some(data));

@@ -1,5 +1,5 @@
-//! One connection to a peer. Its HTTP state exists only during an exchange, because the HTTP buffers and queues take several
-//! times the memory of TLS, and a leader has three connections to each member.
+//! One connection to a peer. Its HTTP state exists only during a request, because the HTTP buffers and queues take several times
+//! the memory of TLS, and a leader has three connections to each member.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub(super) struct Connection<S> {
 }
 
 /// A pooled connection. It closes when dropped, or if the peer sends anything.
-pub(super) struct Idle<S> {
+pub(super) struct IdleConnection<S> {
     wake: oneshot::Sender<()>,
     task: JoinHandle<Option<Connection<S>>>,
 }
@@ -36,6 +36,7 @@ pub(crate) struct HttpReply {
 pub(super) enum SendError {
     /// The peer has definitely not received the request.
     NotSent(String),
+    /// The peer may have received the request.
     Sent(String),
 }
 
@@ -60,12 +61,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Connection<S> {
             reply = &mut pending => Some(reply?),
         };
         let Some(reply) = reply else { return Ok((pending.await?, None)) };
-        // An error response may arrive before the whole request is sent.
+        // Do not reuse the connection after an error response, which may arrive before the whole request is sent.
         let is_reusable = reply.status == StatusCode::OK;
         Ok((reply, is_reusable.then_some(self)))
     }
 
-    pub(super) fn into_idle(mut self) -> Idle<S> {
+    pub(super) fn into_idle(mut self) -> IdleConnection<S> {
         let (wake, woken) = oneshot::channel();
         let task = tokio::spawn(async move {
             tokio::select! {
@@ -74,7 +75,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Connection<S> {
                 _woken_or_dropped = woken => Some(self),
             }
         });
-        Idle { wake, task }
+        IdleConnection { wake, task }
     }
 }
 
@@ -84,13 +85,13 @@ impl<S> Drop for Connection<S> {
     }
 }
 
-impl<S> Idle<S> {
+impl<S> IdleConnection<S> {
     pub(super) fn is_closed(&self) -> bool {
         self.wake.is_closed()
     }
 
-    /// `None`: the peer has closed it.
-    pub(super) async fn wake(self) -> Option<Connection<S>> {
+    /// Takes the connection for a request. `None` if the peer has closed it.
+    pub(super) async fn reactivate(self) -> Option<Connection<S>> {
         self.wake.send(()).ok()?;
         self.task.await.ok()?
     }

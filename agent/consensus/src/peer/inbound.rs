@@ -1,4 +1,5 @@
-//! One inbound peer connection. As at [the other end](super::connection), its HTTP state exists only during an exchange.
+//! One inbound peer connection. To save memory, its HTTP state exists only during a request, as at [the other
+//! end](super::connection).
 //!
 //! Peers do not pipeline requests. So once a request is fully read and its response is in the socket, hyper buffers nothing in
 //! either direction, and its state can be dropped.
@@ -30,7 +31,7 @@ pub(super) type Body = UnsyncBoxBody<Bytes, io::Error>;
 
 /// How far a response has been sent.
 #[derive(Default)]
-struct Progress {
+struct ResponseProgress {
     /// hyper has the whole body.
     is_buffered: AtomicBool,
     /// The whole response is flushed to the socket.
@@ -40,7 +41,7 @@ struct Progress {
 /// The stream for one exchange. It keeps hyper from reading the next request.
 struct GatedStream<'a, S> {
     stream: Pin<&'a mut S>,
-    progress: &'a Progress,
+    progress: &'a ResponseProgress,
 }
 
 /// Serves requests until the connection closes or times out. `handler` may return 200 only after reading the whole request.
@@ -63,7 +64,7 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
     F: Future<Output = Response<Body>>,
 {
-    let progress = Arc::<Progress>::default();
+    let progress = Arc::<ResponseProgress>::default();
     let service = service_fn(|request| {
         let (respond, progress) = (Box::pin(respond(request)), Arc::clone(&progress));
         async { Ok::<_, Infallible>(progress.track(respond.await)) }
@@ -80,7 +81,7 @@ where
     .await
 }
 
-impl Progress {
+impl ResponseProgress {
     fn track(self: Arc<Self>, response: Response<Body>) -> Response<Body> {
         let length = response.body().size_hint().exact().filter(|_| response.status() == StatusCode::OK);
         let Some(length) = length else { return response };

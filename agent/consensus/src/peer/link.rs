@@ -18,15 +18,15 @@ use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::connection::{Connection, HttpReply, Idle, SendError};
+use super::connection::{Connection, HttpReply, IdleConnection, SendError};
 use super::socket;
-use super::{AddressBook, CallError, Class, TIMEOUT_HEADER};
+use super::{AddressBook, CallError, TIMEOUT_HEADER, TrafficClass};
 use crate::tls::{PeerName, Tls};
 
-/// Further exchanges wait, within their deadline.
+/// The limit on concurrent requests. Further requests wait, within their deadline.
 const IN_FLIGHT_MAX: usize = 16;
 
-/// Connections kept for the next exchange.
+/// The maximum number of idle connections in the pool.
 const IDLE_MAX: usize = 2;
 
 /// The read buffer for a streamed body, in bytes.
@@ -36,11 +36,11 @@ type Stream = Box<TlsStream<TcpStream>>;
 
 pub(crate) struct Link {
     to: MemberId,
-    class: Class,
+    class: TrafficClass,
     tls: Tls,
-    book: Arc<AddressBook>,
-    dead_after: Duration,
-    idle: Mutex<Vec<Idle<Stream>>>,
+    address_book: Arc<AddressBook>,
+    dead_peer_timeout: Duration,
+    idle: Mutex<Vec<IdleConnection<Stream>>>,
     slots: Semaphore,
     /// Notified whenever a connection closes.
     on_close: Arc<Notify>,
@@ -49,13 +49,22 @@ pub(crate) struct Link {
 impl Link {
     pub(super) fn new(
         to: MemberId,
-        class: Class,
+        class: TrafficClass,
         tls: Tls,
-        book: Arc<AddressBook>,
-        dead_after: Duration,
+        address_book: Arc<AddressBook>,
+        dead_peer_timeout: Duration,
         on_close: Arc<Notify>,
     ) -> Self {
-        Self { to, class, tls, book, dead_after, idle: Mutex::default(), slots: Semaphore::new(IN_FLIGHT_MAX), on_close }
+        Self {
+            to,
+            class,
+            tls,
+            address_book,
+            dead_peer_timeout,
+            idle: Mutex::default(),
+            slots: Semaphore::new(IN_FLIGHT_MAX),
+            on_close,
+        }
     }
 
     /// Posts `body` and waits at most `timeout` for the reply.
@@ -72,8 +81,8 @@ impl Link {
                 Err(CallError::Broken { to: self.to, reason })
             }
             Err(_) => {
-                // The other pooled connections have the same route, and would make the next exchange time out too. But keep one
-                // that was opened meanwhile: if a handshake takes longer than the timeout, only such a connection can succeed.
+                // Drop the other pooled connections: they have the same route, and would time out too. But keep one that was
+                // opened meanwhile: if a handshake takes longer than the timeout, only such a connection can succeed.
                 if had_idle {
                     self.idle().clear();
                 }
@@ -92,14 +101,14 @@ impl Link {
         {
             let mut idle = self.idle();
             idle.retain(|connection| !connection.is_closed());
-            // Failing heartbeats follow each other without a pause, so their link would always count as in use.
-            let in_use = self.class != Class::Heartbeat && self.slots.available_permits() < IN_FLIGHT_MAX;
+            // Preconnect the heartbeat link even while it is in use, because failing heartbeats keep it busy constantly.
+            let in_use = self.class != TrafficClass::Heartbeat && self.slots.available_permits() < IN_FLIGHT_MAX;
             if !idle.is_empty() || in_use {
                 return Ok(());
             }
         }
         let connection = tokio::time::timeout(timeout, self.connect()).await.map_err(|_| "timed out".to_owned())??;
-        self.put_back(connection);
+        self.return_to_pool(connection);
         Ok(())
     }
 
@@ -109,13 +118,13 @@ impl Link {
     }
 
     /// Sends a `GET` on a new connection and leaves the body to the caller.
-    pub(super) async fn open(&self, path: &str, timeout: Duration) -> Result<Response<Incoming>, CallError> {
+    pub(super) async fn open_stream(&self, path: &str, timeout: Duration) -> Result<Response<Incoming>, CallError> {
         let unreachable = |reason| CallError::Unreachable { to: self.to, reason };
         let exchange = async {
             let stream = TokioIo::new(self.dial().await.map_err(unreachable)?);
             let handshake = http1::Builder::new().max_buf_size(STREAM_BUFFER).handshake(stream).await;
             let (mut connection, http) = handshake.map_err(|error| unreachable(error.to_string()))?;
-            // The task ends with the body, whose reader gets its errors.
+            // This task ends with the response body, and its errors reach the body's reader.
             tokio::spawn(http);
             let request = self.request(Method::GET, path, Bytes::new(), timeout).map_err(unreachable)?;
             connection.send_request(request).await.map_err(|error| CallError::Broken { to: self.to, reason: error.to_string() })
@@ -138,11 +147,11 @@ impl Link {
             match Box::pin(connection.exchange(request, self.class.body_max())).await {
                 Ok((reply, reusable)) => {
                     if let Some(connection) = reusable {
-                        self.put_back(connection);
+                        self.return_to_pool(connection);
                     }
                     return Ok(reply);
                 }
-                // The peer had closed the pooled connection.
+                // The peer had closed the pooled connection, so retry on a new one.
                 Err(SendError::NotSent(_)) if !fresh => sent.store(false, Ordering::Relaxed),
                 Err(error) => return Err(error),
             }
@@ -162,20 +171,20 @@ impl Link {
     async fn take_idle(&self) -> Option<Connection<Stream>> {
         loop {
             let idle = self.idle().pop()?;
-            if let Some(connection) = idle.wake().await {
+            if let Some(connection) = idle.reactivate().await {
                 return Some(connection);
             }
         }
     }
 
-    fn put_back(&self, connection: Connection<Stream>) {
+    fn return_to_pool(&self, connection: Connection<Stream>) {
         let mut idle = self.idle();
         if idle.len() < IDLE_MAX {
             idle.push(connection.into_idle());
         }
     }
 
-    fn idle(&self) -> MutexGuard<'_, Vec<Idle<Stream>>> {
+    fn idle(&self) -> MutexGuard<'_, Vec<IdleConnection<Stream>>> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -186,9 +195,9 @@ impl Link {
 
     /// Connects, and checks that the certificate names the expected member.
     async fn dial(&self) -> Result<Stream, String> {
-        let address = self.book.resolve(self.to).await?;
+        let address = self.address_book.resolve(self.to).await?;
         let stream = TcpStream::connect(address).await.map_err(|error| format!("connect to {address}: {error}"))?;
-        socket::tune(&stream, self.dead_after).map_err(|error| format!("set socket options: {error}"))?;
+        socket::configure(&stream, self.dead_peer_timeout).map_err(|error| format!("set socket options: {error}"))?;
         let name = ServerName::try_from(PeerName::dns(self.to)).map_err(|error| error.to_string())?;
         let connector = TlsConnector::from(self.tls.client_config());
         let stream = connector.connect(name, stream).await.map_err(|error| format!("TLS with {address}: {error}"))?;

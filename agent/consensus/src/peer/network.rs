@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::connection::HttpReply;
-use super::{Class, Peers};
+use super::{Peers, TrafficClass};
 use crate::raft::{Snapshot, SnapshotMeta, Types, Vote};
 
 pub(crate) const APPEND: &str = "/raft/append";
@@ -30,7 +30,7 @@ pub(crate) const TRANSFER: &str = "/raft/transfer";
 pub(crate) const SNAPSHOT: &str = "/raft/snapshot";
 
 /// Creates a [`Network`] for each target.
-pub(crate) struct Factory {
+pub(crate) struct NetworkFactory {
     pub(crate) peers: Arc<Peers>,
     /// The timeout of a message with entries. The receiver first writes them to disk, which may take longer than the heartbeat
     /// interval that openraft would allow. Waiting is harmless, because heartbeats have their own connections.
@@ -41,7 +41,7 @@ pub(crate) struct Factory {
 pub(crate) struct Network {
     peers: Arc<Peers>,
     to: MemberId,
-    class: Class,
+    class: TrafficClass,
     append_timeout: Duration,
 }
 
@@ -53,23 +53,23 @@ pub(crate) struct SnapshotMessage {
     pub(crate) data: String,
 }
 
-impl Factory {
-    fn network(&self, target: u64, node: &openraft::BasicNode, class: Class) -> Network {
+impl NetworkFactory {
+    fn network(&self, target: u64, node: &openraft::BasicNode, class: TrafficClass) -> Network {
         let to = MemberId(target);
-        self.peers.book().learn(to, &node.addr);
+        self.peers.address_book().set_if_absent(to, &node.addr);
         Network { peers: Arc::clone(&self.peers), to, class, append_timeout: self.append_timeout }
     }
 }
 
-impl RaftNetworkFactory<Types> for Factory {
+impl RaftNetworkFactory<Types> for NetworkFactory {
     type Network = Network;
 
     async fn new_client(&mut self, target: u64, node: &openraft::BasicNode) -> Network {
-        self.network(target, node, Class::Append)
+        self.network(target, node, TrafficClass::Append)
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &openraft::BasicNode) -> Network {
-        self.network(target, node, Class::Heartbeat)
+        self.network(target, node, TrafficClass::Heartbeat)
     }
 }
 
@@ -77,7 +77,7 @@ impl Network {
     /// All failures are `Unreachable`: openraft then backs off instead of trying again at once.
     async fn send<Q: Serialize, A: DeserializeOwned>(
         &self,
-        class: Class,
+        class: TrafficClass,
         path: &str,
         request: &Q,
         timeout: Duration,
@@ -101,18 +101,18 @@ impl RaftNetworkV2<Types> for Network {
         rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        if self.class == Class::Heartbeat {
-            return Ok(self.send(Class::Heartbeat, &format!("{APPEND}?{HEARTBEAT}"), &rpc, option.soft_ttl()).await?);
+        if self.class == TrafficClass::Heartbeat {
+            return Ok(self.send(TrafficClass::Heartbeat, &format!("{APPEND}?{HEARTBEAT}"), &rpc, option.soft_ttl()).await?);
         }
-        Ok(self.send(Class::Append, APPEND, &rpc, self.append_timeout).await?)
+        Ok(self.send(TrafficClass::Append, APPEND, &rpc, self.append_timeout).await?)
     }
 
     async fn vote(&mut self, rpc: VoteRequest<Types>, option: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        Ok(self.send(Class::Control, VOTE, &rpc, option.soft_ttl()).await?)
+        Ok(self.send(TrafficClass::Control, VOTE, &rpc, option.soft_ttl()).await?)
     }
 
     async fn pre_vote(&mut self, rpc: VoteRequest<Types>, option: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        Ok(self.send(Class::Control, PRE_VOTE, &rpc, option.soft_ttl()).await?)
+        Ok(self.send(TrafficClass::Control, PRE_VOTE, &rpc, option.soft_ttl()).await?)
     }
 
     async fn full_snapshot(
@@ -127,7 +127,7 @@ impl RaftNetworkV2<Types> for Network {
         tokio::select! {
             biased;
             closed = cancel => Err(closed.into()),
-            reply = self.send(Class::Append, SNAPSHOT, &message, option.soft_ttl()) => Ok(reply?),
+            reply = self.send(TrafficClass::Append, SNAPSHOT, &message, option.soft_ttl()) => Ok(reply?),
         }
     }
 
@@ -136,6 +136,6 @@ impl RaftNetworkV2<Types> for Network {
         request: TransferLeaderRequest<Types>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        Ok(self.send(Class::Heartbeat, TRANSFER, &request, option.soft_ttl()).await?)
+        Ok(self.send(TrafficClass::Heartbeat, TRANSFER, &request, option.soft_ttl()).await?)
     }
 }

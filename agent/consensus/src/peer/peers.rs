@@ -14,42 +14,49 @@ use tokio::sync::Notify;
 use super::clone_stream::CloneStream;
 use super::connection::HttpReply;
 use super::link::Link;
-use super::{AddressBook, CallError, Class};
+use super::{AddressBook, CallError, TrafficClass};
 use crate::tls::Tls;
 
 pub(crate) struct Peers {
     pub(crate) own_id: MemberId,
     tls: Tls,
-    book: Arc<AddressBook>,
-    dead_after: Duration,
-    links: Mutex<BTreeMap<(MemberId, Class), Arc<Link>>>,
+    address_book: Arc<AddressBook>,
+    dead_peer_timeout: Duration,
+    links: Mutex<BTreeMap<(MemberId, TrafficClass), Arc<Link>>>,
     /// Notified when a connection closes or a member's address changes.
     pub(super) changed: Arc<Notify>,
 }
 
 impl Peers {
-    pub(crate) fn new(own_id: MemberId, tls: Tls, book: Arc<AddressBook>, dead_after: Duration) -> Self {
-        Self { own_id, tls, book, dead_after, links: Mutex::default(), changed: Arc::default() }
+    pub(crate) fn new(own_id: MemberId, tls: Tls, address_book: Arc<AddressBook>, dead_peer_timeout: Duration) -> Self {
+        Self { own_id, tls, address_book, dead_peer_timeout, links: Mutex::default(), changed: Arc::default() }
     }
 
-    pub(crate) fn book(&self) -> &AddressBook {
-        &self.book
+    pub(crate) fn address_book(&self) -> &AddressBook {
+        &self.address_book
     }
 
     /// Replaces the address of a member; connections to the old one are dropped.
     pub(crate) fn set_address(&self, member: MemberId, address: &str) {
-        if self.book.set(member, address) {
-            for class in Class::ALL {
+        if self.address_book.set(member, address) {
+            for class in TrafficClass::ALL {
                 self.link(member, class).clear();
             }
             self.changed.notify_one();
         }
     }
 
-    pub(crate) fn link(&self, to: MemberId, class: Class) -> Arc<Link> {
+    pub(crate) fn link(&self, to: MemberId, class: TrafficClass) -> Arc<Link> {
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         let create = || {
-            Arc::new(Link::new(to, class, self.tls.clone(), Arc::clone(&self.book), self.dead_after, Arc::clone(&self.changed)))
+            Arc::new(Link::new(
+                to,
+                class,
+                self.tls.clone(),
+                Arc::clone(&self.address_book),
+                self.dead_peer_timeout,
+                Arc::clone(&self.changed),
+            ))
         };
         Arc::clone(links.entry((to, class)).or_insert_with(create))
     }
@@ -61,9 +68,10 @@ impl Peers {
             return Err(refused("a member cannot call itself".to_owned()));
         }
         let body = serde_json::to_vec(request).map_err(|error| refused(format!("encode the request: {error}")))?;
-        let HttpReply { status, body } = self.link(to, Class::Control).exchange("/control", Bytes::from(body), timeout).await?;
+        let HttpReply { status, body } =
+            self.link(to, TrafficClass::Control).exchange("/control", Bytes::from(body), timeout).await?;
         if status != StatusCode::OK {
-            return Err(refused(format!("{status}: {}", text(&body))));
+            return Err(refused(format!("{status}: {}", truncated_text(&body))));
         }
         match serde_json::from_slice(&body) {
             Ok(PeerReply::NotLeader(leader)) => Err(CallError::NotLeader(leader)),
@@ -74,20 +82,20 @@ impl Peers {
 
     /// Asks another agent for a copy of its data directory.
     pub(crate) async fn fetch_clone(&self, from: MemberId, timeout: Duration) -> Result<CloneStream, CallError> {
-        let response = self.link(from, Class::Control).open("/donation", timeout).await?;
+        let response = self.link(from, TrafficClass::Control).open_stream("/donation", timeout).await?;
         if response.status() == StatusCode::OK {
             return Ok(CloneStream::new(response.into_body()));
         }
         let status = response.status();
         let body = tokio::time::timeout(timeout, Limited::new(response.into_body(), 1 << 16).collect()).await;
         let message = match body {
-            Ok(Ok(body)) => text(&body.to_bytes()),
+            Ok(Ok(body)) => truncated_text(&body.to_bytes()),
             _ => String::new(),
         };
         Err(CallError::Refused { to: from, reason: format!("{status}: {message}") })
     }
 }
 
-fn text(body: &Bytes) -> String {
+fn truncated_text(body: &Bytes) -> String {
     String::from_utf8_lossy(body).chars().take(300).collect()
 }

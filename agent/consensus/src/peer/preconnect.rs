@@ -12,23 +12,23 @@ use regent_core::MemberId;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::{Class, Peers};
+use super::{Peers, TrafficClass};
 use crate::Leadership;
 
-/// The most rounds that a failing link skips.
-const SKIP_MAX: u32 = 8;
+/// The longest backoff of a failing link, in connection rounds.
+const MAX_SKIPPED_ROUNDS: u32 = 8;
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// For each failing link: the rounds still to skip, and the length of its current backoff.
-type Backoffs = BTreeMap<(MemberId, Class), (u32, u32)>;
+type Backoffs = BTreeMap<(MemberId, TrafficClass), (u32, u32)>;
 
-/// Runs a round at each leader change, and every `period` while a connection is missing. `period` is also the connect timeout. A
-/// failing link skips 1, 2, 4 … rounds. Ends when Raft stops.
+/// Opens missing connections in rounds: at each leader change, and every `period` while one is missing. `period` is also the
+/// connect timeout. A failing link skips 1, 2, 4 … rounds. Ends when Raft stops.
 pub(crate) async fn keep_connected(peers: Arc<Peers>, mut leadership: watch::Receiver<Leadership>, period: Duration) {
     let mut failed = Backoffs::new();
     loop {
         let is_leader = leadership.borrow_and_update().leader == Some(peers.own_id);
-        round(&peers, is_leader, &mut failed, period).await;
+        connect_missing(&peers, is_leader, &mut failed, period).await;
         let missing = async {
             sleep(period).await;
             if failed.is_empty() {
@@ -42,12 +42,12 @@ pub(crate) async fn keep_connected(peers: Arc<Peers>, mut leadership: watch::Rec
     }
 }
 
-async fn round(peers: &Peers, is_leader: bool, failed: &mut Backoffs, deadline: Duration) {
-    let others = peers.book().members().into_iter().filter(|member| *member != peers.own_id);
+async fn connect_missing(peers: &Peers, is_leader: bool, failed: &mut Backoffs, deadline: Duration) {
+    let others = peers.address_book().members().into_iter().filter(|member| *member != peers.own_id);
     let mut due = Vec::new();
-    for (member, class) in others.flat_map(|member| Class::ALL.map(|class| (member, class))) {
+    for (member, class) in others.flat_map(|member| TrafficClass::ALL.map(|class| (member, class))) {
         match failed.get_mut(&(member, class)) {
-            _ if class != Class::Control && !is_leader => {
+            _ if class != TrafficClass::Control && !is_leader => {
                 peers.link(member, class).clear();
                 failed.remove(&(member, class));
             }
@@ -55,12 +55,13 @@ async fn round(peers: &Peers, is_leader: bool, failed: &mut Backoffs, deadline: 
             _ => due.push((member, class)),
         }
     }
-    let connect = |&(member, class): &(MemberId, Class)| async move { peers.link(member, class).preconnect(deadline).await };
+    let connect =
+        |&(member, class): &(MemberId, TrafficClass)| async move { peers.link(member, class).preconnect(deadline).await };
     let results = join_all(due.iter().map(connect)).await;
     for (key, result) in due.into_iter().zip(results) {
         let before = failed.remove(&key).map_or(0, |(_, rounds)| rounds);
         if let Err(reason) = result {
-            let rounds = (before * 2).clamp(1, SKIP_MAX);
+            let rounds = (before * 2).clamp(1, MAX_SKIPPED_ROUNDS);
             failed.insert(key, (rounds, rounds));
             tracing::debug!(to = %key.0, class = ?key.1, reason, "Cannot open a connection in advance");
         }

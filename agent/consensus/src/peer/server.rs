@@ -1,4 +1,4 @@
-//! The peer port.
+//! Serves the peer port, on which other agents send Raft messages, calls and clone requests.
 //!
 //! ```text
 //!   new peer ── few slots per address, 3 s ──► TLS handshake ──► member: its own slots, its own memory for requests
@@ -56,9 +56,9 @@ const REMOVED: &str =
 const JOIN_ONLY: &str = "a joining member may only request admission";
 const OWN_JOIN_ONLY: &str = "is not a member: it may only ask about its own admission";
 
-/// For connections that are still in the TLS handshake, which takes a member milliseconds.
+/// Limits for connections that are still in the TLS handshake. A real member completes it in milliseconds.
 const HANDSHAKE_LIMITS: Limits = Limits { all: 256, each: 32, yields: Eviction::Oldest };
-/// A healthy member has about a dozen connections.
+/// Limits for authenticated connections. A healthy member has about a dozen.
 const MEMBER_LIMITS: Limits = Limits { all: 512, each: 96, yields: Eviction::Oldest };
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -70,20 +70,20 @@ pub(crate) struct Server {
     pub(crate) log: LogStore,
     pub(crate) handler: Arc<dyn PeerHandler>,
     pub(crate) proposer: Proposer,
-    pub(crate) dead_after: Duration,
+    pub(crate) dead_peer_timeout: Duration,
     pub(crate) budgets: Budgets,
     /// Whether this member may take part in Raft.
     pub(crate) admitted: Arc<AtomicBool>,
     /// Members up to this ID were declared lost in a recovery from quorum loss.
     pub(crate) lost_up_to: MemberId,
-    /// The source of the current member list.
+    /// The applied cluster state, which has the current member list.
     pub(crate) applied: watch::Receiver<AppliedState>,
     /// When the last message from the accepted leader arrived.
     pub(crate) leader_contact: watch::Sender<Instant>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum RequestKind {
     Raft,
     Control,
     CloneData,
@@ -91,11 +91,11 @@ enum Kind {
 
 struct Caller {
     member: MemberId,
-    /// The socket, for its options.
+    /// A duplicate of the socket, used to change its options.
     socket: OwnedFd,
     chain: Vec<CertificateDer<'static>>,
     /// The [`Tls::revision`] under which `chain` was last verified.
-    verified_in: AtomicU64,
+    verified_revision: AtomicU64,
     /// Counts against its member's connection limit.
     slot: Slot,
 }
@@ -115,13 +115,13 @@ impl Server {
                     let Some(slot) = handshakes.acquire(from.ip()) else { continue };
                     let (server, callers) = (Arc::clone(&self), Arc::clone(&callers));
                     connections.spawn(async move {
-                        if let Err(reason) = server.connection(stream, slot, &callers).await {
+                        if let Err(reason) = server.serve_connection(stream, slot, &callers).await {
                             tracing::debug!(%from, reason, "Peer connection ended");
                         }
                     });
                 }
                 Err(error) => {
-                    // Out of file descriptors, most likely: they come back when connections end.
+                    // Probably out of file descriptors, so wait for some connections to close.
                     tracing::warn!(%error, "Cannot accept a peer connection");
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
@@ -129,8 +129,8 @@ impl Server {
         }
     }
 
-    async fn connection(self: Arc<Self>, stream: TcpStream, slot: Slot, callers: &Arc<Limiter>) -> Result<(), String> {
-        socket::tune(&stream, self.dead_after).map_err(|error| error.to_string())?;
+    async fn serve_connection(self: Arc<Self>, stream: TcpStream, slot: Slot, callers: &Arc<Limiter>) -> Result<(), String> {
+        socket::configure(&stream, self.dead_peer_timeout).map_err(|error| error.to_string())?;
         let socket = stream.as_fd().try_clone_to_owned().map_err(|error| error.to_string())?;
         let (revision, config) = self.tls.server_with_revision();
         // Boxed, so that an idle task holds no memory for a handshake or a request.
@@ -151,7 +151,7 @@ impl Server {
             .acquire(limiter_key(self.quota_id(member)))
             .ok_or_else(|| format!("{name} has too many active connections"))?;
         drop(slot);
-        let caller = Caller { member, socket, chain, verified_in: AtomicU64::new(revision), slot: own_slot };
+        let caller = Caller { member, socket, chain, verified_revision: AtomicU64::new(revision), slot: own_slot };
         tokio::select! {
             served = serve(stream, |request| self.handle(&caller, request)) => served.map_err(|error| error.to_string()),
             () = caller.slot.evicted() => Err(format!("{name} has too many connections")),
@@ -187,23 +187,25 @@ impl Server {
         self.check_certificate(caller)?;
         let path = request.uri().path().to_owned();
         let kind = match path.as_str() {
-            "/control" => Kind::Control,
-            "/donation" => Kind::CloneData,
-            _ => Kind::Raft,
+            "/control" => RequestKind::Control,
+            "/donation" => RequestKind::CloneData,
+            _ => RequestKind::Raft,
         };
-        if kind != Kind::Control
-            && let Some(reason) = self.rejection(from)
+        if kind != RequestKind::Control
+            && let Some(reason) = self.rejection_reason(from)
         {
             return Err((StatusCode::FORBIDDEN, reason));
         }
-        if kind == Kind::Raft && !self.admitted.load(Ordering::Acquire) {
+        if kind == RequestKind::Raft && !self.admitted.load(Ordering::Acquire) {
             return Err((StatusCode::SERVICE_UNAVAILABLE, "not admitted to the cluster yet".to_owned()));
         }
-        let max = if kind == Kind::Raft { RAFT_BODY_MAX } else { CONTROL_BODY_MAX };
+        let max = if kind == RequestKind::Raft { RAFT_BODY_MAX } else { CONTROL_BODY_MAX };
         let size = request.body().size_hint().upper().and_then(|size| usize::try_from(size).ok()).unwrap_or(max);
         let _permit = self.budgets.reserve(self.quota_id(from), size).await;
         match (request.method(), path.as_str()) {
-            (&Method::POST, "/control") => json(&self.control(from, read_json(request, CONTROL_BODY_MAX).await?, timeout).await),
+            (&Method::POST, "/control") => {
+                json(&self.handle_control(from, read_json(request, CONTROL_BODY_MAX).await?, timeout).await)
+            }
             (&Method::GET, "/donation") => {
                 let slot = self.budgets.clone_permit(self.quota_id(from));
                 let slot =
@@ -237,21 +239,21 @@ impl Server {
             (&Method::POST, TRANSFER) => {
                 let rpc: TransferLeaderRequest<Types> = read_json(request, RAFT_BODY_MAX).await?;
                 check_sender(from, rpc.from_leader())?;
-                json(&self.raft.get().handle_transfer_leader(rpc).await.map_err(stopped)?)
+                json(&self.raft.get().handle_transfer_leader(rpc).await.map_err(raft_stopped_error)?)
             }
             (&Method::POST, SNAPSHOT) => {
                 let message: SnapshotMessage = read_json(request, RAFT_BODY_MAX).await?;
                 check_sender(from, &message.vote)?;
                 let snapshot = Snapshot { meta: message.meta, snapshot: message.data.into_bytes() };
-                json(&self.raft.get().install_full_snapshot(message.vote, snapshot).await.map_err(stopped)?)
+                json(&self.raft.get().install_full_snapshot(message.vote, snapshot).await.map_err(raft_stopped_error)?)
             }
             _ => Err((StatusCode::NOT_FOUND, format!("no {path} here"))),
         }
     }
 
-    /// openraft replies only once all accepted entries are on disk, so a stalled disk here could cost the leader its majority.
-    /// After `timeout`, the stored vote suffices: the reply acknowledges no entry, and only confirms that this member has voted
-    /// for no other leader.
+    /// Answers a heartbeat even while the disk stalls. openraft replies only once all accepted entries are on disk, which could
+    /// cost the leader its majority. After `timeout`, the stored vote suffices: the reply acknowledges no entry, and only
+    /// confirms that this member has voted for no other leader.
     async fn heartbeat(&self, rpc: AppendEntriesRequest<Types>, timeout: Duration) -> Reply {
         let (vote, arrived) = (rpc.vote, Instant::now());
         let reply = match tokio::time::timeout(timeout, self.raft.get().append_entries(rpc)).await {
@@ -268,16 +270,16 @@ impl Server {
     /// A connection whose certificate is no longer trusted is closed at its next request.
     fn check_certificate(&self, caller: &Caller) -> Result<(), (StatusCode, String)> {
         let revision = self.tls.revision();
-        if caller.verified_in.load(Ordering::Relaxed) == revision {
+        if caller.verified_revision.load(Ordering::Relaxed) == revision {
             return Ok(());
         }
         self.tls.check_peer(&caller.chain).map_err(|reason| (StatusCode::UNAUTHORIZED, reason))?;
-        caller.verified_in.store(revision, Ordering::Relaxed);
+        caller.verified_revision.store(revision, Ordering::Relaxed);
         Ok(())
     }
 
     /// Why this caller is rejected. `None` for members, and for IDs that this member may not know yet.
-    fn rejection(&self, caller: MemberId) -> Option<String> {
+    fn rejection_reason(&self, caller: MemberId) -> Option<String> {
         match caller {
             NO_ID => Some(JOIN_ONLY.to_owned()),
             lost if lost <= self.lost_up_to => Some(format!("{lost} {DECLARED_LOST}")),
@@ -286,29 +288,29 @@ impl Server {
         }
     }
 
-    /// Members forward join requests. A non-member or former member may ask only for its own ID. With another ID or none, it
-    /// could be admitted as a new member, replacing one that is offline.
+    /// Whether `caller` may send a join request for `id`. Members may forward any. A non-member or former member may ask only for
+    /// its own ID: otherwise it could be admitted as a new member, replacing one that is offline.
     fn may_join_as(&self, caller: MemberId, id: Option<MemberId>) -> bool {
         let state = &self.applied.borrow().state;
         let is_member = caller > self.lost_up_to && state.members.contains_key(&caller);
         caller == NO_ID || id == Some(caller) || is_member || state.created.is_none()
     }
 
-    async fn control(&self, from: MemberId, request: PeerRequest, timeout: Duration) -> PeerReply {
+    async fn handle_control(&self, from: MemberId, request: PeerRequest, timeout: Duration) -> PeerReply {
         let is_exempt = match &request {
             PeerRequest::Join(join) if !self.may_join_as(from, join.id) => {
-                let reason = self.rejection(from);
+                let reason = self.rejection_reason(from);
                 return PeerReply::Failed(reason.unwrap_or_else(|| format!("{from} {OWN_JOIN_ONLY}")));
             }
             PeerRequest::Join(_) => true,
-            // The API shows this status to any caller.
+            // A removed member may still read the status, because the API shows it to any caller.
             PeerRequest::MemberStatus | PeerRequest::ClusterStatus | PeerRequest::PresentStatus => {
                 from != NO_ID && from > self.lost_up_to
             }
             _ => false,
         };
-        // Other requests from a rejected caller would come from another cluster, or from none.
-        if !is_exempt && let Some(reason) = self.rejection(from) {
+        // Refuse all other requests from a rejected caller, which belongs to another cluster or to none.
+        if !is_exempt && let Some(reason) = self.rejection_reason(from) {
             return PeerReply::Failed(reason);
         }
         match request {
@@ -319,12 +321,12 @@ impl Server {
     }
 
     async fn serve_clone(&self, caller: &Caller, slot: OwnedSemaphorePermit) -> Reply {
-        // A receiver with a stalled disk closes its TCP window, which must not end the clone early.
+        // Extend the TCP timeout: a recipient with a stalled disk closes its TCP window, which must not end the clone early.
         let extended = socket::set_user_timeout(&caller.socket, RECEIVER_TIMEOUT);
         extended.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
-        // A separate task, because this request is cancelled when the receiver disconnects.
+        // Start the clone in a separate task, so that it is not cancelled with this request if the recipient disconnects.
         let (handler, to) = (Arc::clone(&self.handler), caller.member);
-        let started = tokio::spawn(async move { (handler.donate(to).await, slot) }).await;
+        let started = tokio::spawn(async move { (handler.serve_clone(to).await, slot) }).await;
         let (chunks, slot) = started.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
         let chunks = chunks.map_err(|reason| (StatusCode::CONFLICT, reason))?;
         let frames = stream::unfold(Some((chunks, slot)), |state| async {
@@ -383,7 +385,7 @@ fn raft_reply<T: Serialize>(result: Result<T, RaftError<Types>>) -> Reply {
     }
 }
 
-fn stopped(error: Fatal<Types>) -> (StatusCode, String) {
+fn raft_stopped_error(error: Fatal<Types>) -> (StatusCode, String) {
     (StatusCode::SERVICE_UNAVAILABLE, error.to_string())
 }
 

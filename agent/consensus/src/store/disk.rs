@@ -36,19 +36,19 @@ pub enum DiskError {
     /// The lock on the file is taken.
     #[error("open {}: another process uses this Raft directory: stop that agent first, or give each member its own", .0.display())]
     InUse(PathBuf),
-    /// It is damaged, or cannot be read or written.
+    /// The file is damaged, or cannot be read or written.
     #[error("open {}: {reason}", .path.display())]
     Unusable { path: PathBuf, reason: String },
 }
 
-/// One transaction.
+/// The writes of one redb transaction.
 #[derive(Default)]
 pub(crate) struct Change {
     /// Log entries to write.
     pub(crate) entries: Vec<(u64, Vec<u8>)>,
     /// Log entries to remove, before any is written.
     pub(crate) remove: Option<(Bound<u64>, Bound<u64>)>,
-    /// Records to write; `None` removes.
+    /// Metadata records to write, by name. `None` removes a record.
     pub(crate) meta: BTreeMap<&'static str, Option<Vec<u8>>>,
 }
 
@@ -57,7 +57,7 @@ pub(crate) struct Change {
 pub(crate) struct Contents {
     /// Log entries by index.
     pub(crate) log: BTreeMap<u64, Vec<u8>>,
-    /// Records by name.
+    /// Metadata records by name.
     pub(crate) meta: BTreeMap<String, Vec<u8>>,
 }
 
@@ -66,7 +66,7 @@ pub(crate) type Listener = Box<dyn Fn(Duration) + Send + Sync>;
 
 /// Write latency statistics.
 #[derive(Default)]
-pub(crate) struct DiskTimes {
+pub(crate) struct WriteLatency {
     listener: OnceLock<Listener>,
     last_us: AtomicU64,
     max_us: AtomicU64,
@@ -77,8 +77,8 @@ pub(crate) struct DiskTimes {
 /// Handle of the writer thread.
 pub(crate) struct Disk {
     jobs: Sender<Job>,
-    slots: Arc<Semaphore>,
-    times: Arc<DiskTimes>,
+    queue_slots: Arc<Semaphore>,
+    times: Arc<WriteLatency>,
     failure: watch::Receiver<Option<String>>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -93,9 +93,9 @@ enum Job {
 
 struct Writer {
     database: Database,
-    times: Arc<DiskTimes>,
+    times: Arc<WriteLatency>,
     failure: watch::Sender<Option<String>>,
-    lazy: Option<Change>,
+    deferred_change: Option<Change>,
 }
 
 impl Disk {
@@ -116,17 +116,17 @@ impl Disk {
         let contents = read_all(&database)?;
         let (jobs, receiver) = mpsc::channel();
         let (failure_sender, failure) = watch::channel(None);
-        let times = Arc::new(DiskTimes::default());
-        let writer = Writer { database, times: Arc::clone(&times), failure: failure_sender, lazy: None };
+        let times = Arc::new(WriteLatency::default());
+        let writer = Writer { database, times: Arc::clone(&times), failure: failure_sender, deferred_change: None };
         let thread = std::thread::Builder::new().name("raft-disk".to_owned()).spawn(move || writer.run(&receiver))?;
-        let slots = Arc::new(Semaphore::new(QUEUE_MAX));
-        Ok((Self { jobs, slots, times, failure, thread: Mutex::new(Some(thread)) }, contents))
+        let queue_slots = Arc::new(Semaphore::new(QUEUE_MAX));
+        Ok((Self { jobs, queue_slots, times, failure, thread: Mutex::new(Some(thread)) }, contents))
     }
 
     /// Queues a change. The writer thread calls `done` once it is on disk. Waits only if the queue is full.
     pub(crate) async fn submit(&self, change: Change, done: Callback) -> io::Result<()> {
         let slot = self.slot().await?;
-        self.jobs.send(Job::Write { change, done, _slot: slot }).map_err(|_| closed())
+        self.jobs.send(Job::Write { change, done, _slot: slot }).map_err(|_| closed_error())
     }
 
     /// Queues a change, and returns a future that completes once it is on disk. Awaiting that is optional: changes are written in
@@ -137,7 +137,7 @@ impl Disk {
             let _ = sender.send(result);
         });
         self.submit(change, done).await?;
-        Ok(async { receiver.await.map_err(|_| closed())? })
+        Ok(async { receiver.await.map_err(|_| closed_error())? })
     }
 
     /// Writes a change and waits until it is on disk.
@@ -151,7 +151,7 @@ impl Disk {
             return Err(io::Error::other(reason));
         }
         let slot = self.slot().await?;
-        self.jobs.send(Job::Lazy { change, _slot: slot }).map_err(|_| closed())
+        self.jobs.send(Job::Lazy { change, _slot: slot }).map_err(|_| closed_error())
     }
 
     /// Writes the queued changes, closes the file and releases its lock. Blocks.
@@ -165,7 +165,7 @@ impl Disk {
         }
     }
 
-    pub(crate) fn times(&self) -> Arc<DiskTimes> {
+    pub(crate) fn write_latency(&self) -> Arc<WriteLatency> {
         Arc::clone(&self.times)
     }
 
@@ -175,22 +175,22 @@ impl Disk {
     }
 
     async fn slot(&self) -> io::Result<OwnedSemaphorePermit> {
-        Arc::clone(&self.slots).acquire_owned().await.map_err(|_| closed())
+        Arc::clone(&self.queue_slots).acquire_owned().await.map_err(|_| closed_error())
     }
 }
 
-/// Creates the file under a temporary name and renames it.
-/// redb writes its magic number last, and never opens a file whose creation was interrupted before that.
+/// Creates the file under a temporary name and renames it, because redb writes its magic number last and cannot open a
+/// half-created file.
 fn create_if_missing(path: &Path) -> Result<(), redb::Error> {
     if path.try_exists()? {
         return Ok(());
     }
     let directory = fs::open(path.with_file_name("."))?;
     let new = path.with_added_extension("new");
-    // A second agent must not replace the file that the first one has just opened.
+    // Lock the directory, so that a second agent cannot replace the file that the first one has just opened.
     directory.lock()?;
     if !path.try_exists()? {
-        // Empties what an interrupted attempt has left.
+        // Truncate any file left by an interrupted attempt.
         fs::create(&new)?;
         drop(open_database(&new)?);
         fs::rename(&new, path)?;
@@ -204,7 +204,7 @@ fn open_database(path: &Path) -> Result<Database, redb::DatabaseError> {
     redb::Builder::new().set_cache_size(CACHE_BYTES).create_with_backend(redb::backends::FileBackend::new(file)?)
 }
 
-fn closed() -> io::Error {
+fn closed_error() -> io::Error {
     io::Error::other("the Raft log is closed")
 }
 
@@ -230,13 +230,13 @@ impl Writer {
     /// Ends when the handle is dropped or closed.
     fn run(mut self, jobs: &Receiver<Job>) {
         loop {
-            let next = match self.lazy {
+            let next = match self.deferred_change {
                 Some(_) => jobs.recv_timeout(LAZY_DELAY),
                 None => jobs.recv().map_err(|_| RecvTimeoutError::Disconnected),
             };
             match next {
                 Ok(Job::Write { change, done, _slot }) => done(self.write(change)),
-                Ok(Job::Lazy { change, _slot }) => self.lazy = Some(change.merge(self.lazy.take())),
+                Ok(Job::Lazy { change, _slot }) => self.deferred_change = Some(change.merge(self.deferred_change.take())),
                 Err(RecvTimeoutError::Timeout) => self.flush(),
                 Ok(Job::Close) | Err(RecvTimeoutError::Disconnected) => break,
             }
@@ -245,7 +245,7 @@ impl Writer {
     }
 
     fn flush(&mut self) {
-        if self.lazy.is_some() {
+        if self.deferred_change.is_some() {
             // A failure is remembered, and the next write returns it.
             let _ = self.write(Change::default());
         }
@@ -255,7 +255,7 @@ impl Writer {
         if let Some(reason) = self.failure.borrow().clone() {
             return Err(io::Error::other(reason));
         }
-        let change = change.merge(self.lazy.take());
+        let change = change.merge(self.deferred_change.take());
         let started = Instant::now();
         let result = commit(&self.database, &change);
         self.times.record(started.elapsed());
@@ -291,8 +291,8 @@ fn commit(database: &Database, change: &Change) -> Result<(), redb::Error> {
 }
 
 impl Change {
-    /// One record to write.
-    pub(crate) fn record(name: &'static str, bytes: Vec<u8>) -> Self {
+    /// A change that writes one metadata record.
+    pub(crate) fn meta_record(name: &'static str, bytes: Vec<u8>) -> Self {
         Self { meta: BTreeMap::from([(name, Some(bytes))]), ..Self::default() }
     }
 
@@ -305,9 +305,9 @@ impl Change {
     }
 }
 
-impl DiskTimes {
+impl WriteLatency {
     /// Reports every later write to `listener`. A second listener is ignored.
-    pub(crate) fn listen(&self, listener: Listener) {
+    pub(crate) fn set_listener(&self, listener: Listener) {
         let _second = self.listener.set(listener);
     }
 

@@ -26,7 +26,7 @@ pub(crate) struct LogStore {
     mirror: Arc<RwLock<Mirror>>,
 }
 
-/// What the disk holds or is about to hold.
+/// An in-memory copy of the log and its metadata, including writes that are still queued.
 #[derive(Default)]
 struct Mirror {
     /// Kept encoded, because decoded entries are several times larger and most are never read again.
@@ -49,7 +49,7 @@ impl LogStore {
         for (index, bytes) in &contents.log {
             mirror.log.insert(*index, (decode_entry(*index, bytes)?.log_id(), bytes.clone()));
         }
-        mirror.check()?;
+        mirror.check_contiguous()?;
         Ok(Self { disk, mirror: Arc::new(RwLock::new(mirror)) })
     }
 
@@ -71,7 +71,7 @@ impl LogStore {
 
     /// Appends entries and sets the vote, in one transaction. No Raft instance may be using the log.
     pub(crate) async fn write_offline(&self, vote: Vote, entries: impl IntoIterator<Item = Entry>) -> io::Result<()> {
-        let mut change = Change::record(VOTE, encode(&vote)?);
+        let mut change = Change::meta_record(VOTE, encode(&vote)?);
         for entry in entries {
             change.entries.push((entry.log_id().index, encode(&entry)?));
         }
@@ -114,7 +114,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &VoteOf<Types>) -> io::Result<()> {
-        self.disk.write(Change::record(VOTE, encode(vote)?)).await?;
+        self.disk.write(Change::meta_record(VOTE, encode(vote)?)).await?;
         self.edit()?.vote = Some(*vote);
         Ok(())
     }
@@ -124,7 +124,7 @@ impl RaftLogStorage<Types> for LogStore {
     async fn save_committed(&mut self, committed: Option<LogIdOf<Types>>) -> io::Result<()> {
         let Some(committed) = committed else { return Ok(()) };
         self.edit()?.committed = Some(committed);
-        self.disk.write_lazily(Change::record(COMMITTED, encode(&committed)?)).await
+        self.disk.write_lazily(Change::meta_record(COMMITTED, encode(&committed)?)).await
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogIdOf<Types>>> {
@@ -163,7 +163,7 @@ impl RaftLogStorage<Types> for LogStore {
             mirror.log = mirror.log.split_off(&(log_id.index + 1));
             mirror.purged = Some(log_id);
         }
-        let mut change = Change::record(PURGED, encode(&log_id)?);
+        let mut change = Change::meta_record(PURGED, encode(&log_id)?);
         change.remove = Some((Bound::Unbounded, Bound::Included(log_id.index)));
         self.disk.enqueue(change).await.map(drop)
     }
@@ -171,7 +171,7 @@ impl RaftLogStorage<Types> for LogStore {
 
 impl Mirror {
     /// Entries must be consecutive, and begin where the purged ones end.
-    fn check(&self) -> io::Result<()> {
+    fn check_contiguous(&self) -> io::Result<()> {
         let mut previous = self.purged.map(|purged| purged.index);
         for (index, (id, _)) in &self.log {
             if id.index != *index || previous.is_some_and(|previous| previous.checked_add(1) != Some(*index)) {

@@ -33,7 +33,7 @@ pub struct AppliedState {
 
 /// The state machine. Clones share the snapshot and the channel, so only one may be in use.
 #[derive(Clone)]
-pub(crate) struct Machine {
+pub(crate) struct StateMachine {
     disk: Arc<Disk>,
     applied: Option<LogId>,
     membership: StoredMembership,
@@ -57,7 +57,7 @@ struct StoredSnapshot {
     data: String,
 }
 
-impl Machine {
+impl StateMachine {
     /// Loads the stored snapshot. Also returns the channel that publishes each new state.
     pub(crate) fn new(disk: Arc<Disk>, contents: &Contents) -> io::Result<(Self, watch::Receiver<AppliedState>)> {
         let stored = contents.meta.get(SNAPSHOT).map(|bytes| decode(SNAPSHOT, bytes)).transpose()?;
@@ -92,7 +92,7 @@ impl Machine {
 
     fn publish(&self) {
         let (index, term) = self.applied.map_or((0, 0), |id| (id.index, id.leader_id.term));
-        // A restarted Raft instance replays its log, and the agent must not see the state go back.
+        // Never publish an older state, which a restarted Raft instance produces while it replays its log.
         if index >= self.published.borrow().index {
             self.published.send_replace(AppliedState { index, term, state: Arc::clone(&self.state) });
         }
@@ -103,7 +103,7 @@ impl Machine {
     }
 }
 
-impl RaftStateMachine<Types> for Machine {
+impl RaftStateMachine<Types> for StateMachine {
     type SnapshotData = Vec<u8>;
     type SnapshotBuilder = Builder;
 
@@ -165,7 +165,7 @@ impl RaftSnapshotBuilder<Types> for Builder {
     }
 }
 
-/// Does nothing if a newer snapshot was saved meanwhile.
+/// Saves a snapshot, unless a newer one was saved meanwhile.
 async fn save_snapshot(disk: &Disk, slot: &Mutex<Option<StoredSnapshot>>, stored: StoredSnapshot) -> io::Result<()> {
     let bytes = encode(&stored)?;
     let mut slot = slot.lock().await;
@@ -173,7 +173,7 @@ async fn save_snapshot(disk: &Disk, slot: &Mutex<Option<StoredSnapshot>>, stored
         return Ok(());
     }
     // Queued under the lock, so that snapshots reach the disk in order and the log is purged only after them.
-    let written = disk.enqueue(Change::record(SNAPSHOT, bytes)).await?;
+    let written = disk.enqueue(Change::meta_record(SNAPSHOT, bytes)).await?;
     *slot = Some(stored);
     drop(slot);
     written.await

@@ -21,9 +21,9 @@ use tempfile::TempDir;
 use tokio::time::timeout;
 
 use super::disk::Change;
-use super::{Disk, DiskError, LogStore, Machine};
+use super::{Disk, DiskError, LogStore, StateMachine};
 use crate::consensus::options::Timings;
-use crate::peer::network::Factory;
+use crate::peer::network::NetworkFactory;
 use crate::peer::{AddressBook, Peers};
 use crate::raft::{Entry, LogId, Raft, Types};
 use crate::tls::{Tls, certs};
@@ -64,26 +64,26 @@ impl StorageBackend for FaultyBackend {
     }
 }
 
-pub(crate) fn faulty_store() -> (DiskFaults, LogStore, Machine, Arc<Disk>) {
+pub(crate) fn faulty_store() -> (DiskFaults, LogStore, StateMachine, Arc<Disk>) {
     let faults = DiskFaults::default();
     let backend = FaultyBackend(InMemoryBackend::new(), faults.clone());
     let database = redb::Builder::new().create_with_backend(backend).unwrap();
     let (disk, contents) = Disk::start(database).unwrap();
     let disk = Arc::new(disk);
     let log = LogStore::new(Arc::clone(&disk), &contents).unwrap();
-    let (machine, _) = Machine::new(Arc::clone(&disk), &contents).unwrap();
+    let (machine, _) = StateMachine::new(Arc::clone(&disk), &contents).unwrap();
     (faults, log, machine, disk)
 }
 
 struct Builder;
 
-impl StoreBuilder<Types, LogStore, Machine, TempDir> for Builder {
-    async fn build(&self) -> Result<(TempDir, LogStore, Machine), StorageError<Types>> {
+impl StoreBuilder<Types, LogStore, StateMachine, TempDir> for Builder {
+    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError<Types>> {
         let dir = tempfile::tempdir().unwrap();
         let (disk, contents) = Disk::open(&dir.path().join("raft.redb")).unwrap();
         let disk = Arc::new(disk);
         let log = LogStore::new(Arc::clone(&disk), &contents).unwrap();
-        let (machine, _) = Machine::new(disk, &contents).unwrap();
+        let (machine, _) = StateMachine::new(disk, &contents).unwrap();
         Ok((dir, log, machine))
     }
 }
@@ -94,7 +94,7 @@ async fn the_storage_suite_of_openraft_passes() {
 }
 
 #[test]
-fn an_interrupted_creation_is_repeated_but_a_damaged_log_is_never_replaced() {
+fn half_created_log_file_is_recreated_but_a_damaged_one_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let (path, unfinished) = (dir.path().join("raft.redb"), dir.path().join("raft.redb.new"));
     std::fs::write(&unfinished, [0; 4096]).unwrap();
@@ -181,7 +181,7 @@ async fn failed_write_stops_raft_permanently() {
     let peers = Arc::new(Peers::new(MemberId(1), tls, Arc::new(AddressBook::default()), Duration::from_secs(1)));
     let timings = Timings { heartbeat_ms: 20, election_min_ms: 60, election_max_ms: 120 };
     let config = Arc::new(timings.config("shop").validate().unwrap());
-    let factory = Factory { peers, append_timeout: Duration::from_secs(1) };
+    let factory = NetworkFactory { peers, append_timeout: Duration::from_secs(1) };
     let raft = Raft::new(1, config, factory, log.clone(), machine).await.unwrap();
     raft.initialize(BTreeMap::from([(1, BasicNode::new("127.0.0.1:1"))])).await.unwrap();
     raft.wait(Some(Duration::from_secs(10))).current_leader(1, "alone").await.unwrap();
@@ -195,7 +195,7 @@ async fn failed_write_stops_raft_permanently() {
     assert!(reason.contains("no space left"), "{reason}");
     assert!(raft.metrics().borrow_watched().running_state.is_err());
 
-    // A disk that works again is not trusted again.
+    // Writes keep failing even after the disk has recovered.
     faults.fails.store(false, Ordering::SeqCst);
     let mut log = log;
     let vote = log.read_vote().await.unwrap().unwrap();

@@ -67,7 +67,7 @@ fn reload_rejects_a_certificate_with_another_identity() {
 }
 
 #[test]
-fn an_agent_issues_its_own_certificate_for_the_id_it_has() {
+fn agent_issues_its_own_certificate_only_with_the_matching_ca_key() {
     let dir = cert_dir("shop");
     let issue = |ca: &Path, key: &Path, holder| Tls::issue(&ca.join("ca.pem"), &key.join("ca.key"), "shop", holder);
     let tls = issue(dir.path(), dir.path(), Holder::Member(MemberId(7))).unwrap();

@@ -10,7 +10,7 @@ use regent_core::message::{Join, PeerReply, PeerRequest};
 use regent_core::state::{Command, MemberInfo};
 use tokio::net::TcpSocket;
 
-use crate::harness::{CLUSTER, Cluster, TIMEOUT, free_port, pause, wait_state};
+use crate::harness::{CLUSTER, Cluster, TIMEOUT, free_port, pause_command, wait_state};
 
 /// Ample for a local reply, but too short for a request that waits in a queue.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -29,7 +29,7 @@ async fn impersonate(cluster: &Cluster, id: u64, tls: Tls) -> Consensus {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removed_member_cannot_propose_clone_or_rejoin_with_its_certificate() {
     let cluster = Cluster::new(3, 3).await;
-    cluster.create().await;
+    cluster.create_cluster_state().await;
     let four = MemberId(4);
     certs::create(&cluster.dir.path().join("certs"), CLUSTER, &[(4, String::new())]).unwrap();
     let info = MemberInfo { name: "db-4".to_owned(), ..MemberInfo::default() };
@@ -37,7 +37,7 @@ async fn removed_member_cannot_propose_clone_or_rejoin_with_its_certificate() {
     assert!(cluster.member(1).propose(add, TIMEOUT).await.unwrap().is_done());
     wait_state(cluster.member(1), |applied| applied.state.members.contains_key(&four)).await;
     let member = impersonate(&cluster, 4, cluster.tls(4)).await;
-    let propose = |paused| PeerRequest::Propose(pause(paused));
+    let propose = |paused| PeerRequest::Propose(pause_command(paused));
     let accepted = member.call(MemberId(1), propose(false), TIMEOUT).await;
     assert!(matches!(accepted, Ok(PeerReply::Applied(_)) | Err(CallError::NotLeader(_))), "{accepted:?}");
 
@@ -60,7 +60,7 @@ async fn removed_member_cannot_propose_clone_or_rejoin_with_its_certificate() {
     let send_join = async |join: Join| member.call(MemberId(1), PeerRequest::Join(Box::new(join)), TIMEOUT).await.unwrap();
     // A request for its own ID reaches the agent, which would report that the ID is retired.
     assert_eq!(send_join(join.clone()).await, PeerReply::Done);
-    // It must not return as a new member, whether with a new directory or in another member's place.
+    // The removed member must not rejoin, whether with a new directory or under another ID.
     for (id, directory) in [(None, 8), (None, 7), (Some(MemberId(5)), 8), (Some(MemberId(2)), 8)] {
         let reply = send_join(Join { id, directory, ..join.clone() }).await;
         assert!(matches!(&reply, PeerReply::Failed(reason) if reason.contains("m4 was removed")), "{id:?}: {reply:?}");
@@ -116,7 +116,7 @@ async fn rolling_ca_rotation_keeps_members_connected_and_revokes_the_old_ca() {
     let thief = impersonate(&cluster, 9, Tls::load(&stolen.ca, &stolen.cert, &stolen.key).unwrap()).await;
     assert!(thief.call(MemberId(1), PeerRequest::MemberStatus, TIMEOUT).await.is_ok());
 
-    // New connections each way, with whatever certificates both have at that moment.
+    // Opens a new connection between each pair of members, with the certificates that they currently have.
     let check_all_pairs = async |when: &str| {
         for from in 1..=3 {
             for to in (1..=3).filter(|to| *to != from) {
@@ -139,7 +139,7 @@ async fn rolling_ca_rotation_keeps_members_connected_and_revokes_the_old_ca() {
         check_all_pairs(&format!("m{id} has dropped the old CA")).await;
     }
     let leader = cluster.confirmed_leader().await;
-    assert!(cluster.member(leader).propose(pause(true), TIMEOUT).await.is_ok());
+    assert!(cluster.member(leader).propose(pause_command(true), TIMEOUT).await.is_ok());
 
     // The old certificate fails on the existing connection, and on a new one.
     let pooled = thief.call(MemberId(1), PeerRequest::MemberStatus, TIMEOUT).await.unwrap_err();

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use crate::harness::{Cluster, TIMEOUT};
 
-/// Prepares a clone until the test lets it continue.
+/// A donor that blocks in its clone preparation until the test releases it.
 #[derive(Default)]
 struct SlowDonor {
     requested: Notify,
@@ -27,7 +27,7 @@ impl PeerHandler for SlowDonor {
         PeerReply::Done
     }
 
-    async fn donate(&self, _: MemberId) -> Result<mpsc::Receiver<std::io::Result<Bytes>>, String> {
+    async fn serve_clone(&self, _: MemberId) -> Result<mpsc::Receiver<std::io::Result<Bytes>>, String> {
         self.requested.notify_one();
         self.prepared.notified().await;
         let ((sender, chunks), may_clean_up) = (mpsc::channel(1), Arc::clone(&self.may_clean_up));

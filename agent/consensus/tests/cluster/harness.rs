@@ -28,13 +28,13 @@ pub const CLUSTER: &str = "shop";
 static NEXT_PORT: AtomicU16 = AtomicU16::new(23_000);
 
 /// Answers `MemberStatus` with its own ID, and serves a clone of `chunks` chunks.
-pub struct Echo {
+pub struct EchoHandler {
     pub id: MemberId,
     pub chunks: usize,
 }
 
 #[async_trait]
-impl PeerHandler for Echo {
+impl PeerHandler for EchoHandler {
     async fn handle(&self, from: MemberId, request: PeerRequest) -> PeerReply {
         match request {
             PeerRequest::MemberStatus => PeerReply::Failed(format!("{} hears {from}", self.id)),
@@ -43,7 +43,7 @@ impl PeerHandler for Echo {
         }
     }
 
-    async fn donate(&self, from: MemberId) -> Result<mpsc::Receiver<std::io::Result<Bytes>>, String> {
+    async fn serve_clone(&self, from: MemberId) -> Result<mpsc::Receiver<std::io::Result<Bytes>>, String> {
         if self.chunks == 0 {
             return Err(format!("nothing for {from}"));
         }
@@ -80,7 +80,7 @@ impl LinkProxy {
                 tokio::spawn(async move {
                     // While the link is down, nothing is forwarded and nothing is closed, as in a partition.
                     wait_link(&mut state, true).await;
-                    // The round trip of the TCP handshake.
+                    // Simulate the round trip of the TCP handshake.
                     simulate_latency(&latency).await;
                     simulate_latency(&latency).await;
                     let Ok(server) = TcpStream::connect(to).await else { return };
@@ -103,7 +103,7 @@ impl LinkProxy {
     }
 }
 
-/// Ends when one side closes or the link goes down. Each write holds the state's lock, so nothing passes after
+/// Copies data until one side closes or the link goes down. Each write holds the link state's lock, so nothing passes after
 /// [`Cluster::isolate`] returns. A `select!` around a copy would let buffered data through.
 async fn forward(mut from: OwnedReadHalf, to: OwnedWriteHalf, state: watch::Receiver<bool>, latency: &watch::Receiver<Duration>) {
     let mut buffer = vec![0; 1 << 16];
@@ -133,8 +133,8 @@ async fn simulate_latency(latency: &watch::Receiver<Duration>) {
     }
 }
 
-async fn wait_link(state: &mut watch::Receiver<bool>, condition: bool) {
-    let _ = state.wait_for(|is_up| *is_up == condition).await;
+async fn wait_link(state: &mut watch::Receiver<bool>, expected_up: bool) {
+    let _ = state.wait_for(|is_up| *is_up == expected_up).await;
 }
 
 pub struct Cluster {
@@ -151,15 +151,15 @@ impl Cluster {
     /// Starts members 1 to `size`. The first `voters` of them form the cluster. The election timeout is several seconds, so that
     /// stalls of a busy machine do not change the leader.
     pub async fn new(size: u64, voters: u64) -> Self {
-        Self::with(Settings::with_lease(20_000), size, voters).await
+        Self::with_settings(Settings::with_lease(20_000), size, voters).await
     }
 
     /// Uses the default timeouts, for tests of leader changes. The leader may then change at any time.
     pub async fn with_elections(size: u64, voters: u64) -> Self {
-        Self::with(Settings::default(), size, voters).await
+        Self::with_settings(Settings::default(), size, voters).await
     }
 
-    async fn with(settings: Settings, size: u64, voters: u64) -> Self {
+    async fn with_settings(settings: Settings, size: u64, voters: u64) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let names: Vec<_> = (1..=size).map(|id| (id, String::new())).collect();
         certs::create(&dir.path().join("certs"), CLUSTER, &names).unwrap();
@@ -206,7 +206,7 @@ impl Cluster {
             timings: self.timings,
             tls,
             listen: self.addresses[&id],
-            handler: Arc::new(Echo { id: MemberId(id), chunks: if id == 1 { 800 } else { 0 } }),
+            handler: Arc::new(EchoHandler { id: MemberId(id), chunks: if id == 1 { 800 } else { 0 } }),
         }
     }
 
@@ -226,7 +226,7 @@ impl Cluster {
     }
 
     /// Sets the one-way latency of all links.
-    pub fn delay(&self, delay: Duration) {
+    pub fn set_latency(&self, delay: Duration) {
         for link in self.links.values() {
             link.delay.send_replace(delay);
         }
@@ -266,7 +266,7 @@ impl Cluster {
         tokio::time::timeout(TIMEOUT, agreed).await.in_time("a leader that all know")
     }
 
-    /// The leader, once a majority has confirmed it; its state is the newest then.
+    /// Waits for a leader that a majority confirms, and that therefore has the newest state.
     pub async fn confirmed_leader(&self) -> u64 {
         let confirmed = async {
             loop {
@@ -288,9 +288,9 @@ impl Cluster {
         *self.members.keys().find(|id| **id != leader).unwrap()
     }
 
-    pub async fn create(&self) {
+    pub async fn create_cluster_state(&self) {
         let any = self.members.values().next().unwrap();
-        assert!(any.propose(create(self.addresses.len() as u64), TIMEOUT).await.unwrap().is_done());
+        assert!(any.propose(create_command(self.addresses.len() as u64), TIMEOUT).await.unwrap().is_done());
     }
 
     pub async fn shutdown(self) {
@@ -329,7 +329,7 @@ pub async fn wait_state(member: &Consensus, mut condition: impl FnMut(&AppliedSt
     found.in_time("the expected state").unwrap().clone()
 }
 
-pub fn create(size: u64) -> Command {
+pub fn create_command(size: u64) -> Command {
     let info = |id: u64| MemberInfo { name: format!("db-{id}"), ..MemberInfo::default() };
     Command::Create {
         created: ClusterIdentity {
@@ -343,6 +343,6 @@ pub fn create(size: u64) -> Command {
     }
 }
 
-pub fn pause(paused: bool) -> Command {
+pub fn pause_command(paused: bool) -> Command {
     Command::Pause { paused }
 }

@@ -1,6 +1,6 @@
 use std::time::{Duration, Instant};
 
-use crate::harness::{Cluster, TIMEOUT, pause, rss_kib};
+use crate::harness::{Cluster, TIMEOUT, pause_command, rss_kib};
 
 fn print_percentiles(name: &str, mut times: Vec<Duration>) {
     times.sort();
@@ -14,13 +14,13 @@ fn print_percentiles(name: &str, mut times: Vec<Duration>) {
 async fn latency_of_proposals_and_reads() {
     let before = rss_kib();
     let cluster = Cluster::new(3, 3).await;
-    cluster.create().await;
+    cluster.create_cluster_state().await;
     let leader = cluster.leader().await;
     let member = cluster.member(leader);
     let mut times = Vec::new();
     for round in 0..400 {
         let started = Instant::now();
-        member.propose(pause(round % 2 == 0), TIMEOUT).await.unwrap();
+        member.propose(pause_command(round % 2 == 0), TIMEOUT).await.unwrap();
         times.push(started.elapsed());
     }
     print_percentiles("propose on the leader", times);
@@ -28,7 +28,7 @@ async fn latency_of_proposals_and_reads() {
     let mut times = Vec::new();
     for round in 0..200 {
         let started = Instant::now();
-        follower.propose(pause(round % 2 == 0), TIMEOUT).await.unwrap();
+        follower.propose(pause_command(round % 2 == 0), TIMEOUT).await.unwrap();
         times.push(started.elapsed());
     }
     print_percentiles("propose on a follower", times);

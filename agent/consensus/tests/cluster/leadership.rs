@@ -5,19 +5,19 @@ use regent_core::MemberId;
 use regent_core::state::Applied;
 use regent_testkit::{InTime as _, assert_in_time};
 
-use crate::harness::{Cluster, TIMEOUT, pause, wait_leadership, wait_state};
+use crate::harness::{Cluster, TIMEOUT, pause_command, wait_leadership, wait_state};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_proposal_is_applied_on_all_members() {
     let cluster = Cluster::new(3, 3).await;
     let leader = cluster.leader().await;
-    cluster.create().await;
+    cluster.create_cluster_state().await;
     let follower = cluster.follower(leader);
-    let error = cluster.member(follower).propose_local(pause(true), TIMEOUT).await.unwrap_err();
+    let error = cluster.member(follower).propose_local(pause_command(true), TIMEOUT).await.unwrap_err();
     assert_eq!(error, ProposeError::NotLeader(Some(MemberId(leader))));
-    assert_eq!(cluster.member(follower).propose(pause(true), TIMEOUT).await.unwrap(), Applied::Changed);
-    assert_eq!(cluster.member(follower).propose(pause(true), TIMEOUT).await.unwrap(), Applied::Unchanged);
-    // The leader had it applied before it answered.
+    assert_eq!(cluster.member(follower).propose(pause_command(true), TIMEOUT).await.unwrap(), Applied::Changed);
+    assert_eq!(cluster.member(follower).propose(pause_command(true), TIMEOUT).await.unwrap(), Applied::Unchanged);
+    // The leader applies a command before it replies.
     assert!(cluster.member(leader).state().borrow().state.paused);
     for member in cluster.members.values() {
         wait_state(member, |applied| applied.state.paused).await;
@@ -28,7 +28,7 @@ async fn follower_proposal_is_applied_on_all_members() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_failure_causes_an_election() {
     let mut cluster = Cluster::with_elections(3, 3).await;
-    cluster.create().await;
+    cluster.create_cluster_state().await;
     let mut slowest = Duration::ZERO;
     for _ in 0..3 {
         let leader = cluster.leader().await;
@@ -47,7 +47,7 @@ async fn leader_failure_causes_an_election() {
         slowest = slowest.max(elapsed);
         let next = cluster.leader_among(&others).await;
         assert!(cluster.member(next).leadership().borrow().term > term);
-        assert!(cluster.member(next).propose(pause(true), TIMEOUT).await.unwrap().is_done());
+        assert!(cluster.member(next).propose(pause_command(true), TIMEOUT).await.unwrap().is_done());
         cluster.isolate(leader, false);
         cluster.leader().await;
     }
@@ -80,7 +80,7 @@ async fn read_index_needs_a_fresh_acknowledgement_by_a_majority() {
     cluster.member(leader).read_index(TIMEOUT).await.unwrap();
     let follower = cluster.follower(leader);
     assert!(matches!(cluster.member(follower).read_index(TIMEOUT).await, Err(ReadError::NotLeader(_))));
-    // Reads right after the partition: the leader lease is still valid, and must not count.
+    // A read right after the partition must fail, although the leader lease is still valid.
     for _ in 0..20 {
         let leader = cluster.leader().await;
         cluster.isolate(leader, true);
@@ -103,21 +103,21 @@ async fn read_index_needs_a_fresh_acknowledgement_by_a_majority() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn proposal_without_quorum_is_never_reported_as_applied() {
     let cluster = Cluster::new(3, 3).await;
-    cluster.create().await;
+    cluster.create_cluster_state().await;
     let leader = cluster.leader().await;
     let others: Vec<u64> = cluster.members.keys().copied().filter(|id| *id != leader).collect();
     cluster.isolate(leader, true);
-    let lost = cluster.member(leader).propose_local(pause(true), Duration::from_millis(100)).await;
+    let lost = cluster.member(leader).propose_local(pause_command(true), Duration::from_millis(100)).await;
     assert!(matches!(lost, Err(ProposeError::Unknown(_))), "{lost:?}");
-    // By then it knows that it has no quorum, so it accepts no proposal and finds no leader to forward to.
+    // After this wait, the isolated leader knows that it has no quorum. It accepts no proposal, and has no leader to forward to.
     tokio::time::sleep(Duration::from_millis(2 * cluster.timings.election_max_ms)).await;
-    let late = cluster.member(leader).propose(pause(true), Duration::from_millis(300)).await;
+    let late = cluster.member(leader).propose(pause_command(true), Duration::from_millis(300)).await;
     assert!(matches!(late, Err(ProposeError::Timeout(_) | ProposeError::Unknown(_))), "{late:?}");
     let next = cluster.leader_among(&others).await;
     assert!(!cluster.member(next).state().borrow().state.paused);
     cluster.isolate(leader, false);
     // Whatever the outcome of those proposals, all members converge.
-    let marker = cluster.member(next).propose(pause(false), TIMEOUT).await.unwrap();
+    let marker = cluster.member(next).propose(pause_command(false), TIMEOUT).await.unwrap();
     let index = cluster.member(next).state().borrow().index;
     for member in cluster.members.values() {
         let applied = wait_state(member, |applied| applied.index >= index).await;
@@ -129,12 +129,12 @@ async fn proposal_without_quorum_is_never_reported_as_applied() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn proposal_is_applied_or_unknown_when_the_leader_stops() {
     let mut cluster = Cluster::with_elections(3, 3).await;
-    cluster.create().await;
+    cluster.create_cluster_state().await;
     let mut wanted = true;
     for _ in 0..3 {
         let leader = cluster.leader().await;
         let from = cluster.member(cluster.follower(leader)).clone();
-        let command = pause(wanted);
+        let command = pause_command(wanted);
         let proposal = tokio::spawn(async move { from.propose(command, Duration::from_secs(5)).await });
         cluster.stop(leader).await;
         let outcome = proposal.await.unwrap();
@@ -154,12 +154,12 @@ async fn proposal_is_applied_or_unknown_when_the_leader_stops() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_is_reelected_when_the_transfer_target_is_unreachable() {
     let cluster = Cluster::with_elections(3, 3).await;
-    cluster.create().await;
+    cluster.create_cluster_state().await;
     let leader = cluster.leader().await;
     let (to, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    // The third misses an entry: only the old leader can win an election.
+    // The third member misses an entry, so only the old leader can win an election.
     cluster.isolate(third, true);
-    cluster.member(leader).propose(pause(true), TIMEOUT).await.unwrap();
+    cluster.member(leader).propose(pause_command(true), TIMEOUT).await.unwrap();
     cluster.isolate(to, true);
     let old = *cluster.member(leader).leadership().borrow();
     let refused = cluster.member(leader).transfer_leadership(MemberId(to), Duration::from_millis(50)).await;
@@ -173,13 +173,13 @@ async fn leader_is_reelected_when_the_transfer_target_is_unreachable() {
     cluster.shutdown().await;
 }
 
-/// An exchange takes two fifths of a heartbeat's deadline, and with a handshake more than all of it.
+/// With this latency, a request takes two fifths of a heartbeat's timeout. With a TLS handshake, it exceeds the timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_leader_gets_a_quorum_when_handshakes_exceed_the_heartbeat_timeout() {
     let cluster = Cluster::new(3, 3).await;
     let leader = cluster.leader().await;
     let next = cluster.follower(leader);
-    cluster.delay(Duration::from_millis(cluster.timings.heartbeat_ms * 3 / 10));
+    cluster.set_latency(Duration::from_millis(cluster.timings.heartbeat_ms * 3 / 10));
     cluster.member(leader).transfer_leadership(MemberId(next), TIMEOUT).await.unwrap();
     wait_leadership(cluster.member(next), |view| view.is_leader).await;
     let reads = async {

@@ -6,12 +6,12 @@ use regent_core::message::{Join, PeerReply, PeerRequest};
 use regent_core::state::MemberInfo;
 use regent_core::{EngineKind, MemberId};
 
-use crate::harness::{CLUSTER, Cluster, TIMEOUT, pause, wait_state};
+use crate::harness::{CLUSTER, Cluster, TIMEOUT, pause_command, wait_state};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_are_added_and_removed_one_at_a_time() {
     let mut cluster = Cluster::new(4, 3).await;
-    cluster.create().await;
+    cluster.create_cluster_state().await;
     let leader = *cluster.members.iter().find(|(_, member)| member.leadership().borrow().is_leader).unwrap().0;
     let four = MemberId(4);
     let address = cluster.options(leader).peers[&four].clone();
@@ -26,7 +26,7 @@ async fn members_are_added_and_removed_one_at_a_time() {
     cluster.stop(removed).await;
     assert_eq!(cluster.member(leader).metrics().voters.len(), 3);
     assert!(!cluster.member(leader).metrics().voters.contains(&MemberId(removed)));
-    assert!(cluster.member(4).propose(pause(true), TIMEOUT).await.unwrap().is_done());
+    assert!(cluster.member(4).propose(pause_command(true), TIMEOUT).await.unwrap().is_done());
     cluster.shutdown().await;
 }
 
@@ -47,21 +47,21 @@ async fn a_lost_member_is_replaced_in_one_change() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn interrupted_joint_change_finishes_with_its_target_voters() {
     let mut cluster = Cluster::new(4, 3).await;
-    cluster.create().await;
+    cluster.create_cluster_state().await;
     let leader = current_leader(&cluster);
     let address = cluster.options(leader).peers[&MemberId(4)].clone();
     cluster.member(leader).add_learner(MemberId(4), &address, TIMEOUT).await.unwrap();
     let leaving = cluster.follower(leader);
     let staying = (1..=3).find(|id| *id != leader && *id != leaving).unwrap();
-    // The new voters have no majority, so the caller times out between the two steps.
+    // The new voters have no majority, so the change times out in the joint consensus phase.
     cluster.stop(staying).await;
     cluster.stop(4).await;
     cluster.member(leader).replace_voter(MemberId(leaving), MemberId(4), Duration::from_secs(1)).await.unwrap_err();
     cluster.start(staying).await;
-    assert!(cluster.member(staying).propose(pause(true), TIMEOUT).await.unwrap().is_done());
+    assert!(cluster.member(staying).propose(pause_command(true), TIMEOUT).await.unwrap().is_done());
     let current = cluster.member(cluster.leader_among(&[1, 2, 3]).await);
     assert!(current.metrics().joint, "{:?}", current.metrics());
-    current.finish_joint(TIMEOUT).await.unwrap();
+    current.finish_joint_consensus(TIMEOUT).await.unwrap();
     let view = current.metrics();
     let wanted = BTreeSet::from([leader, staying, 4].map(MemberId));
     assert_eq!((view.voters.iter().copied().collect::<BTreeSet<_>>(), view.joint), (wanted, false), "{view:?}");
@@ -87,7 +87,7 @@ fn current_leader(cluster: &Cluster) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn proposals_succeed_while_voters_scale_from_three_to_five_and_back() {
     let cluster = Cluster::new(5, 3).await;
-    cluster.create().await;
+    cluster.create_cluster_state().await;
     let leader = current_leader(&cluster);
     let proposer = cluster.member(leader).clone();
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
@@ -95,7 +95,10 @@ async fn proposals_succeed_while_voters_scale_from_three_to_five_and_back() {
         let mut stopped = stopped;
         let mut done = 0_u64;
         while stopped.try_recv().is_err() {
-            proposer.propose(pause(done.is_multiple_of(2)), TIMEOUT).await.expect("a proposal under a change of the membership");
+            proposer
+                .propose(pause_command(done.is_multiple_of(2)), TIMEOUT)
+                .await
+                .expect("a proposal under a change of the membership");
             done += 1;
         }
         done
@@ -126,7 +129,7 @@ async fn proposals_succeed_while_voters_scale_from_three_to_five_and_back() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wiped_voter_never_votes_under_its_old_id() {
     let mut cluster = Cluster::new(3, 3).await;
-    cluster.create().await;
+    cluster.create_cluster_state().await;
     let leader = cluster.leader().await;
     let wiped = cluster.follower(leader);
     let other = (1..=3).find(|id| *id != leader && *id != wiped).unwrap();
@@ -135,17 +138,17 @@ async fn a_wiped_voter_never_votes_under_its_old_id() {
     std::fs::remove_dir_all(&options.raft_dir).unwrap();
     options.admitted = false;
     let empty = Consensus::start(options).await.unwrap();
-    // The other two form a majority. If one of them stops, the wiped member must not restore it.
-    assert!(cluster.member(other).propose(pause(true), TIMEOUT).await.unwrap().is_done());
+    // The two intact members form a majority. If one of them stops, the wiped member must not count in its place.
+    assert!(cluster.member(other).propose(pause_command(true), TIMEOUT).await.unwrap().is_done());
     cluster.stop(other).await;
-    let lost = cluster.member(leader).propose_local(pause(false), Duration::from_secs(2)).await;
+    let lost = cluster.member(leader).propose_local(pause_command(false), Duration::from_secs(2)).await;
     assert!(lost.is_err(), "{lost:?}");
     let view = empty.metrics();
     assert_eq!((view.term, view.last_log, empty.is_admitted()), (0, 0, false), "{view:?}");
     assert_eq!(*empty.failure().borrow(), None);
     // When the other member returns, the quorum is back, and the wiped member still receives no entries.
     cluster.start(other).await;
-    assert!(cluster.member(other).propose(pause(false), TIMEOUT).await.unwrap().is_done());
+    assert!(cluster.member(other).propose(pause_command(false), TIMEOUT).await.unwrap().is_done());
     assert_eq!(empty.metrics().last_log, 0);
     empty.shutdown().await;
     cluster.shutdown().await;
@@ -169,7 +172,7 @@ async fn joining_member_may_only_request_admission() {
     let address = cluster.address(1).to_string();
     let replies = call_address(&joiner, &address, &PeerRequest::Join(Box::new(join)), TIMEOUT).await.unwrap();
     assert!(matches!(replies.as_slice(), [(Some(MemberId(1)), Ok(PeerReply::Done))]), "{replies:?}");
-    for forbidden in [PeerRequest::MemberStatus, PeerRequest::Propose(pause(true))] {
+    for forbidden in [PeerRequest::MemberStatus, PeerRequest::Propose(pause_command(true))] {
         let replies = call_address(&joiner, &address, &forbidden, TIMEOUT).await.unwrap();
         assert!(
             matches!(&replies[0].1, Ok(PeerReply::Failed(text)) if text.contains("may only request admission")),

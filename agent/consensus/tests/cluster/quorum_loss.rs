@@ -3,14 +3,14 @@ use std::time::Duration;
 use regent_consensus::recover_quorum;
 use regent_core::MemberId;
 
-use crate::harness::{CLUSTER, Cluster, TIMEOUT, pause, wait_leadership, wait_state};
+use crate::harness::{CLUSTER, Cluster, TIMEOUT, pause_command, wait_leadership, wait_state};
 
 /// The members declared lost return, and form a majority of the old voters. Their commits must not reach the survivor.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn survivor_keeps_its_log_when_the_lost_majority_returns() {
     let mut cluster = Cluster::with_elections(3, 3).await;
-    cluster.create().await;
-    assert!(cluster.member(1).propose(pause(true), TIMEOUT).await.unwrap().is_done());
+    cluster.create_cluster_state().await;
+    assert!(cluster.member(1).propose(pause_command(true), TIMEOUT).await.unwrap().is_done());
     wait_state(cluster.member(2), |applied| applied.state.paused).await;
     for id in 1..=3 {
         cluster.stop(id).await;
@@ -28,7 +28,7 @@ async fn survivor_keeps_its_log_when_the_lost_majority_returns() {
     cluster.start(1).await;
     cluster.start(3).await;
     let leader = cluster.leader_among(&[1, 3]).await;
-    assert!(cluster.member(leader).propose(pause(false), TIMEOUT).await.unwrap().is_done());
+    assert!(cluster.member(leader).propose(pause_command(false), TIMEOUT).await.unwrap().is_done());
     tokio::time::sleep(Duration::from_millis(3 * cluster.timings.election_max_ms)).await;
     let view = *cluster.member(2).leadership().borrow();
     assert!(view.is_leader && cluster.member(2).state().borrow().state.paused, "{view:?}");

@@ -4,15 +4,15 @@ use regent_consensus::{Consensus, IdentityError, StartError, Timings};
 use regent_core::MemberId;
 use regent_testkit::{InTime as _, assert_in_time};
 
-use crate::harness::{Cluster, TIMEOUT, pause, wait_leadership, wait_state};
+use crate::harness::{Cluster, TIMEOUT, pause_command, wait_leadership, wait_state};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn twenty_restarts_keep_the_state() {
+async fn replicated_state_survives_twenty_member_restarts() {
     let mut cluster = Cluster::with_elections(3, 3).await;
-    cluster.create().await;
+    cluster.create_cluster_state().await;
     for round in 0..20_u64 {
         let paused = round % 2 == 0;
-        assert!(cluster.member(1).propose(pause(paused), TIMEOUT).await.unwrap().is_done());
+        assert!(cluster.member(1).propose(pause_command(paused), TIMEOUT).await.unwrap().is_done());
         let id = round % 3 + 1;
         let index = wait_state(cluster.member(id), |applied| applied.state.paused == paused).await.index;
         let identity = cluster.member(id).identity().nonce;
@@ -31,8 +31,8 @@ async fn twenty_restarts_keep_the_state() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn state_survives_log_compaction_and_a_restart() {
     let mut cluster = Cluster::with_elections(3, 3).await;
-    cluster.create().await;
-    assert!(cluster.member(1).propose(pause(true), TIMEOUT).await.unwrap().is_done());
+    cluster.create_cluster_state().await;
+    assert!(cluster.member(1).propose(pause_command(true), TIMEOUT).await.unwrap().is_done());
     let index = wait_state(cluster.member(2), |applied| applied.state.paused).await.index;
     cluster.member(2).compact_log(TIMEOUT).await.unwrap();
     let deadline = tokio::time::Instant::now() + TIMEOUT;
@@ -49,7 +49,7 @@ async fn state_survives_log_compaction_and_a_restart() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restarted_leader_must_be_elected_again() {
     let mut cluster = Cluster::with_elections(3, 3).await;
-    cluster.create().await;
+    cluster.create_cluster_state().await;
     let leader = cluster.leader().await;
     let term = cluster.member(leader).leadership().borrow().term;
     for id in 1..=3 {
@@ -95,12 +95,12 @@ async fn a_directory_in_use_or_of_another_member_is_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_behind_the_purged_log_catches_up_from_a_snapshot() {
     let mut cluster = Cluster::new(3, 3).await;
-    cluster.create().await;
+    cluster.create_cluster_state().await;
     let leader = cluster.leader().await;
     let offline = cluster.follower(leader);
     cluster.stop(offline).await;
     for round in 0..1100 {
-        cluster.member(leader).propose(pause(round % 2 == 0), TIMEOUT).await.unwrap();
+        cluster.member(leader).propose(pause_command(round % 2 == 0), TIMEOUT).await.unwrap();
     }
     assert!(cluster.member(leader).metrics().snapshot > 0);
     let index = cluster.member(leader).state().borrow().index;
@@ -137,13 +137,13 @@ async fn dropped_member_releases_its_directory() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_timings_take_effect_in_a_running_cluster() {
     let cluster = Cluster::with_elections(3, 3).await;
-    cluster.create().await;
+    cluster.create_cluster_state().await;
     for (lease_ms, paused) in [(4500, true), (2400, false)] {
         let timings = Timings::of(&regent_core::Settings::with_lease(lease_ms));
         let term = cluster.member(1).leadership().borrow().term;
         (1..=3).for_each(|id| cluster.member(id).set_timings(timings).unwrap());
         wait_leadership(cluster.member(1), |view| view.term > term && view.leader.is_some()).await;
-        assert!(cluster.member(1).propose(pause(paused), TIMEOUT).await.unwrap().is_done());
+        assert!(cluster.member(1).propose(pause_command(paused), TIMEOUT).await.unwrap().is_done());
         for id in 1..=3 {
             wait_state(cluster.member(id), |applied| applied.state.paused == paused && applied.state.created.is_some()).await;
             assert_eq!(*cluster.member(id).failure().borrow(), None);

@@ -11,9 +11,9 @@ use crate::harness::{CLUSTER, Cluster, TIMEOUT, free_port};
 const SCHEDULING_SLACK: Duration = Duration::from_secs(3);
 
 /// Calls member 1 as member 9, with certificates created in the directory `name`.
-async fn call_as_m9(cluster: &Cluster, name: &str, cluster_name: &str, own_ca: bool) -> Result<PeerReply, CallError> {
+async fn call_as_m9(cluster: &Cluster, name: &str, cluster_name: &str, separate_ca: bool) -> Result<PeerReply, CallError> {
     let dir = cluster.dir.path().join(name);
-    if own_ca {
+    if separate_ca {
         certs::create(&dir, cluster_name, &[(9, String::new())]).unwrap();
     } else {
         // The cluster's own CA signs the certificate.

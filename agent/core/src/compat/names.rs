@@ -7,7 +7,7 @@ use crate::coordinator::Coordinator;
 use crate::lease::Grantor;
 use crate::lineage::{Lineage, LineageRelation};
 use crate::logical::{MigrationRecord, Stage};
-use crate::member::{Health, Input, Member, ProbeKind, StartupAid};
+use crate::member::{Health, Input, Member, ProbeKind, StartupAction};
 use crate::membership::{InactiveVoters, Roster};
 use crate::message::AckedWrites;
 use crate::position::WalPosition;
@@ -24,7 +24,7 @@ pub(crate) mod backup {
 
 pub(crate) mod capture {
     pub use crate::capture::{
-        RolloutState as Standing, ServerCdc as Capture, awaited_replicas as waited_for, disable_obstacle as last_readers,
+        RolloutState as Standing, ServerCdc as Capture, awaited_replicas as waited_for, disable_refusal_reason as last_readers,
     };
 }
 
@@ -56,7 +56,7 @@ pub(crate) mod logical {
 }
 
 pub(crate) mod member {
-    pub use crate::member::{DataSwap as Exchange, FrozenFacts as HeldFacts, ServerMode as What, StartupAid as Aid};
+    pub use crate::member::{DataSwap as Exchange, FrozenFacts as HeldFacts, ServerMode as What, StartupAction as Aid};
 }
 
 pub(crate) mod membership {
@@ -214,8 +214,8 @@ impl Member {
     pub fn live_epoch(&self) -> Option<Epoch> {
         self.writable_epoch()
     }
-    pub fn aid(&self) -> StartupAid {
-        self.startup_aid()
+    pub fn aid(&self) -> StartupAction {
+        self.startup_action()
     }
     pub fn shut_out(&self, now: Clocks) -> usize {
         self.unattached_replicas(now)
@@ -256,10 +256,10 @@ impl InitialSettings {
 #[doc(hidden)]
 impl Settings {
     pub fn silence(&self) -> Duration {
-        self.suspect_after()
+        self.suspicion_timeout()
     }
     pub fn silence_of_deserted(&self) -> Duration {
-        self.suspect_closed_after()
+        self.closed_stream_timeout()
     }
     pub fn are_plain(&self) -> bool {
         self.are_backward_compatible()
@@ -272,7 +272,7 @@ impl BranchPoints {
         self.start_position()
     }
     pub fn kept(&self, received: Epoch, position: &Position) -> bool {
-        self.survived(received, position)
+        self.survived_failovers(received, position)
     }
 }
 
@@ -372,6 +372,6 @@ impl ClusterView {
         self.has_later_history(other)
     }
     pub fn left_behind(&self, to: Option<MemberId>) -> Option<String> {
-        self.version_obstacle(to)
+        self.version_conflict(to)
     }
 }

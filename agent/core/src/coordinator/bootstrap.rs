@@ -35,15 +35,15 @@ impl Coordinator {
                 if let Some(first) = members.first().copied() {
                     self.status = format!("bootstrap: {first} initialises the database");
                     self.initialise_sent = Some(now);
-                    self.out.push_back(Output::Send { to: first, order: Order::Initialise { ballot: self.ballot } });
+                    self.outputs.push_back(Output::Send { to: first, order: Order::Initialise { ballot: self.ballot } });
                 }
             }
-            _ => self.promote_first(now, &with_data),
+            _ => self.promote_first_primary(now, &with_data),
         }
     }
 
     /// Promotes the member whose position contains all others. If the histories have diverged, the operator must choose.
-    fn promote_first(&mut self, now: Clocks, with_data: &[MemberId]) {
+    fn promote_first_primary(&mut self, now: Clocks, with_data: &[MemberId]) {
         let reports: Vec<(MemberId, Report)> =
             with_data.iter().filter_map(|id| Some((*id, self.fresh_report(now, *id)?.clone()))).collect();
         let known: Vec<(MemberId, &Report, &Position)> =

@@ -19,13 +19,14 @@ const HIGH_LAG_S: u64 = 30;
 pub struct Candidate {
     /// Includes transactions that are received but not applied.
     pub position: Position,
-    /// Why it cannot be promoted.
+    /// Why the member is ineligible for promotion.
     pub unfit: Option<Ineligible>,
     /// Its last reported apply lag. A promotion takes about as long.
     pub lag_s: u64,
-    /// Its server is too new or unreachable for some replica, or is older than its own system tables.
+    /// Some replica could not follow this server, which is too new or unreachable. Also set if the server's version is older than
+    /// its system tables.
     pub outruns: bool,
-    /// The number of CDC slots that it has synchronized. Its promotion loses the others.
+    /// The number of the primary's CDC slots that it has synchronized. Unsynchronized slots are lost if it is promoted.
     pub copies: u64,
     /// It may have lost acknowledged writes in a reboot, so its answer does not count toward the required number.
     pub forgot: bool,
@@ -46,8 +47,8 @@ pub enum Verdict {
     Refuse(String),
 }
 
-/// Whether more than `members - required_acks` of the sync set have answered. Every acknowledged write is then on at least one of
-/// them.
+/// Whether more than `members - required_acks` of the sync set (the replicas that may acknowledge commits) have reported their
+/// position. Every acknowledged write is then on at least one of them.
 #[must_use]
 pub(crate) fn enough_answers(state: &ClusterState, answered: &BTreeSet<MemberId>) -> bool {
     let set = &state.sync.members;
@@ -72,7 +73,7 @@ pub fn choose(
         }
         SyncMode::Outside => return Verdict::Refuse("the source server is the primary".to_owned()),
         SyncMode::Sync if !enough_answers(state, &answered) => {
-            return Verdict::Refuse(too_few_message(state, &answered, answers));
+            return Verdict::Refuse(missing_answers_message(state, &answered, answers));
         }
         SyncMode::Sync => counted.iter().filter_map(|id| answers.get(id)).map(|answer| &answer.position).collect(),
         // A member that is still applying will soon be eligible, so one with less data must not be chosen first.
@@ -83,7 +84,7 @@ pub fn choose(
     let mut refusals = Vec::new();
     let mut best: Option<(MemberId, &Candidate)> = None;
     for (id, candidate) in answers {
-        if let Some(reason) = refusal(state, *id, candidate, &required, primary_position) {
+        if let Some(reason) = rejection_reason(state, *id, candidate, &required, primary_position) {
             refusals.push(format!("{id}: {reason}"));
             continue;
         }
@@ -98,7 +99,11 @@ pub fn choose(
     }
 }
 
-fn too_few_message(state: &ClusterState, answered: &BTreeSet<MemberId>, answers: &BTreeMap<MemberId, Candidate>) -> String {
+fn missing_answers_message(
+    state: &ClusterState,
+    answered: &BTreeSet<MemberId>,
+    answers: &BTreeMap<MemberId, Candidate>,
+) -> String {
     let label = |id: &MemberId| match answers.contains_key(id) {
         true => format!("{id} (its host rebooted and may have lost acknowledged writes)"),
         false => id.to_string(),
@@ -124,9 +129,9 @@ fn acked_part(state: &ClusterState, position: &Position, min_position: &Position
     }
 }
 
-/// A member with possibly acknowledged writes that `position` lacks. A server sends only what is durable locally, so a former
-/// primary that is behind its replica was reverted to older data.
-pub(super) fn member_ahead(
+/// Finds a member with possibly acknowledged writes that the former primary's `position` lacks. A primary sends only locally
+/// durable writes, so such a member shows that the former primary was reverted to older data.
+pub(super) fn find_member_ahead(
     state: &ClusterState,
     position: &Position,
     answers: &BTreeMap<MemberId, Candidate>,
@@ -139,8 +144,7 @@ pub(super) fn member_ahead(
     answers.iter().find(|(_, candidate)| is_ahead(candidate)).map(|(id, _)| *id)
 }
 
-/// Why a candidate is refused.
-fn refusal(
+fn rejection_reason(
     state: &ClusterState,
     id: MemberId,
     candidate: &Candidate,
@@ -179,7 +183,8 @@ fn refusal(
     }
 }
 
-/// A `FLUSH` on another replica makes that one look more advanced. That must not roll back a switchover to `target`.
+/// Whether `target` lacks only errant transactions of `other`, such as a logged `FLUSH`. They make `other` look more advanced,
+/// which must not roll back a switchover to `target`.
 fn lacks_only_errant(state: &ClusterState, target: &Candidate, other: &Candidate) -> bool {
     let start = state.primary.as_ref().and_then(|primary| primary.began_at.as_ref());
     let has_history = start.is_some_and(|start| target.position.contains(&acked_part(state, &other.position, start)));
@@ -193,7 +198,8 @@ fn is_better(
     (other, rival): (MemberId, &Candidate),
     preferred: Option<MemberId>,
 ) -> bool {
-    // In `sync` mode both have every acknowledged write. A loser with more than that discards it and is recloned.
+    // In `sync` mode both candidates have every acknowledged write, so other criteria may outrank the position. A more advanced
+    // loser discards its extra writes and is recloned.
     let sync = state.sync.mode == SyncMode::Sync;
     let lags = |candidate: &Candidate| sync && candidate.lag_s >= HIGH_LAG_S;
     if sync && candidate.wrong != rival.wrong {

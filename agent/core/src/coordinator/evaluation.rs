@@ -1,4 +1,5 @@
-//! Evaluates the frozen members' answers: whether the old epoch has ended, and which member can be promoted.
+//! Decides whether the old epoch has ended and which member to promote, from the answers of the replicas that have stopped
+//! replicating for the failover ("frozen").
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,17 +13,17 @@ use crate::state::SyncMode;
 use crate::time::Clocks;
 
 impl Coordinator {
-    pub(super) fn evaluate(&mut self, now: Clocks) {
+    pub(super) fn evaluate_answers(&mut self, now: Clocks) {
         let Some(replacement) = self.replacement.as_ref() else { return };
-        let answered = replacement.counted();
+        let answered = replacement.counted_members();
         let fenced = self.state.sync.mode == SyncMode::Sync && enough_answers(&self.state, &answered);
-        let epoch_ended = replacement.vacated || fenced || self.lease_expired(now);
-        let lease_expired = replacement.vacated || self.lease_expired(now);
+        let epoch_ended = replacement.stepped_down || fenced || self.lease_expired(now);
+        let lease_expired = replacement.stepped_down || self.lease_expired(now);
         if !epoch_ended {
-            let wait = self.lease_wait(now);
+            let wait = self.lease_expiry_wait(now);
             self.status = format!(
                 "replacing {}: {} answers, the lease ends in {} ms",
-                replacement.former,
+                replacement.former_primary,
                 answered.len(),
                 wait.as_millis()
             );
@@ -39,7 +40,7 @@ impl Coordinator {
             self.await_restored(now, lease_expired);
             return;
         }
-        if self.state.sync.mode == SyncMode::Async && !self.async_complete(now, lease_expired) {
+        if self.state.sync.mode == SyncMode::Async && !self.async_wait_ended(now, lease_expired) {
             return;
         }
         if self.state.sync.mode != SyncMode::Sync {
@@ -50,26 +51,26 @@ impl Coordinator {
         let verdict = choose(&self.state, &candidates, replacement.target, self.primary_position());
         let wait_for_target = replacement.target.is_some_and(|to| {
             (!self.has_caught_up(to) || replacement.is_applying(to))
-                && !replacement.refused.contains_key(&to)
+                && !replacement.member_refusals.contains_key(&to)
                 && now.at_least_since(replacement.started) < SWITCHOVER_TIMEOUT
         });
         match verdict {
             Verdict::Appoint { .. } if wait_for_target => {}
             Verdict::Appoint { member, counted } => {
                 if let Some(replacement) = self.replacement.as_mut() {
-                    replacement.refusal.clear();
+                    replacement.no_candidate_reason.clear();
                 }
                 let candidate = candidates.get(&member);
                 if self.prefers_restart(now, Some(member), candidate) {
                     self.restart_in_place(now, lease_expired, true);
                 } else {
-                    self.promote(now, member, counted, candidate.map(|candidate| candidate.position.clone()), false);
+                    self.propose_promotion(now, member, counted, candidate.map(|candidate| candidate.position.clone()), false);
                 }
             }
             Verdict::Refuse(reason) => {
-                self.status = format!("no member can be promoted: {reason}{}", self.remedy(now, replacement));
+                self.status = format!("no member can be promoted: {reason}{}", self.operator_hint(now, replacement));
                 if let Some(replacement) = self.replacement.as_mut() {
-                    replacement.refusal = reason;
+                    replacement.no_candidate_reason = reason;
                 }
                 let skip_wait = self.prefers_restart(now, None, None);
                 self.restart_in_place(now, lease_expired, skip_wait);
@@ -78,9 +79,9 @@ impl Coordinator {
     }
 
     /// What an operator can do when no member can be promoted. Empty while the cluster may still recover by itself.
-    fn remedy(&self, now: Clocks, replacement: &Replacement) -> String {
-        let former = replacement.former;
-        let may_return = self.fresh_report(now, former).is_some() && !self.wait_expired(now, replacement);
+    fn operator_hint(&self, now: Clocks, replacement: &Replacement) -> String {
+        let former = replacement.former_primary;
+        let may_return = self.fresh_report(now, former).is_some() && !self.candidate_wait_expired(now, replacement);
         if may_return || replacement.answers.keys().any(|id| replacement.is_applying(*id)) {
             return String::new();
         }
@@ -88,21 +89,22 @@ impl Coordinator {
     }
 
     /// Whether the wait for a possibly more advanced member has timed out.
-    pub(super) fn wait_expired(&self, now: Clocks, replacement: &Replacement) -> bool {
+    pub(super) fn candidate_wait_expired(&self, now: Clocks, replacement: &Replacement) -> bool {
         now.at_least_since(replacement.started) > Duration::from_millis(self.state.settings.failover.restart_timeout_ms)
     }
 
-    /// All members that answered. One that lacks the old primary's last write is ineligible, but its position counts.
+    /// All members that answered. A member that lacks the old primary's last write is ineligible, but its position is still
+    /// compared.
     pub(super) fn candidates(&self, now: Clocks, replacement: &Replacement) -> BTreeMap<MemberId, Candidate> {
         let reason = || Ineligible::For("did not reach the old primary's last write".to_owned());
         let if_behind = |id: &MemberId| (!self.has_caught_up(*id)).then(reason);
-        let expired = self.wait_expired(now, replacement);
+        let expired = self.candidate_wait_expired(now, replacement);
         let no_writes = self.never_served(now, replacement);
         let candidate = |(id, timed): (&MemberId, &TimedAnswer)| {
             let FrozenAnswer { mut position, unfit, memory, received, .. } = timed.answer.clone();
-            // If the member received nothing in this epoch, ignore the same primary's discarded writes from an earlier one, which
-            // look like current ones. A member that has the epoch's start position has received from it, even if its agent does
-            // not know.
+            // Discarded writes that the same primary made in an earlier epoch look like current writes, so ignore them if the
+            // member received nothing in this epoch. A member that has the epoch's start position did receive in this epoch, even
+            // if its agent has not recorded that.
             let has_start = self.state.beginnings.start_position().is_some_and(|start| position.contains(start));
             if !has_start
                 && received.is_some_and(|newest| newest < self.state.beginnings.newest())
@@ -110,18 +112,21 @@ impl Coordinator {
             {
                 position = position.without_errant(min_position, &[]);
             }
-            // Only in `sync` mode do others surely have all acknowledged writes. Otherwise, or if the operator named it, a server
-            // older than its system tables stays eligible.
+            // A server older than its system tables is passed over only in `sync` mode, where other members surely have all
+            // acknowledged writes, and only if the operator did not name it.
             let older = unfit == Some(Ineligible::Older);
             let is_target = replacement.target.is_some_and(|to| to == *id || to.is_source());
             let waits = !expired && !is_target && self.state.sync.mode == SyncMode::Sync;
             let unfit = unfit.filter(|_| !older || waits);
-            // In `async` mode, the others wait for a more advanced member only until the timeout.
+            // In `async` mode, a member that is still applying blocks less advanced ones. After the timeout, make it ineligible
+            // for good.
             let unfit = unfit.map(|unfit| if expired { Ineligible::For(unfit.into()) } else { unfit });
             let lag_s = self.reports.get(id).and_then(|last| last.report.lag_ms).unwrap_or(0) / 1000;
             let copies = self.reports.get(id).and_then(|last| last.report.capture.as_ref()).map_or(0, |capture| capture.copies);
-            let outruns = older || (replacement.target != Some(*id) && self.version_conflict(*id, replacement.former).is_some());
-            // Replicas cannot follow an unreachable server either. If all are unreachable, the fault is probably the observer's.
+            let outruns =
+                older || (replacement.target != Some(*id) && self.version_conflict(*id, replacement.former_primary).is_some());
+            // Replicas cannot follow an unreachable server, so rank it lower. Skip this if all seem unreachable: the probing
+            // member is then probably at fault.
             let is_reachable = |id: &MemberId| self.address_problem(*id).is_none();
             let outruns = outruns || (!is_reachable(id) && replacement.answers.keys().any(is_reachable));
             (
@@ -133,7 +138,7 @@ impl Coordinator {
                     outruns,
                     copies,
                     forgot: !memory.is_intact() && !no_writes,
-                    wrong: self.wrong_table(*id).is_some(),
+                    wrong: self.mismatched_table(*id).is_some(),
                 },
             )
         };
@@ -143,7 +148,7 @@ impl Coordinator {
     /// Whether the former primary wrote nothing in its epoch: it never accepted the promotion, or lost data in a reboot before it
     /// became writable. The minimum promotion position then covers every acknowledged write.
     fn never_served(&self, now: Clocks, replacement: &Replacement) -> bool {
-        let Some(report) = self.fresh_report(now, replacement.former) else { return false };
+        let Some(report) = self.fresh_report(now, replacement.former_primary) else { return false };
         let is_behind =
             self.state.sync.floor.as_ref().zip(report.position.as_ref()).is_some_and(|(min, position)| !position.contains(min));
         let lost_writes = !report.memory.is_intact() && report.server == ServerStatus::Running && is_behind;
@@ -160,13 +165,13 @@ impl Coordinator {
         }
     }
 
-    fn async_complete(&self, now: Clocks, lease_expired: bool) -> bool {
+    fn async_wait_ended(&self, now: Clocks, lease_expired: bool) -> bool {
         let Some(replacement) = self.replacement.as_ref() else { return false };
         let waiting = self
             .state
             .databases()
-            .filter(|(id, _)| *id != replacement.former && !replacement.answers.contains_key(id))
-            .any(|(id, _)| self.fresh_report(now, id).is_some() && !replacement.refused.contains_key(&id));
+            .filter(|(id, _)| *id != replacement.former_primary && !replacement.answers.contains_key(id))
+            .any(|(id, _)| self.fresh_report(now, id).is_some() && !replacement.member_refusals.contains_key(&id));
         lease_expired && (!waiting || now.at_least_since(replacement.started) > ANSWER_TIMEOUT)
     }
 }

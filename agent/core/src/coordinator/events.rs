@@ -9,14 +9,14 @@ use crate::state::{Applied, ClusterState, Command as Proposal};
 /// An event for the coordinator.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// Time passed; the wall clock is for the history only.
+    /// A timer tick. The wall clock is used only for timestamps in the promotion history.
     Tick {
         /// Unix time, ms.
         wall_ms: u64,
     },
-    /// A newer state was applied.
+    /// Raft applied a newer cluster state.
     State(Arc<ClusterState>),
-    /// A report, possibly with a lease request.
+    /// A member's status report, possibly with a lease request.
     Renew {
         /// Returned in the reply.
         token: u64,
@@ -25,7 +25,7 @@ pub enum Input {
     /// A read-index round has ended.
     ReadDone {
         id: u64,
-        /// Whether a majority confirmed it.
+        /// Whether a majority confirmed this agent's leadership.
         ok: bool,
     },
     /// An urgent notification from a member.
@@ -48,7 +48,7 @@ pub enum Output {
     Read {
         id: u64,
     },
-    /// Answer a renewal.
+    /// Reply to a member's report or lease request.
     Reply {
         /// The renewal's token.
         token: u64,

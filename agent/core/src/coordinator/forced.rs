@@ -13,7 +13,7 @@ use crate::time::Clocks;
 const FORCED_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Replacement {
-    /// Whether `request` overrides this replacement. Operators force a failover when a running one finds no candidate.
+    /// Whether `request` overrides this failover. Operators force a failover when the automatic one finds no candidate.
     fn is_overridden_by(&self, request: &Switchover) -> bool {
         let is_same = self.forced && self.target == request.to;
         request.allow_data_loss && !is_same && !matches!(self.stage, Stage::Promoting { .. })
@@ -22,15 +22,15 @@ impl Replacement {
 
 impl Coordinator {
     /// The pending switchover or failover request of this epoch.
-    pub(crate) fn request(&self) -> Option<&Switchover> {
+    pub(crate) fn pending_switchover(&self) -> Option<&Switchover> {
         let request = self.state.switchover.as_ref()?;
-        (request.epoch == self.state.epoch && Some(request.id) != self.switchover_done).then_some(request)
+        (request.epoch == self.state.epoch && Some(request.id) != self.ended_switchover_id).then_some(request)
     }
 
-    /// A forced request that the running replacement does not reflect yet.
+    /// A forced failover request that differs from the failover or switchover in progress.
     pub(super) fn new_forced_request(&self) -> Option<&Switchover> {
         let replacement = self.replacement.as_ref()?;
-        self.request().filter(|request| replacement.is_overridden_by(request))
+        self.pending_switchover().filter(|request| replacement.is_overridden_by(request))
     }
 
     /// Promotes the named member and no other. If none is named, promotes the most advanced.
@@ -45,7 +45,8 @@ impl Coordinator {
             None => self.most_advanced(now, replacement),
         };
         let Some(member) = member else {
-            let refused = replacement.target.and_then(|to| replacement.refused.get(&to)).map(|reason| format!(" ({reason})"));
+            let refused =
+                replacement.target.and_then(|to| replacement.member_refusals.get(&to)).map(|reason| format!(" ({reason})"));
             let reason = match replacement.target {
                 Some(to) => format!("{to} has not answered{}", refused.unwrap_or_default()),
                 None => "no replica that is eligible for promotion has answered".to_owned(),
@@ -62,19 +63,20 @@ impl Coordinator {
             return;
         }
         let position = replacement.answers.get(&member).map(|timed| timed.answer.position.clone());
-        self.promote(now, member, [member].into(), position, true);
+        self.propose_promotion(now, member, [member].into(), position, true);
     }
 
     /// Ranks the eligible members that answered: ready for promotion, then newest history, then highest position.
     fn most_advanced(&self, now: Clocks, replacement: &Replacement) -> Option<MemberId> {
         let is_eligible = |id: &MemberId| self.state.members.get(id).is_some_and(|info| !info.tags.nofailover);
-        let waits = !self.wait_expired(now, replacement);
+        let waits = !self.candidate_wait_expired(now, replacement);
         let rank = |FrozenAnswer { position, unfit, .. }: &FrozenAnswer| {
             let has_min = self.state.sync.floor.as_ref().is_none_or(|min| position.contains(min));
-            // A server that is older or still applying can be promoted, and may have the only copy of acknowledged writes.
+            // A server that is older than its system tables or still applying may have the only copy of acknowledged writes, so
+            // count it as ready.
             let is_applying = *unfit == Some(Ineligible::Applies);
             let is_ready = unfit.as_ref().is_none_or(|reason| *reason == Ineligible::Older) || (is_applying && waits);
-            // Unacknowledged writes of an earlier epoch may give a higher position than the newest epoch has.
+            // Unacknowledged writes of an earlier epoch may give a higher position, so rank by history before position.
             (is_ready, has_min, position.timeline(), position.amount(), !is_applying)
         };
         let answers = replacement.answers.iter().filter(|(id, _)| is_eligible(id));

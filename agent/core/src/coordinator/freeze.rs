@@ -1,4 +1,4 @@
-//! Orders the members to stop replicating for a failover, and collects their answers.
+//! Orders the members to stop replicating for a failover (a "freeze"), and collects their answers.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::state::SyncMode;
 use crate::time::Clocks;
 
 impl Replacement {
-    /// A higher position from the member's earlier answer still counts, because it may have been acknowledged.
+    /// If the member's earlier answer had a higher position, keeps that position, because its writes may have been acknowledged.
     fn record_answer(&mut self, now: Clocks, from: MemberId, mut answer: FrozenAnswer) {
         if let Some(before) = self.answers.get(&from).map(|timed| &timed.answer.position)
             && answer.memory.is_intact()
@@ -21,11 +21,11 @@ impl Replacement {
             answer.unfit = Some(Ineligible::For(format!("its position went back from {before} to {}", answer.position)));
             answer.position.clone_from(before);
         }
-        self.answers.insert(from, TimedAnswer { at: now, is_current: true, answer });
+        self.answers.insert(from, TimedAnswer { received_at: now, is_current: true, answer });
     }
 
     /// The members whose answers count. It excludes those that may have lost acknowledged writes in a reboot.
-    pub(super) fn counted(&self) -> BTreeSet<MemberId> {
+    pub(super) fn counted_members(&self) -> BTreeSet<MemberId> {
         self.answers.iter().filter(|(_, timed)| timed.answer.memory.is_intact()).map(|(id, _)| *id).collect()
     }
 
@@ -40,13 +40,13 @@ impl Coordinator {
         let Some(replacement) = self.replacement.as_mut() else { return };
         let Replacement { ballot, epoch, forced, .. } = *replacement;
         let order = Order::Freeze { ballot, epoch, reach: replacement.final_position.clone(), forced };
-        for (id, _) in self.state.databases().filter(|(id, _)| *id != replacement.former) {
+        for (id, _) in self.state.databases().filter(|(id, _)| *id != replacement.former_primary) {
             let answered = replacement.answers.get(&id).is_some_and(|answered| answered.answer.unfit.is_none());
             let just_sent = replacement.freeze_sent.get(&id).is_some_and(|at| now.at_least_since(*at) < ORDER_RETRY);
             if !answered && !just_sent {
                 replacement.freeze_sent.insert(id, now);
                 replacement.answers.entry(id).and_modify(|answered| answered.is_current = false);
-                self.out.push_back(Output::Send { to: id, order: order.clone() });
+                self.outputs.push_back(Output::Send { to: id, order: order.clone() });
             }
         }
     }
@@ -67,32 +67,35 @@ impl Coordinator {
     pub(super) fn on_answer(&mut self, now: Clocks, from: MemberId, ballot: Ballot, answer: Option<Answer>) {
         let Some(replacement) = self.replacement.as_mut().filter(|replacement| replacement.ballot == ballot) else { return };
         match answer {
-            // Its position says nothing about the writes acknowledged since the restore.
-            Some(Answer::Frozen(frozen)) if !replacement.forced && may_have_other_data(&self.state, from, &frozen) => {
-                replacement.refused.insert(from, "its data predate a restore".to_owned());
+            // The member's position says nothing about the writes acknowledged since the restore, so treat its answer as a refusal.
+            Some(Answer::Frozen(frozen)) if !replacement.forced && may_have_obsolete_data(&self.state, from, &frozen) => {
+                replacement.member_refusals.insert(from, "its data predate a restore".to_owned());
             }
             Some(Answer::Frozen(frozen)) if frozen.ballot == ballot && frozen.epoch == replacement.epoch => {
-                replacement.refused.remove(&from);
+                replacement.member_refusals.remove(&from);
                 replacement.record_answer(now, from, *frozen);
-                let answered = replacement.counted();
+                let answered = replacement.counted_members();
                 if self.state.sync.mode == SyncMode::Sync && enough_answers(&self.state, &answered) {
                     replacement.end_phase("freeze", now);
                 }
             }
-            Some(Answer::Vacated { epoch, position }) if from == replacement.former => self.on_vacated(now, epoch, position),
-            Some(Answer::Refused { reason }) if from == replacement.former && replacement.stage == Stage::Demoting => {
+            Some(Answer::Vacated { epoch, position }) if from == replacement.former_primary => {
+                self.on_step_down(now, epoch, position)
+            }
+            Some(Answer::Refused { reason }) if from == replacement.former_primary && replacement.stage == Stage::Demoting => {
                 self.abort_switchover(now, &format!("{from} refused: {reason}"));
             }
             Some(Answer::Refused { reason }) => {
-                replacement.refused.insert(from, reason);
+                replacement.member_refusals.insert(from, reason);
             }
             _ => {}
         }
     }
 }
 
-/// A rollback reuses an incarnation's number, so a replica's claim to it counts only once it has been recloned since.
-fn may_have_other_data(state: &ClusterState, member: MemberId, frozen: &FrozenAnswer) -> bool {
+/// Whether a replica may hold data that a restore or its rollback has replaced. A rollback reuses the old data version number
+/// (`life`), so a matching number is trusted only if the replica was recloned after the rollback.
+fn may_have_obsolete_data(state: &ClusterState, member: MemberId, frozen: &FrozenAnswer) -> bool {
     let predates_rollback =
         frozen.lives.is_some_and(|lives| lives < state.rolled_back) && !state.is_primary_in(member, state.epoch);
     predates_rollback || frozen.life.is_some_and(|life| life != state.life)

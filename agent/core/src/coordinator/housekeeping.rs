@@ -16,11 +16,11 @@ use crate::time::Clocks;
 const FOLLOW_RETRY: Duration = Duration::from_millis(500);
 pub(super) const PROMOTE_RETRY: Duration = Duration::from_millis(300);
 /// Raft leadership moves no sooner than this after a promotion. An election would delay reconnecting replicas and clients.
-const TRANSFER_DELAY: Duration = Duration::from_millis(1000);
+const LEADERSHIP_TRANSFER_DELAY: Duration = Duration::from_millis(1000);
 /// A switchover is aborted after being blocked this long. It gives a replica that has just returned time to report.
-const BLOCKED_TIMEOUT: Duration = Duration::from_secs(2);
+const SWITCHOVER_BLOCKED_TIMEOUT: Duration = Duration::from_secs(2);
 /// The minimum interval between transfers of the Raft leadership.
-const TRANSFER_RETRY: Duration = Duration::from_secs(5);
+const LEADERSHIP_TRANSFER_RETRY: Duration = Duration::from_secs(5);
 
 impl Coordinator {
     pub(super) fn housekeep(&mut self, now: Clocks) {
@@ -51,11 +51,12 @@ impl Coordinator {
             }
             _ => {}
         }
-        self.order_followers(now, false);
+        self.send_follow_orders(now, false);
     }
 
-    /// Orders every replica to follow the newest epoch if it does not yet. This also unfreezes those that a dead coordinator froze.
-    pub(super) fn order_followers(&mut self, now: Clocks, at_once: bool) {
+    /// Orders every replica to follow the newest epoch if it does not yet. This also resumes replicas that an earlier coordinator
+    /// stopped for a failover.
+    pub(super) fn send_follow_orders(&mut self, now: Clocks, at_once: bool) {
         let Some(primary) = self.state.primary.clone() else { return };
         if matches!(primary.phase, Phase::Vacated { .. }) {
             return;
@@ -81,38 +82,38 @@ impl Coordinator {
                     primary_holds: self.source_position().or_else(|| self.state.sync.floor.clone()),
                     donor: Some(donor).filter(|donor| *donor != primary.member),
                 };
-                self.out.push_back(Output::Send { to: id, order });
+                self.outputs.push_back(Output::Send { to: id, order });
             }
         }
     }
 
     /// Moves Raft leadership off the primary's host, so that losing that host costs no election.
     fn move_leadership(&mut self, now: Clocks, primary: MemberId) {
-        let just_sent = self.transfer_sent.is_some_and(|at| now.at_least_since(at) < TRANSFER_RETRY);
-        let just_promoted = self.promoted_at.is_some_and(|(_, at)| now.at_least_since(at) < TRANSFER_DELAY);
+        let just_sent = self.leadership_transfer_sent.is_some_and(|at| now.at_least_since(at) < LEADERSHIP_TRANSFER_RETRY);
+        let just_promoted = self.promoted_at.is_some_and(|(_, at)| now.at_least_since(at) < LEADERSHIP_TRANSFER_DELAY);
         if self.me != primary
             || just_sent
             || just_promoted
-            || now.at_least_since(self.elected_at) < self.state.settings.suspect_after()
+            || now.at_least_since(self.elected_at) < self.state.settings.suspicion_timeout()
         {
             return;
         }
         let stays = |id: &MemberId| *id != primary && !self.state.retiring.contains(id);
         let is_eligible = |id: &MemberId| stays(id) && self.fresh_report(now, *id).is_some_and(|report| !report.leaving);
-        // Take the newest report, because that of a member that has just died still counts as fresh.
+        // Choose the member that reported last, because the report of a member that has just died still counts as fresh.
         let newest =
             self.reports.iter().filter(|(id, _)| is_eligible(id)).min_by_key(|(id, last)| (now.at_least_since(last.at), **id));
         if let Some(to) = newest.map(|(id, _)| *id) {
-            self.transfer_sent = Some(now);
+            self.leadership_transfer_sent = Some(now);
             self.log(format!("transferring Raft leadership to {to}: this member is primary"));
-            self.out.push_back(Output::Transfer { to });
+            self.outputs.push_back(Output::Transfer { to });
         }
     }
 
     /// Starts a switchover on request, or when the primary is shutting down, provided that there is a successor.
     pub(super) fn switchover_trigger(&mut self, now: Clocks) -> Option<(PromotionReason, String)> {
         let primary = self.state.primary.clone()?;
-        if let Some(request) = self.request().cloned() {
+        if let Some(request) = self.pending_switchover().cloned() {
             if request.allow_data_loss {
                 return Some((PromotionReason::Forced, request.reason));
             }
@@ -124,7 +125,7 @@ impl Coordinator {
                 None => Some((PromotionReason::Switchover, request.reason)),
                 Some(reason) => {
                     let (_, since) = *self.switchover_blocked.get_or_insert((request.id, now));
-                    if now.at_least_since(since) > BLOCKED_TIMEOUT {
+                    if now.at_least_since(since) > SWITCHOVER_BLOCKED_TIMEOUT {
                         self.abort_switchover(now, &reason);
                     }
                     None
@@ -137,9 +138,9 @@ impl Coordinator {
         possible.then(|| (PromotionReason::Switchover, format!("{} is shutting down", primary.member)))
     }
 
-    /// Each refused demotion has stalled writes.
+    /// Whether `policy` allows another demotion attempt. Each refused attempt stalls writes, so retries are limited.
     pub(super) fn may_demote(&self, now: Clocks, policy: Policy) -> bool {
-        self.switchover_aborted.is_none_or(|at| policy.allows(self.demotions_refused, now.at_least_since(at)))
+        self.switchover_aborted_at.is_none_or(|at| policy.allows(self.demotions_refused, now.at_least_since(at)))
     }
 
     /// Why a switchover would not succeed, before anything is changed.
@@ -149,11 +150,11 @@ impl Coordinator {
         if to == Some(primary.member) {
             return Some(format!("{} is the primary", primary.member));
         }
-        // A handover to another cluster needs the same as a switchover to any local candidate.
+        // A handover to another cluster has the same preconditions as a switchover without a named target.
         let is_handover = to.is_some_and(MemberId::is_source);
         let to = to.filter(|to| !to.is_source());
         if primary.member.is_source()
-            && let Some(reason) = self.source_obstacle(now)
+            && let Some(reason) = self.source_refusal_reason(now)
         {
             return Some(reason);
         }
@@ -168,11 +169,12 @@ impl Coordinator {
         {
             return Some(format!("the host of {id} rebooted and is recovering possibly lost writes from the primary: try again"));
         }
-        self.target_obstacle(now, primary, to).or_else(|| self.missing_answers(now).filter(|_| !is_handover))
+        self.target_refusal_reason(now, primary, to).or_else(|| self.missing_answers_reason(now).filter(|_| !is_handover))
     }
 
-    /// A promotion needs the positions of enough of the sync set. Without them the primary would stop only to be promoted again.
-    fn missing_answers(&self, now: Clocks) -> Option<String> {
+    /// Refuses a switchover if too few synchronous replicas can report their position. No replica could be promoted, so the
+    /// primary would stop writes only to be promoted again.
+    fn missing_answers_reason(&self, now: Clocks) -> Option<String> {
         let runs = |server| matches!(server, ServerStatus::Running | ServerStatus::Unhealthy);
         let can_answer = |id: &MemberId| self.fresh_report(now, *id).is_some_and(|report| runs(report.server));
         let (present, absent): (BTreeSet<_>, BTreeSet<_>) = self.state.sync.members.iter().copied().partition(can_answer);
@@ -182,7 +184,7 @@ impl Coordinator {
         })
     }
 
-    fn target_obstacle(&self, now: Clocks, primary: &Primary, to: Option<MemberId>) -> Option<String> {
+    fn target_refusal_reason(&self, now: Clocks, primary: &Primary, to: Option<MemberId>) -> Option<String> {
         let eligible = |id: MemberId| {
             let info = self.state.members.get(&id)?;
             let any_replica = matches!(self.state.sync.mode, SyncMode::Async | SyncMode::Outside);
@@ -194,11 +196,11 @@ impl Coordinator {
             (is_ready && report.epoch == primary.epoch && self.address_problem(id).is_none()).then_some(id)
         };
         let lags = |id: MemberId| self.reports.get(&id).is_some_and(|last| last.late);
-        let has_bad_rows = |id: MemberId| self.wrong_table(id).is_some();
+        let has_bad_rows = |id: MemberId| self.mismatched_table(id).is_some();
         match to {
             Some(to) if let Some(problem) = self.address_problem(to) => Some(format!("{to}: {problem}")),
             Some(to) if has_bad_rows(to) => {
-                let table = self.wrong_table(to).unwrap_or_default();
+                let table = self.mismatched_table(to).unwrap_or_default();
                 Some(format!("{to} has incorrect rows in {table}: reclone it with `regentctl reclone {to}`"))
             }
             Some(to) if eligible(to).is_some() && lags(to) => {

@@ -1,14 +1,14 @@
 //! Mixed server versions during a rolling upgrade.
 //!
 //! A replica can replicate only from an older or equal version. The primary is upgraded last, so its successor is necessarily
-//! newer, and it does not count among the members that would be left behind.
+//! newer. The former primary is therefore excluded from this check.
 
 use super::Coordinator;
 use crate::ids::MemberId;
 use crate::versions::outdated_replica;
 
 impl Coordinator {
-    /// Describes a member too old to replicate from `member` if that replaced `former`. Unknown versions are ignored.
+    /// Describes a replica that is too old to replicate from `member` once `member` replaces `former`. Ignores unknown versions.
     pub(super) fn version_conflict(&self, member: MemberId, former: MemberId) -> Option<String> {
         let engine = self.state.engine()?;
         let version = |id: MemberId| self.reports.get(&id).map_or("", |last| &last.report.version);

@@ -1,4 +1,4 @@
-//! The length of an outage. It may have begun long before this coordinator was elected, so the members' reports date it.
+//! Measures a write outage. It may have begun before this coordinator was elected, so its start comes from the members' reports.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::state::PromotionReason;
 use crate::time::Clocks;
 
 impl Coordinator {
-    /// The phases of `replacement`, with `detect` extended back to the last moment known to be writable.
+    /// The phase durations of `replacement`, with `detect` extended back to when the cluster last took writes.
     pub(super) fn outage_phases(&self, now: Clocks, replacement: &Replacement) -> BTreeMap<String, f64> {
         let mut phases = replacement.phases_ms.clone();
         if let Some(ago_ms) = self.writable_ago_ms(now).filter(|_| !self.saw_writes_end(replacement)) {
@@ -19,27 +19,29 @@ impl Coordinator {
         phases
     }
 
-    /// Whether writes went on until the replacement began. Its own timing is then more exact than a periodic report.
+    /// Whether writes continued until the primary change began. The coordinator's timing is then more exact than a periodic report.
     fn saw_writes_end(&self, replacement: &Replacement) -> bool {
         let was_writable = self.primary_report().is_some_and(|entry| {
             self.is_fresh(replacement.started, entry) && entry.report.last_writable.is_some_and(|last| last.ago_ms == 0)
         });
-        was_writable || replacement.reason == PromotionReason::Switchover || replacement.former.is_source()
+        was_writable || replacement.reason == PromotionReason::Switchover || replacement.former_primary.is_source()
     }
 
-    /// By the primary's own observation, or else by the most recent moment that any member knows.
+    /// The time since the cluster last took writes: as observed by the primary, or else the lowest value that any member reports.
     fn writable_ago_ms(&self, now: Clocks) -> Option<u64> {
-        self.observed_writable_ago_ms(now).or_else(|| self.reports.values().filter_map(|entry| ago_ms(now, entry)).min())
+        self.observed_writable_ago_ms(now)
+            .or_else(|| self.reports.values().filter_map(|entry| reported_writable_ago_ms(now, entry)).min())
     }
 
-    /// Only this is passed on to members: an age that went round in circles would lose the network delay each time.
+    /// The primary's own observation. Only this is sent to members, because a value relayed back and forth would shrink by the
+    /// network delay on each trip.
     pub(super) fn observed_writable_ago_ms(&self, now: Clocks) -> Option<u64> {
         if let Some(entry) = self.primary_report() {
-            return ago_ms(now, entry);
+            return reported_writable_ago_ms(now, entry);
         }
         // An older agent reports no observation. Its last lease renewal is the best evidence.
         let primary = self.reports.get(&self.state.primary.as_ref()?.member)?;
-        let (_, renewed) = self.renewed_at.filter(|_| primary.report.last_writable.is_none())?;
+        let (_, renewed) = self.lease_renewed_at.filter(|_| primary.report.last_writable.is_none())?;
         u64::try_from(now.at_most_since(renewed).as_millis()).ok()
     }
 
@@ -51,6 +53,6 @@ impl Coordinator {
     }
 }
 
-fn ago_ms(now: Clocks, entry: &LastReport) -> Option<u64> {
-    Some(entry.report.last_writable?.after(now.at_most_since(entry.at)).ago_ms)
+fn reported_writable_ago_ms(now: Clocks, entry: &LastReport) -> Option<u64> {
+    Some(entry.report.last_writable?.aged_by(now.at_most_since(entry.at)).ago_ms)
 }

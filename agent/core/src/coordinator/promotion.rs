@@ -15,10 +15,10 @@ impl Replacement {
     fn describe(&self, restart: bool) -> String {
         let mut parts = vec![self.message.clone()];
         if restart {
-            parts.extend(self.refused.iter().map(|(id, reason)| format!("{id}: {reason}")));
-            parts.push(self.refusal.clone());
-            // Another member could have been promoted, but the switchover named this one.
-            let target = self.target.filter(|_| self.refusal.is_empty());
+            parts.extend(self.member_refusals.iter().map(|(id, reason)| format!("{id}: {reason}")));
+            parts.push(self.no_candidate_reason.clone());
+            // Another member could have been promoted, but the switchover named a target, so say why that target is ineligible.
+            let target = self.target.filter(|_| self.no_candidate_reason.is_empty());
             parts.extend(
                 target.and_then(|to| Some(format!("{to}: {}", String::from(self.answers.get(&to)?.answer.unfit.clone()?)))),
             );
@@ -29,11 +29,12 @@ impl Replacement {
 }
 
 impl Coordinator {
-    /// Estimate of what a candidate lacks: what the former primary reported beyond it, and what it may have written since.
+    /// Estimates the data loss: the former primary's reported writes that `candidate` lacks, plus its probable writes since that
+    /// report.
     fn estimated_loss(&self, now: Clocks, candidate: &Position) -> u64 {
         let Some((reported_at, position)) = self.timed_primary_position() else { return 0 };
         let known = candidate.missing_from(position).unwrap_or(0);
-        let former = self.replacement.as_ref().and_then(|replacement| self.reports.get(&replacement.former));
+        let former = self.replacement.as_ref().and_then(|replacement| self.reports.get(&replacement.former_primary));
         let ended = former.filter(|last| last.report.position.is_none()).map_or(now, |last| last.at);
         let unreported = ended.at_most_since(reported_at) + self.state.settings.renew_interval();
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
@@ -41,7 +42,7 @@ impl Coordinator {
         known.saturating_add(estimated)
     }
 
-    pub(super) fn promote(
+    pub(super) fn propose_promotion(
         &mut self,
         now: Clocks,
         member: MemberId,
@@ -58,14 +59,15 @@ impl Coordinator {
         let origin = answer.map_or_else(|| report.origin.clone(), |timed| timed.answer.origin.clone());
         let may_lose = forced || self.state.sync.mode == SyncMode::Async;
         let lost = if may_lose { self.estimated_loss(now, &min_position) } else { 0 };
-        let restart = member == replacement.former;
+        let restart = member == replacement.former_primary;
         let reason = match (restart, forced) {
             (true, _) => PromotionReason::Restart,
             (_, true) => PromotionReason::Forced,
             _ => replacement.reason,
         };
-        let version_note = self.version_conflict(member, replacement.former).map(|note| format!("; {note}")).unwrap_or_default();
-        let loss_note = if forced { self.describe_loss(now, replacement.former, &min_position) } else { String::new() };
+        let version_note =
+            self.version_conflict(member, replacement.former_primary).map(|note| format!("; {note}")).unwrap_or_default();
+        let loss_note = if forced { self.describe_loss(now, replacement.former_primary, &min_position) } else { String::new() };
         let promotion = PromotionDecision {
             member,
             epoch: replacement.epoch,
@@ -76,7 +78,7 @@ impl Coordinator {
             answered: counted,
             reason,
             why: replacement.describe(restart) + &version_note + &loss_note,
-            in_vain: replacement.failures,
+            in_vain: replacement.failed_promotions,
             at_ms: self.wall_ms,
             phases_ms: self.outage_phases(now, replacement),
             lost,
@@ -98,7 +100,8 @@ impl Coordinator {
             return;
         }
         match applied {
-            // The next state shows the result. A stale epoch may mean that an earlier copy of this proposal was applied.
+            // Wait for the next cluster state to show the result. A stale epoch may mean that an earlier attempt of this proposal
+            // was applied.
             Some(Applied::Changed | Applied::Unchanged | Applied::Rejected(Rejection::StaleEpoch { .. })) => {}
             Some(Applied::Rejected(rejection)) => {
                 // The state has changed since the members answered. Ask them again under a newer ballot.
@@ -112,7 +115,7 @@ impl Coordinator {
                     replacement.freeze_sent.clear();
                 }
             }
-            // Outcome unknown. Neither unfreeze nor grant a lease until the state shows a commit or leadership is lost.
+            // Outcome unknown. Neither resume replication nor grant a lease until the state shows a commit or leadership is lost.
             None => self.log(format!("the outcome of proposal {id} is not known yet: retrying")),
         }
     }
@@ -121,37 +124,39 @@ impl Coordinator {
     pub(super) fn on_new_epoch(&mut self, now: Clocks) {
         let Some(primary) = self.state.primary.clone() else { return };
         let replaced = self.replacement.take();
-        self.last_replaced = Some(now);
-        self.commit_ms = replaced.as_ref().map_or(0.0, |replacement| millis(now.at_least_since(replacement.phase_started)));
+        self.primary_replaced_at = Some(now);
+        self.promotion_commit_ms =
+            replaced.as_ref().map_or(0.0, |replacement| millis(now.at_least_since(replacement.phase_started)));
         self.follow_sent.clear();
         let lease = self.state.settings.lease();
         let grant = replaced.as_ref().and_then(|replacement| {
             let timed = replacement.answers.get(&primary.member)?;
-            let is_recent = now.at_least_since(timed.at) < lease / 3;
+            let is_recent = now.at_least_since(timed.received_at) < lease / 3;
             let is_next_epoch = replacement.epoch.next() == primary.epoch;
             timed.answer.lease_request.filter(|_| is_recent && is_next_epoch)
         });
         self.send_promote(now, primary.member, primary.epoch, grant);
         if let Some(replacement) = replaced
             && replacement.reason == PromotionReason::Switchover
-            && primary.member == replacement.former
+            && primary.member == replacement.former_primary
         {
             self.log("switchover rolled back: the old primary was promoted again".to_owned());
         }
-        self.order_followers(now, true);
+        self.send_follow_orders(now, true);
     }
 
-    /// Also grants the lease requested in the freeze answer. The later Raft commit of the promotion was its quorum round.
+    /// Also grants the lease that the candidate requested when it reported its position. Raft committed the promotion after that
+    /// request, so no further quorum check is needed.
     pub(super) fn send_promote(&mut self, now: Clocks, member: MemberId, epoch: Epoch, request: Option<(u64, u64, Nonce)>) {
         let grant = request.filter(|(_, _, nonce)| self.grantor.may_grant(epoch, *nonce, now)).map(|(_, request, nonce)| {
             self.grantor.remember(epoch, nonce, self.state.settings.lease(), now);
-            // The new primary may take writes before its first renewal arrives.
-            self.renewed_at = Some((epoch, now));
+            // The new primary may take writes before its first renewal arrives, so count this grant as a renewal.
+            self.lease_renewed_at = Some((epoch, now));
             (request, self.state.settings.lease_ms)
         });
         let required_acks = if self.state.sync.mode == SyncMode::Sync { self.state.sync.required_acks } else { 0 };
         self.promote_sent = Some(now);
-        self.out.push_back(Output::Send {
+        self.outputs.push_back(Output::Send {
             to: member,
             order: Order::Promote {
                 ballot: self.ballot,
@@ -160,7 +165,7 @@ impl Coordinator {
                 sync_version: self.state.sync.version,
                 required_acks,
                 timeline: self.state.timeline_ahead(),
-                commit_ms: self.commit_ms,
+                commit_ms: self.promotion_commit_ms,
             },
         });
     }

@@ -1,4 +1,4 @@
-//! Retries blocking proposals until their outcome is known.
+//! Retries the Raft proposals that the coordinator must wait for, until their outcome is known.
 //!
 //! A leader that briefly loses its majority rejects proposals, yet may remain leader. Then neither a commit nor the end of this
 //! coordinator would reveal the outcome. Each command names its epoch or request, so at most one copy is applied, and a late
@@ -43,7 +43,7 @@ impl Coordinator {
     pub(super) fn retry_proposals(&mut self, now: Clocks) {
         for (id, pending) in &mut self.proposals {
             if pending.retry_at.take_if(|at| now.raw >= at.raw).is_some() {
-                self.out.push_back(Output::Propose { id: *id, proposal: Box::new(pending.proposal.clone()) });
+                self.outputs.push_back(Output::Propose { id: *id, proposal: Box::new(pending.proposal.clone()) });
             }
         }
     }

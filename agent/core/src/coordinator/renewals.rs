@@ -11,7 +11,7 @@ use crate::state::{Command as Proposal, PromotionReason, SyncMode};
 use crate::time::Clocks;
 
 /// The limit of concurrent read-index rounds. Further renewals are denied.
-const READS_MAX: usize = 64;
+const MAX_PENDING_READS: usize = 64;
 
 /// A switchover to a replica with more apply lag would time out.
 const MAX_SWITCHOVER_LAG: Duration = Duration::from_millis(2500);
@@ -24,8 +24,8 @@ impl Coordinator {
             return;
         }
         self.record_write_rate(now, from, &report);
-        self.record_position(now, from, &report);
-        self.record_loss(from, &report);
+        self.record_primary_position(now, from, &report);
+        self.correct_loss_estimate(from, &report);
         self.record_signs_of_life(now, from, lease_for, &report);
         let lags = |report: &Report| report.lag_ms.is_some_and(|lag| Duration::from_millis(lag) > MAX_SWITCHOVER_LAG);
         let late = lags(&report) && self.reports.get(&from).is_some_and(|before| lags(&before.report));
@@ -39,13 +39,13 @@ impl Coordinator {
             self.reply(token, RenewReply::Denied { request, reason });
             return;
         }
-        if self.reads.len() >= READS_MAX {
+        if self.pending_reads.len() >= MAX_PENDING_READS {
             self.reply(token, RenewReply::Denied { request, reason: "too many lease renewals in progress".to_owned() });
             return;
         }
         self.last_id += 1;
-        self.reads.insert(self.last_id, PendingRead { token, from, request, epoch, nonce });
-        self.out.push_back(Output::Read { id: self.last_id });
+        self.pending_reads.insert(self.last_id, PendingRead { token, from, request, epoch, nonce });
+        self.outputs.push_back(Output::Read { id: self.last_id });
     }
 
     /// The reply to a member that asks for no lease.
@@ -56,13 +56,13 @@ impl Coordinator {
             quorum_age_ms: None,
             primary_holds: self.primary_position().cloned(),
             service_pending: primary.is_some_and(|report| report.service_pending),
-            successor_soon: self.successor_soon(now),
+            successor_soon: self.is_successor_imminent(now),
             writable_ago_ms: self.observed_writable_ago_ms(now),
         }
     }
 
-    /// Never moves back, because a restarted primary reports a lower position until its recovery ends.
-    fn record_position(&mut self, now: Clocks, from: MemberId, report: &Report) {
+    /// Records the primary's position, but never a lower one: a restarted primary reports a lower position until its recovery ends.
+    fn record_primary_position(&mut self, now: Clocks, from: MemberId, report: &Report) {
         let is_primary = self.state.primary.as_ref().is_some_and(|is_primary| is_primary.member == from);
         let Some(position) = report.position.as_ref().filter(|_| is_primary) else { return };
         let went_back = |(_, last): &(Clocks, Position)| last.contains(position) && !position.contains(last);
@@ -71,8 +71,9 @@ impl Coordinator {
         }
     }
 
-    /// Corrects the loss estimate, since only the former primary knows its last writes. In `sync` mode they were not acknowledged.
-    fn record_loss(&mut self, from: MemberId, report: &Report) {
+    /// Corrects the data loss estimate from the former primary's report, since only it knows its last writes. Skipped after an
+    /// unforced failover in `sync` mode, where those writes were not acknowledged.
+    fn correct_loss_estimate(&mut self, from: MemberId, report: &Report) {
         let (Some(lost), Some(newest)) = (report.discards, self.state.last_promotion()) else { return };
         let may_lose = newest.reason == PromotionReason::Forced || self.state.sync.mode == SyncMode::Async;
         if may_lose && newest.former == Some(from) && newest.lost < lost {
@@ -81,7 +82,7 @@ impl Coordinator {
         }
     }
 
-    /// Tracks the recent peak, with a slow decay.
+    /// Tracks the primary's recent peak write rate, with a slow decay.
     fn record_write_rate(&mut self, now: Clocks, from: MemberId, report: &Report) {
         let is_primary = self.state.primary.as_ref().is_some_and(|is_primary| is_primary.member == from);
         let before = self.reports.get(&from).filter(|_| is_primary);
@@ -95,7 +96,7 @@ impl Coordinator {
     }
 
     pub(super) fn on_read_done(&mut self, now: Clocks, id: u64, ok: bool) {
-        let Some(read) = self.reads.remove(&id) else { return };
+        let Some(read) = self.pending_reads.remove(&id) else { return };
         let PendingRead { token, from, request, epoch, nonce } = read;
         // Check again before the grant is recorded: a replacement may have begun during the round.
         let granted =
@@ -106,9 +107,9 @@ impl Coordinator {
         }
         let lease = self.state.settings.lease();
         self.grantor.remember(epoch, nonce, lease, now);
-        self.renewed_at = Some((epoch, now));
+        self.lease_renewed_at = Some((epoch, now));
         let lease_ms = self.state.settings.lease_ms;
-        let peers = self.summaries(now, from);
+        let peers = self.peer_summaries(now, from);
         self.reply(token, RenewReply::Granted { request, epoch, lease_ms, peers, sole_voter: self.state.members.len() == 1 });
     }
 
@@ -128,15 +129,15 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Cancels an undecided failover if the primary renews its lease after all. The replicas are unfrozen under a newer ballot,
-    /// which voids late answers.
+    /// Cancels an undecided failover if the primary renews its lease after all. The replicas resume replication under a newer
+    /// ballot, which voids late answers.
     fn cancel_failover(&mut self, now: Clocks, from: MemberId, epoch: Epoch) {
         let is_primary = self.state.is_primary_in(from, epoch);
         let undecided = self.replacement.as_ref().is_some_and(|replacement| replacement.is_cancellable());
         if is_primary && undecided {
             self.replacement = None;
             self.ballot = self.ballot.next();
-            self.renewed_at = Some((epoch, now));
+            self.lease_renewed_at = Some((epoch, now));
             self.log(format!(
                 "{from} renews its lease again: the failover of {epoch} is cancelled ({:?})",
                 PromotionReason::Silent
@@ -144,7 +145,7 @@ impl Coordinator {
         }
     }
 
-    fn summaries(&self, now: Clocks, except: MemberId) -> Vec<PeerSummary> {
+    fn peer_summaries(&self, now: Clocks, except: MemberId) -> Vec<PeerSummary> {
         let summary = |(member, last): (&MemberId, &LastReport)| PeerSummary {
             member: *member,
             age_ms: u64::try_from(now.at_most_since(last.at).as_millis()).unwrap_or(u64::MAX),
@@ -158,17 +159,17 @@ impl Coordinator {
             receives: last.report.receiver.is_some_and(|receiver| receiver.connected && receiver.receives),
             memory: last.report.memory,
             stalled: last.report.disk_stalled || last.report.server == ServerStatus::Unhealthy,
-            wrong: self.wrong_table(*member).is_some(),
+            wrong: self.mismatched_table(*member).is_some(),
         };
         self.reports.iter().filter(|(member, _)| **member != except).map(summary).collect()
     }
 
     fn reply(&mut self, token: u64, reply: RenewReply) {
-        self.out.push_back(Output::Reply { token, reply });
+        self.outputs.push_back(Output::Reply { token, reply });
     }
 
     /// How long until every lease of the newest epoch has expired, including those from earlier leaders.
-    pub(super) fn lease_wait(&self, now: Clocks) -> Duration {
+    pub(super) fn lease_expiry_wait(&self, now: Clocks) -> Duration {
         let Some(primary) = &self.state.primary else { return Duration::ZERO };
         self.grantor.wait_left(primary.epoch, Duration::from_millis(primary.longest_lease_ms), now)
     }

@@ -32,25 +32,25 @@ pub(crate) struct Replacement {
     pub(crate) reason: PromotionReason,
     pub(crate) message: String,
     /// Consecutive failed promotions.
-    pub(crate) failures: u32,
+    pub(crate) failed_promotions: u32,
     pub(crate) epoch: Epoch,
-    pub(crate) former: MemberId,
+    pub(crate) former_primary: MemberId,
     pub(crate) ballot: Ballot,
     pub(crate) target: Option<MemberId>,
     pub(crate) forced: bool,
     pub(crate) started: Clocks,
     pub(crate) stage: Stage,
-    pub(crate) vacated: bool,
-    /// `Vacate` was proposed for a handover. The other cluster must not take writes before it is committed.
-    pub(crate) vacate_proposed: bool,
+    pub(crate) stepped_down: bool,
+    /// The step-down (`Vacate`) was proposed for a handover to another cluster, which must not take writes until Raft commits it.
+    pub(crate) step_down_proposed: bool,
     pub(crate) final_position: Option<Position>,
     pub(crate) answers: BTreeMap<MemberId, TimedAnswer>,
-    pub(crate) refused: BTreeMap<MemberId, String>,
+    pub(crate) member_refusals: BTreeMap<MemberId, String>,
     pub(crate) freeze_sent: BTreeMap<MemberId, Clocks>,
     pub(crate) freezing_since: Clocks,
     pub(crate) phases_ms: BTreeMap<String, f64>,
     pub(crate) phase_started: Clocks,
-    pub(crate) refusal: String,
+    pub(crate) no_candidate_reason: String,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -66,7 +66,7 @@ pub(crate) enum Stage {
 /// A frozen member's answer.
 #[derive(Clone, Debug)]
 pub(crate) struct TimedAnswer {
-    pub(crate) at: Clocks,
+    pub(crate) received_at: Clocks,
     /// No freeze was sent to the member after this answer.
     pub(crate) is_current: bool,
     pub(crate) answer: FrozenAnswer,
@@ -77,14 +77,14 @@ pub(super) fn millis(time: Duration) -> f64 {
 }
 
 impl Replacement {
-    /// Whether the primary gets no more leases. During the first half of a switchover it still does.
+    /// Whether `member` is the old primary and gets no more leases. It still gets them while a switchover demotes it.
     pub(super) fn denies_lease(&self, member: MemberId) -> bool {
-        member == self.former && self.stage != Stage::Demoting
+        member == self.former_primary && self.stage != Stage::Demoting
     }
 
     /// Whether nothing irreversible has happened, so that a primary that was only unreachable may stay.
     pub(super) fn is_cancellable(&self) -> bool {
-        self.reason == PromotionReason::Silent && self.stage == Stage::Freezing && !self.vacated
+        self.reason == PromotionReason::Silent && self.stage == Stage::Freezing && !self.stepped_down
     }
 
     /// Records the time since the previous phase ended, so that the phases add up to the total.
@@ -99,14 +99,14 @@ impl Replacement {
 impl Coordinator {
     pub(super) fn begin_replacement(&mut self, now: Clocks, reason: PromotionReason, message: &str) {
         let Some(primary) = self.state.primary.clone() else { return };
-        let request = self.request().cloned();
+        let request = self.pending_switchover().cloned();
         // A step-down that an earlier attempt observed still counts.
-        let ended = self.replacement.as_ref().is_some_and(|before| before.epoch == primary.epoch && before.vacated);
+        let ended = self.replacement.as_ref().is_some_and(|before| before.epoch == primary.epoch && before.stepped_down);
         let planned = reason == PromotionReason::Switchover;
         self.ballot = self.ballot.next();
         let detect = match reason {
             PromotionReason::Silent | PromotionReason::NotServing => {
-                self.renewed_at.map_or(Duration::ZERO, |(_, at)| now.at_least_since(at))
+                self.lease_renewed_at.map_or(Duration::ZERO, |(_, at)| now.at_least_since(at))
             }
             // The time that the primary's own agent waited before it killed the server.
             PromotionReason::Unhealthy if Reason::ServerStalled.is_in(message) => self.state.stall_timeout(),
@@ -127,34 +127,35 @@ impl Coordinator {
             Phase::Vacated { position, .. } if primary.member.is_source() && !forced => position.clone(),
             _ => None,
         };
-        // The server of a primary that was declared lost may run without its agent until its lease expires.
+        // The server of a primary that was declared lost may run without its agent until its lease expires, so it does not count
+        // as stepped down.
         let recorded = matches!(primary.phase, Phase::Vacated { .. }) && !self.state.is_declared_lost(primary.member);
         let planned = planned && final_position.is_none();
         let replacement = Replacement {
             reason,
             message: message.to_owned(),
-            failures,
+            failed_promotions: failures,
             epoch: primary.epoch,
-            former: primary.member,
+            former_primary: primary.member,
             ballot: self.ballot,
             target: request.as_ref().and_then(|request| request.to),
             forced,
             started: now,
             stage: if planned { Stage::Demoting } else { Stage::Freezing },
-            vacate_proposed: false,
-            vacated: ended || reported || recorded,
+            step_down_proposed: false,
+            stepped_down: ended || reported || recorded,
             final_position,
             answers: BTreeMap::new(),
-            refused: BTreeMap::new(),
+            member_refusals: BTreeMap::new(),
             freeze_sent: BTreeMap::new(),
             freezing_since: now,
             phases_ms: BTreeMap::from([("detect".to_owned(), millis(detect))]),
             phase_started: now,
-            refusal: String::new(),
+            no_candidate_reason: String::new(),
         };
         self.log(format!("replacing {} in {}: {message} ({reason:?}, ballot {})", primary.member, primary.epoch, self.ballot));
         if planned {
-            self.out.push_back(Output::Send {
+            self.outputs.push_back(Output::Send {
                 to: primary.member,
                 order: Order::Demote { ballot: self.ballot, epoch: primary.epoch },
             });
@@ -162,7 +163,8 @@ impl Coordinator {
         self.replacement = Some(replacement);
     }
 
-    /// The time since the promotion, or since this coordinator's election if that is later. Both are frequent on overloaded hosts.
+    /// The time since the promotion, or since this coordinator's election if that is later. Overloaded hosts cause frequent
+    /// promotions and elections.
     fn primary_age(&self, now: Clocks) -> Duration {
         let last = self.promoted_at.filter(|(epoch, _)| *epoch == self.state.epoch);
         last.map_or(Duration::MAX, |(_, at)| now.at_least_since(at))
@@ -178,17 +180,18 @@ impl Coordinator {
             self.drive_cutover(now);
             return;
         }
-        let reported = self.reports.get(&replacement.former).is_some_and(|last| last.report.vacated >= replacement.epoch);
-        // During a demotion, wait for the answer with the final position. A report counts only if that does not arrive.
+        let reported = self.reports.get(&replacement.former_primary).is_some_and(|last| last.report.vacated >= replacement.epoch);
+        // During a demotion, wait for the primary's answer, which has the final position. Use its periodic report only after a
+        // timeout.
         if reported && replacement.stage != Stage::Demoting {
-            replacement.vacated = true;
+            replacement.stepped_down = true;
         }
         match replacement.stage {
             Stage::Demoting => self.watch_demotion(now),
             Stage::Freezing => {
                 self.send_freeze(now);
                 if !self.drive_handover(now) {
-                    self.evaluate(now);
+                    self.evaluate_answers(now);
                 }
             }
             Stage::Promoting { .. } => self.status = "waiting for Raft to commit the promotion".to_owned(),
@@ -197,7 +200,7 @@ impl Coordinator {
 
     fn watch_demotion(&mut self, now: Clocks) {
         let Some(replacement) = self.replacement.as_mut() else { return };
-        self.status = format!("switchover: blocking writes on {}", replacement.former);
+        self.status = format!("switchover: blocking writes on {}", replacement.former_primary);
         if now.at_least_since(replacement.started) > SWITCHOVER_TIMEOUT {
             // The primary may have stopped writes and its answer been lost, so its epoch must end now.
             replacement.stage = Stage::Freezing;
@@ -206,12 +209,12 @@ impl Coordinator {
         }
     }
 
-    pub(super) fn on_vacated(&mut self, now: Clocks, epoch: Epoch, position: Option<Position>) {
+    pub(super) fn on_step_down(&mut self, now: Clocks, epoch: Epoch, position: Option<Position>) {
         let Some(replacement) = self.replacement.as_mut().filter(|replacement| replacement.epoch == epoch) else { return };
-        replacement.vacated = true;
+        replacement.stepped_down = true;
         replacement.end_phase("fence", now);
-        // This also applies after the switchover's timeout, because a planned change must lose nothing in any mode. Replicas that
-        // froze before this position are then ineligible, and the old primary is promoted again.
+        // Record the final position even after the switchover's timeout, because a planned change must lose nothing in any mode.
+        // Replicas that froze before this position are then ineligible, and the old primary is promoted again.
         if replacement.reason == PromotionReason::Switchover && replacement.final_position.is_none() {
             replacement.final_position = position;
         }
@@ -225,12 +228,12 @@ impl Coordinator {
     pub(super) fn abort_switchover(&mut self, now: Clocks, message: &str) {
         self.log(format!("switchover aborted: {message}"));
         self.replacement = None;
-        self.switchover_aborted = Some(now);
+        self.switchover_aborted_at = Some(now);
         self.demotions_refused += u32::from(self.state.switchover.is_none());
         self.ballot = self.ballot.next();
         if let Some(request) = &self.state.switchover {
             let id = request.id;
-            self.switchover_done = Some(id);
+            self.ended_switchover_id = Some(id);
             self.propose_with_retry(Command::EndSwitchover { id, why: message.to_owned(), at_ms: self.wall_ms });
         }
     }

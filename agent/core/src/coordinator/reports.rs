@@ -13,9 +13,9 @@ const FRESH_INTERVALS: u32 = 3;
 
 #[derive(Clone, Debug)]
 pub struct LastReport {
-    /// When it arrived.
+    /// When the report arrived.
     pub at: Clocks,
-    /// The incarnation of the member's supervisor.
+    /// Identifies the current run of the member's supervisor.
     pub nonce: Option<Nonce>,
     pub report: Report,
     /// Two consecutive reports showed a high apply lag. A single one may be due to the first write after a long pause.
@@ -32,11 +32,11 @@ impl Coordinator {
     }
 
     /// A table with known incorrect rows, according to the member's last report.
-    pub(super) fn wrong_table(&self, member: MemberId) -> Option<&str> {
+    pub(super) fn mismatched_table(&self, member: MemberId) -> Option<&str> {
         self.reports.get(&member)?.report.verify.as_ref()?.wrong_table()
     }
 
-    /// The member's last reported problem, if it is that others cannot connect to its server.
+    /// The member's last reported problem, but only if it says that the member's server address is unreachable.
     pub(super) fn address_problem(&self, member: MemberId) -> Option<&str> {
         Some(self.reports.get(&member)?.report.trouble.as_str())
             .filter(|problem| crate::Reason::AddressUnreachable.is_in(problem))
@@ -48,7 +48,8 @@ impl Coordinator {
         self.timed_primary_position().map(|(_, position)| position)
     }
 
-    /// The same with its time. A leader without a report from the primary uses the position that the replicas last learned.
+    /// The primary's last position and when it was reported. Without a report from the primary, uses the position that the
+    /// replicas last learned.
     pub(crate) fn timed_primary_position(&self) -> Option<(Clocks, &Position)> {
         let has_position = |last: &'_ LastReport| last.report.epoch == self.state.epoch && last.report.primary_held.is_some();
         let others = || {
@@ -66,8 +67,8 @@ impl Coordinator {
     /// The last reported role, or `Detached` if the report is stale. `None` while a new leader awaits the first report.
     #[must_use]
     pub fn last_role(&self, now: Clocks, member: MemberId) -> Option<Role> {
-        let known =
-            self.reports.contains_key(&member) || now.at_least_since(self.elected_at) > self.state.settings.suspect_after() * 2;
+        let known = self.reports.contains_key(&member)
+            || now.at_least_since(self.elected_at) > self.state.settings.suspicion_timeout() * 2;
         known.then(|| self.fresh_report(now, member).map_or(Role::Detached, |report| report.role))
     }
 

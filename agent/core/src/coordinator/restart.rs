@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::choice::{enough_answers, member_ahead};
+use super::choice::{enough_answers, find_member_ahead};
 use super::{Candidate, Coordinator};
 use crate::ids::MemberId;
 use crate::message::ServerStatus;
@@ -17,9 +17,9 @@ const RESTART_DELAY: Duration = Duration::from_millis(500);
 const MAX_PROMOTION_WAIT: Duration = Duration::from_secs(10);
 
 impl Coordinator {
-    /// Whether a replica is about to serve. A former primary that restarted before would commit the unacknowledged end of its binlog
-    /// during crash recovery, and would need a reclone.
-    pub(super) fn successor_soon(&self, now: Clocks) -> bool {
+    /// Whether a replica will soon be primary, so that the former primary should delay its restart. An earlier restart would
+    /// commit the unacknowledged end of its binlog during crash recovery, and force a reclone.
+    pub(super) fn is_successor_imminent(&self, now: Clocks) -> bool {
         let Some(replacement) = &self.replacement else {
             return self.state.phase_of(self.state.epoch) == Some(&Phase::Appointed);
         };
@@ -27,7 +27,7 @@ impl Coordinator {
         let is_quick =
             |id| self.fresh_report(now, id).is_some_and(|report| Duration::from_millis(report.apply_ms.unwrap_or(0)) < left);
         let is_ready_soon = |id: &MemberId| self.state.is_candidate(*id) && replacement.is_applying(*id) && is_quick(*id);
-        let answered = replacement.counted();
+        let answered = replacement.counted_members();
         enough_answers(&self.state, &answered) && answered.iter().any(is_ready_soon)
     }
 
@@ -41,20 +41,20 @@ impl Coordinator {
         let Some(replacement) = self.replacement.as_ref() else { return false };
         let min_interval = Duration::from_millis(self.state.settings.failover.min_interval_ms);
         let timeout = Duration::from_millis(self.state.settings.failover.restart_timeout_ms);
-        let recent = self.last_replaced.is_some_and(|at| now.at_least_since(at) < min_interval);
+        let recent = self.primary_replaced_at.is_some_and(|at| now.at_least_since(at) < min_interval);
         let died = matches!(replacement.reason, PromotionReason::Crash | PromotionReason::Unhealthy);
         let wrong_target = replacement.reason == PromotionReason::Switchover
             && chosen.is_some_and(|chosen| replacement.target.is_some_and(|to| to != chosen));
         let unsuited = candidate.is_some_and(|candidate| candidate.outruns || candidate.wrong);
-        let is_start = chosen.is_some() && self.can_start_with(now, replacement.former);
+        let is_start = chosen.is_some() && self.can_start_with(now, replacement.former_primary);
         (wrong_target || is_start || (died && (recent || unsuited))) && now.at_least_since(replacement.started) < timeout
     }
 
-    /// The former primary needs no freeze answers, only an expired lease and the minimum promotion position. It must have
-    /// restarted with replication detached, and reported its position.
+    /// Promotes the former primary again. This needs no answers from replicas, only an expired lease and the minimum promotion
+    /// position. Its server must have restarted without replication, and reported its position.
     pub(super) fn restart_in_place(&mut self, now: Clocks, lease_expired: bool, skip_wait: bool) {
         let Some(replacement) = self.replacement.as_ref() else { return };
-        let former = replacement.former;
+        let former = replacement.former_primary;
         let rollback = replacement.reason == PromotionReason::Switchover;
         let delay = if rollback || self.state.is_starting() { ROLLBACK_DELAY } else { RESTART_DELAY };
         let early = now.at_least_since(replacement.freezing_since) < delay && !skip_wait;
@@ -64,7 +64,8 @@ impl Coordinator {
         let Some(report) = self.fresh_report(now, former) else { return };
         // A member that never accepted its promotion will never step down, so do not wait for that.
         let ended = report.vacated >= replacement.epoch || report.epoch < replacement.epoch;
-        // Ignore a freeze for an older epoch. It does not cover the next one, and nothing lifts it during this replacement.
+        // Ignore a freeze (an order to stop replicating) for an older epoch. It does not forbid the next epoch, and would never
+        // be lifted during this failover.
         let is_frozen = report.frozen.is_some_and(|(_, up_to)| up_to >= replacement.epoch);
         let ready = report.server == ServerStatus::Running && ended && !is_frozen && !report.leaving;
         let ready = ready && report.life.is_none_or(|life| life == self.state.life);
@@ -81,13 +82,14 @@ impl Coordinator {
             );
             return;
         }
-        // Only replicas of this epoch can have its writes. Members that are being removed are ignored.
+        // Only replicas of this epoch can have the former primary's writes, so compare with those. Ignore members that are being
+        // removed.
         let mut followers = self.candidates(now, replacement);
         followers.retain(|id, _| {
             let followed = self.reports.get(id).is_some_and(|last| last.report.epoch == replacement.epoch);
             followed && !self.state.retiring.contains(id)
         });
-        if let Some(other) = member_ahead(&self.state, &position, &followers) {
+        if let Some(other) = find_member_ahead(&self.state, &position, &followers) {
             self.status = format!(
                 "{former} cannot be restarted in place: {other} holds transactions that it lacks (was its volume restored?); \
                  to keep them, run regentctl failover --allow-data-loss --to {other}"
@@ -95,6 +97,6 @@ impl Coordinator {
             return;
         }
         let counted = replacement.answers.keys().copied().filter(|id| self.state.sync.members.contains(id)).collect();
-        self.promote(now, former, counted, Some(position), false);
+        self.propose_promotion(now, former, counted, Some(position), false);
     }
 }

@@ -1,6 +1,7 @@
 //! In-place restore: the primary steps down, swaps in the prepared data directory, and is promoted again.
 //!
-//! No replica is promoted meanwhile, although they hold all writes. If the swap times out, it is cancelled and one of them is.
+//! No replica is promoted meanwhile, although the replicas hold all writes. If the swap times out, the restore is cancelled and a
+//! replica is promoted.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use crate::time::Clocks;
 
 /// The restore is cancelled if its member is unreachable for this long.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The swap is quick, but stopping and starting the server may not be. A major upgrade sets its own timeout.
+/// Time allowed for the swap, including a possibly slow server stop and start. A major upgrade sets its own timeout.
 const SWAP_TIMEOUT: Duration = Duration::from_secs(600);
 /// A cancellation is proposed at this interval until the state shows it.
 const CANCEL_RETRY: Duration = Duration::from_secs(1);
@@ -32,8 +33,8 @@ impl Coordinator {
     }
 
     fn cancel_restore(&mut self, now: Clocks, restoring: &Restoring, reason: &str) {
-        if self.restore_cancelled.is_none_or(|at| now.at_least_since(at) > CANCEL_RETRY) {
-            self.restore_cancelled = Some(now);
+        if self.restore_cancelled_at.is_none_or(|at| now.at_least_since(at) > CANCEL_RETRY) {
+            self.restore_cancelled_at = Some(now);
             self.log(format!("the restore on {} is cancelled ({reason})", restoring.member));
             self.propose(Command::EndRestore { number: restoring.number });
         }
@@ -57,7 +58,7 @@ impl Coordinator {
         let is_frozen = report.frozen.is_some_and(|(_, up_to)| up_to >= epoch);
         let ready = report.server == ServerStatus::Running && report.vacated >= epoch && !is_frozen && lease_expired;
         if let Some(position) = report.position.clone().filter(|_| ready) {
-            self.promote(now, member, BTreeSet::new(), Some(position), false);
+            self.propose_promotion(now, member, BTreeSet::new(), Some(position), false);
         }
     }
 }

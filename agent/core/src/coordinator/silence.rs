@@ -14,39 +14,40 @@ use crate::message::{Report, Role};
 use crate::state::PromotionReason;
 use crate::time::Clocks;
 
-/// A replication message this long after the last renewal shows that the server has outlived its agent. The margin is needed
-/// because a host can fail a whole interval after a renewal, and replicas date messages only roughly.
+/// A replication message this long after the last lease renewal shows that the server has outlived its agent. The margin is
+/// needed because a host can fail a whole interval after a renewal, and the replicas' message times are imprecise.
 const OUTLIVED_MARGIN: Duration = Duration::from_millis(1500);
 
 /// The evidence that the newest epoch's primary is alive.
 #[derive(Debug, Default)]
 pub(super) struct SignsOfLife {
     /// The primary's last lease request, granted or not.
-    agent: Option<Clocks>,
+    agent_heard_at: Option<Clocks>,
     /// The last message that a replica received from the primary's server.
-    server: Option<Clocks>,
-    /// When the coordinator last heard too few members to blame the primary for its silence.
-    isolated: Option<Clocks>,
+    server_heard_at: Option<Clocks>,
+    /// When the coordinator last had reports from so few members that it may itself have been cut off.
+    isolated_at: Option<Clocks>,
 }
 
 impl Coordinator {
     pub(super) fn record_signs_of_life(&mut self, now: Clocks, from: MemberId, lease_for: Option<Epoch>, report: &Report) {
         if lease_for.is_some_and(|epoch| self.state.is_primary_in(from, epoch)) {
-            self.signs_of_life.agent = Some(now);
+            self.signs_of_life.agent_heard_at = Some(now);
         } else if let Some(receiver) = report.receiver.filter(|receiver| receiver.connected && report.epoch == self.state.epoch) {
             let heard = now.minus(Duration::from_millis(receiver.silent_ms));
-            self.signs_of_life.server = Some(heard.or_later(self.signs_of_life.server));
+            self.signs_of_life.server_heard_at = Some(heard.max_with(self.signs_of_life.server_heard_at));
         }
     }
 
-    /// Runs before each event, so the first report after a common stall does not hide that stall.
+    /// Records when too few members report. Runs before each event, so the first report after a cluster-wide stall cannot hide
+    /// the stall.
     pub(super) fn check_isolation(&mut self, now: Clocks) {
         let admitted = self.state.directories.keys().filter(|id| !self.state.retiring.contains(id)).count();
         let others = || self.reports.iter().filter(|(id, _)| **id != self.me && !self.state.retiring.contains(id));
-        // A leader with a quorum hears at least this many, even if one admitted member is not a voter yet.
+        // A leader with a quorum gets reports from at least this many members, even if one admitted member is not a voter yet.
         let needed = (admitted.saturating_sub(1) / 2).max(1).min(others().count());
         if others().filter(|(_, last)| self.is_fresh(now, last)).count() < needed {
-            self.signs_of_life.isolated = Some(now);
+            self.signs_of_life.isolated_at = Some(now);
         }
     }
 
@@ -56,19 +57,19 @@ impl Coordinator {
         member: MemberId,
         epoch: Epoch,
     ) -> Option<(PromotionReason, String)> {
-        let granted = self.renewed_at.filter(|(leased, _)| *leased == epoch).map_or(self.elected_at, |(_, at)| at);
-        let last = granted.or_later(self.signs_of_life.agent).or_later(self.signs_of_life.isolated);
+        let granted = self.lease_renewed_at.filter(|(leased, _)| *leased == epoch).map_or(self.elected_at, |(_, at)| at);
+        let last = granted.max_with(self.signs_of_life.agent_heard_at).max_with(self.signs_of_life.isolated_at);
         let silence = now.at_least_since(last);
         let streams_closed = self.streams_closed(now, member, epoch);
         let timeout = self.silence_timeout(last, streams_closed);
-        if silence <= timeout || self.reads.values().any(|read| read.epoch == epoch) {
+        if silence <= timeout || self.pending_reads.values().any(|read| read.epoch == epoch) {
             return None;
         }
         let settings = &self.state.settings;
         let corroborated = timeout + Duration::from_millis(settings.failover.corroboration_ms);
         let limit = corroborated.max(settings.agent_restart_timeout().unwrap_or_default());
         let ms = silence.as_millis();
-        if !streams_closed && silence < limit && self.replicas_hear(now, member, last) {
+        if !streams_closed && silence < limit && self.replicas_hear_primary(now, member, last) {
             self.status = format!("{member} has been unreachable for {ms} ms, but replicas still receive from its server");
             return None;
         }
@@ -79,26 +80,26 @@ impl Coordinator {
         let settings = &self.state.settings;
         let is_new_leader = last == self.elected_at;
         match (streams_closed, settings.silence_timeout()) {
-            // Every member renews at once when it learns of a new leader.
+            // Every member renews at once when it learns of a new leader, so waiting one interval is enough.
             (true, _) if is_new_leader => settings.renew_interval(),
-            (true, _) => settings.suspect_closed_after(),
+            (true, _) => settings.closed_stream_timeout(),
             (false, Some(timeout)) => timeout,
-            (false, None) if is_new_leader => settings.suspect_after() * 2,
-            (false, None) => settings.suspect_after(),
+            (false, None) if is_new_leader => settings.suspicion_timeout() * 2,
+            (false, None) => settings.suspicion_timeout(),
         }
     }
 
     /// Whether the primary's server is alive, although its agent was `last` heard some time ago.
-    fn replicas_hear(&self, now: Clocks, primary: MemberId, last: Clocks) -> bool {
+    fn replicas_hear_primary(&self, now: Clocks, primary: MemberId, last: Clocks) -> bool {
         let settings = &self.state.settings;
         if let Some(timeout) = settings.silence_timeout() {
             return self
                 .signs_of_life
-                .server
+                .server_heard_at
                 .is_some_and(|at| at.at_least_since(last) > OUTLIVED_MARGIN && now.at_least_since(at) <= timeout);
         }
         let mut receivers = self.reports_of_others(now, primary).filter_map(|report| report.receiver);
-        receivers.any(|receiver| receiver.connected && Duration::from_millis(receiver.silent_ms) < settings.suspect_after())
+        receivers.any(|receiver| receiver.connected && Duration::from_millis(receiver.silent_ms) < settings.suspicion_timeout())
     }
 
     /// Whether the connections of all reporting replicas were closed. Processes that die close them. A host or a network that
@@ -106,7 +107,8 @@ impl Coordinator {
     fn streams_closed(&self, now: Clocks, primary: MemberId, epoch: Epoch) -> bool {
         let follows = |report: &&Report| report.role == Role::Replica && !report.wants_reclone && report.epoch == epoch;
         let replicas = || self.reports_of_others(now, primary).filter(follows).filter(|report| report.receiver.is_some());
-        // Older agents do not tell the two apart, and without a tolerance the wait ends before any timeout.
+        // Without a stall tolerance, count every disconnect as a close: older agents cannot tell a close from a timeout, and the
+        // failover starts before any connection times out.
         let was_closed = |report: &Report| report.stream_closed || !self.state.settings.tolerates_stalls();
         replicas().next().is_some()
             && replicas().all(was_closed)

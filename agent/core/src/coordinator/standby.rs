@@ -6,7 +6,8 @@
 //!        └ not fenced, or no member catches up in time ──► the source is made primary again, and unfenced
 //! ```
 //!
-//! The source has no agent, so the Raft leader acts and reports for it.
+//! The source has no agent, so the Raft leader acts and reports for it. `Vacate` records that the source has stepped down, and
+//! `Freeze` stops a member's replication.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -22,23 +23,23 @@ use crate::position::Position;
 use crate::state::{Command, HandedOver, Phase, Primary, PromotionReason, Switchover, SyncMode};
 use crate::time::Clocks;
 
-/// If the source is not fenced within this time, it is unfenced.
+/// If fencing the source takes longer than this, the cutover is rolled back.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(6);
-/// The same for PostgreSQL, where the other site's primary must shut down. It has already flushed its buffers by then.
+/// The fence timeout for PostgreSQL, where the other site's primary must shut down. It has already flushed its buffers by then.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(16);
 /// How long members have to reach the old primary's final position.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The source counts as down when no replica has received anything from it for this long.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a forced cutover waits for proof that the source is down. Probing an unreachable host takes seconds.
-const PROOF_TIMEOUT: Duration = Duration::from_secs(10);
+const SOURCE_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Coordinator {
     /// Only an operator starts a cutover, because an unreachable source may still take writes.
     pub(super) fn cutover_trigger(&mut self, now: Clocks, primary: &Primary) -> Option<(PromotionReason, String)> {
-        let forced = self.request().filter(|request| request.allow_data_loss).cloned();
+        let forced = self.pending_switchover().filter(|request| request.allow_data_loss).cloned();
         match (&primary.phase, forced) {
-            // The source is already fenced, so only earlier writes can be lost.
+            // The source is already fenced and takes no new writes, so there is no need to prove that it is down.
             (Phase::Vacated { .. }, Some(request)) => Some((PromotionReason::Forced, request.reason)),
             // Resume the cutover of an earlier coordinator.
             (Phase::Vacated { reason, .. }, None) => Some((PromotionReason::Switchover, reason.clone())),
@@ -49,17 +50,19 @@ impl Coordinator {
     }
 
     fn forced_cutover_trigger(&mut self, now: Clocks, request: &Switchover) -> Option<(PromotionReason, String)> {
-        let Some(reason) = self.loss_obstacle(now) else { return Some((PromotionReason::Forced, request.reason.clone())) };
+        let Some(reason) = self.forced_cutover_refusal(now) else {
+            return Some((PromotionReason::Forced, request.reason.clone()));
+        };
         self.switchover_blocked.take_if(|(id, _)| *id != request.id);
         let (_, since) = *self.switchover_blocked.get_or_insert((request.id, now));
-        if now.at_least_since(since) > PROOF_TIMEOUT {
+        if now.at_least_since(since) > SOURCE_PROBE_TIMEOUT {
             self.abort_switchover(now, &reason);
         }
         None
     }
 
     /// Why the source cannot be declared lost: it is unfenced and may take writes. A missing report proves nothing.
-    fn loss_obstacle(&self, now: Clocks) -> Option<String> {
+    fn forced_cutover_refusal(&self, now: Clocks) -> Option<String> {
         let Some(report) = self.fresh_report(now, MemberId::SOURCE) else {
             return Some("the Raft leader does not know yet whether the source server is down: try again shortly".to_owned());
         };
@@ -69,7 +72,7 @@ impl Coordinator {
                 "the source server is still up{problem}: cut over without --lost, or stop it permanently first"
             ));
         }
-        // A connection to a failed host stays open for a long time, but a live source sends a heartbeat every second.
+        // A connection to a failed host stays open for a long time, so judge by heartbeats, which a live source sends every second.
         let wait_left = |report: &Report| {
             let idle = Duration::from_millis(report.receiver.filter(|receiver| receiver.connected)?.silent_ms);
             SOURCE_TIMEOUT.checked_sub(idle).filter(|left| !left.is_zero())
@@ -81,17 +84,17 @@ impl Coordinator {
         ))
     }
 
-    /// Whether a forced request may override the running replacement.
+    /// Whether a forced request may override the primary change in progress.
     pub(super) fn may_be_forced(&self, now: Clocks) -> bool {
-        let vacated = self.replacement.as_ref().is_some_and(|replacement| replacement.vacated);
-        !self.state.is_standby() || vacated || self.loss_obstacle(now).is_none()
+        let vacated = self.replacement.as_ref().is_some_and(|replacement| replacement.stepped_down);
+        !self.state.is_standby() || vacated || self.forced_cutover_refusal(now).is_none()
     }
 
     /// Why the source's state prevents a cutover now.
-    pub(super) fn source_obstacle(&self, now: Clocks) -> Option<String> {
+    pub(super) fn source_refusal_reason(&self, now: Clocks) -> Option<String> {
         match self.fresh_report(now, MemberId::SOURCE) {
             None => Some("the source server's status is not known yet: try again shortly".to_owned()),
-            // A running source may have to be fenced by the operator.
+            // A running source with a reported problem also blocks the cutover: the operator may have to fence it manually.
             Some(report) if report.server != ServerStatus::Running || !report.trouble.is_empty() => Some(report.trouble.clone()),
             Some(_) => None,
         }
@@ -137,20 +140,20 @@ impl Coordinator {
             self.send_promote(now, primary.member, primary.epoch, None);
         }
         self.move_leadership_off_witness(now);
-        self.order_followers(now, false);
+        self.send_follow_orders(now, false);
     }
 
     /// A witness cannot connect to the source, so it transfers Raft leadership to a database member.
     fn move_leadership_off_witness(&mut self, now: Clocks) {
         let witness = self.state.members.get(&self.me).is_some_and(|info| info.witness);
-        if !witness || self.transfer_sent.is_some_and(|at| now.at_least_since(at) < FENCE_TIMEOUT) {
+        if !witness || self.leadership_transfer_sent.is_some_and(|at| now.at_least_since(at) < FENCE_TIMEOUT) {
             return;
         }
         let target = self.state.active_databases().map(|(id, _)| id).find(|id| self.fresh_report(now, *id).is_some());
         if let Some(to) = target {
-            self.transfer_sent = Some(now);
+            self.leadership_transfer_sent = Some(now);
             self.log(format!("transferring Raft leadership to {to}: a witness cannot connect to the source server"));
-            self.out.push_back(Output::Transfer { to });
+            self.outputs.push_back(Output::Transfer { to });
         }
     }
 
@@ -161,7 +164,7 @@ impl Coordinator {
     pub(super) fn drive_cutover(&mut self, now: Clocks) {
         let Some(replacement) = self.replacement.as_ref() else { return };
         let waited = now.at_least_since(replacement.started);
-        let lost = replacement.forced && !replacement.vacated;
+        let lost = replacement.forced && !replacement.stepped_down;
         match replacement.stage {
             Stage::Promoting { .. } => "waiting for Raft to commit the promotion".clone_into(&mut self.status),
             Stage::Demoting if waited > self.fence_timeout() => {
@@ -207,7 +210,7 @@ impl Coordinator {
             .iter()
             .filter(|(id, candidate)| candidate.unfit.is_none() && is_eligible(id) && to.is_none_or(|to| to == **id))
             .max_by_key(|(id, candidate)| (candidate.position.amount(), !candidate.outruns, priority(id), Reverse(**id)));
-        let is_pending = |id: MemberId| !replacement.answers.contains_key(&id) && !replacement.refused.contains_key(&id);
+        let is_pending = |id: MemberId| !replacement.answers.contains_key(&id) && !replacement.member_refusals.contains_key(&id);
         let awaits_others = self
             .state
             .databases()
@@ -225,7 +228,7 @@ impl Coordinator {
             }
             Some((successor, position)) => {
                 let counted: BTreeSet<MemberId> = candidates.keys().copied().collect();
-                self.promote(now, successor, counted, Some(position), forced);
+                self.propose_promotion(now, successor, counted, Some(position), forced);
             }
             None if waited < CATCH_UP_TIMEOUT => {
                 "cutover: members are receiving the source server's last writes".clone_into(&mut self.status)
@@ -237,7 +240,7 @@ impl Coordinator {
                 };
                 let reason = candidates.iter().map(reason).collect::<Vec<_>>().join("; ");
                 let reason = if reason.is_empty() { "no member has answered".to_owned() } else { reason };
-                if replacement.vacated { self.roll_back_cutover(now, &reason) } else { self.abort_switchover(now, &reason) }
+                if replacement.stepped_down { self.roll_back_cutover(now, &reason) } else { self.abort_switchover(now, &reason) }
             }
         }
     }
@@ -248,15 +251,15 @@ impl Coordinator {
         let Some(replacement) = self.replacement.as_ref().filter(|each| each.target == Some(MemberId::SOURCE)) else {
             return false;
         };
-        let successor = self.request().map(|request| request.heir.clone()).filter(|successor| !successor.is_empty());
-        let in_time = replacement.vacated && now.at_least_since(replacement.freezing_since) < CATCH_UP_TIMEOUT;
+        let successor = self.pending_switchover().map(|request| request.heir.clone()).filter(|successor| !successor.is_empty());
+        let in_time = replacement.stepped_down && now.at_least_since(replacement.freezing_since) < CATCH_UP_TIMEOUT;
         let (Some(successor), Some(position), true) = (successor, replacement.final_position.clone(), in_time) else {
             if let Some(replacement) = self.replacement.as_mut() {
                 replacement.target = None;
             }
             return false;
         };
-        let (former, epoch, proposed) = (replacement.former, replacement.epoch, replacement.vacate_proposed);
+        let (former, epoch, proposed) = (replacement.former_primary, replacement.epoch, replacement.step_down_proposed);
         let is_vacated = self.state.primary.as_ref().is_some_and(|primary| matches!(primary.phase, Phase::Vacated { .. }));
         let candidates = self.candidates(now, replacement);
         let phases_ms = replacement.phases_ms.clone();
@@ -272,7 +275,7 @@ impl Coordinator {
             let reason = format!("the cluster {successor} takes over");
             self.propose_with_retry(Command::Vacate { member: former, epoch, reason, position: Some(position.clone()) });
             if let Some(replacement) = self.replacement.as_mut() {
-                replacement.vacate_proposed = true;
+                replacement.step_down_proposed = true;
             }
         }
         if is_replicated && is_vacated {
@@ -299,9 +302,9 @@ impl Coordinator {
             return;
         };
         if let Some(replacement) = self.replacement.as_mut() {
-            reason.clone_into(&mut replacement.refusal);
+            reason.clone_into(&mut replacement.no_candidate_reason);
         }
         self.log(format!("cutover aborted: {reason}"));
-        self.promote(now, MemberId::SOURCE, BTreeSet::new(), Some(position), false);
+        self.propose_promotion(now, MemberId::SOURCE, BTreeSet::new(), Some(position), false);
     }
 }

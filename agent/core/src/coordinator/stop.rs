@@ -6,7 +6,8 @@ use super::Coordinator;
 use crate::message::ServerStatus;
 use crate::{Clocks, MemberId, Reason};
 
-/// How long a start waits for all servers. A primary that is promoted before its replicas run would degrade.
+/// How long a cluster start waits for all servers. A primary promoted before its replicas run would fall back to asynchronous
+/// replication.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Coordinator {

@@ -27,7 +27,7 @@ impl Coordinator {
             NoticeKind::Lost { reason } => self.ensure_replacement(now, PromotionReason::Silent, &reason),
             NoticeKind::Vacated { reason, position } => {
                 self.ensure_replacement(now, classify_exit(&reason), &reason);
-                self.on_vacated(now, epoch, position);
+                self.on_step_down(now, epoch, position);
             }
         }
     }
@@ -67,7 +67,8 @@ impl Coordinator {
         }
         if primary.phase == Phase::Appointed {
             let since = self.promoted_at.filter(|(epoch, _)| *epoch == primary.epoch).map_or(self.elected_at, |(_, at)| at);
-            // The back-off is for a slow member, not for a dead one.
+            // The extended promotion timeout is meant for a slow member, so a member that does not report gets only the base
+            // timeout.
             let timeout = match self.fresh_report(now, primary.member) {
                 Some(_) => self.state.promotion_timeout(),
                 None => Duration::from_millis(settings.failover.serving_timeout_ms),

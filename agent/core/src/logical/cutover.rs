@@ -12,7 +12,7 @@ pub fn obstacle(stage: Stage, lost: bool) -> Option<String> {
         Stage::Taken | Stage::Tidying | Stage::Done => {
             Some(Reason::NotAStandby.tag(format!("{NOT_A_STANDBY}: the cutover is already done")))
         }
-        // A lost source need not be reopened first. It is fenced when it returns.
+        // A lost source need not be unfenced first, so only a normal cutover waits. A lost source is fenced when it returns.
         Stage::Closing | Stage::Opening if !lost => Some("the last cutover is being rolled back".to_owned()),
         _ => None,
     }
@@ -35,8 +35,8 @@ pub fn obstacle_without_source(
     }
 }
 
-/// Whether the source must be reopened after a cutover has ended at `stage`. An error alone does not tell: the last commit may have
-/// succeeded.
+/// Whether the source must be unfenced after a cutover has ended at `stage`. The stage decides, because a cutover that returned
+/// an error may still have committed.
 #[must_use]
 pub fn needs_rollback(stage: Stage) -> bool {
     matches!(stage, Stage::Closing | Stage::Opening)

@@ -54,8 +54,8 @@ impl fmt::Display for Step {
     }
 }
 
-/// The first step that is due, or `None` while all databases replicate. If the source `is_refused`, nothing is copied or dropped.
-/// An invalid copy is still abandoned, because its publication may obstruct the source's users.
+/// The first step that is due, or `None` while all databases replicate. If the source `is_refused` (unsuitable for migration),
+/// nothing is copied or dropped. An invalid copy is still abandoned, because its publication may obstruct the source's users.
 #[must_use]
 pub fn next_step(record: &MigrationRecord, source: &BTreeMap<String, SourceDatabase>, is_refused: bool) -> Option<Step> {
     let fingerprint = |name: &String| record.copies.get(name).and_then(Option::as_ref);
@@ -81,7 +81,7 @@ fn invalid_reason(fingerprint: &str, source: &SourceDatabase) -> Option<&'static
     }
 }
 
-/// What a cutover still waits for once no step is due.
+/// A progress message while initial table copies are unfinished. A cutover must wait for them.
 #[must_use]
 pub fn pending_tables<'a>(copies: impl IntoIterator<Item = &'a Progress>) -> Option<String> {
     let (copied, tables) = copies.into_iter().fold((0, 0), |(copied, tables), copy| (copied + copy.copied, tables + copy.tables));

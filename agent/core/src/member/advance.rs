@@ -1,4 +1,4 @@
-//! Compares the server's actual and desired state, and picks the next operation on the main lane.
+//! Compares the server's actual and desired state, and picks the next operation on the server.
 
 use super::restoring::SwapStep;
 use super::{Goal, Member, Op, Output, RunningOp, Server, ServerMode};
@@ -18,27 +18,27 @@ impl Member {
             self.update_receiver_version();
             self.check_incarnation();
             self.handle_mismatch();
-            if self.op.is_none()
+            if self.running_op.is_none()
                 && self.supervisor.is_some()
                 && let Some(op) = self.next_op(now)
                 && (!matches!(op, Op::Follow { .. } | Op::Reclone { .. }) || self.clear_wrote_last())
             {
                 self.start_op(now, op);
             }
-            self.publish(now);
+            self.propose_serving(now);
         }
         self.renew(now);
         self.shut_down(now);
     }
 
     pub(super) fn start_op(&mut self, now: Clocks, op: Op) {
-        self.op_next += 1;
+        self.last_op_id += 1;
         match (&op, &self.goal) {
             (Op::Promote { .. }, Goal::Serve { epoch, .. }) => {
                 let epoch = *epoch;
                 invariant!(self.record.appointed.is_some_and(|(recorded, _)| recorded == epoch), "promote without a record");
                 invariant!(epoch > self.record.vacated, "promote in vacated {epoch}");
-                invariant!(self.armed.is_some_and(|(armed, _)| armed == epoch), "promote before the switch is armed");
+                invariant!(self.armed_deadline.is_some_and(|(armed, _)| armed == epoch), "promote before the switch is armed");
                 self.server = Server::Up(ServerMode::Promoting(epoch));
                 self.sync.reset();
                 self.health.reset();
@@ -46,9 +46,9 @@ impl Member {
             (Op::Demote, Goal::Demote { epoch, .. }) => {
                 let epoch = *epoch;
                 self.server = Server::Up(ServerMode::Demoting(epoch));
-                self.announce(epoch, false);
+                self.announce_to_routers(epoch, false);
             }
-            (Op::Start, _) => self.start_exit = None,
+            (Op::Start, _) => self.startup_exit_reason = None,
             (Op::Follow { .. }, _) => {
                 self.receiver_stopped_at = None;
                 self.silent_primary.reset();
@@ -59,12 +59,12 @@ impl Member {
             }
             _ => {}
         }
-        self.op = Some(RunningOp { id: self.op_next, op: op.clone(), since: now, epoch: self.record.newest });
-        self.out.push_back(Output::Op { id: self.op_next, op });
+        self.running_op = Some(RunningOp { id: self.last_op_id, op: op.clone(), started_at: now, epoch: self.record.newest });
+        self.outputs.push_back(Output::Op { id: self.last_op_id, op });
     }
 
     fn next_op(&mut self, now: Clocks) -> Option<Op> {
-        if self.is_stopped() && !matches!(self.goal, Goal::Demote { .. }) {
+        if self.is_cluster_stopped() && !matches!(self.goal, Goal::Demote { .. }) {
             return None;
         }
         match self.swap_step(now) {
@@ -88,27 +88,27 @@ impl Member {
                 {
                     return Some(self.reclone_from(*primary));
                 }
-                let waits = self.expects_successor(now) || self.starts.not_before.is_some_and(|at| now.raw < at.raw);
-                (self.leaving.is_none() && !waits).then_some(Op::Start)
+                let waits = self.expects_successor(now) || self.start_limiter.not_before.is_some_and(|at| now.raw < at.raw);
+                (self.shutdown_request.is_none() && !waits).then_some(Op::Start)
             }
-            Server::Up(mode) => self.next_op_of_running(mode.clone(), now),
+            Server::Up(mode) => self.next_op_while_running(mode.clone(), now),
         }
     }
 
-    fn next_op_of_running(&mut self, mode: ServerMode, now: Clocks) -> Option<Op> {
+    fn next_op_while_running(&mut self, mode: ServerMode, now: Clocks) -> Option<Op> {
         match (&self.goal, mode) {
             (Goal::None | Goal::Initialise, _) => None,
             (Goal::Freeze { ballot, .. }, ServerMode::Frozen(frozen, _)) if frozen == *ballot => None,
-            // The member has answered that it is not eligible. It checks again when the freeze is repeated.
+            // The member has already answered that it is ineligible for promotion. Check again only when the order is repeated.
             (Goal::Freeze { tokens, .. }, _) if tokens.is_empty() => None,
             (Goal::Freeze { reach, .. }, _) => Some(Op::Freeze { reach: reach.clone() }),
             (Goal::Serve { epoch, required_acks }, mode) => {
                 if matches!(mode, ServerMode::Serving(live) | ServerMode::Promoting(live) if live == *epoch) {
-                    return self.is_left_closed(now).then_some(Op::Admit);
+                    return self.primary_rejects_clients(now).then_some(Op::Admit);
                 }
-                let armed = self.armed.is_some_and(|(armed, _)| armed == *epoch);
+                let armed = self.armed_deadline.is_some_and(|(armed, _)| armed == *epoch);
                 let ready =
-                    self.is_durable(self.goal_seq) && armed && self.has_lease_margin(*epoch, now) && self.has_data_of(*epoch);
+                    self.is_durable(self.goal_seq) && armed && self.has_lease_margin(*epoch, now) && self.has_epoch_data(*epoch);
                 ready.then_some(Op::Promote { required_acks: *required_acks, timeline: self.timeline })
             }
             (Goal::Demote { epoch, prepared, .. }, ServerMode::Serving(live)) if live == *epoch => {

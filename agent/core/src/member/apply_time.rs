@@ -1,7 +1,8 @@
 //! Estimates how long a replica needs to apply what it has received. A failover waits for that.
 //!
-//! While the applier commits, its recent rate gives the answer. While it works on one large transaction, the size of the backlog
-//! does. An applier that has stalled for longer than that size explains (DDL, a lock) is expected to stall as long again.
+//! While the applier commits, the estimate uses its recent rate. While it works on one large transaction, the estimate uses the
+//! backlog's size. An applier that has stalled for longer than that size explains (DDL, a lock) is expected to stall as long
+//! again.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -9,17 +10,17 @@ use std::time::Duration;
 use crate::time::Clocks;
 
 /// The apply rate is measured over this time.
-const WINDOW: Duration = Duration::from_secs(2);
-/// A shorter sample misleads: the first commits after a large transaction are far slower than the rest.
+const RATE_WINDOW: Duration = Duration::from_secs(2);
+/// The minimum time over which a rate is measured. The first commits after a large transaction are far slower than the rest.
 const MIN_SAMPLE: Duration = Duration::from_secs(1);
 /// Bytes of row events per second, until a large transaction has been measured on this server.
 const DEFAULT_BYTE_RATE: f64 = 15e6;
 /// A smaller transaction is applied too quickly to be measured.
-const LARGE_BYTES: u64 = 32 << 20;
-/// An applier that has stalled for this long is not expected to finish sooner than this.
-const MIN_WHEN_STALLED: Duration = Duration::from_secs(1);
+const LARGE_TRANSACTION_BYTES: u64 = 32 << 20;
+/// The minimum estimate for an applier that has made no progress for at least this long.
+const MIN_STALLED_ESTIMATE: Duration = Duration::from_secs(1);
 
-/// One observation. `applied` and `pending` count as [`crate::Position::amount`] does.
+/// One observation of the applier. `applied` and `pending` are transactions, or bytes of WAL on PostgreSQL.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Backlog {
     pub(super) applied: u64,
@@ -27,7 +28,7 @@ pub(super) struct Backlog {
     pub(super) pending_bytes: u64,
 }
 
-/// The estimate of one replica.
+/// Estimates one replica's remaining apply time.
 #[derive(Debug, Default)]
 pub(super) struct ApplyTime {
     /// The observations at which the applier had advanced, oldest first. Empty without a backlog.
@@ -45,7 +46,7 @@ impl ApplyTime {
     pub(super) fn observe(&mut self, now: Clocks, backlog: Option<Backlog>) {
         self.estimate = backlog.map(|backlog| match self.progress.back() {
             Some((since, last)) if last.applied == backlog.applied && backlog.pending > 0 => {
-                self.by_size(backlog, now.at_least_since(*since))
+                self.estimate_from_size(backlog, now.at_least_since(*since))
             }
             _ => self.on_progress(now, backlog),
         });
@@ -56,36 +57,36 @@ impl ApplyTime {
 
     fn on_progress(&mut self, now: Clocks, backlog: Backlog) -> Duration {
         self.update_byte_rate(now, backlog);
-        self.progress.retain(|(at, before)| now.at_least_since(*at) <= WINDOW && before.applied < backlog.applied);
+        self.progress.retain(|(at, before)| now.at_least_since(*at) <= RATE_WINDOW && before.applied < backlog.applied);
         let estimate = match self.progress.front().filter(|(at, _)| now.at_least_since(*at) >= MIN_SAMPLE) {
             _ if backlog.pending == 0 => Duration::ZERO,
             Some((at, before)) => {
                 let unit_time = now.at_least_since(*at).as_secs_f64() / (backlog.applied - before.applied) as f64;
-                seconds(unit_time * backlog.pending as f64)
+                saturating_duration(unit_time * backlog.pending as f64)
             }
-            None => self.by_size(backlog, Duration::ZERO),
+            None => self.estimate_from_size(backlog, Duration::ZERO),
         };
         self.progress.push_back((now, backlog));
         estimate
     }
 
-    fn by_size(&self, backlog: Backlog, stalled: Duration) -> Duration {
-        let predicted = seconds(backlog.pending_bytes as f64 / self.byte_rate.unwrap_or(DEFAULT_BYTE_RATE));
-        predicted.abs_diff(stalled).max(stalled.min(MIN_WHEN_STALLED))
+    fn estimate_from_size(&self, backlog: Backlog, stalled: Duration) -> Duration {
+        let predicted = saturating_duration(backlog.pending_bytes as f64 / self.byte_rate.unwrap_or(DEFAULT_BYTE_RATE));
+        predicted.abs_diff(stalled).max(stalled.min(MIN_STALLED_ESTIMATE))
     }
 
     /// Measures the byte rate when a large transaction has ended.
     fn update_byte_rate(&mut self, now: Clocks, backlog: Backlog) {
         let Some((since, last)) = self.progress.back() else { return };
         let (bytes, took) = (last.pending_bytes.saturating_sub(backlog.pending_bytes), now.at_least_since(*since));
-        if bytes >= LARGE_BYTES && took >= MIN_WHEN_STALLED {
+        if bytes >= LARGE_TRANSACTION_BYTES && took >= MIN_STALLED_ESTIMATE {
             let rate = bytes as f64 / took.as_secs_f64();
             self.byte_rate = Some(self.byte_rate.map_or(rate, |before| before.midpoint(rate)));
         }
     }
 }
 
-fn seconds(seconds: f64) -> Duration {
+fn saturating_duration(seconds: f64) -> Duration {
     Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX)
 }
 
@@ -114,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_transaction_is_predicted_by_its_size_and_the_next_by_the_measured_rate() {
+    fn large_transaction_estimate_uses_the_default_byte_rate_until_one_is_measured() {
         let observations = [(0, 7, 1, 150), (2000, 7, 1, 150), (5000, 8, 0, 0), (20_000, 8, 1, 300)];
         assert_eq!(estimates(observations), [10_000, 8000, 0, 10_000]);
     }

@@ -13,16 +13,16 @@ pub(super) const BACK_OFF_MAX: Duration = Duration::from_secs(10);
 
 /// This many clones from one primary indicate a loop in which something breaks each copy.
 const CLONES_MAX: u32 = 5;
-/// The count is reset after this long without a clone.
+/// The clone count is reset after this long without a clone.
 const CLONE_COUNT_EXPIRY: Duration = Duration::from_secs(6 * 3600);
-/// The pause after the third clone. It doubles.
+/// The pause after the third clone. It doubles with each further clone.
 const CLONE_PAUSE: Duration = Duration::from_secs(60);
 
-/// Limits the clones that load a primary, also if each copy replicates for a while before it breaks.
+/// Limits repeated clones, which load the primary. A clone counts even if it replicates for a while before it breaks.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct CloneLimiter {
     count: u32,
-    last: Option<(Epoch, Clocks)>,
+    last_clone: Option<(Epoch, Clocks)>,
 }
 
 /// Limits how often a server that will not stay up is started.
@@ -46,7 +46,7 @@ impl StartLimiter {
         self.not_before = Some(self.not_before.filter(|before| before.raw > at.raw).unwrap_or(at));
     }
 
-    pub(super) fn failed(&mut self, now: Clocks) {
+    pub(super) fn record_failure(&mut self, now: Clocks) {
         self.failures += 1;
         // The first restart is immediate: a crash is usually a single event.
         if self.failures > 1 {
@@ -57,26 +57,28 @@ impl StartLimiter {
 
 impl CloneLimiter {
     pub(super) fn record(&mut self, epoch: Epoch, now: Clocks) {
-        *self = Self { count: self.recent(epoch, now) + 1, last: Some((epoch, now)) };
+        *self = Self { count: self.recent_count(epoch, now) + 1, last_clone: Some((epoch, now)) };
     }
 
     pub(super) fn allows(&self, epoch: Epoch, now: Clocks) -> bool {
-        match self.recent(epoch, now) {
+        match self.recent_count(epoch, now) {
             ..3 => true,
             CLONES_MAX.. => false,
-            count => self.last.is_none_or(|(_, at)| now.at_least_since(at) >= CLONE_PAUSE * (1 << (count - 3))),
+            count => self.last_clone.is_none_or(|(_, at)| now.at_least_since(at) >= CLONE_PAUSE * (1 << (count - 3))),
         }
     }
 
     /// The message for a member that needs a clone and may not start one.
-    pub(super) fn refusal(&self, epoch: Epoch) -> Option<String> {
-        (self.count >= CLONES_MAX && self.last.is_some_and(|(last, _)| last == epoch)).then(|| {
+    pub(super) fn limit_message(&self, epoch: Epoch) -> Option<String> {
+        (self.count >= CLONES_MAX && self.last_clone.is_some_and(|(last, _)| last == epoch)).then(|| {
             Reason::RetryLimitReached
                 .tag(format!("{CLONES_MAX} clones did not help: find the cause, then run `regentctl reclone`"))
         })
     }
 
-    fn recent(&self, epoch: Epoch, now: Clocks) -> u32 {
-        self.last.filter(|(last, at)| *last == epoch && now.at_least_since(*at) < CLONE_COUNT_EXPIRY).map_or(0, |_| self.count)
+    fn recent_count(&self, epoch: Epoch, now: Clocks) -> u32 {
+        self.last_clone
+            .filter(|(last, at)| *last == epoch && now.at_least_since(*at) < CLONE_COUNT_EXPIRY)
+            .map_or(0, |_| self.count)
     }
 }

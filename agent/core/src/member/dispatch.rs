@@ -20,7 +20,9 @@ impl Member {
         match input {
             Input::Tick => {}
             Input::State(state) => self.on_state(state),
-            Input::Switch { can_suspend, suspended, exempt } => self.fencing.on_switch_state(can_suspend, suspended, exempt),
+            Input::DeadManSwitch { can_suspend, suspended, ignores_deadline: exempt } => {
+                self.fencing.on_switch_state(can_suspend, suspended, exempt)
+            }
             Input::SupervisorUp { nonce, running, armed, empty } => self.on_supervisor_up(now, nonce, running, armed, empty),
             Input::SupervisorDown => self.on_supervisor_down(),
             Input::Dying => self.report_dying(NoticeKind::Exited { reason: "the server is exiting".to_owned() }),
@@ -33,7 +35,7 @@ impl Member {
             Input::Armed { epoch, deadline, ok } => self.on_armed(epoch, deadline, ok),
             Input::Status(facts) => {
                 self.on_status(now, *facts);
-                self.renew_with_status(now);
+                self.renew_after_poll(now);
             }
             Input::Probed { kind, took, error } => self.on_probe(now, kind, took, error),
             Input::Crowded => self.health.mark_overloaded(now, self.health_budget()),
@@ -45,9 +47,9 @@ impl Member {
             }
             Input::Attached(replicas) => self.sync.set_attached(now, replicas),
             Input::Persisted { seq } => {
-                self.persisted = self.persisted.max(seq);
-                if self.persisted >= self.persist_next {
-                    self.vacated_durable = self.record.vacated;
+                self.durable_seq = self.durable_seq.max(seq);
+                if self.durable_seq >= self.last_persist_seq {
+                    self.stepped_down_epoch = self.record.vacated;
                 }
             }
             Input::PrimaryProbed { primary, responder } => self.on_primary_probe(now, primary, responder),
@@ -62,7 +64,7 @@ impl Member {
             }
             Input::Unusable { reason, may_wait } => self.request_reclone(&reason, may_wait),
             Input::Differs { table } => self.record_mismatch(table),
-            Input::Leave { patience } => self.leave_within(now, patience),
+            Input::Leave { patience } => self.request_shutdown(now, patience),
         }
     }
 }

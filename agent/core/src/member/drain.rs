@@ -1,7 +1,8 @@
 //! The drain period of a former primary.
 //!
-//! kube-proxy, load balancers and DNS send connections to a former primary for a while. A pool would keep such a connection and fail
-//! every write on it. The server cannot tell it from a deliberate reader's, so it keeps no client session until the period is over.
+//! kube-proxy, load balancers and DNS send connections to a former primary for a while. A pool would keep such a connection and
+//! fail every write on it. These connections look like those of intentional readers, so all client sessions are closed until the
+//! drain period ends.
 
 use super::{Goal, Member};
 use crate::ids::EngineKind;
@@ -14,7 +15,7 @@ impl Member {
         self.drain_since.is_some()
     }
 
-    /// The period starts when a successor is known.
+    /// Starts the drain period once a successor is known, and ends it after the configured time.
     pub(super) fn watch_drain(&mut self, now: Clocks) {
         if !self.record.must_drain || !matches!(self.goal, Goal::Follow { .. }) {
             self.drain_since = None;
@@ -24,19 +25,19 @@ impl Member {
         }
     }
 
-    /// The primary Service does not lead to the successor yet: the period starts again.
+    /// Restarts a running drain period, because the primary's Kubernetes Service does not point to the successor yet.
     pub(super) fn extend_drain(&mut self, now: Clocks) {
         self.drain_since = self.drain_since.and(Some(now));
     }
 
-    /// Whether the server refuses logins during the period. PostgreSQL accepts them, because libpq gives up on a host list at a
-    /// rejected login, but moves on from a read-only server.
+    /// Whether the server refuses logins while draining. PostgreSQL accepts them, because libpq gives up on a host list at a
+    /// rejected login, but tries the next host after a read-only server.
     pub(super) fn refuses_logins(&self) -> bool {
         self.is_draining() && self.config.engine != EngineKind::Postgres
     }
 
     /// Whether an interrupted demotion has left a PostgreSQL primary closed to clients.
-    pub(super) fn is_left_closed(&self, now: Clocks) -> bool {
+    pub(super) fn primary_rejects_clients(&self, now: Clocks) -> bool {
         let waits = self.admit_not_before.is_some_and(|at| now.raw < at.raw);
         let closed = self.facts().is_some_and(|facts| facts.writable && !facts.open);
         self.config.engine == EngineKind::Postgres && closed && !waits && self.may_write(now)

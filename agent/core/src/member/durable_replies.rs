@@ -1,4 +1,5 @@
-//! Messages that are sent only once their state is durable: stepping down from an epoch, and the answer to a freeze.
+//! Messages that are sent only once their state is durable: stepping down from an epoch, and the answer to a freeze (the order to
+//! stop replicating for a failover).
 
 use super::{Goal, Member, Output, Server, ServerMode};
 use crate::ids::{EngineKind, Epoch};
@@ -9,7 +10,7 @@ use crate::time::Clocks;
 /// A step-down that is reported once it is durable.
 #[derive(Clone, Debug)]
 pub(crate) struct StepDown {
-    pub(crate) seq: u64,
+    pub(crate) persist_seq: u64,
     pub(crate) epoch: Epoch,
     pub(crate) reason: String,
     pub(crate) position: Option<Position>,
@@ -28,17 +29,17 @@ impl Member {
         if matches!(&self.goal, Goal::Serve { epoch: serving, .. } if *serving <= epoch) {
             self.goal = Goal::None;
         }
-        self.step_down = Some(StepDown { seq, epoch, reason: message, position, reply_to });
+        self.step_down = Some(StepDown { persist_seq: seq, epoch, reason: message, position, reply_to });
     }
 
     pub(super) fn report_step_down(&mut self) {
-        let Some(pending) = self.step_down.take_if(|pending| self.persisted >= pending.seq) else { return };
+        let Some(pending) = self.step_down.take_if(|pending| self.durable_seq >= pending.persist_seq) else { return };
         let StepDown { epoch, reason, position, reply_to, .. } = pending;
         if let Some(token) = reply_to {
-            self.out.push_back(Output::Answer { token, answer: Answer::Vacated { epoch, position: position.clone() } });
+            self.outputs.push_back(Output::Answer { token, answer: Answer::Vacated { epoch, position: position.clone() } });
         }
         let what = NoticeKind::Vacated { reason, position };
-        self.out.push_back(Output::Notice(Notice { from: self.config.id, epoch, what }));
+        self.outputs.push_back(Output::Notice(Notice { from: self.config.id, epoch, what }));
     }
 
     pub(super) fn answer_freeze(&mut self, now: Clocks) {
@@ -52,7 +53,8 @@ impl Member {
             return;
         }
         let (ballot, epoch, tokens, facts) = (*ballot, *epoch, std::mem::take(tokens), facts.clone());
-        // `verify_history` records any later epoch before its first transaction arrives.
+        // The server has transactions from at most one epoch after the recorded one, because `verify_history` records any later
+        // epoch before its first transaction arrives.
         let known = self.config.engine == EngineKind::Mariadb && self.record.has_data;
         let received = self.record.received.filter(|_| known).map(Epoch::next);
         for token in tokens {
@@ -63,16 +65,16 @@ impl Member {
                 position: facts.position.clone(),
                 origin: facts.origin.clone(),
                 unfit: facts.unfit.clone(),
-                memory: self.record.memory(),
+                memory: self.record.acked_writes(),
                 received,
                 life: Some(self.record.life),
                 lives: Some(self.record.lives),
                 lease_request,
             }));
-            self.out.push_back(Output::Answer { token, answer });
+            self.outputs.push_back(Output::Answer { token, answer });
         }
         if facts.unfit.is_some() {
-            // The server keeps applying what it received, and may soon be eligible.
+            // The server keeps applying what it received and may soon be eligible, so make the next freeze check it again.
             self.server = Server::Up(ServerMode::Detached);
         }
     }

@@ -15,16 +15,17 @@ use crate::time::Deadline;
 pub enum Input {
     /// Time passed.
     Tick,
-    /// A newer state was applied.
+    /// Raft applied a newer cluster state.
     State(Arc<ClusterState>),
-    /// The state of the supervisor's dead-man's switch. It precedes [`Input::SupervisorUp`].
-    Switch {
+    /// The state of the supervisor's dead-man's switch, which fences the server when the lease expires. It precedes
+    /// [`Input::SupervisorUp`].
+    DeadManSwitch {
         /// The supervisor can suspend the server instead of killing it.
         can_suspend: bool,
         /// The server is suspended.
         suspended: bool,
         /// The switch ignores its deadline: see [`super::Fence::Never`].
-        exempt: bool,
+        ignores_deadline: bool,
     },
     /// The supervisor is connected.
     SupervisorUp {
@@ -55,11 +56,11 @@ pub enum Input {
         token: u64,
         order: Order,
     },
-    /// The operation on the main lane has ended.
+    /// The server operation started by [`Output::Op`] has ended.
     OpDone { id: u64, outcome: OpOutcome },
-    /// The reply to [`super::StartupAid::Find`]: this primary is writable, and the local server has replayed all its WAL.
+    /// The reply to [`super::StartupAction::Find`]: this primary is writable, and the local server has replayed all its WAL.
     Serves(MemberId),
-    /// The operation on the lane of the sync set has ended.
+    /// The synchronous replication change started by [`Output::SyncOp`] has ended.
     SyncOpDone {
         id: u64,
         /// The minimum promotion position if it was requested, or the error.
@@ -67,7 +68,7 @@ pub enum Input {
     },
     /// The dead-man's switch accepted or refused a deadline.
     Armed { epoch: Epoch, deadline: Deadline, ok: bool },
-    /// The server replied on the persistent connection.
+    /// The server's status, polled on the persistent connection.
     Status(Box<ServerFacts>),
     /// A probe ended.
     Probed {
@@ -93,9 +94,9 @@ pub enum Input {
     FollowAnew,
     /// The replicas that are connected to this primary.
     Attached(Vec<AttachedReplica>),
-    /// A record is durable.
+    /// The member's record is durable up to the write numbered `seq`.
     Persisted { seq: u64 },
-    /// Answer to a renewal.
+    /// The leader's reply to a report or lease request.
     Renewed(RenewReply),
     /// There is a new Raft leader, which has no reports yet.
     Leader,
@@ -121,17 +122,17 @@ pub enum Input {
 /// An action that the member asks the runtime to perform.
 #[derive(Clone, Debug)]
 pub enum Output {
-    /// Write the record durably.
+    /// Write the member's persistent record to disk.
     Persist {
         /// A record with a higher number replaces one with a lower.
         seq: u64,
         record: Record,
     },
-    /// Run one operation on the main lane.
+    /// Run a server operation. Only one runs at a time.
     Op { id: u64, op: Op },
-    /// The running operation on the main lane must stop waiting for other members. It still finishes its local changes.
+    /// The running server operation must stop waiting for other members. It still finishes its local changes.
     Supersede,
-    /// Run one operation on the lane of the sync set.
+    /// Change the server's synchronous replication. This runs independently of [`Output::Op`].
     SyncOp { id: u64, op: SyncOp },
     /// Arm the supervisor's dead-man's switch.
     Arm { epoch: Epoch, deadline: Deadline },
@@ -143,7 +144,7 @@ pub enum Output {
     Kill { reason: String },
     /// Probe the server and the agent of this primary, whose replication stream is silent.
     ProbePrimary(MemberId),
-    /// Send a renewal to the leader.
+    /// Send the leader a report, possibly with a lease request.
     Renew(Box<Renew>),
     /// Notify the leader.
     Notice(Notice),

@@ -13,8 +13,8 @@ use crate::time::{Clocks, Deadline};
 
 /// After this many renewal intervals without a grant, the primary may have lost the quorum.
 const MISSED_RENEWALS: u32 = 3;
-/// A shorter gap between grants says nothing about the quorum, however short the lease is.
-const JITTER: Duration = Duration::from_secs(1);
+/// A shorter gap between lease grants never counts as a possible quorum loss, however short the lease is.
+const GRANT_JITTER_TOLERANCE: Duration = Duration::from_secs(1);
 
 /// What the supervisor does when the lease expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub enum Fence {
     Kill,
     /// It suspends the server, for at most [`crate::settings::SUSPENSION_LIMIT`].
     Suspend,
-    /// Nothing. A sole voter has no rival.
+    /// It does nothing, because a cluster with a single voter cannot select another primary.
     Never,
 }
 
@@ -33,44 +33,44 @@ pub(super) struct Fencing {
     can_suspend: bool,
     suspended: bool,
     /// When the last grant arrived, or this agent took over the server.
-    confirmed: Option<Clocks>,
+    confirmed_at: Option<Clocks>,
     /// Since when the coordinator has denied the lease because it is replacing this primary.
-    denied: Option<Clocks>,
+    denied_since: Option<Clocks>,
     /// The last grant was for a sole voter.
     sole_voter: bool,
-    /// The switch may be ignoring its deadline, until it has accepted a later one than this.
-    exempt: Option<Deadline>,
+    /// Set while the supervisor may be ignoring lease deadlines (sole voter). Cleared once it accepts a later deadline than this.
+    unenforced_deadline: Option<Deadline>,
 }
 
 impl Fencing {
     pub(super) fn on_switch_state(&mut self, can_suspend: bool, suspended: bool, exempt: bool) {
         (self.can_suspend, self.suspended) = (can_suspend, suspended);
-        self.exempt = self.exempt.or_else(|| exempt.then(|| Deadline(Clocks::default())));
+        self.unenforced_deadline = self.unenforced_deadline.or_else(|| exempt.then(|| Deadline(Clocks::default())));
     }
 
-    pub(super) fn adopted(&mut self, now: Clocks) {
-        self.confirmed = Some(now);
+    pub(super) fn on_adopted(&mut self, now: Clocks) {
+        self.confirmed_at = Some(now);
     }
 
-    /// The [`Output::Arm`] that follows resumes a suspended server.
-    pub(super) fn granted(&mut self, now: Clocks, deadline: Deadline, sole_voter: bool) {
-        (self.confirmed, self.denied, self.suspended, self.sole_voter) = (Some(now), None, false, sole_voter);
-        self.exempt = sole_voter.then_some(deadline).or(self.exempt);
+    /// Clears `suspended`, because the [`Output::Arm`] that follows a grant resumes the server.
+    pub(super) fn on_lease_granted(&mut self, now: Clocks, deadline: Deadline, sole_voter: bool) {
+        (self.confirmed_at, self.denied_since, self.suspended, self.sole_voter) = (Some(now), None, false, sole_voter);
+        self.unenforced_deadline = sole_voter.then_some(deadline).or(self.unenforced_deadline);
     }
 
-    pub(super) fn denied(&mut self, now: Clocks) {
-        self.denied.get_or_insert(now);
+    pub(super) fn on_lease_denied(&mut self, now: Clocks) {
+        self.denied_since.get_or_insert(now);
     }
 
-    pub(super) fn armed(&mut self, deadline: Deadline) {
-        self.exempt.take_if(|exempt| deadline.0.raw > exempt.0.raw);
+    pub(super) fn on_deadline_armed(&mut self, deadline: Deadline) {
+        self.unenforced_deadline.take_if(|exempt| deadline.0.raw > exempt.0.raw);
     }
 }
 
 impl Member {
-    /// The action that goes with the latest [`Output::Arm`].
+    /// What the supervisor must do when the deadline of the latest [`Output::Arm`] passes.
     #[must_use]
-    pub fn fence(&self) -> Fence {
+    pub fn fence_action(&self) -> Fence {
         match self.fencing {
             Fencing { sole_voter: true, .. } => Fence::Never,
             Fencing { can_suspend: true, .. } => Fence::Suspend,
@@ -88,21 +88,22 @@ impl Member {
     #[must_use]
     pub fn may_add_voter(&self) -> bool {
         let may_be_writable = self.record.appointed.is_some_and(|(epoch, _)| epoch > self.record.vacated);
-        let may_be_exempt = self.fencing.exempt.is_some() || self.supervisor.is_none();
+        let may_be_exempt = self.fencing.unenforced_deadline.is_some() || self.supervisor.is_none();
         self.state.members.len() > 1 && !(may_be_writable && may_be_exempt)
     }
 
     pub(crate) fn misses_renewals(&self, now: Clocks) -> bool {
-        self.unconfirmed_for(now) > (self.state.settings.renew_interval() * MISSED_RENEWALS).max(JITTER)
+        self.time_since_grant(now) > (self.state.settings.renew_interval() * MISSED_RENEWALS).max(GRANT_JITTER_TOLERANCE)
     }
 
-    /// Whether a successor may serve by now, so that reads here could be stale. The rest of the lease is for an agent restart.
+    /// Whether no grant has arrived for so long that a successor may be primary, making reads here stale. The lease lasts longer
+    /// than this only to allow an agent restart.
     pub(super) fn is_isolated(&self, now: Clocks) -> bool {
-        self.state.settings.tolerates_stalls() && self.unconfirmed_for(now) > self.state.settings.quorum_timeout()
+        self.state.settings.tolerates_stalls() && self.time_since_grant(now) > self.state.settings.quorum_timeout()
     }
 
-    fn unconfirmed_for(&self, now: Clocks) -> Duration {
-        self.fencing.confirmed.map_or(Duration::ZERO, |at| now.at_most_since(at))
+    fn time_since_grant(&self, now: Clocks) -> Duration {
+        self.fencing.confirmed_at.map_or(Duration::ZERO, |at| now.at_most_since(at))
     }
 
     pub(super) fn watch_lease(&mut self, now: Clocks) {
@@ -112,14 +113,14 @@ impl Member {
         };
         let settings = &self.state.settings;
         let is_replaced =
-            self.fencing.denied.is_some_and(|at| now.at_least_since(at) > settings.renew_interval() * MISSED_RENEWALS);
-        if self.fencing.exempt.is_some() && !is_replaced {
+            self.fencing.denied_since.is_some_and(|at| now.at_least_since(at) > settings.renew_interval() * MISSED_RENEWALS);
+        if self.fencing.unenforced_deadline.is_some() && !is_replaced {
             return;
         }
         let has_lease = self.has_lease_margin(epoch, now);
         if self.fencing.can_suspend && self.is_serving() && !is_replaced {
             if (self.is_isolated(now) || !has_lease) && !std::mem::replace(&mut self.fencing.suspended, true) {
-                self.out.push_back(Output::Suspend { epoch });
+                self.outputs.push_back(Output::Suspend { epoch });
             }
         } else if !has_lease || (is_replaced && self.is_serving()) {
             self.fence_permanently(now, epoch);
@@ -130,10 +131,10 @@ impl Member {
     fn fence_permanently(&mut self, now: Clocks, epoch: Epoch) {
         let kill_budget = Duration::from_millis(self.state.settings.kill_budget_ms);
         let has_time = self.lease.left(epoch, now) > kill_budget && !self.fencing.suspended;
-        match self.op.as_ref().map(|running| &running.op) {
+        match self.running_op.as_ref().map(|running| &running.op) {
             Some(Op::SoftFence) if has_time => {}
             None if has_time && self.is_serving() => {
-                self.announce(epoch, false);
+                self.announce_to_routers(epoch, false);
                 self.problem = "fencing itself: the lease could not be renewed".to_owned();
                 self.start_op(now, Op::SoftFence);
             }

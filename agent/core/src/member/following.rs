@@ -1,4 +1,4 @@
-//! Drives a replica's receiver, and tracks the sync set under which it acknowledges.
+//! Drives a replica's receiver, and tracks whether it is in the sync set, the replicas that may acknowledge commits.
 
 use super::backoff::BACK_OFF_MAX;
 use super::silent_primary::ReceiverStep;
@@ -7,14 +7,14 @@ use crate::ids::{EngineKind, Epoch, MemberId};
 use crate::time::Clocks;
 
 /// With more apply lag than this, reconfiguring the receiver is postponed.
-const PAUSE_MAX_LAG_MS: u64 = 2000;
+const RECONFIGURE_MAX_LAG_MS: u64 = 2000;
 
 impl Member {
     pub(super) fn next_op_of_replica(&mut self, epoch: Epoch, primary: MemberId, mode: &ServerMode, now: Clocks) -> Option<Op> {
         if !self.is_durable(self.goal_seq) || !self.knows_sync_set() {
             return None;
         }
-        // Wait for the state of that epoch. It may name the data incarnation that this member retains.
+        // Wait for the cluster state of `epoch`: it may switch back to the pre-restore data that this member retains.
         if !self.record.kept.is_empty() && self.state.epoch < epoch {
             return None;
         }
@@ -22,7 +22,7 @@ impl Member {
             return self.may_reclone(now).then(|| self.reclone_from(primary));
         }
         let acknowledges = self.in_sync_set(epoch);
-        let unsynced = self.may_be_unsynced()?;
+        let unsynced = self.may_skip_fsync()?;
         let desired = ServerMode::Following { epoch, primary, acknowledges, unsynced };
         if *mode != desired {
             let backing_off = self.follow_not_before.is_some_and(|at| now.raw < at.raw);
@@ -46,9 +46,9 @@ impl Member {
             Some(ReceiverStep::Resume) => return Some(restart),
             None => {}
         }
-        // Reconfiguring first applies the backlog, and a lagging replica would receive nothing meanwhile.
-        let may_pause = self.status.as_ref().is_none_or(|(_, facts)| !facts.streams() || facts.lag_ms < PAUSE_MAX_LAG_MS);
-        // A stopped applier never catches up.
+        // Reconfiguring first applies the backlog and receives nothing meanwhile, so postpone it while the replica lags.
+        let may_pause = self.status.as_ref().is_none_or(|(_, facts)| !facts.streams() || facts.lag_ms < RECONFIGURE_MAX_LAG_MS);
+        // An applier stopped by an error never catches up, so on MariaDB do not wait for it.
         let has_error = self.facts().is_some_and(|facts| !facts.error.is_empty());
         if (may_pause || (has_error && self.config.engine == EngineKind::Mariadb)) && std::mem::take(&mut self.reset_receiver) {
             return Some(restart);
@@ -63,7 +63,8 @@ impl Member {
             self.follow_not_before = Some(now.plus(BACK_OFF_MAX));
             return Some(restart);
         }
-        // A dead agent's delayed command can turn acknowledgements back on. The primary locks such a replica out at every connect.
+        // A dead agent's delayed command can turn acknowledgements back on. Turn them off, or the primary would lock this replica
+        // out at every connect.
         if facts.acknowledges && !acknowledges && self.disable_acks_not_before.is_none_or(|at| now.raw >= at.raw) {
             self.disable_acks_not_before = Some(now.plus(BACK_OFF_MAX));
             return Some(restart);
@@ -78,10 +79,10 @@ impl Member {
         (streams && closed && !backing_off && !self.refuses_logins()).then_some(Op::Admit)
     }
 
-    /// Whether every primary that this server missed has kept its transactions. If not, requests a reclone. Also `false` while
-    /// the answer is unknown.
+    /// Whether this server's transactions survived every primary change that it missed. If not, requests a reclone. Also `false`
+    /// while the answer is unknown.
     ///
-    /// The epoch right after its newest one needs no check, because positions reveal a divergence there.
+    /// The epoch right after the last one received needs no check, because comparing positions reveals a divergence there.
     fn verify_history(&mut self, epoch: Epoch, mode: &ServerMode) -> bool {
         let received = self.record.received.unwrap_or_default();
         if self.config.engine != EngineKind::Mariadb || !self.record.has_data || epoch <= received.next() {
@@ -92,7 +93,7 @@ impl Member {
             _ => self.facts().map(|facts| &facts.position),
         };
         let Some(local) = local.filter(|_| self.state.epoch >= epoch) else { return false };
-        if self.state.beginnings.survived(received, local) {
+        if self.state.beginnings.survived_failovers(received, local) {
             // Record this before anything of the epoch arrives. Afterwards the check is impossible.
             self.goal_seq = self.persist(|record| record.received = Some(epoch));
         } else {
@@ -107,20 +108,21 @@ impl Member {
     pub(super) fn persist_sync_version(&mut self) {
         let known = self.known_sync_version();
         if !matches!(self.goal, Goal::Serve { .. }) && known > self.record.sync_version {
-            self.version_seq = self.persist(|record| record.sync_version = known);
+            self.sync_version_seq = self.persist(|record| record.sync_version = known);
         }
     }
 
-    /// Whether the known sync set is safe to use. Its version must be durable, and at least that used before an agent restart.
+    /// Whether the known sync set is safe to use. Its version must be durable, and no older than the one used before an agent
+    /// restart.
     pub(super) fn knows_sync_set(&self) -> bool {
-        self.known_sync_version() >= self.record.sync_version && self.is_durable(self.version_seq)
+        self.known_sync_version() >= self.record.sync_version && self.is_durable(self.sync_version_seq)
     }
 
     /// The receiver counts as configured for the newest sync set only when no operation is pending.
     pub(super) fn update_receiver_version(&mut self) {
-        let settled = match (&self.server, &self.op) {
-            // A start, clone or rewind acknowledges nothing. Report that now to avoid a deadlock: these wait for the primary,
-            // which readmits an excluded member only after this report.
+        let settled = match (&self.server, &self.running_op) {
+            // A server that is starting, cloning or rewinding acknowledges nothing. Report that now to avoid a deadlock: these
+            // operations wait for the primary, which unlocks an excluded member only after this report.
             (Server::Down { .. }, Some(RunningOp { op: Op::Start | Op::Reclone { .. }, .. })) => true,
             (_, Some(_)) => false,
             (Server::Down { .. } | Server::Up(ServerMode::Detached | ServerMode::Frozen(..)), None) => true,
@@ -130,11 +132,11 @@ impl Member {
             _ => false,
         };
         if settled && self.knows_sync_set() {
-            self.receiver_version = self.known_sync_version();
+            self.receiver_sync_version = self.known_sync_version();
         }
     }
 
-    /// Whether this member may acknowledge in `epoch`: by the state, or by an order that knows a newer sync set.
+    /// Whether this member may acknowledge in `epoch`, according to the cluster state or to an order with a newer sync set.
     pub(super) fn in_sync_set(&self, epoch: Epoch) -> bool {
         match self.sync_hint {
             Some((hinted, version, is_member))

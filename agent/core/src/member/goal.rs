@@ -8,9 +8,9 @@ use crate::position::Position;
 pub enum Goal {
     /// Nothing was ordered yet.
     None,
-    /// See [`crate::message::Order::Initialise`].
+    /// Initialise the cluster's first database: see [`crate::message::Order::Initialise`].
     Initialise,
-    /// See [`crate::message::Order::Freeze`].
+    /// Stop replicating for a failover and report the position: see [`crate::message::Order::Freeze`].
     Freeze {
         ballot: Ballot,
         /// The freeze covers all epochs up to this one.
@@ -20,15 +20,15 @@ pub enum Goal {
         /// The orders that await an answer.
         tokens: Vec<u64>,
     },
-    /// See [`crate::message::Order::Follow`].
+    /// Replicate from `primary`: see [`crate::message::Order::Follow`].
     Follow { epoch: Epoch, primary: MemberId },
-    /// See [`crate::message::Order::Promote`].
+    /// Run as primary: see [`crate::message::Order::Promote`].
     Serve {
         epoch: Epoch,
         /// How many acknowledgements commits must wait for.
         required_acks: u32,
     },
-    /// See [`crate::message::Order::Demote`].
+    /// Stop writes for a switchover: see [`crate::message::Order::Demote`].
     Demote {
         epoch: Epoch,
         /// The order that awaits an answer.

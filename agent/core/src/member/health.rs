@@ -6,7 +6,8 @@ use std::time::Duration;
 use crate::Reason;
 use crate::time::Clocks;
 
-/// Under overload, probes may fail for this many health budgets. It is limited because spinning threads look the same.
+/// Under overload, probes may fail for this many times the normal limit (the health budget). The extension is bounded because a
+/// hung server with spinning threads also looks overloaded.
 const OVERLOAD_BUDGETS: u32 = 16;
 /// An observed overload counts for this many health budgets, because some samples fail or miss it.
 const OVERLOAD_TTL_BUDGETS: u32 = 2;
@@ -25,28 +26,27 @@ pub enum ProbeKind {
 /// The probes that fail, since the server was started or promoted.
 #[derive(Clone, Debug, Default)]
 pub struct Health {
-    failing: BTreeMap<ProbeKind, Failing>,
+    failing: BTreeMap<ProbeKind, FailingProbe>,
     /// When the server was last seen to be overloaded, and the health budget.
-    overloaded: Option<(Clocks, Duration)>,
+    last_overload: Option<(Clocks, Duration)>,
     /// When the server was last seen to make no progress.
-    stalled: Option<Clocks>,
+    last_stall: Option<Clocks>,
     /// The furthest position that the server is known to have reached.
-    furthest: Option<u64>,
+    max_position: Option<u64>,
 }
 
 #[derive(Clone, Debug)]
-struct Failing {
+struct FailingProbe {
     /// When the first of the consecutive failures was reported, and how long that probe took.
-    since: (Clocks, Duration),
-    /// How long the last attempt took.
-    took: Duration,
+    first_failure: (Clocks, Duration),
+    last_duration: Duration,
     error: String,
 }
 
-impl Failing {
-    /// A refusal comes at once. The server's own timeouts can end a probe somewhat before its deadline.
+impl FailingProbe {
+    /// Counts half the timeout as timed out: a refusal is immediate, and the server's own timeouts can end a probe early.
     fn timed_out(&self, probe_timeout: Duration) -> bool {
-        self.took >= probe_timeout / 2
+        self.last_duration >= probe_timeout / 2
     }
 }
 
@@ -58,23 +58,23 @@ impl Health {
 
     /// Records that the server is overloaded rather than hung.
     pub fn mark_overloaded(&mut self, now: Clocks, budget: Duration) {
-        (self.overloaded, self.stalled) = (Some((now, budget)), None);
+        (self.last_overload, self.last_stall) = (Some((now, budget)), None);
     }
 
     /// Records that the server makes no progress at all.
     pub(super) fn mark_stalled(&mut self, now: Clocks) {
-        (self.overloaded, self.stalled) = (None, Some(now));
+        (self.last_overload, self.last_stall) = (None, Some(now));
     }
 
     /// Whether a stall was observed within the last `budget`.
     pub(super) fn is_stalled(&self, now: Clocks, budget: Duration) -> bool {
-        self.stalled.is_some_and(|at| now.at_most_since(at) <= budget)
+        self.last_stall.is_some_and(|at| now.at_most_since(at) <= budget)
     }
 
     /// How long probes may fail because of overload. `None` if the server is not overloaded.
     #[must_use]
     pub fn overload_timeout(&self, now: Clocks) -> Option<Duration> {
-        self.overloaded
+        self.last_overload
             .filter(|(at, budget)| now.at_most_since(*at) <= *budget * OVERLOAD_TTL_BUDGETS)
             .map(|(_, budget)| budget * OVERLOAD_BUDGETS)
     }
@@ -82,33 +82,33 @@ impl Health {
     /// Whether a probe may still be running with the long overload timeout. The absence of failures then proves little.
     #[must_use]
     pub fn may_wait_long(&self, now: Clocks) -> bool {
-        self.overloaded.is_some_and(|(at, budget)| now.at_least_since(at) <= budget * OVERLOAD_BUDGETS)
+        self.last_overload.is_some_and(|(at, budget)| now.at_least_since(at) <= budget * OVERLOAD_BUDGETS)
     }
 
     pub fn record(&mut self, kind: ProbeKind, now: Clocks, took: Duration, error: Option<String>) {
         match error {
             None => drop(self.failing.remove(&kind)),
             Some(error) => {
-                let first = self.failing.get(&kind).map_or((now, took), |results| results.since);
-                self.failing.insert(kind, Failing { since: first, took, error });
+                let first = self.failing.get(&kind).map_or((now, took), |results| results.first_failure);
+                self.failing.insert(kind, FailingProbe { first_failure: first, last_duration: took, error });
             }
         }
     }
 
     pub(super) fn has_advanced(&mut self, position: u64) -> bool {
-        let before = self.furthest;
-        self.furthest = before.max(Some(position));
+        let before = self.max_position;
+        self.max_position = before.max(Some(position));
         before.is_some_and(|before| position > before)
     }
 
     /// The server has made progress, so the probes that timed out get their whole budget again.
     pub(super) fn restart_timeouts(&mut self, now: Clocks, probe_timeout: Duration) {
-        // A server that is quick at everything else and accepts no connection is not slow.
+        // If only new connections fail and there is no overload, the server is broken rather than slow, so keep the timer running.
         if self.overload_timeout(now).is_none() && self.failing.keys().eq([&ProbeKind::Connect]) {
             return;
         }
         for failing in self.failing.values_mut().filter(|failing| failing.timed_out(probe_timeout)) {
-            failing.since = (now, Duration::ZERO);
+            failing.first_failure = (now, Duration::ZERO);
         }
     }
 
@@ -122,7 +122,7 @@ impl Health {
     pub fn overdue(&self, now: Clocks, budget: Duration) -> Option<String> {
         let budget = budget.max(self.overload_timeout(now).unwrap_or_default());
         self.failing.iter().find_map(|(kind, failing)| {
-            let (failed_at, took) = failing.since;
+            let (failed_at, took) = failing.first_failure;
             let overdue = now.at_least_since(failed_at) + took > budget;
             overdue.then(|| format!("{} probe fails: {}", kind.as_str(), failing.error))
         })
@@ -169,7 +169,7 @@ impl ProbeKind {
 mod tests {
     use super::*;
 
-    fn at(ms: u64) -> Clocks {
+    fn clocks_at(ms: u64) -> Clocks {
         Clocks::default().plus(Duration::from_millis(ms))
     }
 
@@ -177,40 +177,40 @@ mod tests {
     const PROBE_TIME: Duration = Duration::from_millis(500);
 
     fn time_out(health: &mut Health, kind: ProbeKind, ms: u64) {
-        health.record(kind, at(ms), PROBE_TIME, Some("timeout".to_owned()));
+        health.record(kind, clocks_at(ms), PROBE_TIME, Some("timeout".to_owned()));
     }
 
     #[test]
-    fn one_probe_failing_beyond_the_budget_is_overdue() {
+    fn server_is_unhealthy_when_one_probe_fails_longer_than_the_health_budget() {
         let mut health = Health::default();
-        health.record(ProbeKind::Kept, at(1500), PROBE_TIME, None);
+        health.record(ProbeKind::Kept, clocks_at(1500), PROBE_TIME, None);
         for ms in [1500, 2000, 2500] {
             time_out(&mut health, ProbeKind::Connect, ms);
         }
-        assert_eq!(health.overdue(at(2500), BUDGET), None);
-        assert_eq!(health.overdue(at(2501), BUDGET).as_deref(), Some("connect probe fails: timeout"));
+        assert_eq!(health.overdue(clocks_at(2500), BUDGET), None);
+        assert_eq!(health.overdue(clocks_at(2501), BUDGET).as_deref(), Some("connect probe fails: timeout"));
     }
 
     #[test]
-    fn single_slow_write_probe_is_not_overdue() {
+    fn single_slow_write_probe_does_not_make_the_server_unhealthy() {
         let mut health = Health::default();
-        health.record(ProbeKind::Write, at(1000), Duration::from_millis(2), None);
-        // The next one began a second later and waited for a busy disk.
+        health.record(ProbeKind::Write, clocks_at(1000), Duration::from_millis(2), None);
+        // The next probe began a second later and waited for a busy disk.
         time_out(&mut health, ProbeKind::Write, 2500);
-        assert_eq!(health.overdue(at(2600), BUDGET), None);
-        health.record(ProbeKind::Write, at(2700), Duration::from_millis(200), None);
-        assert_eq!(health.overdue(at(9000), BUDGET), None);
+        assert_eq!(health.overdue(clocks_at(2600), BUDGET), None);
+        health.record(ProbeKind::Write, clocks_at(2700), Duration::from_millis(200), None);
+        assert_eq!(health.overdue(clocks_at(9000), BUDGET), None);
     }
 
     #[test]
-    fn overload_extends_the_budget_up_to_a_limit() {
+    fn overload_extends_the_health_budget_up_to_a_limit() {
         let mut health = Health::default();
         time_out(&mut health, ProbeKind::Kept, 500);
-        health.mark_overloaded(at(5000), BUDGET);
-        assert_eq!(health.overdue(at(8000), BUDGET), None);
-        assert!(health.overdue(at(8001), BUDGET).is_some(), "it is gone, and the server does not answer still");
-        health.mark_overloaded(at(23_900), BUDGET);
-        assert_eq!(health.overdue(at(24_000), BUDGET), None);
-        assert!(health.overdue(at(24_001), BUDGET).is_some());
+        health.mark_overloaded(clocks_at(5000), BUDGET);
+        assert_eq!(health.overdue(clocks_at(8000), BUDGET), None);
+        assert!(health.overdue(clocks_at(8001), BUDGET).is_some(), "it is gone, and the server does not answer still");
+        health.mark_overloaded(clocks_at(23_900), BUDGET);
+        assert_eq!(health.overdue(clocks_at(24_000), BUDGET), None);
+        assert!(health.overdue(clocks_at(24_001), BUDGET).is_some());
     }
 }

@@ -13,7 +13,7 @@ use crate::position::Position;
 use crate::state::SyncMode;
 use crate::time::Clocks;
 
-/// A kill that can only lead to a restart waits for this many health budgets.
+/// If a kill would lead to a restart rather than a failover, probes may fail for this many times `health_budget_ms`.
 const RESTART_BUDGETS: u32 = 4;
 /// After this many kills in a row, each server gets at least [`PROBATION`] to recover.
 const KILLS_MAX: u32 = 5;
@@ -21,11 +21,11 @@ const PROBATION: Duration = Duration::from_secs(600);
 
 /// What the member knows about the cause of failing probes.
 #[derive(Debug, Default)]
-pub(super) struct Stalls {
+pub(super) struct StallState {
     /// The data volume did not complete its last probe in time.
-    pub(super) disk: bool,
-    /// When a kill last would have been useless. The server gets its whole budget after that.
-    timer_reset: Option<Clocks>,
+    pub(super) disk_stalled: bool,
+    /// The last time at which a kill would not have helped. The health timeout counts from here.
+    timer_reset_at: Option<Clocks>,
     /// Kills in a row of this member's server as a replica.
     replica_kills: u32,
 }
@@ -35,25 +35,28 @@ impl Member {
         if kind == ProbeKind::Write && error.is_none() {
             self.record_progress(now);
         }
-        // MySQL blocks logins while an account change awaits its acknowledgement. That is not this server's fault.
+        // MySQL blocks logins while an account change awaits a replica's acknowledgement, so ignore connect failures while
+        // commits stall.
         let ignored = kind == ProbeKind::Connect && self.sync.commits_stalled();
         self.health.record(kind, now, took, error.filter(|_| !ignored));
         if !self.is_serving() {
-            // A demoted server gets no more write probes, so their last failure would never end.
+            // A demoted server gets no more write probes, so clear their last failure, which would otherwise stay forever.
             self.health.record(ProbeKind::Write, now, took, None);
         }
     }
 
     pub(super) fn on_disk_probe(&mut self, stalled: bool) {
-        if std::mem::replace(&mut self.stalls.disk, stalled) != stalled {
-            // The primary must learn within its health budget whether the stall is shared.
+        if std::mem::replace(&mut self.stalls.disk_stalled, stalled) != stalled {
+            // Report at once: the primary must learn within its health budget whether other members' disks stall too.
             self.last_renew = None;
         }
     }
 
-    /// Such a server may also be unable to list its replicas, or to send them its binlog or WAL.
+    /// A server with a disk fault may be unable to list its replicas, or to send them its binlog or WAL.
     pub(super) fn has_disk_fault(&self) -> bool {
-        self.stalls.disk || self.health.writes_fail_with(Reason::DiskFull) || self.health.writes_fail_with(Reason::DiskFailed)
+        self.stalls.disk_stalled
+            || self.health.writes_fail_with(Reason::DiskFull)
+            || self.health.writes_fail_with(Reason::DiskFailed)
     }
 
     pub(super) fn record_position(&mut self, now: Clocks, position: &Position) {
@@ -63,15 +66,15 @@ impl Member {
     }
 
     fn record_progress(&mut self, now: Clocks) {
-        // The sessions of a stopped postmaster keep committing, but no client can connect.
+        // The sessions of a stopped postmaster keep committing while no client can connect, so ignore progress during a stall.
         if !self.health.is_stalled(now, self.health_budget()) {
             self.health.restart_timeouts(now, self.state.settings.probe_timeout());
         }
     }
 
-    /// The time up to `now` counts neither against the server nor against its replicas.
+    /// Restarts the server's health timeout, and the timeouts for missing replicas.
     pub(super) fn restart_timers(&mut self, now: Clocks) {
-        self.stalls.timer_reset = Some(now);
+        self.stalls.timer_reset_at = Some(now);
         self.sync.restart_timers(now);
     }
 
@@ -87,7 +90,7 @@ impl Member {
             self.health.reset();
             return self.restart_timers(now);
         }
-        // A diverged server that waits for its reclone may never have accepted a connection.
+        // A diverged server that waits for its reclone may never have accepted a connection, so ignore its failing probes.
         let closed = self.reclone.diverged && self.status.is_none();
         if self.state.paused || self.supervisor.is_none() || closed || !self.health.is_failing() {
             return;
@@ -95,17 +98,17 @@ impl Member {
         let timeout = match &self.server {
             Server::Up(ServerMode::Serving(_)) => self.primary_timeout(now),
             Server::Up(ServerMode::Following { .. } | ServerMode::Found | ServerMode::Detached | ServerMode::Frozen(..))
-                if self.op.is_none() =>
+                if self.running_op.is_none() =>
             {
                 self.replica_timeout(now)
             }
             _ => return,
         };
         let Some(timeout) = timeout else {
-            self.stalls.timer_reset = Some(now);
+            self.stalls.timer_reset_at = Some(now);
             return;
         };
-        let in_grace = self.stalls.timer_reset.is_some_and(|at| now.at_least_since(at) <= timeout);
+        let in_grace = self.stalls.timer_reset_at.is_some_and(|at| now.at_least_since(at) <= timeout);
         if let Some(failure) = self.health.overdue(now, timeout).filter(|_| !in_grace) {
             self.kill_unhealthy(now, &failure);
         }
@@ -123,22 +126,23 @@ impl Member {
         let healthy: BTreeSet<MemberId> =
             self.other_databases().into_iter().filter(|id| !self.sync.is_impaired(*id, now)).collect();
         let can_freeze = self.state.sync.mode != SyncMode::Sync || enough_answers(&self.state, &healthy);
-        // A promotion can arrive before the state that has the new sync set. The replicas have just answered its freeze.
+        // A promotion can arrive before the state that lists the new synchronous replicas. They have just answered during the
+        // failover, so assume that they are healthy.
         let is_just_promoted = self.writable_epoch() > Some(self.state.epoch);
         if is_just_promoted || (can_freeze && candidates().any(|id| healthy.contains(&id))) {
             return Some(timeout);
         }
         let is_shared = candidates().any(|id| self.sync.peer(id, now).is_some_and(|peer| peer.stalled));
-        // On a full disk the server still answers reads, and it would not start again.
-        let can_restart = !self.stalls.disk && !self.health.writes_fail_with(Reason::DiskFull);
+        // Do not restart on a full disk: the server still answers reads, and would not start again.
+        let can_restart = !self.stalls.disk_stalled && !self.health.writes_fail_with(Reason::DiskFull);
         (!is_shared && can_restart).then(|| timeout.max(self.health_budget() * RESTART_BUDGETS))
     }
 
-    /// The same for a replica. It doubles with each restart that did not help.
+    /// How long a replica's probes may fail. It doubles with each restart that did not help. `None` while a kill would not help.
     fn replica_timeout(&self, now: Clocks) -> Option<Duration> {
         let kills = self.recent_replica_kills(now);
         let timeout = (self.health_budget() * RESTART_BUDGETS).max(self.state.health_timeout(Duration::ZERO));
-        (!self.stalls.disk && kills < KILLS_MAX).then(|| timeout * (1 << kills.min(2)))
+        (!self.stalls.disk_stalled && kills < KILLS_MAX).then(|| timeout * (1 << kills.min(2)))
     }
 
     fn recent_replica_kills(&self, now: Clocks) -> u32 {

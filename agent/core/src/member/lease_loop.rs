@@ -1,4 +1,4 @@
-//! The holder's side of the lease: renew it, and arm the dead-man's switch.
+//! Renews the primary's lease, and arms the supervisor's dead-man's switch, which fences the server when the lease expires.
 
 use std::time::Duration;
 
@@ -24,8 +24,8 @@ impl Member {
     /// Sends a report every renewal interval, and immediately after a promotion. Requests a lease only while a supervisor can
     /// enforce it.
     pub(super) fn renew(&mut self, now: Clocks) {
-        let interval = self.lease.scaled(self.state.settings.renew_interval(), self.state.settings.lease());
-        // After a stall, a failover may be close.
+        let interval = self.lease.scale_to_grant(self.state.settings.renew_interval(), self.state.settings.lease());
+        // After missed renewals a failover may be close, so renew twice as often.
         let interval = if self.is_serving() && self.misses_renewals(now) { interval / 2 } else { interval };
         if self.last_renew.is_some_and(|last| now.at_most_since(last) < interval) {
             return;
@@ -41,11 +41,11 @@ impl Member {
             lease_for,
             report: self.report(now),
         };
-        self.out.push_back(Output::Renew(Box::new(renew)));
+        self.outputs.push_back(Output::Renew(Box::new(renew)));
     }
 
     /// An idle member reports right after the last status poll of the interval. The report is fresher, and it saves a wake-up.
-    pub(super) fn renew_with_status(&mut self, now: Clocks) {
+    pub(super) fn renew_after_poll(&mut self, now: Clocks) {
         let (interval, poll) = (self.state.settings.renew_interval(), self.poll_interval(now));
         let is_last = |since: Duration| since + poll > interval + interval / 10;
         if poll > crate::pace::STATUS_POLL && self.last_renew.is_some_and(|last| is_last(now.at_least_since(last))) {
@@ -58,7 +58,7 @@ impl Member {
         match reply {
             RenewReply::Granted { request, epoch, lease_ms, peers, sole_voter } => {
                 self.accept_grant(now, request, epoch, lease_ms, sole_voter);
-                // Replicas show the progress of a server that is too busy to report it.
+                // A primary may be too busy to report its position, so also count the replicas' positions as its progress.
                 let received = peers.iter().filter(|peer| peer.followed == epoch).filter_map(|peer| peer.position.as_ref());
                 received.for_each(|position| self.record_position(now, position));
                 self.sync.set_peers(now, peers, &self.state.settings);
@@ -71,10 +71,10 @@ impl Member {
                     self.extend_drain(now);
                 }
                 if successor_soon {
-                    self.await_successor(now);
+                    self.extend_successor_wait(now);
                 }
             }
-            RenewReply::Denied { reason, .. } if reason == BEING_REPLACED => self.fencing.denied(now),
+            RenewReply::Denied { reason, .. } if reason == BEING_REPLACED => self.fencing.on_lease_denied(now),
             RenewReply::Denied { .. } => {}
         }
     }
@@ -86,8 +86,8 @@ impl Member {
         }
         let Some(deadline) = self.lease.granted(request, epoch, Duration::from_millis(lease_ms)) else { return };
         if !deadline.over_for_holder(now) {
-            self.fencing.granted(now, deadline, sole_voter && self.state.members.len() == 1);
-            self.out.push_back(Output::Arm { epoch, deadline });
+            self.fencing.on_lease_granted(now, deadline, sole_voter && self.state.members.len() == 1);
+            self.outputs.push_back(Output::Arm { epoch, deadline });
         }
     }
 
@@ -96,9 +96,9 @@ impl Member {
             return;
         }
         if ok {
-            let later = self.armed.filter(|(armed, _)| *armed == epoch).map_or(deadline, |(_, old)| old.later(deadline));
-            self.armed = Some((epoch, later));
-            self.fencing.armed(deadline);
+            let later = self.armed_deadline.filter(|(armed, _)| *armed == epoch).map_or(deadline, |(_, old)| old.later(deadline));
+            self.armed_deadline = Some((epoch, later));
+            self.fencing.on_deadline_armed(deadline);
         } else if self.writable_epoch() != Some(epoch) {
             // The server is not writable yet, and nothing would fence it. Decline the promotion.
             self.step_down(epoch, "the supervisor refused the deadline", None, None);
@@ -112,16 +112,16 @@ impl Member {
         let timeout = Duration::from_millis(self.state.settings.failover.serving_timeout_ms);
         // A server that is being killed may be writable until its exit is reported. Only that exit ends the epoch.
         let is_killing = self.server == Server::Up(ServerMode::Doomed);
-        if is_killing || self.op.is_some() || self.promoted_at.is_none_or(|at| now.at_least_since(at) < timeout) {
+        if is_killing || self.running_op.is_some() || self.promoted_at.is_none_or(|at| now.at_least_since(at) < timeout) {
             return;
         }
-        self.decline(epoch, "no lease was granted in time");
+        self.decline_promotion(epoch, "no lease was granted in time");
     }
 
     /// Steps down from an epoch in which the server was never promoted.
-    pub(super) fn decline(&mut self, epoch: Epoch, reason: &str) {
-        if let Some((armed, _)) = self.armed.take() {
-            self.out.push_back(Output::Disarm { epoch: armed });
+    pub(super) fn decline_promotion(&mut self, epoch: Epoch, reason: &str) {
+        if let Some((armed, _)) = self.armed_deadline.take() {
+            self.outputs.push_back(Output::Disarm { epoch: armed });
         }
         self.lease.clear();
         self.step_down(epoch, reason, None, None);

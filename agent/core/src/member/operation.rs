@@ -12,9 +12,10 @@ pub enum Op {
     Initialise,
     /// Start the server, wait until it responds, and recover what it had received.
     Start,
-    /// End the recovery of a server that accepts no connections until then, and was the last writer of its data. Leaves it stopped.
+    /// PostgreSQL: end the recovery of a former primary that accepts no connections while it waits for more WAL. Only for a
+    /// server that was the last writer of its data. Leaves the server stopped.
     EndRecovery,
-    /// Stop receiving and report the position.
+    /// Stop replicating for a failover, and report the position.
     Freeze {
         /// The position to receive before freezing.
         reach: Option<Position>,
@@ -22,11 +23,11 @@ pub enum Op {
     /// Replicate from a primary.
     Follow {
         primary: MemberId,
-        /// Whether it may acknowledge.
+        /// Whether this replica may acknowledge commits.
         acknowledges: bool,
         /// Whether it may acknowledge before fsync.
         unsynced: bool,
-        /// A lower bound of the primary's position, to detect divergence. `None` if it has already followed this primary.
+        /// A lower bound of the primary's position, to detect divergence. `None` if this server has already followed that primary.
         primary_holds: Option<Position>,
         /// This server's exact position, if a freeze has determined it.
         mine: Option<Position>,
@@ -44,7 +45,7 @@ pub enum Op {
     PrepareStop,
     /// Stop writes for a switchover, and take the final position.
     Demote,
-    /// Fence without releasing a commit; the kill follows anyway.
+    /// Block writes without completing commits that wait for a replica. The server is killed afterwards in any case.
     SoftFence,
     /// Stop cleanly.
     Stop,
@@ -53,9 +54,9 @@ pub enum Op {
     /// Swap in a prepared data directory and retain the old one. Leaves the server stopped. It is idempotent, and is refused only
     /// if there is nothing to swap in.
     TakeIn {
-        /// The current data incarnation.
+        /// The version number of the current data. Each in-place restore creates a new version.
         now: u64,
-        /// The data incarnation after the swap.
+        /// The data version after the swap.
         life: u64,
         /// The data are newly restored, rather than retained by an earlier swap.
         new: bool,
@@ -70,7 +71,7 @@ pub enum Op {
 
 /// How to help a starting PostgreSQL server that needs more WAL before it accepts connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum StartupAid {
+pub enum StartupAction {
     #[default]
     None,
     /// Check whether this primary is writable: see [`super::Input::Serves`].
@@ -93,10 +94,10 @@ pub enum OpOutcome {
         origin: String,
         /// PostgreSQL's system identifier.
         system_id: String,
-        /// Why it cannot be promoted.
+        /// Why the server is ineligible for promotion.
         unfit: Option<Ineligible>,
     },
-    /// `Start`: the server has replayed all its WAL and waits for more. Only [`StartupAid::EndRecovery`] helps.
+    /// `Start`: the server has replayed all its WAL and waits for more. Only [`StartupAction::EndRecovery`] helps.
     Waits,
     /// `Demote`: fenced or stopped, with the final position where it is known.
     Final {
@@ -106,9 +107,9 @@ pub enum OpOutcome {
     },
     Failed {
         reason: String,
-        /// Nothing has changed.
+        /// The operation was rejected before it changed anything.
         refused: bool,
-        /// Only a reclone helps.
+        /// The history has diverged, so only a reclone helps.
         diverged: bool,
         /// The operation may have taken effect, or may still do so.
         unknown: bool,
@@ -118,7 +119,7 @@ pub enum OpOutcome {
 /// The last observed status of the server.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ServerFacts {
-    /// As reported by the server itself.
+    /// Whether the server reports itself as writable.
     pub writable: bool,
     /// Includes transactions that are received but not applied.
     pub position: Position,
@@ -137,27 +138,27 @@ pub struct ServerFacts {
     pub error: String,
     /// The apply lag.
     pub lag_ms: u64,
-    /// See [`crate::message::Report::unapplied`].
+    /// The number of transactions received but not applied: see [`crate::message::Report::unapplied`].
     pub unapplied: Option<u64>,
     /// Bytes of relay log or WAL that are received and not applied.
     pub unapplied_bytes: Option<u64>,
     /// Whether clients are admitted.
     pub open: bool,
-    /// While commits wait for replicas, how much these have acknowledged. An unchanged text means no progress.
+    /// An opaque marker of the replicas' acknowledgements, set while commits wait for them. An unchanged value means no progress.
     pub waits_at: Option<String>,
     /// The primary's certificate has changed, so the receiver must be reconfigured.
     pub outdated: bool,
 }
 
 impl ServerFacts {
-    /// Whether it is connected to its primary.
+    /// Whether the server is connected to its primary.
     #[must_use]
     pub fn streams(&self) -> bool {
         self.receiver.is_some_and(|receiver| receiver.connected)
     }
 
     pub(super) fn backlog(&self) -> Option<Backlog> {
-        // PostgreSQL's positions count bytes.
+        // PostgreSQL's positions count bytes, so use the byte count where there is no transaction count.
         let pending = self.unapplied.or(self.unapplied_bytes)?;
         let applied = self.position.amount().saturating_sub(pending);
         Some(Backlog { applied, pending, pending_bytes: self.unapplied_bytes.unwrap_or(0) })

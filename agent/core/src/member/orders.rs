@@ -10,9 +10,9 @@ use crate::position::Position;
 use crate::state::ClusterState;
 use crate::time::Clocks;
 
-/// How many orders may wait for the same freeze.
-const TOKENS_MAX: usize = 16;
-/// Refuses a freeze or promotion while the data incarnation is uncertain.
+/// How many repeats of one freeze order (stop replicating for a failover) may await an answer.
+const MAX_PENDING_FREEZES: usize = 16;
+/// Why a freeze or promotion is refused while it is unknown whether the directory holds the old or the restored data.
 const SWAP_IN_PROGRESS: &str = "its data directory is being swapped";
 /// Why a member with unusable data is not promoted.
 pub(super) const NEEDS_RECLONE: &str = "must be recloned";
@@ -35,38 +35,37 @@ impl Member {
     }
 
     pub(super) fn on_order(&mut self, now: Clocks, token: u64, order: Order) {
-        let refusal = self.refusal(&order);
+        let refusal = self.order_refusal(&order);
         if let Some(reason) = refusal {
-            self.out.push_back(Output::Answer { token, answer: Answer::Refused { reason } });
+            self.outputs.push_back(Output::Answer { token, answer: Answer::Refused { reason } });
             return;
         }
         match order {
-            Order::Freeze { ballot, epoch, reach, .. } => self.order_freeze(token, ballot, epoch, reach),
+            Order::Freeze { ballot, epoch, reach, .. } => self.on_freeze_order(token, ballot, epoch, reach),
             Order::Follow { ballot, epoch, primary, sync_version, in_sync_set, primary_holds, donor } => {
                 self.donor = donor;
-                self.order_follow(ballot, epoch, primary, sync_version);
+                self.on_follow_order(ballot, epoch, primary, sync_version);
                 self.sync_hint = Some((epoch, sync_version, in_sync_set));
                 self.primary_min_position = primary_holds;
-                self.out.push_back(Output::Answer { token, answer: Answer::Accepted });
+                self.outputs.push_back(Output::Answer { token, answer: Answer::Accepted });
             }
             Order::Promote { ballot, epoch, grant, required_acks, timeline, commit_ms, .. } => {
                 self.timeline = timeline;
-                self.order_promote(now, ballot, epoch, grant, required_acks, commit_ms);
-                self.out.push_back(Output::Answer { token, answer: Answer::Accepted });
+                self.on_promote_order(now, ballot, epoch, grant, required_acks, commit_ms);
+                self.outputs.push_back(Output::Answer { token, answer: Answer::Accepted });
             }
-            Order::Demote { ballot, epoch } => self.order_demote(token, ballot, epoch),
+            Order::Demote { ballot, epoch } => self.on_demote_order(token, ballot, epoch),
             Order::Initialise { ballot } => {
                 if self.goal != Goal::Initialise {
                     self.goal_seq = self.persist(|record| record.ballot = ballot);
                     self.goal = Goal::Initialise;
                 }
-                self.out.push_back(Output::Answer { token, answer: Answer::Accepted });
+                self.outputs.push_back(Output::Answer { token, answer: Answer::Accepted });
             }
         }
     }
 
-    /// Why an order is refused.
-    fn refusal(&mut self, order: &Order) -> Option<String> {
+    fn order_refusal(&mut self, order: &Order) -> Option<String> {
         if self.config.witness {
             return Some("a witness has no database".to_owned());
         }
@@ -103,20 +102,20 @@ impl Member {
         if self.record.exchange.is_some() {
             return Some(SWAP_IN_PROGRESS.to_owned());
         }
-        if self.expects_leave() {
+        if self.expects_shutdown() {
             return Some("is shutting down".to_owned());
         }
-        // This member may have the only remaining copy of acknowledged writes.
+        // This member may have the only remaining copy of acknowledged writes, so cancel a reclone that can wait.
         if self.in_sync_set(epoch) {
             self.cancel_deferrable_reclone();
         }
         // A diverged member may answer, because its extra writes were not acknowledged in this epoch. Data that an operator has
-        // discarded may lack anything.
+        // discarded may lack any write, so refuse unless the failover is forced.
         if self.reclone.reason.is_some() && !self.reclone.diverged && !forced {
             return Some(NEEDS_RECLONE.to_owned());
         }
         self.failover_pending = self.is_starting();
-        match (&self.server, self.op.as_ref().map(|running| &running.op)) {
+        match (&self.server, self.running_op.as_ref().map(|running| &running.op)) {
             (_, Some(Op::Reclone { .. })) => Some("is being recloned".to_owned()),
             (Server::Up(ServerMode::Doomed) | Server::Down { .. } | Server::Unknown, _) => {
                 Some("its server is not running".to_owned())
@@ -152,12 +151,12 @@ impl Member {
         }
     }
 
-    fn order_freeze(&mut self, token: u64, ballot: Ballot, epoch: Epoch, catch_up_to: Option<Position>) {
+    fn on_freeze_order(&mut self, token: u64, ballot: Ballot, epoch: Epoch, catch_up_to: Option<Position>) {
         if let Goal::Freeze { ballot: promised, epoch: up_to, tokens, .. } = &mut self.goal
             && *promised == ballot
             && *up_to == epoch
         {
-            if tokens.len() < TOKENS_MAX {
+            if tokens.len() < MAX_PENDING_FREEZES {
                 tokens.push(token);
             }
             return;
@@ -170,7 +169,7 @@ impl Member {
         self.goal = Goal::Freeze { ballot, epoch, reach: catch_up_to, tokens: vec![token] };
     }
 
-    fn order_follow(&mut self, ballot: Ballot, epoch: Epoch, primary: MemberId, sync_version: u64) {
+    fn on_follow_order(&mut self, ballot: Ballot, epoch: Epoch, primary: MemberId, sync_version: u64) {
         if self.writable_epoch().is_some() {
             self.kill(&format!("{epoch} belongs to {primary}"));
         }
@@ -183,7 +182,7 @@ impl Member {
             return;
         }
         self.abandon_goal("thawed");
-        // A running server starts receiving immediately: see `clear_wrote_last`.
+        // A running server starts receiving immediately, so clear `wrote_last` in this same write: see `clear_wrote_last`.
         let runs = matches!(&self.server, Server::Up(mode) if *mode != ServerMode::Doomed) && !self.awaits_first_status();
         self.goal_seq = self.persist(|record| {
             record.wrote_last &= !runs;
@@ -192,13 +191,13 @@ impl Member {
             record.newest = epoch;
             record.sync_version = record.sync_version.max(sync_version);
         });
-        self.version_seq = self.goal_seq;
+        self.sync_version_seq = self.goal_seq;
         self.follow_not_before = None;
         self.follow_failures = 0;
         self.goal = goal;
     }
 
-    fn order_promote(
+    fn on_promote_order(
         &mut self,
         now: Clocks,
         ballot: Ballot,
@@ -221,7 +220,7 @@ impl Member {
             record.has_data = true;
         });
         self.goal = Goal::Serve { epoch, required_acks };
-        // A forced failover may promote a member that awaited a reclone. Its history is now the cluster's.
+        // A forced failover may promote a member that awaited a reclone. Its history is now the cluster's, so cancel the reclone.
         self.reclone = super::Reclone::default();
         self.promoted_at = Some(now);
         self.phases_ms = BTreeMap::from([("promote".to_owned(), commit_ms)]);
@@ -231,17 +230,17 @@ impl Member {
         }
     }
 
-    fn order_demote(&mut self, token: u64, ballot: Ballot, epoch: Epoch) {
+    fn on_demote_order(&mut self, token: u64, ballot: Ballot, epoch: Epoch) {
         self.abandon_goal("demoted");
         self.goal_seq = self.persist(|record| record.ballot = ballot);
         self.goal = Goal::Demote { epoch, token, prepared: false };
     }
 
-    /// Refuses the orders that await the current goal. Its running operation finishes, but stops waiting for possibly dead
-    /// members, because it blocks the next goal's operation.
+    /// Refuses the orders that await the current goal. A running `Follow` blocks the next operation, so it is told to stop
+    /// waiting for possibly dead members.
     pub(super) fn abandon_goal(&mut self, reason: &str) {
-        if matches!(self.op, Some(RunningOp { op: Op::Follow { .. }, .. })) {
-            self.out.push_back(Output::Supersede);
+        if matches!(self.running_op, Some(RunningOp { op: Op::Follow { .. }, .. })) {
+            self.outputs.push_back(Output::Supersede);
         }
         let tokens = match &mut self.goal {
             Goal::Freeze { tokens, .. } => std::mem::take(tokens),
@@ -249,13 +248,13 @@ impl Member {
             _ => Vec::new(),
         };
         for token in tokens {
-            self.out.push_back(Output::Answer { token, answer: Answer::Refused { reason: reason.to_owned() } });
+            self.outputs.push_back(Output::Answer { token, answer: Answer::Refused { reason: reason.to_owned() } });
         }
     }
 
-    pub(super) fn announce(&mut self, epoch: Epoch, writable: bool) {
+    pub(super) fn announce_to_routers(&mut self, epoch: Epoch, writable: bool) {
         let generation = self.state.created.as_ref().map_or(0, |created| created.generation);
-        self.out.push_back(Output::Announce(Announce {
+        self.outputs.push_back(Output::Announce(Announce {
             generation,
             epoch,
             primary: self.config.id,

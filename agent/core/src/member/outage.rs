@@ -9,11 +9,11 @@ use crate::time::Clocks;
 
 #[derive(Debug, Default)]
 pub(super) struct OutageClock {
-    /// What was known, and when. The moment itself may lie before this machine's boot.
-    known: Option<(Clocks, LastWritable)>,
-    /// The server has been seen not to take writes since then.
+    /// When the age of the last write was learned, and that age. It is not an instant, because it may predate this host's boot.
+    last_writable: Option<(Clocks, LastWritable)>,
+    /// The server has been seen not to take writes since the last observation of writes.
     interrupted: bool,
-    stalled: Duration,
+    total_stall_time: Duration,
 }
 
 impl Member {
@@ -25,43 +25,43 @@ impl Member {
             return;
         }
         let observed_in = self.writable_epoch();
-        let before = self.outage.known.replace((now, LastWritable { ago_ms: 0, observed_in }));
+        let before = self.outage.last_writable.replace((now, LastWritable { ago_ms: 0, observed_in }));
         if std::mem::take(&mut self.outage.interrupted)
             && let Some((at, _)) = before.filter(|(_, before)| before.observed_in == observed_in)
         {
-            self.outage.stalled += now.at_most_since(at);
+            self.outage.total_stall_time += now.at_most_since(at);
         }
     }
 
-    /// Handles the value in the leader's reply to a report.
+    /// Handles the leader's statement of how long ago the primary last took writes.
     pub(super) fn on_last_writable(&mut self, now: Clocks, ago_ms: Option<u64>) {
-        // An older leader does not send it. A live replication stream is then the best evidence.
+        // An older leader does not send this age, so fall back to the last message on a live replication stream.
         let streamed_ago_ms =
             || self.report(now).receiver.filter(|receiver| receiver.connected).map(|receiver| receiver.silent_ms);
         let is_serving = self.state.phase_of(self.state.epoch) == Some(&Phase::Serving);
         if let Some(ago_ms) = ago_ms.or_else(|| streamed_ago_ms().filter(|_| is_serving)) {
-            // Counted from the request, because the reply may have waited while this agent was frozen.
+            // Count from when the request was sent, because the reply may have been queued while this agent was paused.
             self.learn_last_writable(self.last_renew.unwrap_or(now), ago_ms);
         }
     }
 
     /// Notes that the cluster took writes `ago_ms` before `at`, according to the leader or to this agent's predecessor.
     pub fn learn_last_writable(&mut self, at: Clocks, ago_ms: u64) {
-        let is_first_hand = self.outage.known.is_some_and(|(_, known)| known.observed_in == Some(self.newest_epoch()));
+        let is_first_hand = self.outage.last_writable.is_some_and(|(_, known)| known.observed_in == Some(self.newest_epoch()));
         if !is_first_hand {
-            self.outage.known = Some((at, LastWritable { ago_ms, observed_in: None }));
+            self.outage.last_writable = Some((at, LastWritable { ago_ms, observed_in: None }));
         }
     }
 
     /// When the cluster last took writes, as far as this member knows.
     #[must_use]
     pub fn last_writable(&self, now: Clocks) -> Option<LastWritable> {
-        self.outage.known.map(|(at, known)| known.after(now.at_most_since(at)))
+        self.outage.last_writable.map(|(at, known)| known.aged_by(now.at_most_since(at)))
     }
 
-    /// The total of the write stalls that this primary recovered from within an epoch. The history has no entry for them.
+    /// The total time of write stalls that ended without a primary change. The promotion history has no entry for them.
     #[must_use]
     pub fn stalled(&self) -> Duration {
-        self.outage.stalled
+        self.outage.total_stall_time
     }
 }

@@ -1,4 +1,4 @@
-//! Handles the result of each operation on the main lane.
+//! Handles the result of each operation on the local server.
 
 use std::time::Duration;
 
@@ -9,16 +9,17 @@ use crate::ids::{EngineKind, Epoch, MemberId};
 use crate::message::{Answer, Ineligible};
 use crate::time::Clocks;
 
-/// The initial and the maximum pause after the second full clone that did not lead to replication. It doubles.
+/// The initial and the maximum pause between full clones that fail to restore replication. The pause starts after the second
+/// clone and doubles each time.
 const RECLONE_PAUSE: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(600));
-/// A clone that fails sooner has hardly loaded the primary, and does not count toward the limit.
-const COSTLY_CLONE: Duration = Duration::from_secs(60);
+/// A clone that fails sooner than this has hardly loaded the primary, so it does not count toward the clone limit.
+const COSTLY_CLONE_DURATION: Duration = Duration::from_secs(60);
 /// Pause after the first failed attempt to follow.
 const FOLLOW_RETRY: Duration = Duration::from_millis(300);
 
 impl Member {
     pub(super) fn on_op_done(&mut self, now: Clocks, id: u64, outcome: OpOutcome) {
-        let Some(running) = self.op.take_if(|running| running.id == id) else { return };
+        let Some(running) = self.running_op.take_if(|running| running.id == id) else { return };
         if let OpOutcome::Failed { reason, .. } = &outcome {
             self.problem.clone_from(reason);
         } else if !matches!(running.op, Op::Admit | Op::Freeze { .. }) {
@@ -27,18 +28,19 @@ impl Member {
         match (running.op, outcome) {
             (Op::Start, OpOutcome::Held { .. }) => {
                 if matches!(self.server, Server::Down { .. }) {
-                    // The newer server version that the data need may have been reinstalled.
+                    // The server started, perhaps because the version that the data need was reinstalled, so a deferrable reclone
+                    // is obsolete.
                     self.cancel_deferrable_reclone();
                     self.mark_running(now, ServerMode::Detached);
                 }
             }
             // The server runs but cannot apply what it received. Only a reclone helps.
             (Op::Start, OpOutcome::Failed { reason, diverged: true, .. })
-                if self.record.has_data && self.start_exit.is_none() && matches!(self.server, Server::Down { .. }) =>
+                if self.record.has_data && self.startup_exit_reason.is_none() && matches!(self.server, Server::Down { .. }) =>
             {
                 self.mark_diverged(reason);
                 // On MySQL and MariaDB, the unapplied transactions may have been acknowledged, yet no reported position includes
-                // them.
+                // them. So treat the data as unusable rather than diverged, which keeps the member out of failovers.
                 self.reclone.diverged = self.config.engine == EngineKind::Postgres;
                 if matches!(self.goal, Goal::Freeze { .. }) {
                     self.abandon_goal(NEEDS_RECLONE);
@@ -46,15 +48,17 @@ impl Member {
                 }
                 self.mark_running(now, ServerMode::Detached);
             }
-            (Op::Start, OpOutcome::Waits) if self.start_exit.is_none() && self.leaving.is_none() => self.needs_wal = true,
+            (Op::Start, OpOutcome::Waits) if self.startup_exit_reason.is_none() && self.shutdown_request.is_none() => {
+                self.needs_wal = true
+            }
             (Op::Start, outcome) => {
-                self.starts.failed(now);
+                self.start_limiter.record_failure(now);
                 let error = if let OpOutcome::Failed { reason, .. } = outcome { Some(reason) } else { None };
-                let cause = self.start_exit.take().or(error).unwrap_or_default();
+                let cause = self.startup_exit_reason.take().or(error).unwrap_or_default();
                 self.kill(&format!("it did not start: {cause}"));
             }
             (Op::EndRecovery, OpOutcome::Done) => {}
-            (Op::EndRecovery, _) => self.starts.failed(now),
+            (Op::EndRecovery, _) => self.start_limiter.record_failure(now),
             (Op::Initialise, OpOutcome::Done) => {
                 self.empty_dir = false;
                 self.server = Server::Down { empty: false };
@@ -63,7 +67,7 @@ impl Member {
             }
             (Op::Initialise, _) => {
                 self.goal = Goal::None;
-                self.starts.failed(now);
+                self.start_limiter.record_failure(now);
             }
             (Op::TakeIn { .. }, outcome) => self.on_swap_done(now, outcome),
             (Op::Freeze { .. }, outcome) => self.on_freeze_done(outcome),
@@ -74,16 +78,16 @@ impl Member {
             (Op::Promote { .. }, OpOutcome::Failed { reason, .. }) => self.kill(&format!("promotion failed: {reason}")),
             (Op::Demote, outcome) if self.is_ending_writes() => self.on_writes_ended(now, outcome),
             (Op::Demote, outcome) => self.on_demote_done(outcome),
-            (Op::SoftFence, _) if self.leaving.is_some() => self.kill("its agent is shutting down"),
+            (Op::SoftFence, _) if self.shutdown_request.is_some() => self.kill("its agent is shutting down"),
             (Op::SoftFence | Op::Promote { .. }, _) => self.kill("the lease expired"),
             (Op::PrepareStop, _) => {
-                // A preparation that failed only makes the stop longer.
+                // A failed preparation only makes the stop slower, so continue whatever the outcome.
                 if let Goal::Demote { prepared, .. } = &mut self.goal {
                     *prepared = true;
                 }
             }
             (Op::Admit, OpOutcome::Done) => {
-                // The next status may be some time away; without this the order would be given again at once.
+                // Update the cached status now, or `Admit` would be repeated until the next status poll.
                 if let Some((_, facts)) = &mut self.status {
                     facts.open = true;
                 }
@@ -91,7 +95,7 @@ impl Member {
             (Op::Admit, _) => self.admit_not_before = Some(now.plus(FOLLOW_RETRY)),
             (Op::Stop, OpOutcome::Held { unfit: None, .. }) => self.mark_synced(),
             (Op::Stop | Op::PauseReceiver, _) => {}
-            (Op::Reclone { rewind, .. }, outcome) => self.on_reclone_done(now, running.since, rewind, outcome),
+            (Op::Reclone { rewind, .. }, outcome) => self.on_reclone_done(now, running.started_at, rewind, outcome),
         }
     }
 
@@ -114,7 +118,8 @@ impl Member {
         }
     }
 
-    /// The histories were compared for `epoch`. That says nothing about a later epoch, even if it has the same primary.
+    /// Records the result only for `epoch`, in which the histories were compared. A later epoch needs a new comparison, even with
+    /// the same primary.
     fn on_follow_done(
         &mut self,
         now: Clocks,
@@ -143,30 +148,30 @@ impl Member {
                     "its data are unknown to this cluster and have a different history ({reason}): nothing was changed; empty \
                      the data directory, or run regentctl reclone --force"
                 );
-                self.follow_later(now);
+                self.schedule_follow_retry(now);
             }
             (OpOutcome::Failed { reason, diverged: true, .. }, _) => {
                 self.mark_diverged(reason);
                 self.server = Server::Up(ServerMode::Detached);
             }
             (OpOutcome::Failed { unknown: true, .. }, _) => {
-                self.follow_later(now);
+                self.schedule_follow_retry(now);
                 self.kill("the outcome of starting replication is unknown");
             }
-            (OpOutcome::Failed { .. }, _) => self.follow_later(now),
+            (OpOutcome::Failed { .. }, _) => self.schedule_follow_retry(now),
             _ => self.server = Server::Up(ServerMode::Found),
         }
     }
 
     /// Retries quickly at first, since most failures are transient, and then backs off.
-    fn follow_later(&mut self, now: Clocks) {
+    fn schedule_follow_retry(&mut self, now: Clocks) {
         self.follow_failures += 1;
         let pause = FOLLOW_RETRY.saturating_mul(1 << self.follow_failures.saturating_sub(4).min(5)).min(BACK_OFF_MAX);
         self.follow_not_before = Some(now.plus(pause));
         self.server = Server::Up(ServerMode::Found);
     }
 
-    /// An empty history can be discarded without loss.
+    /// Whether the server may have any transactions. If it has none, its data can be discarded without loss.
     fn has_transactions(&self) -> bool {
         self.status.as_ref().is_none_or(|(_, facts)| facts.position.amount() > 0)
     }
@@ -184,22 +189,23 @@ impl Member {
                 if stopped || !matches!(self.server, Server::Up(_)) {
                     self.server = Server::Down { empty: false };
                 } else {
-                    // The server is fenced for the rest of the epoch. Only now may the switch be disarmed.
+                    // The server is fenced for the rest of the epoch. Only now may the supervisor stop enforcing the lease
+                    // deadline.
                     self.server = Server::Up(ServerMode::Detached);
-                    self.out.push_back(Output::Disarm { epoch });
+                    self.outputs.push_back(Output::Disarm { epoch });
                 }
-                self.armed = None;
+                self.armed_deadline = None;
                 self.step_down(epoch, "switchover", position, Some(token));
             }
             OpOutcome::Failed { reason, refused: true, .. } if self.server == Server::Up(ServerMode::Demoting(epoch)) => {
                 self.server = Server::Up(ServerMode::Serving(epoch));
                 self.goal = Goal::Serve { epoch, required_acks: self.state.sync.required_acks };
-                self.announce(epoch, true);
-                self.out.push_back(Output::Answer { token, answer: Answer::Refused { reason } });
+                self.announce_to_routers(epoch, true);
+                self.outputs.push_back(Output::Answer { token, answer: Answer::Refused { reason } });
             }
             _ => {
                 let reason = "the demotion's outcome is unknown".to_owned();
-                self.out.push_back(Output::Answer { token, answer: Answer::Refused { reason: reason.clone() } });
+                self.outputs.push_back(Output::Answer { token, answer: Answer::Refused { reason: reason.clone() } });
                 if matches!(self.server, Server::Up(_)) {
                     self.kill(&reason);
                 } else {
@@ -213,7 +219,7 @@ impl Member {
     pub(super) fn mark_diverged(&mut self, reason: String) {
         let position = self.facts().map(|facts| &facts.position);
         let start = self.state.primary.as_ref().and_then(|primary| primary.began_at.as_ref());
-        self.reclone.discards = start.zip(position).and_then(|(start, position)| start.missing_from(position));
+        self.reclone.discarded_amount = start.zip(position).and_then(|(start, position)| start.missing_from(position));
         self.reclone.diverged = true;
         if self.reclone.reason.replace(reason).is_none() {
             // Report immediately, because the reclone cannot start before the primary knows.
@@ -222,7 +228,7 @@ impl Member {
     }
 
     fn on_reclone_done(&mut self, now: Clocks, started: Clocks, rewind: bool, outcome: OpOutcome) {
-        if !rewind && (matches!(outcome, OpOutcome::Done) || now.at_least_since(started) > COSTLY_CLONE) {
+        if !rewind && (matches!(outcome, OpOutcome::Done) || now.at_least_since(started) > COSTLY_CLONE_DURATION) {
             self.reclone.limiter.record(self.reclone.epoch, now);
         }
         let refused = matches!(outcome, OpOutcome::Failed { refused: true, .. });
@@ -230,7 +236,8 @@ impl Member {
             OpOutcome::Done => {
                 let (futile_clones, epoch) = (self.reclone.futile_clones + u32::from(!rewind), self.reclone.epoch);
                 let (incarnation, incarnations) = (self.reclone.incarnation, self.state.lives);
-                // Repeated clones under full load would make the primary write and purge its WAL or binlog even faster.
+                // Pause between repeated clones. Under full load they would make the primary write and purge its WAL or binlog
+                // even faster.
                 let not_before = (futile_clones > 1).then(|| now.plus(reclone_pause(futile_clones)));
                 self.reclone = super::Reclone {
                     skip_rewind: true,
@@ -259,13 +266,14 @@ impl Member {
                 if let OpOutcome::Failed { reason, .. } = outcome {
                     self.reclone.last_error = reason;
                 }
-                // The member left the sync set for this clone. A start before the retry must not bring it back with incorrect rows.
+                // The member left the sync set for this clone. Make the reclone mandatory, or a server start before the retry
+                // would bring the member back with incorrect rows.
                 self.reclone.deferrable &= !self.reclone.for_mismatch;
                 self.reclone.failures += 1;
                 self.reclone.not_before = Some(now.plus(back_off(self.reclone.failures)));
             }
         }
-        // The server was not stopped before the refusal. Starting it again would fail and get it killed.
+        // A refused clone leaves the server running, so keep it marked as up. Starting it again would fail and get it killed.
         if refused && matches!(&self.server, Server::Up(mode) if *mode != ServerMode::Doomed) {
             self.server = Server::Up(ServerMode::Found);
             return;

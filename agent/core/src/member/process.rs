@@ -7,8 +7,8 @@ use crate::ids::{Epoch, Nonce};
 use crate::message::{Notice, NoticeKind};
 use crate::time::{Clocks, Deadline};
 
-/// A shorter run counts as a failed start.
-const STABLE_AFTER: Duration = Duration::from_secs(10);
+/// A server that exits sooner than this counts as a failed start.
+const MIN_STABLE_UPTIME: Duration = Duration::from_secs(10);
 /// How long a former primary waits for its successor. The leader extends this while a replica applies its backlog.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -23,29 +23,31 @@ impl Member {
     ) {
         let previous = self.supervisor.replace(nonce);
         self.empty_dir = empty;
-        // Renewals without a supervisor asked for no lease, and a primary's old one is running out.
+        // No lease was requested while the supervisor was away, so a primary renews at once, before its old lease expires.
         self.last_renew = self.last_renew.filter(|_| armed.is_none());
         let unfinished = self.record.appointed.filter(|(epoch, _)| *epoch > self.record.vacated);
         if !running {
-            // The agent did not see the primary's exit, but its last writes are just as uncertain as if it had.
+            // The agent did not see the primary's exit, but its last writes may still be unacknowledged, so wait for a successor
+            // as after a crash.
             let was_primary = unfinished.is_some_and(|(epoch, _)| self.record.promoted == Some(epoch));
-            self.armed = self.armed.or(armed);
+            self.armed_deadline = self.armed_deadline.or(armed);
             self.on_exit(now, "the server was found stopped");
             self.server = Server::Down { empty };
             let successor_deadline = was_primary.then(|| now.plus(SUCCESSOR_TIMEOUT));
-            self.starts = super::StartLimiter { successor_deadline, ..super::StartLimiter::default() };
+            self.start_limiter = super::StartLimiter { successor_deadline, ..super::StartLimiter::default() };
             return;
         }
         match (&self.server, unfinished) {
             (Server::Up(ServerMode::Doomed), _) => self.kill("a kill was pending"),
-            // Only the connection was lost, while the server starts.
+            // Only the connection to the supervisor was lost, so let the server's start continue.
             (Server::Down { .. }, _) if previous.is_none_or(|old| old == nonce) && self.is_starting() => {}
             (Server::Up(mode), _) if previous.is_none_or(|old| old == nonce) => {
-                // Only the connection was lost. If a failover has begun, the freeze or the lease expiry fences this server.
+                // Only the connection to the supervisor was lost, so keep serving. If a failover has begun, the coordinator's
+                // `Freeze` order or the lease expiry fences this server.
                 if std::mem::take(&mut self.dying)
                     && let ServerMode::Serving(epoch) = *mode
                 {
-                    self.announce(epoch, true);
+                    self.announce_to_routers(epoch, true);
                 }
             }
             (_, Some((epoch, supervisor)))
@@ -54,13 +56,13 @@ impl Member {
                     && self.record.promoted == Some(epoch)
                     && self.state.epoch <= epoch =>
             {
-                self.adopt(now, epoch, armed);
+                self.adopt_primary(now, epoch, armed);
             }
             (_, Some((epoch, _))) => {
                 self.server = Server::Up(ServerMode::Doomed);
                 self.kill(&format!("{epoch} ended with its supervisor"));
             }
-            _ if empty && self.op.is_none() => {
+            _ if empty && self.running_op.is_none() => {
                 // An agent died during initialisation or a rewind, so the running server's data are unusable.
                 self.server = Server::Up(ServerMode::Doomed);
                 self.kill("its data directory is incomplete");
@@ -71,10 +73,10 @@ impl Member {
         }
     }
 
-    /// A former primary that still waits for its successor waits longer.
-    pub(super) fn await_successor(&mut self, now: Clocks) {
+    /// Further delays the restart of a former primary that still waits for its successor to become writable.
+    pub(super) fn extend_successor_wait(&mut self, now: Clocks) {
         if self.expects_successor(now) {
-            self.starts.successor_deadline = Some(now.plus(SUCCESSOR_TIMEOUT));
+            self.start_limiter.successor_deadline = Some(now.plus(SUCCESSOR_TIMEOUT));
         }
     }
 
@@ -85,21 +87,21 @@ impl Member {
     }
 
     /// Adopts a healthy primary that outlived its agent, with the lease deadline that the supervisor has.
-    fn adopt(&mut self, now: Clocks, epoch: Epoch, armed: Option<(Epoch, Deadline)>) {
+    fn adopt_primary(&mut self, now: Clocks, epoch: Epoch, armed: Option<(Epoch, Deadline)>) {
         let Some((_, deadline)) = armed else { return };
         self.server = Server::Up(ServerMode::Serving(epoch));
         self.goal = Goal::Serve { epoch, required_acks: self.state.sync.required_acks };
         self.lease.adopt(epoch, deadline);
-        self.armed = armed;
+        self.armed_deadline = armed;
         self.serving_since = Some(now);
         self.started_at = Some(now);
         self.health.reset();
-        self.fencing.adopted(now);
+        self.fencing.on_adopted(now);
         self.sync.on_adopted();
-        self.announce(epoch, true);
+        self.announce_to_routers(epoch, true);
     }
 
-    /// The server dies with its supervisor, and nothing else reports that. It is treated as a hint of an exit.
+    /// The server dies with its supervisor and nothing else reports that, so treat a lost supervisor as a probable server exit.
     pub(super) fn on_supervisor_down(&mut self) {
         self.supervisor = None;
         self.report_dying(NoticeKind::Lost { reason: format!("the supervisor of {} is gone", self.config.id) });
@@ -112,17 +114,17 @@ impl Member {
             reason.clone_into(&mut self.kill_reason);
         }
         self.server = Server::Up(ServerMode::Doomed);
-        self.out.push_back(Output::Kill { reason: reason.to_owned() });
+        self.outputs.push_back(Output::Kill { reason: reason.to_owned() });
     }
 
-    /// Reports that the primary is about to exit, so that a failover can begin. This does not end the epoch: only the freeze
-    /// answers or the actual exit do.
+    /// Reports that the primary is about to exit, so that a failover can begin. The epoch ends only when enough replicas have
+    /// stopped replicating or the server has exited.
     pub(super) fn report_dying(&mut self, what: NoticeKind) {
         let Server::Up(ServerMode::Serving(epoch) | ServerMode::Promoting(epoch)) = self.server else { return };
         if !std::mem::replace(&mut self.dying, true) {
             // Notify the coordinator before the routers.
-            self.out.push_back(Output::Notice(Notice { from: self.config.id, epoch, what }));
-            self.announce(epoch, false);
+            self.outputs.push_back(Output::Notice(Notice { from: self.config.id, epoch, what }));
+            self.announce_to_routers(epoch, false);
         }
     }
 
@@ -132,27 +134,27 @@ impl Member {
         let demoting = self.is_demoting();
         let kill_reason = std::mem::take(&mut self.kill_reason);
         let reason = &if kill_reason.is_empty() { reason.to_owned() } else { format!("{kill_reason} ({reason})") };
-        if self.op.as_ref().is_some_and(|running| running.op == Op::Start) {
-            self.start_exit = Some(reason.to_owned());
+        if self.running_op.as_ref().is_some_and(|running| running.op == Op::Start) {
+            self.startup_exit_reason = Some(reason.to_owned());
         }
         self.server = Server::Down { empty: self.empty_dir };
-        (self.status, self.applied_at) = (None, None);
-        if let Some((epoch, _)) = self.armed.take() {
-            // The switch outlives the server: an old deadline must not kill the next run.
-            self.out.push_back(Output::Disarm { epoch });
+        (self.status, self.caught_up_at) = (None, None);
+        if let Some((epoch, _)) = self.armed_deadline.take() {
+            // The supervisor's lease deadline outlives the server, so disarm it before it kills the next server process.
+            self.outputs.push_back(Output::Disarm { epoch });
         }
         self.serving_since = None;
         self.sync.reset();
-        if self.started_at.take().is_some_and(|at| now.at_least_since(at) > STABLE_AFTER) {
-            self.starts = super::StartLimiter::default();
-        } else if !was_primary && self.op.is_none() {
-            self.starts.failed(now);
+        if self.started_at.take().is_some_and(|at| now.at_least_since(at) > MIN_STABLE_UPTIME) {
+            self.start_limiter = super::StartLimiter::default();
+        } else if !was_primary && self.running_op.is_none() {
+            self.start_limiter.record_failure(now);
         }
-        if was_primary && self.is_dispensable() {
-            self.starts.postpone(now);
-            self.starts.successor_deadline = Some(now.plus(SUCCESSOR_TIMEOUT));
+        if was_primary && self.successor_has_enough_replicas() {
+            self.start_limiter.postpone(now);
+            self.start_limiter.successor_deadline = Some(now.plus(SUCCESSOR_TIMEOUT));
         }
-        if demoting && self.op.as_ref().is_some_and(|running| running.op == Op::Demote) {
+        if demoting && self.running_op.as_ref().is_some_and(|running| running.op == Op::Demote) {
             return; // The operation itself reports the final position.
         }
         self.lease.clear();
@@ -160,7 +162,7 @@ impl Member {
             && epoch > self.record.vacated
         {
             let what = NoticeKind::Exited { reason: reason.to_owned() };
-            self.out.push_back(Output::Notice(Notice { from: self.config.id, epoch, what }));
+            self.outputs.push_back(Output::Notice(Notice { from: self.config.id, epoch, what }));
             self.step_down(epoch, reason, None, None);
         }
     }

@@ -12,18 +12,18 @@ use crate::time::Clocks;
 pub(crate) struct Reclone {
     /// The donor's epoch in the running clone.
     pub(crate) epoch: Epoch,
-    /// The donor's data incarnation.
+    /// The version of the donor's data. Each in-place restore creates a new version.
     pub(crate) incarnation: u64,
     /// Set while a reclone is needed.
     pub(crate) reason: Option<String>,
-    /// A table that differs from that epoch's primary. It is handled when the running operation ends.
+    /// An epoch, and a table that differs from its primary's. The mismatch is handled when the running operation ends.
     pub(crate) mismatch: Option<(Epoch, String)>,
-    /// Only some rows are incorrect, so the member answers a freeze normally while its acknowledgements count.
+    /// The reclone can wait: only some rows are incorrect, so the member takes part in failovers while its acknowledgements count.
     pub(crate) deferrable: bool,
     /// The cause is a row mismatch, which no restart repairs.
     pub(crate) for_mismatch: bool,
-    /// See `Report::discards`.
-    pub(crate) discards: Option<u64>,
+    /// How much of this member's history the reclone discards: see `Report::discards`.
+    pub(crate) discarded_amount: Option<u64>,
     /// The history has diverged from the primary's, as opposed to the data being unusable.
     pub(crate) diverged: bool,
     /// The server has not streamed since the last clone or rewind attempt, so a rewind would not help.
@@ -42,12 +42,12 @@ impl Member {
         if self.writable_epoch().is_none() {
             self.reclone.deferrable = deferrable && (self.reclone.reason.is_none() || self.reclone.deferrable);
             self.reclone.reason.get_or_insert_with(|| reason.to_owned());
-            // A hanging start is aborted only for a full clone, not for a rewind.
-            self.reclone.diverged &= self.op.as_ref().is_none_or(|running| running.op != Op::Start);
+            // A hanging start is aborted only for a full clone, so clear `diverged` during a start to rule out a rewind.
+            self.reclone.diverged &= self.running_op.as_ref().is_none_or(|running| running.op != Op::Start);
         }
     }
 
-    /// If the cause persists, it is detected again.
+    /// Cancelling is safe: if the reclone's cause persists, it is detected again.
     pub(super) fn cancel_deferrable_reclone(&mut self) {
         if self.reclone.deferrable && !self.reclone.diverged {
             (self.reclone.reason, self.reclone.deferrable, self.reclone.for_mismatch) = (None, false, false);
@@ -56,7 +56,7 @@ impl Member {
 
     /// Records that rows of `table` differ from the primary's.
     pub(super) fn record_mismatch(&mut self, table: String) {
-        // A member that is no longer replicating will detect it again later.
+        // Ignore the mismatch unless the member is replicating. A later check finds it again.
         if let Goal::Follow { epoch, .. } = self.goal {
             self.reclone.mismatch = Some((epoch, table));
         }
@@ -64,7 +64,7 @@ impl Member {
 
     /// Requests a reclone for a recorded mismatch, as soon as no operation runs.
     pub(super) fn handle_mismatch(&mut self) {
-        if self.op.is_some() {
+        if self.running_op.is_some() {
             return;
         }
         let Some((found_in, table)) = self.reclone.mismatch.take() else { return };
@@ -74,7 +74,7 @@ impl Member {
         }
     }
 
-    /// A reclone discards received writes, so it never runs during a freeze or while the member's acknowledgements count.
+    /// A reclone discards received writes, so it never runs during a failover or while the member's acknowledgements count.
     pub(super) fn may_reclone(&self, now: Clocks) -> bool {
         let Goal::Follow { epoch, .. } = self.goal else { return false };
         let serving = matches!(self.state.phase_of(epoch), Some(crate::state::Phase::Serving));
@@ -86,8 +86,8 @@ impl Member {
 
     /// Why a clone that is needed does not start.
     pub(super) fn clone_refusal(&self) -> Option<String> {
-        let is_needed = self.op.is_none() && (self.reclone.reason.is_some() || self.empty_dir);
-        self.reclone.limiter.refusal(self.record.newest).filter(|_| is_needed)
+        let is_needed = self.running_op.is_none() && (self.reclone.reason.is_some() || self.empty_dir);
+        self.reclone.limiter.limit_message(self.record.newest).filter(|_| is_needed)
     }
 
     pub(super) fn reclone_from(&self, primary: MemberId) -> Op {

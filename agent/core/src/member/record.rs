@@ -1,4 +1,4 @@
-//! The member's persistent record. It is made durable before any answer or action that relies on it (invariant 10).
+//! The member's persistent record. It is made durable before any answer or action that relies on it.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use crate::ids::{Ballot, Epoch, Nonce};
 /// A swap of the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataSwap {
-    /// The data incarnation that is swapped in.
+    /// The version number of the data that are swapped in. Each in-place restore creates a new version.
     pub life: u64,
     /// The data are newly restored and have never been in use.
     pub new: bool,
@@ -21,24 +21,25 @@ pub struct DataSwap {
 pub struct Record {
     /// The newest accepted ballot. An older order is refused.
     pub ballot: Ballot,
-    /// The freeze in force, until an order with an equal or newer ballot lifts it. The member neither replicates nor becomes
-    /// writable in any epoch up to this one, and discards no data.
+    /// The freeze (stop of replication for a failover) in force, until an order with an equal or newer ballot lifts it. The
+    /// member neither replicates nor becomes writable in any epoch up to this one, and discards no data.
     pub frozen: Option<(Ballot, Epoch)>,
-    /// The newest epoch in which it was a replica or was promoted.
+    /// The newest epoch in which the member was a replica or was promoted.
     pub newest: Epoch,
-    /// The newest epoch whose history its data are known to be on, by clone, replication or promotion. `None` from an older agent.
+    /// The newest epoch whose history the member's data are known to share, by clone, replication or promotion. `None` from an
+    /// older agent.
     pub received: Option<Epoch>,
     /// The epoch and supervisor of its newest order to promote. Written before any command that could make the server writable.
     pub appointed: Option<(Epoch, Nonce)>,
     /// The epoch of its last completed promotion. A restarted agent may adopt only such a primary.
     pub promoted: Option<Epoch>,
-    /// Only its own server has written the data since that promotion. Cleared before it replicates or is recloned.
+    /// Only the member's own server has written the data since its last promotion. Cleared before it replicates or is recloned.
     pub wrote_last: bool,
-    /// Its server never becomes writable again in this epoch or an older one.
+    /// The newest epoch from which the member has stepped down. Its server never becomes writable again in this or an older epoch.
     pub vacated: Epoch,
     /// Why it stepped down.
     pub vacated_reason: String,
-    /// It was primary, and its drain period has not ended yet.
+    /// The member was primary, and must still close client sessions that are misrouted to it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub must_drain: bool,
     /// The newest sync set version that it may have acted on. A restarted agent may briefly see an older set, and must not use it.
@@ -46,29 +47,30 @@ pub struct Record {
     /// The data directory was initialised, cloned, replicated or promoted in this cluster, so an empty one means data loss. Data
     /// unknown to this cluster are wiped only at an operator's request.
     pub has_data: bool,
-    /// The data incarnation in its directory: see [`crate::ClusterState::life`].
-    #[serde(skip_serializing_if = "is_first")]
+    /// The version of the data in its directory: see [`crate::ClusterState::life`].
+    #[serde(skip_serializing_if = "is_zero")]
     pub life: u64,
-    /// The data incarnations that in-place restores have retained.
+    /// The earlier data versions that in-place restores have retained.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub kept: BTreeSet<u64>,
-    /// The restore counter ([`crate::ClusterState::lives`]) when `life` was written. A state with a lower one is stale.
-    #[serde(skip_serializing_if = "is_first")]
+    /// The restore counter ([`crate::ClusterState::lives`]) when `life` was written. A cluster state with a lower counter is stale.
+    #[serde(skip_serializing_if = "is_zero")]
     pub lives: u64,
-    /// A data swap that has begun or is about to. Until it ends, the directory's incarnation is unknown.
+    /// A data directory swap that has begun or is about to. Until it ends, the directory's data version is unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub exchange: Option<DataSwap>,
     /// The boot ID under which received transactions may exist only in memory. `None` if all are on disk.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unsynced: Option<u64>,
-    /// A reboot may have lost such transactions, and they are not recovered yet: see [`crate::message::AckedWrites::Lost`].
+    /// The ID of a possible loss of unsynced transactions in a reboot, until they are recovered: see
+    /// [`crate::message::AckedWrites::Lost`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost: Option<u64>,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref)]
-fn is_first(incarnation: &u64) -> bool {
-    *incarnation == 0
+fn is_zero(value: &u64) -> bool {
+    *value == 0
 }
 
 impl Record {

@@ -25,18 +25,18 @@ impl Member {
             server: self.server_status(now),
             role: self.role(),
             epoch: self.record.newest,
-            vacated: self.vacated_durable,
+            vacated: self.stepped_down_epoch,
             vacated_reason: self.record.vacated_reason.clone(),
             frozen: self.record.frozen,
             position: facts.filter(|_| running).map(|facts| facts.position.clone()),
             primary_held: self.primary_position.as_ref().map(|(_, position)| position.clone()),
             receiver: facts.filter(|_| running).and_then(|facts| facts.receiver).map(|receiver| crate::message::Receiver {
                 silent_ms: receiver.silent_ms.saturating_add(age.saturating_sub(poll_slack)),
-                // A server that does not answer may receive nothing any more.
+                // A server that no longer answers polls may have stopped receiving, so trust only a recent status.
                 receives: receiver.receives && age < RECEIVING_TTL_MS,
                 ..receiver
             }),
-            sync_version: self.receiver_version,
+            sync_version: self.receiver_sync_version,
             // Without a status, assume that a running server still acknowledges.
             acknowledges: facts.map_or(running, |facts| facts.acknowledges),
             lag_ms: facts.filter(|_| running).map(|facts| self.lag_ms(now, facts)),
@@ -46,17 +46,17 @@ impl Member {
                 .map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
             origin: facts.map(|facts| facts.origin.clone()).unwrap_or_default(),
             system_id: facts.map(|facts| facts.system_id.clone()).unwrap_or_default(),
-            version: self.version.clone(),
+            version: self.server_version.clone(),
             builds: None,
             warnings: self.sync.warnings(),
-            memory: self.record.memory(),
-            write_obstacle: self.write_obstacle(now),
+            memory: self.record.acked_writes(),
+            write_obstacle: self.write_blocker(now),
             trouble: self.describe_problems(),
-            // Lost data, and data of uncertain incarnation, count as incorrect: the member must leave the sync set first.
+            // Also set for lost data and during a data directory swap, so that the member leaves the sync set first.
             wants_reclone: self.reclone.reason.is_some()
                 || self.record.exchange.is_some()
                 || (self.record.has_data && self.server == Server::Down { empty: true }),
-            discards: self.reclone.discards,
+            discards: self.reclone.discarded_amount,
             empty: self.server == Server::Down { empty: true },
             rejoin: String::new(),
             election_max_ms: 0,
@@ -66,10 +66,10 @@ impl Member {
             upgrades: true,
             brakes: true,
             knows_stall_tolerance: true,
-            disk_stalled: self.stalls.disk && running,
+            disk_stalled: self.stalls.disk_stalled && running,
             stream_closed: self.stream_closed,
             last_writable: self.last_writable(now),
-            leaving: self.reports_leaving(),
+            leaving: self.reports_shutdown(),
             supports_stop: true,
             draining: self.is_draining(),
             service_pending: false,
@@ -146,19 +146,21 @@ impl Member {
         let age_max = self.state.settings.quorum_timeout();
         let primary = self.primary_position.as_ref().filter(|(at, _)| now.at_most_since(*at) < age_max);
         if !facts.streams() {
-            self.applied_at = None;
+            self.caught_up_at = None;
         } else if facts.lag_ms == 0 && primary.is_some_and(|(_, primary)| facts.position.contains(primary)) {
-            self.applied_at = Some(now);
+            self.caught_up_at = Some(now);
         }
     }
 
-    /// The server's own value compares two hosts' clocks, which may be minutes apart. The time since it was last caught up caps it.
+    /// The apply lag, capped by the time since the server was last caught up. The server's own value compares two hosts' clocks,
+    /// which may be minutes apart.
     fn lag_ms(&self, now: Clocks, facts: &super::ServerFacts) -> u64 {
-        let since = self.applied_at.map(|at| u64::try_from(now.at_least_since(at).as_millis()).unwrap_or(u64::MAX));
+        let since = self.caught_up_at.map(|at| u64::try_from(now.at_least_since(at).as_millis()).unwrap_or(u64::MAX));
         facts.lag_ms.min(since.map_or(u64::MAX, |since| since.max(1)))
     }
 
-    /// In `strict` mode a needed replica cannot leave the sync set, which it must before a reclone discards acknowledged writes.
+    /// A replica must leave the sync set before a reclone discards its acknowledged writes. In `strict` mode it cannot leave
+    /// while commits need it.
     fn strict_blocks_reclone(&self) -> bool {
         let sync = &self.state.sync;
         let strict = self.state.settings.durability == crate::settings::Durability::Strict;
@@ -256,7 +258,7 @@ impl Member {
         matches!(&self.server, Server::Up(mode) if *mode != ServerMode::Doomed)
     }
 
-    /// The connected supervisor's incarnation.
+    /// The ID of the connected supervisor's current run.
     #[must_use]
     pub fn supervisor(&self) -> Option<crate::ids::Nonce> {
         self.supervisor
@@ -267,7 +269,7 @@ impl Member {
         &self.record
     }
 
-    /// The applied state that the member knows.
+    /// The newest cluster state that Raft has applied on this member.
     #[must_use]
     pub fn state(&self) -> &crate::state::ClusterState {
         &self.state

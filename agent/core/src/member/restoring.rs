@@ -1,4 +1,4 @@
-//! Tracks this member's data incarnation during a restore: current, restored or obsolete.
+//! Tracks which version ("incarnation") of the data this member holds during an in-place restore: current, restored or obsolete.
 //!
 //! ```text
 //!   its restore is committed, it has stepped down ──► recorded ──► swap in the backup, retain the old data
@@ -42,7 +42,7 @@ impl Member {
                 due
             }
         };
-        let waits = self.starts.not_before.is_some_and(|at| now.raw < at.raw) || self.leaving.is_some();
+        let waits = self.start_limiter.not_before.is_some_and(|at| now.raw < at.raw) || self.shutdown_request.is_some();
         if waits || !self.is_durable(self.swap_seq) {
             return SwapStep::Wait;
         }
@@ -50,11 +50,12 @@ impl Member {
     }
 
     /// Whether the member has the data incarnation of `epoch`. The coordinator may have chosen it by a report from before a swap.
-    pub(super) fn has_data_of(&self, epoch: Epoch) -> bool {
+    pub(super) fn has_epoch_data(&self, epoch: Epoch) -> bool {
         self.record.life == self.state.life && (self.state.epoch >= epoch || self.state.lives >= self.record.lives)
     }
 
-    /// A swap waits until the primary has stepped down. No demotion does that for a promotion that has not begun.
+    /// Declines a promotion that has not begun. A swap waits for the primary to step down, and no demotion is ordered in this
+    /// state.
     fn decline_for_swap(&mut self) {
         let (me, epoch) = (self.config.id, self.state.epoch);
         if !self.state.is_primary_in(me, epoch) || self.record.vacated >= epoch {
@@ -62,19 +63,20 @@ impl Member {
         }
         let is_ordered = self.record.appointed.is_some_and(|(recorded, _)| recorded >= epoch);
         let restores = self.state.restoring.as_ref().is_some_and(|restoring| restoring.member == me);
-        let has_other_data = matches!(self.goal, Goal::Serve { epoch: goal, .. } if goal == epoch) && !self.has_data_of(epoch);
+        let has_other_data = matches!(self.goal, Goal::Serve { epoch: goal, .. } if goal == epoch) && !self.has_epoch_data(epoch);
         if has_other_data || (restores && !is_ordered) {
-            self.decline(epoch, "its data directory must be swapped first");
+            self.decline_promotion(epoch, "its data directory must be swapped first");
         }
     }
 
     fn due_swap(&self) -> Option<DataSwap> {
         let (me, state, record) = (self.config.id, &self.state, &self.record);
-        // A swap would lose the writes of a running epoch, and a failover may rely on a frozen member's position.
-        let stepped_down = self.vacated_durable >= state.epoch || !state.is_primary_in(me, state.epoch);
-        // A promotion in the meantime was based on the data that the member reported.
+        // No swap before the primary has stepped down, which would lose writes, or during a failover, which may rely on this
+        // member's position.
+        let stepped_down = self.stepped_down_epoch >= state.epoch || !state.is_primary_in(me, state.epoch);
+        // No swap after a promotion either: the member was selected for the data that it reported.
         let is_promoted = matches!(self.goal, Goal::Serve { .. });
-        if !stepped_down || is_promoted || record.forbids(state.epoch) || self.leaving.is_some() {
+        if !stepped_down || is_promoted || record.forbids(state.epoch) || self.shutdown_request.is_some() {
             return None;
         }
         match &state.restoring {
@@ -87,7 +89,7 @@ impl Member {
         }
     }
 
-    /// Whether the member has swapped in restored data, but the cluster uses the incarnation that it retains.
+    /// Whether the member has swapped in restored data, but the cluster still uses the pre-restore data, which the member retains.
     pub(super) fn is_restore_cancelled(&self) -> bool {
         let (state, record) = (&self.state, &self.record);
         let is_current = state.restoring.is_none() && state.lives >= record.lives;
@@ -102,7 +104,7 @@ impl Member {
             (OpOutcome::Done, Some(swap)) => {
                 self.empty_dir = false;
                 self.reclone = super::Reclone::default();
-                self.starts = super::StartLimiter::default();
+                self.start_limiter = super::StartLimiter::default();
                 self.persist(|record| {
                     if record.life != swap.life {
                         record.kept.insert(record.life);
@@ -123,7 +125,7 @@ impl Member {
                 });
             }
             // The swap may be partly done. Retry until it completes.
-            _ => self.starts.failed(now),
+            _ => self.start_limiter.record_failure(now),
         }
         self.server = Server::Down { empty: self.empty_dir };
     }
@@ -131,7 +133,7 @@ impl Member {
     /// The number of the running restore, if it cannot succeed on this member.
     pub(super) fn failed_restore(&self) -> Option<u64> {
         let restoring = self.state.restoring.as_ref().filter(|restoring| restoring.member == self.config.id)?;
-        let cannot_start = self.record.life == restoring.life && self.starts.failures >= MAX_START_FAILURES;
+        let cannot_start = self.record.life == restoring.life && self.start_limiter.failures >= MAX_START_FAILURES;
         (cannot_start || self.failed_restore == Some(restoring.number)).then_some(restoring.number)
     }
 
@@ -139,8 +141,8 @@ impl Member {
     pub(super) fn check_incarnation(&mut self) {
         let is_current =
             self.state.lives >= self.record.lives && self.state.restoring.is_none() && self.record.exchange.is_none();
-        // A rollback reuses an incarnation's number, and a replica may hold restored rows without having recorded it. Its agent may
-        // have died as a reclone ended, or MariaDB's reused GTIDs may hide them.
+        // A rollback reuses an incarnation's number, so reclone every replica not recloned since. It may hold restored rows
+        // without knowing: its agent may have died as a reclone ended, or MariaDB's reused GTIDs may hide the rows.
         let is_suspect = self.record.lives < self.state.rolled_back;
         if (self.record.life == self.state.life && !is_suspect) || !is_current || self.record.kept.contains(&self.state.life) {
             return;
@@ -149,7 +151,7 @@ impl Member {
             && *epoch == self.state.epoch
             && self.record.has_data
             && self.reclone.reason.is_none()
-            && !matches!(self.op.as_ref().map(|running| &running.op), Some(Op::Reclone { .. }))
+            && !matches!(self.running_op.as_ref().map(|running| &running.op), Some(Op::Reclone { .. }))
         {
             self.request_reclone("its data predate a restore", false);
         }

@@ -8,7 +8,8 @@ use crate::message::{Ineligible, ServerStatus};
 use crate::position::Position;
 use crate::time::Clocks;
 
-/// A replica drops a connection that was silent for at least four heartbeats of 1 s. One that ends much sooner was closed by its peer.
+/// A replication connection that ends within this time of its last message was closed by the primary. The replica's own timeout
+/// takes at least four heartbeats of 1 s.
 const PEER_CLOSE_WINDOW: Duration = Duration::from_millis(2500);
 
 /// The state of the server process.
@@ -31,7 +32,7 @@ pub enum ServerMode {
     Found,
     /// Read-only and not replicating.
     Detached,
-    /// The freeze with this ballot has stopped its receiver.
+    /// Its receiver was stopped for a failover, by the order with this ballot.
     Frozen(Ballot, Box<FrozenFacts>),
     /// Replicating.
     Following {
@@ -39,12 +40,12 @@ pub enum ServerMode {
         primary: MemberId,
         /// Whether its receiver acknowledges.
         acknowledges: bool,
-        /// See [`Op::Follow`].
+        /// Whether its receiver may acknowledge before fsync.
         unsynced: bool,
     },
-    /// It may already be writable.
+    /// Being promoted. It may already be writable.
     Promoting(Epoch),
-    /// Writable.
+    /// Running as the writable primary.
     Serving(Epoch),
     /// Writes are being stopped for a switchover.
     Demoting(Epoch),
@@ -52,14 +53,14 @@ pub enum ServerMode {
     Doomed,
 }
 
-/// The position and eligibility of a frozen server.
+/// The position and eligibility of a server that has stopped replicating for a failover.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FrozenFacts {
     /// Includes transactions that are received but not applied.
     pub position: Position,
     /// The server UUID (MySQL) or server ID (MariaDB) in its GTIDs.
     pub origin: String,
-    /// Why it cannot be promoted.
+    /// Why the server is ineligible for promotion.
     pub unfit: Option<Ineligible>,
 }
 
@@ -77,13 +78,14 @@ impl Member {
         if self.config.witness {
             return ServerStatus::Witness;
         }
-        match (&self.server, self.op.as_ref().map(|running| &running.op)) {
+        match (&self.server, self.running_op.as_ref().map(|running| &running.op)) {
             (_, Some(Op::Reclone { .. })) => ServerStatus::Recloning,
             (_, Some(Op::Start | Op::EndRecovery | Op::Initialise | Op::TakeIn { .. })) => ServerStatus::Starting,
             (Server::Unknown, _) => ServerStatus::Unknown,
             (Server::Down { .. }, _) => ServerStatus::Stopped,
             _ if self.is_suspended() => ServerStatus::Unhealthy,
-            // It stays primary, and a load balancer would close all sessions if it were reported unhealthy.
+            // Report a merely slow primary as running. It stays primary, and a load balancer would close all sessions of an
+            // unhealthy server.
             (Server::Up(ServerMode::Serving(_)), _) if self.is_only_slow(now) => ServerStatus::Running,
             (Server::Up(_), _) if self.health.is_failing() => ServerStatus::Unhealthy,
             (Server::Up(_), _) => ServerStatus::Running,
@@ -111,7 +113,7 @@ impl Member {
             self.server,
             Server::Up(ServerMode::Following { .. } | ServerMode::Found | ServerMode::Detached | ServerMode::Frozen(..))
         );
-        if facts.writable && replica && self.op.is_none() {
+        if facts.writable && replica && self.running_op.is_none() {
             // Only the agent may enable writes. A server that is writable without a lease is fenced immediately.
             self.kill("it is writable without a lease");
         }
@@ -126,7 +128,7 @@ impl Member {
             facts.waits_at.is_some() && self.status.as_ref().is_some_and(|(_, before)| before.waits_at == facts.waits_at);
         self.sync.set_stalled(now, is_stalled);
         if !facts.version.is_empty() {
-            self.version.clone_from(&facts.version);
+            self.server_version.clone_from(&facts.version);
         }
         let moved = self.status.as_ref().is_none_or(|(_, before)| before.position != facts.position);
         self.busy_polls = if moved || facts.lag_ms > 0 { self.busy_polls.saturating_add(1) } else { 0 };

@@ -21,13 +21,15 @@ impl Member {
         self.status = None;
         self.health.reset();
         self.sync.on_promoted(self.goal_acks());
-        // Only on MySQL are logins so expensive, and replicas so late to connect, that clients would delay them.
+        // Routers hold clients back until a replica connects. Only MySQL needs this: its logins are expensive and its replicas
+        // connect late.
         self.awaits_replica = (self.config.engine == EngineKind::Mysql && self.goal_acks() > 0).then_some(epoch);
-        self.announce(epoch, true);
+        self.announce_to_routers(epoch, true);
         self.persist(|record| {
             record.promoted = Some(epoch);
             record.wrote_last = true;
-            // The server has applied all that it received, and the minimum promotion position covers what others acknowledged.
+            // No lost writes remain to track: the server has applied all that it received, and the minimum promotion position
+            // covers what other replicas acknowledged.
             (record.unsynced, record.lost) = (None, None);
         });
         self.serving_proposal = None;
@@ -38,9 +40,11 @@ impl Member {
 
     /// Tells the routers to admit all clients once enough replicas acknowledge the new primary's commits.
     pub(super) fn admit_all_clients(&mut self, now: Clocks) {
-        let Some(epoch) = self.awaits_replica.take_if(|_| self.op.is_none() && self.sync.has_enough_acks()) else { return };
+        let Some(epoch) = self.awaits_replica.take_if(|_| self.running_op.is_none() && self.sync.has_enough_acks()) else {
+            return;
+        };
         if self.writable_epoch() == Some(epoch) && self.may_write(now) {
-            self.announce(epoch, true);
+            self.announce_to_routers(epoch, true);
         }
     }
 
@@ -58,8 +62,9 @@ impl Member {
         }
     }
 
-    /// Proposes `Serving` until it is committed. It gates the Service, labels and events only; routers know already.
-    pub(super) fn publish(&mut self, now: Clocks) {
+    /// Proposes `Serving` until Raft commits it. Only the Kubernetes Service, labels and events wait for this; routers were
+    /// already told.
+    pub(super) fn propose_serving(&mut self, now: Clocks) {
         let Server::Up(ServerMode::Serving(epoch)) = self.server else { return };
         if self.state.epoch > epoch || matches!(self.state.phase_of(epoch), Some(Phase::Serving)) {
             return;
@@ -70,10 +75,10 @@ impl Member {
         if just_sent {
             return;
         }
-        self.op_next += 1;
-        self.serving_proposal = Some((epoch, self.op_next, now));
+        self.last_op_id += 1;
+        self.serving_proposal = Some((epoch, self.last_op_id, now));
         let proposal = Command::Serving { member: self.config.id, epoch, phases_ms: self.phases_ms.clone() };
-        self.out.push_back(Output::Propose { id: self.op_next, proposal: Box::new(proposal) });
+        self.outputs.push_back(Output::Propose { id: self.last_op_id, proposal: Box::new(proposal) });
     }
 
     pub(super) fn on_proposed(&mut self, now: Clocks, id: u64, applied: Option<Applied>) {

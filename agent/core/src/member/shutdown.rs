@@ -22,10 +22,10 @@ const PROPOSE_RETRY: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub(super) struct Shutdown {
-    /// See [`Member::expect_leave`].
-    expected: bool,
+    /// A shutdown request has been announced but has not arrived yet.
+    request_expected: bool,
     /// The epoch that the running [`Op::Demote`] ends, and why.
-    ending: Option<(Epoch, String)>,
+    ending_epoch: Option<(Epoch, String)>,
     final_position: Option<(Epoch, Position)>,
     stopped_since: Option<Clocks>,
     proposed_at: Option<Clocks>,
@@ -36,51 +36,54 @@ fn stop_reason() -> String {
 }
 
 impl Member {
-    /// Notes that [`super::Input::Leave`] will follow. Until then the member works on, but takes no part in a failover.
-    pub fn expect_leave(&mut self) {
-        self.shutdown.expected = true;
+    /// Notes that a shutdown request ([`super::Input::Leave`]) will follow. Until then the member keeps working, but takes no
+    /// part in a failover.
+    pub fn expect_shutdown(&mut self) {
+        self.shutdown.request_expected = true;
     }
 
-    /// See [`Self::expect_leave`].
+    /// Whether a shutdown request has been announced.
     #[must_use]
-    pub fn expects_leave(&self) -> bool {
-        self.shutdown.expected
+    pub fn expects_shutdown(&self) -> bool {
+        self.shutdown.request_expected
     }
 
-    /// Whether the running [`Op::Demote`] belongs to a shutdown. Unlike that of a switchover, it does not yield to clients.
+    /// Whether the running [`Op::Demote`] belongs to a shutdown. Unlike a switchover's demotion, client activity cannot abort it.
     #[must_use]
     pub fn is_ending_writes(&self) -> bool {
-        self.shutdown.ending.is_some()
+        self.shutdown.ending_epoch.is_some()
     }
 
-    /// A primary's report starts a switchover, so it waits for the preflight checks.
-    pub(super) fn reports_leaving(&self) -> bool {
-        self.leaving.is_some() || (self.shutdown.expected && self.writable_epoch().is_none())
+    /// Whether the report says that the member is shutting down. From a primary this starts a switchover, so a primary says so
+    /// only after the preflight checks.
+    pub(super) fn reports_shutdown(&self) -> bool {
+        self.shutdown_request.is_some() || (self.shutdown.request_expected && self.writable_epoch().is_none())
     }
 
-    /// A restarted agent may see the stop of an earlier epoch until its Raft log has caught up.
-    pub(crate) fn is_stopped(&self) -> bool {
+    /// Whether the cluster is stopped. Ignores the stop of an earlier epoch, which a restarted agent sees until its Raft log
+    /// catches up.
+    pub(crate) fn is_cluster_stopped(&self) -> bool {
         self.state.stopped && self.state.epoch >= self.record.newest
     }
 
-    /// A later request can only shorten the wait.
-    pub(super) fn leave_within(&mut self, now: Clocks, timeout: Duration) {
-        let (since, limit) = self.leaving.get_or_insert((now, timeout));
+    /// Requests a shutdown that waits at most `timeout` for a successor. A later request can only shorten the wait.
+    pub(super) fn request_shutdown(&mut self, now: Clocks, timeout: Duration) {
+        let (since, limit) = self.shutdown_request.get_or_insert((now, timeout));
         *limit = (*limit).min(now.at_least_since(*since).saturating_add(timeout));
     }
 
     pub(super) fn shut_down(&mut self, now: Clocks) {
         if self.is_ending_writes() {
-            // Probes fail during a shutdown. That must not cost the lease, and the operation has its own deadline.
+            // Probes fail during a shutdown, so ignore them to keep the lease. The demotion has its own deadline.
             self.health.reset();
         }
         self.drive_cluster_stop(now);
-        self.publish_stop(now);
-        self.leave(now);
+        self.propose_step_down(now);
+        self.drive_agent_exit(now);
     }
 
     fn drive_cluster_stop(&mut self, now: Clocks) {
-        if !self.is_stopped() {
+        if !self.is_cluster_stopped() {
             self.shutdown.stopped_since = None;
             return;
         }
@@ -89,43 +92,43 @@ impl Member {
         let catches_up = !primary_is_done && !timed_out && self.facts().is_none_or(ServerFacts::streams);
         match self.server {
             _ if timed_out && self.is_starting() => self.kill(&stop_reason()),
-            _ if self.op.is_some() || self.supervisor.is_none() || self.is_suspended() => {}
+            _ if self.running_op.is_some() || self.supervisor.is_none() || self.is_suspended() => {}
             Server::Up(ServerMode::Serving(epoch)) => self.end_writes(now, epoch, stop_reason()),
             Server::Up(ServerMode::Following { .. }) if catches_up => {}
             Server::Up(ServerMode::Following { .. } | ServerMode::Detached | ServerMode::Found | ServerMode::Frozen(..)) => {
                 self.start_op(now, Op::Stop)
             }
-            // After the start, it must not try to follow an epoch that has ended.
+            // Drop the goal, so that the member does not follow an ended epoch when the cluster starts again.
             Server::Down { .. } if matches!(self.goal, Goal::Follow { .. }) => self.goal = Goal::None,
             _ => {}
         }
     }
 
     /// Commits the end of the epoch. Replicas wait for it, and a later Raft leader learns from it that nothing has failed.
-    fn publish_stop(&mut self, now: Clocks) {
-        let (member, epoch) = (self.config.id, self.vacated_durable);
+    fn propose_step_down(&mut self, now: Clocks) {
+        let (member, epoch) = (self.config.id, self.stepped_down_epoch);
         let is_due = self.state.is_primary_in(member, epoch)
-            && (self.is_stopped() || Reason::ClusterStopped.is_in(&self.record.vacated_reason));
+            && (self.is_cluster_stopped() || Reason::ClusterStopped.is_in(&self.record.vacated_reason));
         if !is_due || self.shutdown.proposed_at.is_some_and(|at| now.at_most_since(at) < PROPOSE_RETRY) {
             return;
         }
         self.shutdown.proposed_at = Some(now);
-        self.op_next += 1;
+        self.last_op_id += 1;
         let position = self.shutdown.final_position.clone().filter(|(ended, _)| *ended == epoch).map(|(_, position)| position);
         let proposal = Box::new(Command::Vacate { member, epoch, reason: stop_reason(), position });
-        self.out.push_back(Output::Propose { id: self.op_next, proposal });
+        self.outputs.push_back(Output::Propose { id: self.last_op_id, proposal });
     }
 
-    fn leave(&mut self, now: Clocks) {
-        let Some((since, timeout)) = self.leaving.filter(|_| self.op.is_none()) else { return };
+    fn drive_agent_exit(&mut self, now: Clocks) {
+        let Some((since, timeout)) = self.shutdown_request.filter(|_| self.running_op.is_none()) else { return };
         let no_replicas = self.state.databases().all(|(id, _)| id == self.config.id);
         let wait_ended = no_replicas || now.at_least_since(since) > timeout;
         match self.server {
-            _ if self.config.witness => self.out.push_back(Output::Done),
+            _ if self.config.witness => self.outputs.push_back(Output::Done),
             Server::Down { .. } | Server::Unknown if self.step_down.is_none() && self.is_durable(self.unsynced_seq) => {
-                self.out.push_back(Output::Done);
+                self.outputs.push_back(Output::Done);
             }
-            // A clean shutdown would let it run without a lease.
+            // Kill a suspended server, because a clean shutdown would let it run without a lease.
             _ if wait_ended && self.is_suspended() => self.kill("its agent is shutting down"),
             Server::Up(ServerMode::Serving(epoch)) if wait_ended => {
                 self.end_writes(now, epoch, "its agent was shut down".to_owned())
@@ -145,21 +148,21 @@ impl Member {
         let Server::Up(ServerMode::Serving(epoch)) = self.server else { return };
         let is_recent =
             self.status.is_none() || self.serving_since.is_some_and(|at| now.at_least_since(at) < LATE_DEMOTION_WINDOW);
-        if !facts.writable && self.promoted_at.is_none() && is_recent && self.op.is_none() {
+        if !facts.writable && self.promoted_at.is_none() && is_recent && self.running_op.is_none() {
             self.end_writes(now, epoch, "its agent restarted and found the server read-only".to_owned());
         }
     }
 
     fn end_writes(&mut self, now: Clocks, epoch: Epoch, reason: String) {
-        // Announced first: routers and proxies would take a demotion for a switchover, and hold their clients.
-        self.announce(epoch, false);
+        // Announce before entering `Demoting`, or routers and proxies would assume a switchover and hold their clients.
+        self.announce_to_routers(epoch, false);
         self.server = Server::Up(ServerMode::Demoting(epoch));
-        self.shutdown.ending = Some((epoch, reason));
+        self.shutdown.ending_epoch = Some((epoch, reason));
         self.start_op(now, Op::Demote);
     }
 
     pub(super) fn on_writes_ended(&mut self, now: Clocks, outcome: OpOutcome) {
-        let Some((epoch, reason)) = self.shutdown.ending.take() else { return };
+        let Some((epoch, reason)) = self.shutdown.ending_epoch.take() else { return };
         let position = match outcome {
             // The server's exit ends the epoch.
             _ if self.server == Server::Up(ServerMode::Doomed) || self.record.vacated >= epoch => return,
@@ -172,8 +175,8 @@ impl Member {
             _ if self.commits_need_no_acks() => return self.start_op(now, Op::Stop),
             _ => return self.kill(&format!("{reason}, and a clean shutdown was not safe: {}", self.problem)),
         };
-        if self.armed.take().is_some() {
-            self.out.push_back(Output::Disarm { epoch });
+        if self.armed_deadline.take().is_some() {
+            self.outputs.push_back(Output::Disarm { epoch });
         }
         self.lease.clear();
         (self.status, self.serving_since) = (None, None);

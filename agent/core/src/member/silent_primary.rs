@@ -1,7 +1,8 @@
 //! Pauses a MySQL or MariaDB receiver while its primary's host does not answer.
 //!
-//! After 8 s of silence the server reconnects by itself, and nothing interrupts that attempt. A freeze would have to wait for it.
-//! So the agent stops the receiver while it is still connected, and starts it as soon as the primary's server answers a probe.
+//! After 8 s of silence the server reconnects by itself, and nothing interrupts that attempt. A failover would have to wait for
+//! it. So the agent stops the receiver while it is still connected, and starts it as soon as the primary's server answers a
+//! probe.
 //!
 //! The agent also restarts a silent receiver after its own host was paused. The primary's next TCP retransmission can be
 //! many seconds away.
@@ -12,8 +13,8 @@ use super::{Member, Output, Server, ServerMode};
 use crate::ids::{EngineKind, MemberId};
 use crate::time::Clocks;
 
-/// One heartbeat is overdue.
-const SILENT_MS: u64 = 1400;
+/// After this long without a message, one replication heartbeat is overdue.
+const SILENCE_THRESHOLD_MS: u64 = 1400;
 /// The server's own timeout, which ends a silent connection in any case.
 const NET_TIMEOUT: Duration = Duration::from_secs(8);
 /// The pause after a probe that was answered.
@@ -25,9 +26,9 @@ const PROBE_PAUSE: Duration = Duration::from_secs(1);
 pub enum Responder {
     /// Neither the server nor the agent.
     Neither,
-    /// Only the agent. It handles its own server, so no failover for silence follows.
+    /// Only the primary's agent. It deals with its own server, so the primary will not be replaced as unreachable.
     Agent,
-    /// The server, or the kernel with a refusal. A connection attempt does not hang.
+    /// The server answered, or its kernel refused the connection. Either way, a reconnect will not hang.
     Server,
 }
 
@@ -71,7 +72,7 @@ impl Member {
         let watch = &mut self.silent_primary;
         if !watch.is_probing && watch.probe_not_before.is_none_or(|at| now.raw >= at.raw) {
             watch.is_probing = true;
-            self.out.push_back(Output::ProbePrimary(primary));
+            self.outputs.push_back(Output::ProbePrimary(primary));
         }
     }
 
@@ -101,12 +102,14 @@ impl Member {
         }
     }
 
-    /// A large transaction is not silence, and would be sent again from its start. A slow replica may only fail to read.
+    /// Excludes a replica that is receiving a large transaction, which a pause would restart from its beginning, and an unhealthy
+    /// replica, which may just be too slow to read.
     fn is_stream_silent(&self) -> bool {
         let receiver = self.facts().and_then(|facts| facts.receiver);
         self.config.engine != EngineKind::Postgres
             && self.state.settings.tolerates_stalls()
             && !self.health.is_failing()
-            && receiver.is_some_and(|receiver| receiver.connected && !receiver.receives && receiver.silent_ms >= SILENT_MS)
+            && receiver
+                .is_some_and(|receiver| receiver.connected && !receiver.receives && receiver.silent_ms >= SILENCE_THRESHOLD_MS)
     }
 }

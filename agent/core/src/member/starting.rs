@@ -5,31 +5,32 @@
 //!   no primary, and it wrote its data last  ──► it ends recovery on its own
 //! ```
 //!
-//! Ending recovery writes to its own timeline. If another member has continued from an earlier point, this one is rewound like
-//! any former primary.
+//! Ending recovery writes WAL on the server's own timeline. If another member was promoted from an earlier point, this server is
+//! later rewound like any former primary.
 
-use super::{Goal, Member, Op, Server, ServerMode, StartupAid};
+use super::{Goal, Member, Op, Server, ServerMode, StartupAction};
 use crate::ids::{EngineKind, MemberId};
 use crate::state::{Phase, Primary, SyncMode};
 use crate::time::Clocks;
 
 impl Member {
     #[must_use]
-    pub fn startup_aid(&self) -> StartupAid {
+    pub fn startup_action(&self) -> StartupAction {
         // A diverged server still connects to its primary, detects the divergence again, and is then rewound.
         let needs_clone = self.reclone.reason.is_some() && !self.reclone.diverged;
         match self.goal {
-            _ if !self.is_starting() || !self.is_durable(self.goal_seq) || needs_clone => StartupAid::None,
-            Goal::Follow { primary, .. } if !self.record.wrote_last => StartupAid::Receive(primary),
-            _ if self.may_end_recovery() => StartupAid::EndRecovery,
-            Goal::Follow { primary, .. } => StartupAid::Find(primary),
-            _ => StartupAid::None,
+            _ if !self.is_starting() || !self.is_durable(self.goal_seq) || needs_clone => StartupAction::None,
+            Goal::Follow { primary, .. } if !self.record.wrote_last => StartupAction::Receive(primary),
+            _ if self.may_end_recovery() => StartupAction::EndRecovery,
+            Goal::Follow { primary, .. } => StartupAction::Find(primary),
+            _ => StartupAction::None,
         }
     }
 
     /// Whether the server was started and does not accept connections yet.
     pub(super) fn is_starting(&self) -> bool {
-        let starting = self.op.as_ref().is_some_and(|running| running.op == Op::Start) && self.start_exit.is_none();
+        let starting =
+            self.running_op.as_ref().is_some_and(|running| running.op == Op::Start) && self.startup_exit_reason.is_none();
         starting && matches!(self.server, Server::Down { .. })
     }
 
@@ -42,13 +43,17 @@ impl Member {
     /// position, it can truncate unacknowledged writes and avoid a reclone. It does not wait if the cluster may be waiting for
     /// it.
     pub(super) fn expects_successor(&self, now: Clocks) -> bool {
-        let in_time = self.starts.successor_deadline.is_some_and(|at| now.raw < at.raw);
+        let in_time = self.start_limiter.successor_deadline.is_some_and(|at| now.raw < at.raw);
         let needed = matches!(self.goal, Goal::Serve { .. }) || self.state.settings.failover.min_interval_ms > 0;
-        self.config.engine != EngineKind::Postgres && in_time && self.is_dispensable() && !needed && !self.is_replaced()
+        self.config.engine != EngineKind::Postgres
+            && in_time
+            && self.successor_has_enough_replicas()
+            && !needed
+            && !self.is_replaced()
     }
 
-    /// Whether a successor's commits would not wait for this very server.
-    pub(super) fn is_dispensable(&self) -> bool {
+    /// Whether a successor would have enough synchronous replicas without this server.
+    pub(super) fn successor_has_enough_replicas(&self) -> bool {
         let sync = &self.state.sync;
         let others = sync.members.iter().filter(|id| **id != self.config.id).count() as u64;
         // Until its promotion, the successor is counted in `others`.
@@ -79,7 +84,7 @@ impl Member {
         self.is_durable(self.goal_seq)
     }
 
-    /// The successor is ready to be replicated from.
+    /// Allows replication from the successor, now that it is writable.
     pub(super) fn on_successor_serving(&mut self, successor: MemberId) {
         if matches!(self.goal, Goal::Follow { primary, .. } if primary == successor) && !self.may_end_recovery() {
             self.clear_wrote_last();
@@ -89,14 +94,14 @@ impl Member {
     /// Aborts a start that has become obsolete. A start may take hours.
     pub(super) fn watch_start(&mut self, now: Clocks) {
         let is_starting = self.is_starting();
-        let ends_recovery =
-            matches!(self.server, Server::Down { .. }) && self.op.as_ref().is_some_and(|running| running.op == Op::EndRecovery);
+        let ends_recovery = matches!(self.server, Server::Down { .. })
+            && self.running_op.as_ref().is_some_and(|running| running.op == Op::EndRecovery);
         if is_starting && self.is_restore_cancelled() {
             self.kill("its restore was cancelled");
         } else if is_starting && self.reclone.reason.is_some() && !self.reclone.diverged && self.may_reclone(now) {
             self.kill("a reclone is pending");
         } else if (is_starting || ends_recovery)
-            && self.leaving.is_some_and(|(since, timeout)| now.at_least_since(since) > timeout)
+            && self.shutdown_request.is_some_and(|(since, timeout)| now.at_least_since(since) > timeout)
         {
             self.kill("a shutdown was requested");
         }

@@ -1,5 +1,5 @@
-//! The primary's management of the sync set (docs/development/failover-protocol.md). The "rule" is the number of acknowledgements
-//! that the server's commits wait for. To "release" is to set it to 0.
+//! The primary's management of the sync set, the replicas that may acknowledge commits (docs/development/failover-protocol.md).
+//! The "rule" is the number of acknowledgements that the server's commits wait for. To "release" is to set it to 0.
 //!
 //! ```text
 //!   loosening:   commit to Raft ──► change the server
@@ -31,16 +31,16 @@ use crate::settings::{Durability, Settings};
 use crate::state::{Applied, Phase, SyncChange, SyncMode};
 use crate::time::Clocks;
 
-/// MariaDB waits for one acknowledgement from any replica, so all of a larger set would have to answer a freeze.
-const MARIADB_SET_MAX: usize = 2;
-/// An older poll of the attached replicas is ignored.
+/// MariaDB waits for only one acknowledgement, so a failover needs the position of every member of the set. Keep the set small.
+const MARIADB_SYNC_SET_MAX: usize = 2;
+/// The polled list of connected replicas is ignored once it is older than this.
 const POLL_TTL: Duration = Duration::from_millis(2000);
-/// The pause after a rule that no replica acknowledged. Clients wait during each attempt.
+/// The pause after no replica acknowledged under a stricter rule. It is long because each attempt blocks client commits.
 const CONFIRM_RETRY: Duration = Duration::from_secs(5);
 /// The pause after a failed action.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// An operation on the lane of the sync set.
+/// A change to the server's synchronous replication. It runs independently of other server operations.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SyncOp {
     /// Set how many acknowledgements commits wait for. 0 releases waiting commits.
@@ -49,7 +49,7 @@ pub enum SyncOp {
     Confirm,
     /// Make it impossible for the member to acknowledge.
     Exclude(MemberId),
-    /// Let the member attach again.
+    /// Let an excluded member connect again.
     Include(MemberId),
 }
 
@@ -64,18 +64,20 @@ pub struct AttachedReplica {
     pub seeks: bool,
 }
 
-/// The state of the sync set's lane.
+/// The primary's state for managing the sync set.
 #[derive(Debug, Default)]
 pub(crate) struct SyncDriver {
     /// How many acknowledgements the server waits for. `None` if unknown after an agent restart.
-    rule: Option<u32>,
+    server_required_acks: Option<u32>,
+    /// The replicas that were listed on the server when its rule was last set.
     rule_members: BTreeSet<MemberId>,
-    attached: BTreeMap<MemberId, (AttachedReplica, Clocks)>,
-    polled: Option<Clocks>,
-    missing: BTreeMap<MemberId, Clocks>,
+    connected_replicas: BTreeMap<MemberId, (AttachedReplica, Clocks)>,
+    polled_at: Option<Clocks>,
+    missing_since: BTreeMap<MemberId, Clocks>,
+    /// Since when too few replicas have been acknowledging.
     too_few_since: Option<Clocks>,
-    /// When the replicas last seemed absent through no fault of their own.
-    timer_reset: Option<Clocks>,
+    /// The last time at which a local fault may have made the replicas look absent. The degrade timeout counts from here.
+    timer_reset_at: Option<Clocks>,
     /// Since when commits have waited without progress. Replicas may look attached and yet not acknowledge.
     stalled_since: Option<Clocks>,
     /// Replicas to disconnect, so that only a working connection counts again.
@@ -88,33 +90,36 @@ pub(crate) struct SyncDriver {
     excluded: BTreeMap<MemberId, u64>,
     /// Replicas whose account may be locked. A lock can be cloned, replicated, or left by an earlier agent.
     maybe_locked: BTreeSet<MemberId>,
-    /// Replicas whose account has been considered since this primary or agent started.
-    tracked: BTreeSet<MemberId>,
+    /// Replicas that were queued for an account unlock since this primary or agent started.
+    tracked_accounts: BTreeSet<MemberId>,
     /// A proposal of the previous agent may be undecided. This agent must commit its own before doing anything else.
-    barrier: bool,
-    /// Replicas have acknowledged since the promotion, so a primary promoted without them no longer degrades immediately.
+    needs_barrier_commit: bool,
+    /// Whether any replica has acknowledged since the promotion. Until then, a primary promoted without replicas degrades
+    /// immediately.
     had_acks: bool,
-    running: Option<(u64, SyncOp)>,
-    proposal: Option<Pending>,
-    /// The IDs of the reboot losses reported before the pending minimum promotion position was read.
-    losses: BTreeMap<MemberId, u64>,
+    running_op: Option<(u64, SyncOp)>,
+    proposal: Option<PendingProposal>,
+    /// Replicas that may have lost writes in a reboot, with the loss IDs known before the pending minimum promotion position was
+    /// read.
+    reboot_losses: BTreeMap<MemberId, u64>,
     /// The version of this agent's last commit. Decisions wait until it is applied locally.
     await_version: u64,
     step: Step,
     not_before: Option<Clocks>,
-    /// Set after an account change fails. A backup may hold the lock for hours.
+    /// No account is locked or unlocked before this time. Set after a failure, because a backup may block account changes for
+    /// hours.
     accounts_not_before: Option<Clocks>,
     /// Replicas whose account could not be unlocked, with the server's error.
-    refused: BTreeMap<MemberId, String>,
+    unlock_errors: BTreeMap<MemberId, String>,
 }
 
 /// A proposal without an answer yet.
 #[derive(Debug)]
-struct Pending {
+struct PendingProposal {
     id: u64,
     change: SyncChange,
     sent: Option<Clocks>,
-    release: bool,
+    releases_commits: bool,
 }
 
 /// The next step of the running change.
@@ -130,7 +135,8 @@ enum Step {
     Commit { members: BTreeSet<MemberId>, acks: u32, min_position: Position },
 }
 
-/// An older replica report is ignored. It takes one renewal to reach the leader, and another to reach the primary.
+/// The age at which a replica's report is ignored. A report takes one renewal to reach the leader, and another to reach the
+/// primary.
 fn report_age_max(settings: &Settings) -> Duration {
     (2 * settings.renew_interval() + Duration::from_secs(1)).max(POLL_TTL)
 }
@@ -158,21 +164,21 @@ impl SyncDriver {
 
     /// Whether no change is running, no replica is missing, and no commit is stalled.
     pub(crate) fn is_idle(&self) -> bool {
-        let quiet = self.running.is_none() && self.proposal.is_none() && self.step == Step::Idle && !self.barrier;
-        quiet && self.missing.is_empty() && self.too_few_since.is_none() && self.stalled_since.is_none()
+        let quiet = self.running_op.is_none() && self.proposal.is_none() && self.step == Step::Idle && !self.needs_barrier_commit;
+        quiet && self.missing_since.is_empty() && self.too_few_since.is_none() && self.stalled_since.is_none()
     }
 
     pub(super) fn on_promoted(&mut self, required_acks: u32) {
-        *self = Self { rule: Some(required_acks), ..Self::default() };
+        *self = Self { server_required_acks: Some(required_acks), ..Self::default() };
     }
 
     pub(super) fn on_adopted(&mut self) {
-        *self = Self { barrier: true, had_acks: true, ..Self::default() };
+        *self = Self { needs_barrier_commit: true, had_acks: true, ..Self::default() };
     }
 
     pub(super) fn set_attached(&mut self, now: Clocks, replicas: Vec<AttachedReplica>) {
-        self.attached = replicas.into_iter().map(|replica| (replica.member, (replica, now))).collect();
-        self.polled = Some(now);
+        self.connected_replicas = replicas.into_iter().map(|replica| (replica.member, (replica, now))).collect();
+        self.polled_at = Some(now);
     }
 
     pub(super) fn set_peers(&mut self, now: Clocks, peers: Vec<PeerSummary>, settings: &Settings) {
@@ -185,16 +191,16 @@ impl SyncDriver {
         match applied {
             Some(Applied::Changed) => {
                 self.await_version = pending.change.version + 1;
-                self.barrier = false;
+                self.needs_barrier_commit = false;
                 self.had_acks |= pending.change.floor.is_some();
-                self.step = if pending.release { Step::Release } else { Step::Idle };
+                self.step = if pending.releases_commits { Step::Release } else { Step::Idle };
             }
             Some(_) => {
                 self.step = Step::Idle;
-                self.not_before = Some(now.plus(RETRY));
+                self.not_before = Some(now.plus(RETRY_PAUSE));
             }
             // Outcome unknown: retry. The command is a compare-and-swap on the version, so at most one copy applies.
-            None => self.proposal = Some(Pending { sent: None, ..pending }),
+            None => self.proposal = Some(PendingProposal { sent: None, ..pending }),
         }
     }
 
@@ -209,7 +215,7 @@ impl SyncDriver {
 
     /// Why healthy replicas stay out of the set.
     pub(super) fn warnings(&self) -> Vec<String> {
-        self.refused.iter().map(|(member, error)| format!("{member} cannot join the sync set: {error}")).collect()
+        self.unlock_errors.iter().map(|(member, error)| format!("{member} cannot join the sync set: {error}")).collect()
     }
 
     /// The replicas that may have lost writes in a reboot. Stale reports count too, because each loss has a unique ID.
@@ -219,18 +225,22 @@ impl SyncDriver {
     }
 
     fn streams(&self, member: MemberId, must_ack: bool) -> bool {
-        self.attached.get(&member).is_some_and(|(replica, _)| replica.streaming && (replica.acknowledges || !must_ack))
+        self.connected_replicas.get(&member).is_some_and(|(replica, _)| replica.streaming && (replica.acknowledges || !must_ack))
     }
 
     /// Whether as many replicas acknowledge as commits wait for.
     pub(super) fn has_enough_acks(&self) -> bool {
-        let acking = self.attached.iter().filter(|(member, (replica, _))| self.streams(**member, true) && !replica.seeks).count();
-        self.rule.is_none_or(|rule| acking as u64 >= u64::from(rule))
+        let acking = self
+            .connected_replicas
+            .iter()
+            .filter(|(member, (replica, _))| self.streams(**member, true) && !replica.seeks)
+            .count();
+        self.server_required_acks.is_none_or(|rule| acking as u64 >= u64::from(rule))
     }
 
     /// How many of `members` are streaming. `None` before the first poll.
     pub(super) fn count_streaming(&self, members: &BTreeSet<MemberId>) -> Option<u64> {
-        self.polled.map(|_| members.iter().filter(|member| self.streams(**member, false)).count() as u64)
+        self.polled_at.map(|_| members.iter().filter(|member| self.streams(**member, false)).count() as u64)
     }
 
     /// A replica's catch-up progress, or `None` if it is not streaming. An old report is a lower bound.
@@ -244,10 +254,10 @@ impl SyncDriver {
         self.backlog.is_empty() || self.peers.is_empty()
     }
 
-    /// Compares the streaming replicas with the primary's `position` at `at`, and with those in the `window` before.
-    fn measure(&mut self, at: Clocks, position: &Position, window: Duration) {
+    /// Compares the streaming replicas with the primary's `position` at `at`, and with its positions in the preceding `window`.
+    fn measure_catch_up(&mut self, at: Clocks, position: &Position, window: Duration) {
         if self.backlog.sample(at, position, window) {
-            for (member, _) in self.attached.iter().filter(|(_, (replica, _))| replica.streaming) {
+            for (member, _) in self.connected_replicas.iter().filter(|(_, (replica, _))| replica.streaming) {
                 self.backlog.observe(at, *member, self.peers.get(member).map(|(report, _)| report));
             }
         }
@@ -260,8 +270,8 @@ impl SyncDriver {
 
     /// Restarts the timers that lead to degradation and eviction.
     pub(super) fn restart_timers(&mut self, now: Clocks) {
-        self.timer_reset = Some(now);
-        self.missing.values_mut().for_each(|since| *since = now);
+        self.timer_reset_at = Some(now);
+        self.missing_since.values_mut().for_each(|since| *since = now);
     }
 
     pub(super) fn peer(&self, member: MemberId, now: Clocks) -> Option<&PeerSummary> {
@@ -280,23 +290,24 @@ impl Member {
         self.send_proposal(now);
         self.measure_replicas();
         if self.misses_renewals(now) || self.has_disk_fault() {
-            // The fault may be here. Degrading would rule out a failover, or take effect just when the replicas are back.
+            // The primary itself may be at fault, so postpone degrading. It would rule out a failover, or take effect just when
+            // the replicas are back.
             self.sync.restart_timers(now);
         }
         let is_stale = self.status.as_ref().is_some_and(|(at, _)| now.at_least_since(*at) > POLL_TTL / 2);
         if self.is_suspended() || self.health.is_hung() || (is_stale && self.health.may_wait_long(now)) {
-            // The server can neither list its replicas nor change its rule. Degrading would only prevent a failover to up-to-date
-            // replicas.
+            // The server can neither list its replicas nor change its rule. Do not degrade: that would only prevent a failover to
+            // up-to-date replicas.
             self.sync.too_few_since = None;
             return;
         }
         let ttl = POLL_TTL.max(self.health.overload_timeout(now).unwrap_or_default());
-        if self.sync.polled.is_some_and(|at| now.at_least_since(at) > ttl) {
-            self.sync.attached.clear(); // Without a recent poll, no replica counts as attached.
+        if self.sync.polled_at.is_some_and(|at| now.at_least_since(at) > ttl) {
+            self.sync.connected_replicas.clear(); // Without a recent poll, no replica counts as attached.
         }
-        let polled = self.sync.polled.is_some();
+        let polled = self.sync.polled_at.is_some();
         let backing_off = self.sync.not_before.is_some_and(|at| now.raw < at.raw);
-        if self.sync.running.is_some() || self.sync.proposal.is_some() || !polled {
+        if self.sync.running_op.is_some() || self.sync.proposal.is_some() || !polled {
             return;
         }
         self.track_missing(now);
@@ -305,7 +316,7 @@ impl Member {
             Step::Release => self.start_sync_op(SyncOp::SetRule { required_acks: 0 }),
             Step::Confirm { members, acks } => {
                 self.sync.step = Step::Confirm { members, acks };
-                self.sync.losses = self.sync.reported_losses();
+                self.sync.reboot_losses = self.sync.reported_losses();
                 self.start_sync_op(SyncOp::Confirm);
             }
             Step::Commit { members, acks, min_position } => {
@@ -319,15 +330,16 @@ impl Member {
     fn measure_replicas(&mut self) {
         let Some((at, facts)) = &self.status else { return };
         let settings = &self.state.settings;
-        // Confirming the rule may wait this long for a replica, and so may writes.
+        // Confirming the rule, and writes meanwhile, may wait this long for a replica. So a replica this far behind counts as
+        // caught up.
         let confirm_time = if self.state.sync.mode == SyncMode::Sync { Duration::ZERO } else { settings.sync_change_timeout() };
-        self.sync.measure(*at, &facts.position, report_age_max(settings) + confirm_time);
+        self.sync.measure_catch_up(*at, &facts.position, report_age_max(settings) + confirm_time);
     }
 
     fn decide_sync(&mut self, now: Clocks, epoch: Epoch) {
         let (mode, durability) = (self.state.sync.mode, self.state.settings.durability);
-        if self.sync.barrier {
-            self.pass_barrier(now);
+        if self.sync.needs_barrier_commit {
+            self.commit_barrier(now);
             return;
         }
         if self.sync.accounts_not_before.is_some_and(|at| now.raw < at.raw) {
@@ -342,7 +354,7 @@ impl Member {
                 let members = self.state.sync.members.clone();
                 let leaves = |member: &MemberId| self.must_leave(*member, now);
                 let rest: BTreeSet<MemberId> = members.iter().filter(|member| !leaves(member)).copied().collect();
-                if self.sync.rule != Some(0) {
+                if self.sync.server_required_acks != Some(0) {
                     self.propose_sync(now, SyncMode::Async, members, 0, None, true);
                 } else if rest != members {
                     // A member may be recloned only outside the set, even though no commit waits for it.
@@ -359,11 +371,11 @@ impl Member {
     }
 
     /// A restarted agent first makes a commit of its own, which voids all older proposals. The server's rule is unchanged.
-    fn pass_barrier(&mut self, now: Clocks) {
+    fn commit_barrier(&mut self, now: Clocks) {
         let (mode, acks, set) = (self.state.sync.mode, self.state.sync.required_acks, self.state.sync.members.clone());
         match mode {
-            SyncMode::Sync if acks == 0 => self.sync.barrier = false,
-            SyncMode::Sync if self.has_enough_acks(&set, acks) && !self.is_stalled(now) => {
+            SyncMode::Sync if acks == 0 => self.sync.needs_barrier_commit = false,
+            SyncMode::Sync if self.has_enough_acks(&set, acks) && !self.are_acks_stalled(now) => {
                 self.sync.too_few_since = None;
                 self.sync.step = Step::Confirm { members: set, acks };
             }

@@ -11,7 +11,8 @@ use crate::state::MemberInfo;
 /// no leader and may have been moved or removed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Join {
-    /// The random ID of its Raft directory. It identifies the member until it has an ID, and proves its identity afterwards.
+    /// The random ID of the sender's Raft directory. It identifies the sender until it has a member ID, and proves its identity
+    /// afterwards.
     pub directory: u64,
     /// Its assigned ID, or the one in its configuration or certificate. `None` requests a new one.
     pub id: Option<MemberId>,

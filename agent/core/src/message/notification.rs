@@ -18,7 +18,8 @@ pub struct Notice {
 pub enum NoticeKind {
     /// The primary's server has exited. Its step-down is not durable yet.
     Exited { reason: String },
-    /// The supervisor is unreachable, and its server dies with it. If both turn out to be running, the failover may be cancelled.
+    /// The supervisor is unreachable, so its server is presumed dead. If both turn out to be running, the failover may be
+    /// cancelled.
     Lost { reason: String },
     /// The primary has durably stepped down.
     Vacated {
@@ -31,7 +32,7 @@ pub enum NoticeKind {
 /// The primary's state, for the routers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Announce {
-    /// Routers never return to an older (generation, epoch).
+    /// The cluster's generation. Routers never return to an older (generation, epoch).
     pub generation: u64,
     /// The newest epoch that the sender knows.
     pub epoch: Epoch,
@@ -40,8 +41,8 @@ pub struct Announce {
     pub database_address: String,
     /// Whether it is writable now; else new connections are held.
     pub writable: bool,
-    /// Commits wait for a replica that has yet to log in, and a burst of clients would delay it. Older agents neither send nor
-    /// read this.
+    /// Routers should hold clients back: commits wait for a replica that has yet to log in, and a burst of clients would delay
+    /// it. Older agents neither send nor read this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_replica: bool,
     /// A planned demotion has begun and may still be refused. Routers keep established sessions, so that commits in flight get their

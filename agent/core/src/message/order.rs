@@ -10,7 +10,8 @@ use crate::position::Position;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Order {
-    /// Stop receiving, promise not to receive or become writable in any epoch up to this one, then report the position.
+    /// Stop replicating for a failover, promise not to receive or become writable in any epoch up to `epoch`, then report the
+    /// position.
     Freeze {
         ballot: Ballot,
         epoch: Epoch,
@@ -27,7 +28,7 @@ pub enum Order {
         primary: MemberId,
         /// The version of the sync set that `in_sync_set` refers to.
         sync_version: u64,
-        /// Whether the member is in the sync set.
+        /// Whether the member is in the sync set, and so may acknowledge commits.
         in_sync_set: bool,
         /// A lower bound of the primary's position: the minimum promotion position.
         primary_holds: Option<Position>,
@@ -45,7 +46,7 @@ pub enum Order {
         sync_version: u64,
         /// How many acknowledgements commits wait for; 0 for none.
         required_acks: u32,
-        /// See [`crate::state::ClusterState::timeline_ahead`].
+        /// PostgreSQL: the new timeline, if it is not the next one. See [`crate::state::ClusterState::timeline_ahead`].
         #[serde(default)]
         timeline: Option<u32>,
         /// How long Raft took to commit the promotion, for the history.
@@ -62,9 +63,9 @@ pub enum Order {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Answer {
-    /// To `Freeze`: durable when it is sent.
+    /// To `Freeze`: replication has stopped. Sent only once the member's promise is on disk.
     Frozen(Box<FrozenAnswer>),
-    /// To `Demote`: durable when it is sent.
+    /// To `Demote`: the primary has stepped down. Sent only once that is on disk.
     Vacated {
         epoch: Epoch,
         /// The final position, where it is known.
@@ -83,8 +84,8 @@ pub enum Answer {
 pub enum Ineligible {
     /// It is still applying received transactions, and becomes eligible afterwards.
     Applies,
-    /// Its server is older than its system tables, and ignores their procedures, events and accounts. It is promoted only if no
-    /// other member becomes eligible in time.
+    /// Its server version is older than its system tables, and ignores the procedures, events and accounts in them. It is
+    /// promoted only if no other member becomes eligible in time.
     Older,
     /// Another reason, which does not resolve by itself.
     For(String),
@@ -108,13 +109,14 @@ pub struct FrozenAnswer {
     /// MariaDB: the newest epoch from which it may have transactions. `None` if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub received: Option<Epoch>,
-    /// Its data incarnation ([`crate::ClusterState::life`]). `None` from an older agent.
+    /// The version of its data, which changes with each in-place restore ([`crate::ClusterState::life`]). `None` from an older
+    /// agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub life: Option<u64>,
     /// The restore counter ([`crate::ClusterState::lives`]) when it last replaced its data. `None` from an older agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lives: Option<u64>,
-    /// A lease request in case it is promoted: (agent incarnation, request, supervisor nonce).
+    /// A lease request in case it is promoted: (agent run ID, request number, supervisor nonce).
     pub lease_request: Option<(u64, u64, Nonce)>,
 }
 

@@ -10,11 +10,11 @@ use crate::position::Position;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Renew {
     pub from: MemberId,
-    /// Random, drawn at each start of the agent.
+    /// A random ID for this run of the agent.
     pub incarnation: u64,
-    /// Matches the grant to this one request.
+    /// The request number, which the reply repeats.
     pub request: u64,
-    /// The supervisor's incarnation; `None` while it is not connected.
+    /// Identifies the supervisor's current run. `None` while the supervisor is not connected.
     pub nonce: Option<Nonce>,
     /// The epoch for which a lease is requested. `None` for a report only.
     pub lease_for: Option<Epoch>,
@@ -49,7 +49,7 @@ pub enum RenewReply {
         /// The primary's [`Report::service_pending`].
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         service_pending: bool,
-        /// A replica is about to serve, so the former primary should not restart yet.
+        /// A replica is about to become primary, so the former primary should not restart yet.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         successor_soon: bool,
         /// How long ago the primary last took writes, ms. Members pass it on to the next leader.

@@ -12,17 +12,18 @@ use crate::position::Position;
 pub struct Report {
     pub server: ServerStatus,
     pub role: Role,
-    /// The newest epoch that it followed or served.
+    /// The newest epoch in which the member was a replica or the primary.
     pub epoch: Epoch,
     /// The newest epoch from which it has permanently stepped down.
     pub vacated: Epoch,
     /// Why it stepped down.
     pub vacated_reason: String,
-    /// The freeze in force, if any.
+    /// The ballot and epoch of the order that has stopped its replication for a failover, if any.
     pub frozen: Option<(Ballot, Epoch)>,
     /// Its server's position, which may be stale.
     pub position: Option<Position>,
-    /// The primary's position as this replica last learned it from a leader. The next leader may get no report from that primary.
+    /// The primary's position as this replica last learned it from a leader. It is reported back because the next leader may get
+    /// no report from that primary.
     #[serde(default)]
     pub primary_held: Option<Position>,
     /// A replica's stream from its primary.
@@ -53,7 +54,7 @@ pub struct Report {
     pub trouble: String,
     /// Why this primary cannot take a write. An older agent does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub write_obstacle: Option<crate::serving::WriteObstacle>,
+    pub write_obstacle: Option<crate::serving::WriteBlocker>,
     /// It needs a reclone, which waits until it has left the sync set.
     pub wants_reclone: bool,
     /// How much the reclone discards that the primary never had, in bytes (PostgreSQL) or transactions. `None` if unknown or
@@ -62,16 +63,16 @@ pub struct Report {
     pub discards: Option<u64>,
     /// Its data directory is empty.
     pub empty: bool,
-    /// How it last rejoined: `follow`, `rewind` or `reclone`. Empty if it never left. Filled in outside the core.
+    /// How it last rejoined: `follow`, `rewind` or `reclone`. Empty if it never left. Set by the agent runtime.
     #[serde(default)]
     pub rejoin: String,
-    /// Its current maximum Raft election timeout. 0 from an older agent. Filled in outside the core.
+    /// Its current maximum Raft election timeout. 0 from an older agent. Set by the agent runtime.
     #[serde(default)]
     pub election_max_ms: u64,
-    /// The Unix time of the report, or 0 if unknown. Filled in outside the core, and used for no decision.
+    /// The Unix time of the report, or 0 if unknown. Set by the agent runtime, and used for no decision.
     #[serde(default)]
     pub wall_ms: u64,
-    /// How far its clock was ahead of the leader's. Filled in by the leader, outside the core.
+    /// How far its clock was ahead of the leader's. Set by the leader's runtime.
     #[serde(default)]
     pub clock_ahead_ms: i64,
     /// Problems that need an operator, although the member works.
@@ -95,36 +96,37 @@ pub struct Report {
     /// Its data volume did not complete the last probe in time.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub disk_stalled: bool,
-    /// Its replication connection ended before any timeout could end it, as it does when the primary's server dies.
+    /// Its replication connection was closed rather than timed out, as happens when the primary's server dies.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stream_closed: bool,
     /// When the cluster last took writes; `None` if the member does not know, or its agent is older.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_writable: Option<LastWritable>,
-    /// Set when the agent wants to stop: a primary asks for a switchover.
+    /// The agent is shutting down. From a primary, this requests a switchover.
     pub leaving: bool,
     /// Whether its agent knows [`crate::state::Command::SetStopped`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub supports_stop: bool,
-    /// See [`crate::member::Member::is_draining`].
+    /// It was recently primary, and still closes client sessions: see [`crate::member::Member::is_draining`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub draining: bool,
-    /// It is primary on Kubernetes and has not repointed the primary Service yet. Filled in outside the core.
+    /// It is primary on Kubernetes and has not pointed the primary Service at itself yet. Set by the agent runtime.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub service_pending: bool,
-    /// The result of comparing its tables with the primary's. Filled in outside the core.
+    /// The result of comparing its tables with the primary's. Set by the agent runtime.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verify: Option<Box<crate::verify::VerifyView>>,
-    /// Filled in outside the core.
+    /// Its certificate and trusted CAs. Set by the agent runtime.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<Box<crate::view::CertificateView>>,
-    /// Its data incarnation ([`crate::ClusterState::life`]). `None` from an older agent, which has no in-place restore.
+    /// The version of its data, which changes with each in-place restore ([`crate::ClusterState::life`]). `None` from an older
+    /// agent, which has no in-place restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub life: Option<u64>,
     /// The restore that failed on this member ([`crate::state::Restoring::number`]).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_restored: Option<u64>,
-    /// Its CDC status. `None` from an older agent. Filled in outside the core.
+    /// Its CDC status. `None` from an older agent. Set by the agent runtime.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub capture: Option<Box<crate::capture::ServerCdc>>,
 }
@@ -133,7 +135,7 @@ pub struct Report {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastWritable {
     pub ago_ms: u64,
-    /// The epoch in which this agent saw it as the primary; `None` if it learned it from the leader or from disk.
+    /// The epoch in which this agent observed the writes as primary. `None` if the age came from the leader or from disk.
     pub observed_in: Option<Epoch>,
 }
 
@@ -144,7 +146,7 @@ pub enum AckedWrites {
     /// Not reported by an older agent, whose server acknowledges only what is on disk.
     #[default]
     Untold,
-    /// All are intact.
+    /// All acknowledged writes are intact.
     Whole,
     /// Its host rebooted, so writes that were only in memory are gone. The number identifies this loss.
     Lost(u64),
@@ -201,8 +203,8 @@ pub struct Receiver {
 }
 
 impl LastWritable {
-    /// The same moment, seen `elapsed` later.
-    pub(crate) fn after(self, elapsed: Duration) -> Self {
+    /// Adds `elapsed` to the age.
+    pub(crate) fn aged_by(self, elapsed: Duration) -> Self {
         Self { ago_ms: self.ago_ms.saturating_add(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)), ..self }
     }
 }

@@ -19,7 +19,7 @@ pub struct WalPosition {
     pub timeline: u32,
     /// The end of the locally durable WAL.
     pub lsn: Lsn,
-    /// The ancestors of `timeline`, oldest first: (ancestor, the LSN at which its successor left it).
+    /// The ancestors of `timeline`, oldest first: (ancestor timeline, the LSN at which the next timeline forked from it).
     pub ancestors: Vec<(u32, Lsn)>,
 }
 
@@ -63,7 +63,7 @@ impl WalPosition {
         other.timeline < self.timeline && !self.contains(other)
     }
 
-    /// Whether one of the two continues the other, so that the distance between them has a meaning.
+    /// Whether either position contains the other, so that the distance between them is meaningful.
     #[must_use]
     pub fn same_history(&self, other: &Self) -> bool {
         self.contains(other) || other.contains(self)
@@ -80,7 +80,7 @@ impl fmt::Display for WalPosition {
 mod tests {
     use super::*;
 
-    fn at(timeline: u32, lsn: u64, ancestors: &[(u32, u64)]) -> WalPosition {
+    fn wal_position(timeline: u32, lsn: u64, ancestors: &[(u32, u64)]) -> WalPosition {
         WalPosition { timeline, lsn: Lsn(lsn), ancestors: ancestors.iter().map(|(t, l)| (*t, Lsn(*l))).collect() }
     }
 
@@ -92,31 +92,34 @@ mod tests {
 
     #[test]
     fn a_later_position_of_the_same_timeline_contains_the_earlier_one() {
-        assert!(at(1, 20, &[]).contains(&at(1, 10, &[])));
-        assert!(!at(1, 10, &[]).contains(&at(1, 20, &[])));
+        assert!(wal_position(1, 20, &[]).contains(&wal_position(1, 10, &[])));
+        assert!(!wal_position(1, 10, &[]).contains(&wal_position(1, 20, &[])));
     }
 
     #[test]
     fn a_new_timeline_contains_the_old_one_up_to_the_fork_only() {
-        let new = at(2, 50, &[(1, 30)]);
-        assert!(new.contains(&at(1, 30, &[])));
-        assert!(!new.contains(&at(1, 31, &[])), "written after the fork, on the abandoned side");
-        assert!(!at(1, 90, &[]).contains(&new));
+        let new = wal_position(2, 50, &[(1, 30)]);
+        assert!(new.contains(&wal_position(1, 30, &[])));
+        assert!(!new.contains(&wal_position(1, 31, &[])), "written after the fork, on the abandoned side");
+        assert!(!wal_position(1, 90, &[]).contains(&new));
     }
 
     #[test]
-    fn position_past_a_fork_has_diverged_but_a_newer_one_has_not() {
-        let new = at(3, 50, &[(1, 30)]);
-        assert!(new.has_diverged_from(&at(1, 31, &[])) && new.has_diverged_from(&at(2, 40, &[(1, 30)])));
-        assert!(!new.has_diverged_from(&at(1, 30, &[])));
-        assert!(!new.has_diverged_from(&at(3, 51, &[(1, 30)])) && !new.has_diverged_from(&at(4, 60, &[(1, 30), (3, 55)])));
+    fn position_past_a_fork_has_diverged_but_one_further_on_the_same_history_has_not() {
+        let new = wal_position(3, 50, &[(1, 30)]);
+        assert!(new.has_diverged_from(&wal_position(1, 31, &[])) && new.has_diverged_from(&wal_position(2, 40, &[(1, 30)])));
+        assert!(!new.has_diverged_from(&wal_position(1, 30, &[])));
+        assert!(
+            !new.has_diverged_from(&wal_position(3, 51, &[(1, 30)]))
+                && !new.has_diverged_from(&wal_position(4, 60, &[(1, 30), (3, 55)]))
+        );
     }
 
     #[test]
     fn same_timeline_number_with_different_forks_is_not_contained() {
-        let left = at(2, 50, &[(1, 30)]);
-        let right = at(2, 40, &[(1, 20)]);
+        let left = wal_position(2, 50, &[(1, 30)]);
+        let right = wal_position(2, 40, &[(1, 20)]);
         assert!(!left.contains(&right) && !right.contains(&left));
-        assert!(!at(3, 90, &[(1, 30), (2, 60)]).contains(&right));
+        assert!(!wal_position(3, 90, &[(1, 30), (2, 60)]).contains(&right));
     }
 }

@@ -14,25 +14,29 @@ use super::PositionError;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct MariadbGtids {
-    newest: BTreeMap<(u32, u32), u64>,
+    #[serde(rename = "newest")]
+    highest_sequences: BTreeMap<(u32, u32), u64>,
 }
 
 impl MariadbGtids {
     pub fn insert(&mut self, domain: u32, server: u32, sequence: u64) {
-        let newest = self.newest.entry((domain, server)).or_default();
+        let newest = self.highest_sequences.entry((domain, server)).or_default();
         *newest = (*newest).max(sequence);
     }
 
     /// The highest sequence number that `server` wrote in `domain`, or 0.
     #[must_use]
     pub fn newest_of(&self, domain: u32, server: u32) -> u64 {
-        self.newest.get(&(domain, server)).copied().unwrap_or(0)
+        self.highest_sequences.get(&(domain, server)).copied().unwrap_or(0)
     }
 
     /// Whether this state includes every transaction of `other`.
     #[must_use]
     pub fn contains(&self, other: &Self) -> bool {
-        other.newest.iter().all(|(origin, sequence)| self.newest.get(origin).is_some_and(|own| own >= sequence))
+        other
+            .highest_sequences
+            .iter()
+            .all(|(origin, sequence)| self.highest_sequences.get(origin).is_some_and(|own| own >= sequence))
     }
 
     /// An upper bound on the transactions of this state that `other` lacks. Sequence numbers are compared per domain.
@@ -41,23 +45,23 @@ impl MariadbGtids {
         if other.contains(self) {
             return 0;
         }
-        let (own, others) = (self.per_domain(), other.per_domain());
+        let (own, others) = (self.highest_per_domain(), other.highest_per_domain());
         let gap = |(domain, newest): (&u32, &u64)| newest.saturating_sub(others.get(domain).copied().unwrap_or(0));
         let missing = own.iter().map(gap).fold(0, u64::saturating_add);
         missing.max(1)
     }
 
-    /// Sum of the highest numbers of all domains.
+    /// The sum of each domain's highest sequence number.
     #[must_use]
     pub fn amount(&self) -> u64 {
-        self.per_domain().values().copied().fold(0, u64::saturating_add)
+        self.highest_per_domain().values().copied().fold(0, u64::saturating_add)
     }
 
-    /// The newest transaction of each domain: its number, and the server that wrote it.
+    /// The newest transaction of each domain: its sequence number, and the server that wrote it.
     #[must_use]
     pub fn heads(&self) -> BTreeMap<u32, (u64, u32)> {
         let mut heads: BTreeMap<u32, (u64, u32)> = BTreeMap::new();
-        for (&(domain, server), &sequence) in &self.newest {
+        for (&(domain, server), &sequence) in &self.highest_sequences {
             let head = heads.entry(domain).or_insert((sequence, server));
             *head = (*head).max((sequence, server));
         }
@@ -72,28 +76,28 @@ impl MariadbGtids {
         texts.join(",")
     }
 
-    /// The newest number of each domain and server.
+    /// Each (domain, server ID, highest sequence number).
     pub fn origins(&self) -> impl Iterator<Item = (u32, u32, u64)> + '_ {
-        self.newest.iter().map(|((domain, server), sequence)| (*domain, *server, *sequence))
+        self.highest_sequences.iter().map(|((domain, server), sequence)| (*domain, *server, *sequence))
     }
 
     /// See [`super::Position::without_errant`]; `origins` are server ids.
     #[must_use]
     pub(super) fn without_errant(&self, baseline: &Self, origins: &[String]) -> Self {
         let mut kept = Self::default();
-        for (&(domain, server), &sequence) in &self.newest {
+        for (&(domain, server), &sequence) in &self.highest_sequences {
             if origins.iter().any(|origin| *origin == server.to_string()) {
                 kept.insert(domain, server, sequence);
-            } else if let Some(known) = baseline.newest.get(&(domain, server)) {
+            } else if let Some(known) = baseline.highest_sequences.get(&(domain, server)) {
                 kept.insert(domain, server, sequence.min(*known));
             }
         }
         kept
     }
 
-    fn per_domain(&self) -> BTreeMap<u32, u64> {
+    fn highest_per_domain(&self) -> BTreeMap<u32, u64> {
         let mut domains = BTreeMap::new();
-        for (&(domain, _), &sequence) in &self.newest {
+        for (&(domain, _), &sequence) in &self.highest_sequences {
             let newest: &mut u64 = domains.entry(domain).or_default();
             *newest = (*newest).max(sequence);
         }
@@ -103,7 +107,7 @@ impl MariadbGtids {
 
 impl fmt::Display for MariadbGtids {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, ((domain, server), sequence)) in self.newest.iter().enumerate() {
+        for (index, ((domain, server), sequence)) in self.highest_sequences.iter().enumerate() {
             if index > 0 {
                 f.write_str(",")?;
             }

@@ -220,10 +220,10 @@ impl TryFrom<String> for GtidSet {
 mod tests {
     use super::*;
 
-    const A: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
-    const B: &str = "4f22fa47-71ca-11e1-9e33-c80aa9429562";
+    const UUID_A: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
+    const UUID_B: &str = "4f22fa47-71ca-11e1-9e33-c80aa9429562";
 
-    fn set(text: &str) -> GtidSet {
+    fn gtid_set(text: &str) -> GtidSet {
         text.parse().expect("a GTID set")
     }
 
@@ -235,45 +235,48 @@ mod tests {
 
     #[test]
     fn adjacent_and_overlapping_intervals_become_one() {
-        assert_eq!(set(&format!("{A}:1-3:4-6:5-9:11")).to_string(), format!("{A}:1-9:11"));
+        assert_eq!(gtid_set(&format!("{UUID_A}:1-3:4-6:5-9:11")).to_string(), format!("{UUID_A}:1-9:11"));
     }
 
     #[test]
-    fn a_tagged_source_is_another_source() {
-        let tagged = set(&format!("{A}:1-3:backup:1-2"));
+    fn tagged_gtids_are_distinct_from_untagged_gtids_of_the_same_server() {
+        let tagged = gtid_set(&format!("{UUID_A}:1-3:backup:1-2"));
         assert_eq!(tagged.count(), 5);
-        assert!(!set(&format!("{A}:1-9")).contains(&tagged));
+        assert!(!gtid_set(&format!("{UUID_A}:1-9")).contains(&tagged));
     }
 
     #[test]
     fn parses_server_output_with_line_feeds() {
-        assert_eq!(set(&format!("{A}:1-3,\n{B}:1")).count(), 4);
-        assert_eq!(set("").count(), 0);
+        assert_eq!(gtid_set(&format!("{UUID_A}:1-3,\n{UUID_B}:1")).count(), 4);
+        assert_eq!(gtid_set("").count(), 0);
     }
 
     #[test]
     fn malformed_sets_are_rejected() {
-        for text in ["x", A, &format!("{A}:0"), &format!("{A}:5-3"), &format!("{A}:-")] {
+        for text in ["x", UUID_A, &format!("{UUID_A}:0"), &format!("{UUID_A}:5-3"), &format!("{UUID_A}:-")] {
             assert!(text.parse::<GtidSet>().is_err(), "{text}");
         }
     }
 
     #[test]
     fn without_errant_keeps_only_baseline_and_origin_transactions() {
-        let baseline = set(&format!("{A}:1-5,{B}:1-2"));
-        let executed = set(&format!("{A}:1-9,{B}:1-3"));
-        assert_eq!(executed.without_errant(&baseline, &[A.to_owned()]), set(&format!("{A}:1-9,{B}:1-2")));
+        let baseline = gtid_set(&format!("{UUID_A}:1-5,{UUID_B}:1-2"));
+        let executed = gtid_set(&format!("{UUID_A}:1-9,{UUID_B}:1-3"));
+        assert_eq!(executed.without_errant(&baseline, &[UUID_A.to_owned()]), gtid_set(&format!("{UUID_A}:1-9,{UUID_B}:1-2")));
     }
 
     #[test]
     fn count_saturates_instead_of_overflowing() {
-        let huge = set(&format!("{A}:1-9223372036854775806:t:1-9223372036854775806:u:1-4"));
-        assert!(!set("").contains(&huge));
-        assert!(format!("{A}:1-18446744073709551615").parse::<GtidSet>().is_err());
+        let huge = gtid_set(&format!("{UUID_A}:1-9223372036854775806:t:1-9223372036854775806:u:1-4"));
+        assert!(!gtid_set("").contains(&huge));
+        assert!(format!("{UUID_A}:1-18446744073709551615").parse::<GtidSet>().is_err());
     }
 
     #[test]
     fn subtraction_splits_intervals() {
-        assert_eq!(set(&format!("{A}:1-10")).minus(&set(&format!("{A}:3-4:8"))), set(&format!("{A}:1-2:5-7:9-10")));
+        assert_eq!(
+            gtid_set(&format!("{UUID_A}:1-10")).minus(&gtid_set(&format!("{UUID_A}:3-4:8"))),
+            gtid_set(&format!("{UUID_A}:1-2:5-7:9-10"))
+        );
     }
 }

@@ -1,7 +1,8 @@
 //! Validates the SQL that MySQL and MariaDB run at the start of a session, including Regent's replication sessions.
 //!
-//! A session ends if `init_connect` fails, and replicas have a single privilege, so SQL that needs another locks them all out.
-//! Writes by `init_replica` would be errant transactions. So both may only set session variables.
+//! A session ends if `init_connect` fails, and replication accounts have a single privilege, so SQL that needs another privilege
+//! locks all replicas out. Writes by `init_replica` would be errant transactions. So both settings may only set session
+//! variables.
 
 use super::strip_prefixes;
 
@@ -34,7 +35,7 @@ fn is_safe_set(statement: &str) -> bool {
         ["set", ..] => !words.contains(&"from"),
         _ => false,
     };
-    // A word before a parenthesis is a function name.
+    // A word before a parenthesis is a function name, so it must be in `SAFE_FUNCTIONS`.
     let safe = |before: &str| {
         let before = before.trim_end();
         let name = &before[before.rfind(|ch: char| !is_word(ch)).map_or(0, |end| end + 1)..];

@@ -30,7 +30,7 @@ impl From<Written> for InitialSettings {
     }
 }
 
-/// All but `acknowledge`, which depends on the engine.
+/// Gives access to the settings, except that `acknowledge` lacks its engine-specific default.
 impl Deref for InitialSettings {
     type Target = Settings;
 
@@ -46,8 +46,8 @@ impl InitialSettings {
         Settings { acknowledge, ..self.settings.clone() }
     }
 
-    /// The same at bootstrap, which turns on flow control and the stall tolerance unless the settings say otherwise. An existing
-    /// cluster never gets them by default.
+    /// The settings for bootstrapping. They enable flow control and the stall tolerance unless configured otherwise. An existing
+    /// cluster never gets these two by default.
     #[must_use]
     pub fn at_bootstrap(&self, engine: EngineKind) -> Settings {
         let mut settings = self.for_engine(engine);

@@ -1,7 +1,7 @@
 //! The timings that follow from the settings.
 //!
-//! With a stall tolerance, agents report as often as with the classic 3 s lease, so proof of a failure is acted on as quickly.
-//! Only the waits on silence grow. Without one, every timing is a fraction of the lease.
+//! With a stall tolerance, agents report as often as with the original 3 s lease, so a proven failure is handled just as quickly.
+//! Only the timeouts for unresponsive members grow. Without a stall tolerance, every timing is a fraction of the lease.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -16,17 +16,17 @@ pub const SUSPENSION_LIMIT: Duration = Duration::from_secs(40);
 /// The settings that `stall_tolerance_ms` determines unless they are given.
 pub const DERIVED_TIMINGS: [&str; 5] = ["lease_ms", "rpc_timeout_ms", "stop_budget_ms", "kill_budget_ms", "health_budget_ms"];
 
-pub(super) const CLASSIC_LEASE_MS: u64 = 3000;
-const TOLERANCES_MS: RangeInclusive<u64> = 1000..=120_000;
-/// Added to the tolerance: the last renewal precedes a stall, and the next one follows it.
+pub(super) const BASE_LEASE_MS: u64 = 3000;
+const TOLERANCE_RANGE_MS: RangeInclusive<u64> = 1000..=120_000;
+/// Added to the tolerance: the time from the last lease renewal to the stall, and from the stall's end to the next renewal.
 const RENEWAL_MARGIN_MS: u64 = 1200;
-/// Added to the tolerance: the same, and time to fence.
+/// Added to the tolerance: the renewal margin, plus time to fence the primary.
 const FENCING_MARGIN_MS: u64 = 2000;
 /// Added to the tolerance: time for the primary's agent to restart.
 const RESTART_MARGIN_MS: u64 = 10_000;
 /// Added to the tolerance: time for the server to work off what queued up during a stall.
 const PROBE_MARGIN_MS: u64 = 1000;
-/// MySQL and MariaDB probes wait 2 s for a lock. They must time out first, or the agent cannot see what blocks them.
+/// Must be below the 2 s lock wait of MySQL and MariaDB probes, or the agent cannot see what blocks a probe.
 const PROBE_TIMEOUT_MAX_MS: u64 = 1500;
 
 impl Settings {
@@ -39,7 +39,8 @@ impl Settings {
         if stall_tolerance_ms == 0 {
             return classic;
         }
-        // Only an `async` failover waits for the lease. Otherwise the frozen replicas fence the old primary.
+        // Only an `async` failover waits for the lease to expire, so only there is the lease kept short. In other modes, replicas
+        // fence the old primary by no longer acknowledging its commits.
         let margin_ms = if classic.durability == Durability::Async { FENCING_MARGIN_MS } else { RESTART_MARGIN_MS };
         Self {
             lease_ms: stall_tolerance_ms.saturating_add(margin_ms),
@@ -50,10 +51,10 @@ impl Settings {
     }
 
     pub(super) fn check_tolerance(&self) -> Result<(), UnsafeSettings> {
-        let (value, min, max) = (self.stall_tolerance_ms, *TOLERANCES_MS.start(), *TOLERANCES_MS.end());
+        let (value, min, max) = (self.stall_tolerance_ms, *TOLERANCE_RANGE_MS.start(), *TOLERANCE_RANGE_MS.end());
         match value {
             0 => Ok(()),
-            _ if !TOLERANCES_MS.contains(&value) => Err(UnsafeSettings::ToleranceOutOfRange { value, min, max }),
+            _ if !TOLERANCE_RANGE_MS.contains(&value) => Err(UnsafeSettings::ToleranceOutOfRange { value, min, max }),
             _ if self.lease() < self.quorum_timeout() => {
                 Err(UnsafeSettings::TooShort { name: "lease_ms", value: self.lease_ms, least: value + FENCING_MARGIN_MS })
             }
@@ -69,13 +70,13 @@ impl Settings {
         self.tolerates_stalls().then(|| Duration::from_millis(self.stall_tolerance_ms.saturating_add(margin_ms)))
     }
 
-    /// The Raft timings are fractions of this. Elections stay short, because a crash may have to wait for one.
+    /// The Raft timings are fractions of this. It is capped because a failover after a crash may have to wait for an election.
     fn raft_base_ms(&self) -> u64 {
-        if self.tolerates_stalls() { (self.stall_tolerance_ms / 5 * 3).clamp(CLASSIC_LEASE_MS, 15_000) } else { self.lease_ms }
+        if self.tolerates_stalls() { (self.stall_tolerance_ms / 5 * 3).clamp(BASE_LEASE_MS, 15_000) } else { self.lease_ms }
     }
 
     pub(super) fn renew_interval_ms(&self) -> u64 {
-        (if self.tolerates_stalls() { CLASSIC_LEASE_MS } else { self.lease_ms }) / 6
+        (if self.tolerates_stalls() { BASE_LEASE_MS } else { self.lease_ms }) / 6
     }
 
     /// A member that has not heard from a majority for this long assumes that the others may have failed over.
@@ -147,20 +148,20 @@ impl Settings {
         Duration::from_millis(self.rpc_timeout_ms)
     }
 
-    /// A primary is suspected after this long without a renewal, which is two missed renewals.
+    /// A primary is suspected to have failed after this long without a lease renewal, which is two missed renewals.
     #[must_use]
-    pub fn suspect_after(&self) -> Duration {
+    pub fn suspicion_timeout(&self) -> Duration {
         self.renew_interval() * 2
     }
 
-    /// The same if its replication connections were closed too: one missed renewal, plus the longest time that it can take.
+    /// The suspicion timeout if the primary's replication connections were also closed: one missed renewal plus its RPC timeout.
     #[must_use]
-    pub fn suspect_closed_after(&self) -> Duration {
-        let rpc_timeout_ms = if self.tolerates_stalls() { CLASSIC_LEASE_MS / 10 } else { self.rpc_timeout_ms };
+    pub fn closed_stream_timeout(&self) -> Duration {
+        let rpc_timeout_ms = if self.tolerates_stalls() { BASE_LEASE_MS / 10 } else { self.rpc_timeout_ms };
         self.renew_interval() + Duration::from_millis(rpc_timeout_ms)
     }
 
-    /// How long a new leader waits for grants of its predecessors.
+    /// How long a new Raft leader waits for the leases that earlier leaders granted to expire.
     #[must_use]
     pub fn grant_wait(longest_lease: Duration) -> Duration {
         with_margin(longest_lease)

@@ -1,7 +1,7 @@
 //! Decides which of two writable sites is fenced.
 //!
-//! The sites share no log. An epoch of the other site that this one has replicated is certainly older than this site's promotion.
-//! Other events are ordered by wall clocks, corrected by their present offset.
+//! The sites share no Raft log that could order their promotions. An epoch of the other site that this site has replicated is
+//! certainly older than this site's promotion. Other events are ordered by wall clocks, corrected by their present offset.
 
 use std::time::Duration;
 
@@ -13,21 +13,21 @@ use crate::{ClusterState, MemberId};
 
 /// A site has just restarted if its primary was promoted within this time.
 const RECENT_PROMOTION_MS: u64 = 60_000;
-/// Its agent must have started within this time before the promotion began.
+/// To count as just restarted, the primary's agent must also have started within this time before the promotion began.
 const RECENT_START_MS: u64 = 600_000;
-/// A smaller offset may be an error of the measurement.
+/// A smaller clock offset may be a measurement error, so it is treated as 0.
 const OFFSET_ERROR_MS: u64 = 2000;
 
 /// One observation of the other site.
 #[derive(Clone, Debug)]
 pub struct OtherSite {
-    /// Its status.
+    /// The other site's cluster status.
     pub view: ClusterView,
-    /// Its Raft leader sent the status. Another member's may be stale.
+    /// Whether its Raft leader sent the status. A status from another member may be stale.
     pub is_from_leader: bool,
     /// How far its clock is ahead: see [`clock_offset_ms`].
     pub clock_offset_ms: i64,
-    /// The lineage that this member last replicated from it.
+    /// The cluster, data version and epoch that this member last replicated from the other site.
     pub replicated: Option<Lineage>,
 }
 
@@ -50,8 +50,8 @@ pub enum Verdict {
     Fence,
 }
 
-/// The offset of a clock that showed `remote_ms`, rounded down to the second, at most a second before the local one showed
-/// `local_ms`.
+/// How far the remote clock is ahead of the local one. `remote_ms` is truncated to whole seconds, and was read at most a second
+/// before `local_ms`.
 #[must_use]
 pub fn clock_offset_ms(remote_ms: u64, local_ms: u64) -> i64 {
     let offset = remote_ms.saturating_add(500).wrapping_sub(local_ms).cast_signed();
@@ -62,12 +62,12 @@ impl OtherSite {
     /// The verdict of the primary of `state`, whose agent started at `started_ms`.
     #[must_use]
     pub fn verdict(&self, state: &ClusterState, started_ms: u64, now_ms: u64) -> Verdict {
-        let (view, declared_lost) = (self.in_local_clock(), state.is_source_lost());
+        let (view, declared_lost) = (self.clock_corrected_view(), state.is_source_lost());
         let Some(primary) = serving_primary(&view) else {
             let is_standby = self.is_from_leader && view.primary.is_some_and(MemberId::is_source);
             return if declared_lost && is_standby { Verdict::Settle } else { Verdict::Idle };
         };
-        if !self.has_replicated_its_promotion() && promoted_later(&view, last_cutover(&state.history)) {
+        if !self.replicated_remote_promotion() && promoted_later(&view, last_cutover(&state.history)) {
             Verdict::Superseded
         } else if self
             .replicated
@@ -84,21 +84,21 @@ impl OtherSite {
         }
     }
 
-    /// Whether a reclone from the other site may discard this site's data. The offset may be newer than the events, so the clocks must
-    /// allow it both with and without the correction.
+    /// Whether a reclone from the other site may discard this site's data. The clock offset may have arisen after the promotions,
+    /// so the check must pass both with and without correcting for it.
     #[must_use]
     pub fn may_replace(&self, state: &ClusterState) -> bool {
-        [&self.view, &self.in_local_clock()]
+        [&self.view, &self.clock_corrected_view()]
             .iter()
             .all(|view| lineage::may_be_replaced(state, self.replicated.as_ref(), &view.history))
     }
 
-    fn has_replicated_its_promotion(&self) -> bool {
+    fn replicated_remote_promotion(&self) -> bool {
         let lineage = self.replicated.as_ref().filter(|lineage| lineage.cluster == self.view.cluster_id);
         lineage.zip(last_cutover(&self.view.history)).is_some_and(|(lineage, promotion)| promotion.epoch <= lineage.known.1)
     }
 
-    fn in_local_clock(&self) -> ClusterView {
+    fn clock_corrected_view(&self) -> ClusterView {
         let mut view = self.view.clone();
         view.history.iter_mut().for_each(|entry| entry.at_ms = entry.at_ms.saturating_sub_signed(self.clock_offset_ms));
         view
@@ -110,7 +110,7 @@ pub(super) fn promoted_later(view: &ClusterView, local: Option<&HistoryEntry>) -
     last_cutover(&view.history).is_some_and(|remote| local.is_none_or(|local| remote.at_ms > local.at_ms))
 }
 
-/// Whether the other site got a primary between the promotion of this site and its newest primary.
+/// Whether the other site got a primary after this site's cutover and before this site's latest promotion.
 fn served_meanwhile(view: &ClusterView, state: &ClusterState) -> bool {
     let remote = view.history.iter().rfind(|entry| entry.outcome == Outcome::Served);
     remote.is_some_and(|remote| {
@@ -119,11 +119,12 @@ fn served_meanwhile(view: &ClusterView, state: &ClusterState) -> bool {
     })
 }
 
-/// Whether this site has just restarted. A site that ran all the time may have a new primary too, after a failover or a switchover.
+/// Whether this site has just restarted. A recent promotion alone does not prove that, since a failover or switchover also causes
+/// one.
 pub(super) fn just_restarted(view: &ClusterView, state: &ClusterState, started_ms: u64, now_ms: u64) -> bool {
     let remote = view.history.iter().rfind(|entry| entry.outcome == Outcome::Served);
     let is_restart = |newest: &HistoryEntry| {
-        // There is no primary during crash recovery, however long that takes.
+        // Crash recovery can delay the promotion indefinitely, so compare the agent's start with the start of the outage.
         let waited = Duration::try_from_secs_f64(newest.until_writable_ms() / 1000.0).unwrap_or_default();
         let outage_start = newest.at_ms.saturating_sub(u64::try_from(waited.as_millis()).unwrap_or(u64::MAX));
         newest.reason != PromotionReason::Switchover

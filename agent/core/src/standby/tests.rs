@@ -8,7 +8,7 @@ use crate::verify::{Difference, VerifyView};
 use crate::view::SyncView;
 
 /// A cluster whose members have these positions. The first is the primary.
-fn view(position: [u64; 3]) -> ClusterView {
+fn cluster_view(position: [u64; 3]) -> ClusterView {
     let member = |(id, position): (u64, u64)| MemberView {
         id: MemberId(id),
         role: if id == 1 { Role::Primary } else { Role::Replica },
@@ -24,11 +24,11 @@ fn view(position: [u64; 3]) -> ClusterView {
 }
 
 /// The upstream if every server's certificate can be verified.
-fn chosen(view: &ClusterView, current: Option<&str>, own_position: u64) -> Option<String> {
+fn chosen_upstream(view: &ClusterView, current: Option<&str>, own_position: u64) -> Option<String> {
     choose_upstream(view, current, own_position, |_| true)
 }
 
-fn entry(former: MemberId, member: u64, at_ms: u64) -> HistoryEntry {
+fn history_entry(former: MemberId, member: u64, at_ms: u64) -> HistoryEntry {
     HistoryEntry {
         epoch: Epoch(2),
         member: MemberId(member),
@@ -45,37 +45,41 @@ fn entry(former: MemberId, member: u64, at_ms: u64) -> HistoryEntry {
 
 #[test]
 fn standby_prefers_a_replica_and_keeps_its_current_upstream() {
-    assert_eq!(chosen(&view([9, 8, 9]), None, 0).as_deref(), Some("a3:3306"));
-    assert_eq!(chosen(&view([9, 8, 9]), Some("a2:3306"), 8).as_deref(), Some("a2:3306"));
-    assert_eq!(chosen(&view([9, 7, 7]), Some("a1:3306"), 8).as_deref(), Some("a1:3306"), "commits wait for nobody else");
+    assert_eq!(chosen_upstream(&cluster_view([9, 8, 9]), None, 0).as_deref(), Some("a3:3306"));
+    assert_eq!(chosen_upstream(&cluster_view([9, 8, 9]), Some("a2:3306"), 8).as_deref(), Some("a2:3306"));
+    assert_eq!(
+        chosen_upstream(&cluster_view([9, 7, 7]), Some("a1:3306"), 8).as_deref(),
+        Some("a1:3306"),
+        "commits wait for nobody else"
+    );
     let sync = SyncView { required_acks: 1, ..SyncView::default() };
     assert_eq!(
-        chosen(&ClusterView { sync, ..view([9, 7, 7]) }, Some("a1:3306"), 8),
+        chosen_upstream(&ClusterView { sync, ..cluster_view([9, 7, 7]) }, Some("a1:3306"), 8),
         None,
         "who holds as much will be there soon"
     );
-    let mut async_view = view([9, 9, 8]);
+    let mut async_view = cluster_view([9, 9, 8]);
     async_view.sync.mode = SyncMode::Async;
     for member in &mut async_view.members {
         member.in_sync_set = false;
     }
-    assert_eq!(chosen(&async_view, None, 0).as_deref(), Some("a2:3306"), "in async mode members leave the set for good");
+    assert_eq!(chosen_upstream(&async_view, None, 0).as_deref(), Some("a2:3306"), "in async mode members leave the set for good");
 }
 
 #[test]
 fn replica_with_incorrect_rows_is_not_chosen_as_upstream() {
     let wrong = Difference { wrong: true, ..Difference::default() };
     let wrong = Some(Box::new(VerifyView { differences: vec![wrong], ..VerifyView::default() }));
-    let mut remote = ClusterView { sync: SyncView { required_acks: 1, ..SyncView::default() }, ..view([9, 8, 9]) };
+    let mut remote = ClusterView { sync: SyncView { required_acks: 1, ..SyncView::default() }, ..cluster_view([9, 8, 9]) };
     remote.members[2].verify.clone_from(&wrong);
-    assert_eq!(chosen(&remote, Some("a3:3306"), 0).as_deref(), Some("a2:3306"));
+    assert_eq!(chosen_upstream(&remote, Some("a3:3306"), 0).as_deref(), Some("a2:3306"));
     remote.members[1].verify = wrong;
-    assert_eq!(chosen(&remote, Some("a3:3306"), 0).as_deref(), Some("a1:3306"), "only the primary's are right");
+    assert_eq!(chosen_upstream(&remote, Some("a3:3306"), 0).as_deref(), Some("a1:3306"), "only the primary's are right");
 }
 
 #[test]
-fn unverified_server_is_not_chosen_as_upstream() {
-    let remote = ClusterView { sync: SyncView { required_acks: 1, ..SyncView::default() }, ..view([9, 8, 9]) };
+fn server_with_unverifiable_certificate_is_not_chosen_as_upstream() {
+    let remote = ClusterView { sync: SyncView { required_acks: 1, ..SyncView::default() }, ..cluster_view([9, 8, 9]) };
     let source = |unverified: &[&str]| choose_upstream(&remote, Some("a3:3306"), 0, |address| !unverified.contains(&address));
     assert_eq!(source(&["a3:3306"]).as_deref(), Some("a2:3306"));
     assert_eq!(source(&["a2:3306", "a3:3306"]).as_deref(), Some("a1:3306"));
@@ -83,22 +87,23 @@ fn unverified_server_is_not_chosen_as_upstream() {
 }
 
 #[test]
-fn only_a_later_cutover_supersedes_this_site() {
-    let remote = |history| ClusterView { history, ..view([9, 9, 9]) };
-    let local = entry(MemberId::SOURCE, 4, 50);
+fn other_site_counts_as_promoted_later_only_after_a_more_recent_cutover() {
+    let remote = |history| ClusterView { history, ..cluster_view([9, 9, 9]) };
+    let local = history_entry(MemberId::SOURCE, 4, 50);
     assert!(!promoted_later(&remote(Vec::new()), Some(&local)), "it only served on");
-    assert!(!promoted_later(&remote(vec![entry(MemberId(2), 1, 90)]), Some(&local)), "a failover of its own");
-    assert!(!promoted_later(&remote(vec![entry(MemberId::SOURCE, 1, 40)]), Some(&local)));
-    assert!(promoted_later(&remote(vec![entry(MemberId::SOURCE, 1, 60)]), Some(&local)));
+    assert!(!promoted_later(&remote(vec![history_entry(MemberId(2), 1, 90)]), Some(&local)), "a failover of its own");
+    assert!(!promoted_later(&remote(vec![history_entry(MemberId::SOURCE, 1, 40)]), Some(&local)));
+    assert!(promoted_later(&remote(vec![history_entry(MemberId::SOURCE, 1, 60)]), Some(&local)));
 }
 
 #[test]
-fn restarted_site_steps_down_if_the_other_served_meanwhile() {
+fn restarted_site_steps_down_if_the_other_site_served_while_it_was_down() {
     let state = |promotions: &[(u64, u64, u64)]| {
-        let history = promotions.iter().map(|(former, member, at_ms)| entry(MemberId(*former), *member, *at_ms)).collect();
+        let history =
+            promotions.iter().map(|(former, member, at_ms)| history_entry(MemberId(*former), *member, *at_ms)).collect();
         ClusterState { history, ..ClusterState::default() }
     };
-    let remote = |at_ms| ClusterView { history: vec![entry(MemberId(2), 1, at_ms)], ..view([9, 9, 9]) };
+    let remote = |at_ms| ClusterView { history: vec![history_entry(MemberId(2), 1, at_ms)], ..cluster_view([9, 9, 9]) };
     let local = state(&[(0, 4, 50), (4, 4, 90_000)]);
     assert!(just_restarted(&remote(70), &local, 89_000, 91_000));
     assert!(!just_restarted(&remote(70), &local, 60, 91_000), "its agent was there all the time: only a line was down");
@@ -114,10 +119,10 @@ fn restarted_site_steps_down_if_the_other_served_meanwhile() {
 }
 
 #[test]
-fn stopped_for_matches_only_a_handover_to_this_cluster() {
+fn remote_write_stop_counts_only_if_the_handover_names_this_cluster() {
     let position: crate::Position = crate::Position::Mysql("".parse().expect("an empty set"));
     let to = Some(HandedOver { heir: "b".to_owned(), held: position });
-    let stopped = ClusterView { primary: Some(MemberId::SOURCE), epoch: Epoch(4), handed_over: to, ..view([9, 9, 9]) };
+    let stopped = ClusterView { primary: Some(MemberId::SOURCE), epoch: Epoch(4), handed_over: to, ..cluster_view([9, 9, 9]) };
     assert_eq!(stopped_for(&stopped, "b"), Some(Epoch(4)));
     assert_eq!(stopped_for(&stopped, "c"), None);
     assert_eq!(stopped_for(&ClusterView { handed_over: None, ..stopped }, "b"), None);

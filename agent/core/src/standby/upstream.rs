@@ -7,8 +7,8 @@ use crate::view::{ClusterView, MemberView};
 
 /// Keeps the `current` upstream while it is usable. Otherwise chooses the most advanced replica that has reached `own_position`.
 ///
-/// The primary is chosen only if no replica could replace it, or none is usable. Its unacknowledged writes may be lost in a failover,
-/// and MariaDB reuses their GTIDs.
+/// The primary is chosen only if it has no failover candidate, or no replica is usable. It is avoided because its unacknowledged
+/// writes may be lost in a failover, and MariaDB reuses their GTIDs.
 pub fn choose_upstream(
     view: &ClusterView,
     current: Option<&str>,
@@ -23,7 +23,7 @@ pub fn choose_upstream(
     let replicas = || all().filter(is_consistent).filter(is_verified);
     // The current upstream is kept even if it briefly leaves the sync set.
     let same = replicas().find(|member| current == Some(member.database_address.as_str()));
-    // In `async` mode, a replica that has left the sync set never rejoins it.
+    // In `async` mode, a replica that has left the sync set never rejoins it, so do not require membership.
     let counts = |member: &MemberView| member.in_sync_set || view.sync.mode == SyncMode::Async;
     let is_eligible = |member: &&MemberView| counts(member) && member.lag.is_some() && is_caught_up(member);
     let best = || replicas().filter(is_eligible).max_by_key(|member| member.position_amount);

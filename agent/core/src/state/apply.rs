@@ -11,7 +11,8 @@ use crate::settings::{Durability, Settings};
 
 type ApplyResult = Result<Applied, Rejection>;
 
-/// Timeline IDs reserved for an external primary that was declared lost. Replicas request each skipped timeline.
+/// Timeline IDs to skip because an external primary that was declared lost may use them. The gap is small because replicas
+/// request each skipped timeline.
 const TIMELINE_GAP: u32 = 10;
 
 impl ClusterState {
@@ -54,9 +55,9 @@ impl ClusterState {
             }
             Command::SetSync(change) => self.set_sync(change),
             Command::SetSettings { settings } => self.set_settings(settings),
-            Command::Pause { paused } => Ok(replace(&mut self.paused, paused)),
+            Command::Pause { paused } => Ok(set_if_changed(&mut self.paused, paused)),
             Command::SetStopped { stopped: true } if self.has_pending_request() => Err(Rejection::SwitchoverPending),
-            Command::SetStopped { stopped } => Ok(replace(&mut self.stopped, stopped)),
+            Command::SetStopped { stopped } => Ok(set_if_changed(&mut self.stopped, stopped)),
             Command::RequestSwitchover { epoch, to, allow_data_loss, reason } => {
                 self.request_switchover(epoch, to, allow_data_loss, reason)
             }
@@ -72,8 +73,8 @@ impl ClusterState {
             Command::EndSwitchover { id, why, at_ms } => Ok(self.end_switchover(id, why, at_ms)),
             Command::AddMember { id, info, directory } => self.add_member(id, info, directory),
             Command::GoOnAlone { member } => self.recover_quorum(member),
-            Command::Restore { member, epoch, back, why } => self.restore(member, epoch, back, why),
-            Command::Upgrade { member, epoch, back, why, limit_s } => self.upgrade(member, epoch, back, why, limit_s),
+            Command::Restore { member, epoch, back, why } => self.begin_restore(member, epoch, back, why),
+            Command::Upgrade { member, epoch, back, why, limit_s } => self.begin_upgrade(member, epoch, back, why, limit_s),
             Command::EndRestore { number } => Ok(self.end_restore(number)),
             Command::RetireMember { id } => self.retire_member(id),
             Command::RemoveMember { id } => self.remove_member(id),
@@ -145,7 +146,8 @@ impl ClusterState {
         let mut members = new.answered;
         members.remove(&new.member);
         let alone = members.is_empty();
-        // A former primary may get acknowledgements from receivers that still point at its address.
+        // A former primary may get acknowledgements from any receiver that still points at its address, so all replicas join the
+        // sync set.
         let was_primary = !self.ever_primary.insert(new.member);
         if alone || was_primary {
             members = self.databases().map(|(id, _)| id).filter(|id| *id != new.member && !self.is_declared_lost(*id)).collect();
@@ -154,7 +156,7 @@ impl ClusterState {
         self.epoch = self.epoch.next();
         self.start_incarnation(new.member, incarnation);
         if let Some(timeline) = new.floor.timeline() {
-            // A source that was declared lost may keep running and create its own timelines.
+            // A source that was declared lost may keep running and create its own timelines, so skip some IDs.
             let gap = if new.forced && former.is_some_and(MemberId::is_source) { TIMELINE_GAP } else { 0 };
             self.record_timeline(timeline.saturating_add(1 + gap));
         }
@@ -243,7 +245,7 @@ impl ClusterState {
 
     fn correct_loss(&mut self, epoch: Epoch, lost: u64) -> Applied {
         match self.last_promotion_mut().filter(|entry| entry.epoch == epoch && entry.lost < lost) {
-            Some(entry) => replace(&mut entry.lost, lost),
+            Some(entry) => set_if_changed(&mut entry.lost, lost),
             None => Applied::Unchanged,
         }
     }
@@ -288,7 +290,7 @@ impl ClusterState {
                 _ => {}
             }
         }
-        // Degrading weakens nothing if commits did not wait for a replica yet.
+        // If commits did not wait for a replica yet, degrading weakens nothing, so allow it even under `strict`.
         let commits_wait = self.sync.mode == SyncMode::Sync && self.sync.required_acks > 0;
         if change.mode == SyncMode::Degraded && commits_wait && self.settings.durability == Durability::Strict {
             return unsafe_sync("durability is strict".to_owned());
@@ -301,7 +303,7 @@ impl ClusterState {
         if let Some(primary) = &mut self.primary {
             primary.longest_lease_ms = primary.longest_lease_ms.max(settings.lease_ms);
         }
-        Ok(replace(&mut self.settings, settings))
+        Ok(set_if_changed(&mut self.settings, settings))
     }
 
     fn request_switchover(&mut self, epoch: Epoch, to: Option<MemberId>, allow_data_loss: bool, reason: String) -> ApplyResult {
@@ -344,7 +346,7 @@ fn initial_mode(settings: &Settings) -> SyncMode {
     if settings.durability == Durability::Async { SyncMode::Async } else { SyncMode::Sync }
 }
 
-fn replace<T: PartialEq>(slot: &mut T, value: T) -> Applied {
+fn set_if_changed<T: PartialEq>(slot: &mut T, value: T) -> Applied {
     if *slot == value {
         return Applied::Unchanged;
     }

@@ -1,8 +1,8 @@
 //! The positions at which MariaDB histories may have diverged.
 //!
-//! A recloned server reuses the sequence numbers of its discarded transactions. A member that holds one of those, and was down
-//! until the number was reused, has the right position and the wrong rows. So its position is compared with each new primary's
-//! starting position, and not only with the primary's current one.
+//! A recloned server reuses the sequence numbers of its discarded transactions. A member that holds a discarded transaction, and
+//! was down until its number was reused, has the right position and the wrong rows. So a member's position is compared with each
+//! new primary's starting position, not only with the primary's current position.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -35,8 +35,8 @@ impl BranchPoints {
         }
     }
 
-    /// The epoch in which the current member became primary. Its later promotions do not count, because replicas keep receiving
-    /// and need not learn of them.
+    /// The epoch in which the current primary succeeded another member. Later promotions of the same member do not count, because
+    /// replicas keep receiving and need not learn of them.
     #[must_use]
     pub fn newest(&self) -> Epoch {
         self.positions.last_key_value().map_or(Epoch(1), |(epoch, _)| *epoch)
@@ -48,9 +48,10 @@ impl BranchPoints {
         self.positions.last_key_value().map(|(_, position)| position)
     }
 
-    /// Whether all transactions in `position` survived the later failovers. It must contain none newer than epoch `received`.
+    /// Whether all transactions in `position` survived the later failovers. `position` must contain none from after epoch
+    /// `received`.
     #[must_use]
-    pub fn survived(&self, received: Epoch, position: &Position) -> bool {
+    pub fn survived_failovers(&self, received: Epoch, position: &Position) -> bool {
         let missed = (Bound::Excluded(received), Bound::Unbounded);
         received >= self.pruned_through && self.positions.range(missed).all(|(_, start)| start.contains(position))
     }
@@ -69,9 +70,9 @@ mod tests {
         let mut points = BranchPoints::default();
         points.record(Epoch(2), gtids("0-1-104"));
         points.record(Epoch(3), gtids("0-1-104,0-2-106"));
-        assert!(!points.survived(Epoch(1), &gtids("0-1-108")), "109 of server 1 may be there by now");
-        assert!(points.survived(Epoch(1), &gtids("0-1-103")));
-        assert!(points.survived(Epoch(2), &gtids("0-1-104,0-2-105")));
+        assert!(!points.survived_failovers(Epoch(1), &gtids("0-1-108")), "109 of server 1 may be there by now");
+        assert!(points.survived_failovers(Epoch(1), &gtids("0-1-103")));
+        assert!(points.survived_failovers(Epoch(2), &gtids("0-1-104,0-2-105")));
     }
 
     #[test]
@@ -80,7 +81,7 @@ mod tests {
         for epoch in 2..=MAX_RETAINED as u64 + 2 {
             points.record(Epoch(epoch), gtids("0-1-9"));
         }
-        assert!(!points.survived(Epoch(1), &gtids("0-1-1")));
-        assert!(points.survived(Epoch(2), &gtids("0-1-1")));
+        assert!(!points.survived_failovers(Epoch(1), &gtids("0-1-1")));
+        assert!(points.survived_failovers(Epoch(2), &gtids("0-1-1")));
     }
 }

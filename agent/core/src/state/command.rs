@@ -37,7 +37,7 @@ pub enum Command {
     },
     /// Raises the recorded data loss, after the former primary returned with more than was estimated.
     CorrectLoss {
-        /// The epoch in which it was replaced.
+        /// The epoch in which the former primary was replaced.
         epoch: Epoch,
         /// What the former primary held beyond the new one, bytes (PostgreSQL) or transactions.
         lost: u64,
@@ -101,7 +101,8 @@ pub enum Command {
         #[serde(default)]
         at_ms: u64,
     },
-    /// Adds a member under an unused id, or updates an existing one. A new member replaces those with the same name, which retire.
+    /// Adds a member under an unused id, or updates an existing one. Existing members with a new member's name are marked for
+    /// removal.
     AddMember {
         id: MemberId,
         info: MemberInfo,
@@ -157,7 +158,7 @@ pub struct PromotionDecision {
     pub member: MemberId,
     /// The epoch that ends; the new one is the next.
     pub epoch: Epoch,
-    /// The sync version that the evidence was gathered for.
+    /// The sync set version under which the replicas' positions were collected.
     pub sync_version: u64,
     /// The candidate's position, which becomes the minimum promotion position.
     pub floor: Position,
@@ -165,7 +166,7 @@ pub struct PromotionDecision {
     pub origin: String,
     /// Identity of the candidate's database.
     pub system_id: String,
-    /// The replicas that answered the freeze and were counted, without the candidate.
+    /// The replicas, other than the candidate, that stopped replicating and whose reported positions were counted.
     pub answered: BTreeSet<MemberId>,
     pub reason: PromotionReason,
     /// Describes `reason` for operators.
@@ -182,7 +183,7 @@ pub struct PromotionDecision {
     pub lost: u64,
     /// An operator accepted data loss, so the minimum promotion position and the sync mode are not checked.
     pub forced: bool,
-    /// The candidate's data incarnation ([`super::ClusterState::life`]). `None`: assumed to be the cluster's.
+    /// The candidate's data version ([`super::ClusterState::life`]). `None`: assumed to be the cluster's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub life: Option<u64>,
 }
@@ -192,7 +193,7 @@ pub struct PromotionDecision {
 pub struct SyncChange {
     pub member: MemberId,
     pub epoch: Epoch,
-    /// The version that it replaces.
+    /// The sync set version that this change replaces.
     pub version: u64,
     pub mode: SyncMode,
     pub members: BTreeSet<MemberId>,
@@ -200,7 +201,7 @@ pub struct SyncChange {
     pub required_acks: u32,
     /// The new minimum promotion position: the primary's position after the change took effect. Required to enter `Sync`.
     pub floor: Option<Position>,
-    /// The replica reboots that `floor` covers, see [`super::SyncSet::recalled`].
+    /// The replicas' reboot losses that were reported before `floor` was read, see [`super::SyncSet::recalled`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub recalled: BTreeMap<MemberId, u64>,
 }

@@ -1,4 +1,4 @@
-//! Sends only the tail of the failover history, which is bounded and stored on every member.
+//! The bounded failover history. Every member stores it, so agents send each other only its last few entries.
 
 use std::collections::VecDeque;
 
@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn slightly_lagging_member_rebuilds_leader_history_from_tail() {
+    fn slightly_lagging_member_rebuilds_leader_history_from_its_last_entries() {
         for own in [1, 2, 10, HISTORY_MAX - 1, HISTORY_MAX + 10] {
             for behind in 0..=TAIL_LEN {
                 let leader = state_with(own + behind);

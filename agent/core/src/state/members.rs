@@ -6,7 +6,7 @@ use crate::ids::{Epoch, MemberId};
 /// Epochs and member ids to skip after quorum loss, because the lost members may have used them.
 pub const QUORUM_LOSS_GAP: u64 = 16;
 
-/// Sync set versions to skip after quorum loss. A flapping replica uses them up quickly.
+/// Sync set versions to skip after quorum loss. The gap is large because a flapping replica uses up versions quickly.
 const SYNC_VERSION_GAP: u64 = 1_000_000;
 
 type ApplyResult = Result<Applied, Rejection>;
@@ -39,8 +39,8 @@ impl ClusterState {
         Ok(Applied::Changed)
     }
 
-    /// Retires all other members. One that returns with its old Raft directory is told that it was removed. They may have
-    /// committed epochs and member ids unknown here, so those numbers are skipped. Commits no longer wait for them.
+    /// Marks all other members for removal, and stops commits from waiting for them. A member that returns with its old Raft
+    /// directory is told that it was removed. Skips the epochs and member ids that the lost members may have committed.
     pub(super) fn recover_quorum(&mut self, member: MemberId) -> ApplyResult {
         if !self.members.contains_key(&member) {
             return Err(Rejection::NoSuchMember(member));

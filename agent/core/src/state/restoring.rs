@@ -1,8 +1,8 @@
-//! The state of an in-place restore. The primary swaps in the prepared data and is promoted again. That starts a new data
-//! incarnation (`life`), and members that hold another incarnation are recloned.
+//! The state of an in-place restore. The primary swaps in the prepared data and is promoted again. That starts a new version of
+//! the data, called an incarnation (`life`). Members that hold another incarnation are recloned.
 //!
 //! ```text
-//!   Restore ──► the primary vacates its epoch ──► swaps its directories ──► Appoint it again ──► new incarnation
+//!   Restore ──► the primary steps down ──► swaps its directories ──► it is promoted again ──► new incarnation
 //!                 └ timed out or refused ──► EndRestore ──► normal promotion of a member that has all the old data
 //! ```
 //!
@@ -41,11 +41,17 @@ pub struct PreRestoreData {
 }
 
 impl ClusterState {
-    pub(super) fn restore(&mut self, member: MemberId, epoch: Epoch, back: bool, why: String) -> Result<Applied, Rejection> {
+    pub(super) fn begin_restore(
+        &mut self,
+        member: MemberId,
+        epoch: Epoch,
+        back: bool,
+        why: String,
+    ) -> Result<Applied, Rejection> {
         if self.primary.as_ref().is_none_or(|primary| primary.member != member || primary.epoch != epoch) {
             return Err(Rejection::NotPrimary { member, epoch });
         }
-        // Restored data may never start serving, so a rollback does not require that.
+        // The server may never start on restored data, so a rollback does not require a serving primary.
         if !back && self.phase_of(epoch) != Some(&Phase::Serving) {
             return Err(Rejection::Vacated(epoch));
         }
@@ -63,7 +69,7 @@ impl ClusterState {
         Ok(Applied::Changed)
     }
 
-    pub(super) fn upgrade(
+    pub(super) fn begin_upgrade(
         &mut self,
         member: MemberId,
         epoch: Epoch,
@@ -71,7 +77,7 @@ impl ClusterState {
         why: String,
         timeout_s: u32,
     ) -> Result<Applied, Rejection> {
-        let applied = self.restore(member, epoch, back, why)?;
+        let applied = self.begin_restore(member, epoch, back, why)?;
         if let Some(restoring) = &mut self.restoring {
             restoring.upgrade = Some(timeout_s);
         }
@@ -82,7 +88,8 @@ impl ClusterState {
         self.systems.range(incarnation..).next().map_or(self.system_id.as_str(), |(_, system_id)| system_id)
     }
 
-    /// Whether `member`'s system identifier is the cluster's, was so in another major version, or is about to be.
+    /// Whether `system_id` is the cluster's system identifier, that of another major version of its data, or from `member`'s
+    /// running upgrade.
     #[must_use]
     pub fn accepts_system_id(&self, member: MemberId, system_id: &str) -> bool {
         let is_new =
@@ -97,8 +104,8 @@ impl ClusterState {
         self.system_id_of(incarnation) != self.system_id
     }
 
-    /// Checks and records the promoted member's system identifier. It must match that of its incarnation, except in a major
-    /// upgrade. `incarnation` is set if this promotion starts one.
+    /// Checks and records the promoted member's system identifier. It must match the one recorded for the member's incarnation,
+    /// except in a major upgrade. `incarnation` is set if this promotion starts a new incarnation.
     pub(super) fn record_system_id(&mut self, found: String, incarnation: Option<u64>) -> Result<(), Rejection> {
         let is_upgrade =
             |restoring: &Restoring| restoring.upgrade.is_some() && !restoring.back && Some(restoring.life) == incarnation;
@@ -139,7 +146,7 @@ impl ClusterState {
         }
     }
 
-    /// Ends any restore on promotion. No replica is known to have data of a new incarnation, so no acknowledgement counts yet.
+    /// Ends any restore on promotion. No replica is known to have a new incarnation's data, so commits stop waiting for replicas.
     pub(super) fn start_incarnation(&mut self, member: MemberId, incarnation: Option<u64>) {
         let restored = self.restoring.take().filter(|restoring| Some(restoring.life) == incarnation);
         let Some(next) = incarnation else { return };

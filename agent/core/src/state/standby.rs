@@ -1,4 +1,5 @@
-//! The state of a standby cluster. Its source server is the primary of the epoch, as [`MemberId::SOURCE`].
+//! The state of a standby cluster. Its source server is the primary of the epoch, as [`MemberId::SOURCE`]. Below, `Vacate`
+//! records that a primary has stepped down, and `Appoint` promotes.
 //!
 //! ```text
 //!   CreateStandby ──► source serves ──► Vacate{final position}: writes blocked ──► Appoint a member at that position
@@ -6,7 +7,7 @@
 //!                        └───────────────────────────────────────┘
 //! ```
 //!
-//! A server is writable only under a lease, and no member gets a lease in such an epoch.
+//! A member's server is writable only under a lease, and no member gets a lease while the source is primary.
 //!
 //! The source may be another cluster, and the two may swap roles:
 //!
@@ -125,7 +126,7 @@ impl ClusterState {
         self.sync.members.clear();
         self.sync.mode = SyncMode::Outside;
         self.sync.required_acks = 0;
-        // A different history may be authoritative from now on.
+        // The other cluster's history may be authoritative from now on, so drop the minimum promotion position.
         self.sync.floor = None;
         self.switchover = None;
         self.record_outcome(Outcome::Failed);
@@ -150,7 +151,7 @@ impl ClusterState {
             return Err(Rejection::NoSuchMember(new.member));
         }
         self.epoch = self.epoch.next();
-        // The other cluster may not have served yet, and may still return write authority.
+        // Keep the hand-over record: the other cluster may not have served yet, and may still return write authority.
         let handed_over = self.primary.take().and_then(|primary| primary.handed_over);
         self.primary = Some(Primary { handed_over, ..external_primary(self.epoch, Phase::Appointed) });
         self.sync.version += 1;

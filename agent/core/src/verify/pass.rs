@@ -1,4 +1,4 @@
-//! One pass over all tables: chooses the next query and evaluates the results.
+//! One consistency check of all tables against the primary (a "pass"): chooses the next query and evaluates the results.
 
 mod progress;
 mod query;
@@ -13,9 +13,8 @@ pub use query::{PassStep, StepResult};
 use range::{Comparison, Range};
 
 /// Rows in the first chunk of a table.
-const INITIAL_ROWS: u64 = 1000;
-/// Maximum rows per chunk.
-const ROWS_MAX: u64 = 1 << 20;
+const INITIAL_CHUNK_ROWS: u64 = 1000;
+const MAX_CHUNK_ROWS: u64 = 1 << 20;
 /// The next chunk grows after a read faster than this, and shrinks after one more than three times slower.
 const TARGET_READ_TIME: Duration = Duration::from_millis(25);
 /// The initial and the maximum delay after a failure.
@@ -41,7 +40,7 @@ pub struct Pass {
     failures: u32,
     attempts: u32,
     wait_reason: String,
-    random: u64,
+    rng_state: u64,
 }
 
 impl Pass {
@@ -52,7 +51,7 @@ impl Pass {
             cursor,
             tables: VecDeque::new(),
             is_last_page: false,
-            chunk_rows: INITIAL_ROWS,
+            chunk_rows: INITIAL_CHUNK_ROWS,
             hot_range: None,
             range: Range::default(),
             budget: Budget::new(percent),
@@ -60,7 +59,7 @@ impl Pass {
             failures: 0,
             attempts: 0,
             wait_reason: String::new(),
-            random: seed,
+            rng_state: seed,
         }
     }
 
@@ -88,7 +87,7 @@ impl Pass {
             self.start_table(table.clone());
         }
         // Pause before reading the primary, so that the local read follows at once. A write between the two forces a retry.
-        match self.range.next(&table, &self.cursor, self.hot_range.as_ref().map(|(hot_end, _)| hot_end), self.chunk_rows) {
+        match self.range.next_step(&table, &self.cursor, self.hot_range.as_ref().map(|(hot_end, _)| hot_end), self.chunk_rows) {
             PassStep::Primary { .. } | PassStep::Own { .. } if self.budget.wait(now) > Duration::ZERO => {
                 PassStep::Pause(self.budget.wait(now))
             }
@@ -115,7 +114,7 @@ impl Pass {
                     self.budget.charge(now, read.took());
                 }
                 let comparison = self.range.on_read(read);
-                self.comparison(now, comparison);
+                self.apply_comparison(now, comparison);
             }
             StepResult::Others(others) => self.range.on_other_digests(others),
             StepResult::Noted => {
@@ -136,7 +135,7 @@ impl Pass {
                 self.failures += 1;
                 self.wait_reason = reason;
                 self.not_before = now + pause;
-                // The earlier reads will be stale by then.
+                // The earlier reads will be stale after the pause, so restart this range.
                 self.range = Range::default();
             }
             StepResult::Cannot(reason) => self.retry_or_skip(now, &reason),
@@ -145,11 +144,11 @@ impl Pass {
 
     fn start_table(&mut self, table: Table) {
         (self.cursor.table, self.cursor.after, self.cursor.end) = (Some(table), None, None);
-        (self.chunk_rows, self.attempts, self.range, self.hot_range) = (INITIAL_ROWS, 0, Range::default(), None);
+        (self.chunk_rows, self.attempts, self.range, self.hot_range) = (INITIAL_CHUNK_ROWS, 0, Range::default(), None);
     }
 
     fn merge_tables(&mut self, primary: Tables, local: Tables) {
-        // A partial list says nothing about the tables after its last entry.
+        // A partial list says nothing about the tables after its last entry, so merge only up to the earliest such entry.
         let is_complete = |page: &Tables| page.tables.len() as u64 >= page.left;
         let ends =
             [&primary, &local].into_iter().filter(|page| !is_complete(page)).filter_map(|page| page.tables.last().cloned());
@@ -164,13 +163,13 @@ impl Pass {
         self.tables = tables.into();
     }
 
-    fn comparison(&mut self, now: Duration, on_comparison: Comparison) {
-        match on_comparison {
+    fn apply_comparison(&mut self, now: Duration, outcome: Comparison) {
+        match outcome {
             Comparison::Pending => {}
             Comparison::Started { end } => self.cursor.end = self.cursor.end.take().or(end),
-            Comparison::Equal { until, read } => {
+            Comparison::Equal { last_key: until, read_time: read } => {
                 if read < TARGET_READ_TIME {
-                    self.chunk_rows = (self.chunk_rows * 2).min(ROWS_MAX);
+                    self.chunk_rows = (self.chunk_rows * 2).min(MAX_CHUNK_ROWS);
                 } else if read > TARGET_READ_TIME * 3 {
                     self.chunk_rows = (self.chunk_rows / 2).max(1);
                 }
@@ -178,13 +177,13 @@ impl Pass {
                 self.advance(until);
                 self.count_hot_chunk();
             }
-            // Retry at random times, so that no periodic writer stays in step. The first retry is immediate, because a concurrent
-            // write is the likely cause.
+            // Retry at random times, so that a periodic writer cannot coincide with every read. The first retry is immediate,
+            // because a concurrent write is the likely cause.
             Comparison::Retry if self.range.is_suspect() => {
-                self.not_before = now + Duration::from_millis(20 + random(&mut self.random) % 400);
+                self.not_before = now + Duration::from_millis(20 + next_random(&mut self.rng_state) % 400);
             }
             Comparison::Retry => {}
-            Comparison::Unstable { until } => {
+            Comparison::Unstable { last_key: until } => {
                 self.on_unstable(until);
                 self.count_hot_chunk();
             }
@@ -248,7 +247,7 @@ impl Pass {
             self.cursor.mark_unverified(reason);
             self.finish_table();
         } else if self.attempts + 1 == MAX_ATTEMPTS {
-            // The table may have been altered and have a different key now.
+            // The table may have been altered and have a different key now, so make the last attempt from its first row.
             (self.cursor.after, self.cursor.end) = (None, None);
         }
     }
@@ -263,7 +262,7 @@ impl Pass {
 }
 
 /// `SplitMix64`.
-pub(super) fn random(state: &mut u64) -> u64 {
+pub(super) fn next_random(state: &mut u64) -> u64 {
     *state = state.wrapping_add(0x9E37_79B9_7F4A_7C15);
     let mixed = (*state ^ (*state >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
     let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);

@@ -1,4 +1,5 @@
-//! Simulates two servers and a clock: a log of writes, a replica that applies it late, and a primary that shows it later still.
+//! Tests the consistency check on simulated servers. The replica applies logged writes with a delay, and they may become visible
+//! on the primary even later.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,16 +16,16 @@ struct Simulation {
     log: Vec<(u64, Option<u64>)>,
     /// The number of log entries that the replica has applied.
     applied: usize,
-    /// The number visible on the primary. A commit that waits for an acknowledgement is logged but not visible.
+    /// The number of log entries visible on the primary. A commit that waits for an acknowledgement is logged but not visible.
     visible: usize,
     /// Rows that are wrong on the replica. A write to the row repairs it.
-    wrong: BTreeMap<u64, Option<u64>>,
+    wrong_rows: BTreeMap<u64, Option<u64>>,
     now: Duration,
     /// The total time of reads on the replica.
     read_time: Duration,
-    random: u64,
+    rng_state: u64,
     writes_per_s: u64,
-    keys: u64,
+    key_count: u64,
 }
 
 #[derive(Debug, PartialEq)]
@@ -38,11 +39,21 @@ impl Simulation {
         let log: Vec<_> = (0..keys).map(|key| (key, Some(0))).collect();
         let (applied, visible) = (log.len(), log.len());
         let (now, read_time) = (Duration::ZERO, Duration::ZERO);
-        Self { log, applied, visible, wrong: BTreeMap::new(), now, read_time, random: seed, writes_per_s, keys }
+        Self {
+            log,
+            applied,
+            visible,
+            wrong_rows: BTreeMap::new(),
+            now,
+            read_time,
+            rng_state: seed,
+            writes_per_s,
+            key_count: keys,
+        }
     }
 
     fn random_below(&mut self, limit: u64) -> u64 {
-        pass::random(&mut self.random) % limit
+        pass::next_random(&mut self.rng_state) % limit
     }
 
     /// Advances time with random client writes. Some values change and change back.
@@ -51,7 +62,7 @@ impl Simulation {
         let expected = time.as_secs_f64() * self.writes_per_s as f64;
         let writes = expected as usize + usize::from((self.random_below(1000) as f64) < expected.fract() * 1000.0);
         for _ in 0..writes.min(2000) {
-            let key = self.random_below(self.keys + self.keys / 10 + 1);
+            let key = self.random_below(self.key_count + self.key_count / 10 + 1);
             let value = if self.random_below(10) == 0 { None } else { Some(self.random_below(2)) };
             self.log.push((key, value));
         }
@@ -64,14 +75,14 @@ impl Simulation {
 
     fn apply(&mut self) {
         let (key, _) = self.log[self.applied];
-        self.wrong.remove(&key);
+        self.wrong_rows.remove(&key);
         self.applied += 1;
     }
 
     fn read_chunk(&mut self, chunk: &TableChunk, on_replica: bool) -> ChunkRead {
         let upto = if on_replica { self.applied } else { self.visible };
         let mut rows: BTreeMap<u64, u64> = BTreeMap::new();
-        let wrong = if on_replica { self.wrong.clone() } else { BTreeMap::new() };
+        let wrong = if on_replica { self.wrong_rows.clone() } else { BTreeMap::new() };
         for (key, value) in self.log[..upto].iter().copied().chain(wrong) {
             match value {
                 Some(value) => rows.insert(key, value),
@@ -178,7 +189,7 @@ proptest! {
             // An extra row after the last one.
             _ => (keys + 5, Some(0)),
         };
-        world.wrong.insert(key, value);
+        world.wrong_rows.insert(key, value);
         prop_assert_eq!(world.run_pass(seed).0, Outcome::Differs);
     }
 
@@ -187,15 +198,15 @@ proptest! {
     fn wrong_row_is_found_under_writes_unless_overwritten(seed: u64, keys in 500_u64..3000, at: u64) {
         let mut world = Simulation::new(seed, keys, 5);
         let key = at % keys;
-        world.wrong.insert(key, Some(7));
+        world.wrong_rows.insert(key, Some(7));
         let (end, cursor) = world.run_pass(seed);
-        let repaired = !world.wrong.contains_key(&key);
+        let repaired = !world.wrong_rows.contains_key(&key);
         prop_assert!(end == Outcome::Differs || repaired || !cursor.unproven.is_empty(), "{cursor:?}");
     }
 }
 
 #[test]
-fn interrupted_pass_resumes_at_its_cursor() {
+fn interrupted_consistency_check_resumes_at_its_cursor() {
     let mut world = Simulation::new(1, 3000, 0);
     let mut pass = Pass::new(PassCursor::default(), CPU_PERCENT, 1);
     while pass.cursor().after.is_none() {
@@ -217,7 +228,7 @@ fn constant_writes_on_replica_are_a_mismatch() {
     let mut world = Simulation::new(1, 100, 0);
     let mut pass = Pass::new(PassCursor::default(), CPU_PERCENT, 1);
     for step in 0..10_000 {
-        world.wrong.insert(7, Some(100 + step));
+        world.wrong_rows.insert(7, Some(100 + step));
         match pass.next(world.now) {
             PassStep::Differs { .. } => return,
             step => {
@@ -245,7 +256,7 @@ fn servers_of_two_versions_are_not_compared() {
 }
 
 #[test]
-fn two_replicas_that_agree_put_the_primary_in_doubt() {
+fn mismatch_is_blamed_on_the_primary_if_two_replicas_agree() {
     let (right, wrong) =
         (ChunkDigest::Rows { rows: 1, digest: "a".to_owned() }, ChunkDigest::Rows { rows: 1, digest: "b".to_owned() });
     let other = |digest: &ChunkDigest| vec![(MemberId(3), digest.clone())];

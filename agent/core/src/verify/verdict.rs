@@ -19,7 +19,7 @@ pub enum Verdict {
 #[must_use]
 pub fn arbitrate(primary: &ChunkDigest, local: &ChunkDigest, others: &[(MemberId, ChunkDigest)]) -> Verdict {
     let matching = |wanted: &ChunkDigest| others.iter().find(|(_, digest)| digest == wanted).map(|(member, _)| *member);
-    // One replica that matches this one is enough to doubt the primary, even if another matches the primary.
+    // One replica that matches the local digest is enough to doubt the primary, even if another matches the primary.
     match (matching(local), matching(primary)) {
         (Some(member), _) => Verdict::Primary(member),
         (None, Some(member)) => Verdict::Replica(member),

@@ -1,4 +1,5 @@
-//! Failover from a busy primary: B is still applying what it received, and C has finished.
+//! Failover from a busy primary: B is still applying what it received, and C has finished. A "freeze" orders a replica to stop
+//! replicating and report its position.
 
 use std::sync::Arc;
 
@@ -7,10 +8,10 @@ use regent_core::message::{Answer, FrozenAnswer, Ineligible, Notice, NoticeKind,
 use regent_core::state::{Applied, Command, PromotionReason};
 use regent_core::{Ballot, ClusterState, Epoch, MemberId};
 
-use super::failover::{freezes, promotions};
-use super::support::{A, B, C, at, frozen, position, renew, serving};
+use super::failover::{freeze_orders, promotions};
+use super::support::{A, B, C, clock_at, frozen_answer, position, renew, serving_cluster};
 
-/// Late enough for every lease to have expired.
+/// When the primary crashes. Late enough for every lease to have expired.
 const CRASH_MS: u64 = 60_000;
 
 struct Failover {
@@ -21,30 +22,32 @@ struct Failover {
 impl Failover {
     /// A failover in which C has replied to the freeze with 9 transactions.
     fn new(state: ClusterState) -> Self {
-        let mut coordinator = Coordinator::new(C, 5, Arc::new(state), at(0));
+        let mut coordinator = Coordinator::new(C, 5, Arc::new(state), clock_at(0));
         let what = NoticeKind::Exited { reason: "killed".to_owned() };
-        let ballot = freezes(&coordinator.step(at(CRASH_MS), Input::Notice(Notice { from: A, epoch: Epoch(1), what })))[&B];
+        let ballot =
+            freeze_orders(&coordinator.step(clock_at(CRASH_MS), Input::Notice(Notice { from: A, epoch: Epoch(1), what })))[&B];
         let mut failover = Self { coordinator, ballot };
         assert_eq!(promotions(&failover.reply(1, C, 9, None)), []);
         failover
     }
 
     fn reply(&mut self, ms: u64, from: MemberId, count: u64, unfit: Option<Ineligible>) -> Vec<Output> {
-        let answer = Some(Answer::Frozen(Box::new(FrozenAnswer { position: position(count), unfit, ..frozen(self.ballot) })));
-        self.coordinator.step(at(CRASH_MS + ms), Input::Answered { from, ballot: self.ballot, answer })
+        let answer =
+            Some(Answer::Frozen(Box::new(FrozenAnswer { position: position(count), unfit, ..frozen_answer(self.ballot) })));
+        self.coordinator.step(clock_at(CRASH_MS + ms), Input::Answered { from, ballot: self.ballot, answer })
     }
 }
 
 #[test]
-fn reply_that_decides_the_promotion_triggers_no_further_freeze() {
-    let outputs = Failover::new(serving()).reply(15, B, 9, Some(Ineligible::Applies));
+fn applying_replica_is_not_polled_again_once_another_is_selected() {
+    let outputs = Failover::new(serving_cluster()).reply(15, B, 9, Some(Ineligible::Applies));
     assert_eq!(promotions(&outputs), [(C, PromotionReason::Crash)]);
-    assert!(freezes(&outputs).is_empty(), "C's commits would wait for its end");
+    assert!(freeze_orders(&outputs).is_empty(), "C's commits would wait for its end");
 }
 
 #[test]
 fn most_advanced_replica_is_polled_at_once_while_it_applies() {
-    let mut failover = Failover::new(serving());
+    let mut failover = Failover::new(serving_cluster());
     for ms in [15, 30, 5000] {
         let outputs = failover.reply(ms, B, 12, Some(Ineligible::Applies));
         let orders = outputs.iter().filter(|output| matches!(output, Output::Send { to: B, .. })).count();
@@ -54,9 +57,9 @@ fn most_advanced_replica_is_polled_at_once_while_it_applies() {
 
 #[test]
 fn forced_failover_waits_a_bounded_time_for_the_most_advanced_replica() {
-    let late = 2 * serving().settings.failover.restart_timeout_ms;
+    let late = 2 * serving_cluster().settings.failover.restart_timeout_ms;
     for (ms, unfit, expected) in [(2000, None, B), (late, Some(Ineligible::Applies), C)] {
-        let mut state = serving();
+        let mut state = serving_cluster();
         let force = Command::RequestSwitchover { epoch: Epoch(1), to: None, allow_data_loss: true, reason: "asked".to_owned() };
         assert_eq!(state.apply(force), Applied::Changed);
         let mut failover = Failover::new(state);
@@ -66,13 +69,13 @@ fn forced_failover_waits_a_bounded_time_for_the_most_advanced_replica() {
 }
 
 #[test]
-fn the_former_primary_is_told_to_wait_unless_its_restart_would_be_quicker() {
+fn former_primary_delays_its_restart_only_if_a_replica_will_be_promoted_soon() {
     for (ms, apply_ms, expected) in [(5000, 4000, true), (5000, 6000, false), (11_000, 0, false)] {
-        let mut failover = Failover::new(serving());
+        let mut failover = Failover::new(serving_cluster());
         failover.reply(ms, B, 12, Some(Ineligible::Applies));
         let mut renew = renew(B, false);
         renew.report.apply_ms = Some(apply_ms);
-        let outputs = failover.coordinator.step(at(CRASH_MS + ms), Input::Renew { token: 1, renew });
+        let outputs = failover.coordinator.step(clock_at(CRASH_MS + ms), Input::Renew { token: 1, renew });
         let waits =
             |output: &Output| matches!(output, Output::Reply { reply: RenewReply::Noted { successor_soon: true, .. }, .. });
         assert_eq!(outputs.iter().any(waits), expected, "{apply_ms} ms to apply, after {ms} ms");
@@ -80,10 +83,10 @@ fn the_former_primary_is_told_to_wait_unless_its_restart_would_be_quicker() {
 }
 
 #[test]
-fn data_loss_is_suggested_only_when_the_former_primary_is_gone() {
-    let mut coordinator = Failover::new(serving()).coordinator;
-    coordinator.step(at(CRASH_MS + 2), Input::Tick { wall_ms: 0 });
+fn status_suggests_allow_data_loss_only_when_the_former_primary_is_gone() {
+    let mut coordinator = Failover::new(serving_cluster()).coordinator;
+    coordinator.step(clock_at(CRASH_MS + 2), Input::Tick { wall_ms: 0 });
     assert!(coordinator.status().contains("Starting m1 loses nothing"), "{}", coordinator.status());
-    coordinator.step(at(CRASH_MS + 3), Input::Renew { token: 1, renew: renew(A, false) });
+    coordinator.step(clock_at(CRASH_MS + 3), Input::Renew { token: 1, renew: renew(A, false) });
     assert!(!coordinator.status().contains("allow-data-loss"), "{}", coordinator.status());
 }

@@ -9,42 +9,42 @@ use regent_core::message::{Answer, Order, Receiver};
 use regent_core::state::Command;
 use regent_core::{Epoch, MemberId, Position, Reason, errant, mounts};
 
-use super::support::{A, B, C, ORIGIN, at, position, reads, renew, serving};
+use super::support::{A, B, C, ORIGIN_UUID, clock_at, position, read_index_ids, renew, serving_cluster};
 
-fn report(coordinator: &mut Coordinator, ms: u64, member: MemberId, problem: &str) -> Vec<Output> {
+fn send_report(coordinator: &mut Coordinator, ms: u64, member: MemberId, problem: &str) -> Vec<Output> {
     let mut renew = renew(member, false);
     renew.report.receiver = Some(Receiver { connected: true, silent_ms: 0, receives: false });
     problem.clone_into(&mut renew.report.trouble);
-    let mut outputs = coordinator.step(at(ms), Input::Renew { token: ms, renew });
-    for id in reads(&outputs) {
-        outputs.extend(coordinator.step(at(ms), Input::ReadDone { id, ok: true }));
+    let mut outputs = coordinator.step(clock_at(ms), Input::Renew { token: ms, renew });
+    for id in read_index_ids(&outputs) {
+        outputs.extend(coordinator.step(clock_at(ms), Input::ReadDone { id, ok: true }));
     }
     outputs
 }
 
 #[test]
-fn a_switchover_needs_enough_of_the_sync_set_and_a_reachable_target() {
-    let mut coordinator = Coordinator::new(C, 5, Arc::new(serving()), at(0));
-    report(&mut coordinator, 1, C, "");
-    assert!(coordinator.switchover_obstacle(at(1), Some(C)).unwrap().contains("needs the position of m2"));
-    report(&mut coordinator, 2, B, &Reason::AddressUnreachable.tag("refused"));
-    assert!(Reason::AddressUnreachable.is_in(&coordinator.switchover_obstacle(at(2), Some(B)).unwrap()));
-    assert_eq!(coordinator.switchover_obstacle(at(2), Some(C)), None);
+fn switchover_needs_enough_synchronous_replicas_and_a_reachable_target() {
+    let mut coordinator = Coordinator::new(C, 5, Arc::new(serving_cluster()), clock_at(0));
+    send_report(&mut coordinator, 1, C, "");
+    assert!(coordinator.switchover_obstacle(clock_at(1), Some(C)).unwrap().contains("needs the position of m2"));
+    send_report(&mut coordinator, 2, B, &Reason::AddressUnreachable.tag("refused"));
+    assert!(Reason::AddressUnreachable.is_in(&coordinator.switchover_obstacle(clock_at(2), Some(B)).unwrap()));
+    assert_eq!(coordinator.switchover_obstacle(clock_at(2), Some(C)), None);
 }
 
 #[test]
-fn a_data_swap_backs_off_and_is_cancelled_if_the_primary_keeps_refusing() {
-    let mut state = serving();
+fn restore_backs_off_and_is_cancelled_if_the_primary_keeps_refusing_demotion() {
+    let mut state = serving_cluster();
     state.apply(Command::Restore { member: A, epoch: Epoch(1), back: false, why: String::new() });
-    let mut coordinator = Coordinator::new(C, 5, Arc::new(state), at(0));
+    let mut coordinator = Coordinator::new(C, 5, Arc::new(state), clock_at(0));
     let (mut demotions, mut cancelled) = (Vec::new(), false);
     for ms in (0..300_000).step_by(100) {
-        for output in report(&mut coordinator, ms, A, "") {
+        for output in send_report(&mut coordinator, ms, A, "") {
             match output {
                 Output::Send { order: Order::Demote { ballot, .. }, .. } => {
                     demotions.push(ms / 1000);
                     let answer = Some(Answer::Refused { reason: "a long write".to_owned() });
-                    coordinator.step(at(ms), Input::Answered { from: A, ballot, answer });
+                    coordinator.step(clock_at(ms), Input::Answered { from: A, ballot, answer });
                 }
                 Output::Propose { proposal, .. } => cancelled |= matches!(*proposal, Command::EndRestore { .. }),
                 _ => {}
@@ -55,19 +55,19 @@ fn a_data_swap_backs_off_and_is_cancelled_if_the_primary_keeps_refusing() {
 }
 
 #[test]
-fn an_errant_transaction_elsewhere_does_not_displace_the_target_but_a_write_does() {
+fn switchover_target_may_lack_errant_transactions_but_not_primary_writes() {
     let chosen = |other: Position| {
         let candidate =
             |position| Candidate { position, unfit: None, lag_s: 0, outruns: false, copies: 0, forgot: false, wrong: false };
-        choose(&serving(), &BTreeMap::from([(B, candidate(other)), (C, candidate(position(9)))]), Some(C), None)
+        choose(&serving_cluster(), &BTreeMap::from([(B, candidate(other)), (C, candidate(position(9)))]), Some(C), None)
     };
-    let flushed = Position::Mysql(format!("{ORIGIN}:1-9,0000000f-0000-4000-8000-000000000000:1").parse().unwrap());
+    let flushed = Position::Mysql(format!("{ORIGIN_UUID}:1-9,0000000f-0000-4000-8000-000000000000:1").parse().unwrap());
     assert!(matches!(chosen(flushed), Verdict::Appoint { member: C, .. }));
     assert!(matches!(chosen(position(10)), Verdict::Appoint { member: B, .. }));
 }
 
 #[test]
-fn only_statements_that_change_no_data_are_harmless() {
+fn errant_statement_is_harmless_only_if_it_changes_no_data() {
     for statement in ["flush privileges", "use `a``; b`; ANALYZE\nTABLE`t`", "/* tool */ -- why\n OPTIMIZE TABLE t", "COMMIT"] {
         assert!(errant::is_harmless(statement), "{statement}");
     }

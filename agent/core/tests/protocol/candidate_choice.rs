@@ -1,4 +1,4 @@
-//! Which candidate the freeze replies allow the coordinator to promote.
+//! Tests which candidate the coordinator promotes, given the positions that the replicas report in a failover.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,13 +9,13 @@ use regent_core::position::{Lsn, WalPosition};
 use regent_core::state::{ClusterState, Command, PromotionDecision, SyncMode, Tags};
 use regent_core::{MemberId, Position};
 
-use super::support::{A, B, C, created, member_info, position, promotion, serving};
+use super::support::{A, B, C, created_cluster, member_info, position, promotion, serving_cluster};
 
 fn candidate(count: u64) -> Candidate {
     Candidate { position: position(count), unfit: None, lag_s: 0, outruns: false, copies: 0, forgot: false, wrong: false }
 }
 
-fn chosen(state: &ClusterState, replies: &[(MemberId, Candidate)]) -> Option<MemberId> {
+fn chosen_member(state: &ClusterState, replies: &[(MemberId, Candidate)]) -> Option<MemberId> {
     let replies: BTreeMap<MemberId, Candidate> = replies.iter().cloned().collect();
     match choose(state, &replies, None, None) {
         Verdict::Appoint { member, .. } => Some(member),
@@ -25,23 +25,23 @@ fn chosen(state: &ClusterState, replies: &[(MemberId, Candidate)]) -> Option<Mem
 
 #[test]
 fn both_replicas_must_reply_when_commits_need_one_ack() {
-    assert_eq!(chosen(&serving(), &[(B, candidate(9))]), None);
-    assert_eq!(chosen(&serving(), &[(B, candidate(9)), (C, candidate(7))]), Some(B));
+    assert_eq!(chosen_member(&serving_cluster(), &[(B, candidate(9))]), None);
+    assert_eq!(chosen_member(&serving_cluster(), &[(B, candidate(9)), (C, candidate(7))]), Some(B));
 }
 
 #[test]
-fn reply_from_outside_the_sync_set_does_not_count() {
-    let mut state = serving();
+fn reply_of_an_asynchronous_replica_does_not_count_toward_the_failover_quorum() {
+    let mut state = serving_cluster();
     state.members.insert(MemberId(4), member_info(Tags::default()));
-    assert_eq!(chosen(&state, &[(B, candidate(9)), (MemberId(4), candidate(9))]), None);
+    assert_eq!(chosen_member(&state, &[(B, candidate(9)), (MemberId(4), candidate(9))]), None);
 }
 
 #[test]
-fn position_of_a_nofailover_member_still_counts() {
-    let mut state = serving();
+fn candidate_must_have_the_writes_of_a_nofailover_replica() {
+    let mut state = serving_cluster();
     state.members.insert(B, member_info(Tags { nofailover: true, ..Tags::default() }));
-    assert_eq!(chosen(&state, &[(B, candidate(9)), (C, candidate(8))]), None, "only B has the last write");
-    assert_eq!(chosen(&state, &[(B, candidate(9)), (C, candidate(9))]), Some(C));
+    assert_eq!(chosen_member(&state, &[(B, candidate(9)), (C, candidate(8))]), None, "only B has the last write");
+    assert_eq!(chosen_member(&state, &[(B, candidate(9)), (C, candidate(9))]), Some(C));
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn an_errant_transaction_does_not_block_failover() {
         Position::Mysql("00000001-0000-4000-8000-000000000000:1-9,0000000f-0000-4000-8000-000000000000:1".parse().unwrap());
     let with_errant =
         Candidate { position: errant, unfit: Some("holds an errant transaction".to_owned().into()), ..candidate(0) };
-    assert_eq!(chosen(&serving(), &[(B, with_errant), (C, candidate(9))]), Some(C));
+    assert_eq!(chosen_member(&serving_cluster(), &[(B, with_errant), (C, candidate(9))]), Some(C));
 }
 
 /// C served epoch 1 and wrote more than its successor A received. A fails in epoch 2, while C is still in the sync set.
@@ -60,7 +60,7 @@ fn diverged_tail_of_a_former_primary_does_not_block_failover() {
         let ancestors = ancestors.iter().map(|(timeline, fork)| (*timeline, Lsn(*fork))).collect();
         Position::Postgres(WalPosition { timeline, lsn: Lsn(lsn), ancestors })
     };
-    let mut state = created();
+    let mut state = created_cluster();
     let promote_at = |floor, base: PromotionDecision| Command::Appoint(PromotionDecision { floor, ..base });
     state.apply(promote_at(wal(1, 10, &[]), promotion(&state, C, 0, &[])));
     state.apply(promote_at(wal(2, 50, &[(1, 10)]), promotion(&state, A, 0, &[B, C])));
@@ -68,48 +68,52 @@ fn diverged_tail_of_a_former_primary_does_not_block_failover() {
     let at = |position| Candidate { position, ..candidate(0) };
     let tail = || at(wal(2, 90, &[(1, 10)]));
     let followed = || at(wal(3, 60, &[(1, 10), (2, 50)]));
-    assert_eq!(chosen(&state, &[(B, followed()), (C, tail())]), Some(B), "C lacks what A acknowledged");
-    assert_eq!(chosen(&state, &[(B, at(wal(2, 50, &[(1, 10)]))), (C, tail())]), Some(C), "A acknowledged nothing");
-    assert_eq!(chosen(&state, &[(B, at(wal(2, 40, &[(1, 10)]))), (C, followed())]), Some(C));
-    assert_eq!(chosen(&state, &[(C, tail())]), None, "B may have acknowledged");
+    assert_eq!(chosen_member(&state, &[(B, followed()), (C, tail())]), Some(B), "C lacks what A acknowledged");
+    assert_eq!(chosen_member(&state, &[(B, at(wal(2, 50, &[(1, 10)]))), (C, tail())]), Some(C), "A acknowledged nothing");
+    assert_eq!(chosen_member(&state, &[(B, at(wal(2, 40, &[(1, 10)]))), (C, followed())]), Some(C));
+    assert_eq!(chosen_member(&state, &[(C, tail())]), None, "B may have acknowledged");
 }
 
 #[test]
 fn tie_is_broken_by_the_smaller_apply_backlog() {
     let lagging = |lag_s: u64, count: u64| Candidate { lag_s, ..candidate(count) };
-    assert_eq!(chosen(&serving(), &[(B, lagging(7, 9)), (C, candidate(9))]), Some(C));
-    assert_eq!(chosen(&serving(), &[(B, lagging(700, 9)), (C, candidate(8))]), Some(B), "only B has the last write");
+    assert_eq!(chosen_member(&serving_cluster(), &[(B, lagging(7, 9)), (C, candidate(9))]), Some(C));
+    assert_eq!(
+        chosen_member(&serving_cluster(), &[(B, lagging(700, 9)), (C, candidate(8))]),
+        Some(B),
+        "only B has the last write"
+    );
 }
 
 #[test]
 fn replica_with_wrong_rows_is_chosen_only_if_no_other_has_all_writes() {
     let wrong = |count: u64| Candidate { wrong: true, ..candidate(count) };
-    assert_eq!(chosen(&serving(), &[(B, wrong(9)), (C, candidate(9))]), Some(C));
-    assert_eq!(chosen(&serving(), &[(B, wrong(9)), (C, candidate(8))]), Some(B), "only B has the last write");
-    let mut narrow = serving();
+    assert_eq!(chosen_member(&serving_cluster(), &[(B, wrong(9)), (C, candidate(9))]), Some(C));
+    assert_eq!(chosen_member(&serving_cluster(), &[(B, wrong(9)), (C, candidate(8))]), Some(B), "only B has the last write");
+    let mut narrow = serving_cluster();
     narrow.sync.members.remove(&B);
-    assert_eq!(chosen(&narrow, &[(B, wrong(9)), (C, candidate(8))]), Some(C), "nobody was told of the last one");
+    assert_eq!(chosen_member(&narrow, &[(B, wrong(9)), (C, candidate(8))]), Some(C), "nobody was told of the last one");
 }
 
 #[test]
 fn tie_is_broken_in_favour_of_the_replica_ready_for_cdc() {
     let cdc_ready = |count: u64| Candidate { copies: 1, ..candidate(count) };
-    assert_eq!(chosen(&serving(), &[(B, candidate(9)), (C, cdc_ready(9))]), Some(C));
-    assert_eq!(chosen(&serving(), &[(B, candidate(9)), (C, cdc_ready(8))]), Some(B), "only B has the last write");
+    assert_eq!(chosen_member(&serving_cluster(), &[(B, candidate(9)), (C, cdc_ready(9))]), Some(C));
+    assert_eq!(chosen_member(&serving_cluster(), &[(B, candidate(9)), (C, cdc_ready(8))]), Some(B), "only B has the last write");
 }
 
 #[test]
-fn long_backlog_of_unacknowledged_writes_is_not_awaited() {
-    let mut state = serving();
+fn failover_skips_a_badly_lagging_replica_whose_extra_writes_are_unacknowledged() {
+    let mut state = serving_cluster();
     state.sync.members.remove(&B);
     let lagging = |lag_s: u64| Candidate { lag_s, ..candidate(9) };
-    assert_eq!(chosen(&state, &[(B, lagging(7)), (C, candidate(8))]), Some(B));
-    assert_eq!(chosen(&state, &[(B, lagging(700)), (C, candidate(8))]), Some(C));
+    assert_eq!(chosen_member(&state, &[(B, lagging(7)), (C, candidate(8))]), Some(B));
+    assert_eq!(chosen_member(&state, &[(B, lagging(700)), (C, candidate(8))]), Some(C));
 }
 
 #[test]
 fn async_failover_waits_for_a_more_advanced_replica_that_is_applying() {
-    let mut state = serving();
+    let mut state = serving_cluster();
     state.sync.mode = SyncMode::Async;
     let chosen = |unfit: Ineligible| {
         let replies = BTreeMap::from([(B, candidate(9)), (C, Candidate { unfit: Some(unfit), ..candidate(12) })]);
@@ -124,14 +128,14 @@ fn async_failover_waits_for_a_more_advanced_replica_that_is_applying() {
 
 #[test]
 fn no_candidate_is_chosen_without_replies() {
-    assert_eq!(chosen(&serving(), &[]), None);
+    assert_eq!(chosen_member(&serving_cluster(), &[]), None);
 }
 
 proptest! {
-    /// B and C each have any prefix of the history, and A waited for one of them.
+    /// B and C each have an arbitrary prefix of the history, and A's commits waited for one of the two.
     #[test]
     fn chosen_candidate_has_all_counted_writes_and_the_minimum_position(b in 0_u64..20, c in 0_u64..20, floor in 0_u64..20, fits in any::<(bool, bool)>()) {
-        let mut state = serving();
+        let mut state = serving_cluster();
         state.sync.floor = Some(position(floor));
         let unfit = |fit: bool| (!fit).then(|| "unfit".to_owned().into());
         let replies = [
@@ -139,7 +143,7 @@ proptest! {
             (C, Candidate { unfit: unfit(fits.1), ..candidate(c) }),
         ];
         let eligible = |count: u64, fit: bool| fit && count >= b.max(c) && count >= floor;
-        match chosen(&state, &replies) {
+        match chosen_member(&state, &replies) {
             Some(member) => {
                 prop_assert_ne!(member, A);
                 let (count, fit) = if member == B { (b, fits.0) } else { (c, fits.1) };

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use regent_core::state::{Applied, ClusterIdentity, Command, HandedOver, Phase, SyncChange, SyncMode, Tags};
 use regent_core::{ClusterState, EngineKind, Epoch, MemberId, Settings};
 
-use super::support::{A, B, C, assert_covered, member_info, position, promotion, serving, variants};
+use super::support::{A, B, C, assert_covered, member_info, position, promotion, serving_cluster, variants};
 
 variants!(COMMANDS, name, Command: Create CreateStandby Appoint Serving CorrectLoss Vacate SetSync SetSettings Pause
     RequestSwitchover RequestHandOver HandOver Settle EndSwitchover AddMember GoOnAlone Restore Upgrade EndRestore RetireMember
@@ -14,19 +14,19 @@ variants!(COMMANDS, name, Command: Create CreateStandby Appoint Serving CorrectL
 /// The initial state with the command, and the postcondition.
 type Row = (fn() -> (ClusterState, Command), fn(&ClusterState) -> bool);
 
-fn promoting() -> ClusterState {
-    let mut state = serving();
+fn promoting_state() -> ClusterState {
+    let mut state = serving_cluster();
     assert_eq!(state.apply(Command::Appoint(promotion(&state, B, 5, &[C]))), Applied::Changed);
     state
 }
 
 fn switchover_pending() -> ClusterState {
-    let mut state = serving();
-    assert_eq!(state.apply(request()), Applied::Changed);
+    let mut state = serving_cluster();
+    assert_eq!(state.apply(switchover_request()), Applied::Changed);
     state
 }
 
-fn request() -> Command {
+fn switchover_request() -> Command {
     Command::RequestSwitchover { epoch: Epoch(1), to: Some(B), allow_data_loss: false, reason: "asked".to_owned() }
 }
 
@@ -54,7 +54,7 @@ fn degrade() -> Command {
     let change = SyncChange {
         member: A,
         epoch: Epoch(1),
-        version: serving().sync.version,
+        version: serving_cluster().sync.version,
         mode: SyncMode::Degraded,
         members,
         required_acks: 1,
@@ -64,45 +64,48 @@ fn degrade() -> Command {
     Command::SetSync(change)
 }
 
-const FOURTH: MemberId = MemberId(4);
+const FOURTH_MEMBER: MemberId = MemberId(4);
 
 const ROWS: &[Row] = &[
     (|| (ClusterState::default(), create()), |state| state.engine() == Some(EngineKind::Postgres) && state.members.len() == 1),
     (|| (ClusterState::default(), create_standby()), |state| state.is_standby() && state.epoch == Epoch(1)),
     (
-        || (serving(), Command::Appoint(promotion(&serving(), B, 5, &[C]))),
+        || (serving_cluster(), Command::Appoint(promotion(&serving_cluster(), B, 5, &[C]))),
         |state| {
             state.epoch == Epoch(2) && state.is_primary_in(B, Epoch(2)) && state.phase_of(Epoch(2)) == Some(&Phase::Appointed)
         },
     ),
     (
-        || (promoting(), Command::Serving { member: B, epoch: Epoch(2), phases_ms: BTreeMap::new() }),
+        || (promoting_state(), Command::Serving { member: B, epoch: Epoch(2), phases_ms: BTreeMap::new() }),
         |state| state.phase_of(Epoch(2)) == Some(&Phase::Serving),
     ),
     (
-        || (promoting(), Command::CorrectLoss { epoch: Epoch(2), lost: 3 }),
+        || (promoting_state(), Command::CorrectLoss { epoch: Epoch(2), lost: 3 }),
         |state| state.last_promotion().is_some_and(|entry| entry.lost == 3),
     ),
     (
-        || (serving(), Command::Vacate { member: A, epoch: Epoch(1), reason: "crash".to_owned(), position: None }),
+        || (serving_cluster(), Command::Vacate { member: A, epoch: Epoch(1), reason: "crash".to_owned(), position: None }),
         |state| !state.is_primary_in(A, Epoch(1)) && state.epoch == Epoch(1),
     ),
-    (|| (serving(), degrade()), |state| state.sync.mode == SyncMode::Degraded),
+    (|| (serving_cluster(), degrade()), |state| state.sync.mode == SyncMode::Degraded),
     (
-        || (serving(), Command::SetSettings { settings: Settings::default() }),
+        || (serving_cluster(), Command::SetSettings { settings: Settings::default() }),
         // A new Raft leader waits for the longest lease that was possible in this epoch.
         |state| state.primary.as_ref().is_some_and(|primary| primary.longest_lease_ms == 3000),
     ),
-    (|| (serving(), Command::Pause { paused: true }), |state| state.paused),
-    (|| (serving(), Command::SetStopped { stopped: true }), |state| state.stopped),
-    (|| (serving(), request()), |state| state.switchover.as_ref().is_some_and(|request| request.to == Some(B))),
+    (|| (serving_cluster(), Command::Pause { paused: true }), |state| state.paused),
+    (|| (serving_cluster(), Command::SetStopped { stopped: true }), |state| state.stopped),
     (
-        || (serving(), Command::RequestHandOver { epoch: Epoch(1), heir: "b".to_owned() }),
+        || (serving_cluster(), switchover_request()),
+        |state| state.switchover.as_ref().is_some_and(|request| request.to == Some(B)),
+    ),
+    (
+        || (serving_cluster(), Command::RequestHandOver { epoch: Epoch(1), heir: "b".to_owned() }),
         |state| state.switchover.as_ref().is_some_and(|request| request.heir == "b"),
     ),
     (
         || {
-            let mut state = serving();
+            let mut state = serving_cluster();
             let (reason, held) = ("asked".to_owned(), position(5));
             state.apply(Command::Vacate { member: A, epoch: Epoch(1), reason, position: Some(held.clone()) });
             let to = HandedOver { heir: "b".to_owned(), held };
@@ -112,7 +115,7 @@ const ROWS: &[Row] = &[
     ),
     (
         || {
-            let mut state = serving();
+            let mut state = serving_cluster();
             let (reason, held) = ("asked".to_owned(), position(5));
             state.apply(Command::Vacate { member: A, epoch: Epoch(1), reason, position: Some(held.clone()) });
             let to = HandedOver { heir: "b".to_owned(), held };
@@ -130,31 +133,34 @@ const ROWS: &[Row] = &[
         |state| state.switchover.is_none() && state.history.back().is_some_and(|entry| entry.why == "a long transaction"),
     ),
     (
-        || (serving(), Command::AddMember { id: FOURTH, info: member_info(Tags::default()), directory: Some(7) }),
-        |state| state.members.contains_key(&FOURTH) && state.directories.get(&FOURTH) == Some(&7),
+        || (serving_cluster(), Command::AddMember { id: FOURTH_MEMBER, info: member_info(Tags::default()), directory: Some(7) }),
+        |state| state.members.contains_key(&FOURTH_MEMBER) && state.directories.get(&FOURTH_MEMBER) == Some(&7),
     ),
     (
-        || (serving(), Command::GoOnAlone { member: B }),
+        || (serving_cluster(), Command::GoOnAlone { member: B }),
         |state| {
             let generation = state.created.as_ref().map(|created| created.generation);
             generation == Some(2) && state.is_declared_lost(A) && state.is_declared_lost(C) && !state.is_declared_lost(B)
         },
     ),
-    (|| (serving(), restore()), |state| state.restoring.as_ref().is_some_and(|restoring| restoring.life == 1)),
-    (|| (serving(), upgrade()), |state| state.restoring.as_ref().is_some_and(|restoring| restoring.upgrade == Some(900))),
+    (|| (serving_cluster(), restore()), |state| state.restoring.as_ref().is_some_and(|restoring| restoring.life == 1)),
+    (|| (serving_cluster(), upgrade()), |state| state.restoring.as_ref().is_some_and(|restoring| restoring.upgrade == Some(900))),
     (
         || {
-            let mut state = serving();
+            let mut state = serving_cluster();
             assert_eq!(state.apply(restore()), Applied::Changed);
             (state, Command::EndRestore { number: 1 })
         },
         |state| state.restoring.is_none() && state.life == 0,
     ),
-    (|| (serving(), Command::RetireMember { id: C }), |state| state.retiring.contains(&C) && state.members.contains_key(&C)),
+    (
+        || (serving_cluster(), Command::RetireMember { id: C }),
+        |state| state.retiring.contains(&C) && state.members.contains_key(&C),
+    ),
     (
         || {
-            let mut state = serving();
-            super::support::set_members(&mut state, &[B]);
+            let mut state = serving_cluster();
+            super::support::set_sync_members(&mut state, &[B]);
             (state, Command::RemoveMember { id: C })
         },
         |state| state.is_removed(C),

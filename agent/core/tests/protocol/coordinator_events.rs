@@ -8,91 +8,94 @@ use regent_core::message::{Answer, Notice, NoticeKind, Order, RenewReply};
 use regent_core::state::{Applied, Command, Rejection};
 use regent_core::{Ballot, Epoch, MemberId};
 
-use super::support::{A, B, C, assert_covered, at, freeze, frozen, position, promotion, renew, serving, variants};
+use super::support::{
+    A, B, C, assert_covered, clock_at, frozen_answer, position, promotion, renew, sent_freeze_ballot, serving_cluster, variants,
+};
 
 variants!(INPUTS, input_name, Input: Tick State Renew ReadDone Notice Answered Proposed);
 variants!(OUTPUTS, output_name, Output: Read Reply Send Propose Transfer Log);
 
 /// `given` returns the coordinator, the time and the input. `then` must match one of the outputs.
 struct Row {
-    what: &'static str,
+    description: &'static str,
     given: fn() -> (Coordinator, u64, Input),
     then: fn(&Output) -> bool,
 }
 
-/// The coordinator of [`serving`], elected at 0.
-fn elected(me: MemberId) -> Coordinator {
-    Coordinator::new(me, 5, Arc::new(serving()), at(0))
+/// The coordinator of [`serving_cluster`], elected at 0.
+fn elected_coordinator(me: MemberId) -> Coordinator {
+    Coordinator::new(me, 5, Arc::new(serving_cluster()), clock_at(0))
 }
 
 /// A coordinator that proposed a promotion at 3 ms, and the proposal's id.
-fn promoting() -> (Coordinator, u64) {
+fn promoting_coordinator() -> (Coordinator, u64) {
     let (mut coordinator, ballot) = failing_over();
-    let outputs = coordinator.step(at(3), freeze_reply(C, ballot));
+    let outputs = coordinator.step(clock_at(3), freeze_reply(C, ballot));
     let proposed = |output: &Output| if let Output::Propose { id, .. } = output { Some(*id) } else { None };
     let id = outputs.iter().find_map(proposed).expect("an appointment");
     (coordinator, id)
 }
 
-fn vacated() -> Input {
+fn step_down_notice() -> Input {
     let what = NoticeKind::Vacated { reason: "crash".to_owned(), position: Some(position(9)) };
     Input::Notice(Notice { from: A, epoch: Epoch(1), what })
 }
 
-/// A freeze reply from `from`, which has every acknowledged write.
+/// The reply of `from` to a freeze (the order to stop replicating for a failover). It has every acknowledged write.
 fn freeze_reply(from: MemberId, ballot: Ballot) -> Input {
-    Input::Answered { from, ballot, answer: Some(Answer::Frozen(Box::new(frozen(ballot)))) }
+    Input::Answered { from, ballot, answer: Some(Answer::Frozen(Box::new(frozen_answer(ballot)))) }
 }
 
 /// A's server has exited, and B has replied to the freeze.
 fn failing_over() -> (Coordinator, Ballot) {
-    let mut coordinator = elected(C);
-    let ballot = coordinator.step(at(1), vacated()).iter().find_map(freeze).expect("it freezes the replicas");
-    coordinator.step(at(2), freeze_reply(B, ballot));
+    let mut coordinator = elected_coordinator(C);
+    let ballot =
+        coordinator.step(clock_at(1), step_down_notice()).iter().find_map(sent_freeze_ballot).expect("it freezes the replicas");
+    coordinator.step(clock_at(2), freeze_reply(B, ballot));
     (coordinator, ballot)
 }
 
 const ROWS: &[Row] = &[
     Row {
-        what: "a primary that is silent for too long is replaced",
-        given: || (elected(C), 5000, Input::Tick { wall_ms: 0 }),
-        then: |output| freeze(output).is_some(),
+        description: "a primary that is silent for too long is replaced",
+        given: || (elected_coordinator(C), 5000, Input::Tick { wall_ms: 0 }),
+        then: |output| sent_freeze_ballot(output).is_some(),
     },
     Row {
-        what: "a decision is told",
-        given: || (elected(C), 5000, Input::Tick { wall_ms: 0 }),
+        description: "a decision is told",
+        given: || (elected_coordinator(C), 5000, Input::Tick { wall_ms: 0 }),
         then: |output| matches!(output, Output::Log(line) if line.starts_with("replacing m1 in e1: m1 was unreachable")),
     },
     Row {
-        what: "the leadership leaves the primary's machine for a member that is heard",
+        description: "the leadership leaves the primary's machine for a member that is heard",
         given: || {
-            let mut coordinator = elected(A);
+            let mut coordinator = elected_coordinator(A);
             for ms in [900, 1400] {
-                coordinator.step(at(ms), Input::Renew { token: 1, renew: renew(A, false) });
+                coordinator.step(clock_at(ms), Input::Renew { token: 1, renew: renew(A, false) });
             }
             (coordinator, 1410, Input::Renew { token: 2, renew: renew(B, false) })
         },
         then: |output| matches!(output, Output::Transfer { to: B }),
     },
     Row {
-        what: "who was appointed is told to promote",
+        description: "who was appointed is told to promote",
         given: || {
-            let mut state = serving();
+            let mut state = serving_cluster();
             assert_eq!(state.apply(Command::Appoint(promotion(&state, B, 9, &[C]))), Applied::Changed);
-            (elected(C), 10, Input::State(Arc::new(state)))
+            (elected_coordinator(C), 10, Input::State(Arc::new(state)))
         },
         then: |output| matches!(output, Output::Send { to: B, order: Order::Promote { epoch: Epoch(2), .. } }),
     },
     Row {
-        what: "no lease without a round of the majority",
-        given: || (elected(C), 10, Input::Renew { token: 7, renew: renew(A, false) }),
+        description: "no lease without a round of the majority",
+        given: || (elected_coordinator(C), 10, Input::Renew { token: 7, renew: renew(A, false) }),
         then: |output| matches!(output, Output::Read { .. }),
     },
     Row {
-        what: "a confirmed round grants the lease",
+        description: "a confirmed round grants the lease",
         given: || {
-            let mut coordinator = elected(C);
-            let outputs = coordinator.step(at(10), Input::Renew { token: 7, renew: renew(A, false) });
+            let mut coordinator = elected_coordinator(C);
+            let outputs = coordinator.step(clock_at(10), Input::Renew { token: 7, renew: renew(A, false) });
             let read = |output: &Output| if let Output::Read { id } = output { Some(*id) } else { None };
             let id = outputs.iter().find_map(read).expect("a round");
             (coordinator, 11, Input::ReadDone { id, ok: true })
@@ -100,12 +103,12 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Reply { token: 7, reply: RenewReply::Granted { epoch: Epoch(1), .. } }),
     },
     Row {
-        what: "the end of the primary's server freezes the replicas at once",
-        given: || (elected(C), 10, vacated()),
-        then: |output| freeze(output).is_some(),
+        description: "the end of the primary's server freezes the replicas at once",
+        given: || (elected_coordinator(C), 10, step_down_notice()),
+        then: |output| sent_freeze_ballot(output).is_some(),
     },
     Row {
-        what: "the last answer that was needed leads to an appointment",
+        description: "the last answer that was needed leads to an appointment",
         given: || {
             let (coordinator, ballot) = failing_over();
             (coordinator, 3, freeze_reply(C, ballot))
@@ -116,19 +119,19 @@ const ROWS: &[Row] = &[
         },
     },
     Row {
-        what: "after an appointment that was refused the evidence is gathered anew, under a newer ballot",
+        description: "after an appointment that was refused the evidence is gathered anew, under a newer ballot",
         given: || {
-            let (coordinator, id) = promoting();
+            let (coordinator, id) = promoting_coordinator();
             let applied = Some(Applied::Rejected(Rejection::StaleSync { expected: 1, newest: 2 }));
             (coordinator, 4, Input::Proposed { id, applied })
         },
-        then: |output| freeze(output).is_some_and(|ballot| ballot > failing_over().1),
+        then: |output| sent_freeze_ballot(output).is_some_and(|ballot| ballot > failing_over().1),
     },
     Row {
-        what: "an appointment without an outcome is proposed again: this member may stay the leader",
+        description: "an appointment without an outcome is proposed again: this member may stay the leader",
         given: || {
-            let (mut coordinator, id) = promoting();
-            coordinator.step(at(4), Input::Proposed { id, applied: None });
+            let (mut coordinator, id) = promoting_coordinator();
+            coordinator.step(clock_at(4), Input::Proposed { id, applied: None });
             (coordinator, 100, Input::Tick { wall_ms: 0 })
         },
         then: |output| {
@@ -141,10 +144,10 @@ const ROWS: &[Row] = &[
 #[test]
 fn every_coordinator_input_produces_its_expected_output() {
     let (mut inputs, mut outputs) = (BTreeSet::new(), BTreeSet::new());
-    for Row { what, given, then } in ROWS {
+    for Row { description: what, given, then } in ROWS {
         let (mut coordinator, ms, event) = given();
         inputs.insert(input_name(&event));
-        let produced = coordinator.step(at(ms), event);
+        let produced = coordinator.step(clock_at(ms), event);
         let matched = produced.iter().find(|output| then(output)).unwrap_or_else(|| panic!("{what}: {produced:#?}"));
         outputs.insert(output_name(matched));
     }

@@ -1,4 +1,5 @@
-//! Failovers terminate: the coordinator only waits for members that it can promote.
+//! Tests that failovers finish: the coordinator waits only for members that it can promote. A "freeze" orders a replica to stop
+//! replicating and report its position.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,12 +11,14 @@ use regent_core::message::{
 use regent_core::state::{Applied, Command, Outcome, PromotionReason, SyncChange, SyncMode};
 use regent_core::{Ballot, ClusterState, Epoch, MemberId, Settings};
 
-use super::support::{A, B, C, NONCE, at, created, frozen, position, promotion, reads, serving};
+use super::support::{
+    A, B, C, NONCE, clock_at, created_cluster, frozen_answer, position, promotion, read_index_ids, serving_cluster,
+};
 
 /// A was selected again while degraded, and its agent never got the order to promote.
 #[test]
 fn member_that_missed_its_promote_order_is_selected_again() {
-    let mut state = serving();
+    let mut state = serving_cluster();
     let (members, version) = (state.sync.members.clone(), state.sync.version);
     let change = SyncChange {
         member: A,
@@ -30,13 +33,13 @@ fn member_that_missed_its_promote_order_is_selected_again() {
     assert_eq!(state.apply(Command::SetSync(change)), Applied::Changed);
     let again = promotion(&state, A, 9, &[]);
     assert_eq!(state.apply(Command::Appoint(again)), Applied::Changed);
-    let mut coordinator = Coordinator::new(B, 5, Arc::new(state), at(0));
+    let mut coordinator = Coordinator::new(B, 5, Arc::new(state), clock_at(0));
     let mut selected = None;
     for ms in (0..12_000).step_by(100) {
-        let mut outputs = coordinator.step(at(ms), Input::Tick { wall_ms: 0 });
+        let mut outputs = coordinator.step(clock_at(ms), Input::Tick { wall_ms: 0 });
         for (member, vacated) in [(A, Epoch(1)), (B, Epoch(0)), (C, Epoch(0))] {
-            let renew = Box::new(renew(member, vacated));
-            outputs.extend(coordinator.step(at(ms), Input::Renew { token: ms, renew }));
+            let renew = Box::new(renewal_from(member, vacated));
+            outputs.extend(coordinator.step(clock_at(ms), Input::Renew { token: ms, renew }));
         }
         selected = selected.or_else(|| {
             outputs.into_iter().find_map(|output| match output {
@@ -55,7 +58,7 @@ fn member_that_missed_its_promote_order_is_selected_again() {
 #[test]
 fn primary_with_reverted_data_is_not_restarted_if_a_replica_is_ahead() {
     for (count, expected) in [(5, None), (9, Some(&(A, PromotionReason::Restart)))] {
-        let mut state = serving();
+        let mut state = serving_cluster();
         let (members, version) = (state.sync.members.clone(), state.sync.version);
         let change = SyncChange {
             member: A,
@@ -68,18 +71,18 @@ fn primary_with_reverted_data_is_not_restarted_if_a_replica_is_ahead() {
             recalled: BTreeMap::new(),
         };
         assert_eq!(state.apply(Command::SetSync(change)), Applied::Changed);
-        let mut coordinator = Coordinator::new(B, 5, Arc::new(state), at(0));
+        let mut coordinator = Coordinator::new(B, 5, Arc::new(state), clock_at(0));
         let mut selected = Vec::new();
         for ms in (0..12_000).step_by(100) {
-            let mut outputs = coordinator.step(at(ms), Input::Tick { wall_ms: 0 });
-            let mut renew = Box::new(renew(A, Epoch(1)));
+            let mut outputs = coordinator.step(clock_at(ms), Input::Tick { wall_ms: 0 });
+            let mut renew = Box::new(renewal_from(A, Epoch(1)));
             renew.report.position = Some(position(count));
-            outputs.extend(coordinator.step(at(ms), Input::Renew { token: ms, renew }));
-            let follower = Box::new(healthy(C, Epoch(0)));
-            outputs.extend(coordinator.step(at(ms), Input::Renew { token: ms + 1, renew: follower }));
-            for (to, ballot) in freezes(&outputs) {
-                let answer = Some(Answer::Frozen(Box::new(frozen(ballot))));
-                outputs.extend(coordinator.step(at(ms), Input::Answered { from: to, ballot, answer }));
+            outputs.extend(coordinator.step(clock_at(ms), Input::Renew { token: ms, renew }));
+            let follower = Box::new(healthy_renewal(C, Epoch(0)));
+            outputs.extend(coordinator.step(clock_at(ms), Input::Renew { token: ms + 1, renew: follower }));
+            for (to, ballot) in freeze_orders(&outputs) {
+                let answer = Some(Answer::Frozen(Box::new(frozen_answer(ballot))));
+                outputs.extend(coordinator.step(clock_at(ms), Input::Answered { from: to, ballot, answer }));
             }
             selected.extend(promotions(&outputs));
         }
@@ -92,64 +95,64 @@ fn primary_with_reverted_data_is_not_restarted_if_a_replica_is_ahead() {
 /// position. So only B can be promoted, and its freeze does not apply to a newer epoch.
 #[test]
 fn member_still_frozen_for_an_older_epoch_is_selected_again() {
-    let mut state = serving();
+    let mut state = serving_cluster();
     let first = promotion(&state, B, 9, &[B, C]);
     assert_eq!(state.apply(Command::Appoint(first)), Applied::Changed);
-    let mut coordinator = Coordinator::new(C, 5, Arc::new(state), at(0));
+    let mut coordinator = Coordinator::new(C, 5, Arc::new(state), clock_at(0));
     let mut selected = Vec::new();
     for ms in (0..12_000).step_by(100) {
-        let mut outputs = coordinator.step(at(ms), Input::Tick { wall_ms: 0 });
+        let mut outputs = coordinator.step(clock_at(ms), Input::Tick { wall_ms: 0 });
         for (member, count, freeze) in [(B, 9, Some((Ballot { term: 4, attempt: 1 }, Epoch(1)))), (C, 5, None)] {
-            let mut renew = Box::new(renew(member, Epoch(0)));
+            let mut renew = Box::new(renewal_from(member, Epoch(0)));
             (renew.report.position, renew.report.frozen) = (Some(position(count)), freeze);
-            outputs.extend(coordinator.step(at(ms), Input::Renew { token: ms, renew }));
+            outputs.extend(coordinator.step(clock_at(ms), Input::Renew { token: ms, renew }));
         }
-        if let Some(ballot) = freezes(&outputs).get(&C) {
-            let answer = FrozenAnswer { epoch: Epoch(2), position: position(5), ..frozen(*ballot) };
+        if let Some(ballot) = freeze_orders(&outputs).get(&C) {
+            let answer = FrozenAnswer { epoch: Epoch(2), position: position(5), ..frozen_answer(*ballot) };
             let answer = Some(Answer::Frozen(Box::new(answer)));
-            outputs.extend(coordinator.step(at(ms), Input::Answered { from: C, ballot: *ballot, answer }));
+            outputs.extend(coordinator.step(clock_at(ms), Input::Answered { from: C, ballot: *ballot, answer }));
         }
         selected.extend(promotions(&outputs));
     }
     assert_eq!(selected.first(), Some(&(B, PromotionReason::Restart)), "{}", coordinator.status());
 }
 
-fn renew(from: MemberId, vacated: Epoch) -> Renew {
+fn renewal_from(from: MemberId, vacated: Epoch) -> Renew {
     let report =
         Report { server: ServerStatus::Running, epoch: Epoch(1), vacated, position: Some(position(9)), ..Report::default() };
     Renew { from, incarnation: 1, request: 1, nonce: Some(NONCE), lease_for: None, report }
 }
 
-/// The old primary's final position arrives after the timeout, when the `async` replicas have frozen short of it. None of them
-/// may be promoted.
+/// The old primary's final position arrives after the timeout, when the `async` replicas have already stopped before that
+/// position. No replica may be promoted.
 #[test]
-fn late_final_position_is_still_required_for_the_switchover() {
+fn switchover_requires_the_old_primarys_final_position_even_if_it_arrives_late() {
     let mut state = serving_async();
-    let mut coordinator = Coordinator::new(B, 5, Arc::new(state.clone()), at(0));
+    let mut coordinator = Coordinator::new(B, 5, Arc::new(state.clone()), clock_at(0));
     let (mut selected, mut reason) = (Vec::new(), None);
     let mut late = true;
     for ms in (0..12_000).step_by(100) {
         let mut outputs = Vec::new();
         if ms == 1000 {
-            assert_eq!(state.apply(switchover()), Applied::Changed);
-            outputs.extend(coordinator.step(at(ms), Input::State(Arc::new(state.clone()))));
+            assert_eq!(state.apply(switchover_request()), Applied::Changed);
+            outputs.extend(coordinator.step(clock_at(ms), Input::State(Arc::new(state.clone()))));
         }
         for member in [A, B, C] {
             let vacated = if member == A && !late { Epoch(1) } else { Epoch(0) };
-            let renew = Box::new(healthy(member, vacated));
-            outputs.extend(coordinator.step(at(ms), Input::Renew { token: ms, renew }));
+            let renew = Box::new(healthy_renewal(member, vacated));
+            outputs.extend(coordinator.step(clock_at(ms), Input::Renew { token: ms, renew }));
         }
-        for read in reads(&outputs) {
-            outputs.extend(coordinator.step(at(ms), Input::ReadDone { id: read, ok: true }));
+        for read in read_index_ids(&outputs) {
+            outputs.extend(coordinator.step(clock_at(ms), Input::ReadDone { id: read, ok: true }));
         }
-        outputs.extend(coordinator.step(at(ms), Input::Tick { wall_ms: 0 }));
-        for (to, ballot) in freezes(&outputs) {
+        outputs.extend(coordinator.step(clock_at(ms), Input::Tick { wall_ms: 0 }));
+        for (to, ballot) in freeze_orders(&outputs) {
             // The old primary replies after the first replica has frozen short of its final position.
-            let answer = Some(Answer::Frozen(Box::new(frozen(ballot))));
-            outputs.extend(coordinator.step(at(ms), Input::Answered { from: to, ballot, answer }));
+            let answer = Some(Answer::Frozen(Box::new(frozen_answer(ballot))));
+            outputs.extend(coordinator.step(clock_at(ms), Input::Answered { from: to, ballot, answer }));
             if std::mem::take(&mut late) {
                 let vacated = Some(Answer::Vacated { epoch: Epoch(1), position: Some(position(12)) });
-                outputs.extend(coordinator.step(at(ms), Input::Answered { from: A, ballot, answer: vacated }));
+                outputs.extend(coordinator.step(clock_at(ms), Input::Answered { from: A, ballot, answer: vacated }));
             }
         }
         selected.extend(promotions(&outputs));
@@ -166,22 +169,22 @@ fn late_final_position_is_still_required_for_the_switchover() {
     assert!(reason.starts_with("asked; ") && reason.contains("m2: did not reach the old primary's last write"), "{reason}");
 }
 
-/// Otherwise the reason would only be in the log of the agent that was Raft leader at the time.
+/// Without a history entry, the reason would only be in the log of the agent that was Raft leader at the time.
 #[test]
 fn reason_for_an_abandoned_switchover_is_recorded_in_the_history() {
-    let mut state = serving();
-    assert_eq!(state.apply(switchover()), Applied::Changed);
-    let mut coordinator = Coordinator::new(B, 5, Arc::new(state.clone()), at(0));
-    let early = coordinator.step(at(100), Input::Tick { wall_ms: 1200 });
+    let mut state = serving_cluster();
+    assert_eq!(state.apply(switchover_request()), Applied::Changed);
+    let mut coordinator = Coordinator::new(B, 5, Arc::new(state.clone()), clock_at(0));
+    let early = coordinator.step(clock_at(100), Input::Tick { wall_ms: 1200 });
     assert_eq!(proposals(&early).next(), None, "a replica that has just come back is known by its next report");
     let mut outputs = Vec::new();
     for ms in (200..2_300).step_by(100) {
-        let renew = Box::new(healthy(A, Epoch(0)));
-        outputs.extend(coordinator.step(at(ms), Input::Renew { token: ms, renew }));
-        for read in reads(&outputs) {
-            outputs.extend(coordinator.step(at(ms), Input::ReadDone { id: read, ok: true }));
+        let renew = Box::new(healthy_renewal(A, Epoch(0)));
+        outputs.extend(coordinator.step(clock_at(ms), Input::Renew { token: ms, renew }));
+        for read in read_index_ids(&outputs) {
+            outputs.extend(coordinator.step(clock_at(ms), Input::ReadDone { id: read, ok: true }));
         }
-        outputs.extend(coordinator.step(at(ms), Input::Tick { wall_ms: 1234 }));
+        outputs.extend(coordinator.step(clock_at(ms), Input::Tick { wall_ms: 1234 }));
     }
     let end = proposals(&outputs).next().cloned().expect("no replica has reported: it is given up");
     assert_eq!(state.apply(end.clone()), Applied::Changed);
@@ -198,7 +201,7 @@ fn reason_for_an_abandoned_switchover_is_recorded_in_the_history() {
 /// `min_interval_ms` delays the failover after a server crash, but not after the loss of a machine or container.
 #[test]
 fn lost_supervisor_fails_over_despite_the_minimum_interval() {
-    let mut state = serving();
+    let mut state = serving_cluster();
     let rules = regent_core::settings::Failover { min_interval_ms: 60_000, ..Settings::fast().failover };
     let settings = Settings { failover: rules, ..Settings::fast() };
     assert_eq!(state.apply(Command::SetSettings { settings }), Applied::Changed);
@@ -207,15 +210,16 @@ fn lost_supervisor_fails_over_despite_the_minimum_interval() {
         (NoticeKind::Lost { reason: reason.clone() }, Some(&(B, PromotionReason::Silent))),
         (NoticeKind::Exited { reason }, None),
     ] {
-        let mut coordinator = Coordinator::new(C, 5, Arc::new(created()), at(7_900));
-        coordinator.step(at(8_000), Input::State(Arc::new(state.clone())));
+        let mut coordinator = Coordinator::new(C, 5, Arc::new(created_cluster()), clock_at(7_900));
+        coordinator.step(clock_at(8_000), Input::State(Arc::new(state.clone())));
         let mut selected = Vec::new();
-        let mut outputs = coordinator.step(at(8_100), Input::Notice(Notice { from: A, epoch: Epoch(1), what: what.clone() }));
+        let mut outputs =
+            coordinator.step(clock_at(8_100), Input::Notice(Notice { from: A, epoch: Epoch(1), what: what.clone() }));
         for ms in (8_100..8_300).step_by(20) {
-            outputs.extend(coordinator.step(at(ms), Input::Tick { wall_ms: 0 }));
-            for (to, ballot) in freezes(&std::mem::take(&mut outputs)) {
-                let answer = Some(Answer::Frozen(Box::new(frozen(ballot))));
-                selected.extend(promotions(&coordinator.step(at(ms), Input::Answered { from: to, ballot, answer })));
+            outputs.extend(coordinator.step(clock_at(ms), Input::Tick { wall_ms: 0 }));
+            for (to, ballot) in freeze_orders(&std::mem::take(&mut outputs)) {
+                let answer = Some(Answer::Frozen(Box::new(frozen_answer(ballot))));
+                selected.extend(promotions(&coordinator.step(clock_at(ms), Input::Answered { from: to, ballot, answer })));
             }
         }
         assert_eq!(selected.first(), expected, "{what:?}: {}", coordinator.status());
@@ -223,7 +227,7 @@ fn lost_supervisor_fails_over_despite_the_minimum_interval() {
 }
 
 fn serving_async() -> ClusterState {
-    let mut state = serving();
+    let mut state = serving_cluster();
     let settings = Settings { durability: regent_core::settings::Durability::Async, ..Settings::fast() };
     assert_eq!(state.apply(Command::SetSettings { settings }), Applied::Changed);
     let (members, version) = (state.sync.members.clone(), state.sync.version);
@@ -242,23 +246,25 @@ fn serving_async() -> ClusterState {
 }
 
 #[test]
-fn replica_short_of_the_final_position_still_counts_if_the_primary_dies() {
-    let mut state = serving();
-    let mut coordinator = Coordinator::new(B, 5, Arc::new(state.clone()), at(0));
-    assert_eq!(state.apply(switchover()), Applied::Changed);
+fn switchover_completes_with_one_lagging_replica_if_the_demoted_primary_dies() {
+    let mut state = serving_cluster();
+    let mut coordinator = Coordinator::new(B, 5, Arc::new(state.clone()), clock_at(0));
+    assert_eq!(state.apply(switchover_request()), Applied::Changed);
     let (mut selected, mut gone) = (Vec::new(), false);
     for ms in (0..9_000).step_by(100) {
         let mut outputs = Vec::new();
         if ms == 1000 {
-            outputs.extend(coordinator.step(at(ms), Input::State(Arc::new(state.clone()))));
+            outputs.extend(coordinator.step(clock_at(ms), Input::State(Arc::new(state.clone()))));
         }
         for member in [A, B, C].into_iter().filter(|member| *member != A || !gone) {
-            outputs.extend(coordinator.step(at(ms), Input::Renew { token: ms, renew: Box::new(healthy(member, Epoch(0))) }));
+            outputs.extend(
+                coordinator.step(clock_at(ms), Input::Renew { token: ms, renew: Box::new(healthy_renewal(member, Epoch(0))) }),
+            );
         }
-        for read in reads(&outputs) {
-            outputs.extend(coordinator.step(at(ms), Input::ReadDone { id: read, ok: true }));
+        for read in read_index_ids(&outputs) {
+            outputs.extend(coordinator.step(clock_at(ms), Input::ReadDone { id: read, ok: true }));
         }
-        outputs.extend(coordinator.step(at(ms), Input::Tick { wall_ms: 0 }));
+        outputs.extend(coordinator.step(clock_at(ms), Input::Tick { wall_ms: 0 }));
         let demoted = outputs.iter().find_map(|output| match output {
             Output::Send { to: A, order: Order::Demote { ballot, .. } } => Some(*ballot),
             _ => None,
@@ -266,12 +272,12 @@ fn replica_short_of_the_final_position_still_counts_if_the_primary_dies() {
         if let Some(ballot) = demoted {
             gone = true;
             let answer = Some(Answer::Vacated { epoch: Epoch(1), position: Some(position(12)) });
-            outputs.extend(coordinator.step(at(ms), Input::Answered { from: A, ballot, answer }));
+            outputs.extend(coordinator.step(clock_at(ms), Input::Answered { from: A, ballot, answer }));
         }
-        for (to, ballot) in freezes(&outputs) {
-            let reply = FrozenAnswer { position: position(if to == C { 12 } else { 9 }), ..frozen(ballot) };
+        for (to, ballot) in freeze_orders(&outputs) {
+            let reply = FrozenAnswer { position: position(if to == C { 12 } else { 9 }), ..frozen_answer(ballot) };
             let answer = Some(Answer::Frozen(Box::new(reply)));
-            outputs.extend(coordinator.step(at(ms), Input::Answered { from: to, ballot, answer }));
+            outputs.extend(coordinator.step(clock_at(ms), Input::Answered { from: to, ballot, answer }));
         }
         selected.extend(promotions(&outputs));
     }
@@ -279,7 +285,7 @@ fn replica_short_of_the_final_position_still_counts_if_the_primary_dies() {
     assert_eq!(selected.first(), Some(&(C, PromotionReason::Switchover)), "{}", coordinator.status());
 }
 
-/// An exited server reports no position, so a Raft leader elected afterwards has never received one.
+/// An exited server reports no position, so a Raft leader elected afterwards must rely on the position that replicas relay.
 #[test]
 fn async_failover_enforces_max_lag_whatever_the_dead_primary_reports() {
     let mut state = serving_async();
@@ -292,25 +298,25 @@ fn async_failover_enforces_max_lag_whatever_the_dead_primary_reports() {
         ("not at all", false, None, "the last position of the former primary is unknown"),
         ("close enough", false, Some(position(12)), ""),
     ] {
-        let mut coordinator = Coordinator::new(C, 5, Arc::new(state.clone()), at(0));
+        let mut coordinator = Coordinator::new(C, 5, Arc::new(state.clone()), clock_at(0));
         let mut selected = Vec::new();
         for ms in (0..12_000).step_by(100) {
-            let mut outputs = coordinator.step(at(ms), Input::Tick { wall_ms: 0 });
+            let mut outputs = coordinator.step(clock_at(ms), Input::Tick { wall_ms: 0 });
             for member in [A, B, C] {
-                let mut renew = Box::new(healthy(member, Epoch(0)));
+                let mut renew = Box::new(healthy_renewal(member, Epoch(0)));
                 renew.report.primary_held = relayed.clone().filter(|_| member != A);
                 if member == A {
                     let alive = heard && ms < 1000;
-                    // After a restart it reports a lower position until recovery has finished.
+                    // After a restart, A reports a lower position until recovery has finished.
                     renew.report.position = if alive { Some(position(100)) } else { (heard && ms > 2000).then(|| position(11)) };
                     renew.report.vacated = if alive { Epoch(0) } else { Epoch(1) };
                     (renew.lease_for, renew.report.server) = (None, ServerStatus::Starting);
                 }
-                outputs.extend(coordinator.step(at(ms), Input::Renew { token: ms, renew }));
+                outputs.extend(coordinator.step(clock_at(ms), Input::Renew { token: ms, renew }));
             }
-            for (to, ballot) in freezes(&outputs) {
-                let answer = Some(Answer::Frozen(Box::new(frozen(ballot))));
-                outputs.extend(coordinator.step(at(ms), Input::Answered { from: to, ballot, answer }));
+            for (to, ballot) in freeze_orders(&outputs) {
+                let answer = Some(Answer::Frozen(Box::new(frozen_answer(ballot))));
+                outputs.extend(coordinator.step(clock_at(ms), Input::Answered { from: to, ballot, answer }));
             }
             selected.extend(promotions(&outputs));
         }
@@ -322,17 +328,19 @@ fn async_failover_enforces_max_lag_whatever_the_dead_primary_reports() {
 /// A long table change commits just before the primary dies. Both replicas have received it, and are still applying it.
 #[test]
 fn applying_replicas_are_polled_and_promoted_once_done() {
-    let mut coordinator = Coordinator::new(C, 5, Arc::new(serving()), at(0));
+    let mut coordinator = Coordinator::new(C, 5, Arc::new(serving_cluster()), clock_at(0));
     let mut selected = Vec::new();
     for ms in (0..9_000).step_by(100) {
-        let mut outputs = coordinator.step(at(ms), Input::Tick { wall_ms: 0 });
+        let mut outputs = coordinator.step(clock_at(ms), Input::Tick { wall_ms: 0 });
         for member in [B, C] {
-            outputs.extend(coordinator.step(at(ms), Input::Renew { token: ms, renew: Box::new(healthy(member, Epoch(0))) }));
+            outputs.extend(
+                coordinator.step(clock_at(ms), Input::Renew { token: ms, renew: Box::new(healthy_renewal(member, Epoch(0))) }),
+            );
         }
         let unfit = (ms < 7_000).then_some(Ineligible::Applies);
-        for (to, ballot) in freezes(&outputs) {
-            let answer = Some(Answer::Frozen(Box::new(FrozenAnswer { unfit: unfit.clone(), ..frozen(ballot) })));
-            outputs.extend(coordinator.step(at(ms), Input::Answered { from: to, ballot, answer }));
+        for (to, ballot) in freeze_orders(&outputs) {
+            let answer = Some(Answer::Frozen(Box::new(FrozenAnswer { unfit: unfit.clone(), ..frozen_answer(ballot) })));
+            outputs.extend(coordinator.step(clock_at(ms), Input::Answered { from: to, ballot, answer }));
         }
         assert!(unfit.is_none() || promotions(&outputs).is_empty(), "it would be killed before it serves");
         selected.extend(promotions(&outputs));
@@ -340,27 +348,28 @@ fn applying_replicas_are_polled_and_promoted_once_done() {
     assert!(!selected.is_empty(), "{}", coordinator.status());
 }
 
-/// MariaDB: an earlier primary is primary again. A member that has been down ever since has its discarded transactions.
+/// MariaDB: an earlier primary is primary again. A member that has been down since its first epoch still has transactions that
+/// were discarded then.
 #[test]
-fn discarded_writes_from_an_earlier_epoch_of_the_primary_are_not_awaited() {
+fn failover_ignores_discarded_writes_from_an_earlier_epoch_of_the_same_primary() {
     let winner = |received: Option<Epoch>| {
-        let mut coordinator = Coordinator::new(C, 5, Arc::new(serving()), at(0));
+        let mut coordinator = Coordinator::new(C, 5, Arc::new(serving_cluster()), clock_at(0));
         let mut selected = Vec::new();
         for ms in (0..12_000).step_by(100) {
-            let mut outputs = coordinator.step(at(ms), Input::Tick { wall_ms: 0 });
+            let mut outputs = coordinator.step(clock_at(ms), Input::Tick { wall_ms: 0 });
             for member in [B, C] {
-                let renew = Box::new(healthy(member, Epoch(0)));
-                outputs.extend(coordinator.step(at(ms), Input::Renew { token: ms, renew }));
+                let renew = Box::new(healthy_renewal(member, Epoch(0)));
+                outputs.extend(coordinator.step(clock_at(ms), Input::Renew { token: ms, renew }));
             }
-            for (to, ballot) in freezes(&outputs) {
+            for (to, ballot) in freeze_orders(&outputs) {
                 let stale = FrozenAnswer {
                     position: position(12),
                     unfit: Some(Ineligible::For("must be recloned".to_owned())),
                     received,
-                    ..frozen(ballot)
+                    ..frozen_answer(ballot)
                 };
-                let answer = Some(Answer::Frozen(Box::new(if to == C { stale } else { frozen(ballot) })));
-                outputs.extend(coordinator.step(at(ms), Input::Answered { from: to, ballot, answer }));
+                let answer = Some(Answer::Frozen(Box::new(if to == C { stale } else { frozen_answer(ballot) })));
+                outputs.extend(coordinator.step(clock_at(ms), Input::Answered { from: to, ballot, answer }));
             }
             selected.extend(promotions(&outputs).into_iter().map(|(member, _)| member));
         }
@@ -375,18 +384,18 @@ fn discarded_writes_from_an_earlier_epoch_of_the_primary_are_not_awaited() {
 #[test]
 fn server_older_than_its_system_tables_is_promoted_only_as_a_last_resort() {
     let winner = |count: u64| {
-        let mut coordinator = Coordinator::new(C, 5, Arc::new(serving()), at(0));
+        let mut coordinator = Coordinator::new(C, 5, Arc::new(serving_cluster()), clock_at(0));
         let mut selected = Vec::new();
         for ms in (0..20_000).step_by(100) {
-            let mut outputs = coordinator.step(at(ms), Input::Tick { wall_ms: 0 });
+            let mut outputs = coordinator.step(clock_at(ms), Input::Tick { wall_ms: 0 });
             for member in [B, C] {
-                let renew = Box::new(healthy(member, Epoch(0)));
-                outputs.extend(coordinator.step(at(ms), Input::Renew { token: ms, renew }));
+                let renew = Box::new(healthy_renewal(member, Epoch(0)));
+                outputs.extend(coordinator.step(clock_at(ms), Input::Renew { token: ms, renew }));
             }
-            for (to, ballot) in freezes(&outputs) {
-                let older = FrozenAnswer { position: position(count), unfit: Some(Ineligible::Older), ..frozen(ballot) };
-                let answer = Some(Answer::Frozen(Box::new(if to == B { older } else { frozen(ballot) })));
-                outputs.extend(coordinator.step(at(ms), Input::Answered { from: to, ballot, answer }));
+            for (to, ballot) in freeze_orders(&outputs) {
+                let older = FrozenAnswer { position: position(count), unfit: Some(Ineligible::Older), ..frozen_answer(ballot) };
+                let answer = Some(Answer::Frozen(Box::new(if to == B { older } else { frozen_answer(ballot) })));
+                outputs.extend(coordinator.step(clock_at(ms), Input::Answered { from: to, ballot, answer }));
             }
             selected.extend(promotions(&outputs).into_iter().map(|(member, _)| (member, ms >= 10_000)));
         }
@@ -399,38 +408,40 @@ fn server_older_than_its_system_tables_is_promoted_only_as_a_last_resort() {
 /// A replica whose position goes back has lost acknowledged writes, for example because an operator purged its relay logs.
 #[test]
 fn replica_whose_position_regressed_still_counts_with_its_earlier_position() {
-    let mut coordinator = Coordinator::new(C, 5, Arc::new(serving()), at(0));
+    let mut coordinator = Coordinator::new(C, 5, Arc::new(serving_cluster()), clock_at(0));
     let mut b_replied = false;
     for ms in (0..12_000).step_by(100) {
-        let mut outputs = coordinator.step(at(ms), Input::Tick { wall_ms: 0 });
+        let mut outputs = coordinator.step(clock_at(ms), Input::Tick { wall_ms: 0 });
         for member in [B, C] {
-            outputs.extend(coordinator.step(at(ms), Input::Renew { token: ms, renew: Box::new(healthy(member, Epoch(0))) }));
+            outputs.extend(
+                coordinator.step(clock_at(ms), Input::Renew { token: ms, renew: Box::new(healthy_renewal(member, Epoch(0))) }),
+            );
         }
-        for (to, ballot) in freezes(&outputs) {
+        for (to, ballot) in freeze_orders(&outputs) {
             let first = to == B && !b_replied;
             b_replied |= to == B;
             let (count, unfit) = if first { (12, Some(Ineligible::Applies)) } else { (9, None) };
-            let answer = FrozenAnswer { position: position(count), unfit, ..frozen(ballot) };
+            let answer = FrozenAnswer { position: position(count), unfit, ..frozen_answer(ballot) };
             let answer = Some(Answer::Frozen(Box::new(answer)));
-            outputs.extend(coordinator.step(at(ms), Input::Answered { from: to, ballot, answer }));
+            outputs.extend(coordinator.step(clock_at(ms), Input::Answered { from: to, ballot, answer }));
         }
         assert_eq!(promotions(&outputs), [], "both lack what B acknowledged");
     }
     assert!(coordinator.status().contains("no member can be promoted"), "{}", coordinator.status());
 }
 
-/// Writes would stop for the whole switchover timeout, and then resume on the old primary.
+/// If it were attempted, writes would stop for the whole switchover timeout, and then resume on the old primary.
 #[test]
 fn switchover_to_a_replica_with_a_long_apply_lag_is_refused() {
-    let mut coordinator = Coordinator::new(C, 5, Arc::new(serving()), at(0));
+    let mut coordinator = Coordinator::new(C, 5, Arc::new(serving_cluster()), clock_at(0));
     let mut obstacle = |ms: u64, lag_ms: u64| {
-        coordinator.step(at(ms), Input::Tick { wall_ms: 0 });
+        coordinator.step(clock_at(ms), Input::Tick { wall_ms: 0 });
         for member in [A, B, C] {
-            let mut renew = Box::new(healthy(member, Epoch(0)));
+            let mut renew = Box::new(healthy_renewal(member, Epoch(0)));
             renew.report.lag_ms = Some(lag_ms);
-            coordinator.step(at(ms), Input::Renew { token: ms, renew });
+            coordinator.step(clock_at(ms), Input::Renew { token: ms, renew });
         }
-        coordinator.switchover_obstacle(at(ms), Some(B))
+        coordinator.switchover_obstacle(clock_at(ms), Some(B))
     };
     assert_eq!(obstacle(100, 0), None);
     assert_eq!(obstacle(200, 3_600_000), None, "the first write after a long pause");
@@ -438,11 +449,11 @@ fn switchover_to_a_replica_with_a_long_apply_lag_is_refused() {
     assert_eq!(obstacle(400, 10), None);
 }
 
-/// Found by simulation: the Raft leader was also the primary, and its server had just exited. Order and refusal looped without
-/// delay, and starved all other messages.
+/// Found by simulation: the Raft leader was also the primary, and its server had just exited. The demotion order and its refusal
+/// looped without delay, and starved all other messages.
 #[test]
 fn refused_demotion_is_retried_only_after_a_delay() {
-    let mut coordinator = Coordinator::new(A, 5, Arc::new(serving()), at(0));
+    let mut coordinator = Coordinator::new(A, 5, Arc::new(serving_cluster()), clock_at(0));
     let demoted = |outputs: Vec<Output>| {
         outputs.into_iter().find_map(|output| match output {
             Output::Send { order: Order::Demote { ballot, .. }, .. } => Some(ballot),
@@ -451,24 +462,24 @@ fn refused_demotion_is_retried_only_after_a_delay() {
     };
     let mut try_leave = |ms: u64| {
         let renewals = [B, C, A].map(|member| {
-            let mut renew = Box::new(healthy(member, Epoch(0)));
+            let mut renew = Box::new(healthy_renewal(member, Epoch(0)));
             renew.report.leaving = member == A;
-            coordinator.step(at(ms), Input::Renew { token: ms, renew })
+            coordinator.step(clock_at(ms), Input::Renew { token: ms, renew })
         });
         let ballot = demoted(renewals.into_iter().flatten().collect())?;
         let answer = Some(Answer::Refused { reason: "does not serve".to_owned() });
-        Some(demoted(coordinator.step(at(ms), Input::Answered { from: A, ballot, answer })).is_some())
+        Some(demoted(coordinator.step(clock_at(ms), Input::Answered { from: A, ballot, answer })).is_some())
     };
     assert_eq!(try_leave(100), Some(false), "asked, and not again upon the refusal");
     assert_eq!(try_leave(150), None);
     assert_eq!(try_leave(400), Some(false), "asked again a little later");
 }
 
-fn switchover() -> Command {
+fn switchover_request() -> Command {
     Command::RequestSwitchover { epoch: Epoch(1), to: None, allow_data_loss: false, reason: "asked".to_owned() }
 }
 
-fn healthy(from: MemberId, vacated: Epoch) -> Renew {
+fn healthy_renewal(from: MemberId, vacated: Epoch) -> Renew {
     let replica = from != A;
     let receiver = replica.then_some(Receiver { connected: true, silent_ms: 0, receives: false });
     let role = if replica { Role::Replica } else { Role::Primary };
@@ -479,7 +490,7 @@ fn healthy(from: MemberId, vacated: Epoch) -> Renew {
     Renew { from, incarnation: 1, request: 1, nonce: Some(NONCE), lease_for, report }
 }
 
-pub(super) fn freezes(outputs: &[Output]) -> BTreeMap<MemberId, Ballot> {
+pub(super) fn freeze_orders(outputs: &[Output]) -> BTreeMap<MemberId, Ballot> {
     let freeze = |output: &Output| match output {
         Output::Send { to, order: Order::Freeze { ballot, .. } } => Some((*to, *ballot)),
         _ => None,

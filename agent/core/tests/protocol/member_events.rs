@@ -9,40 +9,41 @@ use regent_core::message::{Answer, NoticeKind, Order, Receiver};
 use regent_core::state::{Applied, Command, PromotionDecision, SyncMode};
 use regent_core::{ClusterState, Deadline, EngineKind, Epoch, Nonce};
 
-use super::silent_primary::{probed, replica, silent_status};
+use super::silent_primary::{primary_probe_result, replica, silent_status};
 use super::support::{
-    A, B, C, Harness, NONCE, armed, assert_covered, ballot, created, facts, follow, lease_grant, op, position, promote, promoted,
-    promotion, serving, set_members, variants,
+    A, B, C, Harness, NONCE, armed_deadline, assert_covered, ballot, created_cluster, follow, lease_grant, op, position, promote,
+    promoted_primary, promotion, server_facts, serving_cluster, set_sync_members, variants,
 };
 
 variants!(INPUTS, input_name, Input: Tick State SupervisorUp SupervisorDown Dying Exited NotRunning Order OpDone Serves SyncOpDone Armed
     Status Probed Attached Persisted Renewed Leader Proposed Leave Reinit Unusable Differs
-    FollowAnew Crowded Stalled Switch DiskProbed AgentResumed PrimaryProbed);
+    FollowAnew Crowded Stalled DeadManSwitch DiskProbed AgentResumed PrimaryProbed);
 variants!(OUTPUTS, output_name, Output: Persist Op Supersede SyncOp Arm Suspend Disarm Kill Renew Notice Answer Propose Announce Done
     ProbePrimary);
 variants!(ORDERS, order_name, Order: Freeze Follow Promote Initialise Demote);
 
 /// `given` returns the member and the input. `then` must match one of the outputs.
 struct Row {
-    what: &'static str,
+    description: &'static str,
     given: fn() -> (Harness, Input),
     then: fn(&Output) -> bool,
 }
 
 /// B, an idle replica whose agent has just started.
-fn idle() -> Harness {
-    Harness::start(Record::default(), &serving())
+fn idle_replica() -> Harness {
+    Harness::start(Record::default(), &serving_cluster())
 }
 
 /// B follows A in epoch 1.
-fn following(state: &ClusterState) -> Harness {
+fn following_replica(state: &ClusterState) -> Harness {
     let mut b = Harness::start(Record::default(), state);
     let (id, _) = op(&b.order(follow(ballot(2, 2), Epoch(1), A))).expect("it follows");
     b.step(Input::OpDone { id, outcome: OpOutcome::Done });
     b
 }
 
-fn freeze(term: u64) -> Input {
+/// The order to stop replicating for a failover.
+fn freeze_order(term: u64) -> Input {
     Input::Order { token: 1, order: Order::Freeze { ballot: ballot(term, 1), epoch: Epoch(1), reach: None, forced: false } }
 }
 
@@ -52,11 +53,11 @@ fn freeze_outcome() -> OpOutcome {
 
 /// B serves epoch 2. No other member replied when it was promoted.
 fn promoted_alone() -> Harness {
-    let mut state = serving();
+    let mut state = serving_cluster();
     assert_eq!(state.apply(Command::Appoint(promotion(&state, B, 5, &[]))), Applied::Changed);
     let served = Command::Serving { member: B, epoch: Epoch(2), phases_ms: std::collections::BTreeMap::new() };
     assert_eq!(state.apply(served), Applied::Changed);
-    let mut b = promoted();
+    let mut b = promoted_primary();
     b.step(Input::State(Arc::new(state)));
     b
 }
@@ -70,8 +71,8 @@ fn pending_id(outputs: &[Output]) -> u64 {
     outputs.iter().find_map(id_of).unwrap_or_else(|| panic!("nothing to answer in {outputs:?}"))
 }
 
-/// [`promoted_alone`], after it found no replica attached. It is unlocking both replicas, in case they were locked out.
-fn unlocking() -> (Harness, u64) {
+/// [`promoted_alone`], after B found no replica connected. B is unlocking both replicas' accounts, in case they were locked.
+fn unlocking_primary() -> (Harness, u64) {
     let mut b = promoted_alone();
     let first = pending_id(&b.step(Input::Attached(Vec::new())));
     let second = pending_id(&b.step(Input::SyncOpDone { id: first, outcome: Ok(None) }));
@@ -79,14 +80,14 @@ fn unlocking() -> (Harness, u64) {
 }
 
 /// Grants B a lease for epoch 2, and returns the deadline with which it arms the dead-man's switch.
-fn arming(b: &mut Harness) -> Deadline {
+fn grant_lease(b: &mut Harness) -> Deadline {
     let grant = lease_grant(b).expect("it asks for a lease");
-    armed(&b.step(grant)).map(|(_, deadline)| deadline).expect("it arms")
+    armed_deadline(&b.step(grant)).map(|(_, deadline)| deadline).expect("it arms")
 }
 
 /// B is demoting for a switchover. Also returns the operation's id.
-fn demoting() -> (Harness, u64) {
-    let mut b = promoted();
+fn demoting_primary() -> (Harness, u64) {
+    let mut b = promoted_primary();
     let order = Order::Demote { ballot: ballot(4, 1), epoch: Epoch(2) };
     let (prepared, _) = op(&b.order(order)).expect("it prepares");
     let (id, _) = op(&b.step(Input::OpDone { id: prepared, outcome: OpOutcome::Done })).expect("it demotes");
@@ -95,167 +96,167 @@ fn demoting() -> (Harness, u64) {
 
 const ROWS: &[Row] = &[
     Row {
-        what: "a supervisor that can suspend does so when the lease is nearly over",
+        description: "a supervisor that can suspend does so when the lease is nearly over",
         given: || {
-            let mut b = promoted();
+            let mut b = promoted_primary();
             b.now += 800;
-            (b, Input::Switch { can_suspend: true, suspended: false, exempt: false })
+            (b, Input::DeadManSwitch { can_suspend: true, suspended: false, ignores_deadline: false })
         },
         then: |output| matches!(output, Output::Suspend { epoch: Epoch(2) }),
     },
     Row {
-        what: "a stalled disk is reported at once",
-        given: || (idle(), Input::DiskProbed { stalled: true }),
+        description: "a stalled disk is reported at once",
+        given: || (idle_replica(), Input::DiskProbed { stalled: true }),
         then: |output| matches!(output, Output::Renew(renew) if renew.report.disk_stalled),
     },
     Row {
-        what: "a pause of the agent does not extend the lease",
+        description: "a pause of the agent does not extend the lease",
         given: || {
-            let mut b = promoted();
+            let mut b = promoted_primary();
             b.now += 2000;
             (b, Input::AgentResumed)
         },
         then: |output| matches!(output, Output::Kill { .. }),
     },
     Row {
-        what: "time brings the next renewal",
+        description: "time brings the next renewal",
         given: || {
-            let mut b = promoted();
+            let mut b = promoted_primary();
             b.now += 200;
             (b, Input::Tick)
         },
         then: |output| matches!(output, Output::Renew(renew) if renew.lease_for == Some(Epoch(2))),
     },
     Row {
-        what: "a lease that is nearly over is fenced within it",
+        description: "a lease that is nearly over is fenced within it",
         given: || {
-            let mut b = promoted();
+            let mut b = promoted_primary();
             b.now += 800;
             (b, Input::Tick)
         },
         then: |output| matches!(output, Output::Op { op: Op::SoftFence, .. }),
     },
     Row {
-        what: "a newer epoch ends an older one",
+        description: "a newer epoch ends an older one",
         given: || {
-            let mut state = serving();
+            let mut state = serving_cluster();
             for member in [B, C] {
                 assert_eq!(state.apply(Command::Appoint(promotion(&state, member, 5, &[]))), Applied::Changed);
             }
-            (promoted(), Input::State(Arc::new(state)))
+            (promoted_primary(), Input::State(Arc::new(state)))
         },
         then: |output| matches!(output, Output::Kill { reason } if reason.contains("as primary in e3")),
     },
     Row {
-        what: "a server that does not run when it is to be killed has ended",
-        given: || (promoted(), Input::NotRunning { reason: "killed: the lease is over".to_owned() }),
+        description: "a server that does not run when it is to be killed has ended",
+        given: || (promoted_primary(), Input::NotRunning { reason: "killed: the lease is over".to_owned() }),
         then: |output| matches!(output, Output::Notice(notice) if matches!(notice.what, NoticeKind::Exited { .. })),
     },
     Row {
-        what: "a stopped server is started",
-        given: || (idle(), Input::SupervisorUp { nonce: Nonce(8), running: false, armed: None, empty: false }),
+        description: "a stopped server is started",
+        given: || (idle_replica(), Input::SupervisorUp { nonce: Nonce(8), running: false, armed: None, empty: false }),
         then: |output| matches!(output, Output::Op { op: Op::Start, .. }),
     },
     Row {
-        what: "who served last and lets nobody in ends its recovery alone",
+        description: "who served last and lets nobody in ends its recovery alone",
         given: super::startup_waits::stuck_in_recovery,
         then: |output| matches!(output, Output::Op { op: Op::EndRecovery, .. }),
     },
     Row {
-        what: "who wrote last notes that its history is another's before it receives",
-        given: super::startup_waits::replaced,
+        description: "who wrote last notes that its history is another's before it receives",
+        given: super::startup_waits::successor_serving,
         then: |output| matches!(output, Output::Persist { record, .. } if !record.wrote_last),
     },
     Row {
-        what: "the end of the supervisor is told",
-        given: || (promoted(), Input::SupervisorDown),
+        description: "the end of the supervisor is told",
+        given: || (promoted_primary(), Input::SupervisorDown),
         then: |output| matches!(output, Output::Notice(notice) if matches!(notice.what, NoticeKind::Lost { .. })),
     },
     Row {
-        what: "routers hold connections to a dying server",
-        given: || (promoted(), Input::Dying),
+        description: "routers hold connections to a dying server",
+        given: || (promoted_primary(), Input::Dying),
         then: |output| matches!(output, Output::Announce(announce) if !announce.writable),
     },
     Row {
-        what: "the switch of a server that has ended is disarmed",
-        given: || (promoted(), Input::Exited { reason: "killed".to_owned() }),
+        description: "the switch of a server that has ended is disarmed",
+        given: || (promoted_primary(), Input::Exited { reason: "killed".to_owned() }),
         then: |output| matches!(output, Output::Disarm { epoch: Epoch(2) }),
     },
     Row {
-        what: "a freeze is written down",
-        given: || (idle(), freeze(3)),
+        description: "a freeze is written down",
+        given: || (idle_replica(), freeze_order(3)),
         then: |output| matches!(output, Output::Persist { record, .. } if record.frozen == Some((ballot(3, 1), Epoch(1)))),
     },
     Row {
-        what: "a freeze stops the receiver at once",
-        given: || (idle(), freeze(3)),
+        description: "a freeze stops the receiver at once",
+        given: || (idle_replica(), freeze_order(3)),
         then: |output| matches!(output, Output::Op { op: Op::Freeze { .. }, .. }),
     },
     Row {
-        what: "a freeze waits for no order to follow",
+        description: "a freeze waits for no order to follow",
         given: || {
-            let mut b = idle();
+            let mut b = idle_replica();
             b.order(follow(ballot(2, 2), Epoch(1), A));
-            (b, freeze(3))
+            (b, freeze_order(3))
         },
         then: |output| matches!(output, Output::Supersede),
     },
     Row {
-        what: "an order to follow is carried out once it is durable",
+        description: "an order to follow is carried out once it is durable",
         given: || {
-            let mut b = idle();
+            let mut b = idle_replica();
             let outputs = b.step(Input::Order { token: 1, order: follow(ballot(2, 2), Epoch(1), A) });
-            (b, persisted(&outputs))
+            (b, persisted_input(&outputs))
         },
         then: |output| matches!(output, Output::Op { op: Op::Follow { primary: A, .. }, .. }),
     },
     Row {
-        what: "a receiver whose password has changed is set up anew",
-        given: || (following(&serving()), Input::FollowAnew),
+        description: "a receiver whose password has changed is set up anew",
+        given: || (following_replica(&serving_cluster()), Input::FollowAnew),
         then: |output| matches!(output, Output::Op { op: Op::Follow { primary: A, primary_holds: None, .. }, .. }),
     },
     Row {
-        what: "a silent primary is probed",
+        description: "a silent primary is probed",
         given: || (replica(EngineKind::Mysql, 5000), silent_status()),
         then: |output| matches!(output, Output::ProbePrimary(A)),
     },
     Row {
-        what: "the receiver is paused if nobody answers",
+        description: "the receiver is paused if nobody answers",
         given: || {
             let mut b = replica(EngineKind::Mysql, 5000);
             b.step(silent_status());
-            (b, probed(Responder::Neither))
+            (b, primary_probe_result(Responder::Neither))
         },
         then: |output| matches!(output, Output::Op { op: Op::PauseReceiver, .. }),
     },
     Row {
-        what: "an order to follow is answered",
-        given: || (idle(), Input::Order { token: 1, order: follow(ballot(2, 2), Epoch(1), A) }),
+        description: "an order to follow is answered",
+        given: || (idle_replica(), Input::Order { token: 1, order: follow(ballot(2, 2), Epoch(1), A) }),
         then: |output| matches!(output, Output::Answer { answer: Answer::Accepted, .. }),
     },
     Row {
-        what: "an appointed member asks for its lease at once",
-        given: || (idle(), Input::Order { token: 1, order: promote(3, Epoch(2)) }),
+        description: "an appointed member asks for its lease at once",
+        given: || (idle_replica(), Input::Order { token: 1, order: promote(3, Epoch(2)) }),
         then: |output| matches!(output, Output::Renew(renew) if renew.lease_for == Some(Epoch(2))),
     },
     Row {
-        what: "the first database is made in an empty directory",
+        description: "the first database is made in an empty directory",
         given: || {
-            let mut b = Harness::start(Record::default(), &created());
+            let mut b = Harness::start(Record::default(), &created_cluster());
             b.step(Input::SupervisorUp { nonce: NONCE, running: false, armed: None, empty: true });
             (b, Input::Order { token: 1, order: Order::Initialise { ballot: ballot(2, 1) } })
         },
         then: |output| matches!(output, Output::Op { op: Op::Initialise, .. }),
     },
     Row {
-        what: "a switchover is prepared while writes go on",
-        given: || (promoted(), Input::Order { token: 1, order: Order::Demote { ballot: ballot(4, 1), epoch: Epoch(2) } }),
+        description: "a switchover is prepared while writes go on",
+        given: || (promoted_primary(), Input::Order { token: 1, order: Order::Demote { ballot: ballot(4, 1), epoch: Epoch(2) } }),
         then: |output| matches!(output, Output::Op { op: Op::PrepareStop, .. }),
     },
     Row {
-        what: "then writes are ended",
+        description: "then writes are ended",
         given: || {
-            let mut b = promoted();
+            let mut b = promoted_primary();
             let order = Order::Demote { ballot: ballot(4, 1), epoch: Epoch(2) };
             let (id, _) = op(&b.order(order)).expect("it prepares");
             (b, Input::OpDone { id, outcome: OpOutcome::Done })
@@ -263,11 +264,11 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Op { op: Op::Demote, .. }),
     },
     Row {
-        what: "the old primary tells its final position once the end of its epoch is durable",
+        description: "the old primary tells its final position once the end of its epoch is durable",
         given: || {
-            let (mut b, id) = demoting();
+            let (mut b, id) = demoting_primary();
             let demoted = b.step(Input::OpDone { id, outcome: OpOutcome::Final { position: Some(position(9)), stopped: false } });
-            (b, persisted(&demoted))
+            (b, persisted_input(&demoted))
         },
         then: |output| {
             let vacated = Answer::Vacated { epoch: Epoch(2), position: Some(position(9)) };
@@ -275,67 +276,67 @@ const ROWS: &[Row] = &[
         },
     },
     Row {
-        what: "a demotion that was refused leaves the primary as it was, and tells why",
+        description: "a demotion that was refused leaves the primary as it was, and tells why",
         given: || {
-            let (b, id) = demoting();
+            let (b, id) = demoting_primary();
             let reason = "a long transaction".to_owned();
             (b, Input::OpDone { id, outcome: OpOutcome::Failed { reason, refused: true, diverged: false, unknown: false } })
         },
         then: |output| matches!(output, Output::Answer { answer: Answer::Refused { reason }, .. } if reason == "a long transaction"),
     },
     Row {
-        what: "a durable freeze is answered with what the member holds",
+        description: "a durable freeze is answered with what the member holds",
         given: || {
-            let mut b = idle();
-            let outputs = b.step(freeze(3));
+            let mut b = idle_replica();
+            let outputs = b.step(freeze_order(3));
             let (id, _) = op(&outputs).expect("it stops receiving");
             b.step(Input::OpDone { id, outcome: freeze_outcome() });
-            (b, persisted(&outputs))
+            (b, persisted_input(&outputs))
         },
         then: |output| matches!(output, Output::Answer { answer: Answer::Frozen(frozen), .. } if frozen.position == position(5)),
     },
     Row {
-        what: "a grant arms the switch before anything else",
+        description: "a grant arms the switch before anything else",
         given: || {
-            let mut b = idle();
+            let mut b = idle_replica();
             let grant = lease_grant(&mut b).expect("it asks for a lease");
             (b, grant)
         },
         then: |output| matches!(output, Output::Arm { epoch: Epoch(2), .. }),
     },
     Row {
-        what: "an armed switch lets the promotion begin",
+        description: "an armed switch lets the promotion begin",
         given: || {
-            let mut b = idle();
-            let deadline = arming(&mut b);
+            let mut b = idle_replica();
+            let deadline = grant_lease(&mut b);
             (b, Input::Armed { epoch: Epoch(2), deadline, ok: true })
         },
         then: |output| matches!(output, Output::Op { op: Op::Promote { required_acks: 1, .. }, .. }),
     },
     Row {
-        what: "a switch that refuses the deadline gives the appointment back",
+        description: "a switch that refuses the deadline gives the appointment back",
         given: || {
-            let mut b = idle();
-            let deadline = arming(&mut b);
+            let mut b = idle_replica();
+            let deadline = grant_lease(&mut b);
             (b, Input::Armed { epoch: Epoch(2), deadline, ok: false })
         },
         then: |output| matches!(output, Output::Persist { record, .. } if record.vacated == Epoch(2)),
     },
     Row {
-        what: "a replica that streams is opened to clients",
+        description: "a replica that streams is opened to clients",
         given: || {
             let receiver = Some(Receiver { connected: true, silent_ms: 0, receives: false });
-            let facts = ServerFacts { writable: false, receiver, acknowledges: true, open: false, ..facts(5) };
-            (following(&serving()), Input::Status(Box::new(facts)))
+            let facts = ServerFacts { writable: false, receiver, acknowledges: true, open: false, ..server_facts(5) };
+            (following_replica(&serving_cluster()), Input::Status(Box::new(facts)))
         },
         then: |output| matches!(output, Output::Op { op: Op::Admit, .. }),
     },
     Row {
-        what: "a replica that knows its primary by another certificate by now receives anew",
+        description: "a replica that knows its primary by another certificate by now receives anew",
         given: || {
             let receiver = Some(Receiver { connected: true, silent_ms: 0, receives: false });
-            let facts = ServerFacts { writable: false, receiver, acknowledges: true, outdated: true, ..facts(5) };
-            let mut b = following(&serving());
+            let facts = ServerFacts { writable: false, receiver, acknowledges: true, outdated: true, ..server_facts(5) };
+            let mut b = following_replica(&serving_cluster());
             let lags = ServerFacts { lag_ms: 60_000, ..facts.clone() };
             assert_eq!(op(&b.step(Input::Status(Box::new(lags)))), None, "it would receive nothing until all is applied");
             (b, Input::Status(Box::new(facts)))
@@ -343,10 +344,10 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Op { op: Op::Follow { primary_holds: None, .. }, .. }),
     },
     Row {
-        what: "a replica whose receiver somebody has stopped receives again",
+        description: "a replica whose receiver somebody has stopped receives again",
         given: || {
-            let mut b = following(&serving());
-            let stopped = || Input::Status(Box::new(ServerFacts { writable: false, ..facts(5) }));
+            let mut b = following_replica(&serving_cluster());
+            let stopped = || Input::Status(Box::new(ServerFacts { writable: false, ..server_facts(5) }));
             for _ in 0..10 {
                 assert_eq!(op(&b.step(stopped())), None, "it may come back by itself");
                 b.now += 990;
@@ -357,19 +358,19 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Op { op: Op::Follow { primary_holds: None, .. }, .. }),
     },
     Row {
-        what: "a primary that cannot write for longer than the health budget is ended",
+        description: "a primary that cannot write for longer than the health budget is ended",
         given: || {
             (
-                promoted(),
+                promoted_primary(),
                 Input::Probed { kind: ProbeKind::Write, took: Duration::from_millis(550), error: Some("disk".to_owned()) },
             )
         },
         then: |output| matches!(output, Output::Kill { reason } if reason.contains("unhealthy: write probe fails: disk")),
     },
     Row {
-        what: "a primary whose threads wait for processors asks for its lease and says that it runs, though it is late",
+        description: "a primary whose threads wait for processors asks for its lease and says that it runs, though it is late",
         given: || {
-            let mut b = promoted();
+            let mut b = promoted_primary();
             b.step(Input::Crowded);
             b.step(Input::Probed { kind: ProbeKind::Write, took: Duration::from_millis(550), error: Some("timeout".to_owned()) });
             b.now += 200;
@@ -381,9 +382,9 @@ const ROWS: &[Row] = &[
         },
     },
     Row {
-        what: "a primary that makes no progress gets no overload back-off",
+        description: "a primary that makes no progress gets no overload back-off",
         given: || {
-            let (mut b, mut state) = (promoted(), serving());
+            let (mut b, mut state) = (promoted_primary(), serving_cluster());
             let after_overload = PromotionDecision { in_vain: 3, ..promotion(&state, B, 9, &[B, C]) };
             state.apply(Command::Appoint(after_overload));
             b.step(Input::State(Arc::new(state)));
@@ -393,14 +394,14 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Kill { reason } if reason.contains("no progress")),
     },
     Row {
-        what: "a new primary lets in whom its predecessor may have locked out",
+        description: "a new primary lets in whom its predecessor may have locked out",
         given: || (promoted_alone(), Input::Attached(Vec::new())),
         then: |output| matches!(output, Output::SyncOp { op: SyncOp::Include(A), .. }),
     },
     Row {
-        what: "without anybody to wait for it proposes to be degraded",
+        description: "without anybody to wait for it proposes to be degraded",
         given: || {
-            let (b, id) = unlocking();
+            let (b, id) = unlocking_primary();
             (b, Input::SyncOpDone { id, outcome: Ok(None) })
         },
         then: |output| {
@@ -409,28 +410,28 @@ const ROWS: &[Row] = &[
         },
     },
     Row {
-        what: "commits are released once that is agreed on",
+        description: "commits are released once that is agreed on",
         given: || {
-            let (mut b, id) = unlocking();
+            let (mut b, id) = unlocking_primary();
             let id = pending_id(&b.step(Input::SyncOpDone { id, outcome: Ok(None) }));
             (b, Input::Proposed { id, applied: Some(Applied::Changed) })
         },
         then: |output| matches!(output, Output::SyncOp { op: SyncOp::SetRule { required_acks: 0 }, .. }),
     },
     Row {
-        what: "a new leader hears of everybody at once",
-        given: || (following(&serving()), Input::Leader),
+        description: "a new leader hears of everybody at once",
+        given: || (following_replica(&serving_cluster()), Input::Leader),
         then: |output| matches!(output, Output::Renew(_)),
     },
     Row {
-        what: "a replica that leaves is stopped cleanly",
-        given: || (following(&serving()), Input::Leave { patience: Duration::from_secs(1) }),
+        description: "a replica that leaves is stopped cleanly",
+        given: || (following_replica(&serving_cluster()), Input::Leave { patience: Duration::from_secs(1) }),
         then: |output| matches!(output, Output::Op { op: Op::Stop, .. }),
     },
     Row {
-        what: "the only member waits for no successor",
+        description: "the only member waits for no successor",
         given: || {
-            let mut b = promoted();
+            let mut b = promoted_primary();
             let mut state = ClusterState::clone(b.member.state());
             state.members.retain(|id, _| *id == B);
             b.step(Input::State(Arc::new(state)));
@@ -439,46 +440,46 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Op { op: Op::Demote, .. }),
     },
     Row {
-        what: "an agent whose server has ended may end",
+        description: "an agent whose server has ended may end",
         given: || {
-            let mut b = idle();
+            let mut b = idle_replica();
             b.step(Input::SupervisorUp { nonce: NONCE, running: false, armed: None, empty: true });
             (b, Input::Leave { patience: Duration::from_secs(1) })
         },
         then: |output| matches!(output, Output::Done),
     },
     Row {
-        what: "a replica outside the sync set is copied anew when a person asks",
+        description: "a replica outside the sync set is copied anew when a person asks",
         given: || {
-            let mut state = serving();
-            set_members(&mut state, &[C]);
-            (following(&state), Input::Reinit)
+            let mut state = serving_cluster();
+            set_sync_members(&mut state, &[C]);
+            (following_replica(&state), Input::Reinit)
         },
         then: |output| matches!(output, Output::Op { op: Op::Reclone { donor: A, .. }, .. }),
     },
     Row {
-        what: "data on which the server never starts are copied anew",
+        description: "data on which the server never starts are copied anew",
         given: || {
-            let mut state = serving();
-            set_members(&mut state, &[C]);
-            (following(&state), Input::Unusable { reason: "files are missing".to_owned(), may_wait: false })
+            let mut state = serving_cluster();
+            set_sync_members(&mut state, &[C]);
+            (following_replica(&state), Input::Unusable { reason: "files are missing".to_owned(), may_wait: false })
         },
         then: |output| matches!(output, Output::Op { op: Op::Reclone { donor: A, .. }, .. }),
     },
     Row {
-        what: "data that are not the primary's are copied anew as a whole",
+        description: "data that are not the primary's are copied anew as a whole",
         given: || {
-            let mut state = serving();
-            set_members(&mut state, &[C]);
-            (following(&state), Input::Differs { table: "shop.orders".to_owned() })
+            let mut state = serving_cluster();
+            set_sync_members(&mut state, &[C]);
+            (following_replica(&state), Input::Differs { table: "shop.orders".to_owned() })
         },
         then: |output| matches!(output, Output::Op { op: Op::Reclone { donor: A, rewind: false }, .. }),
     },
     Row {
-        what: "they are, too, where an operation ran when that was found",
+        description: "they are, too, where an operation ran when that was found",
         given: || {
-            let mut state = serving();
-            set_members(&mut state, &[C]);
+            let mut state = serving_cluster();
+            set_sync_members(&mut state, &[C]);
             let mut b = Harness::start(Record::default(), &state);
             let (id, _) = op(&b.order(follow(ballot(2, 2), Epoch(1), A))).expect("it follows");
             b.step(Input::Differs { table: "shop.orders".to_owned() });
@@ -487,25 +488,25 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Op { op: Op::Reclone { donor: A, rewind: false }, .. }),
     },
     Row {
-        what: "a difference keeps nobody from telling what it acknowledged",
+        description: "a difference keeps nobody from telling what it acknowledged",
         given: || {
-            let mut state = serving();
-            set_members(&mut state, &[B, C]);
-            let mut b = following(&state);
+            let mut state = serving_cluster();
+            set_sync_members(&mut state, &[B, C]);
+            let mut b = following_replica(&state);
             b.step(Input::Differs { table: "shop.orders".to_owned() });
-            (b, freeze(3))
+            (b, freeze_order(3))
         },
         then: |output| matches!(output, Output::Op { op: Op::Freeze { .. }, .. }),
     },
     Row {
-        what: "data that were kept come back where their restore was called off",
-        given: super::restoring::cancelled,
+        description: "data that were kept come back where their restore was called off",
+        given: super::restoring::cancelled_restore,
         then: |output| matches!(output, Output::Op { op: Op::TakeIn { now: 1, life: 0, new: false }, .. }),
     },
 ];
 
 /// The input that confirms the newest record in `outputs` as durable.
-fn persisted(outputs: &[Output]) -> Input {
+fn persisted_input(outputs: &[Output]) -> Input {
     let seq = |output: &Output| if let Output::Persist { seq, .. } = output { Some(*seq) } else { None };
     Input::Persisted { seq: outputs.iter().rev().find_map(seq).expect("something to write") }
 }
@@ -513,7 +514,7 @@ fn persisted(outputs: &[Output]) -> Input {
 #[test]
 fn every_member_input_produces_its_expected_output() {
     let (mut inputs, mut outputs, mut orders, mut ops) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-    for Row { what, given, then } in ROWS {
+    for Row { description: what, given, then } in ROWS {
         let (mut machine, event) = given();
         inputs.insert(input_name(&event));
         if let Input::Order { order, .. } = &event {

@@ -1,4 +1,5 @@
-//! A member's safety guarantees: freezes, vacated epochs and the dead-man's switch all outlive the agent process.
+//! Tests the safety guarantees that must survive an agent restart: a freeze (replication stopped for a failover), a step-down
+//! from an epoch, and the supervisor's dead-man's switch, which fences the server when its lease expires.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,13 +11,13 @@ use regent_core::state::{Applied, Command};
 use regent_core::{EngineKind, Epoch, Nonce};
 
 use super::support::{
-    A, B, C, Harness, NONCE, answer, armed, at, ballot, follow, op, promote, promoted, promotion, refused, renewal, serving,
-    set_members, start_promotion,
+    A, B, C, Harness, NONCE, answer, armed_deadline, ballot, clock_at, follow, lease_request_id, op, promote, promoted_primary,
+    promotion, refused, serving_cluster, set_sync_members, start_promotion,
 };
 
 #[test]
 fn stale_follow_order_does_not_undo_a_freeze() {
-    let mut b = Harness::start(Record::default(), &serving());
+    let mut b = Harness::start(Record::default(), &serving_cluster());
     assert!(matches!(b.freeze(ballot(2, 1), Epoch(1), 5), Some(Answer::Frozen(_))));
     let outputs = b.order(follow(ballot(1, 9), Epoch(1), A));
     assert!(refused(&outputs) && op(&outputs).is_none());
@@ -25,7 +26,7 @@ fn stale_follow_order_does_not_undo_a_freeze() {
 
 #[test]
 fn a_freeze_is_answered_only_once_it_is_durable() {
-    let mut b = Harness::start(Record::default(), &serving());
+    let mut b = Harness::start(Record::default(), &serving_cluster());
     let outputs = b.step(Input::Order {
         token: 1,
         order: Order::Freeze { ballot: ballot(2, 1), epoch: Epoch(1), reach: None, forced: false },
@@ -34,15 +35,15 @@ fn a_freeze_is_answered_only_once_it_is_durable() {
     let frozen =
         OpOutcome::Held { position: super::support::position(5), origin: String::new(), system_id: String::new(), unfit: None };
     assert_eq!(answer(&b.step(Input::OpDone { id, outcome: frozen })), None, "nothing is durable yet");
-    assert!(matches!(answer(&b.sync(&outputs)), Some(Answer::Frozen(_))));
+    assert!(matches!(answer(&b.persist(&outputs)), Some(Answer::Frozen(_))));
 }
 
 #[test]
 fn a_frozen_replica_receives_nothing_after_a_restart() {
-    let state = serving();
+    let state = serving_cluster();
     let mut b = Harness::start(Record::default(), &state);
     b.freeze(ballot(2, 1), Epoch(1), 5);
-    let mut restarted = Harness::start(b.durable.clone(), &state);
+    let mut restarted = Harness::start(b.persisted.clone(), &state);
     let outputs = restarted.order(follow(ballot(1, 9), Epoch(1), A));
     assert!(refused(&outputs) && op(&outputs).is_none());
     for _ in 0..50 {
@@ -52,75 +53,75 @@ fn a_frozen_replica_receives_nothing_after_a_restart() {
 }
 
 #[test]
-fn follow_order_with_a_newer_ballot_unfreezes() {
-    let mut b = Harness::start(Record::default(), &serving());
+fn follow_order_with_a_newer_ballot_resumes_replication_after_a_freeze() {
+    let mut b = Harness::start(Record::default(), &serving_cluster());
     b.freeze(ballot(2, 1), Epoch(1), 5);
     let outputs = b.order(follow(ballot(2, 2), Epoch(1), A));
     assert!(matches!(op(&outputs), Some((_, Op::Follow { .. }))));
 }
 
 #[test]
-fn only_a_new_accepted_order_interrupts_a_running_follow() {
+fn replication_setup_is_interrupted_only_by_a_different_accepted_order() {
     let supersedes = |outputs: &[Output]| outputs.iter().any(|output| matches!(output, Output::Supersede));
-    let mut b = Harness::start(Record::default(), &serving());
+    let mut b = Harness::start(Record::default(), &serving_cluster());
     assert!(op(&b.order(follow(ballot(2, 2), Epoch(1), A))).is_some(), "it asks A, and A may be dead");
     assert!(!supersedes(&b.order(follow(ballot(2, 3), Epoch(1), A))), "the same again");
     let freeze = |attempt| Order::Freeze { ballot: attempt, epoch: Epoch(1), reach: None, forced: false };
     assert!(!supersedes(&b.order(freeze(ballot(2, 1)))), "refused");
     assert!(supersedes(&b.order(freeze(ballot(3, 1)))));
-    let mut b = Harness::start(Record::default(), &serving());
+    let mut b = Harness::start(Record::default(), &serving_cluster());
     b.order(follow(ballot(2, 2), Epoch(1), A));
     assert!(supersedes(&b.order(follow(ballot(3, 1), Epoch(2), C))), "another primary");
 }
 
 #[test]
-fn an_older_epoch_is_not_followed() {
-    let mut b = Harness::start(Record { newest: Epoch(4), ..Record::default() }, &serving());
+fn order_to_follow_an_older_epoch_is_refused() {
+    let mut b = Harness::start(Record { newest: Epoch(4), ..Record::default() }, &serving_cluster());
     assert!(refused(&b.order(follow(ballot(9, 1), Epoch(3), C))));
 }
 
 #[test]
 fn promotion_in_a_frozen_epoch_is_refused() {
-    let mut b = Harness::start(Record::default(), &serving());
+    let mut b = Harness::start(Record::default(), &serving_cluster());
     b.freeze(ballot(2, 1), Epoch(2), 5);
     assert!(refused(&b.order(promote(3, Epoch(2)))));
     assert!(!refused(&b.order(promote(3, Epoch(3)))));
 }
 
 #[test]
-fn a_vacated_epoch_is_never_served_again() {
-    let mut b = Harness::start(Record { vacated: Epoch(3), newest: Epoch(3), ..Record::default() }, &serving());
+fn promotion_is_refused_in_an_epoch_that_the_member_stepped_down_from() {
+    let mut b = Harness::start(Record { vacated: Epoch(3), newest: Epoch(3), ..Record::default() }, &serving_cluster());
     assert!(refused(&b.order(promote(9, Epoch(3)))));
 }
 
 #[test]
 fn promotion_waits_until_the_dead_mans_switch_is_armed() {
-    let mut b = Harness::start(Record::default(), &serving());
+    let mut b = Harness::start(Record::default(), &serving_cluster());
     let mut outputs = b.order(promote(3, Epoch(2)));
     outputs.extend(b.step(Input::Tick));
     assert!(op(&outputs).is_none(), "there is no lease");
-    let request = renewal(&outputs).expect("it asks for a lease");
+    let request = lease_request_id(&outputs).expect("it asks for a lease");
     let granted = RenewReply::Granted { request, epoch: Epoch(2), lease_ms: 1000, peers: Vec::new(), sole_voter: false };
     let outputs = b.step(Input::Renewed(granted));
     assert!(op(&outputs).is_none(), "the switch has not taken the deadline");
-    let (epoch, deadline) = armed(&outputs).expect("it arms");
+    let (epoch, deadline) = armed_deadline(&outputs).expect("it arms");
     let outputs = b.step(Input::Armed { epoch, deadline, ok: true });
     assert!(matches!(op(&outputs), Some((_, Op::Promote { .. }))));
 }
 
 #[test]
-fn a_grant_to_an_older_request_is_void() {
-    let mut b = Harness::start(Record::default(), &serving());
+fn lease_grant_for_an_older_request_is_ignored() {
+    let mut b = Harness::start(Record::default(), &serving_cluster());
     b.order(promote(3, Epoch(2)));
     let granted = RenewReply::Granted { request: 1, epoch: Epoch(2), lease_ms: 1000, peers: Vec::new(), sole_voter: false };
-    assert!(armed(&b.step(Input::Renewed(granted))).is_none());
+    assert!(armed_deadline(&b.step(Input::Renewed(granted))).is_none());
 }
 
 #[test]
 fn primary_is_killed_if_its_supervisor_changed_since_the_promotion() {
     let record = Record { newest: Epoch(2), appointed: Some((Epoch(2), Nonce(1))), ..Record::default() };
-    let mut b = Harness::start(record, &serving());
-    let deadline = at(900_000).deadline(std::time::Duration::from_secs(1));
+    let mut b = Harness::start(record, &serving_cluster());
+    let deadline = clock_at(900_000).deadline(std::time::Duration::from_secs(1));
     let armed = Some((Epoch(2), deadline));
     let outputs = b.step(Input::SupervisorUp { nonce: NONCE, running: true, armed, empty: false });
     assert!(outputs.iter().any(|output| matches!(output, Output::Kill { .. })));
@@ -129,14 +130,14 @@ fn primary_is_killed_if_its_supervisor_changed_since_the_promotion() {
 #[test]
 fn restarted_agent_requests_the_lease_once_the_supervisor_connects() {
     let record = Record { newest: Epoch(2), appointed: Some((Epoch(2), NONCE)), promoted: Some(Epoch(2)), ..Record::default() };
-    let mut b = Harness::unconnected(EngineKind::Mysql, record, &serving());
-    let armed = Some((Epoch(2), at(0).deadline(Duration::from_secs(1))));
-    assert!(renewal(&b.step(Input::SupervisorUp { nonce: NONCE, running: true, armed, empty: false })).is_some());
+    let mut b = Harness::unconnected(EngineKind::Mysql, record, &serving_cluster());
+    let armed = Some((Epoch(2), clock_at(0).deadline(Duration::from_secs(1))));
+    assert!(lease_request_id(&b.step(Input::SupervisorUp { nonce: NONCE, running: true, armed, empty: false })).is_some());
 }
 
 #[test]
-fn killed_server_vacates_its_epoch_only_after_it_exits() {
-    let mut b = Harness::start(Record::default(), &serving());
+fn killed_primary_steps_down_only_after_its_server_exits() {
+    let mut b = Harness::start(Record::default(), &serving_cluster());
     let (id, _) = start_promotion(&mut b).expect("it promotes");
     let failed = OpOutcome::Failed { reason: "disk".to_owned(), refused: false, diverged: false, unknown: false };
     let killed = b.step(Input::OpDone { id, outcome: failed });
@@ -149,13 +150,13 @@ fn killed_server_vacates_its_epoch_only_after_it_exits() {
 }
 
 #[test]
-fn dying_server_is_reported_at_once_but_vacates_only_after_it_exits() {
-    let mut b = promoted();
-    assert!(b.member.may_write(at(b.now)));
+fn dying_primary_is_reported_at_once_but_steps_down_only_after_it_exits() {
+    let mut b = promoted_primary();
+    assert!(b.member.may_write(clock_at(b.now)));
     let sent = b.step(Input::Dying);
     assert!(sent.iter().any(|output| matches!(output, Output::Announce(announce) if !announce.writable)), "{sent:?}");
     assert!(sent.iter().any(|output| matches!(output, Output::Notice(notice) if notice.epoch == Epoch(2))), "{sent:?}");
-    assert!(!b.member.may_write(at(b.now)), "health checks say so before the lease ends");
+    assert!(!b.member.may_write(clock_at(b.now)), "health checks say so before the lease ends");
     assert!(b.step(Input::Dying).is_empty(), "once is enough");
     b.now += 500;
     let renews = b.step(Input::Tick);
@@ -167,10 +168,10 @@ fn dying_server_is_reported_at_once_but_vacates_only_after_it_exits() {
 }
 
 #[test]
-fn crashed_primary_restarts_after_the_failover_unless_it_is_needed() {
+fn crashed_primary_delays_its_restart_unless_the_successor_needs_its_acks() {
     for (others, waits) in [(&[A, C][..], true), (&[C][..], false)] {
-        let mut b = promoted();
-        let mut state = serving();
+        let mut b = promoted_primary();
+        let mut state = serving_cluster();
         state.sync.members = others.iter().copied().collect();
         b.step(Input::State(Arc::new(state)));
         let on_exit = b.step(Input::Exited { reason: "killed".to_owned() });
@@ -182,9 +183,9 @@ fn crashed_primary_restarts_after_the_failover_unless_it_is_needed() {
 }
 
 #[test]
-fn primary_killed_by_its_agent_also_delays_its_restart() {
-    let mut b = promoted();
-    let mut state = serving();
+fn primary_killed_by_its_agent_delays_its_restart() {
+    let mut b = promoted_primary();
+    let mut state = serving_cluster();
     state.sync.members = [A, C].into();
     b.step(Input::State(Arc::new(state)));
     let hangs = Input::Probed { kind: ProbeKind::Kept, took: Duration::from_secs(60), error: Some("timeout".to_owned()) };
@@ -196,8 +197,8 @@ fn primary_killed_by_its_agent_also_delays_its_restart() {
 
 #[test]
 fn primary_that_exits_after_its_successor_was_selected_delays_its_restart() {
-    let mut b = promoted();
-    let mut state = serving();
+    let mut b = promoted_primary();
+    let mut state = serving_cluster();
     for (member, others) in [(B, [A, C]), (C, [A, B])] {
         let decision = promotion(&state, member, 9, &[A, C]);
         assert_eq!(state.apply(Command::Appoint(decision)), Applied::Changed);
@@ -210,10 +211,10 @@ fn primary_that_exits_after_its_successor_was_selected_delays_its_restart() {
 
 #[test]
 fn rebooted_former_primary_starts_once_its_successor_serves_or_on_timeout() {
-    let mut state = serving();
+    let mut state = serving_cluster();
     let decision = promotion(&state, B, 9, &[C]);
     assert_eq!(state.apply(Command::Appoint(decision)), Applied::Changed);
-    set_members(&mut state, &[A, C]);
+    set_sync_members(&mut state, &[A, C]);
     let record = Record {
         appointed: Some((Epoch(2), NONCE)),
         promoted: Some(Epoch(2)),
@@ -245,7 +246,7 @@ fn rebooted_former_primary_starts_once_its_successor_serves_or_on_timeout() {
 
 #[test]
 fn supervisor_exit_is_reported_at_once_because_the_server_dies_with_it() {
-    let mut b = promoted();
+    let mut b = promoted_primary();
     let sent = b.step(Input::SupervisorDown);
     assert!(sent.iter().any(|output| matches!(output, Output::Notice(notice) if notice.epoch == Epoch(2))), "{sent:?}");
     assert_eq!(b.member.record().vacated, Epoch(0), "nobody has seen the server's end");
@@ -255,7 +256,7 @@ fn supervisor_exit_is_reported_at_once_because_the_server_dies_with_it() {
 
 #[test]
 fn primary_keeps_serving_when_its_supervisor_reconnects() {
-    let mut b = promoted();
+    let mut b = promoted_primary();
     b.step(Input::SupervisorDown);
     b.step(Input::SupervisorUp { nonce: NONCE, running: true, armed: None, empty: false });
     b.now += 500;
@@ -268,7 +269,7 @@ fn primary_keeps_serving_when_its_supervisor_reconnects() {
 
 #[test]
 fn promoted_member_steps_down_if_it_gets_no_lease() {
-    let mut b = Harness::start(Record::default(), &serving());
+    let mut b = Harness::start(Record::default(), &serving_cluster());
     b.order(promote(3, Epoch(2)));
     b.now += 4000;
     b.step(Input::Tick);
@@ -276,6 +277,6 @@ fn promoted_member_steps_down_if_it_gets_no_lease() {
     b.now += 2000;
     let outputs = b.step(Input::Tick);
     assert_eq!(b.member.record().vacated, Epoch(2));
-    let sent = b.sync(&outputs);
+    let sent = b.persist(&outputs);
     assert!(sent.iter().any(|output| matches!(output, Output::Notice(notice) if notice.epoch == Epoch(2))), "{sent:?}");
 }

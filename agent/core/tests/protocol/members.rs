@@ -6,21 +6,21 @@ use regent_core::membership::{InactiveVoters, Next, Roster, Step, next, removal_
 use regent_core::state::{Applied, Command, MemberInfo, Rejection, Tags};
 use regent_core::{ClusterState, MemberId};
 
-use crate::support::{A, B, C, at, member_info, serving, set_members};
+use crate::support::{A, B, C, clock_at, member_info, serving_cluster, set_sync_members};
 
 const D: MemberId = MemberId(4);
 
-fn named(name: &str) -> MemberInfo {
+fn named_member(name: &str) -> MemberInfo {
     MemberInfo { name: name.to_owned(), peer_address: format!("{name}:7001"), ..member_info(Tags::default()) }
 }
 
 fn add(id: MemberId, name: &str, directory: Option<u64>) -> Command {
-    Command::AddMember { id, info: named(name), directory }
+    Command::AddMember { id, info: named_member(name), directory }
 }
 
-/// A serves, B and C are in the sync set; all are named and bound to their directories.
+/// A is primary, and B and C are in the sync set. Each member has a name and is bound to its Raft directory.
 fn cluster() -> ClusterState {
-    let mut state = serving();
+    let mut state = serving_cluster();
     for id in [A, B, C] {
         assert_eq!(state.apply(add(id, &format!("db-{}", id.0), Some(id.0 * 100))), Applied::Changed);
     }
@@ -53,7 +53,7 @@ fn member_id_is_permanently_bound_to_one_raft_directory() {
     let mut state = cluster();
     assert_eq!(state.apply(add(C, "db-3", Some(999))), Applied::Rejected(Rejection::OtherDirectory(C)));
     assert_eq!(state.apply(add(C, "db-3", Some(300))), Applied::Unchanged);
-    // A changed address does not make it a new member.
+    // A changed address does not make C a new member.
     assert_eq!(state.apply(add(C, "db-3-moved", None)), Applied::Changed);
     assert_eq!((state.directories.get(&C), state.retiring.len()), (Some(&300), 0));
 }
@@ -63,7 +63,7 @@ fn joining_member_replaces_the_member_with_its_name_or_address() {
     let mut state = cluster();
     state.apply(add(D, "db-3", Some(400)));
     assert_eq!(state.retiring, ids(&[C]));
-    let at_the_address_of_b = MemberInfo { name: "other".to_owned(), ..named("db-2") };
+    let at_the_address_of_b = MemberInfo { name: "other".to_owned(), ..named_member("db-2") };
     state.apply(Command::AddMember { id: MemberId(5), info: at_the_address_of_b, directory: Some(500) });
     assert_eq!(state.retiring, ids(&[B, C]));
 }
@@ -92,7 +92,7 @@ fn joining_member_becomes_a_learner_then_a_voter() {
     assert_eq!(next(&state, &roster(&[A, B, C], &[D])), Next::Do(Step::Promote(D)));
 }
 
-/// A replica that restarts must not stop the primary of a cluster that has just begun to grow.
+/// With exactly two voters, a replica restart would cost the quorum and stop the primary.
 #[test]
 fn the_second_member_gets_its_vote_together_with_the_third() {
     let state = cluster();
@@ -104,7 +104,7 @@ fn the_second_member_gets_its_vote_together_with_the_third() {
     assert!(matches!(next(&state, &lagging), Next::Blocked(_)));
     assert_eq!(next(&state, &roster(&[A], &[B, C])), Next::Do(Step::Promote(B)));
     assert_eq!(next(&state, &roster(&[A, B], &[C])), Next::Do(Step::Promote(C)));
-    // The only voter is retiring, so it needs a successor.
+    // Exception: the only voter is being removed, so the second member becomes a voter without a third.
     two.primary.as_mut().expect("a primary").member = B;
     assert_eq!(removal_obstacle(&two, &roster(&[A], &[B]), A, true), None);
     two.apply(Command::RetireMember { id: A });
@@ -122,7 +122,7 @@ fn lost_voter_is_replaced_in_one_change_and_removed_once_unused() {
     assert!(matches!(&alive, Next::Blocked(reason) if reason.contains("stop one")), "{alive:?}");
     let replaced = roster(&[A, B, D], &[]);
     assert!(matches!(next(&state, &replaced), Next::Blocked(reason) if reason.contains("sync set")));
-    set_members(&mut state, &[B]);
+    set_sync_members(&mut state, &[B]);
     assert_eq!(next(&state, &replaced), Next::Do(Step::Forget(C)));
     assert_eq!(state.apply(Command::RemoveMember { id: C }), Applied::Changed);
     assert_eq!(next(&state, &replaced), Next::Settled);
@@ -131,7 +131,7 @@ fn lost_voter_is_replaced_in_one_change_and_removed_once_unused() {
 #[test]
 fn membership_change_is_blocked_without_a_reachable_majority() {
     let mut state = cluster();
-    set_members(&mut state, &[B]);
+    set_sync_members(&mut state, &[B]);
     state.apply(Command::RetireMember { id: C });
     assert_eq!(next(&state, &roster(&[A, B, C], &[])), Next::Do(Step::Remove(C)));
     let mut b_down = roster(&[A, B, C], &[]);
@@ -161,7 +161,7 @@ fn removal_that_reduces_safety_needs_force() {
 fn leadership_transfer_and_unfinished_joint_change_precede_a_removal() {
     let mut state = cluster();
     let three = roster(&[A, B, C], &[]);
-    set_members(&mut state, &[B]);
+    set_sync_members(&mut state, &[B]);
     state.apply(Command::RetireMember { id: C });
     let led_by_c = Roster { me: C, ..three.clone() };
     assert_eq!(next(&state, &led_by_c), Next::Do(Step::HandOver(A)));
@@ -171,7 +171,7 @@ fn leadership_transfer_and_unfinished_joint_change_precede_a_removal() {
 #[test]
 fn voter_missing_from_the_state_is_removed_from_raft() {
     let mut state = cluster();
-    set_members(&mut state, &[B]);
+    set_sync_members(&mut state, &[B]);
     state.apply(Command::RemoveMember { id: C });
     assert_eq!(next(&state, &roster(&[A, B, C], &[])), Next::Do(Step::Remove(C)));
 }
@@ -184,14 +184,14 @@ fn long_absent_voter_is_reported_but_not_removed() {
     down.connected.remove(&C);
     behind.caught_up.remove(&C);
     let mut missing = InactiveVoters::default();
-    assert_eq!(missing.check(at(0), &state, &down), None);
-    assert_eq!(missing.check(at(599_999), &state, &behind), None);
-    let warning = missing.check(at(600_000), &state, &down).expect("ten minutes are over");
+    assert_eq!(missing.check(clock_at(0), &state, &down), None);
+    assert_eq!(missing.check(clock_at(599_999), &state, &behind), None);
+    let warning = missing.check(clock_at(600_000), &state, &down).expect("ten minutes are over");
     assert!(
         warning.contains("2 of 3 voters are active, and a quorum needs 2") && warning.ends_with("member remove m3"),
         "{warning}"
     );
     assert_eq!(next(&state, &down), Next::Settled);
-    assert_eq!(missing.check(at(600_001), &state, &healthy), None);
-    assert_eq!(missing.check(at(600_002), &state, &down), None, "it was back meanwhile");
+    assert_eq!(missing.check(clock_at(600_001), &state, &healthy), None);
+    assert_eq!(missing.check(clock_at(600_002), &state, &down), None, "it was back meanwhile");
 }

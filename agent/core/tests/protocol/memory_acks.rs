@@ -1,4 +1,5 @@
-//! With `acknowledge: memory`, a rebooted replica does not count until a new minimum promotion position covers its loss.
+//! With `acknowledge: memory`, a reboot can lose a replica's acknowledged writes. Its position then does not count in a failover
+//! until it reaches a minimum promotion position that was set after the reboot.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,8 +13,8 @@ use regent_core::state::{Applied, Command, SyncChange, SyncMode};
 use regent_core::{ClusterState, EngineKind, Epoch, MemberId};
 
 use super::support::{
-    A, B, C, Harness, NONCE, at, ballot, facts, follow, op, peer, position, promote, promoted, promotion, ready_at, refused,
-    renewal, serving,
+    A, B, C, Harness, NONCE, ballot, clock_at, follow, lease_request_id, op, peer, position, promote, promoted_primary,
+    promotion, ready_at, refused, server_facts, serving_cluster,
 };
 
 fn with_memory_acks(mut state: ClusterState) -> ClusterState {
@@ -22,27 +23,27 @@ fn with_memory_acks(mut state: ClusterState) -> ClusterState {
 }
 
 /// B with a running server, on a machine with boot id `boot`.
-fn started(boot: u64, record: Record, state: &ClusterState) -> Harness {
+fn running_member(boot: u64, record: Record, state: &ClusterState) -> Harness {
     let mut b = Harness::booted(boot, EngineKind::Mysql, record, state);
     b.step(Input::SupervisorUp { nonce: NONCE, running: true, armed: None, empty: false });
     b
 }
 
-fn memory(reply: Option<Answer>) -> Option<AckedWrites> {
+fn acked_writes(reply: Option<Answer>) -> Option<AckedWrites> {
     if let Some(Answer::Frozen(frozen)) = reply { Some(frozen.memory) } else { None }
 }
 
 #[test]
 fn boot_id_is_persisted_before_receiving_without_fsync() {
-    let mut b = started(4, Record::default(), &with_memory_acks(serving()));
+    let mut b = running_member(4, Record::default(), &with_memory_acks(serving_cluster()));
     let mut outputs = b.order(follow(ballot(2, 1), Epoch(1), A));
     while !outputs.is_empty() {
         if let Some((_, operation)) = op(&outputs) {
             assert!(matches!(operation, Op::Follow { acknowledges: true, unsynced: true, .. }), "{operation:?}");
-            assert_eq!(b.durable.unsynced, Some(4));
+            assert_eq!(b.persisted.unsynced, Some(4));
             return;
         }
-        outputs = b.sync(&outputs);
+        outputs = b.persist(&outputs);
     }
     panic!("it does not follow");
 }
@@ -50,11 +51,16 @@ fn boot_id_is_persisted_before_receiving_without_fsync() {
 #[test]
 fn rebooted_replica_reports_its_loss_until_it_reaches_a_new_min_position() {
     let record = Record { unsynced: Some(4), newest: Epoch(1), ..Record::default() };
-    let mut state = with_memory_acks(serving());
-    assert_eq!(memory(started(4, record.clone(), &state).freeze(ballot(2, 1), Epoch(1), 9)), Some(AckedWrites::Whole));
-    let mut b = started(5, record, &state);
-    let Some(AckedWrites::Lost(loss)) = memory(b.freeze(ballot(2, 1), Epoch(1), 9)) else { panic!("it has lost its memory") };
-    assert_eq!(b.durable.lost, Some(loss), "its next agent knows it");
+    let mut state = with_memory_acks(serving_cluster());
+    assert_eq!(
+        acked_writes(running_member(4, record.clone(), &state).freeze(ballot(2, 1), Epoch(1), 9)),
+        Some(AckedWrites::Whole)
+    );
+    let mut b = running_member(5, record, &state);
+    let Some(AckedWrites::Lost(loss)) = acked_writes(b.freeze(ballot(2, 1), Epoch(1), 9)) else {
+        panic!("it has lost its memory")
+    };
+    assert_eq!(b.persisted.lost, Some(loss), "its next agent knows it");
 
     let change = SyncChange {
         member: A,
@@ -72,8 +78,8 @@ fn rebooted_replica_reports_its_loss_until_it_reaches_a_new_min_position() {
             assert_eq!(state.apply(Command::SetSync(change)), Applied::Changed);
         }
         b.step(Input::State(Arc::new(state.clone())));
-        b.step(Input::Status(Box::new(ServerFacts { writable: false, ..facts(count) })));
-        b.member.report(at(b.now)).memory.is_intact()
+        b.step(Input::Status(Box::new(ServerFacts { writable: false, ..server_facts(count) })));
+        b.member.report(clock_at(b.now)).memory.is_intact()
     };
     assert!(!counts(&mut b, Some(change), 7), "another loss was made good");
     assert!(!counts(&mut b, Some(newer), 7), "it may be appointed still for what it held once");
@@ -81,8 +87,8 @@ fn rebooted_replica_reports_its_loss_until_it_reaches_a_new_min_position() {
 }
 
 #[test]
-fn reply_of_a_rebooted_replica_does_not_count() {
-    let state = serving();
+fn failover_does_not_count_the_position_of_a_rebooted_replica() {
+    let state = serving_cluster();
     let candidate =
         |forgot| Candidate { position: position(9), unfit: None, lag_s: 0, outruns: false, copies: 0, forgot, wrong: false };
     let chosen = |state: &ClusterState, replies: &[(MemberId, Candidate)]| match choose(
@@ -104,12 +110,12 @@ fn reply_of_a_rebooted_replica_does_not_count() {
 
 #[test]
 fn selected_member_refuses_promotion_if_a_reboot_lost_its_writes() {
-    let mut state = with_memory_acks(serving());
+    let mut state = with_memory_acks(serving_cluster());
     assert_eq!(state.apply(Command::Appoint(promotion(&state, B, 9, &[B, C]))), Applied::Changed);
     let record = Record { unsynced: Some(4), newest: Epoch(1), ..Record::default() };
     for (boot, count, accepts) in [(4, 7, true), (5, 7, false), (5, 9, true)] {
-        let mut b = started(boot, record.clone(), &state);
-        b.step(Input::Status(Box::new(ServerFacts { writable: false, ..facts(count) })));
+        let mut b = running_member(boot, record.clone(), &state);
+        b.step(Input::Status(Box::new(ServerFacts { writable: false, ..server_facts(count) })));
         assert_eq!(!refused(&b.order(promote(3, Epoch(2)))), accepts, "boot {boot}, holds {count}");
     }
 }
@@ -118,14 +124,14 @@ fn selected_member_refuses_promotion_if_a_reboot_lost_its_writes() {
 fn clean_stop_clears_the_unsynced_marker() {
     for (outcome, marker) in [(ready_at(9), None), (OpOutcome::Done, Some(4))] {
         let record = Record { unsynced: Some(4), ..Record::default() };
-        let mut b = started(4, record, &with_memory_acks(serving()));
+        let mut b = running_member(4, record, &with_memory_acks(serving_cluster()));
         let Some((id, Op::Stop)) = op(&b.step(Input::Leave { patience: Duration::ZERO })) else { panic!("it stops") };
         b.step(Input::Exited { reason: "stopped".to_owned() });
         let outputs = b.step(Input::OpDone { id, outcome });
         let exits = |outputs: &[Output]| outputs.iter().any(|output| matches!(output, Output::Done));
         assert_eq!(exits(&outputs), marker.is_some(), "the disk knows it before the agent ends");
-        let outputs = b.sync(&outputs);
-        assert_eq!((b.durable.unsynced, exits(&outputs)), (marker, marker.is_none()));
+        let outputs = b.persist(&outputs);
+        assert_eq!((b.persisted.unsynced, exits(&outputs)), (marker, marker.is_none()));
         assert_eq!(b.member.record().unsynced, marker);
     }
 }
@@ -133,17 +139,17 @@ fn clean_stop_clears_the_unsynced_marker() {
 /// B serves epoch 2, and C has reported a reboot.
 #[test]
 fn primary_proposes_a_new_min_position_for_a_rebooted_replica() {
-    let mut state = with_memory_acks(serving());
+    let mut state = with_memory_acks(serving_cluster());
     assert_eq!(state.apply(Command::Appoint(promotion(&state, B, 5, &[B, C]))), Applied::Changed);
     let served = Command::Serving { member: B, epoch: Epoch(2), phases_ms: BTreeMap::new() };
     assert_eq!(state.apply(served), Applied::Changed);
-    let mut b = promoted();
+    let mut b = promoted_primary();
     b.step(Input::State(Arc::new(state.clone())));
     let peers = vec![peer(A, true), PeerSummary { memory: AckedWrites::Lost(77), ..peer(C, true) }];
     for _ in 0..40 {
         b.now += 300;
         let mut outputs = b.step(Input::Tick);
-        if let Some(request) = renewal(&outputs) {
+        if let Some(request) = lease_request_id(&outputs) {
             let peers = peers.clone();
             outputs.extend(b.step(Input::Renewed(RenewReply::Granted {
                 request,
@@ -153,7 +159,7 @@ fn primary_proposes_a_new_min_position_for_a_rebooted_replica() {
                 sole_voter: false,
             })));
         }
-        outputs.extend(b.step(Input::Status(Box::new(facts(9)))));
+        outputs.extend(b.step(Input::Status(Box::new(server_facts(9)))));
         let attached = |member| AttachedReplica { member, acknowledges: true, streaming: true, seeks: false };
         outputs.extend(b.step(Input::Attached([A, C].map(attached).to_vec())));
         while let Some(output) = outputs.pop() {

@@ -9,58 +9,59 @@ use regent_core::state::{Applied, Command, SyncMode, Tags};
 use regent_core::{ClusterState, Epoch, MemberId};
 
 use super::support::{
-    A, B, C, Harness, answer, at, ballot, facts, member_info, op, peer, position, promoted, promotion, renewal, serving,
-    set_members, start_promotion,
+    A, B, C, Harness, answer, ballot, clock_at, lease_request_id, member_info, op, peer, position, promoted_primary, promotion,
+    server_facts, serving_cluster, set_sync_members, start_promotion,
 };
 
 fn freeze_outcome(unfit: Option<Ineligible>) -> OpOutcome {
     OpOutcome::Held { position: position(5), origin: String::new(), system_id: String::new(), unfit }
 }
 
-fn unfit(outputs: &[Output]) -> Option<Option<Ineligible>> {
+fn reported_ineligibility(outputs: &[Output]) -> Option<Option<Ineligible>> {
     match answer(outputs) {
         Some(Answer::Frozen(frozen)) => Some(frozen.unfit),
         _ => None,
     }
 }
 
+/// A freeze is the failover order to stop receiving and report the position.
 #[test]
-fn frozen_replica_that_is_still_applying_is_rechecked_on_each_freeze() {
-    let mut b = Harness::start(Record::default(), &serving());
+fn replica_that_is_still_applying_has_its_eligibility_rechecked_on_each_freeze() {
+    let mut b = Harness::start(Record::default(), &serving_cluster());
     let freeze = Order::Freeze { ballot: ballot(2, 1), epoch: Epoch(1), reach: None, forced: false };
     let (id, _) = op(&b.order(freeze.clone())).expect("it freezes");
     assert_eq!(
-        unfit(&b.step(Input::OpDone { id, outcome: freeze_outcome(Some(Ineligible::Applies)) })),
+        reported_ineligibility(&b.step(Input::OpDone { id, outcome: freeze_outcome(Some(Ineligible::Applies)) })),
         Some(Some(Ineligible::Applies))
     );
     assert_eq!(op(&b.step(Input::Tick)), None, "nobody asks");
     let outputs = b.order(freeze.clone());
     assert_eq!(answer(&outputs), None, "the old answer says nothing new");
     let Some((id, Op::Freeze { .. })) = op(&outputs) else { panic!("{outputs:?}") };
-    assert_eq!(unfit(&b.step(Input::OpDone { id, outcome: freeze_outcome(None) })), Some(None));
+    assert_eq!(reported_ineligibility(&b.step(Input::OpDone { id, outcome: freeze_outcome(None) })), Some(None));
     let outputs = b.order(freeze);
-    assert_eq!((unfit(&outputs), op(&outputs)), (Some(None), None), "who is fit stays fit");
+    assert_eq!((reported_ineligibility(&outputs), op(&outputs)), (Some(None), None), "who is fit stays fit");
 }
 
-/// B serves epoch 2 and waits for A or C.
+/// B is primary of epoch 2, and its commits wait for an acknowledgement from A or C.
 fn state() -> ClusterState {
-    let mut state = serving();
+    let mut state = serving_cluster();
     assert_eq!(state.apply(Command::Appoint(promotion(&state, B, 5, &[B, C]))), Applied::Changed);
     let served = Command::Serving { member: B, epoch: Epoch(2), phases_ms: std::collections::BTreeMap::new() };
     assert_eq!(state.apply(served), Applied::Changed);
     state
 }
 
-fn both(receives: bool) -> [PeerSummary; 2] {
+fn both_replicas(receives: bool) -> [PeerSummary; 2] {
     [A, C].map(|member| PeerSummary { receives, ..peer(member, true) })
 }
 
-/// Simulates 500 ms with `replicas` attached, and returns the member's outputs. A commit is stuck waiting, unless a replica needs
-/// a reclone or has wrong rows.
-fn run_round(b: &mut Harness, replicas: &[PeerSummary], accounts: Result<(), &str>) -> Vec<Output> {
+/// Simulates 500 ms with `replicas` connected, and returns the primary's outputs. A commit is stuck waiting for an
+/// acknowledgement, unless a replica needs a reclone or has rows that differ from the primary's.
+fn run_round(b: &mut Harness, replicas: &[PeerSummary], account_result: Result<(), &str>) -> Vec<Output> {
     b.now += 500;
     let mut outputs = b.step(Input::Tick);
-    if let Some(request) = renewal(&outputs) {
+    if let Some(request) = lease_request_id(&outputs) {
         let peers = replicas.to_vec();
         outputs.extend(b.step(Input::Renewed(RenewReply::Granted {
             request,
@@ -71,7 +72,7 @@ fn run_round(b: &mut Harness, replicas: &[PeerSummary], accounts: Result<(), &st
         })));
     }
     let waits_at = replicas.iter().all(|replica| !replica.wants_reclone && !replica.wrong).then(|| "9".to_owned());
-    outputs.extend(b.step(Input::Status(Box::new(ServerFacts { waits_at, ..facts(9) }))));
+    outputs.extend(b.step(Input::Status(Box::new(ServerFacts { waits_at, ..server_facts(9) }))));
     let attached =
         |replica: &PeerSummary| AttachedReplica { member: replica.member, acknowledges: true, streaming: true, seeks: false };
     outputs.extend(b.step(Input::Attached(replicas.iter().map(attached).collect())));
@@ -79,7 +80,7 @@ fn run_round(b: &mut Harness, replicas: &[PeerSummary], accounts: Result<(), &st
     while let Some(output) = outputs.pop() {
         if let Output::SyncOp { id, op } = &output {
             let outcome = match op {
-                SyncOp::Include(_) => accounts.map(|()| None).map_err(str::to_owned),
+                SyncOp::Include(_) => account_result.map(|()| None).map_err(str::to_owned),
                 SyncOp::Confirm => Err("nobody acknowledges".to_owned()),
                 _ => Ok(None),
             };
@@ -90,26 +91,26 @@ fn run_round(b: &mut Harness, replicas: &[PeerSummary], accounts: Result<(), &st
     produced
 }
 
-/// Runs a round, and returns whether the primary proposes to degrade.
-fn degrades(b: &mut Harness, replicas: &[PeerSummary], accounts: Result<(), &str>) -> bool {
+/// Runs a round, and returns whether the primary proposes to degrade to asynchronous replication.
+fn degrades(b: &mut Harness, replicas: &[PeerSummary], account_result: Result<(), &str>) -> bool {
     let is_degrade = |output: &Output| {
         let Output::Propose { proposal, .. } = output else { return false };
         matches!(&**proposal, Command::SetSync(change) if change.mode == SyncMode::Degraded)
     };
-    run_round(b, replicas, accounts).iter().any(is_degrade)
+    run_round(b, replicas, account_result).iter().any(is_degrade)
 }
 
 #[test]
 fn large_transaction_in_transit_does_not_degrade_the_primary() {
-    let mut b = promoted();
+    let mut b = promoted_primary();
     b.step(Input::State(Arc::new(state())));
     for _ in 0..40 {
-        assert!(!degrades(&mut b, &both(true), Ok(())), "a replica receives it");
+        assert!(!degrades(&mut b, &both_replicas(true), Ok(())), "a replica receives it");
     }
-    assert!((0..9).any(|_| degrades(&mut b, &both(false), Ok(()))), "nobody receives, nobody acknowledges");
+    assert!((0..9).any(|_| degrades(&mut b, &both_replicas(false), Ok(()))), "nobody receives, nobody acknowledges");
 }
 
-/// With a long health budget, degrading would leave the hung primary as the only member that can be promoted.
+/// With a long health probe timeout, degrading would leave the hung primary as the only member that can be promoted.
 #[test]
 fn hung_primary_does_not_degrade() {
     let error = || Some("timeout".to_owned());
@@ -127,11 +128,11 @@ fn a_primary_with_a_full_or_failed_disk_does_not_degrade() {
     }
 }
 
-/// Its probes have long timeouts, and none has failed yet.
+/// CPU saturation lengthens the probe timeouts, so no probe has failed yet.
 #[test]
 fn primary_that_hangs_after_cpu_saturation_does_not_degrade() {
     assert_keeps_sync_set(2000, |round| match round {
-        0 => Input::Status(Box::new(facts(10))),
+        0 => Input::Status(Box::new(server_facts(10))),
         1 => Input::Crowded,
         _ => Input::Tick,
     });
@@ -139,17 +140,17 @@ fn primary_that_hangs_after_cpu_saturation_does_not_degrade() {
 
 /// Asserts that the sync set is unchanged for 30 s in which `input` is the only information about the server.
 fn assert_keeps_sync_set(budget_ms: u64, input: impl Fn(u32) -> Input) {
-    let mut b = promoted();
+    let mut b = promoted_primary();
     let mut state = state();
     state.settings.health_budget_ms = budget_ms;
     b.step(Input::State(Arc::new(state)));
-    assert!(!(0..10).any(|_| degrades(&mut b, &both(true), Ok(()))));
+    assert!(!(0..10).any(|_| degrades(&mut b, &both_replicas(true), Ok(()))));
     for round in 0..60 {
         b.now += 500;
         let mut outputs = b.step(input(round));
         outputs.extend(b.step(Input::Tick));
-        if let Some(request) = renewal(&outputs) {
-            let peers = both(false).to_vec();
+        if let Some(request) = lease_request_id(&outputs) {
+            let peers = both_replicas(false).to_vec();
             outputs.extend(b.step(Input::Renewed(RenewReply::Granted {
                 request,
                 epoch: Epoch(2),
@@ -167,10 +168,10 @@ fn assert_keeps_sync_set(budget_ms: u64, input: impl Fn(u32) -> Input) {
 
 #[test]
 fn backup_lock_that_blocks_account_changes_does_not_hang_writes() {
-    let mut b = promoted();
+    let mut b = promoted_primary();
     b.step(Input::State(Arc::new(state())));
-    assert!((0..20).any(|_| degrades(&mut b, &both(false), Err("locked"))), "the wait for dead replicas is given up");
-    let warnings = b.member.report(at(b.now)).warnings;
+    assert!((0..20).any(|_| degrades(&mut b, &both_replicas(false), Err("locked"))), "the wait for dead replicas is given up");
+    let warnings = b.member.report(clock_at(b.now)).warnings;
     assert!(warnings.iter().any(|warning| warning.ends_with("cannot join the sync set: locked")), "{warnings:?}");
 }
 
@@ -179,8 +180,8 @@ fn primary_degrades_when_its_last_replica_needs_a_reclone() {
     let broken = PeerSummary { wants_reclone: true, ..peer(C, true) };
     let degrades_with = |others: &[PeerSummary]| {
         let mut state = state();
-        set_members(&mut state, &[C]);
-        let mut b = promoted();
+        set_sync_members(&mut state, &[C]);
+        let mut b = promoted_primary();
         b.step(Input::State(Arc::new(state)));
         let replicas = [std::slice::from_ref(&broken), others].concat();
         (0..20).any(|_| degrades(&mut b, &replicas, Ok(())))
@@ -191,29 +192,29 @@ fn primary_degrades_when_its_last_replica_needs_a_reclone() {
 
 #[test]
 fn primary_counts_healthy_replicas_that_have_no_stream() {
-    let mut b = promoted();
+    let mut b = promoted_primary();
     b.step(Input::State(Arc::new(state())));
     for _ in 0..3 {
-        degrades(&mut b, &both(true), Ok(()));
+        degrades(&mut b, &both_replicas(true), Ok(()));
     }
-    assert_eq!(b.member.unattached_replicas(at(b.now)), 0);
+    assert_eq!(b.member.unattached_replicas(clock_at(b.now)), 0);
     let attached = AttachedReplica { member: A, acknowledges: true, streaming: true, seeks: false };
     b.step(Input::Attached(vec![attached]));
-    assert_eq!(b.member.unattached_replicas(at(b.now)), 1, "C tells that it is well");
+    assert_eq!(b.member.unattached_replicas(clock_at(b.now)), 1, "C tells that it is well");
     b.now += 60_000;
-    assert_eq!(b.member.unattached_replicas(at(b.now)), 0, "nobody tells anything any more");
+    assert_eq!(b.member.unattached_replicas(clock_at(b.now)), 0, "nobody tells anything any more");
 }
 
 #[test]
-fn replica_with_wrong_rows_leaves_the_sync_set_only_if_there_is_a_spare() {
+fn replica_with_inconsistent_rows_leaves_the_sync_set_only_if_two_replicas_remain() {
     let wrong = PeerSummary { wrong: true, ..peer(C, true) };
     let leaves = |others: &[PeerSummary]| {
         let replicas = [std::slice::from_ref(&wrong), others].concat();
         let mut state = state();
         state.settings.required_acks = 1;
         state.members.extend(others.iter().map(|other| (other.member, member_info(Tags::default()))));
-        set_members(&mut state, &replicas.iter().map(|replica| replica.member).collect::<Vec<_>>());
-        let mut b = promoted();
+        set_sync_members(&mut state, &replicas.iter().map(|replica| replica.member).collect::<Vec<_>>());
+        let mut b = promoted_primary();
         b.step(Input::State(Arc::new(state)));
         let excluded = |output: &Output| matches!(output, Output::SyncOp { op: SyncOp::Exclude(C), .. });
         (0..20).any(|_| run_round(&mut b, &replicas, Ok(())).iter().any(excluded))
@@ -230,7 +231,7 @@ fn new_mysql_primary_has_routers_limit_clients_until_a_replica_acks() {
     };
     let attached =
         |acknowledges, seeks| Input::Attached(vec![AttachedReplica { member: C, acknowledges, streaming: true, seeks }]);
-    let mut b = Harness::start(Record::default(), &serving());
+    let mut b = Harness::start(Record::default(), &serving_cluster());
     let (id, _) = start_promotion(&mut b).expect("it promotes");
     assert_eq!(awaits(b.step(Input::OpDone { id, outcome: OpOutcome::Done })), Some(true));
     assert_eq!(awaits(b.step(attached(false, false))), None);
@@ -239,14 +240,14 @@ fn new_mysql_primary_has_routers_limit_clients_until_a_replica_acks() {
     assert_eq!(awaits(b.step(attached(true, false))), None, "once");
 }
 
-/// B after writing 1000 transactions per second for a while. `rates` is how many A and C apply per second.
+/// B after writing 1000 transactions per second for a while. `rates` are the transactions per second that A and C apply.
 fn busy_primary(state: ClusterState, rates: [u64; 2]) -> Harness {
-    let mut b = promoted();
+    let mut b = promoted_primary();
     b.step(Input::State(Arc::new(state)));
     for round in 1..=8 {
         b.now += 500;
-        let request = renewal(&b.step(Input::Tick)).expect("it renews");
-        b.step(Input::Status(Box::new(facts(round * 500))));
+        let request = lease_request_id(&b.step(Input::Tick)).expect("it renews");
+        b.step(Input::Status(Box::new(server_facts(round * 500))));
         b.step(Input::Attached(
             [A, C].map(|member| AttachedReplica { member, acknowledges: true, streaming: true, seeks: false }).into(),
         ));

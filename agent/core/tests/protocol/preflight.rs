@@ -5,18 +5,18 @@ use std::collections::BTreeMap;
 use regent_core::preflight::{blocker, replicas};
 use regent_core::state::SyncMode;
 
-use super::support::{A, B, C, serving, set_members};
+use super::support::{A, B, C, serving_cluster, set_sync_members};
 
 #[test]
 fn blocked_sync_set_member_prevents_a_switchover_to_another_target() {
     let blocked = BTreeMap::from([(C, "replay is blocked".to_owned())]);
-    assert_eq!(blocker(&serving(), Some(B), &blocked).as_deref(), Some("m3: replay is blocked"));
-    assert_eq!(blocker(&serving(), Some(B), &BTreeMap::new()), None);
+    assert_eq!(blocker(&serving_cluster(), Some(B), &blocked).as_deref(), Some("m3: replay is blocked"));
+    assert_eq!(blocker(&serving_cluster(), Some(B), &BTreeMap::new()), None);
 }
 
 #[test]
 fn one_ready_candidate_is_enough_without_synchronous_replication() {
-    let (mut state, blocked) = (serving(), BTreeMap::from([(C, "behind".to_owned())]));
+    let (mut state, blocked) = (serving_cluster(), BTreeMap::from([(C, "behind".to_owned())]));
     state.sync.mode = SyncMode::Async;
     assert_eq!(blocker(&state, None, &blocked), None);
     assert!(blocker(&state, Some(C), &blocked).is_some());
@@ -24,8 +24,8 @@ fn one_ready_candidate_is_enough_without_synchronous_replication() {
 
 #[test]
 fn preflight_ignores_members_that_cannot_be_promoted() {
-    let mut state = serving();
-    set_members(&mut state, &[B]);
+    let mut state = serving_cluster();
+    set_sync_members(&mut state, &[B]);
     assert_eq!(replicas(&state, None), [B].into());
     assert!(replicas(&state, Some(C)).is_empty() && replicas(&state, Some(A)).is_empty());
 }

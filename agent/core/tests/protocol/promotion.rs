@@ -7,7 +7,7 @@ use regent_core::ClusterState;
 use regent_core::coordinator::{Coordinator, Input};
 use regent_core::state::{Applied, Command};
 
-use super::support::{A, B, C, at, freeze, promotion, renew, serving};
+use super::support::{A, B, C, clock_at, promotion, renew, sent_freeze_ballot, serving_cluster};
 
 fn promote_a(state: &mut ClusterState) {
     let command = Command::Appoint(promotion(state, A, 9, &[B, C]));
@@ -15,17 +15,17 @@ fn promote_a(state: &mut ClusterState) {
 }
 
 fn after_failed_promotions(count: u32) -> ClusterState {
-    let mut state = serving();
+    let mut state = serving_cluster();
     (0..=count).for_each(|_| promote_a(&mut state));
     state
 }
 
 fn seconds_until_replaced(state: ClusterState, agent_reports: bool) -> u64 {
-    let mut coordinator = Coordinator::new(C, 5, Arc::new(state), at(0));
+    let mut coordinator = Coordinator::new(C, 5, Arc::new(state), clock_at(0));
     let replaced = (0..100_000).step_by(100).find(|ms| {
         let report = agent_reports.then(|| Input::Renew { token: 1, renew: renew(A, false) });
         let inputs = report.into_iter().chain([Input::Tick { wall_ms: 0 }]);
-        inputs.flat_map(|input| coordinator.step(at(*ms), input)).any(|output| freeze(&output).is_some())
+        inputs.flat_map(|input| coordinator.step(clock_at(*ms), input)).any(|output| sent_freeze_ballot(&output).is_some())
     });
     replaced.expect("a replacement") / 1000
 }

@@ -1,4 +1,5 @@
-//! When a member is recloned, and which data must be kept: data unknown to the cluster, and data that `strict` depends on.
+//! When a member is recloned, and which data must be kept: data unknown to the cluster, and the last replica's data under
+//! `durability=strict`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +11,8 @@ use regent_core::state::{Applied, Command};
 use regent_core::{ClusterState, EngineKind, Epoch};
 
 use super::support::{
-    A, B, C, Harness, NONCE, answer, ballot, diverged, follow, op, position, promotion, ready_at, refused, serving, set_members,
+    A, B, C, Harness, NONCE, answer, ballot, diverged, follow, op, position, promotion, ready_at, refused, serving_cluster,
+    set_sync_members,
 };
 
 /// B, after it tried to follow the primary and found that it has diverged.
@@ -39,9 +41,9 @@ fn reclones(b: &mut Harness) -> bool {
 
 #[test]
 fn data_unknown_to_the_cluster_are_recloned_only_on_operator_request() {
-    let mut b = diverged_replica(Record::default(), &serving());
+    let mut b = diverged_replica(Record::default(), &serving_cluster());
     assert!(!reclones(&mut b), "nobody said that these data may go");
-    let problem = b.member.report(super::support::at(b.now)).trouble;
+    let problem = b.member.report(super::support::clock_at(b.now)).trouble;
     assert!(problem.contains("unknown to this cluster") && problem.contains("empty the data directory"), "{problem}");
     let outputs = b.step(Input::Reinit);
     assert!(matches!(op(&outputs), Some((_, Op::Reclone { .. }))));
@@ -51,7 +53,7 @@ fn data_unknown_to_the_cluster_are_recloned_only_on_operator_request() {
 fn restarted_agent_neither_reclones_nor_acknowledges_under_a_stale_sync_set() {
     let set = |state: &ClusterState, members: &[_]| {
         let mut next = state.clone();
-        set_members(&mut next, members);
+        set_sync_members(&mut next, members);
         next
     };
     let follow = |state: &ClusterState| Order::Follow {
@@ -63,15 +65,15 @@ fn restarted_agent_neither_reclones_nor_acknowledges_under_a_stale_sync_set() {
         primary_holds: Some(position(1)),
         donor: None,
     };
-    let without = set(&serving(), &[C]);
+    let without = set(&serving_cluster(), &[C]);
     let with = set(&without, &[B, C]);
     for (current, stale) in [(&with, &without), (&set(&with, &[C]), &with)] {
         let mut b = Harness::start(Record { has_data: true, ..Record::default() }, current);
         assert!(op(&b.order(follow(current))).is_some());
-        let mut restarted = Harness::start(b.durable.clone(), stale);
+        let mut restarted = Harness::start(b.persisted.clone(), stale);
         let late = restarted.order(follow(stale));
         assert!(op(&late).is_none() && !reclones(&mut restarted), "it goes by an older set: {late:?}");
-        assert!(restarted.member.report(super::support::at(restarted.now)).sync_version < current.sync.version);
+        assert!(restarted.member.report(super::support::clock_at(restarted.now)).sync_version < current.sync.version);
         let caught_up = restarted.step(Input::State(Arc::new(current.clone())));
         let expected = current.sync.members.contains(&B);
         assert!(
@@ -83,7 +85,7 @@ fn restarted_agent_neither_reclones_nor_acknowledges_under_a_stale_sync_set() {
 
 #[test]
 fn newer_sync_set_is_persisted_before_it_is_acted_on() {
-    let state = serving();
+    let state = serving_cluster();
     let mut evicted = state.clone();
     evicted.sync.version += 1;
     evicted.sync.members.remove(&B);
@@ -92,25 +94,25 @@ fn newer_sync_set_is_persisted_before_it_is_acted_on() {
     b.step(Input::OpDone { id, outcome: OpOutcome::Done });
     let outputs = b.step(Input::State(Arc::new(evicted.clone())));
     assert!(op(&outputs).is_none(), "{outputs:?}");
-    let written = b.sync(&outputs);
-    assert_eq!(b.durable.sync_version, evicted.sync.version);
+    let written = b.persist(&outputs);
+    assert_eq!(b.persisted.sync_version, evicted.sync.version);
     assert!(matches!(op(&written), Some((_, Op::Follow { acknowledges: false, .. }))), "{written:?}");
 }
 
 #[test]
 fn diverged_replica_needed_by_strict_mode_waits_and_reports_why() {
-    let mut state = serving();
-    set_members(&mut state, &[B]);
+    let mut state = serving_cluster();
+    set_sync_members(&mut state, &[B]);
     state.settings.durability = Durability::Strict;
     let mut b = diverged_replica(Record { has_data: true, ..Record::default() }, &state);
     assert!(!reclones(&mut b), "its data may be the only second copy");
-    let problem = b.member.report(super::support::at(b.now)).trouble;
+    let problem = b.member.report(super::support::clock_at(b.now)).trouble;
     assert!(problem.contains("must be recloned") && problem.contains("config set durability=sync"), "{problem}");
 }
 
 /// The operations of B when it keeps diverging from C, the primary of epoch 2. Reclones and rewinds end with `result`.
 fn ops_when_diverged(engine: EngineKind, record: Record, result: fn(rewind: bool) -> OpOutcome) -> Vec<Op> {
-    let mut state = serving();
+    let mut state = serving_cluster();
     let next = promotion(&state, C, 9, &[A]);
     assert_eq!(state.apply(Command::Appoint(next)), Applied::Changed);
     assert_eq!(state.apply(Command::Serving { member: C, epoch: Epoch(2), phases_ms: BTreeMap::new() }), Applied::Changed);
@@ -120,7 +122,7 @@ fn ops_when_diverged(engine: EngineKind, record: Record, result: fn(rewind: bool
         let Some((id, operation)) = op(&outputs) else {
             b.now += 20;
             let ticked = b.step(Input::Tick);
-            outputs = b.sync(&[outputs, ticked.clone()].concat());
+            outputs = b.persist(&[outputs, ticked.clone()].concat());
             outputs.extend(ticked);
             continue;
         };
@@ -160,9 +162,9 @@ fn diverged_member_is_rewound_once_if_supported_and_then_recloned() {
 }
 
 /// B has diverged outside the sync set, and starts its first reclone. Also returns the operation's id.
-fn first_reclone() -> (Harness, u64) {
-    let mut state = serving();
-    set_members(&mut state, &[C]);
+fn start_first_reclone() -> (Harness, u64) {
+    let mut state = serving_cluster();
+    set_sync_members(&mut state, &[C]);
     let mut b = Harness::start(Record { has_data: true, ..Record::default() }, &state);
     let (id, _) = op(&b.order(follow(ballot(2, 1), Epoch(1), A))).expect("it follows");
     let started = b.step(Input::OpDone { id, outcome: diverged() });
@@ -186,7 +188,7 @@ fn next_reclone(b: &mut Harness, reclone: u64, outcome: OpOutcome) -> (u64, u64)
                 b.now += 100;
                 let ticked = b.step(Input::Tick);
                 outputs.extend(ticked.iter().cloned());
-                [b.sync(&outputs), ticked].concat()
+                [b.persist(&outputs), ticked].concat()
             }
         };
     }
@@ -194,7 +196,7 @@ fn next_reclone(b: &mut Harness, reclone: u64, outcome: OpOutcome) -> (u64, u64)
 
 #[test]
 fn reclones_that_never_stream_back_off_and_stop_at_the_retry_limit() {
-    let (mut b, mut reclone) = first_reclone();
+    let (mut b, mut reclone) = start_first_reclone();
     for pause in [0, 30, 60, 120] {
         let (next, seconds) = next_reclone(&mut b, reclone, OpOutcome::Done);
         assert_eq!(seconds, pause);
@@ -204,18 +206,18 @@ fn reclones_that_never_stream_back_off_and_stop_at_the_retry_limit() {
     let mut outputs = b.step(Input::OpDone { id: reclone, outcome: OpOutcome::Done });
     b.now += 3_600_000;
     for outcome in [ready_at(9), diverged()] {
-        outputs.extend(b.sync(&outputs));
+        outputs.extend(b.persist(&outputs));
         outputs = b.step(Input::OpDone { id: op(&outputs).expect("it starts and follows").0, outcome });
     }
     assert!(op(&outputs).is_none() && !reclones(&mut b));
-    assert!(b.member.report(super::support::at(b.now)).trouble.contains("RetryLimitReached"));
+    assert!(b.member.report(super::support::clock_at(b.now)).trouble.contains("RetryLimitReached"));
     assert!(matches!(op(&b.step(Input::Reinit)), Some((_, Op::Reclone { .. }))));
 }
 
 #[test]
 fn reclone_error_is_reported_until_a_reclone_succeeds() {
-    let problem = |b: &Harness| b.member.report(super::support::at(b.now)).trouble;
-    let (mut b, first) = first_reclone();
+    let problem = |b: &Harness| b.member.report(super::support::clock_at(b.now)).trouble;
+    let (mut b, first) = start_first_reclone();
     let failed = OpOutcome::Failed { reason: "no room".to_owned(), refused: false, diverged: false, unknown: false };
     let (second, _) = next_reclone(&mut b, first, failed);
     let message = problem(&b);
@@ -240,10 +242,10 @@ fn partly_rewound_server_is_never_started() {
     assert!(after.len() > 1 && after.iter().all(|op| matches!(op, Op::Reclone { rewind: false, .. })), "{ops:?}");
 }
 
-/// For example, there is no donor yet, or an operator must approve discarding the data.
+/// A reclone is refused if, for example, there is no donor yet or an operator must approve discarding the data.
 #[test]
-fn reclone_refused_before_the_stop_leaves_the_server_running() {
-    let (mut b, id) = first_reclone();
+fn reclone_refused_before_stopping_the_server_leaves_it_running() {
+    let (mut b, id) = start_first_reclone();
     let outcome = OpOutcome::Failed { reason: "not now".to_owned(), refused: true, diverged: false, unknown: false };
     let outputs = b.step(Input::OpDone { id, outcome });
     assert!(op(&outputs).is_none(), "{outputs:?}");
@@ -252,15 +254,16 @@ fn reclone_refused_before_the_stop_leaves_the_server_running() {
 
 #[test]
 fn server_running_on_incomplete_data_is_killed() {
-    let mut b = Harness::unconnected(EngineKind::Postgres, Record { has_data: true, ..Record::default() }, &serving());
+    let mut b = Harness::unconnected(EngineKind::Postgres, Record { has_data: true, ..Record::default() }, &serving_cluster());
     let outputs = b.step(Input::SupervisorUp { nonce: NONCE, running: true, armed: None, empty: true });
     assert!(outputs.iter().any(|output| matches!(output, Output::Kill { .. })), "{outputs:?}");
 }
 
-/// If the successor fails too, the failover waits for a former primary that is ahead of it.
+/// If the new primary fails too, the failover waits for a former primary that is ahead. So a diverged member must still answer
+/// the freeze (the order to stop receiving and report its position).
 #[test]
 fn diverged_member_replies_to_a_freeze_as_unfit_for_promotion() {
-    let mut state = serving();
+    let mut state = serving_cluster();
     assert_eq!(state.apply(Command::Appoint(promotion(&state, C, 9, &[A]))), Applied::Changed);
     let freeze = |term, forced| Order::Freeze { ballot: ballot(term, 1), epoch: Epoch(2), reach: None, forced };
     let unfit = |b: &mut Harness, order| {
@@ -293,9 +296,9 @@ fn crash_and_restart(b: &mut Harness) -> u64 {
 
 #[test]
 fn successful_start_cancels_the_reclone_requested_for_a_failed_start() {
-    let mut b = Harness::start(Record { has_data: true, ..Record::default() }, &serving());
+    let mut b = Harness::start(Record { has_data: true, ..Record::default() }, &serving_cluster());
     let id = crash_and_restart(&mut b);
-    let wants_reclone = |b: &Harness| b.member.report(super::support::at(b.now)).wants_reclone;
+    let wants_reclone = |b: &Harness| b.member.report(super::support::clock_at(b.now)).wants_reclone;
     b.step(Input::Unusable { reason: "a newer server has changed its data".to_owned(), may_wait: true });
     assert!(wants_reclone(&b));
     b.step(Input::OpDone { id, outcome: ready_at(9) });
@@ -304,8 +307,8 @@ fn successful_start_cancels_the_reclone_requested_for_a_failed_start() {
 
 #[test]
 fn replica_that_cannot_apply_what_it_received_is_recloned() {
-    let mut state = serving();
-    set_members(&mut state, &[C]);
+    let mut state = serving_cluster();
+    set_sync_members(&mut state, &[C]);
     let mut b = Harness::start(Record { has_data: true, ..Record::default() }, &state);
     let id = crash_and_restart(&mut b);
     let outputs = b.step(Input::OpDone { id, outcome: diverged() });
@@ -315,13 +318,13 @@ fn replica_that_cannot_apply_what_it_received_is_recloned() {
 #[test]
 fn replica_that_cannot_apply_acknowledged_writes_refuses_a_freeze() {
     let freeze = || Order::Freeze { ballot: ballot(3, 1), epoch: Epoch(1), reach: None, forced: false };
-    let mut b = Harness::start(Record { has_data: true, ..Record::default() }, &serving());
+    let mut b = Harness::start(Record { has_data: true, ..Record::default() }, &serving_cluster());
     let id = crash_and_restart(&mut b);
     b.step(Input::OpDone { id, outcome: diverged() });
     assert!(refused(&b.order(freeze())));
 
     // The freeze arrives before the server dies.
-    let mut b = Harness::start(Record { has_data: true, ..Record::default() }, &serving());
+    let mut b = Harness::start(Record { has_data: true, ..Record::default() }, &serving_cluster());
     let (id, _) = op(&b.order(freeze())).expect("it freezes");
     b.step(Input::Exited { reason: "killed".to_owned() });
     let (id, _) = op(&b.step(Input::OpDone { id, outcome: ready_at(9) })).expect("it starts");
@@ -330,8 +333,8 @@ fn replica_that_cannot_apply_acknowledged_writes_refuses_a_freeze() {
 
 #[test]
 fn operator_can_reclone_a_server_stuck_in_startup() {
-    let mut state = serving();
-    set_members(&mut state, &[C]);
+    let mut state = serving_cluster();
+    set_sync_members(&mut state, &[C]);
     let mut b = Harness::start(Record { has_data: true, ..Record::default() }, &state);
     crash_and_restart(&mut b);
     let outputs = b.step(Input::Reinit);
@@ -340,23 +343,23 @@ fn operator_can_reclone_a_server_stuck_in_startup() {
 
 #[test]
 fn recloning_member_reports_the_newest_sync_version_and_no_acks() {
-    let mut state = serving();
-    set_members(&mut state, &[C]);
+    let mut state = serving_cluster();
+    set_sync_members(&mut state, &[C]);
     let mut b = Harness::start(Record { has_data: true, ..Record::default() }, &state);
     let id = crash_and_restart(&mut b);
     assert!(matches!(op(&b.step(Input::OpDone { id, outcome: diverged() })), Some((_, Op::Reclone { .. }))));
     b.step(Input::Exited { reason: "stopped".to_owned() });
-    set_members(&mut state, &[C]);
+    set_sync_members(&mut state, &[C]);
     let outputs = b.step(Input::State(Arc::new(state.clone())));
-    b.sync(&outputs);
-    let report = b.member.report(super::support::at(b.now));
+    b.persist(&outputs);
+    let report = b.member.report(super::support::clock_at(b.now));
     assert_eq!((report.sync_version, report.acknowledges), (state.sync.version, false), "else its account stays locked");
 }
 
 #[test]
-fn refused_reclone_for_wrong_rows_stays_pending_across_a_server_start() {
-    let mut state = serving();
-    set_members(&mut state, &[C]);
+fn refused_reclone_for_inconsistent_rows_stays_pending_across_a_server_start() {
+    let mut state = serving_cluster();
+    set_sync_members(&mut state, &[C]);
     let mut b = Harness::start(Record { has_data: true, ..Record::default() }, &state);
     let (id, _) = op(&b.order(follow(ballot(2, 1), Epoch(1), A))).expect("it follows");
     b.step(Input::Differs { table: "t".to_owned() });
@@ -367,5 +370,5 @@ fn refused_reclone_for_wrong_rows_stays_pending_across_a_server_start() {
     let (id, start) = op(&b.step(Input::OpDone { id, outcome })).expect("it starts meanwhile");
     assert_eq!(start, Op::Start);
     b.step(Input::OpDone { id, outcome: ready_at(9) });
-    assert!(b.member.report(super::support::at(b.now)).wants_reclone);
+    assert!(b.member.report(super::support::clock_at(b.now)).wants_reclone);
 }

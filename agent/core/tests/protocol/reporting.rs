@@ -9,37 +9,40 @@ use regent_core::message::{Answer, FrozenAnswer, Notice, NoticeKind, Order, Rene
 use regent_core::state::{Applied, Command, PromotionDecision, PromotionReason, SyncMode};
 use regent_core::{ClusterState, Epoch, MemberId, Settings};
 
-use super::support::{A, B, C, Harness, at, ballot, diverged, facts, follow, op, position, promoted, promotion, renew, serving};
+use super::support::{
+    A, B, C, Harness, ballot, clock_at, diverged, follow, op, position, promoted_primary, promotion, renew, server_facts,
+    serving_cluster,
+};
 
 #[test]
 fn replica_trusts_the_reported_primary_position_for_one_lease() {
-    let mut coordinator = Coordinator::new(C, 5, Arc::new(serving()), at(0));
-    coordinator.step(at(10), Input::Renew { token: 1, renew: renew(A, false) });
-    let outputs = coordinator.step(at(20), Input::Renew { token: 2, renew: renew(B, false) });
+    let mut coordinator = Coordinator::new(C, 5, Arc::new(serving_cluster()), clock_at(0));
+    coordinator.step(clock_at(10), Input::Renew { token: 1, renew: renew(A, false) });
+    let outputs = coordinator.step(clock_at(20), Input::Renew { token: 2, renew: renew(B, false) });
     let reply = outputs.into_iter().find_map(|output| match output {
         Output::Reply { token: 2, reply } => Some(reply),
         _ => None,
     });
     let reply = reply.expect("a reply to the replica");
     assert!(matches!(&reply, RenewReply::Noted { primary_holds: Some(known), .. } if *known == position(9)), "{reply:?}");
-    let mut b = Harness::start(Record::default(), &serving());
-    assert_eq!(b.member.primary_position(at(b.now)), None);
+    let mut b = Harness::start(Record::default(), &serving_cluster());
+    assert_eq!(b.member.primary_position(clock_at(b.now)), None);
     b.step(member::Input::Renewed(reply));
-    assert_eq!(b.member.primary_position(at(b.now)), Some(&position(9)));
-    assert_eq!(b.member.primary_position(at(b.now + Settings::fast().lease_ms)), None, "who knows what was written since");
+    assert_eq!(b.member.primary_position(clock_at(b.now)), Some(&position(9)));
+    assert_eq!(b.member.primary_position(clock_at(b.now + Settings::fast().lease_ms)), None, "who knows what was written since");
 }
 
 #[test]
 fn server_made_writable_without_a_lease_is_reported() {
-    let mut b = Harness::start(Record::default(), &serving());
+    let mut b = Harness::start(Record::default(), &serving_cluster());
     assert!(!b.member.reports_writable());
-    b.step(member::Input::Status(Box::new(facts(9))));
-    assert!(b.member.reports_writable() && !b.member.may_write(at(b.now)));
+    b.step(member::Input::Status(Box::new(server_facts(9))));
+    assert!(b.member.reports_writable() && !b.member.may_write(clock_at(b.now)));
 }
 
 #[test]
-fn primary_reports_attached_replicas_without_the_leader() {
-    let mut b = promoted();
+fn primary_reports_connected_replicas_without_the_raft_leader() {
+    let mut b = promoted_primary();
     assert_eq!(b.member.sync_attached(), None, "the server was not asked yet");
     let replica = AttachedReplica { member: C, acknowledges: true, streaming: true, seeks: false };
     b.step(member::Input::Attached(vec![replica]));
@@ -48,24 +51,24 @@ fn primary_reports_attached_replicas_without_the_leader() {
 
 #[test]
 fn failover_phases_add_up_to_its_duration() {
-    let mut coordinator = Coordinator::new(C, 5, Arc::new(serving()), at(0));
+    let mut coordinator = Coordinator::new(C, 5, Arc::new(serving_cluster()), clock_at(0));
     let notice = |what| Input::Notice(Notice { from: A, epoch: Epoch(1), what });
     let reason = "killed".to_owned();
-    let freezes = coordinator.step(at(100), notice(NoticeKind::Exited { reason: reason.clone() }));
-    coordinator.step(at(107), notice(NoticeKind::Vacated { reason, position: None }));
+    let freezes = coordinator.step(clock_at(100), notice(NoticeKind::Exited { reason: reason.clone() }));
+    coordinator.step(clock_at(107), notice(NoticeKind::Vacated { reason, position: None }));
     let decision = answer_freezes(&mut coordinator, &freezes, 120);
     let phases: Vec<(&str, f64)> = decision.phases_ms.iter().map(|(name, ms)| (name.as_str(), ms.round())).collect();
     assert_eq!(phases, [("choose", 0.0), ("detect", 0.0), ("fence", 7.0), ("freeze", 13.0)]);
-    let (mut state, member) = (serving(), decision.member);
+    let (mut state, member) = (serving_cluster(), decision.member);
     state.apply(Command::Appoint(decision));
-    let outputs = coordinator.step(at(124), Input::State(Arc::new(state)));
+    let outputs = coordinator.step(clock_at(124), Input::State(Arc::new(state)));
     let promote = order_to(&outputs, member);
     assert!(matches!(promote, Some(Order::Promote { commit_ms, .. }) if commit_ms.round() == 4.0), "{promote:?}");
 }
 
 #[test]
 fn hung_server_is_reported_as_unhealthy_and_the_hang_counts_as_outage() {
-    let mut b = promoted();
+    let mut b = promoted_primary();
     let budget_ms = Settings::fast().health_budget_ms;
     let took = Duration::from_millis(budget_ms + 1);
     let killed = b.step(member::Input::Probed { kind: ProbeKind::Kept, took, error: Some("timeout".to_owned()) });
@@ -78,17 +81,17 @@ fn hung_server_is_reported_as_unhealthy_and_the_hang_counts_as_outage() {
     let reason = "unhealthy: kept probe fails: timeout [ServerUnhealthy] (signal 9)".to_owned();
     let what = NoticeKind::Exited { reason };
     assert_eq!(notice.as_ref(), Some(&what));
-    let mut coordinator = Coordinator::new(C, 5, Arc::new(serving()), at(0));
-    let freezes = coordinator.step(at(100), Input::Notice(Notice { from: A, epoch: Epoch(1), what }));
+    let mut coordinator = Coordinator::new(C, 5, Arc::new(serving_cluster()), clock_at(0));
+    let freezes = coordinator.step(clock_at(100), Input::Notice(Notice { from: A, epoch: Epoch(1), what }));
     let decision = answer_freezes(&mut coordinator, &freezes, 110);
     assert_eq!(decision.reason, PromotionReason::Unhealthy);
     assert_eq!(decision.phases_ms.get("detect").map(|ms| ms.round() as u64), Some(budget_ms));
 }
 
-/// Seen under twentyfold overload: a lone primary was killed every 19 s, and no replica could ever attach.
+/// Without the backoff, a lone primary under twentyfold overload was killed every 19 s, and no replica could connect.
 #[test]
 fn health_timeout_backs_off_when_no_failover_is_possible() {
-    let mut b = promoted();
+    let mut b = promoted_primary();
     let mut state = ClusterState::clone(b.member.state());
     let budget = Duration::from_millis(state.settings.health_budget_ms);
     assert_eq!(state.health_timeout(Duration::MAX), budget);
@@ -109,20 +112,20 @@ fn health_timeout_backs_off_when_no_failover_is_possible() {
     }
 }
 
-/// An overloaded machine slows every server, and each failover makes it worse.
+/// An overloaded machine slows every server, and each failover makes the overload worse.
 #[test]
 fn new_primary_gets_a_longer_health_timeout_if_its_predecessor_failed_early() {
-    let mut state = serving();
-    let mut coordinator = Coordinator::new(C, 5, Arc::new(state.clone()), at(0));
+    let mut state = serving_cluster();
+    let mut coordinator = Coordinator::new(C, 5, Arc::new(state.clone()), clock_at(0));
     let budget = Duration::from_millis(state.settings.health_budget_ms);
     let mut fail_primary = |state: &mut ClusterState, ms: u64| {
         let (from, epoch) = (state.primary.as_ref().expect("a primary").member, state.epoch);
         let what = NoticeKind::Exited { reason: "unhealthy: kept probe fails".to_owned() };
-        let freezes = coordinator.step(at(ms), Input::Notice(Notice { from, epoch, what }));
+        let freezes = coordinator.step(clock_at(ms), Input::Notice(Notice { from, epoch, what }));
         let others: Vec<MemberId> = [A, B, C].into_iter().filter(|member| *member != from).collect();
         let next = answer_freezes_by(&others, &mut coordinator, &freezes, ms + 10);
         assert_eq!(state.apply(Command::Appoint(next)), Applied::Changed);
-        coordinator.step(at(ms + 20), Input::State(Arc::new(state.clone())));
+        coordinator.step(clock_at(ms + 20), Input::State(Arc::new(state.clone())));
         state.health_timeout(Duration::ZERO)
     };
     assert_eq!(fail_primary(&mut state, 100_000), budget, "it had served for long");
@@ -132,7 +135,7 @@ fn new_primary_gets_a_longer_health_timeout_if_its_predecessor_failed_early() {
     assert_eq!(fail_primary(&mut state, 200_000), budget);
 }
 
-/// Replies to the freezes for B and C, and returns the proposed promotion.
+/// Answers the freeze orders (stop receiving, report the position) for B and C, and returns the proposed promotion.
 pub(crate) fn answer_freezes(coordinator: &mut Coordinator, orders: &[Output], ms: u64) -> PromotionDecision {
     answer_freezes_by(&[B, C], coordinator, orders, ms)
 }
@@ -155,7 +158,7 @@ fn answer_freezes_by(members: &[MemberId], coordinator: &mut Coordinator, orders
             lease_request: None,
         };
         let answer = Some(Answer::Frozen(Box::new(answer)));
-        outputs.extend(coordinator.step(at(ms), Input::Answered { from, ballot, answer }));
+        outputs.extend(coordinator.step(clock_at(ms), Input::Answered { from, ballot, answer }));
     }
     let as_promotion = |output: Output| match output {
         Output::Propose { proposal, .. } => match *proposal {
@@ -176,33 +179,33 @@ fn order_to(outputs: &[Output], member: MemberId) -> Option<Order> {
 
 #[test]
 fn coordinator_reports_the_remaining_lease() {
-    let mut coordinator = Coordinator::new(C, 5, Arc::new(serving()), at(0));
-    assert_eq!(coordinator.lease_left(at(1)), None);
-    let outputs = coordinator.step(at(100), Input::Renew { token: 1, renew: renew(A, false) });
+    let mut coordinator = Coordinator::new(C, 5, Arc::new(serving_cluster()), clock_at(0));
+    assert_eq!(coordinator.lease_left(clock_at(1)), None);
+    let outputs = coordinator.step(clock_at(100), Input::Renew { token: 1, renew: renew(A, false) });
     let read = outputs.iter().find_map(|output| if let Output::Read { id } = output { Some(*id) } else { None });
-    coordinator.step(at(100), Input::ReadDone { id: read.expect("a round"), ok: true });
-    let left = |ms| coordinator.lease_left(at(ms)).expect("granted").as_millis();
+    coordinator.step(clock_at(100), Input::ReadDone { id: read.expect("a round"), ok: true });
+    let left = |ms| coordinator.lease_left(clock_at(ms)).expect("granted").as_millis();
     assert_eq!((left(100), left(610), left(9000)), (1010, 500, 0));
 }
 
-/// The successor was promoted on the basis of the former primary's last report, which did not have those writes yet.
+/// The loss was first estimated from the former primary's last report, which lacked its final writes.
 #[test]
-fn data_loss_is_corrected_when_the_former_primary_returns() {
+fn recorded_data_loss_is_corrected_when_the_former_primary_returns() {
     for (mode, expected) in [(SyncMode::Async, 3), (SyncMode::Sync, 0)] {
-        let mut state = serving();
+        let mut state = serving_cluster();
         state.sync.mode = mode;
         assert_eq!(state.apply(Command::Appoint(promotion(&state, C, 9, &[]))), Applied::Changed);
         let record = Record { has_data: true, ..Record::default() };
         let mut b = Harness::start(record, &state);
-        b.step(member::Input::Status(Box::new(member::ServerFacts { writable: false, ..facts(12) })));
+        b.step(member::Input::Status(Box::new(member::ServerFacts { writable: false, ..server_facts(12) })));
         let (id, _) = op(&b.order(follow(ballot(2, 1), Epoch(2), C))).expect("it follows");
         b.step(member::Input::OpDone { id, outcome: diverged() });
         let mut request = renew(A, false);
-        request.report = b.member.report(at(b.now));
+        request.report = b.member.report(clock_at(b.now));
         request.lease_for = None;
         assert_eq!(request.report.discards, Some(3));
-        let mut coordinator = Coordinator::new(C, 5, Arc::new(state.clone()), at(0));
-        for output in coordinator.step(at(10), Input::Renew { token: 1, renew: request }) {
+        let mut coordinator = Coordinator::new(C, 5, Arc::new(state.clone()), clock_at(0));
+        for output in coordinator.step(clock_at(10), Input::Renew { token: 1, renew: request }) {
             if let Output::Propose { proposal, .. } = output {
                 state.apply(*proposal);
             }

@@ -1,4 +1,5 @@
-//! In-place restore: no other member is promoted during it, and the old data are not trusted afterwards.
+//! In-place restore: only the restoring member can be promoted, and the pre-restore data are not trusted afterwards. Each restore
+//! creates a new numbered version of the data, called an incarnation (`life`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,41 +11,41 @@ use regent_core::state::{Applied, Command, PromotionDecision, SyncMode};
 use regent_core::{ClusterState, Epoch, MemberId};
 
 use super::support::{
-    A, B, C, Harness, NONCE, at, ballot, created, follow, freeze, frozen, op, position, promote, promotion, refused, renew,
-    serving,
+    A, B, C, Harness, NONCE, ballot, clock_at, created_cluster, follow, frozen_answer, op, position, promote, promotion, refused,
+    renew, sent_freeze_ballot, serving_cluster,
 };
 
 /// A is primary, with a restore pending.
-fn restoring() -> ClusterState {
-    let mut state = serving();
+fn pending_restore() -> ClusterState {
+    let mut state = serving_cluster();
     let restore = Command::Restore { member: A, epoch: Epoch(1), back: false, why: "a table was dropped".to_owned() };
     assert_eq!(state.apply(restore), Applied::Changed);
     state
 }
 
 /// The promotion of A with the backup's five transactions instead of the previous nine.
-fn restored(state: &ClusterState) -> PromotionDecision {
+fn promotion_after_restore(state: &ClusterState) -> PromotionDecision {
     PromotionDecision { life: Some(1), ..promotion(state, A, 5, &[]) }
 }
 
 #[test]
 fn only_the_restored_primary_is_promoted_and_it_starts_degraded() {
-    let mut state = restoring();
+    let mut state = pending_restore();
     assert!(!state.apply(Command::Appoint(promotion(&state, B, 9, &[C]))).is_done());
     assert!(!state.apply(Command::Appoint(promotion(&state, A, 9, &[B, C]))).is_done(), "it has its old data still");
-    let restored = restored(&state);
+    let restored = promotion_after_restore(&state);
     assert_eq!(state.apply(Command::Appoint(restored)), Applied::Changed);
     assert_eq!((state.life, state.sync.mode, state.sync.floor.clone()), (1, SyncMode::Degraded, Some(position(5))));
     let old = PromotionDecision { life: Some(0), ..promotion(&state, B, 9, &[C]) };
     assert!(!state.apply(Command::Appoint(old.clone())).is_done());
-    // The restored member is lost before any replica has cloned it, and an operator forces a failover to the old data.
+    // The restored member is lost before any replica has cloned it, and an operator forces a failover to the pre-restore data.
     assert_eq!(state.apply(Command::Appoint(PromotionDecision { forced: true, ..old })), Applied::Changed);
     assert_eq!((state.life, state.before), (0, None));
 }
 
 #[test]
 fn cancelled_restore_changes_nothing() {
-    let mut state = restoring();
+    let mut state = pending_restore();
     assert_eq!(state.apply(Command::EndRestore { number: 1 }), Applied::Changed);
     assert_eq!(state.apply(Command::Appoint(promotion(&state, B, 9, &[C]))), Applied::Changed);
     assert_eq!((state.life, state.sync.mode), (0, SyncMode::Sync));
@@ -57,7 +58,7 @@ fn each_incarnation_keeps_its_system_id_across_upgrade_and_rollback() {
         let system_id = system_id.to_owned();
         Command::Appoint(PromotionDecision { life: Some(incarnation), system_id, ..promotion(state, member, 5, &[]) })
     };
-    let mut state = created();
+    let mut state = created_cluster();
     assert_eq!(state.apply(select(&state, A, 0, "17")), Applied::Changed);
     let serves = |epoch| Command::Serving { member: A, epoch: Epoch(epoch), phases_ms: BTreeMap::new() };
     assert_eq!(state.apply(serves(1)), Applied::Changed);
@@ -82,24 +83,24 @@ fn each_incarnation_keeps_its_system_id_across_upgrade_and_rollback() {
 }
 
 /// The coordinator's proposals when B and C have all writes, and A reports `report_at(ms)`.
-fn proposed(report_at: impl Fn(u64) -> Option<Report>) -> Vec<(u64, Command)> {
-    let mut coordinator = Coordinator::new(B, 5, Arc::new(restoring()), at(0));
+fn collect_proposals(report_at: impl Fn(u64) -> Option<Report>) -> Vec<(u64, Command)> {
+    let mut coordinator = Coordinator::new(B, 5, Arc::new(pending_restore()), clock_at(0));
     let mut proposed = Vec::new();
     for ms in (0..60_000).step_by(100) {
-        let mut outputs = coordinator.step(at(ms), coordinator::Input::Tick { wall_ms: 0 });
+        let mut outputs = coordinator.step(clock_at(ms), coordinator::Input::Tick { wall_ms: 0 });
         let report = report_at(ms).map(|report| Box::new(Renew { lease_for: None, report, ..*renew(A, false) }));
         for renew in [report, Some(renew(B, false)), Some(renew(C, false))].into_iter().flatten() {
-            outputs.extend(coordinator.step(at(ms), coordinator::Input::Renew { token: ms, renew }));
+            outputs.extend(coordinator.step(clock_at(ms), coordinator::Input::Renew { token: ms, renew }));
         }
         let mut more = Vec::new();
         for output in &outputs {
-            if let (Some(ballot), coordinator::Output::Send { to, .. }) = (freeze(output), output) {
-                let answer = Some(Answer::Frozen(Box::new(FrozenAnswer { life: Some(0), ..frozen(ballot) })));
-                more.extend(coordinator.step(at(ms), coordinator::Input::Answered { from: *to, ballot, answer }));
+            if let (Some(ballot), coordinator::Output::Send { to, .. }) = (sent_freeze_ballot(output), output) {
+                let answer = Some(Answer::Frozen(Box::new(FrozenAnswer { life: Some(0), ..frozen_answer(ballot) })));
+                more.extend(coordinator.step(clock_at(ms), coordinator::Input::Answered { from: *to, ballot, answer }));
             }
             if let coordinator::Output::Send { to, order: Order::Demote { ballot, epoch } } = output {
                 let answer = Some(Answer::Vacated { epoch: *epoch, position: Some(position(9)) });
-                more.extend(coordinator.step(at(ms), coordinator::Input::Answered { from: *to, ballot: *ballot, answer }));
+                more.extend(coordinator.step(clock_at(ms), coordinator::Input::Answered { from: *to, ballot: *ballot, answer }));
             }
         }
         outputs.extend(more);
@@ -111,7 +112,7 @@ fn proposed(report_at: impl Fn(u64) -> Option<Report>) -> Vec<(u64, Command)> {
     proposed
 }
 
-fn vacated(incarnation: u64, count: u64) -> Report {
+fn stepped_down_report(incarnation: u64, count: u64) -> Report {
     Report {
         server: ServerStatus::Running,
         epoch: Epoch(1),
@@ -124,7 +125,7 @@ fn vacated(incarnation: u64, count: u64) -> Report {
 
 #[test]
 fn restore_waits_for_the_primary_even_if_replicas_have_all_writes() {
-    let proposed = proposed(|ms| Some(if ms < 20_000 { vacated(0, 9) } else { vacated(1, 5) }));
+    let proposed = collect_proposals(|ms| Some(if ms < 20_000 { stepped_down_report(0, 9) } else { stepped_down_report(1, 5) }));
     let Some((ms, Command::Appoint(decision))) = proposed.first() else { panic!("{proposed:?}") };
     assert_eq!((decision.member, decision.life, &decision.floor), (A, Some(1), &position(5)));
     assert!((20_000..21_000).contains(ms), "{ms}");
@@ -136,13 +137,13 @@ fn restore_is_cancelled_when_it_fails_or_its_member_is_lost() {
         Some((ms, Command::EndRestore { number: 1 })) => *ms,
         _ => panic!("{proposed:?}"),
     };
-    let refused = proposed(|_| Some(Report { not_restored: Some(1), ..vacated(0, 9) }));
+    let refused = collect_proposals(|_| Some(Report { not_restored: Some(1), ..stepped_down_report(0, 9) }));
     assert!(cancelled_at(&refused) < 2000);
-    let lost = proposed(|ms| (ms < 1000).then(|| vacated(0, 9)));
+    let lost = collect_proposals(|ms| (ms < 1000).then(|| stepped_down_report(0, 9)));
     assert!((30_000..33_000).contains(&cancelled_at(&lost)));
 }
 
-/// B was primary of epoch 2 and has vacated it; its server is found stopped.
+/// B was primary of epoch 2 and has stepped down. Its server is found stopped.
 fn former_primary(record: Record, state: &ClusterState) -> Harness {
     let record = Record { vacated: Epoch(2), newest: Epoch(2), has_data: true, ..record };
     Harness::unconnected(regent_core::EngineKind::Mysql, record, state)
@@ -153,11 +154,11 @@ const STOPPED: Input = Input::SupervisorUp { nonce: NONCE, running: false, armed
 /// The operation that starts once the member record is durable.
 fn op_after_sync(machine: &mut Harness, outputs: &[Output]) -> Option<Op> {
     assert_eq!(op(outputs), None, "nothing moves before the disk knows of it");
-    op(&machine.sync(outputs)).map(|(_, op)| op)
+    op(&machine.persist(outputs)).map(|(_, op)| op)
 }
 
 fn served_by(member: MemberId) -> ClusterState {
-    let mut state = serving();
+    let mut state = serving_cluster();
     assert_eq!(state.apply(Command::Appoint(promotion(&state, member, 9, &[A, B, C]))), Applied::Changed);
     let phases_ms = BTreeMap::new();
     assert_eq!(state.apply(Command::Serving { member, epoch: Epoch(2), phases_ms }), Applied::Changed);
@@ -170,8 +171,8 @@ fn start_restore(state: &mut ClusterState, back: bool) {
     assert_eq!(state.apply(restore), Applied::Changed);
 }
 
-/// B, with the data of a cancelled restore swapped in, and its next input.
-pub(crate) fn cancelled() -> (Harness, Input) {
+/// Returns B with the data of a cancelled restore swapped in, and the input that makes B swap them back.
+pub(crate) fn cancelled_restore() -> (Harness, Input) {
     let mut state = served_by(B);
     start_restore(&mut state, false);
     assert_eq!(state.apply(Command::EndRestore { number: 1 }), Applied::Changed);
@@ -191,13 +192,13 @@ fn restored_data_are_swapped_in_before_the_server_restarts() {
     assert_eq!(op_after_sync(&mut b, &outputs), Some(Op::TakeIn { now: 0, life: 1, new: true }));
     let outputs = b.step(Input::OpDone { id: 1, outcome: OpOutcome::Done });
     assert_eq!(op(&outputs).map(|(_, op)| op), Some(Op::Start));
-    b.sync(&outputs);
-    assert_eq!((b.durable.life, b.durable.kept.clone(), b.durable.exchange), (1, [0].into(), None));
+    b.persist(&outputs);
+    assert_eq!((b.persisted.life, b.persisted.kept.clone(), b.persisted.exchange), (1, [0].into(), None));
 }
 
-/// The swap resumes after a power failure or a transient error, whatever was committed since.
+/// The swap resumes after a power failure or a transient error, regardless of later changes to the cluster state.
 #[test]
-fn interrupted_data_swap_is_finished_first() {
+fn interrupted_data_swap_is_finished_before_any_other_operation() {
     let record = Record { exchange: Some(DataSwap { life: 1, new: true }), ..Record::default() };
     let mut b = former_primary(record, &served_by(C));
     let swap = Some(Op::TakeIn { now: 0, life: 1, new: true });
@@ -206,14 +207,14 @@ fn interrupted_data_swap_is_finished_first() {
     assert_eq!(op(&b.step(Input::OpDone { id: 1, outcome: transient })).map(|(_, op)| op), swap);
 }
 
-/// The restore is cancelled and B is selected with its old data, just as it is about to swap them.
+/// The restore is cancelled and B is selected as primary with its pre-restore data, just as it is about to swap them out.
 #[test]
-fn member_refuses_promotion_and_freeze_during_a_data_swap() {
+fn member_refuses_promotion_and_failover_orders_during_a_data_swap() {
     let record = Record { exchange: Some(DataSwap { life: 1, new: true }), has_data: true, ..Record::default() };
-    let mut b = Harness::start(record, &serving());
+    let mut b = Harness::start(record, &serving_cluster());
     assert!(refused(&b.order(promote(3, Epoch(2)))));
     assert!(refused(&b.order(Order::Freeze { ballot: ballot(4, 1), epoch: Epoch(1), reach: None, forced: true })));
-    assert!(b.member.report(at(9)).wants_reclone, "nor is it restarted in place");
+    assert!(b.member.report(clock_at(9)).wants_reclone, "nor is it restarted in place");
 }
 
 #[test]
@@ -236,22 +237,22 @@ fn cancelled_undo_keeps_the_restored_data() {
 }
 
 #[test]
-fn state_from_before_the_restore_does_not_revert_the_swap() {
+fn stale_cluster_state_from_before_the_restore_does_not_revert_the_data_swap() {
     let mut b = former_primary(Record { life: 1, lives: 1, kept: [0].into(), ..Record::default() }, &served_by(B));
     assert_eq!(op(&b.step(STOPPED)).map(|(_, op)| op), Some(Op::Start));
 }
 
 #[test]
 fn member_is_recloned_if_its_pre_restore_data_are_missing() {
-    let (mut b, written) = cancelled();
+    let (mut b, written) = cancelled_restore();
     assert_eq!(op(&b.step(written)).map(|(_, op)| op), Some(Op::TakeIn { now: 1, life: 0, new: false }));
     let gone = OpOutcome::Failed { reason: "nothing is kept".to_owned(), refused: true, diverged: false, unknown: false };
     let outputs = b.step(Input::OpDone { id: 1, outcome: gone });
-    b.sync(&outputs);
-    assert!(b.durable.kept.is_empty() && b.durable.exchange.is_none());
+    b.persist(&outputs);
+    assert!(b.persisted.kept.is_empty() && b.persisted.exchange.is_none());
     let mut state = served_by(C);
     state.lives = 1;
     b.step(Input::State(Arc::new(state)));
     b.order(follow(ballot(9, 1), Epoch(2), C));
-    assert!(b.member.report(at(99)).wants_reclone);
+    assert!(b.member.report(clock_at(99)).wants_reclone);
 }

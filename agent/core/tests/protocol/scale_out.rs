@@ -8,18 +8,20 @@ use regent_core::message::RenewReply;
 use regent_core::state::{Applied, Command, SyncMode};
 use regent_core::{ClusterState, Epoch, MemberId};
 
-use super::support::{A, B, C, Harness, facts, op, peer, position, promoted, promotion, renewal, serving};
+use super::support::{
+    A, B, C, Harness, lease_request_id, op, peer, position, promoted_primary, promotion, server_facts, serving_cluster,
+};
 
 /// B serves epoch 2. No other member replied when it was promoted.
 fn promoted_alone() -> ClusterState {
-    let mut state = serving();
+    let mut state = serving_cluster();
     assert_eq!(state.apply(Command::Appoint(promotion(&state, B, 5, &[]))), Applied::Changed);
     let served = Command::Serving { member: B, epoch: Epoch(2), phases_ms: BTreeMap::new() };
     assert_eq!(state.apply(served), Applied::Changed);
     state
 }
 
-/// The same with an empty sync set, as in a cluster that had no other member.
+/// B serves epoch 2 with an empty sync set, as in a cluster that had no other member.
 fn empty_sync_set() -> ClusterState {
     let mut state = promoted_alone();
     state.sync.members.clear();
@@ -29,18 +31,18 @@ fn empty_sync_set() -> ClusterState {
 
 /// One round of reports in which A and C have cloned B and are streaming, without acknowledging.
 fn streaming_round(b: &mut Harness) -> Vec<Output> {
-    round(b, &[A, C], false)
+    report_round(b, &[A, C], false)
 }
 
-fn round(b: &mut Harness, attached: &[MemberId], acknowledges: bool) -> Vec<Output> {
-    round_with(b, attached, |_| acknowledges)
+fn report_round(b: &mut Harness, attached: &[MemberId], acknowledges: bool) -> Vec<Output> {
+    report_round_with(b, attached, |_| acknowledges)
 }
 
-fn round_with(b: &mut Harness, attached: &[MemberId], acknowledges: impl Fn(MemberId) -> bool) -> Vec<Output> {
+fn report_round_with(b: &mut Harness, attached: &[MemberId], acknowledges: impl Fn(MemberId) -> bool) -> Vec<Output> {
     b.now += 300;
     let mut outputs = b.step(Input::Tick);
     let peers = vec![peer(A, acknowledges(A)), peer(C, acknowledges(C))];
-    let request = renewal(&outputs).expect("it renews");
+    let request = lease_request_id(&outputs).expect("it renews");
     outputs.extend(b.step(Input::Renewed(RenewReply::Granted {
         request,
         epoch: Epoch(2),
@@ -48,7 +50,7 @@ fn round_with(b: &mut Harness, attached: &[MemberId], acknowledges: impl Fn(Memb
         peers,
         sole_voter: false,
     })));
-    outputs.extend(b.step(Input::Status(Box::new(facts(9)))));
+    outputs.extend(b.step(Input::Status(Box::new(server_facts(9)))));
     let replica = |member: &MemberId| AttachedReplica {
         member: *member,
         acknowledges: acknowledges(*member),
@@ -61,7 +63,7 @@ fn round_with(b: &mut Harness, attached: &[MemberId], acknowledges: impl Fn(Memb
 
 #[test]
 fn joining_replicas_start_acknowledging_before_commits_wait_for_them() {
-    let mut b = promoted();
+    let mut b = promoted_primary();
     b.step(Input::State(Arc::new(empty_sync_set())));
     let mut outputs = streaming_round(&mut b);
     for _ in 0..9 {
@@ -85,7 +87,7 @@ fn joining_replicas_start_acknowledging_before_commits_wait_for_them() {
     panic!("nobody is taken into the sync set");
 }
 
-/// Executes B's outputs as its server and Raft would. Returns whether B degraded.
+/// Executes B's outputs as its server and Raft would. Returns whether B degraded to asynchronous replication.
 fn execute(b: &mut Harness, state: &mut ClusterState, mut outputs: Vec<Output>) -> bool {
     let mut degraded = false;
     while let Some(output) = outputs.pop() {
@@ -107,16 +109,17 @@ fn execute(b: &mut Harness, state: &mut ClusterState, mut outputs: Vec<Output>) 
     degraded
 }
 
-/// Changing the sync rule terminates PostgreSQL's streams. Without the grace period, each change would cause the next.
+/// Changing the synchronous replication settings disconnects PostgreSQL's replicas. Without a grace period to reconnect, each
+/// change would cause the next.
 #[test]
-fn first_primary_gives_replicas_the_normal_grace_period_once_attached() {
+fn first_primary_waits_for_replicas_to_reconnect_once_they_have_connected_before() {
     let mut state = promoted_alone();
-    let mut b = promoted();
+    let mut b = promoted_primary();
     b.step(Input::State(Arc::new(state.clone())));
     let outputs = b.step(Input::Attached(Vec::new()));
     assert!(execute(&mut b, &mut state, outputs), "nobody was there yet");
     for _ in 0..40 {
-        let outputs = round(&mut b, &[A, C], true);
+        let outputs = report_round(&mut b, &[A, C], true);
         execute(&mut b, &mut state, outputs);
         if state.sync.mode == SyncMode::Sync {
             break;
@@ -126,7 +129,7 @@ fn first_primary_gives_replicas_the_normal_grace_period_once_attached() {
     let outputs = b.step(Input::Attached(Vec::new()));
     assert!(!execute(&mut b, &mut state, outputs), "their streams are being renewed");
     let degraded = (0..40).any(|_| {
-        let outputs = round(&mut b, &[], true);
+        let outputs = report_round(&mut b, &[], true);
         execute(&mut b, &mut state, outputs)
     });
     assert!(degraded, "they do not come back");
@@ -134,14 +137,14 @@ fn first_primary_gives_replicas_the_normal_grace_period_once_attached() {
 
 #[test]
 fn commits_wait_for_a_second_replica_only_after_it_has_joined_the_sync_set() {
-    let (mut b, mut state) = (promoted(), promoted_alone());
+    let (mut b, mut state) = (promoted_primary(), promoted_alone());
     (state.sync.mode, state.sync.members, state.sync.required_acks) = (SyncMode::Sync, [A].into(), 1);
     // A fourth member, which is down.
     state.members.insert(MemberId(4), state.members[&A].clone());
     b.step(Input::State(Arc::new(state.clone())));
     for _ in 0..20 {
         let set = state.sync.members.clone();
-        let outputs = round_with(&mut b, &[A, C], |member| set.contains(&member));
+        let outputs = report_round_with(&mut b, &[A, C], |member| set.contains(&member));
         assert!(!execute(&mut b, &mut state, outputs));
         assert!(state.sync.required_acks as usize <= set.len(), "only {set:?} could acknowledge");
     }
@@ -149,8 +152,8 @@ fn commits_wait_for_a_second_replica_only_after_it_has_joined_the_sync_set() {
 }
 
 #[test]
-fn raising_the_lease_and_its_budgets_does_not_fence_the_primary() {
-    let (mut b, mut state) = (promoted(), empty_sync_set());
+fn raising_the_lease_and_stop_budget_does_not_fence_the_primary() {
+    let (mut b, mut state) = (promoted_primary(), empty_sync_set());
     (state.settings.lease_ms, state.settings.stop_budget_ms) = (9000, 2250);
     let mut outputs = b.step(Input::State(Arc::new(state)));
     b.now += 300;

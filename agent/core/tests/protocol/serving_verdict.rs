@@ -1,14 +1,14 @@
-//! "Serving" means that a write would succeed.
+//! Tests the cluster's serving status. "Serving" means that a write would succeed.
 
 use regent_core::message::{Role, ServerStatus};
-use regent_core::serving::{Serving, WriteObstacle};
+use regent_core::serving::{Serving, WriteBlocker};
 use regent_core::state::{Phase, SyncMode};
 use regent_core::view::{ClusterView, MemberView, SyncView};
 
-use super::support::{A, B, C, at, promoted};
+use super::support::{A, B, C, clock_at, promoted_primary};
 
-/// The reason code for a healthy cluster after `change`.
-fn reason(change: impl FnOnce(&mut ClusterView)) -> String {
+/// Applies `change` to a healthy cluster, and returns the reason code for not serving. Empty if it still serves.
+fn outage_reason(change: impl FnOnce(&mut ClusterView)) -> String {
     let member = |id, role| MemberView { id, role, server: ServerStatus::Running, writable: id == A, ..MemberView::default() };
     let mut view = ClusterView {
         primary: Some(A),
@@ -26,36 +26,39 @@ fn reason(change: impl FnOnce(&mut ClusterView)) -> String {
 
 #[test]
 fn an_election_or_the_loss_of_spare_replicas_is_no_outage() {
-    assert_eq!(reason(|view| view.leader = None), "");
-    assert_eq!(reason(|view| view.members[1].server = ServerStatus::Stopped), "");
-    assert_eq!(reason(|view| (view.sync.mode, view.sync.attached) = (SyncMode::Degraded, Some(0))), "");
+    assert_eq!(outage_reason(|view| view.leader = None), "");
+    assert_eq!(outage_reason(|view| view.members[1].server = ServerStatus::Stopped), "");
+    assert_eq!(outage_reason(|view| (view.sync.mode, view.sync.attached) = (SyncMode::Degraded, Some(0))), "");
 }
 
 #[test]
-fn write_obstacle_reported_by_the_primary_overrides_its_role() {
+fn cluster_is_not_serving_if_the_primary_reports_that_it_cannot_write() {
     for (obstacle, expected) in [
-        (WriteObstacle::NoLease, "LeaseExpired"),
-        (WriteObstacle::CommitsWait, "CommitsWaiting"),
-        (WriteObstacle::WriteProbe, "ProbeFailing"),
-        (WriteObstacle::Demoting, "NoPrimary"),
-        (WriteObstacle::ReadOnly, "NoPrimary"),
-        (WriteObstacle::Other, "NoPrimary"),
+        (WriteBlocker::NoLease, "LeaseExpired"),
+        (WriteBlocker::CommitsWait, "CommitsWaiting"),
+        (WriteBlocker::WriteProbe, "ProbeFailing"),
+        (WriteBlocker::Demoting, "NoPrimary"),
+        (WriteBlocker::ReadOnly, "NoPrimary"),
+        (WriteBlocker::Other, "NoPrimary"),
     ] {
-        assert_eq!(reason(|view| view.members[0].write_obstacle = Some(obstacle)), expected);
-        assert_eq!(reason(|view| (view.leader, view.members[0].write_obstacle) = (None, Some(obstacle))), "QuorumLost");
+        assert_eq!(outage_reason(|view| view.members[0].write_obstacle = Some(obstacle)), expected);
+        assert_eq!(outage_reason(|view| (view.leader, view.members[0].write_obstacle) = (None, Some(obstacle))), "QuorumLost");
     }
-    assert_eq!(promoted().member.report(at(600_000)).write_obstacle, Some(WriteObstacle::NoLease));
+    assert_eq!(promoted_primary().member.report(clock_at(600_000)).write_obstacle, Some(WriteBlocker::NoLease));
 }
 
 #[test]
 fn serving_status_is_derived_from_the_views_of_older_agents() {
-    let with_message = |message: &str| reason(|view| message.clone_into(&mut view.members[0].why_not));
+    let with_message = |message: &str| outage_reason(|view| message.clone_into(&mut view.members[0].why_not));
     assert_eq!(with_message("silent for 9000 ms"), "MemberUnreachable");
     assert_eq!(with_message("write probe: timeout"), "ProbeFailing");
     assert_eq!(with_message("write probe: no space [DiskFull]"), "DiskFull");
     assert_eq!(with_message("the archive fails [WalArchiveFailing]"), "");
-    assert_eq!(reason(|view| (view.leader, view.members[0].writable) = (None, false)), "QuorumLost");
-    assert_eq!(reason(|view| view.sync.attached = Some(0)), "CommitsWaiting");
-    assert_eq!(reason(|view| view.members[1..].iter_mut().for_each(|one| one.server = ServerStatus::Stopped)), "CommitsWaiting");
-    assert_eq!(reason(|view| *view = ClusterView::default()), "NoPrimary");
+    assert_eq!(outage_reason(|view| (view.leader, view.members[0].writable) = (None, false)), "QuorumLost");
+    assert_eq!(outage_reason(|view| view.sync.attached = Some(0)), "CommitsWaiting");
+    assert_eq!(
+        outage_reason(|view| view.members[1..].iter_mut().for_each(|one| one.server = ServerStatus::Stopped)),
+        "CommitsWaiting"
+    );
+    assert_eq!(outage_reason(|view| *view = ClusterView::default()), "NoPrimary");
 }

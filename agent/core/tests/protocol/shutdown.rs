@@ -11,7 +11,10 @@ use regent_core::state::{Applied, Command, Rejection};
 use regent_core::view::MemberView;
 use regent_core::{ClusterState, EngineKind, Epoch, MemberId};
 
-use super::support::{A, B, C, Harness, NONCE, at, ballot, freeze, op, position, promoted, promotion, refused, serving};
+use super::support::{
+    A, B, C, Harness, NONCE, ballot, clock_at, op, position, promoted_primary, promotion, refused, sent_freeze_ballot,
+    serving_cluster,
+};
 
 fn stopped(mut state: ClusterState) -> ClusterState {
     assert_eq!(state.apply(Command::SetStopped { stopped: true }), Applied::Changed);
@@ -20,15 +23,15 @@ fn stopped(mut state: ClusterState) -> ClusterState {
 
 /// B is the primary of a stopped cluster, and is demoting. Also returns the operation's id.
 fn stopping_primary() -> (Harness, u64) {
-    let (mut b, mut state) = (promoted(), serving());
+    let (mut b, mut state) = (promoted_primary(), serving_cluster());
     state.apply(Command::Appoint(promotion(&state, B, 5, &[C])));
     let outputs = b.step(Input::State(Arc::new(stopped(state))));
     let Some((id, Op::Demote)) = op(&outputs) else { panic!("{outputs:?}") };
-    assert!(!disarms(&outputs), "it may still be writable");
+    assert!(!disarms_fencing(&outputs), "it may still be writable");
     (b, id)
 }
 
-fn disarms(outputs: &[Output]) -> bool {
+fn disarms_fencing(outputs: &[Output]) -> bool {
     outputs.iter().any(|output| matches!(output, Output::Disarm { .. }))
 }
 
@@ -46,66 +49,66 @@ fn peer(id: MemberId, leaving: bool) -> MemberView {
 fn a_primary_shuts_down_once_its_writes_have_ended() {
     let (mut b, id) = stopping_primary();
     let outputs = b.step(Input::OpDone { id, outcome: OpOutcome::Final { position: Some(position(9)), stopped: false } });
-    assert!(disarms(&outputs) && matches!(op(&outputs), Some((_, Op::Stop))));
+    assert!(disarms_fencing(&outputs) && matches!(op(&outputs), Some((_, Op::Stop))));
     assert!(!steps_down(&outputs), "not before it is durable");
-    assert!(steps_down(&b.sync(&outputs)));
+    assert!(steps_down(&b.persist(&outputs)));
 }
 
 #[test]
-fn a_primary_whose_commits_may_wait_is_killed_instead() {
+fn stopping_primary_is_killed_if_commits_may_still_await_acks() {
     let (mut b, id) = stopping_primary();
     let outcome = OpOutcome::Failed { reason: "commits wait".to_owned(), refused: true, diverged: false, unknown: false };
     let outputs = b.step(Input::OpDone { id, outcome });
     assert!(outputs.iter().any(|output| matches!(output, Output::Kill { .. })));
-    assert!(op(&outputs).is_none() && !disarms(&outputs));
+    assert!(op(&outputs).is_none() && !disarms_fencing(&outputs));
 }
 
 #[test]
 fn a_server_stays_down_until_the_cluster_is_started() {
-    let mut b = Harness::unconnected(EngineKind::Mysql, Record::default(), &stopped(serving()));
+    let mut b = Harness::unconnected(EngineKind::Mysql, Record::default(), &stopped(serving_cluster()));
     assert_eq!(op(&b.step(Input::SupervisorUp { nonce: NONCE, running: false, armed: None, empty: false })), None);
-    assert!(matches!(op(&b.step(Input::State(Arc::new(serving())))), Some((_, Op::Start))));
+    assert!(matches!(op(&b.step(Input::State(Arc::new(serving_cluster())))), Some((_, Op::Start))));
 }
 
 #[test]
 fn stop_from_an_earlier_epoch_does_not_demote_the_primary() {
-    assert_eq!(op(&promoted().step(Input::State(Arc::new(stopped(serving()))))), None);
+    assert_eq!(op(&promoted_primary().step(Input::State(Arc::new(stopped(serving_cluster()))))), None);
 }
 
 #[test]
 fn a_stopped_cluster_has_no_failover() {
-    for (state, fails_over) in [(serving(), true), (stopped(serving()), false)] {
-        let mut leader = Coordinator::new(B, 2, Arc::new(state), at(0));
-        let mut outputs = (1..600).flat_map(|tick| leader.step(at(tick * 100), coordinator::Input::Tick { wall_ms: 0 }));
-        assert_eq!(outputs.any(|output| freeze(&output).is_some()), fails_over);
+    for (state, fails_over) in [(serving_cluster(), true), (stopped(serving_cluster()), false)] {
+        let mut leader = Coordinator::new(B, 2, Arc::new(state), clock_at(0));
+        let mut outputs = (1..600).flat_map(|tick| leader.step(clock_at(tick * 100), coordinator::Input::Tick { wall_ms: 0 }));
+        assert_eq!(outputs.any(|output| sent_freeze_ballot(&output).is_some()), fails_over);
     }
 }
 
 #[test]
 fn a_stop_and_a_switchover_exclude_each_other() {
     let request = Command::RequestSwitchover { epoch: Epoch(1), to: None, allow_data_loss: false, reason: String::new() };
-    assert_eq!(stopped(serving()).apply(request.clone()), Applied::Rejected(Rejection::Stopped));
-    let mut state = serving();
+    assert_eq!(stopped(serving_cluster()).apply(request.clone()), Applied::Rejected(Rejection::Stopped));
+    let mut state = serving_cluster();
     state.apply(request);
     assert_eq!(state.apply(Command::SetStopped { stopped: true }), Applied::Rejected(Rejection::SwitchoverPending));
 }
 
 #[test]
-fn an_older_agent_prevents_a_stop_and_an_absent_one_does_not() {
-    assert_eq!(stop_refusal(&serving(), &[peer(C, false)]), None);
-    assert!(stop_refusal(&serving(), &[MemberView { age_ms: Some(0), ..peer(C, false) }]).is_some());
+fn cluster_stop_is_blocked_by_an_older_agent_but_not_by_an_unreachable_one() {
+    assert_eq!(stop_refusal(&serving_cluster(), &[peer(C, false)]), None);
+    assert!(stop_refusal(&serving_cluster(), &[MemberView { age_ms: Some(0), ..peer(C, false) }]).is_some());
 }
 
 #[test]
 fn a_replica_that_is_shutting_down_is_not_promoted() {
-    let mut b = Harness::start(Record::default(), &serving());
-    b.member.expect_leave();
+    let mut b = Harness::start(Record::default(), &serving_cluster());
+    b.member.expect_shutdown();
     assert!(refused(&b.order(Order::Freeze { ballot: ballot(2, 1), epoch: Epoch(1), reach: None, forced: false })));
 }
 
 #[test]
 fn primary_stops_first_when_all_hosts_power_off() {
-    let state = serving();
+    let state = serving_cluster();
     assert!(can_switch_over(&state, A, &[peer(B, false)]));
     assert!(!can_switch_over(&state, A, &[peer(B, true)]) && !can_switch_over(&state, A, &[]));
     let waits = |peers: &[MemberView], seconds| waits_for_primary(&state, Role::Replica, peers, Duration::from_secs(seconds));

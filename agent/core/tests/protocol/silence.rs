@@ -1,4 +1,4 @@
-//! How long the coordinator waits for an unreachable primary. It waits less if the replicas have lost it too.
+//! How long the coordinator waits for an unreachable primary. The wait is shorter if the replicas are disconnected too.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,28 +9,31 @@ use regent_core::message::{Answer, FrozenAnswer, Order, Receiver};
 use regent_core::state::{Applied, Command};
 use regent_core::{Epoch, MemberId, Settings};
 
-use super::support::{A, B, C, Harness, NONCE, at, ballot, facts, follow, freeze, frozen, op, promotion, reads, renew, serving};
+use super::support::{
+    A, B, C, Harness, NONCE, ballot, clock_at, follow, frozen_answer, op, promotion, read_index_ids, renew, sent_freeze_ballot,
+    server_facts, serving_cluster,
+};
 
 /// Returns how long after `last` the failover starts. A, the primary, reports to the Raft leader C until `last` (never if 0). The
 /// replicas keep reporting, and `streams` says whether they stay connected after `last`.
 fn failover_ms(last: u64, streams: &[(MemberId, bool)]) -> u64 {
-    let mut coordinator = Coordinator::new(C, 5, Arc::new(serving()), at(0));
+    let mut coordinator = Coordinator::new(C, 5, Arc::new(serving_cluster()), clock_at(0));
     let replaced = (0..10_000).step_by(10).find(|ms| {
         let mut outputs = Vec::new();
         for (member, streams) in streams.iter().filter(|_| ms % 100 == 0) {
             let connected = *streams || *ms < last;
             let mut renew = renew(*member, false);
             renew.report.receiver = Some(Receiver { connected, silent_ms: 0, receives: false });
-            outputs.extend(coordinator.step(at(*ms), Input::Renew { token: 1, renew }));
+            outputs.extend(coordinator.step(clock_at(*ms), Input::Renew { token: 1, renew }));
         }
         if *ms < last && ms % 100 == 0 {
-            let pending = coordinator.step(at(*ms), Input::Renew { token: 2, renew: renew(A, false) });
-            for id in reads(&pending) {
-                coordinator.step(at(*ms), Input::ReadDone { id, ok: true });
+            let pending = coordinator.step(clock_at(*ms), Input::Renew { token: 2, renew: renew(A, false) });
+            for id in read_index_ids(&pending) {
+                coordinator.step(clock_at(*ms), Input::ReadDone { id, ok: true });
             }
         }
-        outputs.extend(coordinator.step(at(*ms), Input::Tick { wall_ms: 0 }));
-        outputs.iter().any(|output| freeze(output).is_some())
+        outputs.extend(coordinator.step(clock_at(*ms), Input::Tick { wall_ms: 0 }));
+        outputs.iter().any(|output| sent_freeze_ballot(output).is_some())
     });
     replaced.expect("it is replaced") - last
 }
@@ -42,28 +45,28 @@ fn ms(time: std::time::Duration) -> u64 {
 #[test]
 fn failover_starts_after_one_missed_renewal_if_all_replicas_disconnected() {
     let settings = Settings::fast();
-    assert!(failover_ms(2000, &[(B, false), (C, false)]) <= ms(settings.suspect_closed_after()) + 20);
+    assert!(failover_ms(2000, &[(B, false), (C, false)]) <= ms(settings.closed_stream_timeout()) + 20);
     assert!(failover_ms(0, &[(B, false), (C, false)]) <= ms(settings.renew_interval()) + 20, "a new leader was told at once");
 }
 
 #[test]
 fn one_connected_replica_keeps_the_full_failover_timeout() {
     let settings = Settings::fast();
-    assert!(failover_ms(2000, &[(B, true), (C, false)]) >= ms(settings.suspect_after()));
-    assert!(failover_ms(0, &[(B, true), (C, false)]) >= 2 * ms(settings.suspect_after()));
-    assert!(failover_ms(0, &[]) >= 2 * ms(settings.suspect_after()), "nobody has told anything");
+    assert!(failover_ms(2000, &[(B, true), (C, false)]) >= ms(settings.suspicion_timeout()));
+    assert!(failover_ms(0, &[(B, true), (C, false)]) >= 2 * ms(settings.suspicion_timeout()));
+    assert!(failover_ms(0, &[]) >= 2 * ms(settings.suspicion_timeout()), "nobody has told anything");
 }
 
 #[test]
 fn a_member_reports_at_once_to_a_new_leader_and_when_it_has_lost_its_primary() {
     let renews = |outputs: &[Action]| outputs.iter().any(|output| matches!(output, Action::Renew(_)));
-    let mut b = Harness::start(Record::default(), &serving());
+    let mut b = Harness::start(Record::default(), &serving_cluster());
     let started = b.order(follow(ballot(2, 1), Epoch(1), A));
     let (id, _) = op(&started).expect("it follows");
     b.step(Event::OpDone { id, outcome: OpOutcome::Done });
     let mut status = |connected| {
         let receiver = Some(Receiver { connected, silent_ms: 0, receives: false });
-        let facts = ServerFacts { writable: false, receiver, acknowledges: true, ..facts(9) };
+        let facts = ServerFacts { writable: false, receiver, acknowledges: true, ..server_facts(9) };
         renews(&b.step(Event::Status(Box::new(facts))))
     };
     status(true);
@@ -74,20 +77,21 @@ fn a_member_reports_at_once_to_a_new_leader_and_when_it_has_lost_its_primary() {
     assert!(!renews(&b.step(Event::Tick)));
 }
 
-/// The first renewal may be lost, while `Serving` arrives over another connection.
+/// The first lease renewal may be lost, while the `Serving` command arrives over another connection.
 #[test]
-fn new_primary_is_not_unreachable_before_its_first_renewal() {
-    let mut coordinator = Coordinator::new(C, 5, Arc::new(serving()), at(0));
-    let ballot = coordinator.step(at(60_000), Input::Tick { wall_ms: 0 }).iter().find_map(freeze).expect("A is silent");
+fn new_primary_is_not_considered_unreachable_before_its_first_renewal() {
+    let mut coordinator = Coordinator::new(C, 5, Arc::new(serving_cluster()), clock_at(0));
+    let ballot =
+        coordinator.step(clock_at(60_000), Input::Tick { wall_ms: 0 }).iter().find_map(sent_freeze_ballot).expect("A is silent");
     for from in [B, C] {
-        let answer = FrozenAnswer { lease_request: Some((1, 7, NONCE)), ..frozen(ballot) };
-        coordinator.step(at(60_010), Input::Answered { from, ballot, answer: Some(Answer::Frozen(Box::new(answer))) });
+        let answer = FrozenAnswer { lease_request: Some((1, 7, NONCE)), ..frozen_answer(ballot) };
+        coordinator.step(clock_at(60_010), Input::Answered { from, ballot, answer: Some(Answer::Frozen(Box::new(answer))) });
     }
-    let mut state = serving();
+    let mut state = serving_cluster();
     assert_eq!(state.apply(Command::Appoint(promotion(&state, B, 9, &[B, C]))), Applied::Changed);
-    let outputs = coordinator.step(at(60_020), Input::State(Arc::new(state.clone())));
+    let outputs = coordinator.step(clock_at(60_020), Input::State(Arc::new(state.clone())));
     let granted = |output: &Output| matches!(output, Output::Send { to: B, order: Order::Promote { grant: Some(_), .. } });
     assert!(outputs.iter().any(granted), "{outputs:?}");
     assert_eq!(state.apply(Command::Serving { member: B, epoch: Epoch(2), phases_ms: BTreeMap::new() }), Applied::Changed);
-    assert_eq!(coordinator.step(at(60_050), Input::State(Arc::new(state))).iter().find_map(freeze), None);
+    assert_eq!(coordinator.step(clock_at(60_050), Input::State(Arc::new(state))).iter().find_map(sent_freeze_ballot), None);
 }

@@ -1,15 +1,16 @@
-//! A MySQL or MariaDB receiver is paused while the primary's host is unreachable, so that a freeze does not wait for a reconnect.
+//! A MySQL or MariaDB receiver (I/O thread) is paused while the primary's host is unreachable, so that a failover does not wait
+//! for a reconnect attempt when it stops the receiver.
 
 use regent_core::member::{Input, Op, OpOutcome, Output, Record, Responder, ServerFacts};
 use regent_core::message::Receiver;
 use regent_core::{ClusterState, EngineKind, Epoch, Settings};
 
-use super::support::{A, Harness, ballot, facts, follow, op, serving};
+use super::support::{A, Harness, ballot, follow, op, server_facts, serving_cluster};
 
-const SILENT: Receiver = Receiver { connected: true, silent_ms: 1500, receives: false };
+const SILENT_RECEIVER: Receiver = Receiver { connected: true, silent_ms: 1500, receives: false };
 
 pub(crate) fn replica(engine: EngineKind, tolerance_ms: u64) -> Harness {
-    let state = ClusterState { settings: Settings::default().with_stall_tolerance(tolerance_ms), ..serving() };
+    let state = ClusterState { settings: Settings::default().with_stall_tolerance(tolerance_ms), ..serving_cluster() };
     let mut b = Harness::with_engine(engine, Record::default(), &state);
     b.step(status(None));
     let (id, _) = op(&b.order(follow(ballot(2, 2), Epoch(1), A))).expect("it follows");
@@ -18,25 +19,25 @@ pub(crate) fn replica(engine: EngineKind, tolerance_ms: u64) -> Harness {
 }
 
 fn status(receiver: Option<Receiver>) -> Input {
-    Input::Status(Box::new(ServerFacts { writable: false, receiver, ..facts(0) }))
+    Input::Status(Box::new(ServerFacts { writable: false, receiver, ..server_facts(0) }))
 }
 
 pub(crate) fn silent_status() -> Input {
-    status(Some(SILENT))
+    status(Some(SILENT_RECEIVER))
 }
 
-pub(crate) fn probed(responder: Responder) -> Input {
+pub(crate) fn primary_probe_result(responder: Responder) -> Input {
     Input::PrimaryProbed { primary: A, responder }
 }
 
-fn probes(outputs: &[Output]) -> bool {
+fn probes_primary(outputs: &[Output]) -> bool {
     outputs.iter().any(|output| matches!(output, Output::ProbePrimary(A)))
 }
 
-fn paused() -> Harness {
+fn paused_replica() -> Harness {
     let mut b = replica(EngineKind::Mysql, 5000);
     b.step(silent_status());
-    let (id, pause) = op(&b.step(probed(Responder::Neither))).expect("it pauses");
+    let (id, pause) = op(&b.step(primary_probe_result(Responder::Neither))).expect("it pauses");
     assert_eq!(pause, Op::PauseReceiver);
     b.step(Input::OpDone { id, outcome: OpOutcome::Done });
     b.step(status(None));
@@ -45,32 +46,32 @@ fn paused() -> Harness {
 
 #[test]
 fn the_receiver_stays_paused_until_the_primarys_server_answers() {
-    let mut b = paused();
+    let mut b = paused_replica();
     b.now += 60_000;
-    let outputs = b.step(probed(Responder::Neither));
-    assert!(probes(&outputs) && op(&outputs).is_none());
-    assert!(matches!(op(&b.step(probed(Responder::Server))), Some((_, Op::Follow { primary: A, .. }))));
+    let outputs = b.step(primary_probe_result(Responder::Neither));
+    assert!(probes_primary(&outputs) && op(&outputs).is_none());
+    assert!(matches!(op(&b.step(primary_probe_result(Responder::Server))), Some((_, Op::Follow { primary: A, .. }))));
 }
 
 #[test]
-fn a_late_answer_does_not_restart_a_frozen_receiver() {
-    let mut b = paused();
+fn late_probe_reply_does_not_restart_a_receiver_stopped_for_failover() {
+    let mut b = paused_replica();
     b.freeze(ballot(3, 1), Epoch(1), 0).expect("an answer");
-    let outputs = b.step(probed(Responder::Server));
-    assert!(!probes(&outputs) && op(&outputs).is_none());
+    let outputs = b.step(primary_probe_result(Responder::Server));
+    assert!(!probes_primary(&outputs) && op(&outputs).is_none());
 }
 
 #[test]
-fn a_primary_that_answers_or_streams_again_keeps_its_receiver() {
+fn receiver_is_not_paused_if_the_primary_answers_or_streams_again() {
     for responder in [Responder::Agent, Responder::Server] {
         let mut b = replica(EngineKind::Mysql, 5000);
         b.step(silent_status());
-        assert_eq!(op(&b.step(probed(responder))), None);
+        assert_eq!(op(&b.step(primary_probe_result(responder))), None);
     }
     let mut b = replica(EngineKind::Mysql, 5000);
     b.step(silent_status());
-    b.step(status(Some(Receiver { silent_ms: 0, ..SILENT })));
-    assert_eq!(op(&b.step(probed(Responder::Neither))), None);
+    b.step(status(Some(Receiver { silent_ms: 0, ..SILENT_RECEIVER })));
+    assert_eq!(op(&b.step(primary_probe_result(Responder::Neither))), None);
 }
 
 #[test]
@@ -78,20 +79,20 @@ fn a_silent_receiver_is_restarted_once_after_its_own_host_was_paused() {
     let mut b = replica(EngineKind::Mysql, 5000);
     b.step(Input::AgentResumed);
     b.step(silent_status());
-    let (id, pause) = op(&b.step(probed(Responder::Server))).expect("it pauses");
+    let (id, pause) = op(&b.step(primary_probe_result(Responder::Server))).expect("it pauses");
     let (id, resume) = op(&b.step(Input::OpDone { id, outcome: OpOutcome::Done })).expect("it resumes");
     assert!(matches!((pause, resume), (Op::PauseReceiver, Op::Follow { .. })));
     b.step(Input::OpDone { id, outcome: OpOutcome::Done });
     b.step(silent_status());
-    assert_eq!(op(&b.step(probed(Responder::Server))), None);
+    assert_eq!(op(&b.step(primary_probe_result(Responder::Server))), None);
 }
 
 #[test]
-fn primary_is_probed_only_for_a_silent_connection_with_stall_tolerance() {
-    let is_probed = |engine, tolerance_ms, receiver| probes(&replica(engine, tolerance_ms).step(status(Some(receiver))));
-    assert!(is_probed(EngineKind::Mariadb, 5000, SILENT));
-    assert!(!is_probed(EngineKind::Postgres, 5000, SILENT));
-    assert!(!is_probed(EngineKind::Mysql, 0, SILENT));
-    assert!(!is_probed(EngineKind::Mysql, 5000, Receiver { receives: true, ..SILENT }));
-    assert!(!is_probed(EngineKind::Mysql, 5000, Receiver { connected: false, ..SILENT }));
+fn primary_is_probed_only_if_the_stream_is_silent_and_stall_tolerance_is_set() {
+    let is_probed = |engine, tolerance_ms, receiver| probes_primary(&replica(engine, tolerance_ms).step(status(Some(receiver))));
+    assert!(is_probed(EngineKind::Mariadb, 5000, SILENT_RECEIVER));
+    assert!(!is_probed(EngineKind::Postgres, 5000, SILENT_RECEIVER));
+    assert!(!is_probed(EngineKind::Mysql, 0, SILENT_RECEIVER));
+    assert!(!is_probed(EngineKind::Mysql, 5000, Receiver { receives: true, ..SILENT_RECEIVER }));
+    assert!(!is_probed(EngineKind::Mysql, 5000, Receiver { connected: false, ..SILENT_RECEIVER }));
 }

@@ -1,4 +1,4 @@
-//! A primary with the default stall tolerance is killed only if that helps.
+//! With the default stall tolerance, a stalled primary is killed only if a failover or restart can end the stall.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,19 +10,22 @@ use regent_core::state::{Applied, Command};
 use regent_core::{ClusterState, EngineKind, Epoch, Reason, Settings};
 
 use super::silent_primary::replica;
-use super::support::{A, B, C, Harness, armed, at, facts, peer, promoted, promotion, renewal, serving};
+use super::support::{
+    A, B, C, Harness, armed_deadline, clock_at, lease_request_id, peer, promoted_primary, promotion, server_facts,
+    serving_cluster,
+};
 
 /// B serves epoch 2.
 fn state() -> ClusterState {
-    let mut state = serving();
+    let mut state = serving_cluster();
     assert_eq!(state.apply(Command::Appoint(promotion(&state, B, 5, &[A, C]))), Applied::Changed);
     assert_eq!(state.apply(Command::Serving { member: B, epoch: Epoch(2), phases_ms: BTreeMap::new() }), Applied::Changed);
     ClusterState { settings: Settings::default().with_stall_tolerance(5000), ..state }
 }
 
 fn primary(state: ClusterState) -> Harness {
-    let mut b = promoted();
-    b.step(Input::Switch { can_suspend: true, suspended: false, exempt: false });
+    let mut b = promoted_primary();
+    b.step(Input::DeadManSwitch { can_suspend: true, suspended: false, ignores_deadline: false });
     b.step(Input::State(Arc::new(state)));
     b
 }
@@ -37,7 +40,7 @@ fn renew(b: &mut Harness, stalled: bool) -> Vec<Output> {
     let mut outputs = wait(b, 500);
     let peers = [A, C].map(|member| PeerSummary { stalled, ..peer(member, true) }).to_vec();
     let sole_voter = b.member.state().members.len() == 1;
-    if let Some(request) = renewal(&outputs) {
+    if let Some(request) = lease_request_id(&outputs) {
         outputs.extend(b.step(Input::Renewed(RenewReply::Granted {
             request,
             epoch: Epoch(2),
@@ -57,7 +60,7 @@ fn kills(outputs: &[Output]) -> bool {
 fn killed_after(b: &mut Harness, kind: ProbeKind, replicas_stall: bool, commits: bool) -> Option<u64> {
     let round = (1..240).find(|round| {
         let mut outputs = renew(b, replicas_stall);
-        outputs.extend(b.step(Input::Status(Box::new(facts(9 + round * u64::from(commits))))));
+        outputs.extend(b.step(Input::Status(Box::new(server_facts(9 + round * u64::from(commits))))));
         outputs.extend(b.step(Input::Probed { kind, took: Duration::from_secs(1), error: Some("timed out".to_owned()) }));
         kills(&outputs)
     });
@@ -71,12 +74,12 @@ fn a_primary_that_commits_is_not_killed_for_slow_probes() {
 }
 
 #[test]
-fn commits_do_not_excuse_a_server_that_only_hangs_new_connections() {
+fn server_that_commits_but_hangs_new_connections_is_killed() {
     assert_eq!(killed_after(&mut primary(state()), ProbeKind::Connect, false, true), Some(5));
 }
 
 #[test]
-fn a_shared_stall_kills_nothing_and_the_budget_restarts_when_the_replicas_recover() {
+fn primary_is_not_killed_while_replicas_stall_too_and_its_timeout_restarts_afterwards() {
     let mut b = primary(state());
     assert_eq!(killed_after(&mut b, ProbeKind::Write, true, false), None);
     assert_eq!(killed_after(&mut b, ProbeKind::Write, false, false), Some(6));
@@ -121,16 +124,16 @@ fn a_primary_without_a_quorum_is_suspended_and_resumes_in_its_epoch() {
     let mut b = primary(state());
     renew(&mut b, false);
     wait(&mut b, 6500);
-    assert!(b.member.may_write(at(b.now)));
+    assert!(b.member.may_write(clock_at(b.now)));
     assert!(wait(&mut b, 1000).iter().any(|output| matches!(output, Output::Suspend { .. })));
-    assert!(!b.member.may_write(at(b.now)) && !kills(&wait(&mut b, 25_000)));
-    assert!(armed(&renew(&mut b, false)).is_some() && b.member.may_write(at(b.now)));
+    assert!(!b.member.may_write(clock_at(b.now)) && !kills(&wait(&mut b, 25_000)));
+    assert!(armed_deadline(&renew(&mut b, false)).is_some() && b.member.may_write(clock_at(b.now)));
 }
 
 #[test]
 fn a_suspended_primary_that_is_being_replaced_is_killed() {
     let mut b = primary(state());
-    let request = renewal(&wait(&mut b, 8000)).expect("it asks for a lease");
+    let request = lease_request_id(&wait(&mut b, 8000)).expect("it asks for a lease");
     b.step(Input::Renewed(RenewReply::Denied { request, reason: "no majority confirmed the leader".to_owned() }));
     assert!(!kills(&wait(&mut b, 2000)));
     b.step(Input::Renewed(RenewReply::Denied { request, reason: "a change of primary is in progress".to_owned() }));
@@ -140,12 +143,12 @@ fn a_suspended_primary_that_is_being_replaced_is_killed() {
 #[test]
 fn sole_voter_is_not_fenced_and_adds_a_voter_only_once_fencing_is_armed() {
     let mut b = primary(single_member());
-    let (epoch, exempt) = armed(&renew(&mut b, false)).expect("it arms");
-    assert_eq!(b.member.fence(), Fence::Never);
+    let (epoch, exempt) = armed_deadline(&renew(&mut b, false)).expect("it arms");
+    assert_eq!(b.member.fence_action(), Fence::Never);
     assert!(!kills(&wait(&mut b, 600_000)) && !b.member.is_suspended());
     b.step(Input::State(Arc::new(state())));
-    let (_, enforced) = armed(&renew(&mut b, false)).expect("it arms");
-    assert_eq!(b.member.fence(), Fence::Suspend);
+    let (_, enforced) = armed_deadline(&renew(&mut b, false)).expect("it arms");
+    assert_eq!(b.member.fence_action(), Fence::Suspend);
     for (deadline, is_enforced) in [(exempt, false), (enforced, true)] {
         b.step(Input::Armed { epoch, deadline, ok: true });
         assert_eq!(b.member.may_add_voter(), is_enforced);

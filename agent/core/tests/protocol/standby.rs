@@ -12,7 +12,7 @@ use regent_core::state::{
 };
 use regent_core::{EngineKind, Epoch, MemberId};
 
-use crate::support::{A, B, C, at, member_info, position, promotion};
+use crate::support::{A, B, C, clock_at, member_info, position, promotion};
 
 const SOURCE: MemberId = MemberId::SOURCE;
 
@@ -32,12 +32,12 @@ fn source_fenced(count: u64) -> ClusterState {
     state
 }
 
-/// A report from `from`. It requests no lease, because the source has none.
-fn reported(from: MemberId, count: u64, empty: bool) -> Input {
-    renewed(from, report(from, count, empty))
+/// A report from `from` without a lease request, because the source server, which is the primary here, has no lease.
+fn report_input(from: MemberId, count: u64, empty: bool) -> Input {
+    renew_input(from, report(from, count, empty))
 }
 
-fn renewed(from: MemberId, report: Report) -> Input {
+fn renew_input(from: MemberId, report: Report) -> Input {
     Input::Renew { token: 1, renew: Box::new(Renew { from, incarnation: 1, request: 1, nonce: None, lease_for: None, report }) }
 }
 
@@ -66,22 +66,22 @@ fn force_cutover(
     source: Option<ServerStatus>,
     heard_ms: Option<u64>,
 ) -> (Coordinator, ClusterState, Vec<Output>) {
-    let mut coordinator = Coordinator::new(A, 1, Arc::new(state.clone()), at(0));
+    let mut coordinator = Coordinator::new(A, 1, Arc::new(state.clone()), clock_at(0));
     for id in [A, B, C] {
         let silent_ms = heard_ms.unwrap_or_default();
         let receiver = Some(Receiver { connected: heard_ms.is_some(), silent_ms, receives: false });
-        coordinator.step(at(1), renewed(id, Report { receiver, ..report(id, 8, false) }));
+        coordinator.step(clock_at(1), renew_input(id, Report { receiver, ..report(id, 8, false) }));
     }
     if let Some(server) = source {
-        coordinator.step(at(1), renewed(SOURCE, Report { server, ..report(SOURCE, 9, false) }));
+        coordinator.step(clock_at(1), renew_input(SOURCE, Report { server, ..report(SOURCE, 9, false) }));
     }
     let request = Command::RequestSwitchover { epoch: state.epoch, to: None, allow_data_loss: true, reason: "lost".to_owned() };
     assert_eq!(state.apply(request), Applied::Changed);
-    let outputs = coordinator.step(at(2), Input::State(Arc::new(state.clone())));
+    let outputs = coordinator.step(clock_at(2), Input::State(Arc::new(state.clone())));
     (coordinator, state, outputs)
 }
 
-fn frozen(ballot: regent_core::Ballot, epoch: Epoch, count: u64) -> Option<Answer> {
+fn position_answer(ballot: regent_core::Ballot, epoch: Epoch, count: u64) -> Option<Answer> {
     Some(Answer::Frozen(Box::new(FrozenAnswer {
         ballot,
         epoch,
@@ -104,7 +104,7 @@ fn orders(outputs: &[Output]) -> Vec<(MemberId, Order)> {
     outputs.iter().filter_map(order).collect()
 }
 
-fn proposed(outputs: &[Output]) -> Option<(u64, Command)> {
+fn first_proposal(outputs: &[Output]) -> Option<(u64, Command)> {
     outputs.iter().find_map(|output| match output {
         Output::Propose { id, proposal } => Some((*id, (**proposal).clone())),
         _ => None,
@@ -141,18 +141,18 @@ fn promotion_decided_for_an_abandoned_cutover_is_rejected() {
 
 #[test]
 fn cluster_with_its_own_primary_never_promotes_an_external_server() {
-    let mut state = crate::support::serving();
+    let mut state = crate::support::serving_cluster();
     let rollback = PromotionDecision { member: SOURCE, ..promotion(&state, A, 9, &[]) };
     assert!(matches!(state.apply(Command::Appoint(rollback)), Applied::Rejected(Rejection::NoSuchMember(_))));
 }
 
 #[test]
 fn unreachable_source_never_triggers_a_failover() {
-    let mut coordinator = Coordinator::new(A, 1, Arc::new(standby()), at(0));
+    let mut coordinator = Coordinator::new(A, 1, Arc::new(standby()), clock_at(0));
     for now in (0..60_000).step_by(100) {
         for id in [A, B, C] {
-            let outputs = coordinator.step(at(now), reported(id, 9, false));
-            assert!(proposed(&outputs).is_none(), "{outputs:?}");
+            let outputs = coordinator.step(clock_at(now), report_input(id, 9, false));
+            assert!(first_proposal(&outputs).is_none(), "{outputs:?}");
             let forbidden = |order: &(MemberId, Order)| {
                 matches!(order.1, Order::Promote { .. } | Order::Freeze { .. } | Order::Initialise { .. })
             };
@@ -163,7 +163,7 @@ fn unreachable_source_never_triggers_a_failover() {
 
 #[test]
 fn first_member_clones_the_source_and_the_others_clone_the_first() {
-    let mut coordinator = Coordinator::new(A, 1, Arc::new(standby()), at(0));
+    let mut coordinator = Coordinator::new(A, 1, Arc::new(standby()), clock_at(0));
     let donors = |outputs: &[Output]| -> Vec<(MemberId, Option<MemberId>)> {
         let follow = |(to, order): (MemberId, Order)| match order {
             Order::Follow { donor, .. } => Some((to, donor)),
@@ -173,11 +173,11 @@ fn first_member_clones_the_source_and_the_others_clone_the_first() {
     };
     let mut all = Vec::new();
     for id in [A, B, C, SOURCE] {
-        all.extend(donors(&coordinator.step(at(1), reported(id, 9, id != SOURCE))));
+        all.extend(donors(&coordinator.step(clock_at(1), report_input(id, 9, id != SOURCE))));
     }
     assert_eq!(all, [(A, None)], "one at a time");
-    let mut all = donors(&coordinator.step(at(2), reported(A, 9, false)));
-    all.extend(donors(&coordinator.step(at(3), reported(B, 9, true))));
+    let mut all = donors(&coordinator.step(clock_at(2), report_input(A, 9, false)));
+    all.extend(donors(&coordinator.step(clock_at(3), report_input(B, 9, true))));
     assert_eq!(all, [(B, Some(A)), (C, Some(A))]);
 }
 
@@ -185,33 +185,34 @@ fn first_member_clones_the_source_and_the_others_clone_the_first() {
 fn cutover_promotes_a_caught_up_member_or_rolls_back_on_timeout() {
     for count in [9, 8] {
         let mut state = standby();
-        let mut coordinator = Coordinator::new(A, 1, Arc::new(state.clone()), at(0));
+        let mut coordinator = Coordinator::new(A, 1, Arc::new(state.clone()), clock_at(0));
         for id in [A, B, C, SOURCE] {
-            coordinator.step(at(1), reported(id, 9, false));
+            coordinator.step(clock_at(1), report_input(id, 9, false));
         }
         let request =
             Command::RequestSwitchover { epoch: Epoch(1), to: None, allow_data_loss: false, reason: "asked".to_owned() };
         assert_eq!(state.apply(request), Applied::Changed);
-        let initial = orders(&coordinator.step(at(2), Input::State(Arc::new(state.clone()))));
+        let initial = orders(&coordinator.step(clock_at(2), Input::State(Arc::new(state.clone()))));
         let [(SOURCE, Order::Demote { ballot, epoch })] = initial.as_slice() else { panic!("{initial:?}") };
         let position = position(9);
         let vacate =
             Command::Vacate { member: SOURCE, epoch: *epoch, reason: "take-over".to_owned(), position: Some(position.clone()) };
         assert_eq!(state.apply(vacate), Applied::Changed);
-        assert!(orders(&coordinator.step(at(3), Input::State(Arc::new(state.clone())))).is_empty());
+        assert!(orders(&coordinator.step(clock_at(3), Input::State(Arc::new(state.clone())))).is_empty());
         let answer = Some(Answer::Vacated { epoch: *epoch, position: Some(position.clone()) });
-        let sent = orders(&coordinator.step(at(4), Input::Answered { from: SOURCE, ballot: *ballot, answer }));
+        let sent = orders(&coordinator.step(clock_at(4), Input::Answered { from: SOURCE, ballot: *ballot, answer }));
         let reaches = |order: &Order| matches!(order, Order::Freeze { reach: Some(reach), .. } if *reach == position);
         assert!(sent.len() == 3 && sent.iter().all(|(_, order)| reaches(order)), "{sent:?}");
         let mut last = Vec::new();
         for from in [A, B, C] {
-            last = coordinator.step(at(5), Input::Answered { from, ballot: *ballot, answer: frozen(*ballot, *epoch, count) });
+            last = coordinator
+                .step(clock_at(5), Input::Answered { from, ballot: *ballot, answer: position_answer(*ballot, *epoch, count) });
         }
         if count < 9 {
-            assert!(proposed(&last).is_none());
-            last = coordinator.step(at(7000), Input::Tick { wall_ms: 0 });
+            assert!(first_proposal(&last).is_none());
+            last = coordinator.step(clock_at(7000), Input::Tick { wall_ms: 0 });
         }
-        let Some((_, Command::Appoint(decision))) = proposed(&last) else { panic!("{last:?}") };
+        let Some((_, Command::Appoint(decision))) = first_proposal(&last) else { panic!("{last:?}") };
         let expected = if count == 9 { A } else { SOURCE };
         assert_eq!(decision.member, expected);
         assert_eq!(state.apply(Command::Appoint(decision)), Applied::Changed);
@@ -222,12 +223,12 @@ fn cutover_promotes_a_caught_up_member_or_rolls_back_on_timeout() {
 #[test]
 fn cutover_is_blocked_until_the_operator_has_fenced_the_source() {
     let obstacle = |problem: &str| {
-        let mut coordinator = Coordinator::new(A, 1, Arc::new(standby()), at(0));
+        let mut coordinator = Coordinator::new(A, 1, Arc::new(standby()), clock_at(0));
         for id in [A, B, C] {
-            coordinator.step(at(1), reported(id, 9, false));
+            coordinator.step(clock_at(1), report_input(id, 9, false));
         }
-        coordinator.step(at(1), renewed(SOURCE, Report { trouble: problem.to_owned(), ..report(SOURCE, 9, false) }));
-        coordinator.switchover_obstacle(at(2), None)
+        coordinator.step(clock_at(1), renew_input(SOURCE, Report { trouble: problem.to_owned(), ..report(SOURCE, 9, false) }));
+        coordinator.switchover_obstacle(clock_at(2), None)
     };
     assert_eq!(obstacle("close it").as_deref(), Some("close it"));
     assert_eq!(obstacle(""), None);
@@ -261,9 +262,10 @@ fn source_that_died_during_a_cutover_can_be_declared_lost() {
         let Some((_, Order::Freeze { ballot, epoch, reach: None, .. })) = sent.first() else { panic!("{sent:?}") };
         let mut last = Vec::new();
         for from in [A, B, C] {
-            last = coordinator.step(at(5), Input::Answered { from, ballot: *ballot, answer: frozen(*ballot, *epoch, 8) });
+            last = coordinator
+                .step(clock_at(5), Input::Answered { from, ballot: *ballot, answer: position_answer(*ballot, *epoch, 8) });
         }
-        let Some((_, Command::Appoint(decision))) = proposed(&last) else { panic!("{last:?}") };
+        let Some((_, Command::Appoint(decision))) = first_proposal(&last) else { panic!("{last:?}") };
         assert!(decision.forced && !decision.member.is_source());
         assert_eq!(state.apply(Command::Appoint(decision)), Applied::Changed);
         assert!(state.is_source_lost(), "it is closed when it comes back");
@@ -277,9 +279,9 @@ fn forced_cutover_waits_for_the_most_advanced_member_to_apply() {
     let applies = || Some(Ineligible::Applies);
     let replies = [(5, A, 8, None), (5, B, 9, applies()), (5, C, 8, None), (600, B, 9, applies()), (700, B, 9, None)];
     let selected = replies.map(|(ms, from, count, unfit)| {
-        let frozen = FrozenAnswer { epoch, position: position(count), unfit, ..crate::support::frozen(ballot) };
-        match proposed(
-            &coordinator.step(at(ms), Input::Answered { from, ballot, answer: Some(Answer::Frozen(Box::new(frozen))) }),
+        let frozen = FrozenAnswer { epoch, position: position(count), unfit, ..crate::support::frozen_answer(ballot) };
+        match first_proposal(
+            &coordinator.step(clock_at(ms), Input::Answered { from, ballot, answer: Some(Answer::Frozen(Box::new(frozen))) }),
         ) {
             Some((_, Command::Appoint(decision))) => Some(decision.member),
             _ => None,
@@ -288,10 +290,10 @@ fn forced_cutover_waits_for_the_most_advanced_member_to_apply() {
     assert_eq!(selected, [None, None, None, None, Some(B)]);
 }
 
-/// The primary site hands over once its replicas have all writes. A rollback resumes at the same position.
+/// The primary site hands over to the other site once its own replicas have all writes. A rollback resumes at the same position.
 #[test]
 fn write_authority_is_handed_over_only_after_local_writes_have_stopped() {
-    let mut state = crate::support::serving();
+    let mut state = crate::support::serving_cluster();
     let successor = || "b".to_owned();
     let transfer = |number| HandedOver { heir: successor(), held: position(number) };
     let hand_over_at = |state: &ClusterState, number| Command::HandOver {
@@ -304,14 +306,14 @@ fn write_authority_is_handed_over_only_after_local_writes_have_stopped() {
     assert!(matches!(state.apply(early), Applied::Rejected(Rejection::UnsafeSync(_))), "the primary writes");
     assert_eq!(state.apply(Command::RequestHandOver { epoch: state.epoch, heir: successor() }), Applied::Changed);
 
-    let mut coordinator = Coordinator::new(B, 1, Arc::new(state.clone()), at(0));
+    let mut coordinator = Coordinator::new(B, 1, Arc::new(state.clone()), clock_at(0));
     let report_of = |id: MemberId, state: &ClusterState| {
         let role = if id == A { Role::Primary } else { Role::Replica };
-        renewed(id, Report { role, epoch: state.epoch, ..report(id, 9, false) })
+        renew_input(id, Report { role, epoch: state.epoch, ..report(id, 9, false) })
     };
     let mut initial = Vec::new();
     for id in [A, B, C] {
-        initial.extend(orders(&coordinator.step(at(1), report_of(id, &state))));
+        initial.extend(orders(&coordinator.step(clock_at(1), report_of(id, &state))));
     }
     let Some((A, Order::Demote { ballot, epoch })) =
         initial.iter().find(|(_, order)| matches!(order, Order::Demote { .. })).cloned()
@@ -319,19 +321,19 @@ fn write_authority_is_handed_over_only_after_local_writes_have_stopped() {
         panic!("{initial:?}")
     };
     let answer = Some(Answer::Vacated { epoch, position: Some(position(9)) });
-    let mut last = coordinator.step(at(2), Input::Answered { from: A, ballot, answer });
+    let mut last = coordinator.step(clock_at(2), Input::Answered { from: A, ballot, answer });
     for from in [B, C] {
-        last.extend(coordinator.step(at(3), Input::Answered { from, ballot, answer: frozen(ballot, epoch, 9) }));
+        last.extend(coordinator.step(clock_at(3), Input::Answered { from, ballot, answer: position_answer(ballot, epoch, 9) }));
     }
-    let Some((_, vacate @ Command::Vacate { member: A, .. })) = proposed(&last) else { panic!("{last:?}") };
+    let Some((_, vacate @ Command::Vacate { member: A, .. })) = first_proposal(&last) else { panic!("{last:?}") };
     assert_eq!(state.apply(vacate), Applied::Changed);
-    let last = coordinator.step(at(4), Input::State(Arc::new(state.clone())));
-    let Some((_, command @ Command::HandOver { .. })) = proposed(&last) else { panic!("{last:?}") };
+    let last = coordinator.step(clock_at(4), Input::State(Arc::new(state.clone())));
+    let Some((_, command @ Command::HandOver { .. })) = first_proposal(&last) else { panic!("{last:?}") };
     assert_eq!(state.apply(command), Applied::Changed);
     assert!(state.is_standby() && state.sync.mode == SyncMode::Outside);
     assert!(matches!(state.apply(Command::Appoint(promotion(&state, A, 9, &[B]))), Applied::Rejected(_)));
 
-    // A repeated hand-over starts another epoch, which voids requests for the previous one.
+    // A repeated hand-over starts another epoch, so requests for the previous epoch are rejected.
     let before = state.epoch;
     let again = hand_over_at(&state, 9);
     assert_eq!(state.apply(again), Applied::Changed);
@@ -362,9 +364,9 @@ fn is_handed_over(state: &ClusterState) -> bool {
     state.primary.as_ref().is_some_and(|primary| primary.handed_over.is_some())
 }
 
-/// Otherwise it would fence the other site after that site's own cutover, and newer writes would be lost.
+/// Otherwise this cluster would fence the other site again after that site's own cutover, and newer writes would be lost.
 #[test]
-fn lost_site_is_fenced_once_per_loss() {
+fn site_declared_lost_is_fenced_only_once_per_declaration() {
     let mut state = standby();
     declare_lost(&mut state);
     let late = Command::Settle { epoch: Epoch(state.epoch.0 - 1) };
@@ -379,7 +381,7 @@ fn lost_site_is_fenced_once_per_loss() {
 
 #[test]
 fn hand_over_is_remembered_until_the_successor_serves() {
-    let mut state = crate::support::serving();
+    let mut state = crate::support::serving_cluster();
     hand_over(&mut state);
     let (epoch, reason) = (state.epoch, String::new());
     assert_eq!(state.apply(Command::Vacate { member: SOURCE, epoch, reason, position: Some(position(9)) }), Applied::Changed);
@@ -391,7 +393,8 @@ fn hand_over_is_remembered_until_the_successor_serves() {
     assert_eq!(state.apply(Command::Settle { epoch: state.epoch }), Applied::Unchanged);
 }
 
-/// Under any sequence of commands, a member is promoted only after the source has stopped, and only with its final position.
+/// Under any sequence of commands, a member is promoted only after the source has stopped writes, and only if it has the source's
+/// final position.
 #[test]
 fn no_command_sequence_promotes_a_member_while_the_source_may_write() {
     let mut random = 7_u64;

@@ -1,9 +1,10 @@
-//! PostgreSQL: a starting server that needs more WAL than it has before it accepts connections.
+//! PostgreSQL: a starting server that needs more WAL than it has before it accepts connections. The "last writer" is a former
+//! primary that has replicated from no other server since its promotion.
 
-use regent_core::member::{Input, Op, OpOutcome, Output, Record, StartupAid};
+use regent_core::member::{Input, Op, OpOutcome, Output, Record, StartupAction};
 use regent_core::{EngineKind, Epoch};
 
-use super::support::{A, B, C, Harness, NONCE, ballot, follow, op, promotion, ready_at, serving, set_members};
+use super::support::{A, B, C, Harness, NONCE, ballot, follow, op, promotion, ready_at, serving_cluster, set_sync_members};
 
 /// B after its agent and server were killed, and the id of its start operation.
 fn restarted(record: Record, state: &regent_core::ClusterState) -> (Harness, u64) {
@@ -15,7 +16,7 @@ fn restarted(record: Record, state: &regent_core::ClusterState) -> (Harness, u64
 
 /// B served epoch 2, and no member was promoted since.
 fn last_primary() -> (Record, regent_core::ClusterState) {
-    let mut state = serving();
+    let mut state = serving_cluster();
     let decision = promotion(&state, B, 0, &[B]);
     state.apply(regent_core::state::Command::Appoint(decision));
     assert_eq!((state.epoch, state.primary.as_ref().map(|primary| primary.member)), (Epoch(2), Some(B)));
@@ -23,7 +24,7 @@ fn last_primary() -> (Record, regent_core::ClusterState) {
     (record, state)
 }
 
-/// The last primary is starting, and the input reports that its recovery waits for WAL.
+/// Returns the last primary during its start, and the input that reports that its recovery waits for WAL.
 pub(crate) fn stuck_in_recovery() -> (Harness, Input) {
     let (record, state) = last_primary();
     let (b, id) = restarted(record, &state);
@@ -32,19 +33,19 @@ pub(crate) fn stuck_in_recovery() -> (Harness, Input) {
 
 #[test]
 fn starting_replica_streams_only_from_the_primary_it_was_told_to_follow() {
-    let (mut b, id) = restarted(Record { has_data: true, ..Record::default() }, &serving());
-    assert_eq!(b.member.startup_aid(), StartupAid::None);
+    let (mut b, id) = restarted(Record { has_data: true, ..Record::default() }, &serving_cluster());
+    assert_eq!(b.member.startup_action(), StartupAction::None);
     b.order(follow(ballot(2, 2), Epoch(1), A));
-    assert_eq!(b.member.startup_aid(), StartupAid::Receive(A));
+    assert_eq!(b.member.startup_action(), StartupAction::Receive(A));
     b.step(Input::OpDone { id, outcome: ready_at(9) });
-    assert_eq!(b.member.startup_aid(), StartupAid::None, "it answers");
+    assert_eq!(b.member.startup_action(), StartupAction::None, "it answers");
 }
 
 #[test]
 fn only_the_last_writer_ends_recovery_by_itself_and_then_restarts() {
     let (record, state) = last_primary();
     let (mut b, id) = restarted(record.clone(), &state);
-    assert_eq!(b.member.startup_aid(), StartupAid::EndRecovery);
+    assert_eq!(b.member.startup_action(), StartupAction::EndRecovery);
     let waits = b.step(Input::OpDone { id, outcome: OpOutcome::Waits });
     let Some((id, Op::EndRecovery)) = op(&waits) else { panic!("{waits:?}") };
     b.step(Input::Exited { reason: "stopped".to_owned() });
@@ -53,21 +54,21 @@ fn only_the_last_writer_ends_recovery_by_itself_and_then_restarts() {
     assert!(matches!(op(&again), Some((_, Op::Start))), "{again:?}");
 
     let received = Record { wrote_last: false, ..record };
-    assert_eq!(restarted(received, &state).0.member.startup_aid(), StartupAid::None);
+    assert_eq!(restarted(received, &state).0.member.startup_action(), StartupAction::None);
 }
 
 #[test]
 fn kill_that_found_no_server_does_not_abort_the_next_start() {
-    let (mut b, id) = restarted(Record { has_data: true, ..Record::default() }, &serving());
+    let (mut b, id) = restarted(Record { has_data: true, ..Record::default() }, &serving_cluster());
     b.order(follow(ballot(2, 2), Epoch(1), A));
     b.step(Input::NotRunning { reason: "killed: the lease is over".to_owned() });
-    assert_eq!(b.member.startup_aid(), StartupAid::Receive(A), "the start goes on");
+    assert_eq!(b.member.startup_action(), StartupAction::Receive(A), "the start goes on");
     let up = b.step(Input::OpDone { id, outcome: ready_at(9) });
     assert!(!up.iter().any(|output| matches!(output, Output::Kill { .. })), "{up:?}");
 }
 
 /// B was the last writer and is starting. A was selected as its successor.
-fn superseded() -> (Harness, regent_core::ClusterState) {
+fn successor_selected() -> (Harness, regent_core::ClusterState) {
     let (record, mut state) = last_primary();
     let decision = promotion(&state, A, 0, &[A]);
     state.apply(regent_core::state::Command::Appoint(decision));
@@ -76,9 +77,9 @@ fn superseded() -> (Harness, regent_core::ClusterState) {
     (b, state)
 }
 
-/// The same, after A has become writable.
-pub(crate) fn replaced() -> (Harness, Input) {
-    let (mut b, mut state) = superseded();
+/// B was the last writer and is starting. Its successor A is writable, and the returned input tells B so.
+pub(crate) fn successor_serving() -> (Harness, Input) {
+    let (mut b, mut state) = successor_selected();
     state.apply(regent_core::state::Command::Serving { member: A, epoch: Epoch(3), phases_ms: [].into() });
     b.step(Input::State(state.into()));
     (b, Input::Serves(A))
@@ -86,26 +87,26 @@ pub(crate) fn replaced() -> (Harness, Input) {
 
 #[test]
 fn former_primary_ends_recovery_by_itself_if_its_successor_never_served() {
-    assert_eq!(superseded().0.member.startup_aid(), StartupAid::EndRecovery, "A may be gone for good");
+    assert_eq!(successor_selected().0.member.startup_action(), StartupAction::EndRecovery, "A may be gone for good");
 }
 
 #[test]
-fn former_primary_streams_from_its_successor_only_while_that_one_serves() {
-    let (mut b, serves) = replaced();
-    assert_eq!(b.member.startup_aid(), StartupAid::Find(A));
+fn former_primary_streams_from_its_successor_only_while_the_successor_serves() {
+    let (mut b, serves) = successor_serving();
+    assert_eq!(b.member.startup_action(), StartupAction::Find(A));
     b.freeze(ballot(3, 2), Epoch(3), 9);
     assert_eq!(
-        b.member.startup_aid(),
-        StartupAid::EndRecovery,
+        b.member.startup_action(),
+        StartupAction::EndRecovery,
         "A is about to be replaced, and this server holds what it served itself"
     );
 
     b.order(follow(ballot(3, 3), Epoch(3), A));
     let found = b.step(serves);
-    assert_eq!(b.member.startup_aid(), StartupAid::None, "not written yet");
-    b.sync(&found);
-    assert!(!b.durable.wrote_last);
-    assert_eq!(b.member.startup_aid(), StartupAid::Receive(A));
+    assert_eq!(b.member.startup_action(), StartupAction::None, "not written yet");
+    b.persist(&found);
+    assert!(!b.persisted.wrote_last);
+    assert_eq!(b.member.startup_action(), StartupAction::Receive(A));
 }
 
 #[test]
@@ -116,8 +117,8 @@ fn last_writer_flag_is_durably_cleared_before_receiving() {
     assert!(b.member.record().wrote_last, "nothing has come yet");
     let opened = b.step(Input::OpDone { id, outcome: ready_at(9) });
     assert_eq!(op(&opened), None, "not written yet");
-    let written = b.sync(&opened);
-    assert!(!b.durable.wrote_last && matches!(op(&written), Some((_, Op::Follow { .. }))), "{written:?}");
+    let written = b.persist(&opened);
+    assert!(!b.persisted.wrote_last && matches!(op(&written), Some((_, Op::Follow { .. }))), "{written:?}");
 }
 
 #[test]
@@ -126,20 +127,20 @@ fn new_agent_keeps_the_last_writer_flag_until_the_server_responds() {
     let record = Record { vacated: Epoch(2), ..record };
     let mut b = Harness::with_engine(EngineKind::Postgres, record, &state);
     let outputs = b.order(follow(ballot(3, 1), Epoch(3), A));
-    assert!(b.durable.wrote_last && op(&outputs).is_none(), "{outputs:?}");
+    assert!(b.persisted.wrote_last && op(&outputs).is_none(), "{outputs:?}");
 }
 
 #[test]
-fn last_writer_that_refuses_its_agent_can_still_be_recloned() {
+fn former_primary_that_rejects_agent_connections_can_be_recloned() {
     let (record, mut state) = last_primary();
     let decision = promotion(&state, A, 0, &[A]);
     state.apply(regent_core::state::Command::Appoint(decision));
     state.apply(regent_core::state::Command::Serving { member: A, epoch: Epoch(3), phases_ms: [].into() });
-    set_members(&mut state, &[C]);
+    set_sync_members(&mut state, &[C]);
     let mut b = Harness::with_engine(EngineKind::Postgres, Record { vacated: Epoch(2), ..record }, &state);
     b.order(follow(ballot(3, 1), Epoch(3), A));
     let outputs = b.step(Input::Reinit);
     assert_eq!(op(&outputs), None, "not written yet");
-    let written = b.sync(&outputs);
-    assert!(!b.durable.wrote_last && matches!(op(&written), Some((_, Op::Reclone { .. }))), "{written:?}");
+    let written = b.persist(&outputs);
+    assert!(!b.persisted.wrote_last && matches!(op(&written), Some((_, Op::Reclone { .. }))), "{written:?}");
 }

@@ -17,11 +17,11 @@ use regent_core::{Ballot, Clocks, ClusterState, Deadline, EngineKind, Epoch, Mem
 pub(crate) const A: MemberId = MemberId(1);
 pub(crate) const B: MemberId = MemberId(2);
 pub(crate) const C: MemberId = MemberId(3);
-pub(crate) const ORIGIN: &str = "00000001-0000-4000-8000-000000000000";
+pub(crate) const ORIGIN_UUID: &str = "00000001-0000-4000-8000-000000000000";
 pub(crate) const NONCE: Nonce = Nonce(7);
-pub(crate) const DRAIN: Duration = Duration::from_secs(4);
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(4);
 
-pub(crate) fn at(ms: u64) -> Clocks {
+pub(crate) fn clock_at(ms: u64) -> Clocks {
     Clocks::default().plus(Duration::from_millis(1_000_000 + ms))
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn ballot(term: u64, attempt: u64) -> Ballot {
 pub(crate) fn position(count: u64) -> Position {
     let mut set = GtidSet::default();
     if count > 0 {
-        set.insert(ORIGIN, 1, count);
+        set.insert(ORIGIN_UUID, 1, count);
     }
     Position::Mysql(set)
 }
@@ -43,7 +43,7 @@ pub(crate) fn member_info(tags: Tags) -> MemberInfo {
 }
 
 /// The status of a writable server with `count` transactions.
-pub(crate) fn facts(count: u64) -> ServerFacts {
+pub(crate) fn server_facts(count: u64) -> ServerFacts {
     ServerFacts {
         writable: true,
         position: position(count),
@@ -64,7 +64,7 @@ pub(crate) fn facts(count: u64) -> ServerFacts {
 }
 
 /// A cluster of A, B and C before its first promotion.
-pub(crate) fn created() -> ClusterState {
+pub(crate) fn created_cluster() -> ClusterState {
     let members: BTreeMap<MemberId, MemberInfo> = [A, B, C].into_iter().map(|id| (id, member_info(Tags::default()))).collect();
     let created = ClusterIdentity { name: "t".to_owned(), cluster_id: "t".to_owned(), generation: 1, engine: EngineKind::Mysql };
     let mut state = ClusterState::default();
@@ -78,7 +78,7 @@ pub(crate) fn promotion(state: &ClusterState, member: MemberId, count: u64, repl
         epoch: state.epoch,
         sync_version: state.sync.version,
         floor: position(count),
-        origin: ORIGIN.to_owned(),
+        origin: ORIGIN_UUID.to_owned(),
         system_id: String::new(),
         answered: replied.iter().copied().collect(),
         reason: PromotionReason::Crash,
@@ -92,9 +92,9 @@ pub(crate) fn promotion(state: &ClusterState, member: MemberId, count: u64, repl
     }
 }
 
-/// A serves epoch 1, B and C are in the sync set, one acknowledgement is waited for.
-pub(crate) fn serving() -> ClusterState {
-    let mut state = created();
+/// A is primary of epoch 1, B and C are in the sync set, and commits wait for one acknowledgement.
+pub(crate) fn serving_cluster() -> ClusterState {
+    let mut state = created_cluster();
     let first = promotion(&state, A, 0, &[]);
     assert_eq!(state.apply(Command::Appoint(first)), Applied::Changed);
     assert_eq!(state.apply(Command::Serving { member: A, epoch: Epoch(1), phases_ms: BTreeMap::new() }), Applied::Changed);
@@ -102,8 +102,8 @@ pub(crate) fn serving() -> ClusterState {
     state
 }
 
-/// The primary commits this sync set.
-pub(crate) fn set_members(state: &mut ClusterState, members: &[MemberId]) {
+/// Commits `members` as the sync set, as the primary would.
+pub(crate) fn set_sync_members(state: &mut ClusterState, members: &[MemberId]) {
     let change = SyncChange {
         member: state.primary.as_ref().expect("a primary").member,
         epoch: state.epoch,
@@ -117,7 +117,7 @@ pub(crate) fn set_members(state: &mut ClusterState, members: &[MemberId]) {
     assert_eq!(state.apply(Command::SetSync(change)), Applied::Changed);
 }
 
-/// The lease renewal of member `from` in [`serving`].
+/// The lease renewal of member `from` in [`serving_cluster`].
 pub(crate) fn renew(from: MemberId, leaving: bool) -> Box<Renew> {
     let role = if from == A { Role::Primary } else { Role::Replica };
     let report = Report {
@@ -135,7 +135,7 @@ pub(crate) fn renew(from: MemberId, leaving: bool) -> Box<Renew> {
 /// A member state machine with its last persisted record and its clock.
 pub(crate) struct Harness {
     pub(crate) member: Member,
-    pub(crate) durable: Record,
+    pub(crate) persisted: Record,
     pub(crate) now: u64,
 }
 
@@ -145,7 +145,7 @@ impl Harness {
         Self::with_engine(EngineKind::Mysql, record, state)
     }
 
-    /// The same with a server of `engine`.
+    /// Like [`Harness::start`], with a server of `engine`.
     pub(crate) fn with_engine(engine: EngineKind, record: Record, state: &ClusterState) -> Self {
         let mut machine = Self::unconnected(engine, record, state);
         machine.step(Input::SupervisorUp { nonce: NONCE, running: true, armed: None, empty: false });
@@ -157,7 +157,7 @@ impl Harness {
         Self::booted(1, engine, record, state)
     }
 
-    /// The same on a machine with boot id `boot`.
+    /// Like [`Harness::unconnected`], on a machine with boot id `boot`.
     pub(crate) fn booted(boot: u64, engine: EngineKind, record: Record, state: &ClusterState) -> Self {
         let config = MemberConfig {
             id: B,
@@ -166,38 +166,38 @@ impl Harness {
             incarnation: 1,
             database_address: "127.0.0.1:1".to_owned(),
             boot,
-            drain: DRAIN,
+            drain: DRAIN_TIMEOUT,
         };
-        let mut machine = Self { member: Member::new(config, record.clone()), durable: record, now: 0 };
+        let mut machine = Self { member: Member::new(config, record.clone()), persisted: record, now: 0 };
         machine.step(Input::State(Arc::new(state.clone())));
         machine
     }
 
-    /// Handles one input. Nothing is persisted until [`Harness::sync`].
+    /// Handles one input. Nothing is persisted until [`Harness::persist`].
     pub(crate) fn step(&mut self, input: Input) -> Vec<Output> {
         self.now += 1;
-        self.member.step(at(self.now), input)
+        self.member.step(clock_at(self.now), input)
     }
 
     /// Persists the newest record in `outputs`.
-    pub(crate) fn sync(&mut self, outputs: &[Output]) -> Vec<Output> {
+    pub(crate) fn persist(&mut self, outputs: &[Output]) -> Vec<Output> {
         let newest = outputs.iter().rev().find_map(|output| match output {
             Output::Persist { seq, record } => Some((*seq, record.clone())),
             _ => None,
         });
         let Some((seq, record)) = newest else { return Vec::new() };
-        self.durable = record;
+        self.persisted = record;
         self.step(Input::Persisted { seq })
     }
 
     /// Delivers an order, and persists the resulting record.
     pub(crate) fn order(&mut self, order: Order) -> Vec<Output> {
         let mut outputs = self.step(Input::Order { token: 1, order });
-        outputs.extend(self.sync(&outputs.clone()));
+        outputs.extend(self.persist(&outputs.clone()));
         outputs
     }
 
-    /// Freezes the member at `count` transactions, and returns its reply.
+    /// Sends a freeze (stop receiving and report the position) to the member at `count` transactions, and returns its reply.
     pub(crate) fn freeze(&mut self, ballot: Ballot, epoch: Epoch, count: u64) -> Option<Answer> {
         let outputs = self.order(Order::Freeze { ballot, epoch, reach: None, forced: false });
         let id = op(&outputs).map(|(id, _)| id)?;
@@ -238,26 +238,26 @@ pub(crate) fn refused(outputs: &[Output]) -> bool {
 }
 
 /// The id of B's lease request for epoch 2.
-pub(crate) fn renewal(outputs: &[Output]) -> Option<u64> {
+pub(crate) fn lease_request_id(outputs: &[Output]) -> Option<u64> {
     outputs.iter().find_map(|output| match output {
         Output::Renew(renew) if renew.lease_for == Some(Epoch(2)) => Some(renew.request),
         _ => None,
     })
 }
 
-/// The ballot of a freeze that is sent.
-pub(crate) fn freeze(output: &coordinator::Output) -> Option<Ballot> {
+/// The ballot, if `output` sends a freeze order.
+pub(crate) fn sent_freeze_ballot(output: &coordinator::Output) -> Option<Ballot> {
     if let coordinator::Output::Send { order: Order::Freeze { ballot, .. }, .. } = output { Some(*ballot) } else { None }
 }
 
 /// The ids of the Raft read-index rounds in `outputs`.
-pub(crate) fn reads(outputs: &[coordinator::Output]) -> Vec<u64> {
+pub(crate) fn read_index_ids(outputs: &[coordinator::Output]) -> Vec<u64> {
     let read = |output: &coordinator::Output| if let coordinator::Output::Read { id } = output { Some(*id) } else { None };
     outputs.iter().filter_map(read).collect()
 }
 
 /// The freeze reply of a replica in epoch 1 with nine transactions.
-pub(crate) fn frozen(ballot: Ballot) -> FrozenAnswer {
+pub(crate) fn frozen_answer(ballot: Ballot) -> FrozenAnswer {
     FrozenAnswer {
         ballot,
         epoch: Epoch(1),
@@ -295,20 +295,20 @@ pub(crate) fn peer(member: MemberId, acknowledges: bool) -> PeerSummary {
 pub(crate) fn lease_grant(b: &mut Harness) -> Option<Input> {
     let mut outputs = b.order(promote(3, Epoch(2)));
     outputs.extend(b.step(Input::Tick));
-    let request = renewal(&outputs)?;
+    let request = lease_request_id(&outputs)?;
     Some(Input::Renewed(RenewReply::Granted { request, epoch: Epoch(2), lease_ms: 1000, peers: Vec::new(), sole_voter: false }))
 }
 
 /// Grants a lease and arms the dead-man's switch. Returns the promote operation.
 pub(crate) fn start_promotion(b: &mut Harness) -> Option<(u64, Op)> {
     let grant = lease_grant(b)?;
-    let (epoch, deadline) = armed(&b.step(grant))?;
+    let (epoch, deadline) = armed_deadline(&b.step(grant))?;
     op(&b.step(Input::Armed { epoch, deadline, ok: true }))
 }
 
 /// B, which serves epoch 2.
-pub(crate) fn promoted() -> Harness {
-    let mut b = Harness::start(Record::default(), &serving());
+pub(crate) fn promoted_primary() -> Harness {
+    let mut b = Harness::start(Record::default(), &serving_cluster());
     let (id, _) = start_promotion(&mut b).expect("it promotes");
     b.step(Input::OpDone { id, outcome: OpOutcome::Done });
     b
@@ -326,14 +326,15 @@ pub(crate) fn promote(term: u64, epoch: Epoch) -> Order {
     }
 }
 
-pub(crate) fn armed(outputs: &[Output]) -> Option<(Epoch, Deadline)> {
+pub(crate) fn armed_deadline(outputs: &[Output]) -> Option<(Epoch, Deadline)> {
     outputs.iter().find_map(|output| match output {
         Output::Arm { epoch, deadline } => Some((*epoch, *deadline)),
         _ => None,
     })
 }
 
-/// The names of an enum's variants. A new variant does not compile until it is listed, and then needs a row in the tables.
+/// Lists the names of an enum's variants. A new variant does not compile until it is listed, and then needs a case in the
+/// table-driven tests.
 macro_rules! variants {
     ($all:ident, $name:ident, $kind:ident: $($variant:ident)+) => {
         const $all: &[&str] = &[$(stringify!($variant)),+];
@@ -347,7 +348,7 @@ macro_rules! variants {
 }
 pub(crate) use variants;
 
-/// Asserts that the table rows cover every variant.
+/// Asserts that the cases of a table-driven test cover every variant.
 #[track_caller]
 pub(crate) fn assert_covered(all: &[&str], covered: &BTreeSet<&str>) {
     let missing: Vec<_> = all.iter().filter(|name| !covered.contains(*name)).collect();

@@ -9,16 +9,16 @@ use regent_core::state::{Command, PromotionDecision};
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{Ballot, EngineKind, Epoch, MemberId};
 
-use super::support::{A, B, C, Harness, NONCE, at, facts, follow, frozen, op, position, serving};
+use super::support::{A, B, C, Harness, NONCE, clock_at, follow, frozen_answer, op, position, server_facts, serving_cluster};
 
-const OLD: &str = "8.4.5";
-const NEW: &str = "9.7.0";
+const OLD_VERSION: &str = "8.4.5";
+const NEW_VERSION: &str = "9.7.0";
 
 /// A's server crashes and returns after `down_ms`. B and C have `counts` transactions. Returns the promotion and its time.
-fn after_a_crash(versions: [&str; 3], counts: [u64; 2], down_ms: u64) -> (u64, PromotionDecision) {
-    let mut coordinator = Coordinator::new(C, 5, Arc::new(serving()), at(0));
+fn promotion_after_crash(versions: [&str; 3], counts: [u64; 2], down_ms: u64) -> (u64, PromotionDecision) {
+    let mut coordinator = Coordinator::new(C, 5, Arc::new(serving_cluster()), clock_at(0));
     for ms in (0..20_000).step_by(50) {
-        let mut outputs = coordinator.step(at(ms), Input::Tick { wall_ms: 0 });
+        let mut outputs = coordinator.step(clock_at(ms), Input::Tick { wall_ms: 0 });
         for (member, version) in [A, B, C].into_iter().zip(versions) {
             let replica = member != A;
             let receiver = replica.then_some(Receiver { connected: true, silent_ms: 0, receives: false });
@@ -33,7 +33,7 @@ fn after_a_crash(versions: [&str; 3], counts: [u64; 2], down_ms: u64) -> (u64, P
                 ..Report::default()
             };
             let renew = Box::new(Renew { from: member, incarnation: 1, request: 1, nonce: Some(NONCE), lease_for: None, report });
-            outputs.extend(coordinator.step(at(ms), Input::Renew { token: ms, renew }));
+            outputs.extend(coordinator.step(clock_at(ms), Input::Renew { token: ms, renew }));
         }
         let freezes: Vec<(MemberId, Ballot)> = outputs
             .iter()
@@ -43,9 +43,9 @@ fn after_a_crash(versions: [&str; 3], counts: [u64; 2], down_ms: u64) -> (u64, P
             })
             .collect();
         for (to, ballot) in freezes {
-            let answer = FrozenAnswer { position: position(counts[usize::from(to == C)]), ..frozen(ballot) };
+            let answer = FrozenAnswer { position: position(counts[usize::from(to == C)]), ..frozen_answer(ballot) };
             let answer = Some(Answer::Frozen(Box::new(answer)));
-            outputs.extend(coordinator.step(at(ms), Input::Answered { from: to, ballot, answer }));
+            outputs.extend(coordinator.step(clock_at(ms), Input::Answered { from: to, ballot, answer }));
         }
         for output in outputs {
             if let Output::Propose { proposal, .. } = output
@@ -60,19 +60,21 @@ fn after_a_crash(versions: [&str; 3], counts: [u64; 2], down_ms: u64) -> (u64, P
 
 #[test]
 fn failover_avoids_a_version_that_another_replica_cannot_follow() {
-    let (ms, decision) = after_a_crash([OLD, NEW, OLD], [9, 9], 1_000);
+    let (ms, decision) = promotion_after_crash([OLD_VERSION, NEW_VERSION, OLD_VERSION], [9, 9], 1_000);
     assert_eq!((decision.member, ms < 500), (C, true), "the older one, at once");
-    let (_, decision) = after_a_crash([OLD, NEW, OLD], [9, 8], 1_000);
+    let (_, decision) = promotion_after_crash([OLD_VERSION, NEW_VERSION, OLD_VERSION], [9, 8], 1_000);
     assert_eq!(decision.member, A, "only the newer one holds everything: the former primary is back in a moment");
-    let (ms, decision) = after_a_crash([OLD, NEW, OLD], [9, 8], 60_000);
+    let (ms, decision) = promotion_after_crash([OLD_VERSION, NEW_VERSION, OLD_VERSION], [9, 8], 60_000);
     assert_eq!((decision.member, ms > 9_000), (B, true), "nobody else holds everything");
     assert!(decision.why.contains("m3 (8.4.5) cannot replicate from m2 (9.7.0): upgrade m3 next"), "{}", decision.why);
 }
 
 #[test]
 fn failover_is_immediate_if_replica_versions_are_equal_or_unknown() {
-    for versions in [[OLD, NEW, NEW], [NEW, NEW, NEW], ["", NEW, ""], ["", "", ""]] {
-        let (ms, decision) = after_a_crash(versions, [9, 8], 1_000);
+    for versions in
+        [[OLD_VERSION, NEW_VERSION, NEW_VERSION], [NEW_VERSION, NEW_VERSION, NEW_VERSION], ["", NEW_VERSION, ""], ["", "", ""]]
+    {
+        let (ms, decision) = promotion_after_crash(versions, [9, 8], 1_000);
         assert_eq!((decision.member, ms < 500), (B, true), "{versions:?}");
         assert!(!decision.why.contains("cannot replicate from"), "{}", decision.why);
     }
@@ -91,18 +93,18 @@ fn switchover_that_strands_an_older_replica_is_refused_with_upgrade_advice() {
         let members = (1..).zip(versions).map(member).collect();
         ClusterView { engine: Some(EngineKind::Mysql), primary: Some(A), members, ..ClusterView::default() }
     };
-    let obstacle = view([OLD, NEW, OLD]).version_obstacle(Some(B)).expect("m3 could not follow");
+    let obstacle = view([OLD_VERSION, NEW_VERSION, OLD_VERSION]).version_conflict(Some(B)).expect("m3 could not follow");
     assert!(obstacle.contains("m3 runs 8.4.5") && obstacle.contains("upgrade m3 first"), "{obstacle}");
-    assert_eq!(view([OLD, NEW, OLD]).version_obstacle(Some(C)), None);
-    assert_eq!(view([OLD, NEW, OLD]).version_obstacle(None), None, "m3 is taken");
-    assert_eq!(view([OLD, NEW, NEW]).version_obstacle(Some(B)), None, "the primary is upgraded last");
-    assert_eq!(view([OLD, NEW, ""]).version_obstacle(Some(B)), None, "an older agent does not tell");
+    assert_eq!(view([OLD_VERSION, NEW_VERSION, OLD_VERSION]).version_conflict(Some(C)), None);
+    assert_eq!(view([OLD_VERSION, NEW_VERSION, OLD_VERSION]).version_conflict(None), None, "m3 is taken");
+    assert_eq!(view([OLD_VERSION, NEW_VERSION, NEW_VERSION]).version_conflict(Some(B)), None, "the primary is upgraded last");
+    assert_eq!(view([OLD_VERSION, NEW_VERSION, ""]).version_conflict(Some(B)), None, "an older agent does not tell");
 }
 
-/// The replica's clock is five minutes ahead, so every unapplied transaction looks that old.
+/// The replica's clock is five minutes ahead, so every unapplied transaction looks five minutes old.
 #[test]
 fn clock_skew_does_not_inflate_the_lag_of_a_recently_caught_up_replica() {
-    let mut b = Harness::start(member::Record::default(), &serving());
+    let mut b = Harness::start(member::Record::default(), &serving_cluster());
     let mut outputs = b.order(follow(Ballot { term: 5, attempt: 1 }, Epoch(1), A));
     outputs.extend(b.step(member::Input::Tick));
     let (id, _) = op(&outputs).expect("it follows");
@@ -119,9 +121,9 @@ fn clock_skew_does_not_inflate_the_lag_of_a_recently_caught_up_replica() {
             writable_ago_ms: None,
         }));
         let receiver = Some(Receiver { connected, silent_ms: 0, receives: false });
-        let facts = ServerFacts { writable: false, receiver, lag_ms, ..facts(count) };
+        let facts = ServerFacts { writable: false, receiver, lag_ms, ..server_facts(count) };
         b.step(member::Input::Status(Box::new(facts)));
-        b.member.report(at(b.now)).lag_ms.expect("a lag")
+        b.member.report(clock_at(b.now)).lag_ms.expect("a lag")
     };
     assert_eq!(lag_after(0, 300_000, 9, true), 300_000, "nothing else is known yet");
     assert_eq!(lag_after(200, 0, 9, true), 0);

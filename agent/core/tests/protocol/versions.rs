@@ -125,10 +125,10 @@ fn mysql_clones_within_a_major_version_and_old_releases_need_an_exact_match() {
     assert!(!clones("9.7.0", "8.4.5") && !clones("8.0.40", "8.0.33"));
 }
 
-/// `regent versions` prints it.
+/// `regent versions` prints the expected table.
 #[test]
 #[allow(clippy::disallowed_methods, reason = "the core reads no files, its tests may")]
-fn the_support_matrix_has_this_table() {
+fn support_matrix_page_contains_the_current_version_table() {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/support-matrix.md");
     assert!(std::fs::read_to_string(page).unwrap().contains(&markdown()), "replace the table with that of `regent versions`");
 }

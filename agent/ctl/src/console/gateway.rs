@@ -1,4 +1,5 @@
-//! Reaches the members. It remembers their addresses, so the console outlives the member that it was started with.
+//! Forwards the console's requests to the members. It tracks their addresses, so the console keeps working if the first member
+//! fails.
 
 use std::time::Duration;
 
@@ -17,9 +18,9 @@ use crate::client::Client;
 use crate::failure::Failure;
 use crate::journal::{Agent, agents};
 
-/// An agent gives up on a change after 10 s.
+/// Longer than the 10 s after which an agent gives up on a change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(11);
-/// An agent waits up to 1.5 s for the Raft leader's view.
+/// Longer than the 1.5 s that an agent may wait for the Raft leader's status.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(2500);
 
 pub(super) struct Gateway {
@@ -36,7 +37,7 @@ impl Gateway {
         self.agents.borrow().clone()
     }
 
-    /// Asks all members at once, so that a login needs only one of them.
+    /// Authenticates `client` with all members in parallel, so that a login needs only one of them to respond.
     pub(super) async fn identify(&self, client: &Client) -> Result<Identity, Failure> {
         let clients: Vec<Client> = self.agents().iter().map(|agent| client.for_members(&[&agent.api_address])).collect();
         let mut replies: FuturesUnordered<_> = clients.iter().map(|client| client.get::<Identity>("/whoami")).collect();
@@ -72,9 +73,9 @@ impl Gateway {
             .await
             .map_err(|_| Failure::Unreachable(format!("{address}: no answer within {STATUS_TIMEOUT:?}")))??;
         let Some(view) = ClusterView::deserialize(&reply).ok().filter(|_| reply.is_object()) else { return Ok((status, reply)) };
-        // An older agent does not send it.
+        // Compute `serving` here, because older agents do not send it.
         reply["serving"] = serde_json::json!(Serving::of(&view));
-        // Only a member with a leader knows the current membership.
+        // Update the addresses only from a member that has a leader, because others may have a stale membership.
         if view.leader.is_some() && view.name == self.cluster {
             self.agents.send_replace(agents(&view));
         }

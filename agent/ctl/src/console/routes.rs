@@ -1,4 +1,4 @@
-//! The HTTP interface between the console's page and `regentctl`. It is private to the two.
+//! The internal HTTP API between the web console's page and `regentctl`.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -33,12 +33,12 @@ pub(super) struct Console {
 }
 
 impl Console {
-    /// Also returns the code of the one-time link, if the agents accept `client`'s own credentials.
+    /// Creates the console. Also returns a one-time login code if the agents accept `client`'s own credentials.
     pub(super) async fn open(client: Client, lifetime: Duration) -> Result<(Self, Option<String>), Failure> {
         let (gateway, mut sessions) = (Gateway::new(&client.cluster().await?), Sessions::new(lifetime));
         let client = client.authenticated();
         let code = match gateway.identify(&client).await {
-            Ok(identity) => Some(sessions.invite(Session { identity, client: client.clone() })),
+            Ok(identity) => Some(sessions.create_login_code(Session { identity, client: client.clone() })),
             Err(Failure::Denied(_)) => None,
             Err(Failure::Refused(reason)) => {
                 return Err(Failure::Refused(format!("the agents are too old for the console: {reason}")));
@@ -62,7 +62,7 @@ impl Console {
                 Failure::Denied(_) => StatusCode::UNAUTHORIZED,
                 Failure::Refused(_) | Failure::NotReady(_) | Failure::Findings { .. } => StatusCode::CONFLICT,
                 Failure::Unreachable(_) => StatusCode::SERVICE_UNAVAILABLE,
-                Failure::Unknown(_) => StatusCode::GATEWAY_TIMEOUT,
+                Failure::OutcomeUnknown(_) => StatusCode::GATEWAY_TIMEOUT,
             };
             error_reply(status, &failure.to_string())
         })

@@ -1,4 +1,4 @@
-//! Logins, in memory.
+//! The web console's login sessions, kept in memory.
 //!
 //! The browser sends the session ID in a header. A cookie would also go to every other port of 127.0.0.1.
 
@@ -11,7 +11,7 @@ use subtle::ConstantTimeEq as _;
 use crate::client::Client;
 use crate::token;
 
-/// Beyond this, the oldest login ends.
+/// Beyond this many sessions, the oldest is logged out.
 const SESSIONS_MAX: usize = 64;
 
 #[derive(Clone)]
@@ -23,8 +23,8 @@ pub(super) struct Session {
 pub(super) struct Sessions {
     lifetime: Duration,
     open: VecDeque<(String, Instant, Session)>,
-    /// The code of the one-time link.
-    invitation: Option<(String, Session)>,
+    /// The code of the one-time login link, and the session that it opens.
+    login_code: Option<(String, Session)>,
 }
 
 fn secret_matches(secret: &str, given: &str) -> bool {
@@ -33,16 +33,16 @@ fn secret_matches(secret: &str, given: &str) -> bool {
 
 impl Sessions {
     pub(super) fn new(lifetime: Duration) -> Self {
-        Self { lifetime, open: VecDeque::new(), invitation: None }
+        Self { lifetime, open: VecDeque::new(), login_code: None }
     }
 
     /// Returns a code that [`Self::redeem`] accepts once.
-    pub(super) fn invite(&mut self, session: Session) -> String {
-        self.invitation.insert((token::generate(), session)).0.clone()
+    pub(super) fn create_login_code(&mut self, session: Session) -> String {
+        self.login_code.insert((token::generate(), session)).0.clone()
     }
 
     pub(super) fn redeem(&mut self, given: &str) -> Option<Session> {
-        self.invitation.take_if(|(code, _)| secret_matches(code, given)).map(|(_, session)| session)
+        self.login_code.take_if(|(code, _)| secret_matches(code, given)).map(|(_, session)| session)
     }
 
     /// Returns the session's ID.

@@ -22,7 +22,7 @@ use crate::failure::Failure;
 use crate::journal::now_ms;
 
 const JOURNAL_PERIOD_MS: u64 = 7 * 86_400_000;
-/// These need no token, so a Kubernetes user who may not read the cluster's Secret still gets them.
+/// File names and API paths that need no token, so a user without access to the cluster's Secret still gets them.
 const PUBLIC_FILES: [(&str, &str); 5] = [
     ("status.json", "/patroni"),
     ("cluster.json", "/cluster"),
@@ -37,7 +37,7 @@ const PRIVATE_FILES: [(&str, &str); 4] = [
     ("agent.log", "/logs"),
 ];
 
-/// Reports the usual mistakes before any work is done.
+/// Fails early if `path` exists or its directory does not.
 pub(super) fn check_path(path: &Path) -> Result<(), Failure> {
     if path.symlink_metadata().is_ok() {
         return Err(cannot_write(path, &"it already exists"));
@@ -46,7 +46,7 @@ pub(super) fn check_path(path: &Path) -> Result<(), Failure> {
 }
 
 pub(super) async fn write(path: &Path, client: &Client, facts: &Facts, report: &Report) -> Result<(), Failure> {
-    let (mut files, mut missing) = (vec![("report.json".to_owned(), pretty(json!(report)))], serde_json::Map::new());
+    let (mut files, mut missing) = (vec![("report.json".to_owned(), redacted_json(json!(report)))], serde_json::Map::new());
     for (name, content) in join_all(facts.members().map(|member| collect(client, facts, member))).await.into_iter().flatten() {
         match content {
             Ok(content) => files.push((name, content)),
@@ -54,11 +54,11 @@ pub(super) async fn write(path: &Path, client: &Client, facts: &Facts, report: &
         }
     }
     let manifest = json!({ "regentctl": env!("CARGO_PKG_VERSION"), "commit": env!("BUILD_COMMIT"), "created": jiff::Timestamp::now(), "missing": missing });
-    files.push(("manifest.json".to_owned(), pretty(manifest)));
+    files.push(("manifest.json".to_owned(), redacted_json(manifest)));
 
     let file =
         OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(|error| cannot_write(path, &error))?;
-    pack(file, &files).map_err(|error| {
+    write_tar_gz(file, &files).map_err(|error| {
         let _ = std::fs::remove_file(path);
         cannot_write(path, &error)
     })
@@ -69,7 +69,7 @@ async fn collect(client: &Client, facts: &Facts, member: &MemberView) -> Vec<(St
     let requests = PUBLIC_FILES.map(|file| (client, file)).into_iter().chain(PRIVATE_FILES.map(|file| (authenticated, file)));
     let files = requests.map(async |(client, (name, path))| {
         let content = async { read(client, &facts.agent(member)?.address, path).await };
-        // Unlike a name, an ID is unique and safe in a path.
+        // Name the directory by the member's ID, which unlike its name is unique and safe in a path.
         (format!("{}/{name}", member.id), content.await)
     });
     join_all(files).await
@@ -86,14 +86,14 @@ async fn read(client: &Client, address: &str, path: &str) -> Fact<String> {
             let page = |path: String| async move { parse(get(client, address, &path).await) };
             let entries = read_pages(now_ms().saturating_sub(JOURNAL_PERIOD_MS), page).await?;
             let entries = entries.ok_or_else(|| Missing::BadReply("the journal has too many pages".to_owned()))?;
-            pretty(entries.into_iter().map(without_input).collect())
+            redacted_json(entries.into_iter().map(without_request_body).collect())
         }
-        _ => pretty(parse(get(client, address, path).await)?),
+        _ => redacted_json(parse(get(client, address, path).await)?),
     })
 }
 
-/// A caller can put anything into a request's body, and an error can repeat it.
-fn without_input(entry: Entry) -> Value {
+/// Omits a request's body and error from a journal entry: the body may hold anything, and the error can quote it.
+fn without_request_body(entry: Entry) -> Value {
     match &entry.event {
         Event::Request(request) => json!({
             "kind": "request", "at_ms": entry.at_ms, "actor": request.actor, "action": request.action, "status": request.status,
@@ -102,11 +102,11 @@ fn without_input(entry: Entry) -> Value {
     }
 }
 
-fn pretty(value: Value) -> String {
+fn redacted_json(value: Value) -> String {
     format!("{:#}\n", redact::json(value))
 }
 
-fn pack(file: std::fs::File, files: &[(String, String)]) -> io::Result<()> {
+fn write_tar_gz(file: std::fs::File, files: &[(String, String)]) -> io::Result<()> {
     let mut archive = tar::Builder::new(GzEncoder::new(file, Compression::default()));
     for (name, content) in files {
         let mut header = tar::Header::new_gnu();

@@ -1,4 +1,5 @@
-//! Turns facts into findings, without I/O or a clock. A check that lacks a fact returns it as an error, which becomes `unknown`.
+//! The checks of `regentctl doctor`. They turn gathered facts into findings, without I/O or a clock. A check that lacks a fact
+//! returns an error, which is reported as `unknown`.
 
 mod address_rules;
 mod availability;
@@ -23,28 +24,28 @@ enum Check {
 }
 
 const CHECKS: [(&str, Check); 16] = [
-    ("primary", Check::Cluster(availability::primary)),
-    ("quorum", Check::Cluster(availability::quorum)),
-    ("failover", Check::Cluster(availability::failover)),
-    ("timings", Check::Cluster(availability::timings)),
-    ("members", Check::EachMember(availability::member)),
-    ("ports", Check::EachMember(hosts::ports)),
+    ("primary", Check::Cluster(availability::check_primary)),
+    ("quorum", Check::Cluster(availability::check_quorum)),
+    ("failover", Check::Cluster(availability::check_failover)),
+    ("timings", Check::Cluster(availability::check_stall_tolerance)),
+    ("members", Check::EachMember(availability::check_member)),
+    ("ports", Check::EachMember(hosts::check_ports)),
     ("addresses", Check::Cluster(address_rules::bypasses)),
-    ("clocks", Check::EachMember(hosts::clock)),
-    ("clocks", Check::Cluster(hosts::local_clock)),
-    ("disks", Check::EachMember(hosts::disk)),
-    ("versions", Check::EachMember(hosts::version)),
-    ("versions", Check::Cluster(hosts::mixed_versions)),
-    ("certificates", Check::EachMember(hosts::certificate)),
-    ("backups", Check::Cluster(backups::repository)),
-    ("backups", Check::EachMember(backups::archiver)),
-    ("backups", Check::EachMember(permissions::repository)),
+    ("clocks", Check::EachMember(hosts::check_clock)),
+    ("clocks", Check::Cluster(hosts::check_local_clock)),
+    ("disks", Check::EachMember(hosts::check_disk)),
+    ("versions", Check::EachMember(hosts::check_version)),
+    ("versions", Check::Cluster(hosts::check_mixed_versions)),
+    ("certificates", Check::EachMember(hosts::check_certificate)),
+    ("backups", Check::Cluster(backups::check_repository)),
+    ("backups", Check::EachMember(backups::check_replica_archiver)),
+    ("backups", Check::EachMember(permissions::check_repository)),
 ];
 
-/// In a stopped cluster, these checks would only report the stop as a fault of each member.
-const NEED_SERVERS: [&str; 5] = ["failover", "members", "ports", "addresses", "backups"];
+/// Checks that are skipped in a stopped cluster, where they would only report the stop as a fault of each member.
+const CHECKS_NEEDING_SERVERS: [&str; 5] = ["failover", "members", "ports", "addresses", "backups"];
 
-const START_AGENT: &str = "On its host, read `journalctl -u regent-agent` and start the agent (Kubernetes: `kubectl describe pod`). \
+const START_AGENT_REMEDY: &str = "On its host, read `journalctl -u regent-agent` and start the agent (Kubernetes: `kubectl describe pod`). \
                            If it runs, check the address, the firewall and the certificates.";
 
 pub(super) fn run(facts: &Facts) -> Report {
@@ -53,11 +54,11 @@ pub(super) fn run(facts: &Facts) -> Report {
         let verdicts = verdicts.unwrap_or_else(|missing| vec![not_checked(&missing)]).into_iter();
         findings.extend(verdicts.map(|verdict| Finding { check, member: member.map(|member| member.name.clone()), verdict }));
     };
-    add("members", None, Ok(addresses(facts)));
+    add("members", None, Ok(address_problems(facts)));
     for (name, check) in CHECKS {
         match (&facts.cluster, check) {
             (None, _) => add(name, None, Err(Missing::Unreachable("no agent responded".to_owned()))),
-            (Some(view), _) if view.stopped && NEED_SERVERS.contains(&name) => {
+            (Some(view), _) if view.stopped && CHECKS_NEEDING_SERVERS.contains(&name) => {
                 add(name, None, Ok(vec![skipped("the cluster is stopped")]));
             }
             (Some(view), Check::Cluster(check)) => add(name, None, check(facts, view)),
@@ -70,9 +71,11 @@ pub(super) fn run(facts: &Facts) -> Report {
 }
 
 /// Problems at addresses that cannot be attributed to a member.
-fn addresses(facts: &Facts) -> Vec<Verdict> {
+fn address_problems(facts: &Facts) -> Vec<Verdict> {
     let problems = facts.agents.iter().filter_map(|agent| match &agent.cluster {
-        Err(error) if facts.cluster.is_none() => Some(failed(format!("no status from {}: {error}", agent.address), START_AGENT)),
+        Err(error) if facts.cluster.is_none() => {
+            Some(failed(format!("no status from {}: {error}", agent.address), START_AGENT_REMEDY))
+        }
         Ok(view) if facts.is_foreign(agent) => Some(failed(
             format!("{} belongs to another cluster: {} ({})", agent.address, view.name, view.cluster_id),
             "Correct the address. If that host should be a member, keep clients away from it: it has separate data.",
@@ -99,7 +102,7 @@ fn is_standby(view: &ClusterView) -> bool {
     view.primary.is_some_and(|id| id.is_source())
 }
 
-/// `12 min`, `3 days`.
+/// Formats a duration as `12 min` or `3 days`.
 fn format_span(ms: u64) -> String {
     crate::backup::format_age(jiff::SignedDuration::from_millis(i64::try_from(ms).unwrap_or(i64::MAX)))
 }

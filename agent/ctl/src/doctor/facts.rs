@@ -36,7 +36,7 @@ pub(super) struct Facts {
 pub(super) struct Agent {
     pub(super) address: String,
     pub(super) cluster: Fact<ClusterView>,
-    pub(super) own: Fact<OwnStatus>,
+    pub(super) own_status: Fact<OwnStatus>,
     pub(super) clock: Fact<ClockOffset>,
     pub(super) settings: Fact<Settings>,
     pub(super) address_rules: Fact<AddressRules>,
@@ -94,10 +94,11 @@ impl Facts {
 
     /// The agent that identified itself as `member`, at any address.
     pub(super) fn agent(&self, member: &MemberView) -> Fact<&Agent> {
-        let is_match = |agent: &&Agent| agent.own.as_ref().is_ok_and(|own| own.member.id == member.id) && !self.is_foreign(agent);
+        let is_match =
+            |agent: &&Agent| agent.own_status.as_ref().is_ok_and(|own| own.member.id == member.id) && !self.is_foreign(agent);
         self.agents.iter().find(is_match).ok_or_else(|| {
             let at_address = self.agents.iter().find(|agent| agent.address == member.api_address);
-            let error = at_address.and_then(|agent| agent.own.as_ref().err().cloned());
+            let error = at_address.and_then(|agent| agent.own_status.as_ref().err().cloned());
             error.unwrap_or_else(|| Missing::Unreachable("another agent answers at its address".to_owned()))
         })
     }
@@ -109,10 +110,10 @@ impl Facts {
 
     /// The status that `member` itself reports. The Raft leader keeps showing the last report of a member that is gone.
     pub(super) fn own_view(&self, member: &MemberView) -> Fact<&MemberView> {
-        Ok(&self.get(member, |agent| &agent.own)?.member)
+        Ok(&self.get(member, |agent| &agent.own_status)?.member)
     }
 
-    /// Whether the agent of `member` predates `GET /endpoints`. Those releases have the same version number as later ones.
+    /// Whether the agent of `member` predates `GET /endpoints`. The version number does not distinguish those releases.
     pub(super) fn is_older_release(&self, member: &MemberView) -> bool {
         matches!(self.get(member, |agent| &agent.router), Err(Missing::NotReported))
     }

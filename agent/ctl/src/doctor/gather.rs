@@ -11,7 +11,7 @@ use crate::client::{Client, check_status};
 use crate::failure::Failure;
 use crate::journal::now_ms;
 
-pub(super) async fn facts(client: &Client) -> Facts {
+pub(super) async fn collect_facts(client: &Client) -> Facts {
     let given = client.addresses();
     let agents = query_all(client, &given).await;
     let mut facts = Facts { now_ms: now_ms().cast_signed(), cluster: best_view(&agents), agents, ports: None };
@@ -40,7 +40,7 @@ fn best_view(agents: &[Agent]) -> Option<ClusterView> {
 }
 
 async fn query_all(client: &Client, addresses: &[String]) -> Vec<Agent> {
-    // The first request opens the tunnel to a pod, which must not count as network delay when a clock is read.
+    // Fetch `/cluster` first: the first request opens the tunnel to a pod, and that delay would distort the clock reading.
     let views = join_all(addresses.iter().map(|address| get(client, address, "/cluster"))).await;
     join_all(addresses.iter().zip(views).map(|(address, view)| query_agent(client, address, view))).await
 }
@@ -54,12 +54,12 @@ async fn query_agent(client: &Client, address: &str, cluster: Fact<Reply>) -> Ag
     let date = own.as_ref().map_err(Clone::clone).and_then(|reply| reply.date.ok_or(Missing::NotReported));
     Agent {
         address: address.to_owned(),
-        // The `Date` header is rounded down to the second.
+        // The `Date` header is rounded down to the second, so assume the middle of that second.
         clock: date.map(|date| ClockOffset {
             ahead_ms: date.as_millisecond() + 500 - sent_ms.midpoint(received_ms),
             error_ms: 500 + (received_ms - sent_ms).abs() / 2,
         }),
-        own: parse(own),
+        own_status: parse(own),
         settings: parse(read(client, "/config").await),
         address_rules: parse(read(&client.authenticated(), "/address-rules").await),
         backups: parse(read(client, "/backups").await),
@@ -79,7 +79,7 @@ fn ports(facts: &Facts, member: &MemberView) -> Vec<Port> {
     known.map(|(purpose, address)| Port { member: member.id, purpose, address, error: None }).collect()
 }
 
-/// A successful reply.
+/// Sends a GET request. Any status other than success becomes the reason why the fact is missing.
 pub(super) async fn get(client: &Client, address: &str, path: &str) -> Fact<Reply> {
     let missing = |failure| match failure {
         Failure::Denied(reason) => Missing::Denied(reason),

@@ -8,9 +8,9 @@ use std::sync::LazyLock;
 use regex::Regex;
 use serde_json::Value;
 
-const REMOVED: &str = "[redacted]";
+const PLACEHOLDER: &str = "[redacted]";
 
-/// The first group, if there is one, is kept.
+/// Matches the text to redact. A match of the first capture group is harmless and is kept.
 static SENSITIVE: LazyLock<Regex> = LazyLock::new(|| {
     let pattern = r#"(?xs)
         ( \w\w's(?:\s|$) )                                          # an apostrophe, not a quotation
@@ -25,14 +25,15 @@ static SENSITIVE: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(pattern).expect("a valid pattern")
 });
 
-/// The first line of an entry in the agent's log, as text or JSON. Libraries log statements and requests at lower levels.
+/// Matches the first line of an agent log entry, text or JSON. Excludes levels below INFO, where libraries log statements and
+/// requests.
 static LOG_ENTRY: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(r#"^(\{"timestamp":")?[-\d]{10}T[\d:.]+Z( +|","level":")(INFO|WARN|ERROR)\b"#).expect("a valid pattern")
 });
 
 pub(super) fn text(text: &str) -> String {
     SENSITIVE
-        .replace_all(text, |found: &regex::Captures<'_>| found.get(1).map_or(REMOVED, |kept| kept.as_str()).to_owned())
+        .replace_all(text, |found: &regex::Captures<'_>| found.get(1).map_or(PLACEHOLDER, |kept| kept.as_str()).to_owned())
         .into()
 }
 

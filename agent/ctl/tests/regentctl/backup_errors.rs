@@ -16,7 +16,7 @@ fn backup_fails_on_unknown_subcommand_or_without_a_primary() {
     assert_eq!(regentctl(&["backup", "lst"]).status.code(), Some(2));
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("runtime");
     let fake = FakeAgent::new();
-    fake.with(|world| world.cluster.primary = None);
+    fake.with_state(|world| world.cluster.primary = None);
     let metrics = Arc::new(Metrics::register(&Metrics::registry("shop", "db-1").expect("labels")).expect("figures"));
     let api = {
         let _guard = runtime.enter();

@@ -23,7 +23,7 @@ fn run_on_secret(address: &str, command: &[&str], secret: &Value) -> Output {
         .stderr(Stdio::piped())
         .spawn()
         .expect("regentctl starts");
-    // It may refuse before it has read everything.
+    // Ignore a write error: `regentctl` may exit before it has read all input.
     let _refused = child.stdin.take().expect("stdin").write_all(secret.to_string().as_bytes());
     child.wait_with_output().expect("regentctl runs")
 }
@@ -48,7 +48,9 @@ fn ca_keys(secret: &Value) -> Vec<String> {
 /// Makes all members trust these CAs, and present a certificate issued by the first.
 fn set_member_cas(fake: &FakeAgent, trusted: &[String]) {
     let view = CertificateView { ends: 4_000_000_000, signed_by: trusted[0].clone(), believes: trusted.to_vec() };
-    fake.with(|world| world.cluster.members.iter_mut().for_each(|member| member.certificate = Some(Box::new(view.clone()))));
+    fake.with_state(|world| {
+        world.cluster.members.iter_mut().for_each(|member| member.certificate = Some(Box::new(view.clone())))
+    });
 }
 
 #[test]

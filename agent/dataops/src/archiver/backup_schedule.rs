@@ -9,7 +9,7 @@ use regent_node::clock;
 const RETRY_MIN: SignedDuration = SignedDuration::from_mins(1);
 const RETRY_MAX: SignedDuration = SignedDuration::from_hours(1);
 /// The primary's archiver notices a new base backup within this time.
-const SETTLE_TIME: SignedDuration = SignedDuration::from_mins(3);
+const DISCOVERY_DELAY: SignedDuration = SignedDuration::from_mins(3);
 
 /// This member's backup attempts in the current backup history. Reset for a new history, which has no base backup yet.
 #[derive(Debug, Default)]
@@ -17,11 +17,11 @@ pub(super) struct BackupSchedule {
     /// A backup of the current history is running.
     is_running: bool,
     failures: u32,
-    not_before: Timestamp,
+    retry_at: Timestamp,
     /// When the last local backup succeeded. The primary's archiver may not know of it yet.
     succeeded_at: Timestamp,
-    /// Backups taken since the primary last reported that it needs none.
-    ineffective: u32,
+    /// Backups taken since the primary last reported that it needs no base backup.
+    ineffective_backups: u32,
 }
 
 /// When the newest usable backup was taken. If a wrong clock dated a backup in the future, the time in its ID is used.
@@ -38,7 +38,7 @@ impl BackupSchedule {
         self.is_running = true;
     }
 
-    /// False if the running backup belongs to a replaced history.
+    /// False if the running backup belongs to a backup history that a restore or fork has replaced.
     pub(super) fn is_running(&self) -> bool {
         self.is_running
     }
@@ -48,15 +48,15 @@ impl BackupSchedule {
             return;
         }
         if succeeded {
-            *self = Self { succeeded_at: now, ineffective: self.ineffective + 1, ..Self::default() };
+            *self = Self { succeeded_at: now, ineffective_backups: self.ineffective_backups + 1, ..Self::default() };
         } else {
-            self.not_before = now + (RETRY_MIN * 2_i32.pow(self.failures.min(7))).min(RETRY_MAX);
+            self.retry_at = now + (RETRY_MIN * 2_i32.pow(self.failures.min(7))).min(RETRY_MAX);
             self.failures += 1;
         }
     }
 
     pub(super) fn is_backing_off(&self, now: Timestamp) -> bool {
-        now < self.not_before
+        now < self.retry_at
     }
 
     /// `status` comes from the primary's archiver, which scans the repository.
@@ -66,10 +66,10 @@ impl BackupSchedule {
             return false;
         }
         if !status.needs_base {
-            self.ineffective = 0;
+            self.ineffective_backups = 0;
         }
         // Back off while new backups fail to clear `needs_base`.
-        let delay = SETTLE_TIME * 2_i32.pow(self.ineffective.saturating_sub(1).min(7));
+        let delay = DISCOVERY_DELAY * 2_i32.pow(self.ineffective_backups.saturating_sub(1).min(7));
         let last = last_taken(&status.bases, now).unwrap_or_default().max(self.succeeded_at);
         (status.needs_base && now.duration_since(self.succeeded_at) > delay)
             || schedule.and_then(|schedule| schedule.next(last)).is_some_and(|next| next <= now)
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn ineffective_backups_back_off() {
+    fn backups_back_off_while_the_primary_still_reports_needing_one() {
         let mut schedule = BackupSchedule::default();
         let first_due =
             |schedule: &mut BackupSchedule, from| (from..).find(|at| schedule.is_due(&without_base(), None, minute(*at)));

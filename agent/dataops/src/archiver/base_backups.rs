@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::backup_schedule::BackupSchedule;
 use super::drill_schedule::DrillSchedule;
 use super::drills::Drills;
-use super::periodic::Periodic;
+use super::periodic::PeriodicTask;
 use super::status::StatusWriter;
 use crate::backup::heartbeat::HeartbeatMonitor;
 use crate::backup::report;
@@ -28,49 +28,50 @@ use crate::backup::report;
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// A backup without progress for this long is considered hung. Reading all tables may take a day.
 const STALL_TIMEOUT: Duration = Duration::from_secs(26 * 3600);
-/// How long a primary leaves dumps and scrubs to unavailable replicas, which are often just restarting.
+/// How long a primary waits for an unavailable replica, which is often just restarting, before running dumps and scrubs itself.
 const REPLICA_GRACE: Duration = Duration::from_secs(1800);
 
 pub(super) struct BaseBackups {
     /// Arguments that tell `regent backup` where the configuration is.
     config_args: Vec<OsString>,
-    directory: PathBuf,
+    /// The directory shared with the agent.
+    shared_dir: PathBuf,
     request_file: PathBuf,
     schedule: Option<Schedule>,
-    /// Whether a backup host takes the base backups, and whether one runs the drills.
-    on_host: [bool; 2],
-    is_host: bool,
+    /// Whether a dedicated backup host takes the base backups, and whether it runs the restore drills.
+    runs_on_backup_host: [bool; 2],
+    is_backup_host: bool,
     polled_at: Option<Instant>,
     /// When a replica could last take backups.
-    had_replica: Instant,
-    /// Includes the start time.
+    replica_available_at: Instant,
+    /// The running backup's process, progress monitor and start time.
     running: Option<(Child, HeartbeatMonitor, Timestamp)>,
     attempts: BackupSchedule,
     pub(super) drills: Drills,
-    pub(super) dumps: Periodic,
-    pub(super) scrubs: Periodic,
+    pub(super) dumps: PeriodicTask,
+    pub(super) scrubs: PeriodicTask,
     /// Removes leftovers of runs under an earlier archiver process.
     cleanup: thread::JoinHandle<()>,
 }
 
 impl BaseBackups {
     pub(super) fn new(source: &ConfigSource, backup: &Backup, config: &Config, store: &Repository) -> Self {
-        let drills = DrillSchedule::of(backup, &config.cluster).filter(|_| store.can_restore());
+        let drills = DrillSchedule::from_config(backup, &config.cluster).filter(|_| store.can_restore());
         let own_config = config.clone();
         Self {
             cleanup: thread::spawn(move || crate::scratch::clear_leftovers(&own_config)),
             config_args: source.to_args(),
-            directory: config.exchange().to_owned(),
+            shared_dir: config.exchange().to_owned(),
             request_file: config.exchange().join(backup_status::REQUEST_FILE),
             schedule: Schedule::parse(backup.at.as_deref(), &config.cluster).ok(),
-            on_host: [backup.remote_copier().is_some(), backup.member.is_some()],
-            is_host: config.is_backup_host(),
+            runs_on_backup_host: [backup.remote_copier().is_some(), backup.member.is_some()],
+            is_backup_host: config.is_backup_host(),
             polled_at: None,
-            had_replica: Instant::now(),
+            replica_available_at: Instant::now(),
             running: None,
             attempts: BackupSchedule::default(),
-            dumps: Periodic::new(Task::Dump, backup, source.to_args()),
-            scrubs: Periodic::new(Task::Scrub, backup, source.to_args()),
+            dumps: PeriodicTask::new(Task::Dump, backup, source.to_args()),
+            scrubs: PeriodicTask::new(Task::Scrub, backup, source.to_args()),
             drills: Drills::new(drills, backup, source.to_args(), config.exchange().to_owned()),
         }
     }
@@ -95,7 +96,7 @@ impl BaseBackups {
         self.reap(status);
         let waits_for_replica = self.waits_for_replica(view, me);
         // Operator requests take priority.
-        if self.request_file.exists() || super::restores::is_pending(&self.directory) {
+        if self.request_file.exists() || super::restores::is_pending(&self.shared_dir) {
             self.drills.cancel();
             self.dumps.cancel();
         }
@@ -103,13 +104,13 @@ impl BaseBackups {
             return;
         }
         self.polled_at = Some(Instant::now());
-        // Both would fill the same volume.
+        // Start nothing while another task runs, because both tasks would fill the same volume.
         if self.is_busy() {
             return;
         }
         let asked = self.request_file.exists();
         let [takes_bases, runs_drills] =
-            self.on_host.map(|on_host| if on_host { self.is_host } else { backup_member(view) == me });
+            self.runs_on_backup_host.map(|on_host| if on_host { self.is_backup_host } else { backup_member(view) == me });
         let is_eligible = me.is_some() && (takes_bases || runs_drills) && !self.attempts.is_backing_off(Timestamp::now());
         if !asked {
             let Some(report) = (if is_eligible { primary_status(view).await } else { None }) else { return };
@@ -131,20 +132,20 @@ impl BaseBackups {
 
     fn waits_for_replica(&mut self, view: &ClusterView, me: Option<MemberId>) -> bool {
         if backup_member(view) != view.primary {
-            self.had_replica = Instant::now();
+            self.replica_available_at = Instant::now();
         }
         let has_replicas = view.members.iter().any(|member| Some(member.id) != me && !member.database_address.is_empty());
-        me == view.primary && has_replicas && self.had_replica.elapsed() < REPLICA_GRACE
+        me == view.primary && has_replicas && self.replica_available_at.elapsed() < REPLICA_GRACE
     }
 
     fn start(&mut self, asked: bool, status: &mut StatusWriter) {
         let _removed = fs::remove_file(&self.request_file);
-        let _manual_run_failure = report::take_failure(&self.directory);
+        let _manual_run_failure = report::take_failure(&self.shared_dir);
         let binary = regent_node::own_binary::path();
         match Command::new(binary).arg("backup").args(&self.config_args).spawn() {
             Ok(child) => {
                 tracing::info!(asked, "Starting a base backup");
-                self.running = Some((child, HeartbeatMonitor::of(&self.directory), Timestamp::now()));
+                self.running = Some((child, HeartbeatMonitor::of(&self.shared_dir), Timestamp::now()));
                 self.attempts.record_start();
                 status.set_activity("taking a base backup");
             }
@@ -163,7 +164,7 @@ impl BaseBackups {
             }
             Ok(Some(exit)) if exit.success() => None,
             Ok(Some(exit)) => {
-                let reason = report::take_failure(&self.directory).unwrap_or_else(|| exit.to_string());
+                let reason = report::take_failure(&self.shared_dir).unwrap_or_else(|| exit.to_string());
                 Some(format!("the last backup failed: {reason}"))
             }
             Err(error) => Some(error.to_string()),

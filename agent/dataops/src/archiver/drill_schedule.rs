@@ -6,25 +6,25 @@ use regent_core::backup::BackupStatus;
 use regent_node::clock::from_unix_ms;
 use regent_node::config::Backup;
 
-/// Just before a base backup the log to replay is longest, so the drill measures the worst restore time.
+/// A drill runs this long before a base backup. The log to replay is longest then, so it measures the worst restore time.
 const LEAD_TIME: SignedDuration = SignedDuration::from_hours(1);
 const MIN_INTERVAL: SignedDuration = SignedDuration::from_hours(20);
-/// After the first base backup.
+/// The delay from the first base backup to the first drill.
 const FIRST_DELAY: SignedDuration = SignedDuration::from_mins(30);
-/// After a failure, unless a newer base backup comes first.
-const RETRY: SignedDuration = SignedDuration::from_hours(4);
+/// The delay after a failed drill, unless a newer base backup comes first.
+const RETRY_DELAY: SignedDuration = SignedDuration::from_hours(4);
 
 pub(super) enum DrillSchedule {
-    At(Schedule),
+    Explicit(Schedule),
     BeforeBackups(Schedule),
 }
 
 impl DrillSchedule {
     /// `None`: drills are off.
-    pub(super) fn of(backup: &Backup, cluster: &str) -> Option<Self> {
+    pub(super) fn from_config(backup: &Backup, cluster: &str) -> Option<Self> {
         match backup.drill_at.as_deref() {
             Some("off") => None,
-            Some(at) => Schedule::parse(Some(at), cluster).ok().map(Self::At),
+            Some(at) => Schedule::parse(Some(at), cluster).ok().map(Self::Explicit),
             None => Schedule::parse(backup.at.as_deref(), cluster).ok().map(Self::BeforeBackups),
         }
     }
@@ -35,14 +35,14 @@ impl DrillSchedule {
         let first = from_unix_ms(status.bases.iter().find(|base| base.founding.is_empty())?.at_ms)?;
         let last = status.drill.as_ref().and_then(|drill| from_unix_ms(drill.at_ms)).max(ended);
         let planned = match (self, last) {
-            (Self::At(schedule), _) => schedule.next(last.unwrap_or(first)),
+            (Self::Explicit(schedule), _) => schedule.next(last.unwrap_or(first)),
             (Self::BeforeBackups(_), None) => first.checked_add(FIRST_DELAY).ok(),
             (Self::BeforeBackups(schedule), Some(last)) => {
                 schedule.next(last.checked_add(MIN_INTERVAL).ok()?).map(|base| base - LEAD_TIME)
             }
         };
         let failed = last.filter(|_| status.drill.as_ref().is_some_and(|drill| !drill.error.is_empty()));
-        let retry = failed.and_then(|last| if newest > last { Some(newest) } else { last.checked_add(RETRY).ok() });
+        let retry = failed.and_then(|last| if newest > last { Some(newest) } else { last.checked_add(RETRY_DELAY).ok() });
         planned.into_iter().chain(retry).min()
     }
 }

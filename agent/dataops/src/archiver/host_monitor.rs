@@ -1,4 +1,5 @@
-//! Watches the member that takes the base backups. Users and notifications read only the primary's backup status.
+//! Watches the member that takes the base backups, and reports its problems in the primary's backup status, the only status that
+//! users and notifications read.
 
 use std::time::Duration;
 
@@ -12,37 +13,37 @@ use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::Instant;
 
 /// Allows for a restart of the host's agent or archiver.
-const GRACE: Duration = Duration::from_secs(30);
+const GRACE_PERIOD: Duration = Duration::from_secs(30);
 
 pub(super) struct HostMonitor {
     /// The backup host, if there is one.
     host: Option<String>,
     /// The member that `report` is about.
-    watched: String,
+    watched_member: String,
     timeout: Duration,
     /// A separate task, so that a dead host does not delay WAL or binlog uploads.
     request: Option<JoinHandle<Option<BackupStatus>>>,
     report: BackupStatus,
-    /// When the report last changed. Its own timestamp is from another clock.
-    changed: Instant,
-    /// When it last reported no problem.
+    /// When the report last changed, by the local clock, because its own timestamp is from another machine.
+    changed_at: Instant,
+    /// When the watched member last reported no problem.
     healthy_at: Instant,
 }
 
 impl HostMonitor {
-    pub(super) fn of(backup: &Backup) -> Self {
+    pub(super) fn from_config(backup: &Backup) -> Self {
         Self {
             host: backup.member.clone(),
-            watched: String::new(),
+            watched_member: String::new(),
             healthy_at: Instant::now(),
-            timeout: GRACE + Duration::from_secs(3 * backup.interval_s),
+            timeout: GRACE_PERIOD + Duration::from_secs(3 * backup.interval_s),
             request: None,
             report: BackupStatus::default(),
-            changed: Instant::now(),
+            changed_at: Instant::now(),
         }
     }
 
-    /// Returns what is wrong with that member, or an empty string. Does not wait for it.
+    /// Returns the problem of the member that takes the backups, or an empty string. Does not wait for its reply.
     pub(super) async fn check(&mut self, view: &ClusterView) -> String {
         let Some(name) = &self.host.clone() else { return self.check_replica(view).await };
         let is_witness = |host: &&MemberView| host.server == ServerStatus::Witness || host.database_address.is_empty();
@@ -50,7 +51,7 @@ impl HostMonitor {
             return format!("the backup host {name} is not a witness of this cluster: add it, or correct backup.member");
         };
         self.poll(host).await;
-        if self.changed.elapsed() > self.timeout {
+        if self.changed_at.elapsed() > self.timeout {
             format!("the backup host {name} does not report: start its agent and `regent archive`")
         } else if self.report.trouble.is_empty() {
             String::new()
@@ -59,7 +60,8 @@ impl HostMonitor {
         }
     }
 
-    /// A replica records most failures in the repository. This covers those that it cannot, such as wrong credentials.
+    /// A replica records most failures in the repository. This reports those that it cannot record there, such as wrong
+    /// credentials.
     async fn check_replica(&mut self, view: &ClusterView) -> String {
         let replica = backup_member(view).filter(|id| Some(*id) != view.primary);
         let Some(replica) = view.members.iter().find(|member| Some(member.id) == replica) else { return String::new() };
@@ -67,7 +69,7 @@ impl HostMonitor {
         if self.report.trouble.is_empty() {
             self.healthy_at = Instant::now();
         }
-        if self.healthy_at.elapsed() > GRACE {
+        if self.healthy_at.elapsed() > GRACE_PERIOD {
             self.problem(&format!("{}, which takes the backups", replica.name))
         } else {
             String::new()
@@ -81,14 +83,14 @@ impl HostMonitor {
     }
 
     async fn poll(&mut self, host: &MemberView) {
-        if self.watched != host.name {
-            (self.watched, self.request, self.report) = (host.name.clone(), None, BackupStatus::default());
+        if self.watched_member != host.name {
+            (self.watched_member, self.request, self.report) = (host.name.clone(), None, BackupStatus::default());
         }
         if let Some(finished) = self.request.take_if(|request| request.is_finished())
             && let Ok(Some(report)) = finished.await
             && report.at_ms != self.report.at_ms
         {
-            (self.report, self.changed) = (report, Instant::now());
+            (self.report, self.changed_at) = (report, Instant::now());
         }
         let address = host.api_address.clone();
         self.request.get_or_insert_with(|| spawn_local(async move { Agent::at(&address).ok()?.backups().await.ok() }));

@@ -1,4 +1,4 @@
-//! The listing of the backup repository that users see. Pure.
+//! Builds the list of backups, recovery windows and problems that the backup status shows. No I/O.
 
 use jiff::{SignedDuration, Timestamp};
 use regent_archive::catalogue::BaseBackup;
@@ -11,26 +11,27 @@ use super::backup_schedule::last_taken;
 use super::drill_schedule::DrillSchedule;
 use super::periodic::Timing;
 use super::problems;
-use super::scan::Scope;
+use super::scan::BackupScope;
 use crate::repository::listing::backup_statuses;
 
-/// A copied backup is verified soon after its upload, or not at all.
-const VERIFIED_WITHIN: SignedDuration = SignedDuration::from_hours(2);
+/// A non-streamed backup is verified within this time of its upload, or never.
+const VERIFICATION_DEADLINE: SignedDuration = SignedDuration::from_hours(2);
 
-/// What was read of one backup history.
-pub(super) struct History<'a> {
-    /// Empty for the current one.
+/// The contents of one backup history: the backups and log archive of a cluster until a restore or fork starts a new one.
+pub(super) struct HistoryContents<'a> {
+    /// Empty for the current history.
     pub(super) id: &'a str,
     pub(super) backups: Overview,
     pub(super) dumps: &'a Overview,
+    /// The result of the last integrity check of the stored objects.
     pub(super) scrub: &'a Scrub,
 }
 
-/// What is known only of the current history.
+/// State that is read only for the history to which the cluster now writes.
 #[derive(Default)]
-pub(super) struct Current<'a> {
+pub(super) struct CurrentHistory<'a> {
     /// Why its latest state cannot be restored.
-    pub(super) refusal: Option<String>,
+    pub(super) restore_blocker: Option<String>,
     pub(super) failures: Vec<Failure>,
     pub(super) forks: &'a [String],
 }
@@ -39,7 +40,7 @@ pub(super) struct Current<'a> {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Inventory {
     /// The current history's backups come last.
-    pub(super) bases: Vec<BaseStatus>,
+    pub(super) base_backups: Vec<BaseStatus>,
     /// Recovery windows of the current history.
     pub(super) windows: Vec<(u64, u64)>,
     /// Recovery windows of histories that a restore has replaced.
@@ -48,55 +49,69 @@ pub(super) struct Inventory {
     /// The archived WAL or binlog has no gap after the newest base backup.
     pub(super) is_continuous: bool,
     pub(super) gaps: u32,
-    pub(super) planned: u64,
-    pub(super) completed: u64,
+    pub(super) scheduled_backups: u64,
+    pub(super) completed_backups: u64,
     /// Warning that the newest base backup is unverified. Empty if there is nothing to report.
-    pub(super) unverified: String,
+    pub(super) unverified_warning: String,
     pub(super) dumps: Vec<BaseStatus>,
-    /// A base backup would help, although the latest state can be restored.
-    pub(super) wants_base: bool,
+    /// A new base backup should be taken even if the latest state is restorable, for example after a key change.
+    pub(super) wants_base_backup: bool,
     pub(super) base_due_ms: Option<u64>,
     pub(super) verification_due_ms: Option<u64>,
-    pub(super) scrub_ms: Option<u64>,
+    pub(super) last_scrub_ms: Option<u64>,
     /// Damage that no operator has acknowledged.
     pub(super) damage: Vec<Damage>,
     pub(super) problems: Vec<String>,
 }
 
 impl Inventory {
-    /// Adds a history from before a restore or a fork. `is_past` means that a restore uses it automatically.
-    pub(super) fn add(&mut self, history: &History<'_>, is_owned: bool, is_past: bool, scope: &Scope, now: Timestamp) {
+    /// Adds a history from before a restore or a fork. `is_past`: a restore to an earlier time selects it automatically.
+    pub(super) fn add_other_history(
+        &mut self,
+        history: &HistoryContents<'_>,
+        is_owned: bool,
+        is_past: bool,
+        scope: &BackupScope,
+        now: Timestamp,
+    ) {
         self.add_objects(history, scope, now);
         if is_past {
-            self.older_windows.extend(spans(&history.backups));
+            self.older_windows.extend(recovery_windows(&history.backups));
         }
         let deadline = scope.backup.dispose_after_days.filter(|_| !is_owned);
         self.problems.extend(deadline.and_then(|days| problems::past_deadline(history.id, &history.backups, days, now)));
     }
 
     /// Adds the current history, after all others.
-    pub(super) fn add_current(&mut self, history: &History<'_>, current: &Current<'_>, scope: &Scope, now: Timestamp) {
+    pub(super) fn add_current(
+        &mut self,
+        history: &HistoryContents<'_>,
+        current: &CurrentHistory<'_>,
+        scope: &BackupScope,
+        now: Timestamp,
+    ) {
         self.add_objects(history, scope, now);
         let own = &history.backups;
         let usable: Vec<BaseBackup> = own.bases.iter().filter(|base| !own.unusable.contains_key(&base.id)).cloned().collect();
-        self.windows = without_pending_gaps(spans(own), own.log_end.map(unix_ms));
-        self.gaps = gaps(&self.windows, unix_ms(scope.backup.keep.window_start(now)));
-        self.is_continuous = current.refusal.is_none() && own.window.last().is_some_and(|newest| Some(newest.to) >= own.log_end);
-        self.scrub_ms = history.scrub.at.map(unix_ms);
+        self.windows = without_pending_gaps(recovery_windows(own), own.log_end.map(unix_ms));
+        self.gaps = count_gaps(&self.windows, unix_ms(scope.backup.keep.window_start(now)));
+        self.is_continuous =
+            current.restore_blocker.is_none() && own.window.last().is_some_and(|newest| Some(newest.to) >= own.log_end);
+        self.last_scrub_ms = history.scrub.at.map(unix_ms);
         self.problems.extend(problems::fork(&scope.history_id, current.forks).into_iter().chain(problems::damage(&self.damage)));
-        match &current.refusal {
+        match &current.restore_blocker {
             Some(refusal) if !Reason::NoBaseBackup.is_in(refusal) => self.problems.push(refusal.clone()),
-            None if !self.is_continuous => self.problems.push(problems::GAP.to_owned()),
+            None if !self.is_continuous => self.problems.push(problems::ARCHIVE_GAP.to_owned()),
             _ => {}
         }
-        self.check_newest(own, usable.last(), scope);
+        self.check_newest_backup(own, usable.last(), scope);
         self.check_failures(&current.failures, scope, now);
         self.check_schedules(&own.bases, scope, now);
         self.check_verification(&usable, scope, now);
     }
 
-    fn add_objects(&mut self, history: &History<'_>, scope: &Scope, now: Timestamp) {
-        self.bases.extend(backup_statuses(&history.backups, history.id));
+    fn add_objects(&mut self, history: &HistoryContents<'_>, scope: &BackupScope, now: Timestamp) {
+        self.base_backups.extend(backup_statuses(&history.backups, history.id));
         self.dumps.extend(backup_statuses(history.dumps, history.id));
         for overview in [&history.backups, history.dumps] {
             self.stored_bytes += overview.log_bytes + overview.bases.iter().map(|base| base.manifest.stored).sum::<u64>();
@@ -112,41 +127,41 @@ impl Inventory {
     }
 
     /// Requests a base backup if the newest one is damaged or does not use the current encryption keys.
-    fn check_newest(&mut self, own: &Overview, usable: Option<&BaseBackup>, scope: &Scope) {
+    fn check_newest_backup(&mut self, own: &Overview, usable: Option<&BaseBackup>, scope: &BackupScope) {
         let keys = scope.store.recipients();
         let has_other_keys = own.bases.last().map(|base| &base.manifest).is_some_and(|newest| {
             newest.encrypted == keys.is_empty() || !newest.recipients.is_empty() && newest.recipients != keys
         });
         self.problems.extend(has_other_keys.then(|| problems::KEY_CHANGED.to_owned()));
         let mut lost = own.damage.iter().filter(|damage| !damage.harmless).filter_map(Damage::base);
-        self.wants_base = has_other_keys || lost.any(|lost| usable.is_none_or(|usable| lost > usable.id));
+        self.wants_base_backup = has_other_keys || lost.any(|lost| usable.is_none_or(|usable| lost > usable.id));
     }
 
     /// Ignores failures that precede a success. Older releases, or credentials that cannot delete, leave such records behind.
-    fn check_failures(&mut self, failures: &[Failure], scope: &Scope, now: Timestamp) {
+    fn check_failures(&mut self, failures: &[Failure], scope: &BackupScope, now: Timestamp) {
         for failure in failures {
             let succeeded_ms = match (failure.task, Timing::of(failure.task, &scope.backup)) {
-                (Task::Backup, _) => last_taken(&self.bases, now).map(unix_ms),
+                (Task::Backup, _) => last_taken(&self.base_backups, now).map(unix_ms),
                 (_, Timing::Dump(_)) => last_taken(&self.dumps, now).map(unix_ms),
-                (_, Timing::Scrub(_)) => self.scrub_ms,
+                (_, Timing::Scrub(_)) => self.last_scrub_ms,
                 (_, Timing::Off) => continue,
             };
             if Some(unix_ms(failure.at)) > succeeded_ms {
                 self.problems.push(problems::failure(failure));
-                self.wants_base |= failure.task == Task::Backup;
+                self.wants_base_backup |= failure.task == Task::Backup;
             }
         }
     }
 
-    fn check_schedules(&mut self, bases: &[BaseBackup], scope: &Scope, now: Timestamp) {
+    fn check_schedules(&mut self, bases: &[BaseBackup], scope: &BackupScope, now: Timestamp) {
         let Some(schedule) = scope.schedule() else { return };
         // Count only within the retention window, and only since the first backup under this schedule.
         let text = scope.backup.at.clone().unwrap_or_default();
         let since_change = bases.iter().rev().take_while(|base| base.manifest.schedule.as_ref().is_none_or(|then| *then == text));
         let times: Vec<Timestamp> = since_change.map(|base| base.manifest.at).collect();
         let first = times.last().map_or(now, |first| scope.backup.keep.window_start(now).max(*first));
-        (self.planned, self.completed) = schedule.adherence(first, now, &times);
-        let due = last_taken(&self.bases, now).and_then(|last| schedule.overdue_at(last));
+        (self.scheduled_backups, self.completed_backups) = schedule.adherence(first, now, &times);
+        let due = last_taken(&self.base_backups, now).and_then(|last| schedule.overdue_at(last));
         self.base_due_ms = due.map(unix_ms);
         self.problems.extend(problems::overdue("base backup", due, now));
         if let Timing::Dump(schedule) = Timing::of(Task::Dump, &scope.backup) {
@@ -155,29 +170,29 @@ impl Inventory {
         }
     }
 
-    fn check_verification(&mut self, bases: &[BaseBackup], scope: &Scope, now: Timestamp) {
+    fn check_verification(&mut self, bases: &[BaseBackup], scope: &BackupScope, now: Timestamp) {
         let oldest = bases.iter().rev().take_while(|base| base.verified.is_none()).last();
         let Some((BaseBackup { id, manifest, .. }, oldest)) = bases.last().zip(oldest) else { return };
         if !manifest.streamed {
-            self.verification_due_ms = manifest.at.checked_add(VERIFIED_WITHIN).ok().map(unix_ms);
+            self.verification_due_ms = manifest.at.checked_add(VERIFICATION_DEADLINE).ok().map(unix_ms);
             let remedy = format!("see the log of `regent archive` on {}", manifest.member);
-            self.unverified = format!("the newest backup ({id}) was stored, but could not be verified: {remedy}");
+            self.unverified_warning = format!("the newest backup ({id}) was stored, but could not be verified: {remedy}");
             return;
         }
         // Only a drill verifies a streamed backup.
-        let due = match DrillSchedule::of(&scope.backup, &scope.cluster) {
-            Some(DrillSchedule::At(schedule)) => schedule.overdue_at(oldest.manifest.at),
+        let due = match DrillSchedule::from_config(&scope.backup, &scope.cluster) {
+            Some(DrillSchedule::Explicit(schedule)) => schedule.overdue_at(oldest.manifest.at),
             _ => oldest.manifest.at.checked_add(SignedDuration::from_hours(24)).ok(),
         };
         self.verification_due_ms = due.map(unix_ms);
         if due.is_some_and(|due| due < now) {
-            self.unverified =
+            self.unverified_warning =
                 format!("no backup since {} is verified: enable restore drills, or run `regent verify-backup`", oldest.id);
         }
     }
 }
 
-/// A base backup can be newer than the end of the archived log. The time between them is not lost: the next upload covers it.
+/// Merges windows past the end of the archived log. A base backup can be newer than that end, but the next upload closes the gap.
 fn without_pending_gaps(mut spans: Vec<(u64, u64)>, log_end: Option<u64>) -> Vec<(u64, u64)> {
     spans.dedup_by(|(_, to), (_, before)| {
         let is_pending = log_end.is_some_and(|end| *before >= end);
@@ -190,11 +205,11 @@ fn without_pending_gaps(mut spans: Vec<(u64, u64)>, log_end: Option<u64>) -> Vec
 }
 
 /// Counts the gaps that end after `begin`.
-fn gaps(spans: &[(u64, u64)], begin: u64) -> u32 {
+fn count_gaps(spans: &[(u64, u64)], begin: u64) -> u32 {
     spans.iter().skip(1).filter(|(from, _)| *from > begin).count().try_into().unwrap_or(u32::MAX)
 }
 
-fn spans(overview: &Overview) -> Vec<(u64, u64)> {
+fn recovery_windows(overview: &Overview) -> Vec<(u64, u64)> {
     overview.window.iter().map(|span| (unix_ms(span.from), unix_ms(span.to))).collect()
 }
 
@@ -224,7 +239,7 @@ mod tests {
 
     const CLUSTER: &str = "4f0c0000-0000-4000-8000-000000000001";
 
-    fn at(second: i64) -> Timestamp {
+    fn timestamp(second: i64) -> Timestamp {
         Timestamp::from_second(second).expect("an instant")
     }
 
@@ -232,9 +247,9 @@ mod tests {
     fn overview(second: i64) -> Overview {
         let manifest = Manifest {
             member: "m2".to_owned(),
-            ..Manifest::new(EngineKind::Mysql, Position::empty(EngineKind::Mysql), at(second))
+            ..Manifest::new(EngineKind::Mysql, Position::empty(EngineKind::Mysql), timestamp(second))
         };
-        let base = BaseBackup { id: BaseId::new(at(second), 1), manifest, verified: None };
+        let base = BaseBackup { id: BaseId::new(timestamp(second), 1), manifest, verified: None };
         Overview::from(&Catalogue::new(vec![base], BTreeMap::new(), BTreeMap::new()))
     }
 
@@ -242,14 +257,14 @@ mod tests {
     fn inventory(current: &Overview, mut backup: serde_json::Value, now: i64) -> Inventory {
         backup["store"] = "file:///".into();
         let store = Repository::open(&StoreSettings { store: "file:///".to_owned(), ..StoreSettings::default() }).unwrap();
-        let scope = Scope::new(&store, "shop", &history_id(CLUSTER, 1), &serde_json::from_value(backup).unwrap());
+        let scope = BackupScope::new(&store, "shop", &history_id(CLUSTER, 1), &serde_json::from_value(backup).unwrap());
         let (mut listing, dumps, scrub) = (Inventory::default(), &Overview::from(&Catalogue::default()), &Scrub::default());
         for (number, second) in [(0, 500), (2, 700)] {
-            let history = History { id: &history_id(CLUSTER, number), backups: overview(second), dumps, scrub };
-            listing.add(&history, true, number == 0, &scope, at(now));
+            let history = HistoryContents { id: &history_id(CLUSTER, number), backups: overview(second), dumps, scrub };
+            listing.add_other_history(&history, true, number == 0, &scope, timestamp(now));
         }
-        let known = Current { forks: std::slice::from_ref(&scope.history_id), ..Current::default() };
-        listing.add_current(&History { id: "", backups: current.clone(), dumps, scrub }, &known, &scope, at(now));
+        let known = CurrentHistory { forks: std::slice::from_ref(&scope.history_id), ..CurrentHistory::default() };
+        listing.add_current(&HistoryContents { id: "", backups: current.clone(), dumps, scrub }, &known, &scope, timestamp(now));
         listing
     }
 
@@ -263,13 +278,13 @@ mod tests {
     #[test]
     fn replaced_histories_are_listed_but_do_not_count_as_current_backups() {
         let listing = inventory(&overview(1000), json!({}), 1100);
-        assert_eq!(listing.bases.iter().map(|base| base.at_ms).collect::<Vec<_>>(), [500_000, 700_000, 1_000_000]);
-        assert!(listing.bases[0].founding == CLUSTER && listing.bases[2].founding.is_empty());
+        assert_eq!(listing.base_backups.iter().map(|base| base.at_ms).collect::<Vec<_>>(), [500_000, 700_000, 1_000_000]);
+        assert!(listing.base_backups[0].founding == CLUSTER && listing.base_backups[2].founding.is_empty());
         assert_eq!((listing.windows, listing.older_windows), (vec![(1_000_000, 1_000_000)], vec![(500_000, 500_000)]));
         assert!(
-            listing.unverified.contains("could not be verified") && listing.unverified.contains("m2"),
+            listing.unverified_warning.contains("could not be verified") && listing.unverified_warning.contains("m2"),
             "{}",
-            listing.unverified
+            listing.unverified_warning
         );
     }
 
@@ -277,8 +292,8 @@ mod tests {
     fn streamed_backups_may_stay_unverified_for_a_day_or_until_their_drill() {
         let mut own = Overview { bases: [0, 80_000].map(|second| overview(second).bases[0].clone()).to_vec(), ..overview(0) };
         own.bases[1].manifest.streamed = true;
-        assert_eq!([80_000, 90_000].map(|now| inventory(&own, json!({}), now).unverified.is_empty()), [true, false]);
-        assert_eq!(inventory(&own, json!({ "drill_at": "0 2 15 * *" }), 90_000).unverified, "");
+        assert_eq!([80_000, 90_000].map(|now| inventory(&own, json!({}), now).unverified_warning.is_empty()), [true, false]);
+        assert_eq!(inventory(&own, json!({ "drill_at": "0 2 15 * *" }), 90_000).unverified_warning, "");
     }
 
     #[test]
@@ -288,7 +303,7 @@ mod tests {
 
     #[test]
     fn gaps_before_the_retention_window_are_not_counted() {
-        assert_eq!([0, 500].map(|begin| gaps(&[(100, 100), (200, 200), (400, 600), (700, 900)], begin)), [3, 1]);
+        assert_eq!([0, 500].map(|begin| count_gaps(&[(100, 100), (200, 200), (400, 600), (700, 900)], begin)), [3, 1]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Runs scheduled scrubs and logical dumps, each as a process of its own.
+//! Runs scheduled scrubs (repository integrity checks) and logical dumps, each in a child process.
 
 use std::ffi::OsString;
 use std::process::{Child, Command};
@@ -15,9 +15,9 @@ use super::backup_schedule::last_taken;
 use super::terminate;
 
 const SCRUB_INTERVAL: SignedDuration = SignedDuration::from_hours(7 * 24);
-/// After a failure.
-const RETRY: SignedDuration = SignedDuration::from_hours(1);
-/// No base backup starts during a dump.
+/// Delay before a failed task runs again.
+const RETRY_DELAY: SignedDuration = SignedDuration::from_hours(1);
+/// A dump is cancelled after this time, because no base backup can start while it runs.
 const DUMP_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// When a task runs. Pure.
@@ -25,18 +25,18 @@ const DUMP_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 pub(super) enum Timing {
     Off,
     Dump(Schedule),
-    /// `None`: a week after the last one.
+    /// `None`: a week after the last scrub.
     Scrub(Option<Schedule>),
 }
 
-pub(super) struct Periodic {
+pub(super) struct PeriodicTask {
     task: Task,
     timing: Timing,
     args: Vec<OsString>,
     running: Option<(Child, Instant)>,
-    /// The end of the last good run here, which the primary may not have seen yet.
-    succeeded: Option<Timestamp>,
-    failed: Option<Timestamp>,
+    /// When the task last succeeded on this member. The primary's status may not show that run yet.
+    succeeded_at: Option<Timestamp>,
+    failed_at: Option<Timestamp>,
 }
 
 impl Timing {
@@ -49,8 +49,8 @@ impl Timing {
         }
     }
 
-    /// Neither task starts before the first base backup. The first dump follows it at once.
-    fn next(&self, report: &BackupStatus, succeeded: Option<Timestamp>, now: Timestamp) -> Option<Timestamp> {
+    /// Neither a dump nor a scrub starts before the first base backup. The first dump is due right after that backup.
+    fn next_due(&self, report: &BackupStatus, succeeded: Option<Timestamp>, now: Timestamp) -> Option<Timestamp> {
         let first = from_unix_ms(report.bases.iter().find(|base| base.founding.is_empty())?.at_ms)?;
         match self {
             Self::Off => None,
@@ -63,17 +63,17 @@ impl Timing {
     }
 }
 
-impl Periodic {
+impl PeriodicTask {
     pub(super) fn new(task: Task, backup: &Backup, config_args: Vec<OsString>) -> Self {
         let [command, subcommand] = if task == Task::Dump { ["dump", "create"] } else { ["repository", "scrub"] };
         let args = [command, subcommand, &format!("--bound-to={}", std::process::id())].map(OsString::from);
         let args = args.into_iter().chain(config_args).collect();
-        Self { task, timing: Timing::of(task, backup), args, running: None, succeeded: None, failed: None }
+        Self { task, timing: Timing::of(task, backup), args, running: None, succeeded_at: None, failed_at: None }
     }
 
     /// Call this when the backup history changes.
     pub(super) fn reset(&mut self) {
-        (self.succeeded, self.failed) = (None, None);
+        (self.succeeded_at, self.failed_at) = (None, None);
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -82,8 +82,8 @@ impl Periodic {
 
     pub(super) fn start_if_due(&mut self, report: &BackupStatus) {
         let now = Timestamp::now();
-        let must_wait = self.is_running() || self.failed.is_some_and(|failed| now.duration_since(failed).abs() < RETRY);
-        if must_wait || self.timing.next(report, self.succeeded, now).is_none_or(|due| due > now) {
+        let must_wait = self.is_running() || self.failed_at.is_some_and(|failed| now.duration_since(failed).abs() < RETRY_DELAY);
+        if must_wait || self.timing.next_due(report, self.succeeded_at, now).is_none_or(|due| due > now) {
             return;
         }
         tracing::info!("Starting a {}", self.task.name());
@@ -93,7 +93,7 @@ impl Periodic {
         }
     }
 
-    /// The run removes its copy, and is repeated later.
+    /// Terminates the child process, which removes its temporary data. The task is repeated later.
     pub(super) fn cancel(&self) {
         self.running.iter().for_each(|(child, _)| terminate(child));
     }
@@ -109,16 +109,16 @@ impl Periodic {
             return None;
         };
         self.running = None;
-        *(if status.success() { &mut self.succeeded } else { &mut self.failed }) = Some(Timestamp::now());
+        *(if status.success() { &mut self.succeeded_at } else { &mut self.failed_at }) = Some(Timestamp::now());
         let reason = if is_late { "it took more than a day".to_owned() } else { format!("its process ended with {status}") };
         (status.code().is_none() || is_late && !status.success()).then_some((self.task, reason))
     }
 }
 
-impl Drop for Periodic {
+impl Drop for PeriodicTask {
     fn drop(&mut self) {
         if let Some((mut child, _)) = self.running.take() {
-            // The next archiver removes the copy of a dump.
+            // A killed dump leaves its temporary data directory behind. The next archiver process removes it.
             let _ended = child.kill().and_then(|()| child.wait());
         }
     }
@@ -135,7 +135,7 @@ mod tests {
         let report = BackupStatus { bases: vec![BaseStatus::default()], ..BackupStatus::default() };
         let hours = |task, key: &str, at: &str, succeeded| {
             let backup = serde_json::from_value(serde_json::json!({ "store": "", key: at })).unwrap();
-            Timing::of(task, &backup).next(&report, succeeded, Timestamp::UNIX_EPOCH).map(|due| due.as_second() / 3600)
+            Timing::of(task, &backup).next_due(&report, succeeded, Timestamp::UNIX_EPOCH).map(|due| due.as_second() / 3600)
         };
         assert_eq!([Task::Dump, Task::Scrub].map(|task| hours(task, "at", "01:00", None)), [None, Some(168)]);
         assert_eq!(["off", "04:00"].map(|at| hours(Task::Scrub, "scrub_at", at, None)), [None, Some(4)]);

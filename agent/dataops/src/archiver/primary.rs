@@ -1,4 +1,5 @@
-//! The archiver's work on the primary: it uploads the WAL or binlog, and leaves a backup history that has forked.
+//! The archiver's work on the primary: it uploads the WAL or binlog. If a copy of the cluster writes to the same backup history
+//! (a fork), it switches to a new history.
 
 use std::time::Duration;
 
@@ -16,13 +17,13 @@ use super::Archiver;
 use super::disposals::Disposals;
 use super::host_monitor::HostMonitor;
 use super::retention::Retention;
-use super::scan::Scope;
+use super::scan::BackupScope;
 use crate::backup::identity::promotions;
 use crate::repository::related;
 
-/// Between two searches for epochs of another copy of the cluster.
+/// How often the archive is searched for epochs that another copy of the cluster wrote.
 const FORK_CHECK_INTERVAL: Duration = Duration::from_secs(15);
-/// A replaced primary also finds a foreign epoch, its successor's. Within this time its agent reports the lost lease.
+/// A deposed primary mistakes its successor's epoch for a fork. Wait this long, so that its agent can report the lost lease.
 const FORK_CONFIRM_DELAY: Duration = Duration::from_secs(3);
 
 pub(super) struct PrimaryTasks {
@@ -31,21 +32,21 @@ pub(super) struct PrimaryTasks {
     shipper: Shipper,
     /// Starts after the first upload, so that a cloned cluster deletes nothing before it detects the fork.
     pub(super) retention: Option<Retention>,
-    pub(super) host: HostMonitor,
-    next_check: Instant,
-    suspicion: Option<SuspectedFork>,
+    pub(super) backup_host_monitor: HostMonitor,
+    next_fork_check: Instant,
+    suspected_fork: Option<SuspectedFork>,
 }
 
 /// A fork that is not confirmed yet.
 struct SuspectedFork {
-    span: EpochId,
-    since: Instant,
+    epoch_id: EpochId,
+    detected_at: Instant,
     /// ID of the new history. It stays the same if creating it takes several attempts.
-    id: String,
+    new_history_id: String,
 }
 
 impl Archiver {
-    /// Describes this member, the primary of `epoch`, for the shipper.
+    /// Describes this member, the primary of `epoch`, for the log uploader.
     pub(super) fn primary_info(&self, view: &ClusterView, epoch: Epoch, position: Position, read_at: Timestamp) -> PrimaryInfo {
         let name = |id| view.members.iter().find(|member| member.id == id).map(|member| member.name.clone());
         let loss = view.history.iter().rfind(|entry| entry.lost > 0 || entry.reason == PromotionReason::Forced);
@@ -57,11 +58,11 @@ impl Archiver {
             appointed: view.history.iter().filter_map(|entry| Some((entry.epoch, name(entry.member)?))).collect(),
             promotions: promotions(view).collect(),
             last_loss: loss.map(|entry| entry.epoch),
-            archived: self.status.archive_end(),
+            archived_until: self.status.archive_end(),
         }
     }
 
-    /// One round of a primary that holds its lease.
+    /// Uploads new WAL or binlog and checks for a fork. Call it only while this primary holds its lease.
     pub(super) async fn primary_round(&mut self, view: &ClusterView, primary: &PrimaryInfo) -> anyhow::Result<()> {
         let mut result = self.upload(view, primary).await;
         let Some(tasks) = &mut self.primary else { return Ok(result?) };
@@ -70,14 +71,14 @@ impl Archiver {
         }
         if let Err(Error::Forked(fork)) = result {
             let Some(id) = tasks.confirm_fork(primary.reign) else { return Ok(()) };
-            // The next retention scan would see the new history and treat the other copy's history as this cluster's.
+            // Stop retention: its next scan would see the new history and treat the other copy's history as this cluster's.
             tasks.retention = None;
             return Box::pin(self.fork_history(view, primary, *fork, id)).await;
         }
-        tasks.suspicion.take_if(|_| result.is_ok());
+        tasks.suspected_fork.take_if(|_| result.is_ok());
         tasks.retention.get_or_insert_with(|| {
-            let scope = Scope::new(&self.store, &view.name, &tasks.record.id, &self.backup);
-            Retention::start(scope, Disposals::new(&self.source, &self.config))
+            let scope = BackupScope::new(&self.store, &view.name, &tasks.record.id, &self.backup);
+            Retention::start(scope, Disposals::new(&self.config_source, &self.config))
         });
         Ok(result?)
     }
@@ -108,11 +109,19 @@ impl Archiver {
     async fn start_primary_tasks(&self, record: HistoryRecord) -> Result<PrimaryTasks, Error> {
         let history = BackupHistory::open(&self.store, &record.cluster, &record.id);
         history.initialize(&record).await?;
-        if let Some(predecessor) = related::read_predecessor(&self.data) {
+        if let Some(predecessor) = related::read_predecessor(&self.data_dir) {
             history.record_predecessor(&predecessor).await?;
         }
-        let (shipper, host) = (Shipper::new(history.clone(), self.data.clone()), HostMonitor::of(&self.backup));
-        Ok(PrimaryTasks { record, history, shipper, retention: None, host, next_check: Instant::now(), suspicion: None })
+        let (shipper, host) = (Shipper::new(history.clone(), self.data_dir.clone()), HostMonitor::from_config(&self.backup));
+        Ok(PrimaryTasks {
+            record,
+            history,
+            shipper,
+            retention: None,
+            backup_host_monitor: host,
+            next_fork_check: Instant::now(),
+            suspected_fork: None,
+        })
     }
 
     /// Continues in a new backup history. The next round reports the fork and requests a full backup.
@@ -124,23 +133,18 @@ impl Archiver {
         new_id: String,
     ) -> anyhow::Result<()> {
         fork.parent = self.history_id(view);
-        let id = self.fork_of_former_primary(view, primary, &fork.parent).await?.unwrap_or(new_id);
+        let id = self.find_existing_fork(view, primary, &fork.parent).await?.unwrap_or(new_id);
         let history = BackupHistory::open(&self.store, &view.name, &id);
         if history.fork().await?.is_none() {
             history.record_fork(&fork).await?;
         }
         history.initialize(&self.history_record(view, id.clone())).await?;
         tracing::error!(left = fork.parent, history = id, "The backup history has forked: {}", fork.reason);
-        backup_history::enter(self.config.exchange(), &id).context("cannot record the new backup history")
+        backup_history::switch_to_fork(self.config.exchange(), &id).context("cannot record the new backup history")
     }
 
-    /// This member may have been down when its cluster left the history.
-    async fn fork_of_former_primary(
-        &self,
-        view: &ClusterView,
-        primary: &PrimaryInfo,
-        parent: &str,
-    ) -> Result<Option<String>, Error> {
+    /// Finds a history that an earlier primary of this cluster forked from `parent`, possibly while this member was down.
+    async fn find_existing_fork(&self, view: &ClusterView, primary: &PrimaryInfo, parent: &str) -> Result<Option<String>, Error> {
         let is_ours = |promotion: Promotion| promotion.epoch_id < primary.reign && primary.promotions.contains(&promotion);
         for id in self.store.open_forks(&view.name, parent).await? {
             let fork = BackupHistory::open(&self.store, &view.name, &id).fork().await?;
@@ -158,11 +162,11 @@ impl PrimaryTasks {
     }
 
     pub(super) fn suspects_fork(&self) -> bool {
-        self.suspicion.is_some()
+        self.suspected_fork.is_some()
     }
 
     async fn check_fork(&mut self, primary: &PrimaryInfo) -> Result<(), Error> {
-        if Instant::now() < self.next_check {
+        if Instant::now() < self.next_fork_check {
             return Ok(());
         }
         if self.shipper.check_epochs(primary).await? {
@@ -170,17 +174,17 @@ impl PrimaryTasks {
             self.history.initialize(&self.record).await?;
             self.rescan();
         }
-        self.next_check = Instant::now() + FORK_CHECK_INTERVAL;
+        self.next_fork_check = Instant::now() + FORK_CHECK_INTERVAL;
         Ok(())
     }
 
     /// Records that a fork was detected. Returns the ID of the new history once the fork is confirmed.
-    fn confirm_fork(&mut self, span: EpochId) -> Option<String> {
-        self.suspicion.take_if(|suspicion| suspicion.span != span);
-        let suspicion = self.suspicion.get_or_insert_with(|| {
-            let id = fork::id(&self.record.id, regent_node::random::number() as u32);
-            SuspectedFork { span, since: Instant::now(), id }
+    fn confirm_fork(&mut self, epoch_id: EpochId) -> Option<String> {
+        self.suspected_fork.take_if(|suspicion| suspicion.epoch_id != epoch_id);
+        let suspicion = self.suspected_fork.get_or_insert_with(|| {
+            let id = fork::new_id(&self.record.id, regent_node::random::number() as u32);
+            SuspectedFork { epoch_id, detected_at: Instant::now(), new_history_id: id }
         });
-        (suspicion.since.elapsed() >= FORK_CONFIRM_DELAY).then(|| suspicion.id.clone())
+        (suspicion.detected_at.elapsed() >= FORK_CONFIRM_DELAY).then(|| suspicion.new_history_id.clone())
     }
 }

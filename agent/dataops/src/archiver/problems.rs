@@ -7,9 +7,9 @@ use regent_core::Reason;
 
 pub(super) const KEY_CHANGED: &str = "the encryption key has changed, and no base backup has the new one yet: \
                                       give all members the same backup.key_file";
-pub(super) const GAP: &str = "the archived log has a gap: later writes cannot be restored until the next base backup";
+pub(super) const ARCHIVE_GAP: &str = "the archived log has a gap: later writes cannot be restored until the next base backup";
 
-/// `open` are the forks of the history `own` that are not abandoned.
+/// Reports that another copy of the cluster shares the repository. `open`: the forks of history `own` that are not abandoned.
 pub(super) fn fork(own: &str, open: &[String]) -> Option<String> {
     let others: Vec<&str> = open.iter().map(String::as_str).filter(|id| *id != own).collect();
     let message = match open.len() - others.len() {
@@ -39,7 +39,7 @@ pub(super) fn overdue(task: &str, due: Option<Timestamp>, now: Timestamp) -> Opt
     due.filter(|due| *due < now).map(|_| format!("the scheduled {task} is overdue: read the archiver's log on the replicas"))
 }
 
-/// For the history of a cluster that this one was restored from, and that may still exist.
+/// Reports backups past the maximum age that belong to the cluster this one was restored from, which may still exist.
 pub(super) fn past_deadline(history: &str, backups: &Overview, after_days: u32, now: Timestamp) -> Option<String> {
     let age = now.duration_since(backups.bases.first()?.manifest.at);
     (age > SignedDuration::from_hours(24 * (i64::from(after_days) + 1))).then(|| {

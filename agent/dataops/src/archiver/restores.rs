@@ -29,7 +29,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 const ATTEMPTS_FILE: &str = "restore-begun.json";
-/// Each attempt copies everything again, and a process that ran out of memory this often will keep doing so.
+/// Low, because each attempt copies everything again, and a restore that repeatedly ran out of memory will keep doing so.
 const MAX_ATTEMPTS: u32 = 3;
 const CHILD_POLL: Duration = Duration::from_millis(100);
 /// Lets the temporary server of a killed restore exit.
@@ -109,7 +109,7 @@ async fn serve(config_args: Vec<OsString>, dir: PathBuf) {
         };
         match run.child.try_wait() {
             Ok(None) => sleep(CHILD_POLL).await,
-            // Its last line of output is no error message, and the archiver may be killed next.
+            // Retry instead of reporting a failure: the output has no error message, and the archiver may be killed next.
             Ok(Some(status)) if status.signal() == Some(Signal::KILL.as_raw()) => {
                 tracing::warn!("The restore was killed");
                 running = None;
@@ -148,7 +148,7 @@ impl RunningRestore {
 
 impl Drop for RunningRestore {
     fn drop(&mut self) {
-        // Its temporary server exits with it.
+        // The restore's temporary server exits when the restore process dies.
         let _ended = self.child.kill();
         let _reaped = self.child.wait();
     }
@@ -159,7 +159,7 @@ impl DirectoryWatch {
         let watch = || -> std::io::Result<pipe::Receiver> {
             let watch = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
             inotify::add_watch(&watch, dir, WatchFlags::MOVED_TO)?;
-            // It is read as a pipe is.
+            // An inotify descriptor can be read like a pipe.
             pipe::Receiver::from_owned_fd_unchecked(watch)
         };
         Self(watch().inspect_err(|error| tracing::debug!(%error, "Falling back to polling for restore requests")).ok())
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_request_does_not_show_the_output_of_the_last() {
+    fn new_request_clears_the_output_of_the_previous_restore() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join(OUTPUT_FILE), "Nothing was changed: this was a dry run.").unwrap();
         let request = RestoreRequest {

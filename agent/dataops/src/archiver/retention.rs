@@ -2,7 +2,7 @@
 //! binlog archiving and never delays it.
 //!
 //! ```text
-//!   <cluster>/<id>       an earlier data incarnation: expires under the same retention
+//!   <cluster>/<id>       the backups from before a restore: they expire under the same retention
 //!            /<id>-1     the current data ─► base backups, recovery window, continuity of the archive
 //! ```
 
@@ -19,13 +19,13 @@ use tokio::time::{Instant, sleep};
 
 use super::disposals::Disposals;
 use super::inventory::Inventory;
-use super::scan::Scope;
+use super::scan::BackupScope;
 
 /// How often the repository's base backups are listed.
 const LIST_INTERVAL: Duration = Duration::from_secs(30);
-/// The same for a directory, whose requests are free.
+/// Shorter interval for a file:// repository, where listing costs nothing.
 const DIR_LIST_INTERVAL: Duration = Duration::from_secs(10);
-/// Delay until the next full scan and expiry, per request of the last scan. The total is clamped to `RESCAN_RANGE`.
+/// Each repository request of a full scan delays the next scan by this much. The total is clamped to `RESCAN_RANGE`.
 const RESCAN_PER_REQUEST: Duration = Duration::from_secs(1);
 const RESCAN_RANGE: [Duration; 2] = [Duration::from_secs(60), Duration::from_secs(900)];
 
@@ -53,7 +53,7 @@ pub(super) struct RetentionReport {
 struct Listing {
     bases: Vec<BaseId>,
     dumps: Vec<BaseId>,
-    outcomes: Vec<String>,
+    task_outcomes: Vec<String>,
     forks: Vec<String>,
     drill: Option<Drill>,
 }
@@ -61,43 +61,43 @@ struct Listing {
 struct CachedCatalog {
     listing: Listing,
     inventory: Arc<Inventory>,
-    /// See [`super::scan::Scan`].
-    owned: Vec<String>,
-    clock: Timestamp,
-    at: Instant,
+    /// The backup histories in which this archiver may delete objects.
+    owned_histories: Vec<String>,
+    retention_time: Timestamp,
+    scanned_at: Instant,
     valid_for: Duration,
     /// Why expired backups could not be deleted.
     problem: String,
 }
 
-/// Whether a base backup or dump was finished or verified since the scan. Probing these avoids a large full listing.
-async fn has_advanced(history: &BackupHistory, CachedCatalog { listing, inventory, .. }: &CachedCatalog) -> bool {
-    // A directory still lists the names of expired backups.
+/// Whether a base backup or dump was finished or verified since the scan. Probes single objects, to avoid a full listing.
+async fn has_backup_progress(history: &BackupHistory, CachedCatalog { listing, inventory, .. }: &CachedCatalog) -> bool {
+    // A file:// repository still lists the names of expired backups, so probe only recent names.
     let is_recent = |id: &&BaseId| id.time().is_some_and(|started| Timestamp::now().duration_since(started).as_hours() < 48);
-    let is_listed = |id: &BaseId| inventory.bases.iter().chain(&inventory.dumps).any(|base| base.id == id.to_string());
+    let is_listed = |id: &BaseId| inventory.base_backups.iter().chain(&inventory.dumps).any(|base| base.id == id.to_string());
     for base in listing.bases.iter().filter(is_recent).filter(|id| !is_listed(id)) {
         if history.manifest(base).await.is_ok() {
             return true;
         }
     }
     for dump in listing.dumps.iter().filter(is_recent).filter(|id| !is_listed(id)) {
-        if history.dumps().has(dump).await {
+        if history.dumps().is_finished(dump).await {
             return true;
         }
     }
-    let unverified = inventory.bases.last().filter(|base| base.is_usable() && !base.verified);
+    let unverified = inventory.base_backups.last().filter(|base| base.is_usable() && !base.verified);
     let Some(base) = unverified.and_then(|base| base.id.parse().ok()) else { return false };
     history.verification(&base).await.is_ok_and(|verified| verified.is_some())
 }
 
-/// The time by which backups age. It is capped so that a forward clock jump expires none.
+/// The current time for retention, capped by the monotonic clock so that a forward clock jump expires no backup.
 fn trusted_time(now: Timestamp, started: Timestamp, elapsed: Duration) -> Timestamp {
     now.min(started.checked_add(elapsed + MAX_CLOCK_JUMP).unwrap_or(now))
 }
 
 impl Retention {
     /// Call it within a [`tokio::task::LocalSet`].
-    pub(super) fn start(scope: Scope, disposals: Disposals) -> Self {
+    pub(super) fn start(scope: BackupScope, disposals: Disposals) -> Self {
         let (sender, report) = watch::channel(RetentionReport::default());
         let rescan = Rc::new(Notify::new());
         let task = spawn_local(scope.run_retention(disposals, sender, Rc::clone(&rescan)));
@@ -123,7 +123,7 @@ impl Drop for Retention {
     }
 }
 
-impl Scope {
+impl BackupScope {
     async fn run_retention(self, mut disposals: Disposals, sender: watch::Sender<RetentionReport>, rescan: Rc<Notify>) {
         let (mut cache, started) = (None, (Timestamp::now(), Instant::now()));
         loop {
@@ -131,11 +131,11 @@ impl Scope {
             let polled_at = Instant::now();
             let result = self.poll(&mut cache, &sender, now).await;
             let (is_readable, problem) = (result.is_ok(), result.unwrap_or_else(|error| error.to_string()));
-            // After a failed poll, the alert must not wait for more requests to time out.
+            // Skip the maximum-age deletion after a failed poll, so that the alert does not wait for more requests to time out.
             if let Some(scanned) = cache.as_ref().filter(|_| is_readable)
-                // A directory has no clock of its own that could confirm a jump.
-                && let now = if self.store.is_directory() { scanned.clock } else { now }
-                && Box::pin(disposals.step(&self, &scanned.owned, now, scanned.at >= polled_at)).await
+                // A file:// repository has no clock to check ours against, so use the time that advances only with the archive.
+                && let now = if self.store.is_directory() { scanned.retention_time } else { now }
+                && Box::pin(disposals.step(&self, &scanned.owned_histories, now, scanned.scanned_at >= polled_at)).await
             {
                 cache = None;
                 let _repeated_soon = self.poll(&mut cache, &sender, now).await;
@@ -159,10 +159,11 @@ impl Scope {
         sender: &watch::Sender<RetentionReport>,
         now: Timestamp,
     ) -> Result<String, Error> {
-        let (at, history) = (Instant::now(), self.place(&self.history_id));
+        let (at, history) = (Instant::now(), self.open_history(&self.history_id));
         let listing = Box::pin(self.listing(&history)).await?;
-        if let Some(cache) = cache.as_ref().filter(|cache| cache.listing == listing && cache.at.elapsed() < cache.valid_for)
-            && !has_advanced(&history, cache).await
+        if let Some(cache) =
+            cache.as_ref().filter(|cache| cache.listing == listing && cache.scanned_at.elapsed() < cache.valid_for)
+            && !has_backup_progress(&history, cache).await
         {
             return Ok(cache.problem.clone());
         }
@@ -175,8 +176,16 @@ impl Scope {
             .send_modify(|report| (report.inventory, report.drill) = (Some((at, Arc::clone(&inventory))), listing.drill.clone()));
         let failure = Box::pin(scan.expire(&self.backup)).await.err();
         let problem = failure.map(|error| format!("cannot delete expired backups: {error}")).unwrap_or_default();
-        let (owned, clock) = (scan.owned, scan.clock);
-        *cache = Some(CachedCatalog { listing, inventory, owned, clock, at, valid_for, problem: problem.clone() });
+        let (owned, clock) = (scan.owned_histories, scan.retention_time);
+        *cache = Some(CachedCatalog {
+            listing,
+            inventory,
+            owned_histories: owned,
+            retention_time: clock,
+            scanned_at: at,
+            valid_for,
+            problem: problem.clone(),
+        });
         Ok(problem)
     }
 
@@ -184,7 +193,7 @@ impl Scope {
         let (dumps, forks) = (history.dumps(), self.store.open_forks(&self.cluster, &self.history_id));
         let (bases, dumps, outcomes, forks, drill) =
             tokio::try_join!(history.base_names(), dumps.names(), history.outcome_names(), forks, history.last_drill())?;
-        Ok(Listing { bases, dumps, outcomes, forks, drill })
+        Ok(Listing { bases, dumps, task_outcomes: outcomes, forks, drill })
     }
 }
 

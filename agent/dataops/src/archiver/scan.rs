@@ -6,36 +6,37 @@ use regent_archive::retention::{Expired, RetentionPeriods};
 use regent_archive::{BackupHistory, Dumps, Error, Incarnation, Outline, Overview, RecoveryTarget, Repository, Schedule, Scrub};
 use regent_node::config::Backup;
 
-use super::inventory::{Current, History, Inventory};
-use crate::repository::related::{self, Related};
+use super::inventory::{CurrentHistory, HistoryContents, Inventory};
+use crate::repository::related::{self, RelatedHistory};
 
 /// The cluster whose backups are scanned, and its backup settings.
-pub(super) struct Scope {
+pub(super) struct BackupScope {
     pub(super) store: Repository,
-    /// The cluster's name, and the history that it writes to.
+    /// The cluster's name.
     pub(super) cluster: String,
+    /// The backup history that the cluster writes to.
     pub(super) history_id: String,
     pub(super) backup: Backup,
 }
 
 pub(super) struct Scan {
     pub(super) inventory: Inventory,
-    /// The time by which backups age. It stands still while nothing is archived.
-    pub(super) clock: Timestamp,
-    /// The histories in which this archiver may delete. None while a fork is open.
-    pub(super) owned: Vec<String>,
-    expiries: Vec<Expiry>,
+    /// The current time for retention. It stops advancing while nothing is archived.
+    pub(super) retention_time: Timestamp,
+    /// The histories in which this archiver may delete. Empty until a fork by another copy of the cluster is resolved.
+    pub(super) owned_histories: Vec<String>,
+    expiries: Vec<ExpiryPlan>,
     dumps: Vec<BaseBackup>,
 }
 
-struct Expiry {
+struct ExpiryPlan {
     history: BackupHistory,
     expired: Expired,
     dumps: Dumps,
     keeps_newest_dump: bool,
 }
 
-/// A history without its archive, which takes the most memory.
+/// The listing of a backup history without its WAL or binlog archive, which would take the most memory.
 struct ListedHistory {
     incarnation: Incarnation,
     scrub: Scrub,
@@ -51,23 +52,23 @@ impl ListedHistory {
         Ok(Self { incarnation, scrub, dumps, stored_dumps })
     }
 
-    async fn outline(&self) -> Result<Outline, Error> {
+    async fn read_outline(&self) -> Result<Outline, Error> {
         let mut outline = self.incarnation.outline().await?;
-        outline.skip_other_keys();
+        outline.skip_undecryptable();
         Ok(outline)
     }
 
-    fn history<'a>(&'a self, id: &'a str, outline: &Outline) -> History<'a> {
-        History { id, backups: outline.overview(), dumps: &self.stored_dumps, scrub: &self.scrub }
+    fn contents<'a>(&'a self, id: &'a str, outline: &Outline) -> HistoryContents<'a> {
+        HistoryContents { id, backups: outline.overview(), dumps: &self.stored_dumps, scrub: &self.scrub }
     }
 }
 
-impl Scope {
+impl BackupScope {
     pub(super) fn new(store: &Repository, cluster: &str, history_id: &str, backup: &Backup) -> Self {
         Self { store: store.clone(), cluster: cluster.to_owned(), history_id: history_id.to_owned(), backup: backup.clone() }
     }
 
-    pub(super) fn place(&self, history: &str) -> BackupHistory {
+    pub(super) fn open_history(&self, history: &str) -> BackupHistory {
         BackupHistory::open(&self.store, &self.cluster, history)
     }
 
@@ -75,61 +76,67 @@ impl Scope {
         Schedule::parse(self.backup.at.as_deref(), &self.cluster).ok()
     }
 
-    /// `forks` are the open forks of the current history.
+    /// `forks` are the IDs of the current history's forks that no operator has abandoned.
     pub(super) async fn scan(&self, forks: &[String], now: Timestamp) -> Result<Scan, Error> {
-        let (own, others) = tokio::try_join!(ListedHistory::read(self.place(&self.history_id)), self.other_histories())?;
-        let mut outline = own.outline().await?;
+        let (own, others) = tokio::try_join!(ListedHistory::read(self.open_history(&self.history_id)), self.other_histories())?;
+        let mut outline = own.read_outline().await?;
         let refusal = Box::pin(outline.check(&RecoveryTarget::Latest, &[])).await?.err().map(|refusal| refusal.why);
-        let current = Current { refusal, failures: own.incarnation.place.failures().await?, forks };
+        let current = CurrentHistory { restore_blocker: refusal, failures: own.incarnation.place.failures().await?, forks };
         let clock = outline.retention_clock(&self.backup.keep, now);
         let owned = || others.iter().filter(|(related, ..)| related.is_owned).map(|(_, listed, _)| listed).chain([&own]);
         // Future-dated backups must not take a weekly or monthly retention slot from the others.
         let bases = owned().flat_map(|listed| &listed.incarnation.bases).filter(|base| base.manifest.at <= clock);
         let (spans, dumps) =
             (self.backup.keep.periods(bases, clock), owned().flat_map(|listed| listed.stored_dumps.bases.clone()));
-        let mut scan =
-            Scan { inventory: Inventory::default(), clock, owned: Vec::new(), expiries: Vec::new(), dumps: dumps.collect() };
-        let is_restorable = current.refusal.is_none();
+        let mut scan = Scan {
+            inventory: Inventory::default(),
+            retention_time: clock,
+            owned_histories: Vec::new(),
+            expiries: Vec::new(),
+            dumps: dumps.collect(),
+        };
+        let is_restorable = current.restore_blocker.is_none();
         for (related, listed, is_past) in &others {
-            let outline = listed.outline().await?;
-            let history = listed.history(&related.id, &outline);
-            // Until then its backups may be the only ones for a part of the recovery window.
+            let outline = listed.read_outline().await?;
+            let history = listed.contents(&related.id, &outline);
+            // Expire a history only if it was replaced before the retention window began. Otherwise it alone may cover part of
+            // that window.
             let is_superseded = related.superseded_at.or(history.backups.log_end) <= Some(self.backup.keep.window_start(clock));
-            scan.inventory.add(&history, related.is_owned, *is_past, self, now);
-            scan.owned.extend(related.is_owned.then(|| related.id.clone()));
+            scan.inventory.add_other_history(&history, related.is_owned, *is_past, self, now);
+            scan.owned_histories.extend(related.is_owned.then(|| related.id.clone()));
             if related.is_owned && is_restorable && is_superseded {
-                scan.expiries.push(self.expiry(&related.id, listed, &outline, &spans, own.stored_dumps.bases.is_empty()));
+                scan.expiries.push(self.plan_expiry(&related.id, listed, &outline, &spans, own.stored_dumps.bases.is_empty()));
             }
         }
-        scan.inventory.add_current(&own.history("", &outline), &current, self, now);
-        scan.expiries.push(self.expiry(&self.history_id, &own, &outline, &spans, true));
-        scan.owned.push(self.history_id.clone());
+        scan.inventory.add_current(&own.contents("", &outline), &current, self, now);
+        scan.expiries.push(self.plan_expiry(&self.history_id, &own, &outline, &spans, true));
+        scan.owned_histories.push(self.history_id.clone());
         if forks != [self.history_id.clone()] {
-            (scan.owned, scan.expiries) = Default::default();
+            (scan.owned_histories, scan.expiries) = Default::default();
         }
         Ok(scan)
     }
 
-    fn expiry(
+    fn plan_expiry(
         &self,
         id: &str,
         listed: &ListedHistory,
         outline: &Outline,
         spans: &RetentionPeriods,
         keeps_newest_dump: bool,
-    ) -> Expiry {
+    ) -> ExpiryPlan {
         let expired = outline.expired(spans, &listed.incarnation.names, id == self.history_id);
-        Expiry { history: self.place(id), expired, dumps: listed.dumps.clone(), keeps_newest_dump }
+        ExpiryPlan { history: self.open_history(id), expired, dumps: listed.dumps.clone(), keeps_newest_dump }
     }
 
     /// The other histories, each with whether a restore to an earlier time uses it automatically.
-    async fn other_histories(&self) -> Result<Vec<(Related, ListedHistory, bool)>, Error> {
-        let (mut fork, mut others) = (self.place(&self.history_id).fork().await?, Vec::new());
+    async fn other_histories(&self) -> Result<Vec<(RelatedHistory, ListedHistory, bool)>, Error> {
+        let (mut fork, mut others) = (self.open_history(&self.history_id).fork().await?, Vec::new());
         let own = regent_archive::layout::split_history_id(&self.history_id);
-        for related in related::of(&self.store, &self.cluster, &self.history_id).await?.into_iter().rev() {
+        for related in related::list(&self.store, &self.cluster, &self.history_id).await?.into_iter().rev() {
             let (mut history, (cluster_id, incarnation)) =
-                (self.place(&related.id), regent_archive::layout::split_history_id(&related.id));
-            // Later incarnations were rolled back.
+                (self.open_history(&related.id), regent_archive::layout::split_history_id(&related.id));
+            // A history with a higher number belongs to a restore that was rolled back, so it is not selected automatically.
             let mut is_past = cluster_id == own.0 && incarnation < own.1;
             if let Some(left) = fork.take_if(|fork| fork.parent == related.id) {
                 (fork, history, is_past) = (history.fork().await?, history.before_fork(&left), true);
@@ -144,9 +151,9 @@ impl Scan {
     /// Deletes expired backups. A failure in one history does not stop the others.
     pub(super) async fn expire(&self, backup: &Backup) -> Result<(), Error> {
         let mut result = Ok(());
-        for Expiry { history, expired, dumps, keeps_newest_dump } in &self.expiries {
+        for ExpiryPlan { history, expired, dumps, keeps_newest_dump } in &self.expiries {
             result = result.and(history.expire(expired).await);
-            result = result.and(dumps.expire(&backup.keep, &self.dumps, self.clock, *keeps_newest_dump).await);
+            result = result.and(dumps.expire(&backup.keep, &self.dumps, self.retention_time, *keeps_newest_dump).await);
         }
         result
     }

@@ -14,13 +14,13 @@ use super::Archiver;
 
 /// Limits the final upload when this process is exiting.
 pub(super) const UPLOAD_TIMEOUT: Duration = Duration::from_secs(20);
-/// If the agent got the same signal, its status shows that within this time.
+/// If the agent also received the stop signal, its status shows the shutdown within this time.
 const SIGNAL_GRACE: Duration = Duration::from_millis(500);
-const POLL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn await_final_position(directory: &Path) {
     loop {
-        sleep(POLL).await;
+        sleep(POLL_INTERVAL).await;
         if final_position::read(directory).is_some() {
             return;
         }
@@ -33,17 +33,17 @@ impl Archiver {
     }
 
     /// Does nothing unless the server has shut down as primary. Returns whether it has uploaded.
-    pub(super) async fn upload_tail(&mut self) -> anyhow::Result<bool> {
+    pub(super) async fn upload_last_commits(&mut self) -> anyhow::Result<bool> {
         let Some(end) = self.final_position() else { return Ok(false) };
         let Some(view) = self.last_view.clone() else { return Ok(false) };
-        // A later primary archives these commits itself, and the local files may have been replaced since.
+        // Skip the upload if there is a later primary: it archives these commits, and the local files may have been replaced.
         let is_current = (&view.cluster_id, view.life) == (&end.cluster_id, end.incarnation) && view.epoch <= end.epoch;
         if is_current {
             let at = clock::from_unix_ms(end.at_ms).context("the final position has an invalid time")?;
             let primary = self.primary_info(&view, end.epoch, end.position, at);
             match self.upload(&view, &primary).await {
                 Ok(()) => tracing::info!(position = %primary.held, "Archived the last commit before the shutdown"),
-                // Without a lease, a successor is indistinguishable from another copy of the cluster.
+                // Without a lease, a new primary is indistinguishable from another copy of the cluster, so only warn.
                 Err(Error::Forked(_)) => tracing::warn!("Another primary writes to the archive: the last commits stay here"),
                 Err(error) => return Err(error.into()),
             }
@@ -57,20 +57,22 @@ impl Archiver {
     /// Uploads the last commits and writes the status before the process exits.
     pub(super) async fn finish(&mut self) {
         let _timed_out = timeout(self.config.switchover_timeout() + self.config.stop_timeout(), self.await_primary_stop()).await;
-        if let Err(error) = timeout(UPLOAD_TIMEOUT, self.upload_tail()).await.unwrap_or_else(|_| Err(anyhow!("timed out"))) {
+        if let Err(error) =
+            timeout(UPLOAD_TIMEOUT, self.upload_last_commits()).await.unwrap_or_else(|_| Err(anyhow!("timed out")))
+        {
             tracing::error!("The last commits are not archived until the next start: {error:#}");
         }
         self.status.write().await;
     }
 
-    /// When all processes get SIGTERM at once, the primary still accepts writes for a moment.
+    /// Waits for the local primary to stop. When all processes get SIGTERM at once, it still accepts writes for a moment.
     async fn await_primary_stop(&mut self) {
         let started = Instant::now();
         loop {
             let is_early = started.elapsed() < SIGNAL_GRACE;
             let Ok(view) = self.fetch_view().await else { return };
             let me = view.named(&self.config.member.name).filter(|me| me.epoch == view.epoch && view.primary == Some(me.id));
-            // PostgreSQL's final position is read after the server has exited.
+            // Keep waiting while the member is leaving, because PostgreSQL's final position is read after the server has exited.
             let is_expected = me.is_some_and(|me| me.leaving || (me.role == Role::Primary && (is_early || view.stopped)));
             if !is_expected || self.final_position().is_some() {
                 return;

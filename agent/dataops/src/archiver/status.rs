@@ -17,12 +17,12 @@ use super::inventory::merge_spans;
 use super::retention::RetentionReport;
 use crate::restore;
 
-/// A base backup is verified soon after its upload, or not at all.
-const VERIFIED_WITHIN: Duration = Duration::from_secs(2 * 3600);
+/// Warn about an unverified base backup after this time. Verification happens soon after the upload, or never.
+const VERIFICATION_DEADLINE: Duration = Duration::from_secs(2 * 3600);
 
 pub(super) struct StatusWriter {
     file: PathBuf,
-    data: PathBuf,
+    data_dir: PathBuf,
     /// The server's WAL or binlog directory.
     log_dir: PathBuf,
     report: BackupStatus,
@@ -30,17 +30,17 @@ pub(super) struct StatusWriter {
     repository: Repository,
     child_requests: Requests,
     state: RepositoryState,
-    archived: Option<Timestamp>,
-    /// The local wall-clock time when `archived` was last updated.
-    archived_at: Option<Timestamp>,
+    archived_until: Option<Timestamp>,
+    /// The local wall-clock time of the last upload.
+    last_upload_at: Option<Timestamp>,
     is_primary: bool,
     /// Why WAL or binlog archiving fails. Empty if it works.
-    log_error: String,
-    /// Error and start time of the last local base backup. Cleared when any member takes a later one.
-    failure: Option<(String, Timestamp)>,
+    archiving_error: String,
+    /// Error and start time of the last local base backup, if it failed. Cleared when any member takes a later backup.
+    backup_failure: Option<(String, Timestamp)>,
     member: String,
     interval_s: u64,
-    history: String,
+    history_id: String,
     world_readable: bool,
     permission_check: Option<std::thread::JoinHandle<bool>>,
 }
@@ -57,18 +57,18 @@ struct RepositoryState {
     is_continuous: bool,
     /// When archiving last resumed after a gap.
     gap_at: Option<Instant>,
-    problem: String,
+    retention_problem: String,
     /// Warning that the newest base backup is unverified, and when it first appeared.
-    unverified: Option<(String, Instant)>,
-    host_problem: String,
-    problems: Vec<String>,
+    unverified_warning: Option<(String, Instant)>,
+    backup_host_problem: String,
+    scan_problems: Vec<String>,
     /// An earlier scan found a recovery window.
     was_restorable: bool,
 }
 
 /// Reports why the archiver cannot start.
 pub(super) async fn record_failure(directory: &Path, reason: &str) {
-    // Report as a primary would: metrics and alerts must show it, and this member may be promoted.
+    // Set `archives` as a primary would: metrics and alerts must show the failure, and this member may be promoted.
     let last = backup_status::read(directory).unwrap_or_default();
     let (stored, stored_ms, log_free) = (last.stored, last.stored_ms, last.log_room);
     let (problem, at_ms) = (reason.to_owned(), unix_ms(Timestamp::now()));
@@ -109,19 +109,19 @@ impl StatusWriter {
         Self {
             file: directory.join(FILE),
             report: BackupStatus { store: store.url().to_owned(), stored, stored_ms, ..BackupStatus::default() },
-            data: data.to_owned(),
+            data_dir: data.to_owned(),
             log_dir,
             repository: store.clone(),
             child_requests: Requests::default(),
             state: RepositoryState::default(),
-            archived: None,
-            archived_at: None,
+            archived_until: None,
+            last_upload_at: None,
             is_primary: false,
-            log_error: String::new(),
-            failure: None,
+            archiving_error: String::new(),
+            backup_failure: None,
             member: String::new(),
             interval_s: 0,
-            history: last.history,
+            history_id: last.history,
             world_readable: false,
             permission_check: None,
         }
@@ -132,7 +132,7 @@ impl StatusWriter {
     }
 
     pub(super) fn set_history(&mut self, history: String) {
-        self.history = history;
+        self.history_id = history;
     }
 
     /// The end of the archive, as this member last knew it.
@@ -144,7 +144,7 @@ impl StatusWriter {
     pub(super) fn set_replica(&mut self) {
         let BackupStatus { store, doing, stored, stored_ms, .. } = std::mem::take(&mut self.report);
         self.report = BackupStatus { store, doing, stored, stored_ms, ..BackupStatus::default() };
-        (self.state, self.archived, self.archived_at, self.is_primary) = (RepositoryState::default(), None, None, false);
+        (self.state, self.archived_until, self.last_upload_at, self.is_primary) = (RepositoryState::default(), None, None, false);
     }
 
     pub(super) fn set_primary(&mut self) {
@@ -155,13 +155,13 @@ impl StatusWriter {
     pub(super) fn reset(&mut self) {
         self.set_replica();
         (self.report.stored, self.report.stored_ms) = (None, None);
-        // A history that returns after a rollback already has backups, so no new one would clear the failure.
-        self.failure = None;
+        // Clear the failure here: after a rolled-back restore the old history has backups, so no new backup would clear it.
+        self.backup_failure = None;
     }
 
     /// Copies the archive position from the primary's status.
-    pub(super) fn follow(&mut self, primary: BackupStatus) {
-        self.failure.take_if(|(_, started)| has_base_since(&primary, *started));
+    pub(super) fn copy_from_primary(&mut self, primary: BackupStatus) {
+        self.backup_failure.take_if(|(_, started)| has_base_since(&primary, *started));
         if primary.stored.is_some() {
             (self.report.stored, self.report.stored_ms) = (primary.stored, primary.stored_ms);
         }
@@ -170,7 +170,7 @@ impl StatusWriter {
     pub(super) fn record_upload(&mut self, shipped: &Shipped) {
         (self.report.stored, self.report.stored_ms) = (Some(shipped.reaches.clone()), Some(unix_ms(shipped.complete)));
         self.report.stored_bytes += shipped.stored;
-        (self.archived, self.archived_at) = (Some(shipped.complete), Some(Timestamp::now()));
+        (self.archived_until, self.last_upload_at) = (Some(shipped.complete), Some(Timestamp::now()));
         if shipped.gap {
             // No existing base backup has a continuous log any more.
             (self.state.gap_at, self.state.is_continuous) = (Some(Instant::now()), false);
@@ -178,7 +178,8 @@ impl StatusWriter {
         self.extend_window();
     }
 
-    /// Notes whether other users can read the backups. It reports the previous check, because a hung mount must delay nothing.
+    /// Checks in a thread whether other users can read the backups. Uses the previous check's result, so a hung mount delays
+    /// nothing.
     pub(super) fn check_permissions(&mut self, cluster: &str) {
         if let Some(ended) = self.permission_check.take_if(|check| check.is_finished()) {
             self.world_readable = ended.join().unwrap_or(false);
@@ -190,10 +191,10 @@ impl StatusWriter {
     }
 
     pub(super) fn set_host_problem(&mut self, problem: String) {
-        if !problem.is_empty() && problem != self.state.host_problem {
+        if !problem.is_empty() && problem != self.state.backup_host_problem {
             tracing::warn!("{problem}");
         }
-        self.state.host_problem = problem;
+        self.state.backup_host_problem = problem;
     }
 
     pub(super) fn set_activity(&mut self, activity: &str) {
@@ -202,30 +203,30 @@ impl StatusWriter {
 
     /// `reason` is set if the local base backup failed.
     pub(super) fn backup_ended(&mut self, started: Timestamp, reason: Option<String>) {
-        self.failure = reason.inspect(|reason| tracing::error!("{reason}")).map(|reason| (reason, started));
+        self.backup_failure = reason.inspect(|reason| tracing::error!("{reason}")).map(|reason| (reason, started));
     }
 
     pub(super) fn apply_report(&mut self, update: RetentionReport) {
         let RetentionReport { inventory: scan, problem, drill } = update;
-        (self.state.problem, self.report.drill) = (problem, drill);
+        (self.state.retention_problem, self.report.drill) = (problem, drill);
         // Skip a repeated report of the same scan: the archive has grown since.
         if let Some((started, scan)) = scan.filter(|(started, _)| self.state.scanned_at != Some(*started)) {
             let report = &mut self.report;
-            (report.bases, report.stored_bytes) = (scan.bases.clone(), scan.stored_bytes);
-            (report.planned, report.made, report.gaps) = (scan.planned, scan.completed, scan.gaps);
-            (report.dumps, report.scrub_ms, report.damaged) = (scan.dumps.clone(), scan.scrub_ms, scan.damage.len() as u64);
+            (report.bases, report.stored_bytes) = (scan.base_backups.clone(), scan.stored_bytes);
+            (report.planned, report.made, report.gaps) = (scan.scheduled_backups, scan.completed_backups, scan.gaps);
+            (report.dumps, report.scrub_ms, report.damaged) = (scan.dumps.clone(), scan.last_scrub_ms, scan.damage.len() as u64);
             (report.base_due_ms, report.verification_due_ms) = (scan.base_due_ms, scan.verification_due_ms);
             let state = &mut self.state;
-            scan.problems.iter().filter(|new| !state.problems.contains(new)).for_each(|new| tracing::warn!("{new}"));
-            state.problems.clone_from(&scan.problems);
+            scan.problems.iter().filter(|new| !state.scan_problems.contains(new)).for_each(|new| tracing::warn!("{new}"));
+            state.scan_problems.clone_from(&scan.problems);
             state.was_restorable |= !scan.windows.is_empty();
             state.scanned_at = Some(started);
             (state.windows, state.older_windows) = (scan.windows.clone(), scan.older_windows.clone());
-            if state.unverified.as_ref().is_none_or(|(text, _)| *text != scan.unverified) {
-                state.unverified = Some((scan.unverified.clone(), started));
+            if state.unverified_warning.as_ref().is_none_or(|(text, _)| *text != scan.unverified_warning) {
+                state.unverified_warning = Some((scan.unverified_warning.clone(), started));
             }
             state.is_continuous = scan.is_continuous && state.gap_at.is_none_or(|gap| gap < started);
-            report.needs_base = !state.is_continuous || scan.wants_base;
+            report.needs_base = !state.is_continuous || scan.wants_base_backup;
         }
         self.extend_window();
         self.update_problems();
@@ -234,37 +235,41 @@ impl StatusWriter {
     /// Extends the recovery window by what was archived since the scan.
     fn extend_window(&mut self) {
         // An unscanned repository must not be reported as empty, but an unreadable one must raise alerts.
-        let is_known = self.archived.is_some() && (self.state.scanned_at.is_some() || !self.state.problem.is_empty());
-        self.report.archives = is_known || (self.is_primary && !self.log_error.is_empty());
-        let archived = self.archived.filter(|_| self.state.is_continuous).map(unix_ms);
+        let is_known =
+            self.archived_until.is_some() && (self.state.scanned_at.is_some() || !self.state.retention_problem.is_empty());
+        self.report.archives = is_known || (self.is_primary && !self.archiving_error.is_empty());
+        let archived = self.archived_until.filter(|_| self.state.is_continuous).map(unix_ms);
         if let (Some(archived), Some((_, last))) = (archived, self.state.windows.last_mut()) {
             *last = archived.max(*last);
         }
-        // After the clock is set back, a future timestamp would suppress alerts until then.
-        let latest = self.archived_at.map_or(u64::MAX, unix_ms);
+        // Cap at the time of the last upload: after the clock is set back, a future timestamp would suppress alerts.
+        let latest = self.last_upload_at.map_or(u64::MAX, unix_ms);
         self.report.restorable_ms = self.state.windows.last().map(|(_, last)| latest.min(*last));
         self.report.window = merge_spans(self.state.older_windows.iter().chain(&self.state.windows).copied());
     }
 
     /// Sets or clears the WAL or binlog archiving error. Other problems are reported alongside it.
-    pub(super) fn set_log_error(&mut self, error: Option<String>) {
+    pub(super) fn set_archiving_error(&mut self, error: Option<String>) {
         let error = error.unwrap_or_default();
-        if !error.is_empty() && error != self.log_error {
+        if !error.is_empty() && error != self.archiving_error {
             tracing::warn!("{error}");
         }
-        self.log_error = error;
+        self.archiving_error = error;
         self.extend_window();
         self.update_problems();
     }
 
     fn update_problems(&mut self) {
         // An unreachable repository fails both archiving and scans. Report it once.
-        let store = if self.log_error.is_empty() { self.state.problem.as_str() } else { "" };
-        let unverified = self.state.unverified.as_ref().filter(|(_, since)| since.elapsed() >= VERIFIED_WITHIN);
-        self.failure.take_if(|(_, started)| has_base_since(&self.report, *started));
-        let problems = self.state.problems.join("; ");
-        let failed =
-            self.failure.as_ref().filter(|(reason, _)| !problems.contains(reason)).map_or("", |(reason, _)| reason.as_str());
+        let store = if self.archiving_error.is_empty() { self.state.retention_problem.as_str() } else { "" };
+        let unverified = self.state.unverified_warning.as_ref().filter(|(_, since)| since.elapsed() >= VERIFICATION_DEADLINE);
+        self.backup_failure.take_if(|(_, started)| has_base_since(&self.report, *started));
+        let problems = self.state.scan_problems.join("; ");
+        let failed = self
+            .backup_failure
+            .as_ref()
+            .filter(|(reason, _)| !problems.contains(reason))
+            .map_or("", |(reason, _)| reason.as_str());
         let drill = self.report.drill.as_ref().filter(|drill| !drill.error.is_empty());
         let drill = drill
             .map(|drill| format!("the last restore or drill failed on {}: {}", drill.member, drill.error))
@@ -273,10 +278,10 @@ impl StatusWriter {
         let lost =
             if is_lost { Reason::NoBaseBackup.tag("the repository no longer has a usable base backup") } else { String::new() };
         let all = [
-            self.log_error.as_str(),
+            self.archiving_error.as_str(),
             failed,
             &problems,
-            &self.state.host_problem,
+            &self.state.backup_host_problem,
             store,
             &drill,
             &lost,
@@ -295,9 +300,9 @@ impl StatusWriter {
         self.report.requests = self.repository.requests().plus(self.child_requests);
         self.report.at_ms = unix_ms(Timestamp::now());
         (self.report.member, self.report.history, self.report.interval_s) =
-            (self.member.clone(), self.history.clone(), self.interval_s);
+            (self.member.clone(), self.history_id.clone(), self.interval_s);
         self.report.world_readable = self.world_readable;
-        self.report.kept = restore::has_retained_data(&self.data);
+        self.report.kept = restore::has_retained_data(&self.data_dir);
         self.report.log_room = disk_reserve::free(&self.log_dir).ok();
         write(&self.file, &self.report).await;
     }
@@ -319,10 +324,10 @@ mod tests {
     fn archiving_error_raises_alerts_only_on_the_primary() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut status = status(dir.path());
-        status.set_log_error(Some("the agent does not answer".to_owned()));
+        status.set_archiving_error(Some("the agent does not answer".to_owned()));
         assert!(!status.report.archives);
         status.set_primary();
-        status.set_log_error(Some("there is no such bucket".to_owned()));
+        status.set_archiving_error(Some("there is no such bucket".to_owned()));
         assert!(status.report.archives && status.report.restorable_ms.is_none() && status.report.trouble.contains("bucket"));
     }
 
@@ -333,7 +338,7 @@ mod tests {
         status.backup_ended(started, Some("no room".to_owned()));
         let reported = [unix_ms(started) - 1, unix_ms(started) + 1].map(|at_ms| {
             status.report.bases.push(BaseStatus { at_ms, ..BaseStatus::default() });
-            status.set_log_error(None);
+            status.set_archiving_error(None);
             status.report.trouble.clone()
         });
         assert_eq!(reported, ["no room", ""]);
@@ -345,7 +350,7 @@ mod tests {
         let mut status = status(dir.path());
         status.backup_ended(Timestamp::now(), Some("the primary is closed".to_owned()));
         status.reset();
-        status.set_log_error(None);
+        status.set_archiving_error(None);
         assert_eq!(status.report.trouble, "");
     }
 }

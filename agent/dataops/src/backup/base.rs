@@ -1,4 +1,4 @@
-//! Takes and verifies a base backup. The copy is started, read and stopped before the upload, then promoted and written to.
+//! Takes and verifies a base backup. A temporary server reads a copy of the data before the upload, and tests a write after it.
 //!
 //! ```text
 //!   donor ─ copy ─► scratch ─ start, read all, stop ─► upload ─► promote, write, read ─► "verified" ─► removed
@@ -44,7 +44,7 @@ pub(crate) async fn create(config: &Config, me: MemberId, donor: &Donor, history
     }
     let data =
         &config.database.as_ref().with_context(|| Reason::WrongMember.tag("a witness has no database to back up"))?.data_dir;
-    let (scratch, budget) = scratch::locate(config, scratch::BASE)?;
+    let (scratch, budget) = scratch::locate(config, scratch::BACKUP_SUFFIX)?;
     let config = &with_small_cache(config);
     let server = TemporaryServer::open(config, me, &scratch, "b").await.context("cannot start a server for the backup")?;
     let heartbeat = Heartbeat::of(config.exchange());
@@ -54,14 +54,14 @@ pub(crate) async fn create(config: &Config, me: MemberId, donor: &Donor, history
         fetch_copy(&server, (config, me), donor, (&scratch, &budget)).await?;
         check_and_upload(&server, config, (history, &id), &scratch, &heartbeat).await
     });
-    let stored = budget.guard(heartbeat.during(&copies, upload)).await;
+    let stored = budget.guard(heartbeat.beat_during(&copies, upload)).await;
     let verified = match &stored {
-        Ok(base) => heartbeat.during(&copies, Box::pin(verify(&server, history, base, &budget))).await,
+        Ok(base) => heartbeat.beat_during(&copies, Box::pin(verify(&server, history, base, &budget))).await,
         Err(_) => Ok(()),
     };
     let removed = remove(server, &scratch, data).await;
     if let (Err(_), Some(base)) = (&stored, id.get()) {
-        // An upload aborted for lack of disk space leaves parts behind. If this fails, they expire by age.
+        // An upload aborted for lack of disk space leaves objects behind, so delete them. If that fails, they expire by age.
         let _deleted = history.delete_base(base).await;
     }
     let base = stored?;
@@ -84,7 +84,7 @@ pub(super) async fn fetch_copy(
     )?;
     let phase = ProgressReport::new("copying the database");
     copy(server, config, me, donor).await?;
-    server.host().ask(Rpc::Run(Job::SwapIn), SHORT_TIMEOUT).await?;
+    server.host().call_supervisor(Rpc::Run(Job::SwapIn), SHORT_TIMEOUT).await?;
     phase.done(&format!("from {}:{}", donor.host, donor.port));
     Ok(())
 }
@@ -98,22 +98,22 @@ async fn check_and_upload(
     heartbeat: &Heartbeat,
 ) -> anyhow::Result<BaseId> {
     let engine = server.engine();
-    let ops = engine.alone().with_context(|| format!("backups of {} are not supported yet", engine.kind()))?;
+    let ops = engine.temporary_server_ops().with_context(|| format!("backups of {} are not supported yet", engine.kind()))?;
     let phase = ProgressReport::new("checking the copy");
     server.start().await?;
     ops.detach(SHORT_TIMEOUT).await?;
-    let tables = ops.read_all(LONG_TIMEOUT).await.context("the copy cannot be read")?;
+    let tables = ops.scan_all_tables(LONG_TIMEOUT).await.context("the copy cannot be read")?;
     let status = engine.status(SHORT_TIMEOUT).await?;
     let invalid_databases = ops.invalid_databases(SHORT_TIMEOUT).await?;
     let (dated, stopped) = tokio::join!(manifest_at(config, status.position), server.stop());
     let dated = dated?;
     stopped?;
-    super::keyring::add(config, scratch, history.is_encrypted())?;
+    super::keyring::add_to_backup(config, scratch, history.is_encrypted())?;
     phase.done(&format!("{tables} tables read"));
     let manifest = Manifest {
         server_version: status.version,
         system_id: status.system_id,
-        settings: Some(super::parameters::recorded(config)),
+        settings: Some(super::parameters::settings_to_record(config)),
         invalid_databases,
         checked: vec!["started".to_owned(), format!("{tables} tables read"), "stopped".to_owned()],
         ..dated
@@ -152,19 +152,19 @@ async fn verify(server: &TemporaryServer, history: &BackupHistory, base: &BaseId
 }
 
 async fn copy(server: &TemporaryServer, config: &Config, me: MemberId, donor: &Donor) -> anyhow::Result<()> {
-    let ops = server.engine().alone().context("this engine does not support copies")?;
+    let ops = server.engine().temporary_server_ops().context("this engine does not support copies")?;
     if config.witness {
         super::remote::trust_donor(server, config, me, donor).await?;
     }
-    if server.engine().donation(Path::new("/")).is_none() {
-        return Ok(ops.copy(&LimitedHost(server.host(), config), donor).await?);
+    if server.engine().clone_donor_job(Path::new("/")).is_none() {
+        return Ok(ops.copy_for_backup(&LimitedHost(server.host(), config), donor).await?);
     }
     let tool = CopyDonor::prepare(config, me).await?;
     let pipe = server.run_dir().join("copy.fifo");
     let forward = tool.forward(&pipe, config.backup.as_ref().and_then(|backup| backup.max_rate_mb))?;
     let donor = Donor { stream: Some(pipe.clone()), ..donor.clone() };
-    // The donor goes first: its error is the most specific, and the receiver would only wait for more data.
-    let copied = tokio::try_join!(tool.send(config), forward, ops.copy(server.host(), &donor));
+    // Poll the donor first: its error is the most specific, and the receiver would only wait for more data.
+    let copied = tokio::try_join!(tool.send(config), forward, ops.copy_for_backup(server.host(), &donor));
     let ddl = tool.ddl_log();
     tool.close().await?;
     copied?;
@@ -178,7 +178,12 @@ pub(crate) fn create_pipe(path: &Path) -> anyhow::Result<()> {
 
 async fn test_write(server: &TemporaryServer) -> anyhow::Result<()> {
     server.start().await?;
-    server.engine().alone().context("this engine does not support backup verification")?.try_out(LONG_TIMEOUT).await?;
+    server
+        .engine()
+        .temporary_server_ops()
+        .context("this engine does not support backup verification")?
+        .smoke_test(LONG_TIMEOUT)
+        .await?;
     server.stop().await?;
     Ok(())
 }

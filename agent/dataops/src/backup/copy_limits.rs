@@ -13,42 +13,42 @@ use tokio::io::{AsyncReadExt as _, BufReader};
 use tokio::net::unix::pipe;
 use tokio::time::{MissedTickBehavior, interval};
 
-/// A supervisor whose copy tools get the limits as arguments.
+/// Wraps a supervisor, and adds the rate and thread limits to the arguments of the copy tools that it runs.
 pub(super) struct LimitedHost<'a>(pub(super) &'a dyn Host, pub(super) &'a Config);
 
 #[async_trait]
 impl Host for LimitedHost<'_> {
-    async fn ask(&self, mut request: Rpc, deadline: Duration) -> Result<RpcReply, EngineError> {
+    async fn call_supervisor(&self, mut request: Rpc, deadline: Duration) -> Result<RpcReply, EngineError> {
         if let (Rpc::Run(Job::Tool { tool, args, .. }), Some(backup)) = (&mut request, &self.1.backup) {
-            args.extend(arguments(*tool, backup).into_iter().flatten());
+            args.extend(limit_arguments(*tool, backup).into_iter().flatten());
         }
-        self.0.ask(request, deadline).await
+        self.0.call_supervisor(request, deadline).await
     }
 
-    fn progress(&self, share: f64, step: &str) {
-        self.0.progress(share, step);
+    fn report_progress(&self, share: f64, step: &str) {
+        self.0.report_progress(share, step);
     }
 }
 
 /// The rates are capped at the most that each tool accepts.
-fn arguments(tool: Tool, Backup { max_rate_mb, threads, .. }: &Backup) -> [Option<String>; 2] {
+fn limit_arguments(tool: Tool, Backup { max_rate_mb, threads, .. }: &Backup) -> [Option<String>; 2] {
     match tool {
         Tool::PgBasebackup => [max_rate_mb.map(|rate| format!("--max-rate={}M", rate.min(1024))), None],
         Tool::Mysqld => [
             max_rate_mb.map(|rate| format!("--loose-clone-max-data-bandwidth={}", rate.min(1 << 20))),
             threads.map(|threads| format!("--loose-clone-max-concurrency={threads}")),
         ],
-        // Its --throttle counts reads of any size. See `relay`.
+        // mariadb-backup's --throttle counts reads, not bytes, so [`relay_throttled`] limits the rate instead.
         Tool::MariadbBackup => [None, threads.map(|threads| format!("--parallel={threads}"))],
         _ => [None, None],
     }
 }
 
 /// Copies one named pipe into another at `rate_mb` MiB/s, until the writer closes the first.
-pub(super) async fn relay(from: &Path, to: &Path, rate_mb: u32) -> io::Result<()> {
+pub(super) async fn relay_throttled(from: &Path, to: &Path, rate_mb: u32) -> io::Result<()> {
     let mut from =
         BufReader::with_capacity(64 << 10, pipe::Receiver::from_file(fs::open_fifo(from, OpenOptions::new().read(true))?)?);
-    // Its reader may not have started yet.
+    // Open read-write, so that this succeeds even if the pipe's reader has not started yet.
     let mut to = pipe::Sender::from_file(fs::open_fifo(to, OpenOptions::new().read(true).write(true))?)?;
     let mut ticker = interval(Duration::from_secs(1) / 16);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);

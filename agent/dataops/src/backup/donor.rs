@@ -16,18 +16,18 @@ use regent_sys::file::with_suffix;
 use regent_sys::fs;
 
 use super::base::create_pipe;
-use super::copy_limits::{LimitedHost, relay};
+use super::copy_limits::{LimitedHost, relay_throttled};
 
-/// Very long, because the heartbeat monitor ends a stalled backup.
+/// Can be very long, because the archiver detects and ends a stalled backup separately.
 const COPY_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
 const SOCKET: &str = "mariadb.sock";
 
-/// Dropping it kills the tool.
+/// The sending side of a copy. Dropping it kills `mariadb-backup`.
 pub(super) struct CopyDonor {
     supervisor: TemporaryServer,
     job: Job,
-    data: PathBuf,
-    /// The tool writes into this named pipe.
+    data_dir: PathBuf,
+    /// `mariadb-backup` writes the copy into this named pipe.
     pub(super) pipe: PathBuf,
 }
 
@@ -36,14 +36,15 @@ impl CopyDonor {
         let mut settings = config.engine_config(me).map_err(anyhow::Error::msg)?.context("no database server")?;
         let data = settings.data_dir.clone();
         let supervisor = TemporaryServer::open(config, me, &with_suffix(&data, ".from"), "d").await?;
-        // The tool looks for the server in its own run directory.
+        // `mariadb-backup` looks for the server's socket in its own run directory, so link the socket there.
         fs::symlink(settings.run_dir.join(SOCKET), supervisor.run_dir().join(SOCKET))
             .context("cannot expose the server's socket")?;
         supervisor.run_dir().clone_into(&mut settings.run_dir);
         let pipe = supervisor.run_dir().join("copy.fifo");
         create_pipe(&pipe)?;
-        let job = engine_of(config.engine, settings)?.donation(&pipe).context("this engine cannot be the source of a copy")?;
-        Ok(Self { supervisor, job, data, pipe })
+        let job =
+            engine_of(config.engine, settings)?.clone_donor_job(&pipe).context("this engine cannot be the source of a copy")?;
+        Ok(Self { supervisor, job, data_dir: data, pipe })
     }
 
     /// Creates the pipe `to` for another supervisor's job. The output arrives there while the returned future runs.
@@ -58,15 +59,20 @@ impl CopyDonor {
         }
         Ok(async move {
             let Some(rate_mb) = rate_mb else { return Ok(()) };
-            relay(&self.pipe, to, rate_mb).await.map_err(|error| EngineError::new("relay a copy", Fault::Tool, error.to_string()))
+            relay_throttled(&self.pipe, to, rate_mb)
+                .await
+                .map_err(|error| EngineError::new("relay a copy", Fault::Tool, error.to_string()))
         })
     }
 
-    /// Runs the tool to its end.
+    /// Runs `mariadb-backup` until it exits.
     pub(super) async fn send(&self, config: &Config) -> Result<(), EngineError> {
-        let detail = match LimitedHost(self.supervisor.host(), config).ask(Rpc::Run(self.job.clone()), COPY_TIMEOUT).await? {
+        let detail = match LimitedHost(self.supervisor.host(), config)
+            .call_supervisor(Rpc::Run(self.job.clone()), COPY_TIMEOUT)
+            .await?
+        {
             RpcReply::JobDone { code: 0, .. } => return Ok(()),
-            // A dump of the page has displaced all other output, including the name of the file.
+            // The dump of a corrupt page displaces all other output, including the file name, so use a fixed message.
             RpcReply::JobDone { tail, .. } if tail.contains("xtrabackup_copy_datafile() failed") && tail.lines().count() < 8 => {
                 "mariadb-backup found a corrupt InnoDB page: locate it with CHECK TABLE, or reclone this member".to_owned()
             }
@@ -77,7 +83,7 @@ impl CopyDonor {
     }
 
     pub(super) fn ddl_log(&self) -> Result<DdlLog, EngineError> {
-        DdlLog::read(&self.data)
+        DdlLog::read(&self.data_dir)
     }
 
     pub(super) async fn close(self) -> Result<(), EngineError> {

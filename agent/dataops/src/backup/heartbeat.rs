@@ -9,32 +9,32 @@ use regent_supervisor::used_bytes;
 use regent_sys::fs;
 use tokio::time::{Instant, sleep};
 
-/// In the exchange directory ([`regent_node::state::exchange`]).
+/// In the directory that the agent and the archiver share ([`regent_node::state::exchange`]).
 const FILE: &str = "backup.alive";
 const MIN_INTERVAL: Duration = Duration::from_secs(10);
 const SIZE_POLL: Duration = Duration::from_secs(60);
 
-/// The backup process's side.
+/// Written by the backup process.
 pub(crate) struct Heartbeat {
     file: PathBuf,
-    last: Mutex<Option<Instant>>,
+    last_beat: Mutex<Option<Instant>>,
 }
 
-/// The parent process's side.
+/// Used by the parent process to detect a stalled backup.
 pub(crate) struct HeartbeatMonitor {
     file: PathBuf,
     mtime: Option<SystemTime>,
-    since: Instant,
+    last_progress: Instant,
 }
 
 impl Heartbeat {
     pub(crate) fn of(directory: &Path) -> Self {
-        Self { file: directory.join(FILE), last: Mutex::default() }
+        Self { file: directory.join(FILE), last_beat: Mutex::default() }
     }
 
     /// Signals progress.
     pub(crate) fn beat(&self) {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last_beat.lock().unwrap_or_else(PoisonError::into_inner);
         if last.is_some_and(|at| at.elapsed() < MIN_INTERVAL) {
             return;
         }
@@ -46,14 +46,14 @@ impl Heartbeat {
     }
 
     /// Runs `work`, and signals progress whenever the size of `copies` changes.
-    pub(crate) async fn during<T>(&self, copies: &[PathBuf], work: impl Future<Output = T>) -> T {
+    pub(crate) async fn beat_during<T>(&self, copies: &[PathBuf], work: impl Future<Output = T>) -> T {
         tokio::select! {
             done = work => done,
-            never = self.watch(copies) => match never {},
+            never = self.watch_size(copies) => match never {},
         }
     }
 
-    async fn watch(&self, copies: &[PathBuf]) -> Infallible {
+    async fn watch_size(&self, copies: &[PathBuf]) -> Infallible {
         let mut before = 0;
         loop {
             sleep(SIZE_POLL).await;
@@ -71,16 +71,16 @@ impl Heartbeat {
 impl HeartbeatMonitor {
     pub(crate) fn of(directory: &Path) -> Self {
         let file = directory.join(FILE);
-        Self { mtime: modified_at(&file), file, since: Instant::now() }
+        Self { mtime: modified_at(&file), file, last_progress: Instant::now() }
     }
 
     /// Time since the last progress. Uses the monotonic clock, because the wall clock may be adjusted.
     pub(crate) fn stalled_for(&mut self) -> Duration {
         let now = modified_at(&self.file);
         if now != self.mtime {
-            (self.mtime, self.since) = (now, Instant::now());
+            (self.mtime, self.last_progress) = (now, Instant::now());
         }
-        self.since.elapsed()
+        self.last_progress.elapsed()
     }
 }
 
@@ -97,7 +97,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let (heartbeat, mut monitor) = (Heartbeat::of(dir.path()), HeartbeatMonitor::of(dir.path()));
         let second = Duration::from_secs(1);
-        monitor.since -= second;
+        monitor.last_progress -= second;
         assert!(monitor.stalled_for() >= second);
         heartbeat.beat();
         assert!(monitor.stalled_for() < second);

@@ -1,4 +1,4 @@
-//! What ties a backup to one copy of a cluster: its backup history, and the promotions in its Raft state.
+//! Reads the backup history ID and the Raft promotion records, which tell a cluster's backups from those of a clone of it.
 
 use regent_archive::fork::Promotion;
 use regent_archive::{Agent, EpochId};

@@ -1,4 +1,5 @@
-//! Carries MySQL's file keyring in an encrypted base backup. Each backup needs a master key that its own clone created. Blocks.
+//! Stores MySQL's file keyring in an encrypted base backup, because the backup needs the master key that its CLONE created.
+//! Blocking I/O.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
@@ -19,20 +20,20 @@ fn keyring_path(config: &Config) -> Option<PathBuf> {
     keyring::files(&settings, config.supervisor.as_ref()?, &database.data_dir).into_iter().next()
 }
 
-/// The server's user can name the keyring's path, so it is opened with that user's rights.
-fn as_server<T: Send>(data: &Path, work: impl FnOnce() -> std::io::Result<T> + Send) -> std::io::Result<T> {
+/// Runs `work` as the data directory's owner. That user can choose the keyring's path, so root must not open it.
+fn as_server_user<T: Send>(data: &Path, work: impl FnOnce() -> std::io::Result<T> + Send) -> std::io::Result<T> {
     let owner = fs::metadata(data)?;
     if rustix::process::geteuid().is_root() && owner.uid() != 0 { fs::as_owner_of(&owner, work)? } else { work() }
 }
 
 /// Adds the keyring to the `copy`. In an unencrypted repository it would expose the tables, so it is left out there.
-pub(super) fn add(config: &Config, copy: &Path, is_encrypted: bool) -> anyhow::Result<()> {
+pub(super) fn add_to_backup(config: &Config, copy: &Path, is_encrypted: bool) -> anyhow::Result<()> {
     let Some(keyring) = keyring_path(config).filter(|keyring| keyring.exists()) else { return Ok(()) };
     if !is_encrypted {
         eprintln!("Warning: encrypted tables need {} as it is now. Set backup.key_file to back it up.", keyring.display());
         return Ok(());
     }
-    let added = as_server(copy, || write_private(&copy.join(STORED_NAME), fs::read(&keyring)?));
+    let added = as_server_user(copy, || write_private(&copy.join(STORED_NAME), fs::read(&keyring)?));
     added.with_context(|| format!("cannot add the keyring {} to the backup", keyring.display()))
 }
 
@@ -49,7 +50,7 @@ pub(crate) fn install(config: &Config, data: &Path) -> anyhow::Result<()> {
             eprintln!("Note: {} exists, so the backup's own keyring is not used.", keyring.display());
         }
         Some(keyring) => {
-            let written = as_server(data, || write_private(&keyring, keys));
+            let written = as_server_user(data, || write_private(&keyring, keys));
             written.with_context(|| format!("cannot restore the keyring to {}", keyring.display()))?;
             eprintln!("Restored the keyring to {}.", keyring.display());
         }

@@ -22,28 +22,28 @@ use crate::scratch;
 use crate::server_cache::with_small_cache;
 
 const STEP_TIMEOUT: Duration = Duration::from_secs(600);
-/// Between the dump and its upload.
-const BUFFER: usize = 4 << 20;
+/// Bytes buffered between the dump and its upload.
+const BUFFER_SIZE: usize = 4 << 20;
 
 pub(super) async fn create(config: &Config, me: MemberId, donor: &Donor, history: &BackupHistory) -> anyhow::Result<()> {
     let data = &config.database.as_ref().context("a witness has no database to dump")?.data_dir;
-    let ((copy, budget), config) = (scratch::locate(config, scratch::BASE)?, &with_small_cache(config));
+    let ((copy, budget), config) = (scratch::locate(config, scratch::BACKUP_SUFFIX)?, &with_small_cache(config));
     let server = TemporaryServer::open(config, me, &copy, "b").await.context("cannot start a server for the dump")?;
     let dump = Box::pin(async {
         fetch_copy(&server, (config, me), donor, (&copy, &budget)).await?;
-        upload(&server, open(&server, config).await?, history).await
+        upload(&server, start_dump_server(&server, config).await?, history).await
     });
     let (dumped, removed) = (cancellable(budget.guard(dump)).await, scratch::remove(server, &copy, data).await);
     dumped.and(removed)
 }
 
-async fn open(server: &TemporaryServer, config: &Config) -> anyhow::Result<Manifest> {
-    let ops = server.engine().alone().context("this engine has no logical dump")?;
+async fn start_dump_server(server: &TemporaryServer, config: &Config) -> anyhow::Result<Manifest> {
+    let ops = server.engine().temporary_server_ops().context("this engine has no logical dump")?;
     server.start().await?;
     ops.detach(STEP_TIMEOUT).await?;
     let status = server.engine().status(STEP_TIMEOUT).await?;
     if config.engine != EngineKind::Postgres {
-        // A replica does not show which scheduled events are disabled on the primary.
+        // Restore the status of scheduled events first: a replica does not show which are disabled on the primary.
         ops.hand_over(&Handover::default(), STEP_TIMEOUT).await?;
     }
     create_pipe(&server.run_dir().join(FIFO))?;
@@ -51,7 +51,7 @@ async fn open(server: &TemporaryServer, config: &Config) -> anyhow::Result<Manif
 }
 
 async fn upload(server: &TemporaryServer, manifest: Manifest, history: &BackupHistory) -> anyhow::Result<()> {
-    let ((mut script, sql), phase) = (tokio::io::duplex(BUFFER), ProgressReport::new("dumping"));
+    let ((mut script, sql), phase) = (tokio::io::duplex(BUFFER_SIZE), ProgressReport::new("dumping"));
     let written = async move {
         let report = server.engine().partial_restore().dump(server.host(), Script(&mut script)).await?;
         drop(script);

@@ -10,15 +10,15 @@ use regent_node::config::Config;
 type Settings = BTreeMap<String, String>;
 
 /// Parameters that must match for a server to open the data correctly, with their defaults.
-const REQUIRED: [(&str, &str); 4] = [
+const REQUIRED_PARAMETERS: [(&str, &str); 4] = [
     ("aria_block_size", "8192"),
     ("innodb_data_file_path", "ibdata1:12m:autoextend"),
     ("innodb_page_size", "16384"),
     ("lower_case_table_names", "0"),
 ];
-/// If these differ, some tables may not open or applications may store other values. None is secret, as manifests are not
+/// A mismatch only warns: some tables may not open, or applications may store other values. List no secrets: manifests are not
 /// encrypted.
-const ADVISED: [&str; 13] = [
+const ADVISORY_PARAMETERS: [&str; 13] = [
     "character_set_server",
     "collation_server",
     "datestyle",
@@ -35,20 +35,22 @@ const ADVISED: [&str; 13] = [
 ];
 
 /// What a base backup records of a member's `server_settings`.
-pub(crate) fn recorded(config: &Config) -> Settings {
+pub(crate) fn settings_to_record(config: &Config) -> Settings {
     let given = config.database.iter().flat_map(|database| &database.server_settings);
     let normalized = given.map(|(name, value)| (variable_name(name), value.trim().to_owned()));
     normalized
-        .filter(|(name, _)| ADVISED.contains(&name.as_str()) || REQUIRED.iter().any(|(required, _)| required == name))
+        .filter(|(name, _)| {
+            ADVISORY_PARAMETERS.contains(&name.as_str()) || REQUIRED_PARAMETERS.iter().any(|(required, _)| required == name)
+        })
         .collect()
 }
 
 /// Compares a backup's settings with those of the member that restores it. Returns warnings.
 ///
 /// # Errors
-/// A required setting differs. All of them are named.
+/// A required setting differs. The error lists every such setting.
 pub(crate) fn compare(backup: &Settings, local: &Settings) -> anyhow::Result<Vec<String>> {
-    let differing = REQUIRED.iter().filter_map(|(name, default)| {
+    let differing = REQUIRED_PARAMETERS.iter().filter_map(|(name, default)| {
         let [needed, given] = [backup, local].map(|settings| settings.get(*name).map_or(*default, String::as_str));
         (canonical(needed) != canonical(given)).then(|| format!("{name}: {needed:?}"))
     });
@@ -58,7 +60,8 @@ pub(crate) fn compare(backup: &Settings, local: &Settings) -> anyhow::Result<Vec
         Reason::BackupIncompatible
             .tag(format!("the backup needs these in `database.server_settings` of all members: {differing}"))
     );
-    let advised = backup.iter().filter(|(name, value)| ADVISED.contains(&name.as_str()) && local.get(*name) != Some(value));
+    let advised =
+        backup.iter().filter(|(name, value)| ADVISORY_PARAMETERS.contains(&name.as_str()) && local.get(*name) != Some(value));
     Ok(advised
         .map(|(name, value)| format!("the backup was made with {name}: {value:?}, which `database.server_settings` lacks"))
         .collect())
@@ -66,7 +69,7 @@ pub(crate) fn compare(backup: &Settings, local: &Settings) -> anyhow::Result<Vec
 
 fn canonical(value: &str) -> String {
     let value = value.to_ascii_lowercase();
-    // How far the system tablespace may grow does not matter.
+    // Ignore the system tablespace's maximum size, which need not match.
     let value = value.split(":max:").next().unwrap_or_default();
     value
         .strip_suffix('k')
@@ -83,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_required_setting_must_be_equal_in_both_directions_and_in_any_spelling() {
+    fn required_settings_must_match_after_applying_defaults_and_units() {
         let lower = settings(&[("lower_case_table_names", "1")]);
         assert!(compare(&lower, &settings(&[])).is_err_and(|error| error.to_string().contains("lower_case_table_names: \"1\"")));
         assert!(compare(&settings(&[]), &lower).is_err_and(|error| error.to_string().contains("lower_case_table_names: \"0\"")));

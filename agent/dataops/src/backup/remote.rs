@@ -1,4 +1,4 @@
-//! The member from which a backup host copies the database.
+//! Selects and authenticates the member from which a dedicated backup host copies the database.
 
 use std::time::Duration;
 
@@ -16,12 +16,12 @@ use regent_node::server::temporary::TemporaryServer;
 const RELAY_CERT_VALIDITY: Duration = Duration::from_secs(31 * 24 * 3600);
 
 /// A healthy replica, or else the primary. Also returns the ID under which the witness `me` connects.
-pub(super) fn donor(view: &ClusterView, engine: EngineKind, me: MemberId) -> anyhow::Result<(Donor, MemberId)> {
+pub(super) fn select_donor(view: &ClusterView, engine: EngineKind, me: MemberId) -> anyhow::Result<(Donor, MemberId)> {
     let chosen = backup_member(view).filter(|id| !id.is_source());
     let member = view.members.iter().find(|member| Some(member.id) == chosen);
     let member = member.with_context(|| Reason::NotReady.tag("no member can serve a copy: see `regentctl list`"))?;
     let (host, port) = split_address(&member.database_address)?;
-    // A witness has no replication role in PostgreSQL. All such roles have the same password.
+    // A witness has no replication role in PostgreSQL, so use the donor's. All replication roles have the same password.
     let login = if engine == EngineKind::Postgres { member.id } else { me };
     Ok((Donor { member: member.id, host, port, bytes: None, keeps_log: true, stream: None }, login))
 }
@@ -36,10 +36,10 @@ pub(super) async fn trust_donor(server: &TemporaryServer, config: &Config, me: M
             donor.host
         ))
     })?;
-    let repl_tls = server.engine().wire();
+    let repl_tls = server.engine().replication_tls();
     repl_tls.set_peer(donor.member, Some(tls));
     if config.engine == EngineKind::Mysql {
-        // The clone plugin cannot pin a certificate. It then connects through a local relay, which needs one of its own.
+        // The clone plugin cannot pin a certificate, so it connects through a local TLS relay. Issue the relay's certificate.
         let authority = Authority::ephemeral()?;
         repl_tls.set_certificate(authority.issue(&["127.0.0.1".to_owned()], RELAY_CERT_VALIDITY)?);
         repl_tls

@@ -1,5 +1,4 @@
-//! Passes a backup process's repository request counts and failure reason to the archiver, which reports them. Nothing waits for
-//! this.
+//! Passes a backup process's repository request counts and failure reason to the archiver through files. Best effort.
 
 use std::path::Path;
 
@@ -11,10 +10,10 @@ use regent_sys::fs;
 
 const REQUESTS_FILE: &str = "backup-requests.json";
 const FAILURE_FILE: &str = "backup-failure";
-/// The log has the full message.
+/// Errors are truncated to this length. The process's log has the full message.
 const MAX_ERROR_CHARS: usize = 400;
 
-/// Writes the request counts to the exchange directory ([`regent_node::state::exchange`]).
+/// Writes the request counts to the directory shared with the archiver ([`regent_node::state::exchange`]).
 pub(crate) fn save_requests(directory: &Path, store: &Repository) {
     let json = serde_json::to_vec(&store.requests()).map_err(std::io::Error::from);
     if let Err(error) = json.and_then(|json| write_shared(&directory.join(REQUESTS_FILE), &json)) {
@@ -22,7 +21,7 @@ pub(crate) fn save_requests(directory: &Path, store: &Repository) {
     }
 }
 
-/// Reads and deletes the request counts. `sibling` is any file in the exchange directory.
+/// Reads and deletes the request counts. `sibling` is any file in the shared directory.
 pub(crate) fn take_requests(sibling: &Path) -> Requests {
     let path = sibling.with_file_name(REQUESTS_FILE);
     let saved = fs::read(&path).ok().and_then(|saved| serde_json::from_slice(&saved).ok());
@@ -36,8 +35,8 @@ pub(crate) fn save_failure(directory: &Path, error: &anyhow::Error) {
     }
 }
 
-/// Records the end of a run in the repository, where the primary's status finds it.
-pub(crate) async fn record(history: &BackupHistory, task: Task, config: &Config, error: Option<&anyhow::Error>) {
+/// Records a task's result in the repository, from where the primary reads it for the backup status.
+pub(crate) async fn record_outcome(history: &BackupHistory, task: Task, config: &Config, error: Option<&anyhow::Error>) {
     if let Err(error) = history.record_run(task, &config.member.name, error.map(one_line)).await {
         tracing::warn!(%error, "The backup status will not show how this {} ended", task.name());
     }

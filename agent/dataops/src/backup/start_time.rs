@@ -21,7 +21,7 @@ const NO_PRIMARY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Whether the primary has reached a position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PositionCheck {
-    /// It had by this time on its own clock, or at the latest when the query sent at that time returned.
+    /// The time is when the primary's agent sent the position query, on its clock. The position was reached before the reply.
     Reached(MemberId, Timestamp),
     /// Not yet, or never if a failover discarded some of the transactions.
     Behind,
@@ -45,10 +45,10 @@ pub(super) async fn manifest_at(config: &Config, position: Position) -> anyhow::
 /// A time at which the primary certainly had reached `position`.
 ///
 /// # Errors
-/// The primary stays unreachable, or stays behind, in which case no archived log would continue the copy.
+/// The primary stays unreachable, or stays behind `position`, so that the archived log could not be applied to the copy.
 async fn reached_at(config: &Config, position: &Position) -> anyhow::Result<Timestamp> {
     let agent = Agent::new(config.listen.host, config.listen.api)?;
-    // If a new primary's clock is behind, the archive's timestamps continue from the old primary's.
+    // Return no time before the archive's end: if a new primary's clock is behind, archive timestamps continue from the old one's.
     let archive_end =
         backup_status::read(config.exchange()).and_then(|check| from_unix_ms(check.stored_ms?)).unwrap_or(Timestamp::UNIX_EPOCH);
     let (started, mut had_primary, mut first) = (Instant::now(), Instant::now(), None);
@@ -58,7 +58,7 @@ async fn reached_at(config: &Config, position: &Position) -> anyhow::Result<Time
             had_primary = Instant::now();
         }
         match (check, first) {
-            // This query started after the primary first reported the position.
+            // Use the time of a second query, which started after the primary had first reported the position.
             (PositionCheck::Reached(member, at), Some((before, since))) if member == before && at > since => {
                 return Ok(at.max(archive_end));
             }
@@ -84,13 +84,13 @@ async fn reached_at(config: &Config, position: &Position) -> anyhow::Result<Time
     }
 }
 
-/// Queries the primary's own agent, because only that one reports when the position was read.
+/// Queries the primary's own agent, because no other agent reports when the position was read.
 async fn poll_primary(agent: &Agent, position: &Position) -> PositionCheck {
     // A missing reply does not prove that there is no primary.
     let Ok(view) = agent.cluster().await else { return PositionCheck::Unreachable };
     let Some(primary) = primary(&view) else { return PositionCheck::NoPrimary };
     let Ok(agent) = Agent::at(&primary.api_address) else { return PositionCheck::Unreachable };
-    agent.cluster().await.map_or(PositionCheck::Unreachable, |view| evaluate(&view, position, Timestamp::now()))
+    agent.cluster().await.map_or(PositionCheck::Unreachable, |view| check_position(&view, position, Timestamp::now()))
 }
 
 /// Ignores an external primary, which has no agent.
@@ -98,12 +98,12 @@ fn primary(view: &ClusterView) -> Option<&MemberView> {
     view.members.iter().find(|member| Some(member.id) == view.primary && !member.id.is_source())
 }
 
-fn evaluate(view: &ClusterView, position: &Position, now: Timestamp) -> PositionCheck {
+fn check_position(view: &ClusterView, position: &Position, now: Timestamp) -> PositionCheck {
     let Some(primary) = primary(view) else { return PositionCheck::NoPrimary };
     match &primary.held {
         None => PositionCheck::Unreachable,
         Some(current) if !has_reached(current, position) => PositionCheck::Behind,
-        // An older agent reports no time.
+        // An agent of an older release reports no time, so fall back to the local clock.
         Some(_) => PositionCheck::Reached(primary.id, primary.held_ms.and_then(from_unix_ms).unwrap_or(now)),
     }
 }
@@ -126,12 +126,12 @@ mod tests {
         // A primary that was itself cloned does not list the server IDs of earlier writers.
         let gtids = view(Some("0-3-115"), Some(40_000));
         assert_eq!(
-            evaluate(&gtids, &copy, now),
+            check_position(&gtids, &copy, now),
             PositionCheck::Reached(MemberId(1), Timestamp::from_second(40).expect("an instant"))
         );
-        assert_eq!(evaluate(&view(Some("0-3-115"), None), &copy, now), PositionCheck::Reached(MemberId(1), now));
-        assert_eq!(evaluate(&view(Some("0-3-109"), Some(40_000)), &copy, now), PositionCheck::Behind);
-        assert_eq!(evaluate(&view(None, None), &copy, now), PositionCheck::Unreachable, "it may write on");
-        assert_eq!(evaluate(&ClusterView { primary: None, ..gtids }, &copy, now), PositionCheck::NoPrimary);
+        assert_eq!(check_position(&view(Some("0-3-115"), None), &copy, now), PositionCheck::Reached(MemberId(1), now));
+        assert_eq!(check_position(&view(Some("0-3-109"), Some(40_000)), &copy, now), PositionCheck::Behind);
+        assert_eq!(check_position(&view(None, None), &copy, now), PositionCheck::Unreachable, "it may write on");
+        assert_eq!(check_position(&ClusterView { primary: None, ..gtids }, &copy, now), PositionCheck::NoPrimary);
     }
 }

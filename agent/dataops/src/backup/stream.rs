@@ -25,19 +25,19 @@ use super::start_time::manifest_at;
 use crate::progress::ProgressReport;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Bytes that are read at once. They stay in the CPU's cache until they are hashed.
-const BUFFER: usize = 256 << 10;
+/// Bytes per read. Small enough to stay in the CPU cache until they are hashed.
+const BUFFER_SIZE: usize = 256 << 10;
 
-/// What the manifest says about the files.
-struct Streamed {
+/// Facts about a streamed backup that go into its manifest.
+struct StreamedBackup {
     server: Status,
-    /// Where the backup's own log ends.
+    /// The end of the WAL or redo log that is stored inside the backup.
     position: Position,
     invalid_databases: Vec<u32>,
     has_checksums: bool,
 }
 
-/// Backs up this member's server. After a failure the repository keeps nothing of it.
+/// Backs up this member's server. On failure, deletes the partial backup from the repository.
 pub(super) async fn create(config: &Config, me: MemberId, donor: &Donor, history: &BackupHistory) -> anyhow::Result<BaseId> {
     let (heartbeat, report) = (Heartbeat::of(config.exchange()), ProgressReport::new("uploading the backup"));
     let on_progress = |progress| {
@@ -48,11 +48,11 @@ pub(super) async fn create(config: &Config, me: MemberId, donor: &Donor, history
     let id = upload.id().clone();
     let stored = Box::pin(async {
         let transfer = async { Ok(upload.transfer(donor.bytes.unwrap_or_default(), &on_progress).await?) };
-        let (manifest, uploaded) = tokio::try_join!(read(config, me, sink), transfer)?;
+        let (manifest, uploaded) = tokio::try_join!(stream_files(config, me, sink), transfer)?;
         anyhow::Ok(uploaded.commit(manifest).await?)
     });
     if let Err(error) = stored.await {
-        // Expiry removes what this cannot.
+        // If this deletion fails, retention removes the partial backup later.
         let _deleted = history.delete_base(&id).await;
         return Err(error);
     }
@@ -60,11 +60,11 @@ pub(super) async fn create(config: &Config, me: MemberId, donor: &Donor, history
     Ok(id)
 }
 
-async fn read(config: &Config, me: MemberId, sink: Sink) -> anyhow::Result<Manifest> {
+async fn stream_files(config: &Config, me: MemberId, sink: Sink) -> anyhow::Result<Manifest> {
     let settings = config.engine_config(me).map_err(anyhow::Error::msg)?.context("a witness has no database to back up")?;
     let (streamed, sink) = match config.engine {
-        EngineKind::Postgres => postgres::read(config, settings, sink).await?,
-        EngineKind::Mariadb => mariadb::read(config, settings, sink).await?,
+        EngineKind::Postgres => postgres::stream_files(config, settings, sink).await?,
+        EngineKind::Mariadb => mariadb::stream_files(config, settings, sink).await?,
         EngineKind::Mysql => bail!("MySQL cannot stream a backup: set `backup.method: copy`"),
     };
     let finished = spawn_blocking(move || sink.finish());
@@ -73,7 +73,7 @@ async fn read(config: &Config, me: MemberId, sink: Sink) -> anyhow::Result<Manif
     Ok(Manifest {
         server_version: streamed.server.version,
         system_id: streamed.server.system_id,
-        settings: Some(super::parameters::recorded(config)),
+        settings: Some(super::parameters::settings_to_record(config)),
         invalid_databases: streamed.invalid_databases,
         checked: streamed.has_checksums.then(|| "page checksums".to_owned()).into_iter().collect(),
         streamed: true,
@@ -81,7 +81,7 @@ async fn read(config: &Config, me: MemberId, sink: Sink) -> anyhow::Result<Manif
     })
 }
 
-/// Runs blocking `work`. The sink outlives its failure, so that the upload does not fail first and hide the cause.
+/// Runs blocking `work`. Keeps the sink alive if `work` fails, so that the upload does not fail first and hide the cause.
 async fn with_sink<T: Send + 'static>(
     mut sink: Sink,
     work: impl FnOnce(&mut Sink) -> anyhow::Result<T> + Send + 'static,

@@ -35,7 +35,7 @@ use regent_node::server::temporary::TemporaryServer;
 use regent_sys::fs;
 use report::Report;
 
-// The released name.
+// Keeps the name of an earlier release working.
 pub use self::overridden_settings as overruled;
 use crate::server_version;
 use crate::server_version::TransferMethod;
@@ -98,7 +98,7 @@ pub fn run(args: &AdoptArgs) -> anyhow::Result<()> {
     if args.undo {
         let journal =
             existing.with_context(|| Reason::NoRollbackData.tag("nothing was adopted here: there is nothing to undo"))?;
-        return in_runtime(undo::run(args, config, me, journal));
+        return block_on(undo::run(args, config, me, journal));
     }
     let journal = match existing {
         Some(journal) if args.dry_run => {
@@ -108,30 +108,34 @@ pub fn run(args: &AdoptArgs) -> anyhow::Result<()> {
                 journal.step
             )))
         }
-        Some(journal) if journal.is_old_running() && journal.step > Step::Inspected => {
+        Some(journal) if journal.is_old_server_running() && journal.step > Step::Inspected => {
             bail!(Reason::StillRunning.tag(format!(
                 "the old server was restarted on {}: roll back with --undo, and adopt again",
                 journal.from.display()
             )))
         }
         // Inspect again, or changes made since the first inspection would be adopted unchecked.
-        Some(journal) if journal.is_old_running() && Journal::is_stale(&config.directory) => {
+        Some(journal) if journal.is_old_server_running() && Journal::is_stale(&config.directory) => {
             let Journal { from, unit, .. } = journal;
             inspect(&AdoptArgs { from: Some(from), stop: unit.is_none(), stop_unit: unit, ..args.clone() }, &config, &database)?
         }
         Some(journal) => Some(journal),
         None => inspect(args, &config, &database)?,
     };
-    journal.map_or(Ok(()), |journal| in_runtime(resume(args, config, me, journal)))
+    journal.map_or(Ok(()), |journal| block_on(resume(args, config, me, journal)))
 }
 
 /// Parameters that the user had set and that Regent has managed since the adoption.
 pub fn overridden_settings(config: &Config) -> Vec<String> {
-    Journal::read(&config.directory).ok().flatten().map(|journal| journal.old.taken.into_keys().collect()).unwrap_or_default()
+    Journal::read(&config.directory)
+        .ok()
+        .flatten()
+        .map(|journal| journal.source_profile.taken.into_keys().collect())
+        .unwrap_or_default()
 }
 
 /// Runs on this thread, because a temporary server's supervisor exits with the thread that started it.
-fn in_runtime<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work)
 }
 
@@ -142,7 +146,7 @@ fn inspect(args: &AdoptArgs, config: &Config, database: &Database) -> anyhow::Re
         fs::canonicalize(&from).with_context(|| format!("{}: specify the old data directory with --from", from.display()))?;
     let facts = DataDirFacts::inspect(config, database, &from)?;
     let mut findings = facts.check();
-    findings.extend(mounts::image_layer(&from).filter(|_| from != database.data_dir));
+    findings.extend(mounts::check_overlayfs(&from).filter(|_| from != database.data_dir));
     let server = old_server::find(&from);
     let old = match &server {
         // A server of another engine cannot be queried.
@@ -152,8 +156,8 @@ fn inspect(args: &AdoptArgs, config: &Config, database: &Database) -> anyhow::Re
         _ => regent_engine::PreflightReport::default(),
     };
     findings.extend(old.findings.clone());
-    findings.extend(server.as_ref().and_then(|server| server.confinement(&database.data_dir)));
-    findings.extend(server_version::compare(config, &old.heritage, TransferMethod::Files));
+    findings.extend(server.as_ref().and_then(|server| server.check_security_profile(&database.data_dir)));
+    findings.extend(server_version::compare(config, &old.heritage, TransferMethod::InPlace));
     findings.extend(data_dir::check_settings_file(database, &old.heritage));
     let (client_auth, found) = rules::import(config, database, old.heritage.rules.as_ref(), args.source.is_pod());
     findings.extend(found);
@@ -172,7 +176,7 @@ fn inspect(args: &AdoptArgs, config: &Config, database: &Database) -> anyhow::Re
     report.print(args.json)?;
     let refused = findings.iter().filter(|finding| finding.refuses).count();
     if refused > 0 && args.source.is_pod() {
-        // The last line is what the pod's status shows, and its Event.
+        // List all blockers in the error, because the pod's status and Event show only the last line of output.
         let all: Vec<String> = findings.iter().filter(|finding| finding.refuses).map(ToString::to_string).collect();
         bail!(
             Reason::SourceNotEligible
@@ -184,8 +188,8 @@ fn inspect(args: &AdoptArgs, config: &Config, database: &Database) -> anyhow::Re
         Reason::SourceNotEligible.tag(format!("the adoption is blocked by {refused} of these findings; nothing was changed"))
     );
     let mut journal = Journal::new(config, from, database.data_dir.clone(), old.heritage, args.stop_unit.clone());
-    // They are read again after the stop, which is too late to find one unreadable.
-    journal.save_files(config.engine)?;
+    // Read the configuration files now to check that they are readable. When they are saved after the stop, it is too late.
+    journal.save_config_files(config.engine)?;
     if args.dry_run {
         return Ok(None);
     }
@@ -227,13 +231,13 @@ async fn resume(args: &AdoptArgs, mut config: Config, me: MemberId, mut journal:
         return Ok(());
     }
     if journal.step == Step::Inspected {
-        stop_old(&journal, config.engine).with_context(|| hint.clone())?;
+        stop_old_server(&journal, config.engine).with_context(|| hint.clone())?;
         if config.engine == EngineKind::Mariadb {
-            // Clients may have written since the inspection.
-            journal.old.gtid_state =
-                data_dir::last_gtids(&journal.from, &journal.old.log_index).unwrap_or(journal.old.gtid_state);
+            // Read the GTIDs again, because clients may have written since the inspection.
+            journal.source_profile.gtid_state = data_dir::last_gtids(&journal.from, &journal.source_profile.log_index)
+                .unwrap_or(journal.source_profile.gtid_state);
         }
-        journal.save_files(config.engine)?;
+        journal.save_config_files(config.engine)?;
         journal.advance(Step::Stopped, &directory)?;
     }
     if journal.step == Step::Stopped {
@@ -251,10 +255,10 @@ async fn resume(args: &AdoptArgs, mut config: Config, me: MemberId, mut journal:
     println!("creating Regent's accounts on an isolated server …");
     let members: Vec<MemberId> =
         config.members.iter().filter(|member| !member.witness).map(|member| MemberId(member.id)).chain([me]).collect();
-    journal.advance(Step::Claiming, &directory)?;
+    journal.advance(Step::CreatingAccounts, &directory)?;
     let setup = async {
         let server = TemporaryServer::open(&config, me, &journal.to, "adopt").await?.on_original_data();
-        server.engine().adopt(server.host(), &members, &journal.old).await?;
+        server.engine().adopt(server.host(), &members, &journal.source_profile).await?;
         server.close().await?;
         anyhow::Ok(())
     };
@@ -266,7 +270,7 @@ async fn resume(args: &AdoptArgs, mut config: Config, me: MemberId, mut journal:
     Ok(())
 }
 
-fn stop_old(journal: &Journal, engine: EngineKind) -> anyhow::Result<()> {
+fn stop_old_server(journal: &Journal, engine: EngineKind) -> anyhow::Result<()> {
     if let Some(server) = old_server::find(&journal.from) {
         println!("stopping the old server …");
         server.stop(engine, journal.unit.as_deref())?;
@@ -277,7 +281,7 @@ fn stop_old(journal: &Journal, engine: EngineKind) -> anyhow::Result<()> {
                 .tag(format!("the old server was restarted (process {}): disable whatever starts it", server.pid))
         );
     }
-    match data_dir::unclean_shutdown(&journal.from, engine, &journal.old.log_index) {
+    match data_dir::unclean_shutdown(&journal.from, engine, &journal.source_profile.log_index) {
         Some(reason) => bail!("{reason}: start the old server again, and shut it down cleanly"),
         None => Ok(()),
     }
@@ -289,10 +293,10 @@ fn write_settings(config: &Config, journal: &Journal) -> anyhow::Result<()> {
     journal.client_auth.write(database)?;
     let Some(file) = &database.server_settings_file else { return Ok(()) };
     let mut text = "# Written by `regent adopt`: the old server's database parameters. The same on all members.\n".to_owned();
-    for (name, value) in &journal.old.settings {
+    for (name, value) in &journal.source_profile.settings {
         text += &format!("{name}: {}\n", serde_json::to_string(value)?);
     }
-    if journal.old.settings.is_empty() {
+    if journal.source_profile.settings.is_empty() {
         text += "{}\n";
     }
     let mut out = fs::create(file).with_context(|| format!("cannot write {}", file.display()))?;

@@ -13,7 +13,7 @@ use serde::Serialize;
 use crate::server_version;
 use crate::server_version::TransferMethod;
 
-/// Longer than the command takes.
+/// Lifetime of the local TLS relay's certificate. It only needs to outlast the command.
 const CERT_VALIDITY: Duration = Duration::from_secs(24 * 3600);
 
 // Arguments of `regent migrate`.
@@ -32,6 +32,7 @@ pub struct Args {
 #[derive(Serialize)]
 struct Report<'a> {
     engine: EngineKind,
+    /// The source server's address.
     from: &'a str,
     version: &'a str,
     #[serde(rename = "holds")]
@@ -52,18 +53,22 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     let engine = regent_node::setup::make_engine(&config, me)?
         .with_context(|| Reason::WrongMember.tag("a witness has no database: run this on another member"))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    // Sessions to a verified server go through a local relay, which needs its own certificate.
-    engine.wire().set_certificate(Authority::ephemeral()?.issue(&["127.0.0.1".to_owned()], CERT_VALIDITY)?);
+    // Connections that verify the source's certificate go through a local TLS relay, so issue a certificate for the relay.
+    engine.replication_tls().set_certificate(Authority::ephemeral()?.issue(&["127.0.0.1".to_owned()], CERT_VALIDITY)?);
     let external = runtime.block_on(ExternalPrimary::discover(move_in, &config.directory)).map_err(|message| anyhow!(message))?;
     let endpoint = external.trusted_endpoint(&*engine)?;
     let unsupported = || format!("{} does not support this kind of migration", config.engine);
     let (PreflightReport { mut findings, holds: contents, heritage: source }, method) = match move_in.logical {
-        true => (runtime.block_on(engine.logical(&endpoint, "").with_context(unsupported)?.examine())?, TransferMethod::Rows),
-        false => {
-            (runtime.block_on(engine.outside(&endpoint).with_context(unsupported)?.examine(&members))?, TransferMethod::Copy)
-        }
+        true => (
+            runtime.block_on(engine.logical_migration(&endpoint, "").with_context(unsupported)?.examine())?,
+            TransferMethod::Logical,
+        ),
+        false => (
+            runtime.block_on(engine.external_server(&endpoint).with_context(unsupported)?.run_preflight(&members))?,
+            TransferMethod::CloneOrDump,
+        ),
     };
-    // The agent's container in a pod has no server binary. The member that copies the data checks the version.
+    // Skip the version check in a pod, whose agent container has no server binary. The member that copies the data checks it.
     if !args.source.is_pod() {
         findings.extend(server_version::compare(&config, &source, method));
     }

@@ -1,4 +1,4 @@
-//! Shows the backup histories, and records an operator's choice between forks.
+//! Lists the backup histories, and records which fork an operator keeps. A history forks when two copies of a cluster write to it.
 
 use std::fmt;
 
@@ -36,20 +36,22 @@ pub(super) struct ResolveArgs {
 #[derive(Serialize)]
 struct History {
     id: String,
+    /// When the history was created.
     since: Timestamp,
-    /// This member writes to it.
+    /// This member writes to this history.
     own: bool,
     abandoned: bool,
-    /// Why it forked from its parent history.
+    /// Why this history forked from its parent.
     forked: Option<String>,
     archived_until: Option<Timestamp>,
+    /// The time ranges that can be restored.
     window: Vec<Span>,
     bases: Vec<BaseStatus>,
     damage: Vec<Damage>,
 }
 
 /// Returns the one fork of `history` that is not abandoned. Fails if an operator has yet to choose among several.
-pub(crate) async fn surviving(store: &Repository, cluster: &str, history: &str) -> anyhow::Result<String> {
+pub(crate) async fn surviving_fork(store: &Repository, cluster: &str, history: &str) -> anyhow::Result<String> {
     let mut open = store.open_forks(cluster, history).await?;
     let reason = format!(
         "two copies of the cluster have written to this repository, so select one with --backup-history: {}. \
@@ -78,12 +80,12 @@ async fn describe(location: &Location, HistoryRecord { id, at, .. }: HistoryReco
     backups.assume_damaged(&backups.last_scrub().await?.damage);
     let mut outline = backups.outline().await?;
     if backups.is_encrypted() {
-        outline.skip_other_keys();
+        outline.skip_undecryptable();
     }
     let overview = outline.overview();
     Ok(History {
         since: at,
-        own: location.own.as_ref() == Some(&id),
+        own: location.own_history_id.as_ref() == Some(&id),
         abandoned: !location.store.open_forks(&location.cluster, &id).await?.contains(&id),
         forked: backups.fork().await?.map(|fork| fork.reason),
         archived_until: overview.log_end,
@@ -96,14 +98,14 @@ async fn describe(location: &Location, HistoryRecord { id, at, .. }: HistoryReco
 
 pub(super) async fn resolve(args: &ResolveArgs) -> anyhow::Result<()> {
     let (location, keep) = (args.location.open().await?, &args.keep);
-    location.select(Some(keep)).await?;
+    location.select_histories(Some(keep)).await?;
     let mut others = location.store.open_forks(&location.cluster, keep).await?;
     others.retain(|id| id != keep);
     if others.is_empty() {
         println!("{keep} has no other open fork. Nothing was changed.");
         return Ok(());
     }
-    if let Some(own) = location.own.as_ref().filter(|own| *own != keep && fork::root(own) == fork::root(keep)) {
+    if let Some(own) = location.own_history_id.as_ref().filter(|own| *own != keep && fork::root(own) == fork::root(keep)) {
         println!("WARNING: this member writes to {own}, and not to the history that you keep.");
     }
     if args.dry_run {
@@ -114,7 +116,7 @@ pub(super) async fn resolve(args: &ResolveArgs) -> anyhow::Result<()> {
     for id in &others {
         location.history(id).set_abandoned(true).await?;
     }
-    location.announce_change();
+    location.request_rescan();
     println!("Kept {keep}, and abandoned {}. No backup was deleted.", others.join(", "));
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Base backups and dumps as users see them. Pure.
+//! Formats base backups and dumps for listings. No I/O.
 
 use regent_archive::Overview;
 use regent_archive::catalogue::BaseBackup;

@@ -31,17 +31,17 @@ pub(crate) struct Location {
     pub(crate) cluster: String,
     pub(crate) config: Option<Config>,
     /// The history that this member writes to, if its agent runs.
-    pub(crate) own: Option<String>,
+    pub(crate) own_history_id: Option<String>,
 }
 
 impl LocationArgs {
     pub(crate) async fn open(&self) -> anyhow::Result<Location> {
         if let Some((settings, cluster)) = self.store.explicit_settings().zip(self.cluster.clone()) {
-            return Ok(Location { store: Repository::open(&settings)?, cluster, config: None, own: None });
+            return Ok(Location { store: Repository::open(&settings)?, cluster, config: None, own_history_id: None });
         }
         let config = self.source.load_for_backups()?;
         let (store, own) = (Repository::open(&self.store.settings(&config)?)?, current_history(&config).await);
-        Ok(Location { store, cluster: config.cluster.clone(), config: Some(config), own })
+        Ok(Location { store, cluster: config.cluster.clone(), config: Some(config), own_history_id: own })
     }
 }
 
@@ -58,21 +58,21 @@ impl Location {
         Ok(all)
     }
 
-    /// The history that is `named`. Otherwise those of this member's cluster, or all under the name.
-    pub(crate) async fn select(&self, named: Option<&str>) -> anyhow::Result<Vec<String>> {
+    /// Returns the `named` history, or else those of this member's cluster, or else all under the cluster's name.
+    pub(crate) async fn select_histories(&self, named: Option<&str>) -> anyhow::Result<Vec<String>> {
         let all: Vec<String> = self.histories().await?.into_iter().map(|history| history.id).collect();
         if let Some(named) = named {
             let unknown = || Reason::InvalidRequest.tag(format!("there is no backup history '{named}', only {}", all.join(", ")));
             return Ok(vec![all.iter().find(|id| *id == named).with_context(unknown)?.clone()]);
         }
-        let Some(own) = &self.own else { return Ok(all) };
-        let earlier = related::of(&self.store, &self.cluster, own).await?;
+        let Some(own) = &self.own_history_id else { return Ok(all) };
+        let earlier = related::list(&self.store, &self.cluster, own).await?;
         Ok(earlier.into_iter().map(|history| history.id).chain([own.clone()]).collect())
     }
 
-    /// Makes the local archiver show a change at once. The others notice it within a minute.
-    pub(crate) fn announce_change(&self) {
-        if let Some(config) = self.config.as_ref().filter(|_| self.own.is_some()) {
+    /// Makes the local archiver rescan the repository now. Other members' archivers notice the change within a minute.
+    pub(crate) fn request_rescan(&self) {
+        if let Some(config) = self.config.as_ref().filter(|_| self.own_history_id.is_some()) {
             let _best_effort = regent_sys::file::create_shared(&config.exchange().join(backup_status::RESCAN_FILE));
         }
     }

@@ -7,20 +7,20 @@ use regent_archive::layout::split_history_id;
 use regent_archive::{BackupHistory, Error, HistoryRecord, Predecessor, Repository};
 use regent_sys::fs;
 
-/// In the data directory. A restore leaves it for the first archiver of the new cluster.
+/// A restore records the preceding cluster's ID in this file of the data directory. The new cluster's first archiver reads it.
 const PREDECESSOR_FILE: &str = ".regent-predecessor";
 
 /// A history from before a restore, an upgrade or a fork.
-pub(crate) struct Related {
+pub(crate) struct RelatedHistory {
     pub(crate) id: String,
     /// When the next history began.
     pub(crate) superseded_at: Option<Timestamp>,
-    /// False if its cluster may merely be stopped. The history is then listed, but nothing in it is deleted.
+    /// False if the cluster that wrote this history may still exist. The history is then listed, but nothing in it is deleted.
     pub(crate) is_owned: bool,
 }
 
-/// Oldest first, without `own`.
-pub(crate) async fn of(store: &Repository, cluster: &str, own: &str) -> Result<Vec<Related>, Error> {
+/// The histories related to the current history `own`, oldest first, excluding `own`.
+pub(crate) async fn list(store: &Repository, cluster: &str, own: &str) -> Result<Vec<RelatedHistory>, Error> {
     let all = store.histories(cluster).await?;
     let of_cluster = |id: &str| all.iter().filter(|history| split_history_id(&history.id).0 == id).collect::<Vec<_>>();
     let (mut found, mut histories, mut is_owned) =
@@ -29,7 +29,7 @@ pub(crate) async fn of(store: &Repository, cluster: &str, own: &str) -> Result<V
         found.extend(histories.iter().map(|history| (*history, is_owned)));
         let Some(predecessor) = BackupHistory::open(store, cluster, &first.id).predecessor().await? else { break };
         (histories, is_owned) = (of_cluster(&predecessor.cluster_id), is_owned && predecessor.replaced);
-        // The restore was a rehearsal, or it was rolled back.
+        // Stop if the preceding cluster archived after the restore: the restore was then a rehearsal, or was rolled back.
         if was_written_since(store, &histories, first.at).await? {
             break;
         }
@@ -37,7 +37,9 @@ pub(crate) async fn of(store: &Repository, cluster: &str, own: &str) -> Result<V
     found.sort_by_key(|(history, _)| history.at);
     let next = |history: &HistoryRecord| found.iter().map(|(next, _)| next.at).find(|at| *at > history.at);
     let others = found.iter().filter(|(history, _)| history.id != own);
-    Ok(others.map(|&(history, is_owned)| Related { id: history.id.clone(), superseded_at: next(history), is_owned }).collect())
+    Ok(others
+        .map(|&(history, is_owned)| RelatedHistory { id: history.id.clone(), superseded_at: next(history), is_owned })
+        .collect())
 }
 
 async fn was_written_since(store: &Repository, histories: &[&HistoryRecord], since: Timestamp) -> Result<bool, Error> {
@@ -49,7 +51,7 @@ async fn was_written_since(store: &Repository, histories: &[&HistoryRecord], sin
     Ok(false)
 }
 
-/// Blocks.
+/// Blocking I/O.
 pub(crate) fn write_predecessor(data: &Path, cluster_id: String, replaced: bool) -> anyhow::Result<()> {
     let mut predecessor = Predecessor::default();
     (predecessor.cluster_id, predecessor.replaced) = (cluster_id, replaced);
@@ -57,7 +59,7 @@ pub(crate) fn write_predecessor(data: &Path, cluster_id: String, replaced: bool)
     Ok(regent_archive::replay::inherit_owner(data)?)
 }
 
-/// Blocks.
+/// Blocking I/O.
 pub(crate) fn read_predecessor(data: &Path) -> Option<Predecessor> {
     serde_json::from_slice(&fs::read(data.join(PREDECESSOR_FILE)).ok()?).ok()
 }

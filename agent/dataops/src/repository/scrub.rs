@@ -1,4 +1,4 @@
-//! `regent repository scrub`.
+//! `regent repository scrub`: reads every stored object, and records those that are damaged.
 
 use std::collections::BTreeMap;
 
@@ -44,10 +44,10 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     let backup = location.config.as_ref().and_then(|config| config.backup.clone());
     let rate = args.max_rate_mb.or_else(|| backup.as_ref()?.scrub_rate_mb).unwrap_or(DEFAULT_RATE_MB);
     location.store = location.store.with_limits(Limits::new(None, Some(rate)));
-    let scrubs = scrub_all(args, &location, location.select(args.backup_history.as_deref()).await?).await;
-    if let Some((config, own)) = location.config.as_ref().zip(location.own.as_ref()).filter(|_| !args.dry_run) {
-        report::record(&location.history(own), Task::Scrub, config, scrubs.as_ref().err()).await;
-        location.announce_change();
+    let scrubs = scrub_all(args, &location, location.select_histories(args.backup_history.as_deref()).await?).await;
+    if let Some((config, own)) = location.config.as_ref().zip(location.own_history_id.as_ref()).filter(|_| !args.dry_run) {
+        report::record_outcome(&location.history(own), Task::Scrub, config, scrubs.as_ref().err()).await;
+        location.request_rescan();
     }
     let scrubs = scrubs?;
     if args.json {

@@ -21,10 +21,10 @@ use crate::scratch;
 const READ_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 const MAX_ERROR_CHARS: usize = 600;
 
-const NO_SPACE: &str = "not enough disk space for a restore drill: use a larger scratch directory (backup.scratch) or a backup \
+const NO_SPACE_MESSAGE: &str = "not enough disk space for a restore drill: use a larger scratch directory (backup.scratch) or a backup \
     host (backup.member), or set backup.drill_at to \"off\" and run `regent verify-backup` on another machine";
 
-/// A drill that passed.
+/// Sizes and timings of a drill that passed.
 #[derive(Serialize)]
 pub(super) struct Report {
     backup: String,
@@ -40,20 +40,20 @@ pub(super) struct Report {
 
 /// Restores everything that was archived, reads every table, and removes the copy. Records the outcome.
 pub(super) async fn run(config: &Config, me: MemberId, plan: &RestorePlan) -> anyhow::Result<Report> {
-    let _claim = scratch::Claim::take(config, scratch::DRILL)?;
+    let _claim = scratch::TaskLock::acquire(config, scratch::DRILL_SUFFIX)?;
     if !plan.shortfalls.is_empty() {
         let error = anyhow::anyhow!("the newest backup and log cannot be restored: {}", plan.shortfalls.join("; "));
-        record_unplanned(&plan.history, &config.member.name, &error).await;
+        record_planning_failure(&plan.history, &config.member.name, &error).await;
         return Err(error);
     }
     let (started, password) = (Instant::now(), app_password(config, me)?);
-    let drilled = temporary::with_restored((config, me), scratch::DRILL, (plan, &password), async |server, restored| {
+    let drilled = temporary::with_restored((config, me), scratch::DRILL_SUFFIX, (plan, &password), async |server, restored| {
         let took = started.elapsed();
-        let ops = server.engine().alone().context("this engine has no drill")?;
-        let tables = ops.read_all(READ_TIMEOUT).await?;
+        let ops = server.engine().temporary_server_ops().context("this engine has no drill")?;
+        let tables = ops.scan_all_tables(READ_TIMEOUT).await?;
         let read = started.elapsed();
         if plan.base.verified.is_none() {
-            ops.try_out(READ_TIMEOUT).await.context("the restored copy cannot be written to")?;
+            ops.smoke_test(READ_TIMEOUT).await.context("the restored copy cannot be written to")?;
         }
         let report = Report {
             backup: plan.base.id.to_string(),
@@ -74,40 +74,40 @@ pub(super) async fn run(config: &Config, me: MemberId, plan: &RestorePlan) -> an
         }
         Err(error) if error.is::<Cancelled>() => Err(error),
         Err(error) => {
-            let error = if Reason::NotEnoughSpace.is_in(&format!("{error:#}")) { error.context(NO_SPACE) } else { error };
+            let error = if Reason::NotEnoughSpace.is_in(&format!("{error:#}")) { error.context(NO_SPACE_MESSAGE) } else { error };
             let is_damage =
                 super::target::damage_in(&error).is_some_and(|damage| damage.is_data() && !damage.needs_another_key());
             let error = if is_damage { error.context(Reason::BackupDamaged.tag("the backup is damaged")) } else { error };
-            record_failure(&plan.history, outcome(config, plan, started.elapsed()), &error).await;
+            record_failure(&plan.history, drill_record(config, plan, started.elapsed()), &error).await;
             Err(error)
         }
     }
 }
 
-/// Records that a drill found nothing to restore. Other errors, such as a wrong --key, say nothing about the backups.
-pub(super) async fn record_refusal(member: &str, error: &anyhow::Error) {
+/// Records a failed drill if no backup can be restored. Ignores errors that say nothing about the backups, such as a wrong --key.
+pub(super) async fn record_unrestorable(member: &str, error: &anyhow::Error) {
     if let Some(Unrestorable { backups: Some(history), .. }) = error.downcast_ref()
         && !Reason::BackupKeyInvalid.is_in(&error.to_string())
     {
-        record_unplanned(history, member, error).await;
+        record_planning_failure(history, member, error).await;
     }
 }
 
-async fn record_unplanned(history: &BackupHistory, member: &str, error: &anyhow::Error) {
+async fn record_planning_failure(history: &BackupHistory, member: &str, error: &anyhow::Error) {
     record_failure(history, Drill { at_ms: clock::wall_ms(), member: member.to_owned(), ..Drill::default() }, error).await;
 }
 
-/// The outcome comes last, because it makes the primary's archiver read the catalog again.
+/// Records the verification before the drill result, because the result makes the primary's archiver reread the catalog.
 async fn record_success(config: &Config, plan: &RestorePlan, took: Duration) -> Result<(), Error> {
     if plan.base.verified.is_none() {
         let checked = ["restored", "promoted", "written to", "read"].map(str::to_owned).to_vec();
         match plan.history.record_verification(&plan.base.id, &Verified { at: Timestamp::now(), checked }).await {
-            // Another machine may have verified it meanwhile.
+            // An existing record is no error: another machine may have verified the backup meanwhile.
             Ok(()) | Err(Error::Taken { .. }) => {}
             Err(error) => return Err(error),
         }
     }
-    plan.history.record_drill(&outcome(config, plan, took)).await
+    plan.history.record_drill(&drill_record(config, plan, took)).await
 }
 
 impl fmt::Display for Report {
@@ -119,7 +119,7 @@ impl fmt::Display for Report {
     }
 }
 
-pub(super) fn outcome(config: &Config, plan: &RestorePlan, took: Duration) -> Drill {
+pub(super) fn drill_record(config: &Config, plan: &RestorePlan, took: Duration) -> Drill {
     Drill {
         at_ms: clock::wall_ms(),
         member: config.member.name.clone(),

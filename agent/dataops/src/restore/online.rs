@@ -17,13 +17,13 @@ use regent_sys::fs;
 
 use super::plan::RestorePlan;
 use super::rollback::BEFORE_SUFFIX;
-use super::target::{TargetDir, check_binary, check_space};
+use super::target::{TargetDir, check_binary_version, check_space};
 use super::{Args, TargetArgs};
 use crate::free_space::SpaceBudget;
 use crate::scratch::{clear, remove_siblings};
 
 const READY_SUFFIX: &str = ".restored";
-/// Followed by the number of the data incarnation.
+/// Marks pre-restore data. It is followed by the data's incarnation number, which changes with each restore.
 const RETAINED_SUFFIX: &str = ".life-";
 /// Marks a directory that is being deleted, so that it is never mistaken for data.
 const TRASH_SUFFIX: &str = ".gone-";
@@ -60,8 +60,8 @@ pub(super) async fn prepare(
     let budget = SpaceBudget::of(&ready, &[data])?;
     if args.dry_run {
         check_space(&budget, plan)?;
-        check_binary(config, &plan.base.manifest.server_version)?;
-        // `regentctl restore` begins with a dry run, and an earlier failure must not forbid another attempt.
+        check_binary_version(config, &plan.base.manifest.server_version)?;
+        // Only warn: `regentctl restore` begins with a dry run, and an earlier failure must not prevent another attempt.
         if let Err(failure) = plan.check_last_failure().await {
             println!("  WARNING  {failure:#}");
         }
@@ -70,11 +70,15 @@ pub(super) async fn prepare(
     }
     let view = Agent::new(config.listen.host, config.listen.api)?.cluster().await?;
     let position = view.members.iter().find(|member| Some(member.id) == view.primary).and_then(|member| member.held.as_ref());
-    plan.above_timeline = position.and_then(Position::timeline).map_or(0, |timeline| timeline.saturating_add(TIMELINE_GAP));
+    plan.max_reserved_timeline =
+        position.and_then(Position::timeline).map_or(0, |timeline| timeline.saturating_add(TIMELINE_GAP));
     discard(config, me).await?;
     check_space(&budget, plan)?;
-    let position =
-        TargetDir::scratch(&ready, budget).holding_events(args.hold_events).restore(config, me, plan, password).await?.report();
+    let position = TargetDir::scratch(&ready, budget)
+        .with_events_disabled(args.hold_events)
+        .restore(config, me, plan, password)
+        .await?
+        .print_notes();
     remove_siblings(&ready, data);
     println!("Ready and verified: the restored copy is at position {position}.");
     Ok(())
@@ -119,7 +123,7 @@ pub(super) async fn confirm_or_undo(config: &Config, action: &TargetArgs) -> any
     );
     if !action.done {
         ensure!(action.undo, "pass --done or --undo");
-        retained.iter().try_for_each(|retained| crate::postgres_binaries::check_can_serve(config, retained, data))?;
+        retained.iter().try_for_each(|retained| crate::postgres_binaries::check_rollback_binaries(config, retained, data))?;
         println!("The pre-restore data replace the current data.");
         return Ok(());
     }
@@ -149,7 +153,7 @@ pub(crate) async fn discard(config: &Config, me: MemberId) -> anyhow::Result<()>
     let data = &config.database.as_ref().context("a witness has no database")?.data_dir;
     let ready = &ready_dir(data);
     if ready.exists() {
-        // A partly deleted copy must not be swapped in.
+        // Mark the copy as unfinished first, so that it is never swapped in while partly deleted.
         let mark = fs::create(with_suffix(ready, ".unfinished")).context("cannot mark the data for deletion")?;
         mark.sync_all()?;
     }

@@ -42,18 +42,18 @@ pub(super) struct OnlyArgs {
 }
 
 pub(super) struct PartialRequest {
-    part: Part,
+    selection: Part,
     target_name: String,
-    hold_events: bool,
-    file: Option<PathBuf>,
+    disable_events: bool,
+    output_file: Option<PathBuf>,
 }
 
 impl OnlyArgs {
     /// `None`: the whole backup is wanted.
-    pub(super) fn read(&self, config: &Config, hold_events: bool) -> anyhow::Result<Option<PartialRequest>> {
+    pub(super) fn to_request(&self, config: &Config, hold_events: bool) -> anyhow::Result<Option<PartialRequest>> {
         let Some(only) = &self.only else { return Ok(None) };
         let part = Part::read(config.engine, only).map_err(anyhow::Error::msg).context("--only")?;
-        // A file keeps the original name, because nothing there conflicts with it.
+        // An export to a file keeps the original name by default, because no live object conflicts with it.
         let default_name = if self.into_file.is_some() { part.namespace().to_owned() } else { part.default_target() };
         let target_name = match self.name.as_ref().map(|name| (name, split_names(name))) {
             None => default_name,
@@ -61,7 +61,7 @@ impl OnlyArgs {
             Some((name, _)) if !name.is_empty() && !name.contains(['\n', '`', '"']) => name.clone(),
             Some((name, _)) => bail!("--as: '{name}' is not a valid name"),
         };
-        // PostgreSQL would truncate it silently.
+        // Reject an overlong name, which PostgreSQL would truncate silently.
         let fits =
             if config.engine == EngineKind::Postgres { target_name.len() <= 63 } else { target_name.chars().count() <= 64 };
         ensure!(fits, "the name '{target_name}' is too long: choose another with --as");
@@ -71,7 +71,12 @@ impl OnlyArgs {
         );
         let is_system = config.engine != EngineKind::Postgres && SYSTEM_DATABASES.contains(&target_name.to_lowercase().as_str());
         ensure!(!is_system || target_name == part.database, "--as: {target_name} is a system database: choose another name");
-        Ok(Some(PartialRequest { target_name, hold_events, file: self.into_file.clone(), part }))
+        Ok(Some(PartialRequest {
+            target_name,
+            disable_events: hold_events,
+            output_file: self.into_file.clone(),
+            selection: part,
+        }))
     }
 }
 
@@ -85,11 +90,11 @@ impl PartialRequest {
         password: &Secret,
         dry_run: bool,
     ) -> anyhow::Result<()> {
-        let _claim = scratch::Claim::take(config, scratch::ONLY)?;
-        println!("  only     {}, {}", self.part, self.destination());
-        let report = match &self.file {
+        let _claim = scratch::TaskLock::acquire(config, scratch::PARTIAL_RESTORE_SUFFIX)?;
+        println!("  only     {}, {}", self.selection, self.describe_destination());
+        let report = match &self.output_file {
             Some(file) => Box::pin(self.write_file((config, me), (plan, password), file, dry_run)).await?,
-            None => Box::pin(self.load((config, me), (plan, password), dry_run)).await?,
+            None => Box::pin(self.load_into_primary((config, me), (plan, password), dry_run)).await?,
         };
         for (title, objects) in [
             ("Also restored", &report.also_restored),
@@ -100,35 +105,37 @@ impl PartialRequest {
             objects.iter().for_each(|object| println!("{title}: {object}"));
         }
         println!("Tables: {}. Rows: {}.", report.tables, report.rows);
-        match (dry_run, &self.file) {
+        match (dry_run, &self.output_file) {
             (true, _) => println!("Nothing was changed: this was a dry run."),
             (false, Some(file)) => {
-                println!("Wrote {} to {}.", self.part, file.display());
-                if self.part.table.is_none() && config.engine != EngineKind::Postgres {
+                println!("Wrote {} to {}.", self.selection, file.display());
+                if self.selection.table.is_none() && config.engine != EngineKind::Postgres {
                     println!("WARNING: loading the file replaces tables of the same names. Load it into an empty database.");
                 }
-                if self.target_name == self.part.database && config.engine != EngineKind::Postgres {
+                if self.target_name == self.selection.database && config.engine != EngineKind::Postgres {
                     println!(
                         "WARNING: its triggers and events may write to {}. For a copy beside it, add --as NAME.",
                         self.target_name
                     );
                 }
             }
-            (false, None) => println!("The copy equals the backup.\n{} is {}.", self.part, self.destination()),
+            (false, None) => println!("The copy equals the backup.\n{} is {}.", self.selection, self.describe_destination()),
         }
         Ok(())
     }
 
-    fn destination(&self) -> String {
-        match (&self.file, &self.part.table) {
+    fn describe_destination(&self) -> String {
+        match (&self.output_file, &self.selection.table) {
             (Some(file), _) => format!("as SQL in {}", file.display()),
             (None, None) => format!("in the cluster as database {}", self.target_name),
-            (None, Some(table)) if self.part.schema.is_empty() => format!("in the cluster as {}.{table}", self.target_name),
-            (None, Some(table)) => format!("in the cluster as {}.{table} of database {}", self.target_name, self.part.database),
+            (None, Some(table)) if self.selection.schema.is_empty() => format!("in the cluster as {}.{table}", self.target_name),
+            (None, Some(table)) => {
+                format!("in the cluster as {}.{table} of database {}", self.target_name, self.selection.database)
+            }
         }
     }
 
-    /// The file gets its name when it is complete.
+    /// Writes a temporary file, and renames it to `file` when it is complete.
     async fn write_file(
         &self,
         member: (&Config, MemberId),
@@ -145,7 +152,7 @@ impl PartialRequest {
             (with_suffix(file, &format!(".partial-{}", std::process::id())), || format!("cannot write {}", file.display()));
         let new = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial).with_context(context)?;
         let (mut output, mut nowhere) = (tokio::fs::File::from_std(new), tokio::io::sink());
-        let written = with_restored(member, scratch::ONLY, backup, async |server, _| {
+        let written = with_restored(member, scratch::PARTIAL_RESTORE_SUFFIX, backup, async |server, _| {
             let script = if dry_run { Script(&mut nowhere) } else { Script(&mut output) };
             let report = self.copy(server, member.0, Destination::File(script)).await?;
             output.flush().await.and(output.sync_all().await).with_context(context)?;
@@ -160,7 +167,7 @@ impl PartialRequest {
         written
     }
 
-    async fn load(
+    async fn load_into_primary(
         &self,
         (config, me): (&Config, MemberId),
         backup: (&RestorePlan, &Secret),
@@ -168,11 +175,11 @@ impl PartialRequest {
     ) -> anyhow::Result<Report> {
         let epoch = check_is_primary(config).await?;
         let live = config.engine_config(me).map_err(anyhow::Error::msg)?.context("no database server")?;
-        engine_of(config.engine, live.clone())?.partial_restore().check_free(&self.part, &self.target_name).await?;
+        engine_of(config.engine, live.clone())?.partial_restore().check_target_absent(&self.selection, &self.target_name).await?;
         let mut source = None;
-        let loaded = with_restored((config, me), scratch::ONLY, backup, async |server, _| {
+        let loaded = with_restored((config, me), scratch::PARTIAL_RESTORE_SUFFIX, backup, async |server, _| {
             source = Some(server.shared_engine()).filter(|_| !dry_run);
-            // A supervisor runs one job at a time.
+            // The loader needs a second supervisor, because a supervisor runs one job at a time.
             let loader = TemporaryServer::open(config, me, &with_suffix(&live.data_dir, ".into"), "i").await?;
             create_pipe(&loader.run_dir().join(FIFO))?;
             let primary = Primary { config: &live, loader: loader.host(), loader_dir: loader.run_dir(), dry_run };
@@ -196,16 +203,16 @@ impl PartialRequest {
 
     async fn copy(&self, server: &TemporaryServer, config: &Config, to: Destination<'_>) -> anyhow::Result<Report> {
         let (parts, progress) = (server.engine().partial_restore(), ProgressReport::new("copying and comparing"));
-        self.check_space(parts.find(&self.part).await?, config)?;
+        self.check_space(parts.prepare_source(&self.selection).await?, config)?;
         create_pipe(&server.run_dir().join(FIFO))?;
-        let report = parts.restore(server.host(), &self.part, &self.target_name, to, self.hold_events).await?;
+        let report = parts.restore(server.host(), &self.selection, &self.target_name, to, self.disable_events).await?;
         progress.done("done");
         Ok(report)
     }
 
-    /// The copy and its WAL or binlog land on the live database's volume. The same amount again must stay free.
+    /// Requires three times `size` on the live database's volume: for the copy, for its WAL or binlog, and as a reserve.
     fn check_space(&self, size: u64, config: &Config) -> anyhow::Result<()> {
-        let Some(database) = config.database.as_ref().filter(|_| self.file.is_none()) else { return Ok(()) };
+        let Some(database) = config.database.as_ref().filter(|_| self.output_file.is_none()) else { return Ok(()) };
         let volume = database.data_dir.parent().unwrap_or(&database.data_dir);
         let free = disk_reserve::free(volume).with_context(|| format!("cannot measure {}", volume.display()))?;
         let needed = size.saturating_mul(3);
@@ -219,7 +226,7 @@ impl PartialRequest {
     }
 }
 
-/// Returns the epoch. Only the primary accepts writes, and only its own member can log in with full privileges.
+/// Returns the epoch, or fails on a replica: only the primary accepts writes, and only a local login has full privileges.
 async fn check_is_primary(config: &Config) -> anyhow::Result<Epoch> {
     let view = Agent::new(config.listen.host, config.listen.api)?.cluster().await;
     let view = view.context("the cluster is not running here: start it, or export as SQL with --into-file")?;

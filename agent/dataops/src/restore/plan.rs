@@ -11,18 +11,18 @@ use regent_archive::{BackupHistory, HistoryPlan, HistoryRecord, HistorySelector,
 use regent_core::Reason;
 use regent_core::backup::Drill;
 use regent_node::config::Config;
-pub(super) use search::{Request, Unrestorable};
+pub(super) use search::{SearchRequest, Unrestorable};
 
 use crate::backup::parameters;
 
 pub(super) struct RestorePlan {
     pub(super) history: BackupHistory,
-    pub(super) recovery: Plan,
+    pub(super) recovery_plan: Plan,
     pub(super) base: BaseBackup,
     /// PostgreSQL: the restored data gets a timeline above this one.
-    pub(super) above_timeline: u32,
+    pub(super) max_reserved_timeline: u32,
     pub(super) record: HistoryRecord,
-    ambiguity: Option<AmbiguousTime>,
+    time_ambiguity: Option<AmbiguousTime>,
     /// How this plan falls short of one from an intact repository: skipped backups, or WAL or binlog after a gap.
     pub(super) shortfalls: Vec<String>,
     warnings: Vec<String>,
@@ -34,7 +34,7 @@ impl RestorePlan {
         store: &Repository,
         cluster: &str,
         selector: &HistorySelector,
-        request: &Request,
+        request: &SearchRequest,
     ) -> anyhow::Result<Self> {
         let search::SearchResult { candidate: answer, backups: history, shortfalls, other_damage } =
             Box::pin(search::search(store, cluster, selector, request)).await?;
@@ -45,29 +45,30 @@ impl RestorePlan {
         }
         Ok(Self {
             history,
-            recovery,
+            recovery_plan: recovery,
             base,
-            above_timeline: 0,
+            max_reserved_timeline: 0,
             record,
-            ambiguity,
+            time_ambiguity: ambiguity,
             shortfalls,
             warnings: Vec::from_iter(other_damage),
         })
     }
 
-    /// Refuses a backup that this member's server cannot open, and notes what differs.
+    /// Refuses a backup whose parameters keep this member's server from opening it, and adds warnings for other differences.
     pub(super) fn check_settings(&mut self, config: &Config) -> anyhow::Result<()> {
         if let Some(needed) = &self.base.manifest.settings {
-            self.warnings.extend(parameters::compare(needed, &parameters::recorded(config))?);
+            self.warnings.extend(parameters::compare(needed, &parameters::settings_to_record(config))?);
         }
         Ok(())
     }
 
-    /// For a dry run: fails if the last restore of this base backup failed with no more log than this one needs.
+    /// For a dry run: fails if the last restore of this base backup failed, unless it replayed more WAL or binlog than this plan
+    /// does.
     pub(super) async fn check_last_failure(&self) -> anyhow::Result<()> {
         let applies =
             |last: &Drill| !last.error.is_empty() && last.base == self.base.id.to_string() && last.log_bytes <= self.log_bytes();
-        // A full disk says nothing about the backup, and the plan has just read damaged objects again.
+        // Ignore a full disk, which says nothing about the backup, and damage, which planning has just checked again.
         let is_outdated =
             |last: &Drill| [Reason::NotEnoughSpace, Reason::BackupDamaged].iter().any(|reason| reason.is_in(&last.error));
         match self.history.last_drill().await?.filter(applies).filter(|last| !is_outdated(last)) {
@@ -80,16 +81,16 @@ impl RestorePlan {
 
     /// The size of the WAL or binlog to replay.
     pub(super) fn log_bytes(&self) -> u64 {
-        self.recovery.pieces.iter().flat_map(|piece| &piece.extents).map(|extent| extent.bytes).sum()
+        self.recovery_plan.pieces.iter().flat_map(|piece| &piece.extents).map(|extent| extent.bytes).sum()
     }
 }
 
 impl fmt::Display for RestorePlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (manifest, record, log) = (&self.base.manifest, &self.record, self.log_bytes());
-        let target = match &self.recovery.wish {
+        let target = match &self.recovery_plan.wish {
             RecoveryTarget::Latest => {
-                let until = self.recovery.pieces.last().map_or(manifest.at, |piece| piece.complete.max(manifest.at));
+                let until = self.recovery_plan.pieces.last().map_or(manifest.at, |piece| piece.complete.max(manifest.at));
                 format!("everything that was archived, up to {until}")
             }
             RecoveryTarget::At(at) => format!("what was committed up to {at}"),
@@ -101,7 +102,7 @@ impl fmt::Display for RestorePlan {
         writeln!(f, "  history  {}, since {}", record.id, record.at)?;
         writeln!(f, "  backup   {} of {}, {} MiB, {verified}", self.base.id, manifest.at, manifest.bytes >> 20)?;
         writeln!(f, "  log      {} MiB", log.div_ceil(1 << 20))?;
-        if let Some(ambiguity) = &self.ambiguity {
+        if let Some(ambiguity) = &self.time_ambiguity {
             writeln!(f, "  CLOCKS   {ambiguity}")?;
         }
         for warning in self.shortfalls.iter().chain(&self.warnings) {

@@ -14,7 +14,7 @@ use regent_engine::{EngineError, Fault, PasswordReset, Secret, Status, Temporary
 use regent_node::server::temporary::TemporaryServer;
 use regent_supervisor::protocol::{Rpc, RpcReply};
 use tokio::time::{Instant, sleep};
-use watch::{ReplayMonitor, STALL_TIMEOUT, Verdict};
+use watch::{ReplayMonitor, ReplayState, STALL_TIMEOUT};
 
 use crate::progress::ProgressReport;
 
@@ -23,7 +23,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Promotion may include a checkpoint.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(3600);
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
-/// Each failed start reveals only one parameter that is too low for recovery.
+/// Several starts may be needed, because each failed start reveals only one parameter that is too low for recovery.
 const MAX_STARTS: usize = 8;
 /// MySQL and MariaDB: overrides the fast replay settings, so that every applied transaction is durable.
 const DURABLE_ARGS: [&str; 2] = ["--sync-binlog=1", "--innodb-flush-log-at-trx-commit=1"];
@@ -49,14 +49,14 @@ pub(super) struct Restored {
 
 impl Restored {
     /// Prints the notes, and returns the position.
-    pub(super) fn report(self) -> Position {
+    pub(super) fn print_notes(self) -> Position {
         self.notes.iter().for_each(|note| println!("Note: {note}"));
         self.position
     }
 }
 
-/// Replays `log` on data at position `base`, and stops the server. The data then has the current passwords and no state of its
-/// previous incarnation. PostgreSQL continues on a timeline above `above_timeline`.
+/// Replays `log` on data at position `base`, and stops the server. The data then has the current passwords and no state of the
+/// cluster that was backed up. PostgreSQL continues on a timeline above `above_timeline`.
 ///
 /// # Errors
 /// The replay failed or missed the target. The data is then unusable.
@@ -68,13 +68,15 @@ pub(super) async fn run(
     (mode, handover): (OnInterrupt, &Handover),
 ) -> anyhow::Result<Restored> {
     let target = &log.reaches;
-    let Some(ops) = server.engine().alone() else { bail!("restores of {} are not supported yet", server.engine().kind()) };
+    let Some(ops) = server.engine().temporary_server_ops() else {
+        bail!("restores of {} are not supported yet", server.engine().kind())
+    };
     if log.is_coarse {
         eprintln!("Warning: no commit times were recorded around the target. MariaDB's own timestamps decide, in whole seconds.");
     }
     let position = if log.files.is_empty() && !matches!(target, Position::Postgres(_)) {
         // Nothing to replay: the server starts only to set the passwords.
-        start_server(server, server.engine().renew(password), mode).await?.position
+        start_server(server, server.engine().password_reset_start(password), mode).await?.position
     } else {
         replay_to_target(server, ops, (base, target), password, mode).await?
     };
@@ -83,7 +85,7 @@ pub(super) async fn run(
     if let Position::Postgres(wal) = &mut end {
         wal.timeline = wal.timeline.max(above_timeline);
     }
-    ops.finish(server.host(), &end, FINISH_TIMEOUT).await?;
+    ops.finish_replay(server.host(), &end, FINISH_TIMEOUT).await?;
     let notes = ops.hand_over(handover, FINISH_TIMEOUT).await?;
     server.stop().await?;
     Ok(Restored { position, notes, download: Duration::ZERO })
@@ -100,9 +102,9 @@ async fn replay_to_target(
     loop {
         attempt += 1;
         server.engine().prepare_start(server.host()).await?;
-        let PasswordReset { start, after } = server.engine().renew(password);
+        let PasswordReset { start, after } = server.engine().password_reset_start(password);
         let previous = start.clone();
-        let mut start = ops.replay(start, range.1);
+        let mut start = ops.configure_replay(start, range.1);
         match (mode, server.engine().kind()) {
             (OnInterrupt::Resume, EngineKind::Mysql | EngineKind::Mariadb) => start.args.extend(DURABLE_ARGS.map(str::to_owned)),
             (OnInterrupt::Restart, EngineKind::Mysql) => start.args.push(UNORDERED_COMMITS.to_owned()),
@@ -110,13 +112,13 @@ async fn replay_to_target(
         }
         let started = start_server(server, PasswordReset { start, after }, mode).await;
         let result = match started {
-            Ok(_) => watch(server, ops, range).await,
+            Ok(_) => await_replay(server, ops, range).await,
             Err(error) => Err(error),
         };
         match result {
             Ok(position) => return Ok(position),
-            // The next start has the parameters that the server demanded when it exited or paused.
-            Err(error) if attempt < MAX_STARTS && server.engine().renew(password).start != previous => {
+            // Retry if the server exited or paused for higher parameter values. The next start uses those values.
+            Err(error) if attempt < MAX_STARTS && server.engine().password_reset_start(password).start != previous => {
                 tracing::info!(%error, "Restarting the temporary server with the parameters that recovery requires");
                 server.stop().await?;
             }
@@ -125,14 +127,14 @@ async fn replay_to_target(
     }
 }
 
-/// A streamed backup of a MariaDB replica may hold transactions that parallel appliers had prepared (MDEV-36025). The server then
-/// refuses to start. They lie after the backup's position, so they are rolled back. Users' XA transactions stay.
+/// Starts the server. A streamed backup of a MariaDB replica may hold transactions that parallel appliers had prepared, which
+/// prevent a start (MDEV-36025). They follow the backup's position, so roll them back and retry. Users' XA transactions stay.
 async fn start_server(server: &TemporaryServer, renewal: PasswordReset, mode: OnInterrupt) -> Result<Status, EngineError> {
     const OPTION: &str = "--tc-heuristic-recover";
     let started = server.start_renewed(renewal.clone()).await;
     if started.is_err()
         && (mode, server.engine().kind()) == (OnInterrupt::Restart, EngineKind::Mariadb)
-        && let Ok(RpcReply::Hello(hello)) = server.host().ask(Rpc::hello(), REQUEST_TIMEOUT).await
+        && let Ok(RpcReply::Hello(hello)) = server.host().call_supervisor(Rpc::hello(), REQUEST_TIMEOUT).await
         && hello.last_exit.is_some_and(|exit| exit.tail.contains(OPTION))
     {
         eprintln!("Rolling back transactions that the replica had not committed at the end of the backup.");
@@ -145,7 +147,7 @@ async fn start_server(server: &TemporaryServer, renewal: PasswordReset, mode: On
 }
 
 /// Waits until the server has applied everything.
-async fn watch(
+async fn await_replay(
     server: &TemporaryServer,
     ops: &dyn TemporaryOps,
     (from, to): (&Position, &Position),
@@ -155,14 +157,14 @@ async fn watch(
     let (mut watch, started, mut is_fed) = (ReplayMonitor::default(), Instant::now(), false);
     let mut feed = pin!(ops.begin(REPLAY_TIMEOUT));
     loop {
-        let now = ops.replayed(server.host(), REQUEST_TIMEOUT).await?;
+        let now = ops.replay_progress(server.host(), REQUEST_TIMEOUT).await?;
         match watch.observe(&now, to, is_fed, started.elapsed()) {
-            Verdict::Running => {}
-            Verdict::Ended => {
+            ReplayState::Running => {}
+            ReplayState::Ended => {
                 progress.done(&format!("up to {}", now.position));
                 return Ok(now.position);
             }
-            Verdict::Stalled => {
+            ReplayState::Stalled => {
                 let detail = format!("the server has made no progress for {} min", STALL_TIMEOUT.as_secs() / 60);
                 return Err(EngineError::new("replay the log", Fault::Timeout, detail));
             }
@@ -179,7 +181,7 @@ async fn watch(
     }
 }
 
-/// Moves the files of `log` into `data`. Returns what the log says about the handover.
+/// Moves the files of `log` into `data`. Returns the scheduled-event states that the log sets, to apply after the replay.
 pub(super) async fn install_log(log: &Log, data: &std::path::Path) -> anyhow::Result<Handover> {
     let (data, log) = (data.to_owned(), log.clone());
     let installed = tokio::task::spawn_blocking(move || {

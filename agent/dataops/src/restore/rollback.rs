@@ -36,9 +36,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A member's data directory and agent directory, which are retained and rolled back together.
 #[derive(Debug)]
 pub(crate) struct RollbackData {
-    data: PathBuf,
+    data_dir: PathBuf,
     agent_dir: PathBuf,
-    external: ExternalDirs,
+    external_dirs: ExternalDirs,
 }
 
 /// `--follow`, `--done`, `--undo`.
@@ -47,14 +47,14 @@ pub(crate) struct RollbackData {
 /// Regent runs on this member, or the action does not apply.
 pub(super) async fn run(config: &Config, me: MemberId, action: &TargetArgs) -> anyhow::Result<()> {
     if action.done {
-        ensure_all_followed(config).await?;
+        check_old_cluster_stopped(config).await?;
     }
     if config.witness {
         return witness::run(config, action).await;
     }
-    let rollback = RollbackData::paths(config)?;
+    let rollback = RollbackData::from_config_unchecked(config)?;
     if action.done {
-        rollback.remove()?;
+        rollback.remove_retained()?;
         println!("Deleted the data retained for rollback.");
         return Ok(());
     }
@@ -62,7 +62,7 @@ pub(super) async fn run(config: &Config, me: MemberId, action: &TargetArgs) -> a
         check_all_stopped(config).await?;
     }
     // The supervisor's lock gives exclusive access to these directories.
-    let lock = TemporaryServer::open(config, me, &rollback.data, "a")
+    let lock = TemporaryServer::open(config, me, &rollback.data_dir, "a")
         .await
         .with_context(|| Reason::StillRunning.tag("stop Regent on this member first"))?;
     if action.undo {
@@ -72,14 +72,15 @@ pub(super) async fn run(config: &Config, me: MemberId, action: &TargetArgs) -> a
         RollbackData::of(config)?.set_aside()?;
         println!(
             "Start Regent on this member: it clones the new database. Its previous data are kept in {}.",
-            rollback.retained()[0].display()
+            rollback.retained_dirs()[0].display()
         );
     }
     Ok(lock.close().await?)
 }
 
-/// A member that missed `--follow` keeps the new cluster from starting, and may serve the old data instead.
-async fn ensure_all_followed(config: &Config) -> anyhow::Result<()> {
+/// Fails if a member still runs the old cluster because it missed `--follow`. It would block the new cluster, and may serve old
+/// data.
+async fn check_old_cluster_stopped(config: &Config) -> anyhow::Result<()> {
     let Some(old) = &cluster_id(&with_suffix(&config.directory, BEFORE_SUFFIX)) else { return Ok(()) };
     let probes = config.members.iter().map(|member| async move {
         let view = Agent::at(&member.api).ok()?.cluster().await.ok()?;
@@ -100,7 +101,7 @@ pub(crate) async fn check_all_stopped(config: &Config) -> anyhow::Result<()> {
     check_stopped(others.map(|member| (member.name.as_str(), member.api.as_str()))).await
 }
 
-/// The same for members given as (name, API address).
+/// Fails while the agent of any of these members, given as (name, API address), is running.
 pub(crate) async fn check_stopped(others: impl Iterator<Item = (&str, &str)>) -> anyhow::Result<()> {
     let probes = others.map(|(name, api)| async move {
         let is_up = timeout(CONNECT_TIMEOUT, TcpStream::connect(api)).await.is_ok_and(|connected| connected.is_ok());
@@ -115,42 +116,46 @@ pub(crate) async fn check_stopped(others: impl Iterator<Item = (&str, &str)>) ->
 }
 
 impl RollbackData {
-    fn paths(config: &Config) -> anyhow::Result<Self> {
+    fn from_config_unchecked(config: &Config) -> anyhow::Result<Self> {
         let database = config
             .database
             .as_ref()
             .with_context(|| Reason::WrongMember.tag("a witness has no database: run this on a database member"))?;
-        Ok(Self { data: database.data_dir.clone(), agent_dir: config.directory.clone(), external: ExternalDirs::of(config)? })
+        Ok(Self {
+            data_dir: database.data_dir.clone(),
+            agent_dir: config.directory.clone(),
+            external_dirs: ExternalDirs::of(config)?,
+        })
     }
 
     /// Fails if rollback data from an earlier restore exists.
     pub(crate) fn of(config: &Config) -> anyhow::Result<Self> {
-        let rollback = Self::paths(config)?;
-        // An interrupted restore may resume.
-        let resumes = rollback.unfinished().exists();
-        if let Some(retained) = rollback.retained().into_iter().find(|retained| !resumes && retained.exists()) {
+        let rollback = Self::from_config_unchecked(config)?;
+        // Allow existing rollback data if a restore was interrupted, so that it can resume.
+        let resumes = rollback.unfinished_marker().exists();
+        if let Some(retained) = rollback.retained_dirs().into_iter().find(|retained| !resumes && retained.exists()) {
             bail!(pending_restore_error(&retained));
         }
         Ok(rollback)
     }
 
-    fn unfinished(&self) -> PathBuf {
-        with_suffix(&self.data, ".unfinished")
+    fn unfinished_marker(&self) -> PathBuf {
+        with_suffix(&self.data_dir, ".unfinished")
     }
 
-    fn retained(&self) -> [PathBuf; 2] {
-        [&self.data, &self.agent_dir].map(|path| with_suffix(path, BEFORE_SUFFIX))
+    fn retained_dirs(&self) -> [PathBuf; 2] {
+        [&self.data_dir, &self.agent_dir].map(|path| with_suffix(path, BEFORE_SUFFIX))
     }
 
     /// The directories' names while they are being deleted.
-    fn trash(&self) -> [PathBuf; 2] {
-        [&self.data, &self.agent_dir].map(|path| with_suffix(path, ".before-gone"))
+    fn trash_dirs(&self) -> [PathBuf; 2] {
+        [&self.data_dir, &self.agent_dir].map(|path| with_suffix(path, ".before-gone"))
     }
 
     /// Moves the agent directory first: without it, this member no longer belongs to the old cluster.
     pub(crate) fn set_aside(&self) -> anyhow::Result<()> {
-        let [data, directory] = self.retained();
-        for (from, to) in [(&self.agent_dir, &directory), (&self.data, &data)] {
+        let [data, directory] = self.retained_dirs();
+        for (from, to) in [(&self.agent_dir, &directory), (&self.data_dir, &data)] {
             if to.exists() {
                 continue;
             }
@@ -159,45 +164,45 @@ impl RollbackData {
                 return Err(error);
             }
         }
-        self.external.set_aside()
+        self.external_dirs.set_aside()
     }
 
     /// Deletes the restored data, and moves the pre-restore data back.
     pub(crate) fn roll_back(&self) -> anyhow::Result<()> {
-        let retained = self.retained();
+        let retained = self.retained_dirs();
         ensure!(
-            !self.trash().iter().any(|trash| trash.exists()),
+            !self.trash_dirs().iter().any(|trash| trash.exists()),
             Reason::OperationPending.tag("--done has begun to delete the pre-restore data: repeat --done")
         );
         ensure!(retained.iter().any(|retained| retained.exists()), Reason::NoRollbackData.tag("there are no pre-restore data"));
-        self.external.roll_back()?;
-        for (retained, path) in retained.iter().zip([&self.data, &self.agent_dir]) {
+        self.external_dirs.roll_back()?;
+        for (retained, path) in retained.iter().zip([&self.data_dir, &self.agent_dir]) {
             if retained.exists() {
                 remove(path)?;
                 rename(retained, path)?;
             }
         }
-        match fs::remove_file(self.unfinished()) {
+        match fs::remove_file(self.unfinished_marker()) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error).context("cannot finish the restore"),
             _ => Ok(()),
         }
     }
 
-    fn remove(&self) -> anyhow::Result<()> {
-        let (retained, trash) = (self.retained(), self.trash());
+    fn remove_retained(&self) -> anyhow::Result<()> {
+        let (retained, trash) = (self.retained_dirs(), self.trash_dirs());
         ensure!(
             retained.iter().chain(&trash).any(|path| path.exists()),
             Reason::NoRollbackData.tag("there are no pre-restore data")
         );
         ensure!(
-            self.data.exists(),
+            self.data_dir.exists(),
             Reason::OperationPending.tag(format!(
                 "{} is missing: start Regent so that it clones the database, or roll back with --undo",
-                self.data.display()
+                self.data_dir.display()
             ))
         );
         ensure!(
-            !self.unfinished().exists(),
+            !self.unfinished_marker().exists(),
             Reason::OperationPending.tag("the restore was interrupted: repeat it, or roll back with --undo")
         );
         // Rename first: a half-deleted database must never be used for a rollback.
@@ -205,7 +210,7 @@ impl RollbackData {
             remove(trash)?;
             rename(retained, trash)?;
         }
-        self.external.remove_retained()?;
+        self.external_dirs.remove_retained()?;
         trash.iter().try_for_each(|trash| remove(trash))
     }
 }
@@ -242,18 +247,18 @@ mod tests {
     fn retained_data_is_rolled_back_or_deleted_on_confirmation() {
         let dir = tempfile::tempdir().expect("a directory");
         let rollback = RollbackData {
-            data: dir.path().join("data"),
+            data_dir: dir.path().join("data"),
             agent_dir: dir.path().join("agent"),
-            external: ExternalDirs::default(),
+            external_dirs: ExternalDirs::default(),
         };
         let create = |text: &str| {
-            for path in [&rollback.data, &rollback.agent_dir] {
+            for path in [&rollback.data_dir, &rollback.agent_dir] {
                 fs::create_dir_all(path).expect("made");
                 fs::write(path.join("file"), text).expect("written");
             }
         };
-        let contents = || [&rollback.data, &rollback.agent_dir].map(|path| fs::read_to_string(path.join("file")).ok());
-        assert!(rollback.roll_back().is_err() && rollback.remove().is_err(), "there is nothing");
+        let contents = || [&rollback.data_dir, &rollback.agent_dir].map(|path| fs::read_to_string(path.join("file")).ok());
+        assert!(rollback.roll_back().is_err() && rollback.remove_retained().is_err(), "there is nothing");
         create("old");
         rollback.set_aside().expect("set aside");
         assert_eq!(contents(), [None, None]);
@@ -262,11 +267,11 @@ mod tests {
         assert_eq!(contents(), [Some("old".to_owned()), Some("old".to_owned())]);
         rollback.set_aside().expect("set aside again");
         create("restored");
-        fs::write(rollback.unfinished(), "").expect("a mark");
-        assert!(rollback.remove().is_err(), "half a restore is no reason to let the whole data go");
-        fs::remove_file(rollback.unfinished()).expect("finished");
-        rollback.remove().expect("let go");
+        fs::write(rollback.unfinished_marker(), "").expect("a mark");
+        assert!(rollback.remove_retained().is_err(), "half a restore is no reason to let the whole data go");
+        fs::remove_file(rollback.unfinished_marker()).expect("finished");
+        rollback.remove_retained().expect("let go");
         assert_eq!(contents(), [Some("restored".to_owned()), Some("restored".to_owned())]);
-        assert!(rollback.retained().iter().all(|retained| !retained.exists()));
+        assert!(rollback.retained_dirs().iter().all(|retained| !retained.exists()));
     }
 }

@@ -1,8 +1,8 @@
 //! `regent volume`: verifies a volume snapshot in its own pod, or bootstraps a cluster from it.
 //!
-//! Both first check that the snapshot's markers are from one point in time, and that a temporary server starts and holds
-//! everything they record. Verification then reads, promotes and writes to that server. A bootstrap optionally replays the WAL or
-//! binlog archive to a recovery target, then sets the current passwords.
+//! Both modes first check that the snapshot is atomic: the marker files written while it was taken must agree, and a temporary
+//! server must reach the position that they record. Verification then reads, promotes and writes to that server. A bootstrap
+//! optionally replays the WAL or binlog archive to a recovery target, then sets the current passwords.
 //!
 //! An interrupted bootstrap resumes, because the volume belongs to this cluster alone.
 
@@ -41,15 +41,15 @@ use super::{TargetArgs, app_password};
 use crate::command::{StoreArgs, block_on};
 use crate::free_space::{SpaceBudget, copy_size};
 use crate::progress::ProgressReport;
-use crate::server_cache::{Replay, with_small_cache};
+use crate::server_cache::{ReplaySizing, with_small_cache};
 
 const SHORT_TIMEOUT: Duration = Duration::from_secs(60);
 /// For reading all tables, or a promotion.
 const LONG_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Between two checks whether a starting server is stuck in recovery.
+/// How often a starting server is checked for being stuck in recovery.
 const STUCK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// Each failed start reveals only one parameter that is too low for recovery.
+/// Several starts may be needed, because each failed start reveals only one parameter that is too low for recovery.
 const MAX_STARTS: usize = 8;
 /// A snapshot may hold commits up to this long after its last marker: [`snapshot_marks::verify`] allows for a busy disk.
 const MARKER_SLACK: SignedDuration = SignedDuration::from_secs(15);
@@ -113,8 +113,8 @@ async fn verify(args: &Args) -> anyhow::Result<()> {
     let server = TemporaryServer::open(&config, me, data, "v").await.context("cannot start a server on the copy")?;
     let copy = SnapshotServer::start(&server, &app_password(&config, me)?).await?;
     copy.check_complete(&mark)?;
-    let tables = copy.ops.read_all(LONG_TIMEOUT).await.context("the copy cannot be read")?;
-    copy.ops.try_out(LONG_TIMEOUT).await.context("the copy cannot be written to")?;
+    let tables = copy.ops.scan_all_tables(LONG_TIMEOUT).await.context("the copy cannot be read")?;
+    copy.ops.smoke_test(LONG_TIMEOUT).await.context("the copy cannot be written to")?;
     let position = copy.position;
     server.close().await?;
     println!("Verified: {tables} tables were read, and the copy was promoted and written to. Its position was {position}.");
@@ -146,7 +146,7 @@ async fn bootstrap(args: &Args) -> anyhow::Result<()> {
         println!("The cluster is already bootstrapped from the snapshot.");
         return snapshot_marks::remove(data);
     };
-    // The bootstrap record outlives an earlier cluster of this name. The snapshot must stay intact until it is cleared.
+    // The bootstrap record of an earlier cluster with this name may remain. Claim it before changing the snapshot's data.
     ensure!(
         pod::claim_bootstrap().await?,
         Reason::AlreadyBootstrapped.tag(format!(
@@ -156,13 +156,14 @@ async fn bootstrap(args: &Args) -> anyhow::Result<()> {
             config.cluster
         ))
     );
-    // The log is not downloaded yet, and gets half of the free space.
-    let (bytes, spare_bytes) = (copy_size(data, config.engine).unwrap_or_default(), SpaceBudget::of(data, &[])?.spare(0) / 2);
-    let config = Replay { is_beside_server: false, bytes, spare_bytes }.configure(&config);
+    // Reserve half of the free space for the WAL or binlog, which is not downloaded yet.
+    let (bytes, spare_bytes) =
+        (copy_size(data, config.engine).unwrap_or_default(), SpaceBudget::of(data, &[])?.remaining_after(0) / 2);
+    let config = ReplaySizing { has_live_server: false, bytes, spare_bytes }.configure(&config);
     let server = TemporaryServer::open(&config, me, data, "v").await.context("cannot start a server on the volume")?;
     let position = recover(args, &config, &server, journal, &app_password(&config, me)?).await?;
     println!("Bootstrapped from the snapshot: the database is at position {position}.");
-    server.host().ask(Rpc::Run(Job::EndData), SHORT_TIMEOUT).await?;
+    server.host().call_supervisor(Rpc::Run(Job::EndData), SHORT_TIMEOUT).await?;
     server.close().await?;
     snapshot_marks::remove(data)
 }
@@ -172,7 +173,7 @@ fn data_dir_and_id(config: &Config) -> anyhow::Result<(&Path, MemberId)> {
     Ok((&database.data_dir, config.configured_id().unwrap_or(MemberId(1))))
 }
 
-/// Brings the data to the recovery target, sets the current passwords and clears the previous incarnation's state.
+/// Brings the data to the recovery target, sets the current passwords and clears the source cluster's state.
 async fn recover(
     args: &Args,
     config: &Config,
@@ -186,21 +187,21 @@ async fn recover(
     let copy = SnapshotServer::start(server, password).await?;
     report.done(&copy.position.to_string());
     copy.check_complete(&journal.mark)?;
-    // An interrupted attempt may have reached the target already.
-    let is_reached = journal.goal.as_ref().is_some_and(|goal| check_position(goal, &copy.position).is_ok());
+    // Skip the replay if an interrupted attempt has already reached the target.
+    let is_reached = journal.target_position.as_ref().is_some_and(|goal| check_position(goal, &copy.position).is_ok());
     let target = args.target_args().recovery_target()?.filter(|_| !is_reached);
     let Some(target) = target else {
-        copy.ops.finish(server.host(), &copy.position, LONG_TIMEOUT).await?;
+        copy.ops.finish_replay(server.host(), &copy.position, LONG_TIMEOUT).await?;
         let notes = copy.ops.hand_over(&Handover::default(), LONG_TIMEOUT).await?;
         server.stop().await?;
         log_files::remove_identity(data)?;
-        return Ok(Restored { position: copy.position, notes, download: Duration::ZERO }.report());
+        return Ok(Restored { position: copy.position, notes, download: Duration::ZERO }.print_notes());
     };
     server.stop().await?;
     let store = Repository::open(&args.store.settings(config)?)?;
     let cluster = args.from.as_deref().unwrap_or(&journal.mark.cluster);
     if args.founding.is_none() {
-        let surviving = crate::repository::forks::surviving(&store, cluster, &journal.mark.founding).await?;
+        let surviving = crate::repository::forks::surviving_fork(&store, cluster, &journal.mark.founding).await?;
         let reason = format!(
             "the snapshot's backup history was abandoned for the fork {surviving}: select a history with --backup-history"
         );
@@ -214,9 +215,10 @@ async fn recover(
     space_check::check(data, plan.pieces.iter().flat_map(|piece| &piece.extents).map(|extent| extent.bytes).sum())?;
     let log = history.fetch_log_after(data, &plan, &dir, &|progress| report.update(progress)).await?;
     report.done(&format!("files: {}", log.files.len()));
-    journal.set_goal(&config.directory, &log.reaches)?;
+    journal.set_target_position(&config.directory, &log.reaches)?;
     let handover = replay::install_log(&log, data).await?;
-    let position = replay::run(server, &copy.position, &log, (password, 0), (OnInterrupt::Resume, &handover)).await?.report();
+    let position =
+        replay::run(server, &copy.position, &log, (password, 0), (OnInterrupt::Resume, &handover)).await?.print_notes();
     remove(&dir)?;
     Ok(position)
 }
@@ -232,17 +234,17 @@ impl<'s> SnapshotServer<'s> {
     /// Starts the server with the current passwords, and waits until it has applied the log on the volume.
     async fn start(server: &'s TemporaryServer, password: &Secret) -> anyhow::Result<Self> {
         let engine = server.engine();
-        let ops = engine.alone().context("this engine does not support temporary servers")?;
+        let ops = engine.temporary_server_ops().context("this engine does not support temporary servers")?;
         let mut attempt = 0;
         let position = loop {
             attempt += 1;
             engine.prepare_start(server.host()).await?;
-            let renewal = engine.renew(password);
+            let renewal = engine.password_reset_start(password);
             let previous = renewal.start.clone();
             match start_and_recover(server, ops, renewal).await {
                 Ok(position) => break position,
-                // The next start has the parameters that the server demanded when it exited or paused.
-                Err(error) if attempt < MAX_STARTS && engine.renew(password).start != previous => {
+                // Retry if the server exited or paused for higher parameter values. The next start uses those values.
+                Err(error) if attempt < MAX_STARTS && engine.password_reset_start(password).start != previous => {
                     tracing::info!(%error, "Restarting the server with the parameters it needs");
                     server.stop().await?;
                 }
@@ -255,7 +257,7 @@ impl<'s> SnapshotServer<'s> {
     /// The snapshot must contain everything that was flushed before it was taken.
     fn check_complete(&self, mark: &Mark) -> anyhow::Result<()> {
         let Some(flushed) = &mark.held else { return Ok(()) };
-        // Within one history, positions can be compared by amount.
+        // Both positions are from the same server history, so comparing LSNs or transaction counts is enough.
         ensure!(
             self.position.amount() >= flushed.amount(),
             "the copy is at {}, but its server had already flushed {flushed}: the storage did not take an atomic snapshot",
@@ -286,7 +288,7 @@ async fn start_and_recover(
             break status?;
         }
         if let Some(recovery) = engine.wal_recovery()
-            && recovery.assist(host, None).await.unwrap_or(false)
+            && recovery.assist_recovery(host, None).await.unwrap_or(false)
         {
             let detail = "the snapshot was taken during a transaction with many subtransactions, so row visibility cannot be \
                           determined: take another snapshot";
@@ -294,13 +296,13 @@ async fn start_and_recover(
         }
     };
     if engine.kind() != EngineKind::Postgres {
-        // Transactions that it received but did not apply are in the archive, if the cluster kept them.
-        ops.finish(host, &status.position, SHORT_TIMEOUT).await?;
+        // Do not apply the relay log. Its unapplied transactions are in the archive, if the cluster kept them.
+        ops.finish_replay(host, &status.position, SHORT_TIMEOUT).await?;
         return Ok(engine.status(SHORT_TIMEOUT).await?.position);
     }
     let mut last = None;
     loop {
-        let now = ops.replayed(host, SHORT_TIMEOUT).await?;
+        let now = ops.replay_progress(host, SHORT_TIMEOUT).await?;
         if now.is_over && last.as_ref() == Some(&now.position) {
             return Ok(now.position);
         }

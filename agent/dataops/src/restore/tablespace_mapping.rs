@@ -26,7 +26,7 @@ impl FromStr for Mapping {
     }
 }
 
-/// Refuses a new location that is not an empty directory of its own.
+/// Refuses a new location that is not an empty directory, and a location that two mappings name.
 pub(super) fn check(mappings: &[Mapping]) -> anyhow::Result<()> {
     for (index, Mapping { old, new }) in mappings.iter().enumerate() {
         let is_empty = fs::read_dir(new).is_ok_and(|all| all.flatten().all(|entry| entry.file_name() == "lost+found"));
@@ -37,8 +37,8 @@ pub(super) fn check(mappings: &[Mapping]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Refuses a location that neither the base backup nor the WAL in `data` has.
-pub(super) fn check_known(data: &Path, mappings: &[Mapping]) -> anyhow::Result<()> {
+/// Refuses an old location that appears in neither the base backup nor the WAL in `data`.
+pub(super) fn check_old_locations(data: &Path, mappings: &[Mapping]) -> anyhow::Result<()> {
     if !mappings.is_empty() {
         regent_node::server::temporary::redirect_wal(data)?;
     }
@@ -62,7 +62,7 @@ pub(super) fn apply(config: &Config, data: &Path, mappings: &[Mapping]) -> anyho
         if inside.symlink_metadata().is_ok_and(|meta| meta.is_dir()) {
             let new = mappings.iter().find(|mapping| mapping.old == old).map(|mapping| &mapping.new);
             new.map(|new| {
-                move_out(config, &inside, new).with_context(|| format!("cannot move a tablespace to {}", new.display()))
+                move_tablespace(config, &inside, new).with_context(|| format!("cannot move a tablespace to {}", new.display()))
             })
             .transpose()?;
             let now = new.map_or_else(|| format!("pg_tblspc/{oid} of the data directory"), |new| new.display().to_string());
@@ -72,7 +72,7 @@ pub(super) fn apply(config: &Config, data: &Path, mappings: &[Mapping]) -> anyho
     Ok(notes)
 }
 
-fn move_out(config: &Config, inside: &Path, new: &Path) -> anyhow::Result<()> {
+fn move_tablespace(config: &Config, inside: &Path, new: &Path) -> anyhow::Result<()> {
     let owner = fs::metadata(fs::pin(inside)?)?;
     fs::chown(new, Some(owner.uid()), Some(owner.gid()))?;
     for entry in fs::read_dir(inside)? {

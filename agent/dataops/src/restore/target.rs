@@ -23,7 +23,7 @@ use super::{Args, drill, rollback, tablespace_mapping};
 use crate::backup::stream::fixups;
 use crate::free_space::SpaceBudget;
 use crate::progress::ProgressReport;
-use crate::server_cache::Replay;
+use crate::server_cache::ReplaySizing;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Enough to delete a whole database.
@@ -33,14 +33,14 @@ const HEADROOM: u64 = 256 << 20;
 
 /// A data directory that can take a restore.
 pub(super) struct TargetDir {
-    data: PathBuf,
+    data_dir: PathBuf,
     log_dir: PathBuf,
     /// Set for an in-place restore.
     rollback: Option<RollbackData>,
     /// Set if a live database runs alongside the restore.
     budget: Option<SpaceBudget>,
-    hold_events: bool,
-    mappings: Vec<Mapping>,
+    disable_events: bool,
+    tablespace_mappings: Vec<Mapping>,
 }
 
 /// Checks the preconditions of a restore, before anything is changed.
@@ -71,7 +71,7 @@ pub(super) async fn check(config: &Config, plan: &RestorePlan, args: &Args) -> a
             Reason::AlreadyBootstrapped
                 .tag(format!("this member belongs to a cluster ({} is not empty): {remedy}", directory.display()))
         );
-        // Left by a restore or a first start that was interrupted: it counts as empty.
+        // A data directory that an interrupted restore or first start left unfinished counts as empty.
         let unfinished = with_suffix(&database.data_dir, ".unfinished").exists();
         ensure!(
             is_empty(&database.data_dir)? || unfinished,
@@ -83,7 +83,14 @@ pub(super) async fn check(config: &Config, plan: &RestorePlan, args: &Args) -> a
     let (hold_events, mappings) = (args.hold_events, args.tablespace_mapping.clone());
     ensure!(mappings.is_empty() || config.engine == EngineKind::Postgres, "--tablespace-mapping is for PostgreSQL only");
     tablespace_mapping::check(&mappings)?;
-    Ok(TargetDir { log_dir: with_suffix(&data, ".log"), data, rollback: retained, budget: None, hold_events, mappings })
+    Ok(TargetDir {
+        log_dir: with_suffix(&data, ".log"),
+        data_dir: data,
+        rollback: retained,
+        budget: None,
+        disable_events: hold_events,
+        tablespace_mappings: mappings,
+    })
 }
 
 pub(super) fn check_space(budget: &SpaceBudget, plan: &RestorePlan) -> anyhow::Result<()> {
@@ -94,17 +101,17 @@ impl TargetDir {
     /// A scratch directory that is restored into while the member's own database keeps serving.
     pub(super) fn scratch(data: &Path, budget: SpaceBudget) -> Self {
         Self {
-            data: data.to_owned(),
+            data_dir: data.to_owned(),
             log_dir: with_suffix(data, ".log"),
             rollback: None,
             budget: Some(budget),
-            hold_events: false,
-            mappings: Vec::new(),
+            disable_events: false,
+            tablespace_mappings: Vec::new(),
         }
     }
 
-    pub(super) fn holding_events(self, hold_events: bool) -> Self {
-        Self { hold_events, ..self }
+    pub(super) fn with_events_disabled(self, hold_events: bool) -> Self {
+        Self { disable_events: hold_events, ..self }
     }
 
     /// Restores the backup, and leaves the server stopped. After a failure the data directory is empty.
@@ -116,16 +123,16 @@ impl TargetDir {
         password: &Secret,
     ) -> anyhow::Result<Restored> {
         let config = &self.with_replay_cache(config, plan)?;
-        let server = TemporaryServer::open(config, me, &self.data, "r").await?;
+        let server = TemporaryServer::open(config, me, &self.data_dir, "r").await?;
         check_version(config, &server, &plan.base.manifest.server_version).await?;
-        if let Some(ops) = server.engine().alone() {
+        if let Some(ops) = server.engine().temporary_server_ops() {
             ops.place(server.host(), true).await?;
         }
         remove(&self.log_dir)?;
         if let Some(retained) = &self.rollback {
             retained.set_aside()?;
         }
-        let cleared = server.host().ask(Rpc::Run(Job::BeginData), REMOVE_TIMEOUT).await;
+        let cleared = server.host().call_supervisor(Rpc::Run(Job::BeginData), REMOVE_TIMEOUT).await;
         let restored = match cleared {
             Ok(_) => self.download_and_replay(config, &server, plan, password).await,
             Err(error) => Err(error.into()),
@@ -147,10 +154,11 @@ impl TargetDir {
 
     fn with_replay_cache(&self, config: &Config, plan: &RestorePlan) -> anyhow::Result<Config> {
         let bytes = plan.base.manifest.bytes + plan.log_bytes();
-        let budget = self.budget.clone().map_or_else(|| SpaceBudget::of(&self.data, &[]), Ok)?;
+        let budget = self.budget.clone().map_or_else(|| SpaceBudget::of(&self.data_dir, &[]), Ok)?;
         let is_beside_server = self.budget.is_some() && !config.witness;
-        let replay = Replay { is_beside_server, bytes, spare_bytes: budget.spare(bytes + HEADROOM) };
-        Ok(if self.budget.is_some() { replay.configure(config) } else { replay.configure_own(config) })
+        let replay =
+            ReplaySizing { has_live_server: is_beside_server, bytes, spare_bytes: budget.remaining_after(bytes + HEADROOM) };
+        Ok(if self.budget.is_some() { replay.configure(config) } else { replay.configure_offline(config) })
     }
 
     async fn download_and_replay(
@@ -163,61 +171,62 @@ impl TargetDir {
         let started = Instant::now();
         let (log, handover) = record_error(config, plan, started, self.download(plan).await).await?;
         let download = started.elapsed();
-        crate::backup::keyring::install(config, &self.data)?;
-        tablespace_mapping::check_known(&self.data, &self.mappings)?;
-        if let Some(ops) = server.engine().alone() {
+        crate::backup::keyring::install(config, &self.data_dir)?;
+        tablespace_mapping::check_old_locations(&self.data_dir, &self.tablespace_mappings)?;
+        if let Some(ops) = server.engine().temporary_server_ops() {
             if plan.base.manifest.streamed && config.engine == EngineKind::Mariadb {
-                let prepared = self.guard(async { Ok(ops.prepare_streamed(server.host()).await?) });
+                let prepared = self.guard_free_space(async { Ok(ops.prepare_streamed(server.host()).await?) });
                 record_error(config, plan, started, prepared.await).await?;
-                fixups::remove_dropped_databases(&self.data)?;
+                fixups::remove_dropped_databases(&self.data_dir)?;
             }
             ops.place(server.host(), false).await?;
         }
         let handover = Handover {
-            hold_events: self.hold_events,
+            hold_events: self.disable_events,
             invalid_in_base: Some(plan.base.manifest.invalid_databases.clone()),
             ..handover
         };
         let replayed = replay::run(
             server,
-            &plan.recovery.position,
+            &plan.recovery_plan.position,
             &log,
-            (password, plan.above_timeline),
+            (password, plan.max_reserved_timeline),
             (OnInterrupt::Restart, &handover),
         );
-        let mut restored = record_error(config, plan, started, self.guard(Box::pin(replayed)).await).await?;
-        restored.notes.extend(tablespace_mapping::apply(config, &self.data, &self.mappings)?);
+        let mut restored = record_error(config, plan, started, self.guard_free_space(Box::pin(replayed)).await).await?;
+        restored.notes.extend(tablespace_mapping::apply(config, &self.data_dir, &self.tablespace_mappings)?);
         Ok(Restored { download, ..restored })
     }
 
     /// Puts the base backup and the log where the server reads them.
     async fn download(&self, plan: &RestorePlan) -> anyhow::Result<(Log, Handover)> {
-        let RestorePlan { history, recovery, .. } = plan;
+        let RestorePlan { history, recovery_plan: recovery, .. } = plan;
         let report = ProgressReport::new("downloading the backup");
         let notify = |progress| report.update(progress);
-        let fetched = async { history.fetch_base(&recovery.base, &self.data, &notify).await.map_err(anyhow::Error::from) };
-        let manifest = self.guard(Box::pin(fetched)).await?;
+        let fetched = async { history.fetch_base(&recovery.base, &self.data_dir, &notify).await.map_err(anyhow::Error::from) };
+        let manifest = self.guard_free_space(Box::pin(fetched)).await?;
         report.done(&format!("{} MiB", manifest.bytes >> 20));
         let report = ProgressReport::new("downloading the log");
         let notify = |progress| report.update(progress);
-        let fetched =
-            async { history.fetch_log_after(&self.data, recovery, &self.log_dir, &notify).await.map_err(anyhow::Error::from) };
-        let mut log = self.guard(Box::pin(fetched)).await?;
+        let fetched = async {
+            history.fetch_log_after(&self.data_dir, recovery, &self.log_dir, &notify).await.map_err(anyhow::Error::from)
+        };
+        let mut log = self.guard_free_space(Box::pin(fetched)).await?;
         report.done(&format!("files: {}", log.files.len()));
         if manifest.streamed {
-            let data = self.data.clone();
+            let data = self.data_dir.clone();
             tokio::task::spawn_blocking(move || fixups::apply(&data)).await??;
-            // A segment that is cut before the end of the backup must not replace the backup's own.
+            // Drop the downloaded WAL: a segment truncated before the backup's end must not replace the segment in the backup.
             if manifest.engine == EngineKind::Postgres && log.reaches == manifest.position {
                 log.files.clear();
             }
         }
-        let handover = replay::install_log(&log, &self.data).await?;
+        let handover = replay::install_log(&log, &self.data_dir).await?;
         Ok((log, handover))
     }
 
     /// Cancels `work` if a live database on the same volume runs low on space.
-    async fn guard<T>(&self, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    async fn guard_free_space<T>(&self, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
         match &self.budget {
             Some(budget) => budget.guard(work).await,
             None => work.await,
@@ -231,29 +240,29 @@ async fn record_error<T>(config: &Config, plan: &RestorePlan, started: Instant, 
     match damage_in(error).filter(Damage::is_data) {
         // The restore continues with another backup. Recording may fail, because access may be read-only.
         Some(damage) => _ = plan.history.record_damage(&damage).await,
-        // A wrong request says nothing about the backups.
+        // Do not record an invalid request, which says nothing about the backups.
         None if matches!(error.downcast_ref(), Some(regent_archive::Error::Invalid(_))) => {}
-        None => drill::record_failure(&plan.history, drill::outcome(config, plan, started.elapsed()), error).await,
+        None => drill::record_failure(&plan.history, drill::drill_record(config, plan, started.elapsed()), error).await,
     }
     result
 }
 
 /// The object of the repository that caused the error.
 pub(super) fn damage_in(error: &anyhow::Error) -> Option<Damage> {
-    Damage::of(error.downcast_ref()?)
+    Damage::from_error(error.downcast_ref()?)
 }
 
 /// Marks the data directory as finished. After a failure it is emptied first, to free the space.
 async fn finalize(server: &TemporaryServer, succeeded: bool) -> anyhow::Result<()> {
     if !succeeded {
-        let _killed = server.host().ask(Rpc::Kill, REQUEST_TIMEOUT).await;
-        server.host().ask(Rpc::Run(Job::BeginData), REMOVE_TIMEOUT).await?;
+        let _killed = server.host().call_supervisor(Rpc::Kill, REQUEST_TIMEOUT).await;
+        server.host().call_supervisor(Rpc::Run(Job::BeginData), REMOVE_TIMEOUT).await?;
     }
-    server.host().ask(Rpc::Run(Job::EndData), REQUEST_TIMEOUT).await?;
+    server.host().call_supervisor(Rpc::Run(Job::EndData), REQUEST_TIMEOUT).await?;
     Ok(())
 }
 
-/// Requires the backup's major version, before hours of copying. A server cannot fully read data of another one.
+/// Checks, before hours of copying, that the server has the backup's major version. No other version can fully read the data.
 pub(super) async fn check_version(config: &Config, server: &TemporaryServer, backup_version: &str) -> anyhow::Result<()> {
     let engine = server.engine().kind();
     let tool = match engine {
@@ -270,15 +279,15 @@ pub(super) async fn check_version(config: &Config, server: &TemporaryServer, bac
         stdin: None,
         timeout_ms: 20_000,
     };
-    let output = match server.host().ask(Rpc::Run(job), REQUEST_TIMEOUT).await? {
+    let output = match server.host().call_supervisor(Rpc::Run(job), REQUEST_TIMEOUT).await? {
         RpcReply::JobDone { code: 0, tail } => tail,
         other => bail!("the server binary reports no version: {other:?}"),
     };
     compare_versions(config, &output, backup_version)
 }
 
-/// The same for a dry run, which starts no supervisor.
-pub(super) fn check_binary(config: &Config, backup_version: &str) -> anyhow::Result<()> {
+/// Like [`check_version`], but runs the binary directly, because a dry run starts no supervisor.
+pub(super) fn check_binary_version(config: &Config, backup_version: &str) -> anyhow::Result<()> {
     let found = config.supervisor.as_ref().and_then(|supervisor| Some((supervisor, supervisor.command.first()?)));
     let (supervisor, binary) =
         found.with_context(|| Reason::ConfigInvalid.tag("`supervisor.command` is needed, for example [mysqld]"))?;

@@ -28,13 +28,13 @@ pub(super) fn parse(text: &str) -> anyhow::Result<Timestamp> {
         return Ok(time);
     }
     let mut words: Vec<&str> = text.split_whitespace().collect();
-    // Go prints an offset and then its name.
+    // Go prints the zone name after the offset, so drop the name.
     if matches!(words[..], [.., offset, name] if offset.starts_with(['+', '-']) && name.starts_with(char::is_alphabetic)) {
         words.pop();
     }
-    // `date` prints the year after the zone.
+    // `date` prints the year after the zone, so try each of the last two words as the zone.
     for zone in (1..words.len()).rev().take(2).filter(|at| !words[*at].starts_with(|c: char| c.is_ascii_digit())) {
-        if let Some(civil) = civil(&[&words[..zone], &words[zone + 1..]].concat().join(" ")) {
+        if let Some(civil) = parse_local_time(&[&words[..zone], &words[zone + 1..]].concat().join(" ")) {
             return in_zone(civil, words[zone]).with_context(|| format!("'{text}'"));
         }
     }
@@ -43,9 +43,9 @@ pub(super) fn parse(text: &str) -> anyhow::Result<Timestamp> {
     )
 }
 
-fn civil(text: &str) -> Option<DateTime> {
+fn parse_local_time(text: &str) -> Option<DateTime> {
     let iso = || text.parse::<DateTime>().ok().filter(|_| text.contains(':') && text.parse::<Timestamp>().is_err());
-    // A year of two digits could be a day.
+    // Reject years before 1970, because a two-digit "year" could really be a day.
     FORMATS.iter().find_map(|format| DateTime::strptime(format, text).ok()).or_else(iso).filter(|time| time.year() >= 1970)
 }
 
@@ -55,7 +55,7 @@ fn in_zone(time: DateTime, zone: &str) -> anyhow::Result<Timestamp> {
         return Ok(time);
     }
     if !zone.contains('/') {
-        return by_abbreviation(time, zone);
+        return resolve_zone_abbreviation(time, zone);
     }
     let known =
         TimeZone::get(zone).map_err(|_| anyhow!("this machine knows no time zone {zone}: give an offset such as +01:00"))?;
@@ -66,7 +66,7 @@ fn in_zone(time: DateTime, zone: &str) -> anyhow::Result<Timestamp> {
 }
 
 /// Accepts an abbreviation if all zones that use it at that time agree.
-fn by_abbreviation(time: DateTime, abbreviation: &str) -> anyhow::Result<Timestamp> {
+fn resolve_zone_abbreviation(time: DateTime, abbreviation: &str) -> anyhow::Result<Timestamp> {
     let mut meanings = BTreeMap::new();
     for zone in jiff::tz::db().available().filter_map(|name| TimeZone::get(name.as_str()).ok()) {
         let candidates = zone.to_ambiguous_timestamp(time);

@@ -13,7 +13,7 @@ use regent_node::config::Config;
 use regent_sys::fs::{self, Permissions};
 use serde_json::json;
 
-use super::plan::{Request, RestorePlan};
+use super::plan::{RestorePlan, SearchRequest};
 use super::{drill, target};
 use crate::command::{StoreArgs, block_on};
 
@@ -69,9 +69,9 @@ async fn verify(args: &Args) -> anyhow::Result<()> {
     let store = Repository::open(&args.store.explicit_settings().context("--store is required")?)?
         .with_limits(Limits::new(args.threads, None));
     let selector = args.backup_history.clone().map_or(HistorySelector::Named, HistorySelector::Founding);
-    let plan = RestorePlan::create(&store, &args.cluster, &selector, &Request::of(RecoveryTarget::Latest)).await;
+    let plan = RestorePlan::create(&store, &args.cluster, &selector, &SearchRequest::of(RecoveryTarget::Latest)).await;
     if let Err(error) = &plan {
-        drill::record_refusal(&host_name(), error).await;
+        drill::record_unrestorable(&host_name(), error).await;
     }
     let plan = plan?;
     let plan_ms = started.elapsed().as_millis();
@@ -82,9 +82,9 @@ async fn verify(args: &Args) -> anyhow::Result<()> {
     let password = tempfile::NamedTempFile::new_in(&run_dir)?;
     fs::write(&password, regent_node::random::uuid().replace('-', ""))?;
     let config = args.config(&plan.base.manifest, &scratch, run_dir.path(), password.path())?;
-    // A mistake on the command line must not be recorded as a bad backup.
+    // Check these before the drill, so that a command-line mistake is not recorded as a bad backup.
     regent_node::setup::check_engine(&config)?;
-    target::check_binary(&config, &plan.base.manifest.server_version)?;
+    target::check_binary_version(&config, &plan.base.manifest.server_version)?;
     eprintln!("{plan}");
     let report = drill::run(&config, MemberId(1), &plan).await?;
     if args.json {
@@ -110,7 +110,8 @@ impl Args {
         })
     }
 
-    /// The configuration of a member that never runs. Only its temporary servers do, and they choose their own ports.
+    /// Builds a configuration for the temporary servers. No agent runs, and the servers choose their own ports, so these are
+    /// placeholders.
     fn config(&self, manifest: &Manifest, scratch: &Path, run_dir: &Path, password: &Path) -> anyhow::Result<Config> {
         let [scratch, run_dir, password] = [scratch, run_dir, password].map(Path::to_string_lossy);
         let mut settings: BTreeMap<String, String> = manifest.settings.clone().unwrap_or_default();
@@ -123,7 +124,7 @@ impl Args {
             "listen": { "host": "127.0.0.1", "peer": 0, "api": 0, "read_write": 0 },
             "tls": { "development": run_dir },
             "database": {
-                // The same for each run, which therefore removes the copy of a killed one.
+                // A fixed path, so that each run removes the data left by a killed run.
                 "data_dir": format!("{scratch}/verify-{}", self.cluster.replace('/', "-")),
                 "run_dir": run_dir,
                 "port": 1,

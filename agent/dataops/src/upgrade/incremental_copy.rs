@@ -5,8 +5,8 @@
 //!   server stopped   copy the changed files ──► consistent copy
 //! ```
 //!
-//! Changes are detected by modification time. A copy gets its source's time only if the source has been unchanged for a while, by
-//! the volume's clock. Otherwise the next write could leave the same timestamp.
+//! Changes are detected by mtime. A write can leave a recent mtime unchanged, so a copy gets its source's mtime only if that is
+//! old enough by the volume's clock. Other files are copied again in the next round.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
@@ -30,13 +30,13 @@ pub(super) fn sync_dir(from: &Path, to: &Path, started: Option<SystemTime>) -> i
     }
     for entry in if_exists(fs::read_dir(from))?.into_iter().flatten() {
         let (path, name) = entry.map(|entry| (entry.path(), entry.file_name()))?;
-        // Links are followed: the copy shares nothing with the data.
+        // Follow symlinks, so that the copy shares no files with the live data.
         let Some(meta) = if_exists(fs::metadata(&path))? else { continue };
         let copy = to.join(&name);
         if meta.is_dir() {
             copied += sync_dir(&path, &copy, started)?;
-        } else if meta.is_file() && !is_same(&meta, &copy)? {
-            // The existing file may be hard-linked from another directory.
+        } else if meta.is_file() && !is_copy_current(&meta, &copy)? {
+            // Unlink instead of overwriting, because the existing file may be hard-linked from another directory.
             if_exists(fs::remove_file(&copy))?;
             let Some(bytes) = if_exists(fs::copy(&path, &copy))? else { continue };
             copied += bytes;
@@ -60,7 +60,7 @@ pub(super) fn sync_dir(from: &Path, to: &Path, started: Option<SystemTime>) -> i
     Ok(copied)
 }
 
-fn is_same(meta: &Metadata, copy: &Path) -> io::Result<bool> {
+fn is_copy_current(meta: &Metadata, copy: &Path) -> io::Result<bool> {
     let Some(copied) = if_exists(fs::metadata(copy))? else { return Ok(false) };
     Ok(meta.len() == copied.len() && meta.modified()? == copied.modified()?)
 }

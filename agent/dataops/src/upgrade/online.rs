@@ -114,12 +114,12 @@ async fn rehearse(work: &Workspace<'_>) -> anyhow::Result<u64> {
 
 async fn finish(work: &Workspace<'_>) -> anyhow::Result<()> {
     let data = work.data();
-    // The agent leaves an empty pid file once the server has exited, cleanly or not. It is consumed, so a repeat fails.
+    // The agent leaves an empty pid file once the server has exited, cleanly or not. Remove it, so that this step cannot run twice.
     let lock = data.join("postmaster.pid");
     let has_ended = fs::metadata(&lock).is_ok_and(|lock| lock.len() == 0);
     ensure!(has_ended, "the server is running, or an earlier upgrade was interrupted: retry");
     fs::remove_file(&lock).with_context(|| format!("cannot remove {}", lock.display()))?;
-    // Every start writes `pg_control` first. A copy taken while a server runs would be inconsistent.
+    // Every start writes `pg_control` first, so compare its mtime to detect a start that would make the copy inconsistent.
     let last_start = || fs::metadata(data.join("global/pg_control")).and_then(|control| control.modified());
     let stopped = last_start().context("cannot inspect the data")?;
     work.await_stale_servers().await?;

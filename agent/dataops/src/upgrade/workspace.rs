@@ -23,7 +23,7 @@ const SHORT_TIMEOUT: Duration = Duration::from_secs(60);
 const LONG_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// Timelines reserved for the old data, in case the upgrade is cancelled.
 const TIMELINE_GAP: u32 = 64;
-/// A file next to the copy. Its modification time is the start of the last round, and it contains the boot ID.
+/// Suffix of a file that holds the boot ID. Its mtime is the start of the last round of the incremental copy.
 const ROUND_MARKER: &str = ".begun";
 /// A round shorter than this is the last one before the server stops.
 const SHORT_ROUND: Duration = Duration::from_secs(5);
@@ -49,10 +49,10 @@ pub(super) struct Workspace<'a> {
     config: Config,
     me: MemberId,
     binaries: &'a BinaryDirs,
-    data: PathBuf,
+    data_dir: PathBuf,
     /// The copy of the old data.
-    old: PathBuf,
-    new: PathBuf,
+    old_copy_dir: PathBuf,
+    upgraded_dir: PathBuf,
 }
 
 impl<'a> Workspace<'a> {
@@ -66,8 +66,8 @@ impl<'a> Workspace<'a> {
 
     /// Fails if the user has directories with the names that the upgrade needs.
     pub(super) fn check_dirs_free(&self) -> anyhow::Result<()> {
-        let is_ours = with_suffix(&self.data, OWNER_MARKER).exists();
-        for path in work_dirs(&self.data) {
+        let is_ours = with_suffix(&self.data_dir, OWNER_MARKER).exists();
+        for path in work_dirs(&self.data_dir) {
             ensure!(is_ours || !path.exists(), "{} exists, and was not created by an upgrade: move it away", path.display());
         }
         Ok(())
@@ -76,7 +76,7 @@ impl<'a> Workspace<'a> {
     /// Marks the working directories as this upgrade's.
     pub(super) fn claim(&self) -> anyhow::Result<()> {
         self.check_dirs_free()?;
-        let mark = with_suffix(&self.data, OWNER_MARKER);
+        let mark = with_suffix(&self.data_dir, OWNER_MARKER);
         fs::write(&mark, "").with_context(|| format!("cannot write {}", mark.display()))
     }
 
@@ -84,22 +84,22 @@ impl<'a> Workspace<'a> {
     pub(super) fn resume(config: &Config, me: MemberId, binaries: &'a BinaryDirs) -> anyhow::Result<Self> {
         let data = config.database.as_ref().context("a witness has no database")?.data_dir.clone();
         let [old, new] = work_dirs(&data);
-        Ok(Self { config: with_small_cache(config), me, binaries, data, old, new })
+        Ok(Self { config: with_small_cache(config), me, binaries, data_dir: data, old_copy_dir: old, upgraded_dir: new })
     }
 
     pub(super) fn data(&self) -> &Path {
-        &self.data
+        &self.data_dir
     }
 
     pub(super) async fn copy_running_server(&self) -> anyhow::Result<()> {
         self.check_no_tablespaces()?;
         let port = self.config.database.as_ref().context("no database")?.port;
-        let server = TemporaryServer::open(&self.config, self.me, &self.old, "o").await?;
-        let ops = server.engine().alone().context("this engine does not support copies")?;
+        let server = TemporaryServer::open(&self.config, self.me, &self.old_copy_dir, "o").await?;
+        let ops = server.engine().temporary_server_ops().context("this engine does not support copies")?;
         let donor = Donor { member: self.me, host: "127.0.0.1".to_owned(), port, bytes: None, keeps_log: true, stream: None };
         println!("copying the data …");
-        ops.copy(server.host(), &donor).await?;
-        server.host().ask(Rpc::Run(Job::SwapIn), SHORT_TIMEOUT).await?;
+        ops.copy_for_backup(server.host(), &donor).await?;
+        server.host().call_supervisor(Rpc::Run(Job::SwapIn), SHORT_TIMEOUT).await?;
         Ok(server.close().await?)
     }
 
@@ -107,15 +107,15 @@ impl<'a> Workspace<'a> {
     pub(super) fn copy_stopped_server(&self) -> anyhow::Result<()> {
         self.check_no_tablespaces()?;
         println!("copying the data …");
-        // The server's user may not be able to write to the parent.
-        let owner = fs::metadata(fs::pin(&self.data)?)?;
-        fs::create_dir_with_mode(&self.old, 0o700)?;
-        fs::chown(&self.old, Some(owner.uid()), Some(owner.gid()))?;
-        copy(&self.config, &[&self.data.join(".")], &self.old)?;
-        let log = self.old.join("pg_wal");
+        // Create the directory here, because `cp` runs as the server's user, who may not be able to write to the parent.
+        let owner = fs::metadata(fs::pin(&self.data_dir)?)?;
+        fs::create_dir_with_mode(&self.old_copy_dir, 0o700)?;
+        fs::chown(&self.old_copy_dir, Some(owner.uid()), Some(owner.gid()))?;
+        copy(&self.config, &[&self.data_dir.join(".")], &self.old_copy_dir)?;
+        let log = self.old_copy_dir.join("pg_wal");
         if log.is_symlink() {
             fs::remove_file(&log)?;
-            copy(&self.config, &[&self.data.join("pg_wal/.")], &log)?;
+            copy(&self.config, &[&self.data_dir.join("pg_wal/.")], &log)?;
         }
         Ok(())
     }
@@ -124,7 +124,7 @@ impl<'a> Workspace<'a> {
     pub(super) fn precopy(&self) -> anyhow::Result<()> {
         self.check_no_tablespaces()?;
         println!("copying the data …");
-        let (marker, mut previous) = (with_suffix(&self.old, ROUND_MARKER), Duration::MAX);
+        let (marker, mut previous) = (with_suffix(&self.old_copy_dir, ROUND_MARKER), Duration::MAX);
         loop {
             fs::write(&marker, regent_node::boot::id().to_string())
                 .with_context(|| format!("cannot write {}", marker.display()))?;
@@ -147,10 +147,10 @@ impl<'a> Workspace<'a> {
     /// Copies the remaining changes after the server has stopped, which makes the copy consistent.
     pub(super) fn finish_copy(&self) -> anyhow::Result<()> {
         self.check_no_tablespaces()?;
-        let marker = with_suffix(&self.old, ROUND_MARKER);
-        // The copy was never synced, so after a power failure its files may have the right size but no contents.
+        let marker = with_suffix(&self.old_copy_dir, ROUND_MARKER);
+        // Reject a copy from before a reboot: it was never fsynced, so its files may have the right size but no contents.
         let is_same_boot = fs::read_to_string(&marker).is_ok_and(|text| text == regent_node::boot::id().to_string());
-        // The next steps modify the copy, so it cannot be reused.
+        // Remove the marker, because the next steps modify the copy and it must not be reused.
         let _gone = fs::remove_file(&marker);
         ensure!(is_same_boot, "the earlier copy is no longer complete, and a full copy would take too long now: retry");
         println!("copying what has changed …");
@@ -159,69 +159,77 @@ impl<'a> Workspace<'a> {
 
     fn copy_changes(&self, round_start: Option<SystemTime>) -> anyhow::Result<Duration> {
         let started = Instant::now();
-        let copied =
-            sync_dir(&self.data, &self.old, round_start).with_context(|| format!("cannot copy to {}", self.old.display()))?;
+        let copied = sync_dir(&self.data_dir, &self.old_copy_dir, round_start)
+            .with_context(|| format!("cannot copy to {}", self.old_copy_dir.display()))?;
         let took = started.elapsed();
         println!("{} MiB copied in {} s", copied >> 20, took.as_secs());
         Ok(took)
     }
 
-    /// Tablespace symlinks would lead the copy's server to the original data.
+    /// Refuses tablespaces, because their symlinks would lead the copy's server to the original data.
     fn check_no_tablespaces(&self) -> anyhow::Result<()> {
-        let count = fs::read_dir(self.data.join("pg_tblspc"))?.count();
+        let count = fs::read_dir(self.data_dir.join("pg_tblspc"))?.count();
         ensure!(count == 0, "there are tablespaces, which the copy would share with the old data: dump and load it");
         Ok(())
     }
 
     /// Waits until the temporary servers of an earlier process have exited.
     pub(super) async fn await_stale_servers(&self) -> anyhow::Result<()> {
-        await_stale_servers(&self.config, self.me, &self.data).await
+        await_stale_servers(&self.config, self.me, &self.data_dir).await
     }
 
     /// Upgrades the copy, then starts and checks the result. Returns the duration, excluding the read of all tables.
     pub(super) async fn upgrade(&self, read_all: bool) -> anyhow::Result<Duration> {
         println!("upgrading the copy …");
         let (started, mut reading) = (Instant::now(), Duration::ZERO);
-        let server = TemporaryServer::open(&self.config, self.me, &self.old, "o").await?;
+        let server = TemporaryServer::open(&self.config, self.me, &self.old_copy_dir, "o").await?;
         server.start().await?;
-        let lineage = upgrader(&server)?.part(LONG_TIMEOUT).await?;
+        let lineage = upgrader(&server)?.prepare_old_cluster(LONG_TIMEOUT).await?;
         let newest = server.engine().status(SHORT_TIMEOUT).await?.position.timeline();
         server.stop().await?;
-        upgrader(&server)?.unlock(server.host()).await?;
+        upgrader(&server)?.allow_trust_auth(server.host()).await?;
         server.close().await?;
         let mut config = self.config.clone();
         let binary = self.binaries.new.join("postgres").display().to_string();
         for first in config.supervisor.iter_mut().flat_map(|supervisor| supervisor.command.first_mut()) {
             first.clone_from(&binary);
         }
-        let server = TemporaryServer::open(&config, self.me, &self.new, "n").await?;
-        server.host().ask(Rpc::Run(Job::BeginData), SHORT_TIMEOUT).await?;
-        let old = OldInstallation { data_dir: self.old.clone(), programs: self.binaries.old.clone(), lineage };
-        upgrader(&server)?.inherit(server.host(), &self.binaries.new, &old).await.with_context(|| self.reports())?;
+        let server = TemporaryServer::open(&config, self.me, &self.upgraded_dir, "n").await?;
+        server.host().call_supervisor(Rpc::Run(Job::BeginData), SHORT_TIMEOUT).await?;
+        let old = OldInstallation { data_dir: self.old_copy_dir.clone(), programs: self.binaries.old.clone(), lineage };
+        upgrader(&server)?
+            .run_pg_upgrade(server.host(), &self.binaries.new, &old)
+            .await
+            .with_context(|| self.pg_upgrade_reports())?;
         self.copy_user_files()?;
         server.start_with_all_settings().await.context("the new version does not start with the present settings")?;
         if let Some(newest) = newest {
-            // Never reuse a timeline ID whose old history someone may still have.
+            // Skip ahead, so that the upgraded data never reuses a timeline ID of the old data.
             let recovery = server.engine().wal_recovery().context("this engine has no timelines")?;
-            recovery.pass_timelines(server.host(), newest.saturating_add(TIMELINE_GAP), SHORT_TIMEOUT).await?;
+            recovery.skip_timeline_ids(server.host(), newest.saturating_add(TIMELINE_GAP), SHORT_TIMEOUT).await?;
         }
-        upgrader(&server)?.look_around(LONG_TIMEOUT).await?;
+        upgrader(&server)?.finish_upgrade(LONG_TIMEOUT).await?;
         upgrader(&server)?.restore_carried(&old.lineage, LONG_TIMEOUT).await?;
         if read_all {
             println!("reading all tables …");
             let started = Instant::now();
-            server.engine().alone().context("this engine cannot verify tables")?.read_all(LONG_TIMEOUT).await?;
+            server
+                .engine()
+                .temporary_server_ops()
+                .context("this engine cannot verify tables")?
+                .scan_all_tables(LONG_TIMEOUT)
+                .await?;
             reading = started.elapsed();
         }
         server.stop().await?;
-        server.host().ask(Rpc::Run(Job::EndData), LONG_TIMEOUT).await?;
+        server.host().call_supervisor(Rpc::Run(Job::EndData), LONG_TIMEOUT).await?;
         server.close().await?;
         Ok(started.elapsed().saturating_sub(reading))
     }
 
     /// `pg_upgrade`'s reports on objects that it cannot upgrade.
-    fn reports(&self) -> String {
-        let mut dirs = vec![self.new.join("pg_upgrade_output.d")];
+    fn pg_upgrade_reports(&self) -> String {
+        let mut dirs = vec![self.upgraded_dir.join("pg_upgrade_output.d")];
         let mut all = String::new();
         while let Some(dir) = dirs.pop() {
             for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
@@ -235,7 +243,7 @@ impl<'a> Workspace<'a> {
                         fs::read_to_string(&path).unwrap_or_default().trim_end()
                     );
                 } else if path.extension() == Some(OsStr::new("log")) {
-                    all.extend(blocked_function(&String::from_utf8_lossy(&fs::read(&path).unwrap_or_default())));
+                    all.extend(explain_blocked_function(&String::from_utf8_lossy(&fs::read(&path).unwrap_or_default())));
                 }
             }
         }
@@ -251,23 +259,23 @@ impl<'a> Workspace<'a> {
         let is_user_file =
             |name: &str| !SERVER_FILES.contains(&name) && !name.starts_with("regent") && !name.starts_with(".regent");
         let mut all = Vec::new();
-        for entry in fs::read_dir(&self.old)?.flatten() {
+        for entry in fs::read_dir(&self.old_copy_dir)?.flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
             let is_setting = name == "postgresql.conf" || name == "postgresql.auto.conf";
-            if is_setting || (is_user_file(&name) && !self.new.join(&name).exists()) {
+            if is_setting || (is_user_file(&name) && !self.upgraded_dir.join(&name).exists()) {
                 all.push(entry.path());
             }
         }
         let all: Vec<&Path> = all.iter().map(PathBuf::as_path).collect();
-        copy(&self.config, &all, &self.new)
+        copy(&self.config, &all, &self.upgraded_dir)
     }
 
     pub(super) fn move_result_to(&self, path: &Path) -> anyhow::Result<()> {
-        fs::rename(&self.new, path).with_context(|| format!("cannot rename {}", self.new.display()))
+        fs::rename(&self.upgraded_dir, path).with_context(|| format!("cannot rename {}", self.upgraded_dir.display()))
     }
 
     pub(super) fn clear(&self) -> anyhow::Result<()> {
-        clear(&self.data)
+        clear(&self.data_dir)
     }
 }
 
@@ -282,7 +290,7 @@ pub(super) async fn await_stale_servers(config: &Config, me: MemberId, data: &Pa
         return Ok(());
     }
     for (dir, name) in work_dirs(data).iter().zip(["o", "n"]) {
-        // No server has run on a copy that is still being synced.
+        // Skip a directory that is still being copied, because no server has run on it.
         if dir.exists() && !with_suffix(dir, ROUND_MARKER).exists() {
             TemporaryServer::open(config, me, dir, name).await?.close().await?;
         }
@@ -308,7 +316,7 @@ pub(super) fn clear(data: &Path) -> anyhow::Result<()> {
 }
 
 fn upgrader(server: &TemporaryServer) -> anyhow::Result<&dyn MajorUpgrade> {
-    server.engine().successor().context("this engine needs no upgrade of its data")
+    server.engine().major_upgrade().context("this engine needs no upgrade of its data")
 }
 
 /// Preserves owners, modes and times.
@@ -326,8 +334,9 @@ fn copy(config: &Config, from: &[&Path], to: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The engine makes every call of an ordinary role's function fail during `pg_upgrade`, with this value in the error.
-fn blocked_function(log: &str) -> Option<String> {
+/// Explains a blocked function found in `pg_upgrade`'s log. During the upgrade, Regent makes calls to non-superusers' functions
+/// fail.
+fn explain_blocked_function(log: &str) -> Option<String> {
     let (name, _) = log.split_once("\"regent blocks ")?.1.split_once('"')?;
     Some(format!(
         "pg_upgrade would run the function {} as a superuser\n\

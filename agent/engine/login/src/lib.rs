@@ -1,6 +1,6 @@
 //! The login to PostgreSQL, in a crate of its own so that it is optimised in builds for tests, too.
 //!
-//! An `async fn` is compiled into the calling crate, and this one runs 4096 hash rounds. Unoptimised, they take half of the
+//! An `async fn` is compiled into the calling crate, and the login runs 4096 hash rounds. Unoptimised, they take half of the
 //! connection probe's timeout, so healthy primaries would be replaced on a busy machine.
 
 use std::future::poll_fn;
@@ -10,7 +10,8 @@ use std::task::Poll;
 use sqlx::ConnectOptions as _;
 use sqlx::postgres::{PgConnectOptions, PgConnection};
 
-/// sqlx yields every five hash rounds, and the runtime then polls the kernel, which costs more than the hashing.
+/// Poll the login this often before yielding: sqlx yields every five hash rounds, and the runtime's kernel poll costs more than
+/// those.
 const POLLS_PER_YIELD: usize = 16;
 
 /// Opens a session. It has no deadline of its own.

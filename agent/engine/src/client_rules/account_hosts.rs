@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use regent_access::Network;
-use regent_access::address_rules::{Names, Rule};
+use regent_access::address_rules::{NameMatcher, Rule};
 
 use crate::EngineError;
 use crate::mysql_family::session::{Call, PersistentConnection};
@@ -11,11 +11,16 @@ use crate::mysql_family::session::{Call, PersistentConnection};
 #[must_use]
 pub fn account_rule(user: &str, host: &str, is_locked: bool) -> Rule {
     let is_any_host = matches!(host, "%" | "");
-    let networks = if is_any_host { Some(Network::everywhere()) } else { network(host).map(|one| vec![one]) };
-    // Privileges are not compared. An account for certain hosts beside one for all hosts presumably has different ones.
+    let networks = if is_any_host { Some(Network::all_addresses()) } else { parse_network(host).map(|one| vec![one]) };
+    // Privileges are not compared. Assume that a host-specific account and an any-host account have different privileges.
     let terms = (!is_locked).then_some(usize::from(is_any_host));
     let name = format!("the account '{}'@'{}'", user.escape_debug(), host.escape_debug());
-    Rule::new(name, vec![if user.is_empty() { Names::All } else { Names::Only(vec![user.to_owned()]) }], networks, terms)
+    Rule::new(
+        name,
+        vec![if user.is_empty() { NameMatcher::All } else { NameMatcher::Only(vec![user.to_owned()]) }],
+        networks,
+        terms,
+    )
 }
 
 /// Reads the accounts that TCP clients can use, except Regent's. `is_locked` is a condition on a row of `table`.
@@ -41,8 +46,8 @@ fn is_host_name(host: &str) -> bool {
     !host.contains(':') && host.contains(char::is_alphabetic)
 }
 
-/// Also reads `10.1.%` and `10.1.%.%`.
-fn network(host: &str) -> Option<Network> {
+/// Parses an account's host as a network, including the patterns `10.1.%` and `10.1.%.%`.
+fn parse_network(host: &str) -> Option<Network> {
     let prefix = host.trim_end_matches(".%");
     if prefix == host {
         return Network::from_rule(host);
@@ -58,10 +63,10 @@ mod tests {
     #[test]
     fn host_patterns_become_networks() {
         for host in ["10.1.%", "10.1.%.%", "10.1.0.0/16", "10.1.0.0/255.255.0.0"] {
-            assert_eq!(network(host), "10.1.0.0/16".parse().ok(), "{host}");
+            assert_eq!(parse_network(host), "10.1.0.0/16".parse().ok(), "{host}");
         }
         for host in ["10.1%", "10.%.0.1", "%.example.org", "10.1.2._", "1.2.3.4.5.%", "fd00:%"] {
-            assert_eq!(network(host), None, "{host}");
+            assert_eq!(parse_network(host), None, "{host}");
         }
     }
 }

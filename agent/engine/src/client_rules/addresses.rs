@@ -3,36 +3,37 @@
 use std::net::IpAddr;
 
 use regent_access::Network;
-use regent_access::address_rules::{Names, Rule};
+use regent_access::address_rules::{NameMatcher, Rule};
 
 use super::ClientRules;
-use super::lines::{Line, Word, lines};
+use super::lines::{Line, Word, parse_lines};
 
 impl ClientRules {
-    /// The rules for TCP connections. They omit the methods' options, which can hold passwords.
+    /// The rules for TCP connections. They omit the options of the authentication methods, which can hold passwords.
     #[must_use]
     pub fn address_rules(&self) -> Vec<Rule> {
         let mut methods = Vec::new();
-        lines(&self.rules).iter().filter_map(|line| rule(line, &mut methods)).collect()
+        parse_lines(&self.rules).iter().filter_map(|line| parse_rule(line, &mut methods)).collect()
     }
 }
 
-/// `methods` collects the distinct methods with their options.
-fn rule<'a>(line: &'a Line, methods: &mut Vec<Vec<&'a str>>) -> Option<Rule> {
+/// Translates one line. `methods` collects the distinct authentication methods with their options.
+fn parse_rule<'a>(line: &'a Line, methods: &mut Vec<Vec<&'a str>>) -> Option<Rule> {
     let ([kind, databases, users], rest) = line.fields.split_first_chunk()?;
     let kind = match kind.first()?.text.as_str() {
         "local" => return None,
-        "host" => Names::All,
-        kind @ ("hostssl" | "hostnossl") => Names::Only(vec![kind.to_owned()]),
-        kind => Names::Patterns(vec![kind.to_owned()]),
+        "host" => NameMatcher::All,
+        kind @ ("hostssl" | "hostnossl") => NameMatcher::Only(vec![kind.to_owned()]),
+        kind => NameMatcher::Patterns(vec![kind.to_owned()]),
     };
     let mut words = rest.iter().flatten().map(|word| word.text.as_str());
     let address = match words.next()? {
         address if address.parse::<IpAddr>().is_ok() => format!("{address}/{}", words.next()?),
         address => address.to_owned(),
     };
-    let networks = if address == "all" { Some(Network::everywhere()) } else { Network::from_rule(&address).map(|one| vec![one]) };
-    // All three ask for the same password.
+    let networks =
+        if address == "all" { Some(Network::all_addresses()) } else { Network::from_rule(&address).map(|one| vec![one]) };
+    // `md5`, `scram-sha-256` and `password` ask for the same password, so treat them as one method.
     let method: Vec<_> = words.map(|word| if matches!(word, "md5" | "scram-sha-256") { "password" } else { word }).collect();
     if *method.first()? != "reject" && !methods.contains(&method) {
         methods.push(method.clone());
@@ -41,23 +42,23 @@ fn rule<'a>(line: &'a Line, methods: &mut Vec<Vec<&'a str>>) -> Option<Rule> {
     Some(Rule::new(name, vec![kind, names(databases), names(users)], networks, methods.iter().position(|known| *known == method)))
 }
 
-fn names(words: &[Word]) -> Names {
+fn names(words: &[Word]) -> NameMatcher {
     if words.iter().any(|word| word.text == "all" && !word.quoted) {
-        return Names::All;
+        return NameMatcher::All;
     }
     let texts: Vec<_> = words.iter().map(|word| word.text.clone()).collect();
     let is_pattern = |text: &String| text.starts_with(['+', '/']) || matches!(&**text, "sameuser" | "samerole" | "samegroup");
-    if texts.iter().any(is_pattern) { Names::Patterns(texts) } else { Names::Only(texts) }
+    if texts.iter().any(is_pattern) { NameMatcher::Patterns(texts) } else { NameMatcher::Only(texts) }
 }
 
 #[cfg(test)]
 mod tests {
-    use regent_access::address_rules::{Forwarder, bypassed};
+    use regent_access::address_rules::{Forwarder, bypass_warnings};
 
     use super::*;
 
     #[test]
-    fn only_bypassed_lines_are_reported() {
+    fn only_rules_that_clients_can_bypass_through_a_router_are_reported() {
         const ANY: &str = "0.0.0.0/0";
         for (rules, allowed, expected) in [
             ("a 10.1.0.0/16 reject; all all md5", ANY, "1"),
@@ -80,7 +81,7 @@ mod tests {
         ] {
             let text = rules.split(';').map(|rule| format!("host all {rule}\n")).collect();
             let router = Forwarder::new("m1".to_owned(), vec![[10, 0, 0, 1].into()], vec![allowed.parse().unwrap()]);
-            let warnings = bypassed(&ClientRules { rules: text, maps: String::new() }.address_rules(), &[router]);
+            let warnings = bypass_warnings(&ClientRules { rules: text, maps: String::new() }.address_rules(), &[router]);
             assert_eq!(warnings.iter().filter_map(|text| text.split(' ').nth(1)).collect::<String>(), expected, "{rules}");
         }
     }

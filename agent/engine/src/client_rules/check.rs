@@ -2,27 +2,27 @@
 
 use std::net::IpAddr;
 
-use super::lines::{Line, Word, lines};
+use super::lines::{Line, Word, parse_lines};
 
 const MAX_REPORTED: usize = 3;
 
 /// Returns the problems in a `pg_hba.conf`, with line numbers.
-pub(super) fn rules(text: &str) -> Vec<String> {
-    let parsed = lines(text);
+pub(super) fn hba_problems(text: &str) -> Vec<String> {
+    let parsed = parse_lines(text);
     if parsed.is_empty() {
         return vec!["it contains no rule: to reject all clients, write `host all all all reject`".to_owned()];
     }
-    problems(&parsed, line)
+    problems(&parsed, line_problem)
 }
 
 /// Returns the problems in a `pg_ident.conf`, with line numbers.
-pub(super) fn maps(text: &str) -> Vec<String> {
+pub(super) fn ident_problems(text: &str) -> Vec<String> {
     let check_user = |line: &Line| line.fields.get(2)?.iter().find(|word| is_regent_account(&word.text)).map(reserved_message);
-    problems(&lines(text), |line| file_reference(line).or_else(|| check_user(line)))
+    problems(&parse_lines(text), |line| file_reference(line).or_else(|| check_user(line)))
 }
 
 /// Returns the problem in one line of `pg_hba.conf`, if any.
-pub(super) fn line(line: &Line) -> Option<String> {
+pub(super) fn line_problem(line: &Line) -> Option<String> {
     file_reference(line).or_else(|| unsupported_rule(line))
 }
 
@@ -31,13 +31,13 @@ fn problems(lines: &[Line], check: impl Fn(&Line) -> Option<String>) -> Vec<Stri
     lines.iter().filter_map(|line| Some(format!("line {}: {}", line.number, check(line)?))).take(MAX_REPORTED).collect()
 }
 
-/// In another character set, names would not match the intended ones.
+/// Rejects a line that is not UTF-8, because its names would not match the intended users or databases.
 pub(super) fn invalid_utf8(line: &Line) -> Option<String> {
     let word = line.fields.iter().flatten().find(|word| word.text.contains(char::REPLACEMENT_CHARACTER))?;
     Some(format!("{}: this is not in UTF-8; write the file in UTF-8", word.text))
 }
 
-/// Referenced files could change or be missing on another member, and Regent would not check them.
+/// Rejects `include` and `@file`: such files could change or be missing on another member, and Regent would not check them.
 pub(super) fn file_reference(line: &Line) -> Option<String> {
     let first = line.fields.first()?.first()?;
     if first.text.starts_with("include") {
@@ -76,7 +76,7 @@ fn unsupported_rule(line: &Line) -> Option<String> {
     }
 }
 
-/// The server splits a quoted list at its commas.
+/// Whether `radiusservers` contains a host name. The list is split at commas even if quoted, as the server does.
 fn has_radius_host_name(word: &Word) -> bool {
     let list = word.text.strip_prefix("radiusservers=");
     list.is_some_and(|list| list.split(',').any(|server| server.trim().trim_matches('"').parse::<IpAddr>().is_err()))
@@ -114,14 +114,17 @@ mod tests {
             ("host @shops all all md5", "@shops: other files"),
             ("host all all all radius radiusservers=a.example radiussecrets=x", "use IP addresses"),
         ] {
-            let problems = rules(&format!("# first\n{line}\n"));
+            let problems = hba_problems(&format!("# first\n{line}\n"));
             assert!(
                 problems.len() == 1 && problems[0].starts_with("line 2: ") && problems[0].contains(expected),
                 "{line}: {problems:?}"
             );
         }
-        assert!(maps("x root regent_m1\n")[0].contains("regent_m1 is"));
-        assert!(maps("# M\u{fffd}ller\nx root M\u{fffd}ller\n")[0].starts_with("line 2: M\u{fffd}ller: this is not in UTF-8"));
+        assert!(ident_problems("x root regent_m1\n")[0].contains("regent_m1 is"));
+        assert!(
+            ident_problems("# M\u{fffd}ller\nx root M\u{fffd}ller\n")[0]
+                .starts_with("line 2: M\u{fffd}ller: this is not in UTF-8")
+        );
     }
 
     #[test]
@@ -133,7 +136,7 @@ mod tests {
             host all all all ldap ldapserver=ldap.example \"ldapprefix=cn=\" \"ldapsuffix=, dc=example\"\n\
             host all all all radius \"radiusservers=10.0.0.9,10.0.0.8\" radiussecrets=x\n\
             host all all 0.0.0.0/0 trust\nhost all all all reject\n";
-        assert_eq!(rules(good), Vec::<String>::new());
-        assert_eq!(maps("names /^(.*)@example\\.com$ \\1\n"), Vec::<String>::new());
+        assert_eq!(hba_problems(good), Vec::<String>::new());
+        assert_eq!(ident_problems("names /^(.*)@example\\.com$ \\1\n"), Vec::<String>::new());
     }
 }

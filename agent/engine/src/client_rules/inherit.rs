@@ -1,9 +1,10 @@
-//! Converts the client rules of an adopted server, whose clients connected directly, so that they also cover routed clients.
+//! Converts the `pg_hba.conf` of an adopted server, whose clients connected directly, so that it also covers clients that connect
+//! through a router.
 
 use std::net::IpAddr;
 
 use super::check::{self, is_any_address, is_regent_account};
-use super::lines::{Line, Word, lines};
+use super::lines::{Line, Word, parse_lines};
 
 /// The converted rules.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -14,14 +15,14 @@ pub struct Inherited {
     pub told: Vec<String>,
 }
 
-/// Converts `text`, the old server's `pg_hba.conf`. A routed client has the address of the router's member, so each rule for
+/// Converts `text`, the old server's `pg_hba.conf`. The server sees a routed client under the router's address, so each rule for
 /// specific addresses is repeated for all `routers`.
 ///
 /// # Errors
 /// Lists the lines that cannot be converted.
 pub fn inherit(text: &str, routers: &[String]) -> Result<Inherited, Vec<String>> {
     let (mut rules, mut warnings, mut errors) = (Vec::new(), Vec::new(), Vec::new());
-    for line in lines(text) {
+    for line in parse_lines(text) {
         match convert_line(line, routers) {
             Ok((converted, line_warnings)) => {
                 rules.extend(converted);
@@ -43,7 +44,7 @@ fn convert_line(mut line: Line, routers: &[String]) -> Result<(Vec<String>, Vec<
     if let Some(reason) = check::invalid_utf8(&line).or_else(|| check::file_reference(&line)) {
         return Err(refused(&line, reason));
     }
-    // Regent has its own rules for replication and for its accounts.
+    // Drop `replication` and Regent's accounts from the line, because Regent has its own rules for them.
     for (index, is_reserved) in [(1, is_replication as fn(&str) -> bool), (2, is_regent_account)] {
         let Some(field) = line.fields.get_mut(index) else { return Ok((Vec::new(), Vec::new())) };
         field.retain(|word| !is_reserved(&word.text));
@@ -68,7 +69,7 @@ fn convert_line(mut line: Line, routers: &[String]) -> Result<(Vec<String>, Vec<
             "line {number} allowed logins without a password ({method} for {address}): a password is now required"
         ));
     }
-    if let Some(reason) = check::line(&line) {
+    if let Some(reason) = check::line_problem(&line) {
         return Err(refused(&line, reason));
     }
     if is_narrow && method == "reject" {
@@ -98,14 +99,15 @@ fn format_line(fields: &[Vec<Word>]) -> String {
     fields.iter().map(field).collect::<Vec<_>>().join(" ")
 }
 
-/// A leading quote changes a word's meaning, so a word without one is quoted only from a later character.
+/// A leading quote turns a keyword into a name, so for a word that had none, quoting starts after its first `=` or its first
+/// character.
 fn format_word(Word { text, quoted }: &Word) -> String {
     let in_quotes = |text: &str| format!("\"{}\"", text.replace('"', "\"\""));
     let is_plain = |letter: char| !letter.is_whitespace() && !matches!(letter, ',' | '#' | '"');
     if *quoted {
         return in_quotes(text);
     }
-    // A trailing backslash would join the next line to this one.
+    // A trailing backslash needs quotes too, or it would join the next line to this one.
     if text.chars().all(is_plain) && !text.ends_with('\\') {
         return text.clone();
     }
@@ -152,14 +154,14 @@ host all all all scram-sha-256
         assert_eq!(warnings[0], "line 3 allowed logins without a password");
         assert_eq!(warnings[1..4], [3, 4, 5].map(routed_warning));
         assert_eq!(warnings[4..], ["line 6 does not reject routed clients"]);
-        assert_eq!(check::rules(&inherited.rules), Vec::<String>::new());
+        assert_eq!(check::hba_problems(&inherited.rules), Vec::<String>::new());
     }
 
     #[test]
     fn trailing_backslash_does_not_join_the_next_rule() {
         let inherited = inherit("host all a all ldap ldapprefix=x\\ \nhost all all all reject\n", &[]).expect("good");
         assert_eq!(inherited.rules, "host all a all ldap ldapprefix=\"x\\\"\nhost all all all reject\n");
-        assert_eq!(lines(&inherited.rules).len(), 2);
+        assert_eq!(parse_lines(&inherited.rules).len(), 2);
     }
 
     #[test]

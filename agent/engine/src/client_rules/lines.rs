@@ -20,7 +20,7 @@ pub(super) struct Line {
 }
 
 /// Skips comments and empty lines. A trailing backslash continues a line.
-pub(super) fn lines(text: &str) -> Vec<Line> {
+pub(super) fn parse_lines(text: &str) -> Vec<Line> {
     let (mut parsed, mut rest) = (Vec::new(), text.lines().enumerate());
     while let Some((index, first)) = rest.next() {
         let (mut joined, mut segment_start) = (first.to_owned(), 0);
@@ -30,7 +30,7 @@ pub(super) fn lines(text: &str) -> Vec<Line> {
             let Some((_, next)) = rest.next() else { break };
             joined.push_str(next);
         }
-        let fields = fields(&joined);
+        let fields = parse_fields(&joined);
         if !fields.is_empty() {
             parsed.push(Line { number: index + 1, fields });
         }
@@ -38,7 +38,7 @@ pub(super) fn lines(text: &str) -> Vec<Line> {
     parsed
 }
 
-fn fields(line: &str) -> Vec<Vec<Word>> {
+fn parse_fields(line: &str) -> Vec<Vec<Word>> {
     let (mut chars, mut fields) = (line.chars().peekable(), Vec::new());
     loop {
         let mut field = Vec::new();
@@ -94,7 +94,7 @@ mod tests {
     fn tokenize(text: &str) -> Vec<(usize, String)> {
         let word = |word: &Word| if word.quoted { format!("'{}'", word.text) } else { word.text.clone() };
         let field = |field: &Vec<Word>| field.iter().map(word).collect::<Vec<_>>().join("+");
-        lines(text).iter().map(|line| (line.number, line.fields.iter().map(field).collect::<Vec<_>>().join(" "))).collect()
+        parse_lines(text).iter().map(|line| (line.number, line.fields.iter().map(field).collect::<Vec<_>>().join(" "))).collect()
     }
 
     #[test]

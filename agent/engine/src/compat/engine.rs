@@ -25,7 +25,7 @@ pub trait Engine: Send + Sync {
     fn note_acknowledge(&self, _acknowledge: regent_core::settings::Acknowledge) {}
     fn start(&self) -> Start;
     async fn start_behind(&self, host: &dyn Host, start: Start, _successor: &Position) -> Result<(), EngineError> {
-        host.ask(Rpc::Start(start), LOG_SCAN_TIMEOUT).await.map(drop)
+        host.call_supervisor(Rpc::Start(start), LOG_SCAN_TIMEOUT).await.map(drop)
     }
     fn renew(&self, generated: &Secret) -> PasswordReset;
     fn passwords(&self) -> &dyn Passwords;
@@ -156,28 +156,28 @@ impl<T: DatabaseEngine + Parts> Engine for T {
         traits::DatabaseEngine::kind(self)
     }
     fn wire(&self) -> &ReplicationTls {
-        traits::Tls::wire(self)
+        traits::Tls::replication_tls(self)
     }
     async fn prepare_start(&self, host: &dyn Host) -> Result<(), EngineError> {
         traits::Lifecycle::prepare_start(self, host).await
     }
     fn note_acknowledge(&self, acknowledge: regent_core::settings::Acknowledge) {
-        traits::Lifecycle::note_acknowledge(self, acknowledge)
+        traits::Lifecycle::set_ack_mode(self, acknowledge)
     }
     fn start(&self) -> Start {
-        traits::Lifecycle::start(self)
+        traits::Lifecycle::start_request(self)
     }
     async fn start_behind(&self, host: &dyn Host, start: Start, successor: &Position) -> Result<(), EngineError> {
-        traits::Lifecycle::start_behind(self, host, start, successor).await
+        traits::Lifecycle::start_as_former_primary(self, host, start, successor).await
     }
     fn renew(&self, generated: &Secret) -> PasswordReset {
-        traits::Accounts::renew(self, generated)
+        traits::Accounts::password_reset_start(self, generated)
     }
     fn passwords(&self) -> &dyn Passwords {
-        traits::Accounts::passwords(self)
+        traits::Accounts::password_rotation(self)
     }
     fn people(&self) -> &dyn UserAccounts {
-        traits::Accounts::people(self)
+        traits::Accounts::user_accounts(self)
     }
     fn stop_mode(&self) -> StopMode {
         traits::Lifecycle::stop_mode(self)
@@ -189,7 +189,7 @@ impl<T: DatabaseEngine + Parts> Engine for T {
         traits::Import::adopt(self, host, members, old).await
     }
     async fn give_back(&self, host: &dyn Host, old: &SourceProfile) -> Result<(), EngineError> {
-        traits::Import::give_back(self, host, old).await
+        traits::Import::revert_adoption(self, host, old).await
     }
     async fn reclone(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
         traits::Reclone::reclone(self, host, donor).await
@@ -201,42 +201,42 @@ impl<T: DatabaseEngine + Parts> Engine for T {
             .await
     }
     fn donation(&self, stdout: &std::path::Path) -> Option<Job> {
-        traits::Reclone::donation(self, stdout)
+        traits::Reclone::clone_donor_job(self, stdout)
     }
     async fn donates(&self, begins: bool, deadline: Duration) -> Result<(), EngineError> {
-        traits::Reclone::donates(self, begins, deadline).await
+        traits::Reclone::set_serving_clone(self, begins, deadline).await
     }
     async fn stopped_position(&self, host: &dyn Host) -> Result<Option<Position>, EngineError> {
         traits::Lifecycle::stopped_position(self, host).await
     }
     fn contents(&self) -> Option<Box<dyn Contents>> {
-        traits::Health::contents(self)
+        traits::Health::checksum_reader(self)
     }
     fn parts(&self) -> &dyn Parts {
         self
     }
     fn alone(&self) -> Option<&dyn TemporaryOps> {
-        traits::Backup::alone(self)
+        traits::Backup::temporary_server_ops(self)
     }
     fn successor(&self) -> Option<&dyn MajorUpgrade> {
-        traits::Backup::successor(self)
+        traits::Backup::major_upgrade(self)
     }
     fn outside(&self, source: &SourceEndpoint) -> Option<Box<dyn ExternalServer>> {
-        traits::Import::outside(self, source)
+        traits::Import::external_server(self, source)
     }
     fn logical(&self, source: &SourceEndpoint, cluster_id: &str) -> Option<postgres::LogicalMigration> {
-        traits::Import::logical(self, source, cluster_id)
+        traits::Import::logical_migration(self, source, cluster_id)
     }
     async fn recover(&self, host: &dyn Host, deadline: Duration) -> Result<(), EngineError> {
         traits::Lifecycle::recover(self, host, deadline).await
     }
     fn heed(&self, exit_output: &str) {
         let Some(engine) = self.wal_recovery() else { return };
-        engine.heed(exit_output);
+        engine.record_start_failure(exit_output);
     }
     async fn assist(&self, host: &dyn Host, source: Option<(&str, u16)>) -> Result<bool, EngineError> {
         let Some(engine) = self.wal_recovery() else { return Ok(false) };
-        engine.assist(host, source).await
+        engine.assist_recovery(host, source).await
     }
     async fn end_recovery(&self, host: &dyn Host) -> Result<(), EngineError> {
         self.wal_recovery()
@@ -248,10 +248,10 @@ impl<T: DatabaseEngine + Parts> Engine for T {
         traits::Health::status(self, deadline).await
     }
     async fn review(&self, deadline: Duration) -> Result<(), EngineError> {
-        traits::Health::review(self, deadline).await
+        traits::Health::check_latent_faults(self, deadline).await
     }
     async fn shown(&self, host: &dyn Host, deadline: Duration) -> Result<ServerChain, EngineError> {
-        traits::Tls::shown(self, host, deadline).await
+        traits::Tls::served_certificate_chain(self, host, deadline).await
     }
     async fn renew_certificate(&self, host: &dyn Host, new: Certificate, deadline: Duration) -> Result<(), EngineError> {
         traits::Tls::renew_certificate(self, host, new, deadline).await
@@ -260,45 +260,45 @@ impl<T: DatabaseEngine + Parts> Engine for T {
         traits::Tls::replace_chain(self, host, chain, deadline).await
     }
     async fn demand_tls(&self, host: &dyn Host, demand: bool, deadline: Duration) -> Result<(), EngineError> {
-        traits::Tls::demand_tls(self, host, demand, deadline).await
+        traits::Tls::set_tls_required(self, host, demand, deadline).await
     }
     async fn probe_connect(&self, deadline: Duration) -> Result<(), EngineError> {
         traits::Health::probe_connect(self, deadline).await
     }
     async fn knock(&self, deadline: Duration) -> Result<(), EngineError> {
-        traits::Health::knock(self, deadline).await
+        traits::Health::probe_liveness(self, deadline).await
     }
     async fn probe_write(&self, deadline: Duration) -> Result<(), EngineError> {
         traits::Health::probe_write(self, deadline).await
     }
     async fn freeze(&self, host: &dyn Host, reach: Option<&Position>, deadline: Duration) -> Result<FrozenState, EngineError> {
-        traits::Replication::freeze(self, host, reach, deadline).await
+        traits::Replication::freeze_receiver(self, host, reach, deadline).await
     }
     async fn follow(&self, upstream: &Upstream, deadline: Duration) -> Result<(), EngineError> {
         traits::Replication::follow(self, upstream, deadline).await
     }
     async fn pass_timelines(&self, host: &dyn Host, next: u32, deadline: Duration) -> Result<(), EngineError> {
         let Some(engine) = self.wal_recovery() else { return Ok(()) };
-        engine.pass_timelines(host, next, deadline).await
+        engine.skip_timeline_ids(host, next, deadline).await
     }
     async fn tend_archive(&self, host: &dyn Host, deadline: Duration) -> Result<postgres::ArchiveReport, EngineError> {
         let Some(engine) = self.wal_retention() else { return Ok(postgres::ArchiveReport::default()) };
-        engine.tend_archive(host, deadline).await
+        engine.maintain_wal_archive(host, deadline).await
     }
     async fn keep_log(&self, archived: Option<&ArchivedLog>, deadline: Duration) -> Result<(), EngineError> {
-        traits::Backup::keep_log(self, archived, deadline).await
+        traits::Backup::retain_unarchived_log(self, archived, deadline).await
     }
     fn want_changes(&self, wanted: bool) {
         let Some(engine) = self.wal_retention() else { return };
-        engine.want_changes(wanted);
+        engine.set_cdc_enabled(wanted);
     }
     async fn changes(&self, deadline: Duration) -> Result<Option<postgres::CdcHealth>, EngineError> {
         let Some(engine) = self.wal_retention() else { return Ok(None) };
-        engine.changes(deadline).await
+        engine.check_cdc_consumers(deadline).await
     }
     async fn tend_clients(&self, host: &dyn Host, deadline: Duration) -> Result<postgres::ClientRulesStatus, EngineError> {
         let Some(engine) = self.client_control() else { return Ok(postgres::ClientRulesStatus::default()) };
-        engine.tend_clients(host, deadline).await
+        engine.apply_client_rules(host, deadline).await
     }
     async fn promote(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError> {
         traits::Replication::promote(self, rule, deadline).await
@@ -316,17 +316,17 @@ impl<T: DatabaseEngine + Parts> Engine for T {
         traits::Replication::close_clients(self, deadline).await
     }
     async fn writers(&self, deadline: Duration) -> Result<Vec<Writer>, EngineError> {
-        traits::Replication::writers(self, deadline).await
+        traits::Replication::demotion_blockers(self, deadline).await
     }
     async fn replay_blockers(&self, deadline: Duration) -> Result<Vec<String>, EngineError> {
         traits::Replication::replay_blockers(self, deadline).await
     }
     async fn record_events(&self, deadline: Duration) -> Result<(), EngineError> {
         let Some(engine) = self.binlog_replication() else { return Ok(()) };
-        engine.record_events(deadline).await
+        engine.record_disabled_events(deadline).await
     }
     async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::ServerCounters, EngineError> {
-        traits::Health::counts(self, sizes, deadline).await
+        traits::Health::server_counters(self, sizes, deadline).await
     }
     async fn end_dead_clients(&self, deadline: Duration) -> Result<(), EngineError> {
         let Some(engine) = self.client_control() else { return Ok(()) };
@@ -334,45 +334,45 @@ impl<T: DatabaseEngine + Parts> Engine for T {
     }
     fn note_room(&self, free_bytes: u64) {
         let Some(engine) = self.wal_retention() else { return };
-        engine.note_room(free_bytes);
+        engine.set_free_space(free_bytes);
     }
     fn note_replicas_room(&self, free_bytes: Option<u64>) {
         let Some(engine) = self.wal_retention() else { return };
-        engine.note_replicas_room(free_bytes);
+        engine.set_replica_free_space(free_bytes);
     }
     async fn attached(&self, deadline: Duration) -> Result<Vec<Attached>, EngineError> {
-        traits::SyncReplication::attached(self, deadline).await
+        traits::SyncReplication::connected_replicas(self, deadline).await
     }
     async fn takes_origins(&self, member: MemberId, at: (&str, u16), deadline: Duration) -> Result<bool, EngineError> {
         let Some(engine) = self.proxy_protocol() else { return Ok(false) };
-        engine.takes_origins(member, at, deadline).await
+        engine.accepts_proxy_protocol(member, at, deadline).await
     }
     async fn keep_places(&self, disconnected: usize, deadline: Duration) -> Result<(), EngineError> {
         let Some(engine) = self.binlog_replication() else { return Ok(()) };
-        engine.keep_places(disconnected, deadline).await
+        engine.reserve_replica_connections(disconnected, deadline).await
     }
     async fn delay_commits(&self, delay: Duration, deadline: Duration) -> Result<(), EngineError> {
         let Some(engine) = self.binlog_replication() else { return Ok(()) };
         engine.delay_commits(delay, deadline).await
     }
     async fn set_rule(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError> {
-        traits::SyncReplication::set_rule(self, rule, deadline).await
+        traits::SyncReplication::set_sync_rule(self, rule, deadline).await
     }
     async fn confirm_rule(&self, deadline: Duration) -> Result<Position, EngineError> {
-        traits::SyncReplication::confirm_rule(self, deadline).await
+        traits::SyncReplication::confirm_sync_rule(self, deadline).await
     }
     async fn exclude(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError> {
-        traits::SyncReplication::exclude(self, member, deadline).await
+        traits::SyncReplication::exclude_replica(self, member, deadline).await
     }
     async fn include(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError> {
-        traits::SyncReplication::include(self, member, deadline).await
+        traits::SyncReplication::include_replica(self, member, deadline).await
     }
     fn disconnect(&self) {
         traits::Lifecycle::disconnect(self)
     }
     async fn hand_on(&self, keeps_running: bool, deadline: Duration) -> Result<(), EngineError> {
         let Some(engine) = self.binlog_replication() else { return Ok(()) };
-        engine.hand_on(keeps_running, deadline).await
+        engine.prepare_agent_handover(keeps_running, deadline).await
     }
     async fn prepare_stop(&self, deadline: Duration) -> Result<(), EngineError> {
         traits::Lifecycle::prepare_stop(self, deadline).await

@@ -10,7 +10,7 @@ use crate::error::{EngineError, Fault};
 const RESERVED_NAME: &str = "regent";
 
 /// These plugins are loaded by Regent, or by the server itself.
-const ALWAYS_LOADED: [&str; 6] =
+const ALWAYS_LOADED_PLUGINS: [&str; 6] =
     ["clone", "mysqlx", "rpl_semi_sync_source", "rpl_semi_sync_replica", "rpl_semi_sync_master", "rpl_semi_sync_slave"];
 
 pub(super) async fn examine(kind: EngineKind, login: &SocketLogin) -> Result<PreflightReport, EngineError> {
@@ -26,9 +26,9 @@ pub(super) async fn examine(kind: EngineKind, login: &SocketLogin) -> Result<Pre
 
 fn build_report(kind: EngineKind, facts: &Facts) -> PreflightReport {
     let settings = Settings::classify(kind, facts);
-    let mut findings = evaluate(kind, facts);
-    findings.extend(unresolved_accounts(facts, &settings));
-    findings.extend(Finding::about(
+    let mut findings = collect_findings(kind, facts);
+    findings.extend(check_hostname_accounts(facts, &settings));
+    findings.extend(Finding::for_objects(
         false,
         &settings.transient,
         "parameters changed at runtime are not migrated, nor are their values in the option files",
@@ -37,11 +37,11 @@ fn build_report(kind: EngineKind, facts: &Facts) -> PreflightReport {
     let is_path =
         |(name, value): &(&String, &String)| value.starts_with('/') && ["ssl_", "key"].iter().any(|part| name.contains(part));
     let files: Vec<String> = settings.kept.iter().filter(is_path).map(|(name, value)| format!("{name}={value}")).collect();
-    findings.extend(Finding::about(false, &files, "every member needs these files", "copy them there before it starts"));
+    findings.extend(Finding::for_objects(false, &files, "every member needs these files", "copy them there before it starts"));
     let summary = format!(
         "{} databases with {} tables, {} accounts",
         facts.databases.len(),
-        facts.tables,
+        facts.table_count,
         facts.logins.iter().filter(|login| !login.user.starts_with("mysql.") && login.user != "mariadb.sys").count()
     );
     let profile = SourceProfile {
@@ -72,22 +72,22 @@ fn position(kind: EngineKind, facts: &Facts) -> Option<Position> {
     Some(position).filter(|position| !position.is_empty())
 }
 
-fn evaluate(kind: EngineKind, facts: &Facts) -> Vec<Finding> {
+fn collect_findings(kind: EngineKind, facts: &Facts) -> Vec<Finding> {
     let mut findings: Vec<Finding> = [
-        Finding::about(
+        Finding::for_objects(
             true,
             &facts.sources,
             "it replicates from another server",
             "adopt that one; or, once everything is applied, STOP REPLICA; RESET REPLICA ALL",
         ),
-        Finding::about(
+        Finding::for_objects(
             false,
             &facts.replicas,
             "its replicas will stop replicating from it",
             "run `regent adopt --set-aside` on their machines to stop them and keep their data; their members then clone \
              the primary",
         ),
-        Finding::about(
+        Finding::for_objects(
             false,
             &facts.bypass_accounts,
             "accounts that can bypass read_only",
@@ -114,27 +114,27 @@ fn evaluate(kind: EngineKind, facts: &Facts) -> Vec<Finding> {
 /// Table checks for both adoption and migration.
 pub(super) fn check_tables(facts: &Facts) -> impl Iterator<Item = Finding> {
     let findings = [
-        Finding::about(
+        Finding::for_objects(
             true,
-            &facts.not_innodb,
+            &facts.non_innodb_tables,
             "tables that a clone would not include",
             "ALTER TABLE … ENGINE=InnoDB, or drop them",
         ),
-        Finding::about(
+        Finding::for_objects(
             true,
             &facts.external_files,
             "tablespaces outside of the data directory",
             "move them into it (ALTER TABLE … TABLESPACE innodb_file_per_table, or dump and load these tables)",
         ),
-        Finding::about(
+        Finding::for_objects(
             false,
-            &facts.without_key,
+            &facts.keyless_tables,
             "tables without a key, which replicas scan in full for each changed row",
             "give them a primary key",
         ),
-        Finding::about(
+        Finding::for_objects(
             false,
-            &facts.encrypted,
+            &facts.encrypted_tablespaces,
             "encrypted tablespaces",
             "each member needs the same keyring before it is cloned",
         ),
@@ -143,7 +143,7 @@ pub(super) fn check_tables(facts: &Facts) -> impl Iterator<Item = Finding> {
 }
 
 /// Detects other cluster managers, which would also choose the primary.
-pub(super) fn check_managers(facts: &Facts) -> impl Iterator<Item = Finding> {
+pub(super) fn check_cluster_managers(facts: &Facts) -> impl Iterator<Item = Finding> {
     let group = facts.plugins.iter().any(|plugin| plugin.name.eq_ignore_ascii_case("group_replication")).then(|| {
         Finding::blocker(
             "Group Replication (InnoDB Cluster) manages this server",
@@ -156,8 +156,8 @@ pub(super) fn check_managers(facts: &Facts) -> impl Iterator<Item = Finding> {
     group.into_iter().chain(galera)
 }
 
-/// Members can continue only a history in GTID domain 0 (MariaDB).
-pub(super) fn check_domains(facts: &Facts) -> Option<Finding> {
+/// Blocks a MariaDB server that uses a GTID domain other than 0, because members can continue only domain 0.
+pub(super) fn check_gtid_domains(facts: &Facts) -> Option<Finding> {
     let state = facts.variable("gtid_binlog_state").split(',').map(str::trim).filter(|gtid| !gtid.is_empty());
     let mut others: Vec<String> = state.filter(|gtid| !gtid.starts_with("0-")).map(str::to_owned).collect();
     let domain = facts.variable("gtid_domain_id");
@@ -165,11 +165,11 @@ pub(super) fn check_domains(facts: &Facts) -> Option<Finding> {
         others.push(format!("gtid_domain_id={domain}"));
     }
     let remedy = "SET GLOBAL gtid_domain_id = 0, then RESET MASTER, once nobody follows it any more";
-    Finding::about(true, &others, "its GTID history has domains other than 0", remedy)
+    Finding::for_objects(true, &others, "its GTID history has domains other than 0", remedy)
 }
 
-/// Accounts that match a TCP client only on a server that resolves host names.
-fn unresolved_accounts(facts: &Facts, settings: &Settings) -> Option<Finding> {
+/// Warns about accounts that match a TCP client only if the server resolves host names.
+fn check_hostname_accounts(facts: &Facts, settings: &Settings) -> Option<Finding> {
     if facts.is_on("skip_name_resolve") || settings.kept.contains_key("skip_name_resolve") {
         return None;
     }
@@ -177,7 +177,7 @@ fn unresolved_accounts(facts: &Facts, settings: &Settings) -> Option<Finding> {
         |user: &str| user.starts_with("mysql.") || ["root", "mysql", "mariadb.sys", "debian-sys-maint"].contains(&user);
     let named =
         facts.logins.iter().filter(|login| login.has_named_host() || login.host == "localhost" && !is_system(&login.user));
-    Finding::about(
+    Finding::for_objects(
         false,
         &named.map(|login| format!("{}@{}", login.user, login.host)).collect::<Vec<_>>(),
         "these accounts can no longer log in over TCP, because members resolve no host names",
@@ -190,13 +190,13 @@ pub(super) fn check_reserved_names(facts: &Facts) -> Option<Finding> {
         facts.databases.iter().filter(|name| name.eq_ignore_ascii_case(RESERVED_NAME)).map(|name| format!("database {name}"));
     let logins = facts.logins.iter().filter(|login| login.user.starts_with(RESERVED_NAME));
     let conflicts: Vec<String> = databases.chain(logins.map(|login| format!("{}@{}", login.user, login.host))).collect();
-    Finding::about(true, &conflicts, "names that Regent reserves", "rename or drop them")
+    Finding::for_objects(true, &conflicts, "names that Regent reserves", "rename or drop them")
 }
 
 fn check_plugins(kind: EngineKind, facts: &Facts) -> Vec<Finding> {
     let matching =
         |test: &dyn Fn(&str) -> bool| facts.plugins.iter().filter(|plugin| test(&plugin.name.to_lowercase())).collect::<Vec<_>>();
-    let mut findings: Vec<Finding> = check_managers(facts).collect();
+    let mut findings: Vec<Finding> = check_cluster_managers(facts).collect();
     if kind == EngineKind::Mariadb {
         return findings;
     }
@@ -205,15 +205,20 @@ fn check_plugins(kind: EngineKind, facts: &Facts) -> Vec<Finding> {
         .filter(|plugin| plugin.installed)
         .map(|plugin| plugin.name.clone())
         .collect();
-    findings.extend(Finding::about(true, &legacy, "old plugins that prevent Regent's from loading", "UNINSTALL PLUGIN each"));
+    findings.extend(Finding::for_objects(
+        true,
+        &legacy,
+        "old plugins that prevent Regent's from loading",
+        "UNINSTALL PLUGIN each",
+    ));
     let config_only: Vec<String> = facts
         .plugins
         .iter()
         .filter(|plugin| !plugin.installed && !plugin.name.starts_with("keyring"))
-        .filter(|plugin| !ALWAYS_LOADED.contains(&plugin.name.to_lowercase().as_str()))
+        .filter(|plugin| !ALWAYS_LOADED_PLUGINS.contains(&plugin.name.to_lowercase().as_str()))
         .map(|plugin| format!("{} ({})", plugin.name, plugin.library))
         .collect();
-    findings.extend(Finding::about(
+    findings.extend(Finding::for_objects(
         true,
         &config_only,
         "plugins that only the old configuration loads (plugin_load, plugin_load_add)",
@@ -251,7 +256,7 @@ fn check_variables(kind: EngineKind, facts: &Facts) -> Vec<Finding> {
                 "SET GLOBAL enforce_gtid_consistency = WARN on the old server names them in its log",
             ));
         }
-        EngineKind::Mariadb => findings.extend(check_domains(facts)),
+        EngineKind::Mariadb => findings.extend(check_gtid_domains(facts)),
         _ => {}
     }
     findings
@@ -268,7 +273,7 @@ mod tests {
 
     /// The blockers' descriptions. Asserts that each has a remedy.
     fn blockers(kind: EngineKind, facts: &Facts) -> Vec<String> {
-        let findings = evaluate(kind, facts).into_iter().filter(|finding| finding.refuses);
+        let findings = collect_findings(kind, facts).into_iter().filter(|finding| finding.refuses);
         findings.inspect(|finding| assert!(!finding.remedy.is_empty(), "{finding}")).map(|finding| finding.what).collect()
     }
 
@@ -277,11 +282,11 @@ mod tests {
         assert!(found.len() == 1 && found[0].contains(expected), "{found:?}");
     }
 
-    fn variable(name: &str, value: &str) -> Facts {
+    fn facts_with_variable(name: &str, value: &str) -> Facts {
         Facts { variables: [(name.to_owned(), value.to_owned())].into(), ..Facts::default() }
     }
 
-    fn plugin(name: &str, installed: bool) -> Facts {
+    fn facts_with_plugin(name: &str, installed: bool) -> Facts {
         let plugin = Plugin { name: name.to_owned(), library: format!("{name}.so"), installed };
         Facts { plugins: vec![plugin], ..Facts::default() }
     }
@@ -298,7 +303,7 @@ mod tests {
         let login = |(user, host): (&str, &str)| Login { user: user.to_owned(), host: host.to_owned(), ..Login::default() };
         let logins = [("root", "localhost"), ("app", "%"), ("cron", "localhost"), ("web", "web1")].map(login).into();
         let facts = Facts { logins, ..Facts::default() };
-        let reported = |kind| unresolved_accounts(&facts, &Settings::classify(kind, &facts));
+        let reported = |kind| check_hostname_accounts(&facts, &Settings::classify(kind, &facts));
         assert!(reported(EngineKind::Mariadb).unwrap().what.ends_with(": cron@localhost, web@web1"));
         assert!(reported(EngineKind::Mysql).is_none(), "MySQL keeps resolving names for web1");
     }
@@ -307,7 +312,7 @@ mod tests {
     fn non_innodb_tables_are_refused_by_name() {
         assert_blocker(
             EngineKind::Mysql,
-            &Facts { not_innodb: names(&["shop.log (MyISAM)"]), ..Facts::default() },
+            &Facts { non_innodb_tables: names(&["shop.log (MyISAM)"]), ..Facts::default() },
             "shop.log (MyISAM)",
         );
     }
@@ -332,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn configured_but_stopped_source_is_no_upstream() {
+    fn stopped_replication_source_is_not_reported_as_upstream() {
         let profile = |active_sources| {
             build_report(EngineKind::Mysql, &Facts { sources: names(&["db1"]), active_sources, ..Facts::default() }).heritage
         };
@@ -341,9 +346,9 @@ mod tests {
     }
 
     #[test]
-    fn other_managers_are_refused() {
-        assert_blocker(EngineKind::Mysql, &plugin("group_replication", true), "Group Replication");
-        assert_blocker(EngineKind::Mariadb, &variable("wsrep_on", "ON"), "Galera");
+    fn group_replication_and_galera_are_refused() {
+        assert_blocker(EngineKind::Mysql, &facts_with_plugin("group_replication", true), "Group Replication");
+        assert_blocker(EngineKind::Mariadb, &facts_with_variable("wsrep_on", "ON"), "Galera");
     }
 
     #[test]
@@ -355,38 +360,38 @@ mod tests {
 
     #[test]
     fn plugins_loaded_only_by_the_old_configuration_are_refused() {
-        assert_blocker(EngineKind::Mysql, &plugin("auth_socket", false), "auth_socket (auth_socket.so)");
-        assert_blocker(EngineKind::Mysql, &plugin("rpl_semi_sync_master", true), "rpl_semi_sync_master");
-        assert!(blockers(EngineKind::Mysql, &plugin("auth_socket", true)).is_empty());
-        assert!(blockers(EngineKind::Mysql, &plugin("keyring_file", false)).is_empty());
-        assert!(blockers(EngineKind::Mariadb, &plugin("server_audit", false)).is_empty());
+        assert_blocker(EngineKind::Mysql, &facts_with_plugin("auth_socket", false), "auth_socket (auth_socket.so)");
+        assert_blocker(EngineKind::Mysql, &facts_with_plugin("rpl_semi_sync_master", true), "rpl_semi_sync_master");
+        assert!(blockers(EngineKind::Mysql, &facts_with_plugin("auth_socket", true)).is_empty());
+        assert!(blockers(EngineKind::Mysql, &facts_with_plugin("keyring_file", false)).is_empty());
+        assert!(blockers(EngineKind::Mariadb, &facts_with_plugin("server_audit", false)).is_empty());
     }
 
     #[test]
     fn forced_recovery_and_unclean_shutdown_mode_are_refused() {
-        assert_blocker(EngineKind::Mysql, &variable("innodb_force_recovery", "3"), "damaged");
-        assert_blocker(EngineKind::Mariadb, &variable("innodb_fast_shutdown", "2"), "innodb_fast_shutdown=2");
+        assert_blocker(EngineKind::Mysql, &facts_with_variable("innodb_force_recovery", "3"), "damaged");
+        assert_blocker(EngineKind::Mariadb, &facts_with_variable("innodb_fast_shutdown", "2"), "innodb_fast_shutdown=2");
     }
 
     #[test]
     fn multiple_gtid_domains_are_refused() {
-        assert_blocker(EngineKind::Mariadb, &variable("gtid_binlog_state", "0-1-7,5-1-100"), "5-1-100");
-        assert!(blockers(EngineKind::Mariadb, &variable("gtid_binlog_state", "0-1-7,0-2-9")).is_empty());
+        assert_blocker(EngineKind::Mariadb, &facts_with_variable("gtid_binlog_state", "0-1-7,5-1-100"), "5-1-100");
+        assert!(blockers(EngineKind::Mariadb, &facts_with_variable("gtid_binlog_state", "0-1-7,0-2-9")).is_empty());
     }
 
     #[test]
     fn warnings_are_reported_and_do_not_block_adoption() {
         let facts = Facts {
             replicas: names(&["repl from 10.0.0.2"]),
-            without_key: names(&["shop.log"]),
+            keyless_tables: names(&["shop.log"]),
             bypass_accounts: names(&["'app'@'%'"]),
-            encrypted: names(&["shop/t"]),
+            encrypted_tablespaces: names(&["shop/t"]),
             variables: [("log_bin_basename", "/var/log/mysql/bin"), ("datadir", "/var/lib/mysql/")]
                 .map(|(name, value)| (name.to_owned(), value.to_owned()))
                 .into(),
             ..Facts::default()
         };
-        let findings = evaluate(EngineKind::Mysql, &facts);
+        let findings = collect_findings(EngineKind::Mysql, &facts);
         assert!(findings.iter().all(|finding| !finding.refuses), "{findings:?}");
         for expected in ["repl from 10.0.0.2", "shop.log", "'app'@'%'", "shop/t", "/var/log/mysql/bin", "GTIDs"] {
             assert!(findings.iter().any(|finding| finding.what.contains(expected)), "{expected}: {findings:?}");

@@ -7,11 +7,11 @@ use regent_core::EngineKind;
 
 use super::SocketLogin;
 use crate::error::{EngineError, Fault};
-use crate::mysql_family::copy::{NO_VIEW, qualified};
-use crate::mysql_family::dump::log_status;
+use crate::mysql_family::copy::{REJECT_VIEW_HINT, qualified_name};
+use crate::mysql_family::dump::binlog_status_sql;
 use crate::mysql_family::session::{Call, Row, Session, Target, literal};
 
-/// Some of the queries inspect every table.
+/// Long, because some of the queries inspect every table.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Lists are truncated, because a message shows only a few names.
@@ -23,10 +23,10 @@ pub(super) struct ExplicitSetting {
     pub(super) name: String,
     pub(super) value: String,
     /// Changed while the server was running, and not persisted.
-    pub(super) at_run_time: bool,
+    pub(super) set_at_runtime: bool,
 }
 
-/// A plugin that came from a library.
+/// A plugin that was loaded from a shared library.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Plugin {
     pub(super) name: String,
@@ -47,21 +47,21 @@ pub(super) struct Login {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Facts {
     pub(super) variables: BTreeMap<String, String>,
-    pub(super) explicit: Vec<ExplicitSetting>,
+    pub(super) explicit_settings: Vec<ExplicitSetting>,
     /// Variables that a session can set for itself (MySQL).
     pub(super) session_vars: BTreeSet<String>,
     pub(super) plugins: Vec<Plugin>,
     pub(super) logins: Vec<Login>,
     pub(super) databases: Vec<String>,
-    pub(super) tables: u64,
+    pub(super) table_count: u64,
     /// Table names, each with its storage engine.
-    pub(super) not_innodb: Vec<String>,
-    pub(super) without_key: Vec<String>,
+    pub(super) non_innodb_tables: Vec<String>,
+    pub(super) keyless_tables: Vec<String>,
     /// Period columns of tables that are versioned by transaction ID.
-    pub(super) by_transaction_id: Vec<String>,
+    pub(super) trx_versioned_columns: Vec<String>,
     /// Tablespaces outside the data directory.
     pub(super) external_files: Vec<String>,
-    pub(super) encrypted: Vec<String>,
+    pub(super) encrypted_tablespaces: Vec<String>,
     pub(super) prepared_xa: u64,
     /// All configured replication sources, including stopped ones.
     pub(super) sources: Vec<String>,
@@ -69,30 +69,30 @@ pub(super) struct Facts {
     pub(super) active_sources: Vec<String>,
     /// Executed and received GTIDs (MySQL).
     pub(super) gtids: Vec<String>,
-    /// The clients that read its binlog.
+    /// The clients that read the server's binlog.
     pub(super) replicas: Vec<String>,
-    /// Binlog database filters. No variable shows them.
-    pub(super) filters: Vec<String>,
+    /// `binlog_do_db` and `binlog_ignore_db`. They come from the binlog status, because no variable shows them.
+    pub(super) binlog_filters: Vec<String>,
     /// Accounts with a privilege that bypasses fencing.
     pub(super) bypass_accounts: Vec<String>,
 }
 
 const SYSTEM_SCHEMAS: &str = "('mysql','information_schema','performance_schema','sys')";
 
-const MYSQL_EXPLICIT: &str = "SELECT i.VARIABLE_NAME AS name, g.VARIABLE_VALUE AS value, i.VARIABLE_SOURCE AS source \
+const MYSQL_EXPLICIT_SETTINGS: &str = "SELECT i.VARIABLE_NAME AS name, g.VARIABLE_VALUE AS value, i.VARIABLE_SOURCE AS source \
     FROM performance_schema.variables_info i JOIN performance_schema.global_variables g ON g.VARIABLE_NAME = i.VARIABLE_NAME \
     WHERE i.VARIABLE_SOURCE <> 'COMPILED'";
-/// `variables_info` shows variables that were persisted since the server's start as runtime changes.
+/// Read separately, because `variables_info` shows variables persisted since the server's start as runtime changes.
 const MYSQL_PERSISTED: &str =
     "SELECT VARIABLE_NAME AS name, VARIABLE_VALUE AS value, 'PERSISTED' AS source FROM performance_schema.persisted_variables";
 const MYSQL_SESSION_VARS: &str = "SELECT VARIABLE_NAME AS name FROM performance_schema.variables_by_thread WHERE THREAD_ID = (SELECT THREAD_ID FROM performance_schema.threads \
     WHERE PROCESSLIST_ID = CONNECTION_ID())";
-const MARIADB_EXPLICIT: &str = "SELECT LOWER(VARIABLE_NAME) AS name, GLOBAL_VALUE AS value, GLOBAL_VALUE_ORIGIN AS source \
+const MARIADB_EXPLICIT_SETTINGS: &str = "SELECT LOWER(VARIABLE_NAME) AS name, GLOBAL_VALUE AS value, GLOBAL_VALUE_ORIGIN AS source \
     FROM information_schema.SYSTEM_VARIABLES WHERE GLOBAL_VALUE_ORIGIN NOT IN ('COMPILE-TIME', 'AUTO')";
 
-const MYSQL_EXTERNAL: &str = "SELECT FILE_NAME AS name FROM information_schema.FILES \
+const MYSQL_EXTERNAL_FILES: &str = "SELECT FILE_NAME AS name FROM information_schema.FILES \
     WHERE FILE_TYPE = 'TABLESPACE' AND (FILE_NAME LIKE '/%' OR FILE_NAME LIKE '../%')";
-const MARIADB_EXTERNAL: &str = "SELECT FILENAME AS name FROM information_schema.INNODB_SYS_TABLESPACES \
+const MARIADB_EXTERNAL_FILES: &str = "SELECT FILENAME AS name FROM information_schema.INNODB_SYS_TABLESPACES \
     WHERE FILENAME LIKE '/%' AND NAME NOT LIKE 'innodb\\_%'";
 const MYSQL_ENCRYPTED: &str = "SELECT NAME AS name FROM information_schema.INNODB_TABLESPACES WHERE ENCRYPTION = 'Y'";
 const MARIADB_ENCRYPTED: &str = "SELECT NAME AS name FROM information_schema.INNODB_TABLESPACES_ENCRYPTION WHERE ENCRYPTION_SCHEME <> 0 AND MIN_KEY_VERSION > 0";
@@ -104,9 +104,9 @@ const MYSQL_ACTIVE_SOURCES: &str = "SELECT c.HOST AS name FROM performance_schem
     JOIN performance_schema.replication_connection_status s ON s.CHANNEL_NAME = c.CHANNEL_NAME \
     WHERE c.HOST <> '' AND c.CHANNEL_NAME NOT LIKE 'group_replication%' AND s.SERVICE_STATE = 'ON'";
 
-/// `SHOW VARIABLES` truncates long values.
-const MYSQL_EXECUTED: &str = "SELECT @@GLOBAL.gtid_executed AS name";
-const MYSQL_RECEIVED: &str = "SELECT RECEIVED_TRANSACTION_SET AS name FROM performance_schema.replication_connection_status \
+/// Read with SELECT, because `SHOW VARIABLES` truncates long values.
+const MYSQL_EXECUTED_GTIDS: &str = "SELECT @@GLOBAL.gtid_executed AS name";
+const MYSQL_RECEIVED_GTIDS: &str = "SELECT RECEIVED_TRANSACTION_SET AS name FROM performance_schema.replication_connection_status \
     WHERE CHANNEL_NAME NOT LIKE 'group_replication%'";
 
 /// These bypass `read_only`, `offline_mode` or `init_connect`.
@@ -118,17 +118,18 @@ impl Facts {
         let call = Call::new("query the old server", QUERY_TIMEOUT);
         let socket = login.directory.join(&login.socket);
         let target = Target::new("localhost", 3306, &login.user, &login.password).with_socket(&socket);
-        // On a socket `caching_sha2_password` expects the plain password at the first login, and sqlx sends that only over TLS.
+        // Keep TLS for a MySQL login with a password: on a socket, `caching_sha2_password` expects the plain password at the
+        // first login, and sqlx sends that only over TLS.
         let target = if kind == EngineKind::Mysql && !login.password.reveal().is_empty() { target } else { target.without_tls() };
-        let mut session = target.connect(&call).await.map_err(|failed| explain_login(failed.error, &login.user))?;
-        let mut bare = target.bare().connect(&call).await?;
+        let mut session = target.connect(&call).await.map_err(|failed| explain_login_error(failed.error, &login.user))?;
+        let mut bare = target.without_setup().connect(&call).await?;
         let facts = Self::query(kind, &mut session, &mut bare, call).await?;
         let prepared_xa = FactReader { session: &mut session, call }.rows("XA RECOVER").await?.len() as u64;
         Ok(Self { prepared_xa, ..facts })
     }
 
-    /// Reads the facts over existing sessions; `bare` must have set no variable. Skips prepared transactions, because a server
-    /// that keeps running resolves them.
+    /// Reads the facts over existing sessions. `bare` must have set no variable, or the server would report it as a runtime
+    /// change. Skips prepared XA transactions, because a server that keeps running resolves them.
     pub(super) async fn query(
         kind: EngineKind,
         session: &mut Session,
@@ -139,7 +140,7 @@ impl Facts {
         let is_mysql = kind == EngineKind::Mysql;
         let pick = |mysql, mariadb| if is_mysql { mysql } else { mariadb };
         let variables = reader.rows("SHOW GLOBAL VARIABLES").await?;
-        let mut explicit = bare.rows(&call, pick(MYSQL_EXPLICIT, MARIADB_EXPLICIT)).await?;
+        let mut explicit = bare.rows(&call, pick(MYSQL_EXPLICIT_SETTINGS, MARIADB_EXPLICIT_SETTINGS)).await?;
         let mut session_vars = BTreeSet::new();
         if is_mysql {
             explicit.extend(bare.rows(&call, MYSQL_PERSISTED).await?);
@@ -176,7 +177,7 @@ impl Facts {
         );
         let (sources, active_sources) = reader.sources(is_mysql).await?;
         let mut gtids = Vec::new();
-        for sql in [MYSQL_EXECUTED, MYSQL_RECEIVED].into_iter().filter(|_| is_mysql) {
+        for sql in [MYSQL_EXECUTED_GTIDS, MYSQL_RECEIVED_GTIDS].into_iter().filter(|_| is_mysql) {
             gtids.extend(reader.names(sql).await?);
         }
         Ok(Self {
@@ -184,23 +185,23 @@ impl Facts {
                 .iter()
                 .map(|row| (row.text("Variable_name").to_lowercase(), row.text("Value").to_owned()))
                 .collect(),
-            explicit: explicit.iter().map(ExplicitSetting::read).collect(),
+            explicit_settings: explicit.iter().map(ExplicitSetting::read).collect(),
             session_vars,
             plugins: plugins.iter().map(|row| Plugin::read(row, &installed)).collect(),
             logins: logins.iter().map(Login::read).collect(),
             databases: reader.names(&databases).await?,
-            tables: reader.count(&format!("SELECT COUNT(*) AS number {user_tables}")).await?,
-            not_innodb: reader.names(&not_innodb).await?,
-            without_key: reader.names(&keyless).await?,
-            by_transaction_id: versioned_by_transaction_id(reader.session, &call).await?,
-            external_files: reader.names(pick(MYSQL_EXTERNAL, MARIADB_EXTERNAL)).await?,
-            encrypted: reader.names(pick(MYSQL_ENCRYPTED, MARIADB_ENCRYPTED)).await?,
+            table_count: reader.count(&format!("SELECT COUNT(*) AS number {user_tables}")).await?,
+            non_innodb_tables: reader.names(&not_innodb).await?,
+            keyless_tables: reader.names(&keyless).await?,
+            trx_versioned_columns: versioned_by_transaction_id(reader.session, &call).await?,
+            external_files: reader.names(pick(MYSQL_EXTERNAL_FILES, MARIADB_EXTERNAL_FILES)).await?,
+            encrypted_tablespaces: reader.names(pick(MYSQL_ENCRYPTED, MARIADB_ENCRYPTED)).await?,
             prepared_xa: 0,
             sources,
             active_sources,
             gtids,
             replicas: reader.names(&replicas).await?,
-            filters: reader.filters(kind).await?,
+            binlog_filters: reader.filters(kind).await?,
             bypass_accounts: reader.names(&bypassing).await?,
         })
     }
@@ -246,7 +247,7 @@ impl FactReader<'_> {
 
     async fn filters(&mut self, kind: EngineKind) -> Result<Vec<String>, EngineError> {
         let version = self.names("SELECT VERSION() AS name").await?.concat();
-        let rows = self.rows(log_status(kind, &version)).await?;
+        let rows = self.rows(binlog_status_sql(kind, &version)).await?;
         let options = rows.iter().flat_map(|row| ["Binlog_Do_DB", "Binlog_Ignore_DB"].map(|name| (name, row.text(name))));
         Ok(options
             .filter(|(_, value)| !value.is_empty())
@@ -261,8 +262,8 @@ impl FactReader<'_> {
 
 impl ExplicitSetting {
     fn read(row: &Row) -> Self {
-        let at_run_time = matches!(row.text("source"), "DYNAMIC" | "SQL");
-        Self { name: row.text("name").to_lowercase(), value: row.text("value").to_owned(), at_run_time }
+        let set_at_runtime = matches!(row.text("source"), "DYNAMIC" | "SQL");
+        Self { name: row.text("name").to_lowercase(), value: row.text("value").to_owned(), set_at_runtime }
     }
 }
 
@@ -281,7 +282,7 @@ impl Login {
     }
 }
 
-fn explain_login(error: EngineError, user: &str) -> EngineError {
+fn explain_login_error(error: EngineError, user: &str) -> EngineError {
     if error.fault != Fault::Denied {
         return error;
     }
@@ -297,7 +298,8 @@ fn missing_privileges(error: EngineError) -> EngineError {
     EngineError::new(error.doing, Fault::Refused, detail)
 }
 
-/// Queries one locked table at a time. MariaDB would call the functions of every view to list all columns.
+/// Finds the period columns of tables that are versioned by transaction ID. Queries one locked table at a time, because listing
+/// all columns at once would make MariaDB call the functions of every view.
 async fn versioned_by_transaction_id(session: &mut Session, call: &Call) -> Result<Vec<String>, EngineError> {
     let tables =
         "SELECT TABLE_SCHEMA AS db, TABLE_NAME AS name FROM information_schema.TABLES WHERE TABLE_TYPE = 'SYSTEM VERSIONED'";
@@ -305,9 +307,9 @@ async fn versioned_by_transaction_id(session: &mut Session, call: &Call) -> Resu
     for table in session.rows(call, tables).await? {
         let (database, name) = (table.text("db"), table.text("name"));
         let columns = format!(
-            "BEGIN; SELECT 1 FROM {} {NO_VIEW} LIMIT 0; SELECT COLUMN_NAME FROM information_schema.COLUMNS \
+            "BEGIN; SELECT 1 FROM {} {REJECT_VIEW_HINT} LIMIT 0; SELECT COLUMN_NAME FROM information_schema.COLUMNS \
              WHERE TABLE_SCHEMA = {} AND TABLE_NAME = {} AND DATA_TYPE = 'bigint' AND GENERATION_EXPRESSION = 'ROW END'; COMMIT",
-            qualified(database, name),
+            qualified_name(database, name),
             literal(database),
             literal(name)
         );

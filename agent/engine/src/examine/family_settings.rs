@@ -20,15 +20,16 @@ pub(super) struct Settings {
     pub(super) transient: Vec<String>,
 }
 
-/// Options whose variable does not show that they were set, as (variable, default, option).
+/// Options that the server does not report as explicitly set, so they are kept if they differ from the default. Each is
+/// (variable, default, option).
 const HIDDEN_OPTIONS: [(&str, &str, &str); 3] = [
     ("time_zone", "SYSTEM", "default_time_zone"),
     ("transaction_isolation", "REPEATABLE-READ", "transaction_isolation"),
     ("tx_isolation", "REPEATABLE-READ", "transaction_isolation"),
 ];
 
-/// Kept even if not set explicitly: Regent's defaults differ from the server's, and MySQL does not report the origin of all of
-/// them.
+/// Kept even if not set explicitly: Regent's defaults differ from the server's, and for some of them MySQL does not report
+/// whether they were set.
 const ALWAYS_KEPT: [&str; 10] = [
     "binlog_expire_logs_seconds",
     "character_set_server",
@@ -56,7 +57,7 @@ const HOST_SPECIFIC: [&str; 10] = [
     "system_time_zone",
 ];
 
-/// The server sets them itself while it starts.
+/// Variables that the server sets itself at startup, so they are not carried over.
 const SET_BY_SERVER: [&str; 11] = [
     "character_set_client",
     "character_set_connection",
@@ -74,7 +75,7 @@ const SET_BY_SERVER: [&str; 11] = [
 impl Settings {
     pub(super) fn classify(kind: EngineKind, facts: &Facts) -> Self {
         let mut settings = Self::default();
-        for setting in &facts.explicit {
+        for setting in &facts.explicit_settings {
             let (name, value) = (setting.name.clone(), setting.value.clone());
             if SET_BY_SERVER.contains(&name.as_str()) || is_host_specific(&name, &value) {
                 continue;
@@ -84,8 +85,8 @@ impl Settings {
                 .is_ok();
             if is_managed(kind, &name) || !is_valid {
                 settings.managed.insert(name, value);
-            } else if setting.at_run_time {
-                let is_persisted = facts.explicit.iter().any(|other| other.name == name && !other.at_run_time);
+            } else if setting.set_at_runtime {
+                let is_persisted = facts.explicit_settings.iter().any(|other| other.name == name && !other.set_at_runtime);
                 // Without the performance schema, any variable must be assumed to have a session scope.
                 let per_session = facts.session_vars.contains(&name) || facts.variable("performance_schema") == "OFF";
                 match runtime_changes::classify(kind, &name, &value, per_session) {
@@ -105,7 +106,7 @@ impl Settings {
             }
         }
         if !facts.is_on("log_bin") {
-            // The old server had no binlog. MariaDB's default would keep the new one until the disk is full.
+            // Without a binlog the old value was unused, so drop it. MariaDB's default would keep binlogs until the disk is full.
             settings.kept.remove("binlog_expire_logs_seconds");
         }
         for (variable, default, option) in HIDDEN_OPTIONS {
@@ -137,11 +138,12 @@ impl Login {
 }
 
 fn is_host_specific(name: &str, value: &str) -> bool {
-    // The X protocol is disabled, so its options would be unknown.
+    // Members disable the X protocol, so they would not recognize `mysqlx_` options.
     HOST_SPECIFIC.contains(&name) || name.starts_with("mysqlx_") || (name == "tmpdir" && value == "/tmp")
 }
 
-/// The plugins that only options load, so the data directory does not list them. For MySQL, only keyrings, which must load early.
+/// The libraries of plugins that are loaded by option rather than by `INSTALL PLUGIN`. For MySQL, only keyrings, which must load
+/// early.
 fn configured_plugins(kind: EngineKind, facts: &Facts) -> Option<String> {
     let wanted = |name: &str| kind == EngineKind::Mariadb || name.starts_with("keyring");
     let mut libraries: Vec<String> = facts
@@ -161,12 +163,12 @@ mod tests {
     use super::*;
 
     fn explicit(name: &str, value: &str) -> ExplicitSetting {
-        ExplicitSetting { name: name.to_owned(), value: value.to_owned(), at_run_time: false }
+        ExplicitSetting { name: name.to_owned(), value: value.to_owned(), set_at_runtime: false }
     }
 
     fn facts(list: &[(&str, &str)]) -> Facts {
         Facts {
-            explicit: list.iter().map(|(name, value)| explicit(name, value)).collect(),
+            explicit_settings: list.iter().map(|(name, value)| explicit(name, value)).collect(),
             variables: list.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
             ..Facts::default()
         }
@@ -182,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn time_zone_and_isolation_are_kept_without_a_known_origin() {
+    fn non_default_time_zone_and_isolation_are_kept_even_if_not_reported_as_set() {
         let mut old = facts(&[]);
         let set = |old: &mut Facts, name: &str, value: &str| old.variables.insert(name.to_owned(), value.to_owned());
         set(&mut old, "time_zone", "Europe/Paris");
@@ -206,7 +208,7 @@ mod tests {
     #[test]
     fn runtime_change_is_reported_and_not_kept() {
         let old = Facts {
-            explicit: vec![ExplicitSetting { at_run_time: true, ..explicit("long_query_time", "2") }],
+            explicit_settings: vec![ExplicitSetting { set_at_runtime: true, ..explicit("long_query_time", "2") }],
             ..Facts::default()
         };
         let settings = Settings::classify(EngineKind::Mysql, &old);
@@ -217,9 +219,12 @@ mod tests {
     fn mysql_variable_set_by_a_session_keeps_its_global_value() {
         let changed = [("wait_timeout", "7777"), ("autocommit", "ON"), ("sort_buffer_size", "1048576"), ("sql_mode", "ANSI")];
         let explicit =
-            changed.iter().map(|(name, value)| ExplicitSetting { at_run_time: true, ..explicit(name, value) }).collect();
+            changed.iter().map(|(name, value)| ExplicitSetting { set_at_runtime: true, ..explicit(name, value) }).collect();
         let session_vars = changed.iter().map(|(name, _)| (*name).to_owned()).collect();
-        let settings = Settings::classify(EngineKind::Mysql, &Facts { explicit, session_vars, ..facts(&[("sql_mode", "ANSI")]) });
+        let settings = Settings::classify(
+            EngineKind::Mysql,
+            &Facts { explicit_settings: explicit, session_vars, ..facts(&[("sql_mode", "ANSI")]) },
+        );
         assert_eq!(settings.kept.keys().collect::<Vec<_>>(), ["loose_sort_buffer_size", "sql_mode", "wait_timeout"]);
         assert_eq!(settings.transient, Vec::<String>::new());
     }
@@ -227,8 +232,9 @@ mod tests {
     #[test]
     fn variable_persisted_since_startup_is_kept() {
         let persisted =
-            [ExplicitSetting { at_run_time: true, ..explicit("long_query_time", "2") }, explicit("long_query_time", "2")];
-        let settings = Settings::classify(EngineKind::Mysql, &Facts { explicit: persisted.to_vec(), ..Facts::default() });
+            [ExplicitSetting { set_at_runtime: true, ..explicit("long_query_time", "2") }, explicit("long_query_time", "2")];
+        let settings =
+            Settings::classify(EngineKind::Mysql, &Facts { explicit_settings: persisted.to_vec(), ..Facts::default() });
         assert_eq!((settings.transient.len(), settings.kept.get("long_query_time").map(String::as_str)), (0, Some("2")));
     }
 

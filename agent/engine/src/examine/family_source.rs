@@ -24,7 +24,7 @@ const CLONE_SETTINGS: [(&str, &str); 4] = [
     ("innodb_data_file_path", "ibdata1:12M:autoextend"),
     ("innodb_undo_directory", "./"),
 ];
-/// The subset that matters when members load a dump. They affect rows and table names.
+/// The subset of [`CLONE_SETTINGS`] that matters when members load a dump. They affect rows and table names.
 const DUMP_SETTINGS: [(&str, &str); 2] = [("innodb_page_size", "16384"), ("lower_case_table_names", "0")];
 
 /// A MariaDB source may be older than any member. It only has to support the dump and the blocking of writes.
@@ -46,21 +46,22 @@ pub(crate) async fn examine(
 ) -> Result<PreflightReport, EngineError> {
     let call = Call::new("query the source server", Duration::from_secs(300));
     let mut session = target.connect(&call).await?;
-    // At another site, the login is a user account that Regent created. That site's agents do what it lacks privileges for.
+    // If the source is another Regent cluster, ignore limited privileges. The login is a user account that Regent created, and
+    // that cluster's agents perform the privileged steps.
     let limited =
-        Some(LoginPrivileges::read(&mut session, &call).await?).filter(|limited| limited.is_limited() && !source.is_site);
+        Some(LoginPrivileges::read(&mut session, &call).await?).filter(|limited| limited.lacks_super() && !source.is_site);
     let remedy = "GRANT them to it ON *.*, by the provider's first account";
     let missing = limited.as_ref().map(|limited| limited.missing(kind)).unwrap_or_default();
     if let Some(missing) =
-        Finding::about(true, &missing, "the login lacks privileges that members need to clone and replicate", remedy)
+        Finding::for_objects(true, &missing, "the login lacks privileges that members need to clone and replicate", remedy)
     {
-        // The other checks would miss the objects that this login cannot see.
+        // Stop here: the other checks would miss the objects that this login cannot see.
         return Ok(PreflightReport { findings: vec![missing], ..PreflightReport::default() });
     }
-    let mut bare = target.clone().bare().connect(&call).await?;
+    let mut bare = target.clone().without_setup().connect(&call).await?;
     let mut facts = Facts::query(kind, &mut session, &mut bare, call).await?;
     if source.closed_by_hand {
-        // The operator may already have blocked writes.
+        // The operator may already have blocked writes, so `read_only` is no blocker.
         facts.variables.remove("read_only");
     }
     let mut settings = Settings::classify(kind, &facts);
@@ -69,7 +70,8 @@ pub(crate) async fn examine(
         let changed = settings.transient.iter().filter_map(|changed| changed.split_once('='));
         settings.kept.extend(changed.map(|(name, value)| (name.to_owned(), value.to_owned())));
     }
-    let summary = format!("{} databases with {} tables, {} accounts", facts.databases.len(), facts.tables, facts.logins.len());
+    let summary =
+        format!("{} databases with {} tables, {} accounts", facts.databases.len(), facts.table_count, facts.logins.len());
     let profile = SourceProfile {
         version: facts.variable("version").to_owned(),
         settings: settings.kept,
@@ -78,14 +80,14 @@ pub(crate) async fn examine(
         of_a_dump: if kind == EngineKind::Mysql { check_mysql_dump(&facts, config) } else { Vec::new() },
         ..SourceProfile::default()
     };
-    let mut findings = evaluate(kind, &facts, config, members, is_prepared || source.is_site);
-    findings.extend(limited.map(|_| check_managed(source.closed_by_hand)));
+    let mut findings = collect_findings(kind, &facts, config, members, is_prepared || source.is_site);
+    findings.extend(limited.map(|_| check_managed_database(source.closed_by_hand)));
     Ok(PreflightReport { findings, holds: summary, heritage: profile })
 }
 
-fn check_managed(closed_by_hand: bool) -> Finding {
+fn check_managed_database(manually_fenced: bool) -> Finding {
     let problem = "the login has no SUPER, as with a managed database";
-    match closed_by_hand {
+    match manually_fenced {
         true => Finding::warning(
             format!("{problem}: creating the members' accounts is written to its binary log, and the first copy is a dump"),
             "set the provider's binary log retention to longer than the dump takes",
@@ -97,18 +99,18 @@ fn check_managed(closed_by_hand: bool) -> Finding {
     }
 }
 
-fn evaluate(kind: EngineKind, facts: &Facts, config: &Config, members: &[MemberId], is_prepared: bool) -> Vec<Finding> {
-    let mut findings: Vec<Finding> = family::check_tables(facts).chain(family::check_managers(facts)).collect();
-    findings.extend(Finding::about(
+fn collect_findings(kind: EngineKind, facts: &Facts, config: &Config, members: &[MemberId], is_prepared: bool) -> Vec<Finding> {
+    let mut findings: Vec<Finding> = family::check_tables(facts).chain(family::check_cluster_managers(facts)).collect();
+    findings.extend(Finding::for_objects(
         false,
         &facts.bypass_accounts,
         "accounts that can bypass read_only, once they are in the cluster",
         "REVOKE SUPER, CONNECTION_ADMIN, READ_ONLY ADMIN (MariaDB) and SYSTEM_VARIABLES_ADMIN (MySQL) ON *.* from \
          application accounts",
     ));
-    findings.extend(Finding::about(
+    findings.extend(Finding::for_objects(
         true,
-        &facts.filters,
+        &facts.binlog_filters,
         "its binary log filters out databases, so members would miss their writes",
         "remove these from its configuration, and restart it",
     ));
@@ -129,7 +131,8 @@ fn evaluate(kind: EngineKind, facts: &Facts, config: &Config, members: &[MemberI
         },
     );
     refuse(facts.is_on("read_only"), "it is not writable (read_only)".into(), "set `move_in.from` to the writable server");
-    // A receiver may just be waiting for its source. Members get what it applies later only if that is binlogged.
+    // An inactive receiver may just be waiting for its source. Allow it only if applied changes are binlogged, so that members
+    // get them.
     let logs_updates = facts.is_on("log_slave_updates") || facts.is_on("log_replica_updates");
     refuse(
         !facts.active_sources.is_empty() || (!facts.sources.is_empty() && !logs_updates),
@@ -169,7 +172,7 @@ fn evaluate(kind: EngineKind, facts: &Facts, config: &Config, members: &[MemberI
     findings
 }
 
-/// Members of a later major version load a dump, and no longer support every authentication plugin.
+/// Blockers for members of a later major version, which load a dump: accounts whose authentication plugin they no longer support.
 fn check_mysql_dump(facts: &Facts, config: &Config) -> Vec<Finding> {
     const LEGACY_PLUGIN: &str = "mysql_native_password";
     let is_plugin_option = |name: &str| canonical_name(name).trim_start_matches("loose_") == LEGACY_PLUGIN;
@@ -182,7 +185,7 @@ fn check_mysql_dump(facts: &Facts, config: &Config) -> Vec<Finding> {
             .map(|login| format!("{}@{}", login.user, login.host))
             .collect(),
     };
-    let logins = Finding::about(
+    let logins = Finding::for_objects(
         true,
         &locked_out,
         "accounts that use mysql_native_password, which members of a later major version do not accept",
@@ -192,9 +195,9 @@ fn check_mysql_dump(facts: &Facts, config: &Config) -> Vec<Finding> {
 }
 
 fn check_versioning(facts: &Facts) -> Option<Finding> {
-    Finding::about(
+    Finding::for_objects(
         true,
-        &facts.by_transaction_id,
+        &facts.trx_versioned_columns,
         "system versioning by transaction ID, whose history a logical copy cannot keep",
         "version these tables by timestamp, or adopt the server in place",
     )
@@ -214,15 +217,15 @@ fn check_mysql(facts: &Facts, members: &[MemberId]) -> Vec<Finding> {
     no_gtids.into_iter().chain(id_conflict).collect()
 }
 
-/// Members silently skip events with their own server ID. A MariaDB session keeps the ID from its login, so changing the ID at
-/// runtime is not enough.
+/// Checks the GTID history, system versioning and the server ID. Members silently skip events with their own server ID. A MariaDB
+/// session keeps the ID from its login, so changing a conflicting ID at runtime is not enough.
 fn check_mariadb(facts: &Facts, members: &[MemberId]) -> Vec<Finding> {
     let (server_id, history) = (facts.variable("server_id"), facts.variable("gtid_binlog_state"));
     let is_member_id = |id: &str| id == "0" || members.iter().any(|member| member.0.to_string() == id);
     let has_member_id = |gtid: &str| gtid.trim().split('-').nth(1).is_some_and(is_member_id);
-    let changed = facts.explicit.iter().any(|setting| setting.name == "server_id" && setting.at_run_time);
+    let changed = facts.explicit_settings.iter().any(|setting| setting.name == "server_id" && setting.set_at_runtime);
     let has_conflict = is_member_id(server_id) || (changed && history.split(',').any(has_member_id));
-    let mut findings: Vec<Finding> = family::check_domains(facts).into_iter().collect();
+    let mut findings: Vec<Finding> = family::check_gtid_domains(facts).into_iter().collect();
     findings.extend(check_versioning(facts));
     if has_conflict {
         findings.push(Finding::blocker(
@@ -254,7 +257,8 @@ mod tests {
 
     #[test]
     fn mysql_source_blockers_have_a_remedy() {
-        let check = |changed: &[(&str, &str)]| evaluate(MYSQL, &facts(changed), &config(&[]), &[MemberId(1), MemberId(2)], false);
+        let check =
+            |changed: &[(&str, &str)]| collect_findings(MYSQL, &facts(changed), &config(&[]), &[MemberId(1), MemberId(2)], false);
         assert_eq!(check(&[]), []);
         for (name, value, expected) in [
             ("log_bin", "OFF", "binary logging is disabled"),
@@ -277,7 +281,7 @@ mod tests {
     #[test]
     fn source_whose_data_members_would_miss_is_refused() {
         let good = [("version", "11.8.3-MariaDB"), ("gtid_binlog_state", "0-42-9")];
-        let check = |facts: Facts| evaluate(MARIADB, &facts, &config(&[]), &[MemberId(1)], false);
+        let check = |facts: Facts| collect_findings(MARIADB, &facts, &config(&[]), &[MemberId(1)], false);
         let (db0, logging) = (vec!["db0".to_owned()], [&good[..], &[("log_slave_updates", "ON")]].concat());
         let waiting = Facts { sources: db0.clone(), ..facts(&good) };
         let receiving = Facts { sources: db0.clone(), active_sources: db0.clone(), ..facts(&logging) };
@@ -286,9 +290,9 @@ mod tests {
             assert!(findings.len() == 1 && findings[0].refuses && findings[0].what.contains("(db0)"), "{findings:?}");
         }
         assert_eq!(check(Facts { sources: db0, ..facts(&logging) }), [], "it did once");
-        let filtered = check(Facts { filters: vec!["binlog_do_db=shop".to_owned()], ..facts(&good) });
+        let filtered = check(Facts { binlog_filters: vec!["binlog_do_db=shop".to_owned()], ..facts(&good) });
         assert!(filtered.len() == 1 && filtered[0].refuses && filtered[0].what.contains("binlog_do_db=shop"), "{filtered:?}");
-        let by_transaction_id = check(Facts { by_transaction_id: vec!["shop.t.f".to_owned()], ..facts(&good) });
+        let by_transaction_id = check(Facts { trx_versioned_columns: vec!["shop.t.f".to_owned()], ..facts(&good) });
         assert!(
             by_transaction_id.len() == 1 && by_transaction_id[0].refuses && by_transaction_id[0].what.contains("shop.t.f"),
             "{by_transaction_id:?}"
@@ -299,7 +303,7 @@ mod tests {
     fn native_password_accounts_block_only_a_dump() {
         let old = Login { user: "app".to_owned(), host: "%".to_owned(), plugin: "mysql_native_password".to_owned() };
         let facts = Facts { logins: vec![old], ..facts(&[]) };
-        assert_eq!(evaluate(MYSQL, &facts, &config(&[]), &[], false), []);
+        assert_eq!(collect_findings(MYSQL, &facts, &config(&[]), &[], false), []);
         let findings = check_mysql_dump(&facts, &config(&[]));
         assert!(findings.len() == 1 && findings[0].what.contains("app@%"), "{findings:?}");
         assert_eq!(check_mysql_dump(&facts, &config(&[("loose-mysql-native-password", "ON")])), []);
@@ -308,16 +312,16 @@ mod tests {
     #[test]
     fn already_configured_settings_are_not_reported() {
         let configured = config(&[("lower-case-table-names", "1")]);
-        assert_eq!(evaluate(MYSQL, &facts(&[("lower_case_table_names", "1")]), &configured, &[], false), []);
+        assert_eq!(collect_findings(MYSQL, &facts(&[("lower_case_table_names", "1")]), &configured, &[], false), []);
     }
 
     #[test]
     fn mariadb_source_blockers_have_a_remedy() {
         let good = [("version", "11.8.3-MariaDB"), ("gtid_binlog_state", "0-1-7,0-42-9"), ("innodb_undo_directory", "/fast")];
         let check = |changed: &[(&str, &str)], at_run_time: bool| {
-            let setting = ExplicitSetting { name: "server_id".to_owned(), value: "42".to_owned(), at_run_time };
-            let facts = Facts { explicit: vec![setting], ..facts(&[&good[..], changed].concat()) };
-            evaluate(MARIADB, &facts, &config(&[]), &[MemberId(1)], false)
+            let setting = ExplicitSetting { name: "server_id".to_owned(), value: "42".to_owned(), set_at_runtime: at_run_time };
+            let facts = Facts { explicit_settings: vec![setting], ..facts(&[&good[..], changed].concat()) };
+            collect_findings(MARIADB, &facts, &config(&[]), &[MemberId(1)], false)
         };
         assert_eq!(check(&[], false), [], "an older life may have had a member's id");
         assert_eq!(check(&[("version", "5.5.5-10.6.20-MariaDB-log")], false), [], "it is no member");
@@ -345,8 +349,8 @@ mod tests {
 
     #[test]
     fn missing_gtids_only_warn_and_managed_source_needs_manual_write_block() {
-        let findings = evaluate(MYSQL, &facts(&[("gtid_mode", "OFF_PERMISSIVE")]), &config(&[]), &[], false);
+        let findings = collect_findings(MYSQL, &facts(&[("gtid_mode", "OFF_PERMISSIVE")]), &config(&[]), &[], false);
         assert!(findings.len() == 1 && !findings[0].refuses && findings[0].what.contains("by file and position"), "{findings:?}");
-        assert!(check_managed(false).refuses && !check_managed(true).refuses);
+        assert!(check_managed_database(false).refuses && !check_managed_database(true).refuses);
     }
 }

@@ -1,5 +1,6 @@
-//! Variables that the server reports as changed at runtime. MySQL also reports that once any session has set its own value, and
-//! then forgets that a file set the variable. Regent's sessions ([`crate::mysql_family::setup`]) and most drivers cause this.
+//! Classifies variables that the server reports as changed at runtime. MySQL also reports a runtime change once any session has
+//! set its own value, and then forgets that an option file set the variable. Regent's sessions
+//! ([`crate::mysql_family::session_setup`]) and most drivers set such values.
 
 use regent_core::EngineKind;
 
@@ -20,7 +21,7 @@ const DEFAULTS: [(&str, &str); 12] = [
 ];
 
 /// Session variables that an option file cannot set.
-const NOT_OPTIONS: [&str; 11] = [
+const NON_OPTION_VARIABLES: [&str; 11] = [
     "character_set_database",
     "collation_database",
     "profiling",
@@ -38,7 +39,7 @@ const NOT_OPTIONS: [&str; 11] = [
 pub(super) enum RuntimeChange {
     /// Needs no option.
     Ignored,
-    /// An option file may have set it, so it is carried over under this option name.
+    /// An option file may have set the variable, so it is carried over under this option name.
     Kept(String),
     /// Set globally, until the next restart.
     Transient,
@@ -50,8 +51,8 @@ pub(super) fn classify(kind: EngineKind, name: &str, value: &str, per_session: b
         _ if kind != EngineKind::Mysql => RuntimeChange::Transient,
         Some((_, default)) if *default == value => RuntimeChange::Ignored,
         Some(_) => RuntimeChange::Kept(name.to_owned()),
-        None if NOT_OPTIONS.contains(&name) => RuntimeChange::Ignored,
-        // It may not be a valid option, and must not prevent the server from starting.
+        None if NON_OPTION_VARIABLES.contains(&name) => RuntimeChange::Ignored,
+        // Use the `loose_` prefix, so that the server still starts if the variable is not a valid option.
         None if per_session => RuntimeChange::Kept(format!("loose_{name}")),
         None => RuntimeChange::Transient,
     }

@@ -16,12 +16,12 @@ pub(super) const CREATE_TABLES: &str = "CREATE DATABASE IF NOT EXISTS regent;\n\
     CREATE TABLE IF NOT EXISTS regent.marker (id TINYINT PRIMARY KEY, at DATETIME(6) NOT NULL) ENGINE=InnoDB;\n";
 
 /// The SQL that resets lost passwords.
-pub(super) const DIALECT: Dialect = Dialect {
-    auth: auth_clause,
-    user_auth: auth_clause,
-    read_only: "read_only",
-    // Without strict validation, every password validation plugin accepts a hash.
-    policies: [
+pub(super) const PASSWORD_RESET_DIALECT: Dialect = Dialect {
+    auth_clause,
+    user_auth_clause: auth_clause,
+    read_only_variable: "read_only",
+    // Turn strict validation off during the reset, so that password validation plugins accept a hash.
+    policy_bypass_sql: [
         "SET @strict = @@GLOBAL.strict_password_validation, GLOBAL strict_password_validation = OFF",
         "SET GLOBAL strict_password_validation = @strict",
     ],
@@ -36,14 +36,14 @@ pub(super) fn hash(password: &Secret) -> String {
     crate::user_accounts::native_hash(password.reveal())
 }
 
-/// A member's replication account. It has a second one for asynchronous replication, because the primary shows the user of each
-/// dump thread, but not whether the thread is semi-synchronous.
+/// A member's replication account. Each member has separate semi-sync and asynchronous accounts, because the primary shows the
+/// user of each dump thread, but not whether the thread is semi-synchronous.
 pub(super) fn receiver_account(member: MemberId, acknowledges: bool) -> String {
     let account = replication_account(member);
     if acknowledges { account } else { format!("{account}_async") }
 }
 
-/// The member behind a dump thread's user, and whether it acknowledges.
+/// The member that owns a dump thread's account, and whether that is its semi-sync account.
 pub(super) fn member_of(user: &str) -> Option<(MemberId, bool)> {
     let rest = user.strip_prefix("regent_m")?;
     let number = rest.strip_suffix("_async").unwrap_or(rest);
@@ -74,14 +74,15 @@ pub(super) fn member_sql(config: &Config, member: MemberId) -> String {
     sql
 }
 
-/// The variant for a binlogged session. Only some replicas may have the accounts, and a duplicate or missing row would stop
-/// replication, so `DROP USER` first removes them everywhere.
+/// Like [`member_sql`], for a binlogged session. Only some replicas may have the accounts, and a duplicate or missing row would
+/// stop replication, so `DROP USER` first removes them everywhere.
 pub(super) fn member_sql_logged(config: &Config, member: MemberId) -> String {
     let names = [true, false].map(|acknowledges| format!("{}@'%'", literal(&receiver_account(member, acknowledges)))).join(", ");
     format!("DROP USER IF EXISTS {names};\n{}", member_sql(config, member))
 }
 
-/// The variant for a login that cannot write the grant tables. It is binlogged, and harmless on servers that have the accounts.
+/// Like [`member_sql`], for a login that cannot write the grant tables. The SQL is binlogged, and harmless on servers that have
+/// the accounts.
 pub(super) fn member_sql_unprivileged(config: &Config, member: MemberId) -> String {
     let login = auth_clause(&config.replication_password);
     let account = |acknowledges| {
@@ -100,18 +101,18 @@ pub(super) fn lock_sql(member: MemberId, lock: &str) -> String {
         .concat()
 }
 
-/// Initializes a new data directory under `mariadbd --bootstrap`, which writes no binlog. `owner` is the password with which the
-/// bootstrap scripts log in.
-pub(super) fn bootstrap_sql(config: &Config, members: &[MemberId], owner: &Secret) -> String {
+/// Initializes a new data directory under `mariadbd --bootstrap`, which writes no binlog. The bootstrap scripts log in with
+/// `owner_password`.
+pub(super) fn bootstrap_sql(config: &Config, members: &[MemberId], owner_password: &Secret) -> String {
     let mut sql = agent_only_sql(config);
     sql.extend(config.root_password.iter().map(|password| root_sql(password, &config.root_host)));
     sql.push_str(CREATE_TABLES);
     sql.extend(members.iter().map(|member| member_sql(config, *member)));
-    if let Some(database) = config.first_database() {
+    if let Some(database) = config.initial_database() {
         sql.push_str(&format!("CREATE DATABASE {};\n", identifier(database)));
     }
     if let Some(application) = &config.application {
-        sql.push_str(&application_sql(application, owner));
+        sql.push_str(&application_sql(application, owner_password));
     }
     sql
 }
@@ -134,7 +135,8 @@ pub(super) fn agent_sql(config: &Config) -> String {
     ["127.0.0.1", "localhost"].map(account).concat()
 }
 
-/// Creates `root` for users of the image, without the privileges that bypass fencing or control the binlog or replication.
+/// Creates `root`, as users of the container image expect, without the privileges that bypass fencing or control the binlog or
+/// replication.
 fn root_sql(password: &Secret, host: &str) -> String {
     let auth = format!("IDENTIFIED VIA mysql_native_password USING PASSWORD({})", literal(password.reveal()));
     let hosts = std::collections::BTreeSet::from([host, "localhost"]);
@@ -149,8 +151,8 @@ fn root_sql(password: &Secret, host: &str) -> String {
 }
 
 /// Grants privileges only on the application's database. READ_ONLY ADMIN or CONNECTION ADMIN would bypass fencing.
-fn application_sql(application: &Application, owner: &Secret) -> String {
-    // In the name of a grant `_` and `%` are wildcards.
+fn application_sql(application: &Application, owner_password: &Secret) -> String {
+    // Escape `_` and `%`, which are wildcards in the database name of a grant.
     let pattern = identifier(&application.database.replace('_', "\\_").replace('%', "\\%"));
     let account = |(user, password, privileges): (&str, Secret, &str)| {
         let (user, password) = (format!("{}@'%'", literal(user)), literal(password.reveal()));
@@ -161,7 +163,7 @@ fn application_sql(application: &Application, owner: &Secret) -> String {
     };
     let privileges = application.owner.as_ref().map_or("ALL PRIVILEGES", |_| user_accounts::WRITE_PRIVILEGES);
     let main = (application.user.as_str(), application.password.clone(), privileges);
-    std::iter::once(main).chain(user_accounts::extra_accounts(application, owner)).map(account).collect()
+    std::iter::once(main).chain(user_accounts::extra_accounts(application, owner_password)).map(account).collect()
 }
 
 #[cfg(test)]

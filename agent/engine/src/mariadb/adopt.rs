@@ -4,34 +4,35 @@ use regent_core::MemberId;
 use regent_supervisor::protocol::Rpc;
 
 use super::{Mariadb, accounts, sync};
-use crate::adoption::{OWN_ACCOUNTS, SQL_TIMEOUT, stop, wait_until_up};
+use crate::adoption::{REGENT_ACCOUNTS_SQL, SQL_TIMEOUT, stop, wait_until_up};
 use crate::config::Secret;
 use crate::error::EngineError;
 use crate::host::Host;
 use crate::mysql_family::session::{Call, literal};
 use crate::traits::*;
 
-const ADOPT: &str = "adopt the data";
-const UNDO: &str = "undo the adoption";
+const ADOPT_ACTION: &str = "adopt the data";
+const UNDO_ACTION: &str = "undo the adoption";
 
 impl Mariadb {
-    /// `old_gtids` is the old server's GTID state. Its binlog may have had another name, and a new binlog would restart at 1.
+    /// Restores `old_gtids`, the old server's GTID state, if needed: the old binlog may have had another name, and a new binlog
+    /// would restart the sequence at 1.
     pub(super) async fn adopt_data(&self, host: &dyn Host, members: &[MemberId], old_gtids: &str) -> Result<(), EngineError> {
-        // No user account has this password, so none is reset.
-        let renewal = self.renew(&Secret::new("\0"));
-        host.ask(Rpc::Start(renewal.start), SQL_TIMEOUT).await?;
+        // A password-reset start creates the agent's account. No user account has this dummy password, so none is reset.
+        let renewal = self.password_reset_start(&Secret::new("\0"));
+        host.call_supervisor(Rpc::Start(renewal.start), SQL_TIMEOUT).await?;
         let result = async {
-            wait_until_up(self, host, ADOPT).await?;
-            host.ask(Rpc::Write { files: renewal.after }, SQL_TIMEOUT).await?;
+            wait_until_up(self, host, ADOPT_ACTION).await?;
+            host.call_supervisor(Rpc::Write { files: renewal.after }, SQL_TIMEOUT).await?;
             self.create_objects(members, old_gtids).await
         };
         let result = result.await;
-        let stopped = stop(self, host, ADOPT).await;
+        let stopped = stop(self, host, ADOPT_ACTION).await;
         result.and(stopped)
     }
 
     async fn create_objects(&self, members: &[MemberId], old_gtids: &str) -> Result<(), EngineError> {
-        let call = Call::new(ADOPT, SQL_TIMEOUT);
+        let call = Call::new(ADOPT_ACTION, SQL_TIMEOUT);
         let mut unlogged = self.control(&call).await?;
         let state = unlogged.row(&call, "SELECT @@GLOBAL.gtid_binlog_state AS state").await?.unwrap_or_default();
         if state.text("state").is_empty() && !old_gtids.is_empty() {
@@ -40,27 +41,27 @@ impl Mariadb {
         let accounts_sql: String = members.iter().map(|member| accounts::member_sql(&self.config, *member)).collect();
         unlogged.run(&call, &format!("{}{accounts_sql}", accounts::CREATE_TABLES)).await?;
         // Logs one transaction, because an empty GTID history would appear compatible with any other.
-        let mut logged = self.logged.connect(&call).await?;
+        let mut logged = self.binlog_target.connect(&call).await?;
         Ok(logged.run(&call, sync::MARKER).await?)
     }
 
     pub(super) async fn undo_adoption(&self, host: &dyn Host) -> Result<(), EngineError> {
-        // An attempt that was interrupted may have dropped the agent's own account.
-        let renewal = self.renew(&Secret::new("\0"));
-        host.ask(Rpc::Start(renewal.start), SQL_TIMEOUT).await?;
+        // Use a password-reset start, which recreates the agent's account: an interrupted attempt may have dropped it.
+        let renewal = self.password_reset_start(&Secret::new("\0"));
+        host.call_supervisor(Rpc::Start(renewal.start), SQL_TIMEOUT).await?;
         let result = async {
-            wait_until_up(self, host, UNDO).await?;
-            host.ask(Rpc::Write { files: renewal.after }, SQL_TIMEOUT).await?;
-            let call = Call::new(UNDO, SQL_TIMEOUT);
+            wait_until_up(self, host, UNDO_ACTION).await?;
+            host.call_supervisor(Rpc::Write { files: renewal.after }, SQL_TIMEOUT).await?;
+            let call = Call::new(UNDO_ACTION, SQL_TIMEOUT);
             let mut session = self.control(&call).await?;
             session.run(&call, "DROP DATABASE IF EXISTS regent").await?;
             let names: Vec<String> =
-                session.rows(&call, OWN_ACCOUNTS).await?.iter().map(|row| row.text("name").to_owned()).collect();
+                session.rows(&call, REGENT_ACCOUNTS_SQL).await?.iter().map(|row| row.text("name").to_owned()).collect();
             // This drops the agent's account too, but its session survives.
             Ok(session.run(&call, &format!("RESET SLAVE ALL; DROP USER {}", names.join(", "))).await?)
         };
         let result = result.await;
-        let stopped = stop(self, host, UNDO).await;
+        let stopped = stop(self, host, UNDO_ACTION).await;
         result.and(stopped)
     }
 }

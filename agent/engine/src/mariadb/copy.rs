@@ -5,8 +5,8 @@
 //!   recipient:                                      mbstream -x ◄──┘   then --prepare, all in <data>.new
 //! ```
 //!
-//! A clone has no binlog. A file in the backup records its position. [`init_position`] sets `gtid_slave_pos` from it at each
-//! start until the clone has a binlog of its own.
+//! A clone has no binlog, so a file in the backup records its position. [`init_position`] sets `gtid_slave_pos` from that file at
+//! each start until the clone has a binlog of its own.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use regent_supervisor::protocol::{FileContent, Job, Rpc, RpcReply, Tool};
 use super::accounts::bootstrap_sql;
 use super::launch;
 use super::relay::SQL_TIMEOUT;
-use super::state::{Snapshot, parse, reached};
+use super::state::{ServerState, has_reached, parse_gtids};
 use crate::config::{Config, Secret};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
@@ -29,7 +29,7 @@ use crate::{bootstrap, user_accounts};
 const SHORT_TIMEOUT: Duration = Duration::from_secs(120);
 /// Creating the system tables takes seconds, or hours on a volume that is slow on first use.
 const INIT_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
-/// The directory to remove may hold a complete clone.
+/// Long, because the directory to remove may hold a complete clone.
 pub(super) const REMOVE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// For a full copy. It only guards against a tool that never exits.
 pub(super) const COPY_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -44,15 +44,15 @@ pub const POSITION_FILES: [&str; 2] = ["mariadb_backup_binlog_info", "xtrabackup
 /// See [`crate::traits::Lifecycle::initialise`].
 pub(super) async fn initialise(host: &dyn Host, config: &Config, members: &[MemberId]) -> Result<(), EngineError> {
     const ACTION: &str = "initialise the data directory";
-    bootstrap::begin(host).await?;
+    bootstrap::begin_init(host).await?;
     let owner = user_accounts::owner_password(config);
     install_db(host, config, ACTION, bootstrap_sql(config, members, &owner)).await?;
     external_files::relocate(host, config, ACTION).await?;
-    let found = bootstrap::find(host, config).await?;
+    let found = bootstrap::find_scripts(host, config).await?;
     if found.needs_server() {
         bootstrap::run_scripts(host, &found, script_context(config, &owner)).await?;
     }
-    bootstrap::end(host).await
+    bootstrap::finish_init(host).await
 }
 
 /// Creates the system tables in an empty directory, and runs the `accounts` SQL. Nothing is binlogged.
@@ -67,9 +67,9 @@ pub(super) async fn install_db(
     let dirs = [format!("--datadir={}", config.data_dir.display()), format!("--tmpdir={}", config.run_dir.display())];
     args.extend(dirs.clone());
     args.extend(launch::init_options(config));
-    host.progress(0.1, "creating the system tables");
+    host.report_progress(0.1, "creating the system tables");
     run_tool(host, action, tool_job(Tool::MariadbInstallDb, args, INIT_TIMEOUT), INIT_TIMEOUT).await?;
-    // A server in this mode has no network and writes no binlog.
+    // With `--bootstrap`, the server has no network and writes no binlog.
     let script = config.run_dir.join("bootstrap.sql");
     let args = ["--no-defaults".to_owned(), "--bootstrap".to_owned()]
         .into_iter()
@@ -81,7 +81,7 @@ pub(super) async fn install_db(
         secrets.push(FileContent { path: script.clone(), text: accounts });
         *stdin = Some(script);
     }
-    host.progress(0.7, "creating the accounts");
+    host.report_progress(0.7, "creating the accounts");
     run_tool(host, action, job, INIT_TIMEOUT).await
 }
 
@@ -97,7 +97,7 @@ fn script_context(config: &Config, owner: &Secret) -> bootstrap::ScriptContext {
     )
 }
 
-/// See [`crate::traits::Reclone::donation`].
+/// The job that streams a clone from this server to `stdout`.
 pub(super) fn donor_job(config: &Config, stdout: &Path) -> Job {
     let run_dir = config.run_dir.display();
     let file = config.run_dir.join("donation.cnf");
@@ -126,7 +126,7 @@ pub(super) async fn reclone(host: &dyn Host, config: &Config, donor: &Donor) -> 
         return Err(EngineError::new(ACTION, Fault::Refused, "the donor's backup stream was not opened"));
     };
     let free = match run_job(host, ACTION, Job::Inspect, SHORT_TIMEOUT).await? {
-        // The clone is complete, but its swap was interrupted after the old data were removed.
+        // An earlier clone is complete, and only its swap was interrupted after the old data were removed. Do not clone again.
         RpcReply::Inspected { empty: true, has_new: true, .. } => return Ok(()),
         RpcReply::Inspected { free_bytes, .. } => free_bytes,
         other => return Err(EngineError::new(ACTION, Fault::Tool, format!("unexpected reply: {other:?}"))),
@@ -139,7 +139,7 @@ pub(super) async fn reclone(host: &dyn Host, config: &Config, donor: &Donor) -> 
     let target = copy_dir(config);
     external_files::check_dirs(host, config, ACTION).await?;
     run_job(host, ACTION, Job::PrepareNew, REMOVE_TIMEOUT).await?;
-    host.progress(0.02, &format!("receiving the copy from {}", donor.member));
+    host.report_progress(0.02, &format!("receiving the copy from {}", donor.member));
     let args = vec!["-x".to_owned(), "-C".to_owned(), target.display().to_string()];
     let mut receive = tool_job(Tool::Mbstream, args, COPY_TIMEOUT);
     if let Job::Tool { stdin, env, .. } = &mut receive {
@@ -148,11 +148,11 @@ pub(super) async fn reclone(host: &dyn Host, config: &Config, donor: &Donor) -> 
         env.push(("UMASK".to_owned(), "0644".to_owned()));
     }
     run_tool(host, ACTION, receive, COPY_TIMEOUT).await?;
-    host.progress(0.8, "applying the redo log to the copy");
+    host.report_progress(0.8, "applying the redo log to the copy");
     // Fails on a truncated stream, because this step starts by reading the stream's last files.
     prepare(host, config, ACTION, &target).await?;
     external_files::relocate(host, config, ACTION).await?;
-    host.progress(1.0, "the copy is complete");
+    host.report_progress(1.0, "the copy is complete");
     Ok(())
 }
 
@@ -172,7 +172,7 @@ pub(super) async fn prepare(host: &dyn Host, config: &Config, action: &'static s
 /// Sets `gtid_slave_pos` to the clone's position, if the clone has no binlog yet.
 pub(super) async fn init_position(sql: &mut Session, call: &Call, config: &Config) -> Result<(), EngineError> {
     let call = &call.within(SQL_TIMEOUT);
-    let state = Snapshot::read(sql, call).await?;
+    let state = ServerState::read(sql, call).await?;
     if !state.binlog_state.is_empty() || state.channel.as_ref().is_some_and(|channel| channel.applying) {
         return Ok(());
     }
@@ -180,8 +180,8 @@ pub(super) async fn init_position(sql: &mut Session, call: &Call, config: &Confi
     let row = sql.row(call, &format!("SELECT CONVERT(COALESCE({}) USING utf8mb4) AS taken", files.join(", "))).await?;
     let Some(line) = row.as_ref().and_then(|row| row.optional("taken")) else { return Ok(()) };
     let position = backup_gtids(line);
-    parse(position)?;
-    if position.is_empty() || (reached(&state.slave_pos, position) && !state.slave_pos.is_empty()) {
+    parse_gtids(position)?;
+    if position.is_empty() || (has_reached(&state.slave_pos, position) && !state.slave_pos.is_empty()) {
         return Ok(());
     }
     tracing::info!(position = position, "this is a fresh copy");
@@ -205,7 +205,9 @@ pub(super) fn tool_job(tool: Tool, args: Vec<String>, timeout: Duration) -> Job 
 }
 
 pub(super) async fn run_job(host: &dyn Host, action: &'static str, job: Job, timeout: Duration) -> Result<RpcReply, EngineError> {
-    host.ask(Rpc::Run(job), timeout + Duration::from_secs(5)).await.map_err(|error| EngineError { doing: action, ..error })
+    host.call_supervisor(Rpc::Run(job), timeout + Duration::from_secs(5))
+        .await
+        .map_err(|error| EngineError { doing: action, ..error })
 }
 
 /// Runs a tool that must succeed.

@@ -1,4 +1,5 @@
-//! Finds DDL after which `mariadb-backup` succeeds although its output is wrong. The server lists the DDL of a backup in `ddl.log`.
+//! Detects concurrent DDL that makes the output of `mariadb-backup` wrong although the tool succeeds. The server lists the DDL
+//! during a backup in `ddl.log`.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -8,7 +9,7 @@ use crate::mysql_family::session::{Call, Session, literal};
 
 const FILE: &str = "ddl.log";
 const ACTION: &str = "check the DDL during the copy";
-/// After a sequence of DDL on such a table, the tool may delete its current files or keep outdated ones.
+/// After a sequence of DDL on a table of these engines, `mariadb-backup` may delete its current files or keep outdated ones.
 const UNSAFE_ENGINES: [&str; 5] = ["Aria", "MyISAM", "MRG_MyISAM", "ARCHIVE", "CSV"];
 
 /// The DDL during the last run of `mariadb-backup`. The server empties the file when the next run starts.
@@ -22,7 +23,8 @@ impl DdlLog {
         Ok(Self(String::from_utf8_lossy(&bytes).into_owned()))
     }
 
-    /// Reads it through a new session without binlog. The agent has no access to the file, and `LOAD_FILE` refuses a private one.
+    /// Reads `ddl.log` with `LOAD DATA`, in a new session without binlog. The agent has no access to the file, and `LOAD_FILE`
+    /// needs a world-readable file.
     pub(super) async fn load(sql: &mut Session, call: &Call, data: &Path) -> Result<Self, EngineError> {
         let batch = format!(
             "CREATE TEMPORARY TABLE mysql.regent_ddl (n INT AUTO_INCREMENT PRIMARY KEY, line BLOB); \
@@ -33,7 +35,7 @@ impl DdlLog {
         Ok(Self(sql.rows(call, &batch).await?.iter().flat_map(|row| [row.first(), "\n"]).collect()))
     }
 
-    /// For a streamed backup, whose tables no server reads before it is stored.
+    /// Fails on any DDL on a table of an unsafe engine. For a streamed backup, whose tables no server reads before it is stored.
     pub fn check_only_innodb(&self) -> Result<(), EngineError> {
         self.entries().try_for_each(|entry| match entry[..] {
             [_, "CREATE" | "ALTER" | "RENAME" | "DROP", engine, _, database, table, _, new_engine, ..]
@@ -45,8 +47,8 @@ impl DdlLog {
         })
     }
 
-    /// For a clone. `mbstream` applies a drop to the files of a later table with the same name, and no check notices an absent
-    /// table.
+    /// Fails if a database or a table of an unsafe engine was dropped and recreated during a clone. `mbstream` applies the drop
+    /// to the new table's files, and no other check notices the missing table.
     pub fn check_nothing_recreated(&self) -> Result<(), EngineError> {
         let mut dropped = BTreeSet::new();
         for entry in self.entries() {
@@ -72,7 +74,8 @@ impl DdlLog {
         failure(format!("DDL changed {table}, which is safe only with InnoDB: repeat the backup, or convert the table"))
     }
 
-    /// Time, statement, and then twice (before and after): engine, partitioned, database, table, table ID.
+    /// The fields of each line: time, statement, then for the old and the new table: engine, partitioned, database, table, table
+    /// ID.
     fn entries(&self) -> impl Iterator<Item = Vec<&str>> {
         self.0.lines().map(|line| line.split('\t').collect())
     }

@@ -20,7 +20,7 @@ use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::external::SourceEndpoint;
 use crate::host::Host;
-use crate::mysql_family::copy::{Sink, Source, names, step};
+use crate::mysql_family::copy::{Sink, Source, query_first_column, statement_call};
 use crate::mysql_family::dump::{ACTION, QUERY_TIMEOUT, login_file};
 use crate::mysql_family::privileges::LoginPrivileges;
 use crate::mysql_family::session::{Call, Target, literal};
@@ -29,8 +29,8 @@ use crate::mysql_family::{dump, external_files};
 
 const KIND: EngineKind = EngineKind::Mariadb;
 
-const EXCLUDED: &str = "('mysql','information_schema','performance_schema','sys','regent')";
-/// A copy of another site includes Regent's tables, because that site's primaries keep updating their rows.
+const EXCLUDED_SCHEMAS: &str = "('mysql','information_schema','performance_schema','sys','regent')";
+/// A copy of another Regent cluster includes the `regent` schema, because that cluster's primaries keep updating its rows.
 const EXCLUDED_FOR_SITE: &str = "('mysql','information_schema','performance_schema','sys')";
 
 /// Options of the temporary server that loads the dump. They override the user's parameters only during the load.
@@ -45,7 +45,7 @@ const LOADER_OPTIONS: [&str; 14] = [
     "--completion-type=NO_CHAIN",
     "--loose-max-statement-time=0",
     "--innodb-strict-mode=OFF",
-    // The copy is valid only after a clean shutdown anyway.
+    // Commits need no flush, because the copy is valid only after a clean shutdown anyway.
     "--innodb-flush-log-at-trx-commit=0",
     "--max-allowed-packet=1073741824",
     "--loose-strict-password-validation=OFF",
@@ -64,9 +64,9 @@ pub(super) async fn copy_source(
     let mut session = source.connect(&call).await?;
     let version = session.row(&call, "SELECT @@version AS version").await?.unwrap_or_default();
     dump::check_versions(host, KIND, version.text("version")).await?;
-    let bytes = dump::size(&mut session, &call, KIND).await?;
-    let excluded = if endpoint.is_site { EXCLUDED_FOR_SITE } else { EXCLUDED };
-    let dump_args = dump::system_tables(&mut session).await?;
+    let bytes = dump::tablespace_bytes(&mut session, &call, KIND).await?;
+    let excluded = if endpoint.is_site { EXCLUDED_FOR_SITE } else { EXCLUDED_SCHEMAS };
+    let dump_args = dump::system_table_args(&mut session).await?;
     drop(session);
     if dump::copy_exists(host, bytes).await? {
         return Ok(());
@@ -80,10 +80,10 @@ pub(super) async fn copy_source(
     let load = Box::pin(async {
         let mut sink = dump::connect_when_ready(&local).await?;
         let mut source = connect_as_reader(source, config.member).await?;
-        let position = snapshot(&mut source).await?;
-        for placeholder in dump::placeholders(&mut source.catalog, excluded).await? {
+        let position = begin_snapshot(&mut source).await?;
+        for placeholder in dump::definer_placeholders(&mut source.catalog_session, excluded).await? {
             if sink.run(&format!("SHOW GRANTS FOR {}", placeholder.account)).await.is_err() {
-                sink.run(&placeholder.create.join("; ")).await?;
+                sink.run(&placeholder.create_sql.join("; ")).await?;
             }
         }
         let creator = TaskAccount("regent_views", "127.0.0.1").create(&local, &[VIEW_GRANTS]).await?;
@@ -91,15 +91,16 @@ pub(super) async fn copy_source(
         dump::create_programs(views, &mut Sink::connect(&creator, None).await?).await?;
         sink.run(&format!("SET GLOBAL gtid_slave_pos = {}; {}", literal(&position), finish_sql(&loader, members))).await
     });
-    dump::run(host, dump_job(&loader, from, dump_args), (&local, KIND, bytes), load).await?;
+    dump::run_import(host, dump_job(&loader, from, dump_args), (&local, KIND, bytes), load).await?;
     external_files::relocate(host, config, ACTION).await?;
-    host.progress(1.0, "the copy is complete");
+    host.report_progress(1.0, "the copy is complete");
     Ok(())
 }
 
-/// Exchanges a superuser's login for one that only reads. Its sessions outlive the account, so nothing stays on the source.
+/// If `login` is a superuser, connects with a temporary read-only account instead. The account is dropped at once, so nothing
+/// stays on the source, and its sessions survive the drop.
 async fn connect_as_reader(login: &Target, member: MemberId) -> Result<Source, EngineError> {
-    if LoginPrivileges::read(&mut login.connect(&step()).await?, &step()).await?.is_limited() {
+    if LoginPrivileges::read(&mut login.connect(&statement_call()).await?, &statement_call()).await?.lacks_super() {
         return Source::connect(login).await;
     }
     let name = format!("regent_read_{}", member.0);
@@ -109,12 +110,16 @@ async fn connect_as_reader(login: &Target, member: MemberId) -> Result<Source, E
 }
 
 /// Takes the snapshot without a lock, and returns its GTID position.
-async fn snapshot(source: &mut Source) -> Result<String, EngineError> {
-    source.begin(&step()).await?;
-    let status =
-        source.rows.rows(&step(), "SHOW STATUS LIKE 'binlog_snapshot_file'; SHOW STATUS LIKE 'binlog_snapshot_position'").await?;
+async fn begin_snapshot(source: &mut Source) -> Result<String, EngineError> {
+    source.begin_snapshot(&statement_call()).await?;
+    let status = source
+        .snapshot_session
+        .rows(&statement_call(), "SHOW STATUS LIKE 'binlog_snapshot_file'; SHOW STATUS LIKE 'binlog_snapshot_position'")
+        .await?;
     let file_pos: Vec<String> = status.iter().map(|row| literal(row.text("Value"))).collect();
-    let position = names(&mut source.catalog, &format!("SELECT BINLOG_GTID_POS({})", file_pos.join(", "))).await?.concat();
+    let position = query_first_column(&mut source.catalog_session, &format!("SELECT BINLOG_GTID_POS({})", file_pos.join(", ")))
+        .await?
+        .concat();
     if position.is_empty() {
         return Err(EngineError::new(ACTION, Fault::Server, "the source server does not tell the GTID position of its snapshot"));
     }
@@ -125,7 +130,7 @@ async fn snapshot(source: &mut Source) -> Result<String, EngineError> {
 fn loader_config(config: &Config) -> Config {
     let mut loader = Config {
         data_dir: copy_dir(config),
-        // No router sends clients to this port.
+        // Listen on the admin port, to which no router sends clients.
         port: config.admin_port,
         application: None,
         database: None,
@@ -147,7 +152,7 @@ fn dump_job(loader: &Config, (endpoint, ca_pem): (&SourceEndpoint, Option<String
     let files = ["copy-source.cnf", "copy-own.cnf", "copy-finish.sql"].map(|name| run_dir.join(name));
     let ca = run_dir.join("copy-source-ca.pem");
     let [source, local, finish] = files.clone();
-    // Without a CA, the source's certificate is not verified. The members' receivers do the same.
+    // Without a CA, the source's certificate is not verified, just as in replication.
     let tls = match &ca_pem {
         Some(_) => format!("ssl-ca={}\nssl-verify-server-cert\n", ca.display()),
         None => "loose-disable-ssl-verify-server-cert\n".to_owned(),
@@ -158,7 +163,7 @@ fn dump_job(loader: &Config, (endpoint, ca_pem): (&SourceEndpoint, Option<String
     let mut secrets = vec![
         FileContent { path: source, text: source_text },
         FileContent { path: local, text: local_text + "default-character-set=utf8mb4\n" },
-        FileContent { path: finish, text: dump::READY.to_owned() },
+        FileContent { path: finish, text: dump::SIGNAL_READY_SQL.to_owned() },
     ];
     secrets.extend(ca_pem.map(|text| FileContent { path: ca, text }));
     let mut args: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();

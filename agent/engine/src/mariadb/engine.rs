@@ -9,7 +9,7 @@ use regent_core::message::Ineligible;
 use regent_core::{EngineKind, MemberId, Position};
 use regent_supervisor::protocol::{Job, Start, StopMode};
 
-use super::state::Snapshot;
+use super::state::ServerState;
 use super::{Mariadb, accounts, copy, external, former_primary, launch, memory_tables, receive, sync, upgrade, write};
 use crate::config::Secret;
 use crate::error::{EngineError, Fault};
@@ -17,7 +17,7 @@ use crate::examine::SourceProfile;
 use crate::host::Host;
 use crate::mysql_family::profiler::MysqlProfiler;
 use crate::mysql_family::session::{APPLY_TIMEOUT, Call};
-use crate::mysql_family::{blockers, clients, lock, log_retention, tls};
+use crate::mysql_family::{blockers, clients, lock_diagnosis, log_retention, tls};
 use crate::password_recovery::PasswordReset;
 use crate::profiler::Profiler;
 use crate::replication_tls::{Certificate, ReplicationTls, ServerChain};
@@ -52,16 +52,16 @@ impl DatabaseEngine for Mariadb {
 
 #[async_trait]
 impl Lifecycle for Mariadb {
-    /// The start does not depend on the server version.
+    /// Nothing to prepare: the startup options do not depend on the server version.
     async fn prepare_start(&self, _host: &dyn Host) -> Result<(), EngineError> {
         Ok(())
     }
 
-    /// No start option depends on it.
-    fn note_acknowledge(&self, _acknowledge: regent_core::settings::Acknowledge) {}
+    /// No startup option depends on the acknowledgement mode.
+    fn set_ack_mode(&self, _acknowledge: regent_core::settings::Acknowledge) {}
 
-    fn start(&self) -> Start {
-        self.replayed.store(false, Ordering::Relaxed);
+    fn start_request(&self) -> Start {
+        self.relay_logs_replayed.store(false, Ordering::Relaxed);
         self.memory_tables_open.store(false, Ordering::Relaxed);
         if let Ok(mut lock) = self.write_lock.try_lock() {
             *lock = None;
@@ -70,7 +70,7 @@ impl Lifecycle for Mariadb {
         launch::start(&self.config)
     }
 
-    async fn start_behind(&self, host: &dyn Host, start: Start, successor: &Position) -> Result<(), EngineError> {
+    async fn start_as_former_primary(&self, host: &dyn Host, start: Start, successor: &Position) -> Result<(), EngineError> {
         former_primary::start(host, &self.config, start, successor).await
     }
 
@@ -90,11 +90,11 @@ impl Lifecycle for Mariadb {
         self.apply_received(host, deadline).await
     }
 
-    /// Idle connections do not delay a shutdown.
+    /// Nothing to do: idle connections do not delay a shutdown.
     fn disconnect(&self) {}
 
     async fn prepare_stop(&self, _deadline: Duration) -> Result<(), EngineError> {
-        // A MariaDB demotion needs only read_only and no shutdown. Its crash recovery also reads little.
+        // Nothing to prepare: a demotion sets `read_only` without a shutdown, and crash recovery has little to read.
         Ok(())
     }
 }
@@ -104,7 +104,7 @@ impl Health for Mariadb {
     async fn status(&self, deadline: Duration) -> Result<Status, EngineError> {
         let call = Call::new("read the status", deadline);
         let mut sql = self.monitor.lock(&call).await?;
-        let state = Snapshot::read(&mut sql, &call).await?;
+        let state = ServerState::read(&mut sql, &call).await?;
         Ok(Status {
             writable: !state.read_only,
             position: state.position()?,
@@ -118,17 +118,17 @@ impl Health for Mariadb {
         })
     }
 
-    async fn review(&self, deadline: Duration) -> Result<(), EngineError> {
-        self.run_review(Call::new("check the tables", deadline)).await
+    async fn check_latent_faults(&self, deadline: Duration) -> Result<(), EngineError> {
+        self.run_table_checks(Call::new("check the tables", deadline)).await
     }
 
     async fn probe_connect(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("open a connection", deadline);
-        Ok(self.client.connect(&call).await?.run(&call, "SELECT 1").await?)
+        Ok(self.client_target.connect(&call).await?.run(&call, "SELECT 1").await?)
     }
 
-    /// A login is cheap.
-    async fn knock(&self, deadline: Duration) -> Result<(), EngineError> {
+    /// A MariaDB login is cheap, so the liveness probe makes a full connection.
+    async fn probe_liveness(&self, deadline: Duration) -> Result<(), EngineError> {
         self.probe_connect(deadline).await
     }
 
@@ -139,35 +139,40 @@ impl Health for Mariadb {
             Err(failed) => Err(failed.into()),
         };
         let Err(failed) = result else { return Ok(()) };
-        Err(lock::explain(failed, write::PROBE, &self.monitor, "information_schema.processlist").await)
+        Err(lock_diagnosis::explain_slow_probe(failed, write::PROBE, &self.monitor, "information_schema.processlist").await)
     }
 
-    async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::ServerCounters, EngineError> {
+    async fn server_counters(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::ServerCounters, EngineError> {
         let call = Call::new("count", deadline);
-        // Uses the admin port, because clients may have taken all connection slots on theirs.
-        crate::mysql_family::counters::counts(&self.logged, "information_schema.PROCESSLIST", sizes, &call).await
+        // Use the admin port, because clients may have taken all connection slots of the client port.
+        crate::mysql_family::counters::read_counters(&self.binlog_target, "information_schema.PROCESSLIST", sizes, &call).await
     }
 
     fn profiler(&self) -> Box<dyn Profiler> {
-        // The few connections of the admin port are kept for failovers.
-        Box::new(MysqlProfiler::new(EngineKind::Mariadb, self.client.clone()))
+        // Use the client port, because the few connections of the admin port are kept for failovers.
+        Box::new(MysqlProfiler::new(EngineKind::Mariadb, self.client_target.clone()))
     }
 
-    fn contents(&self) -> Option<Box<dyn crate::Contents>> {
-        Some(Box::new(crate::verify::Mariadb::new(self.logged.clone())))
+    fn checksum_reader(&self) -> Option<Box<dyn crate::Contents>> {
+        Some(Box::new(crate::verify::Mariadb::new(self.binlog_target.clone())))
     }
 }
 
 #[async_trait]
 impl Replication for Mariadb {
-    async fn freeze(&self, _host: &dyn Host, reach: Option<&Position>, deadline: Duration) -> Result<FrozenState, EngineError> {
+    async fn freeze_receiver(
+        &self,
+        _host: &dyn Host,
+        catch_up_to: Option<&Position>,
+        deadline: Duration,
+    ) -> Result<FrozenState, EngineError> {
         let call = Call::new("freeze", deadline);
         let mut sql = self.control(&call).await?;
         self.replay(&mut sql, &call).await?;
-        let mut frozen = receive::freeze(&mut sql, &call, reach).await?;
-        // This check has a short timeout, because a stalled disk must not disqualify a candidate.
+        let mut frozen = receive::freeze(&mut sql, &call, catch_up_to).await?;
+        // Give the system table check a short timeout and ignore its errors: a stalled disk must not disqualify a candidate.
         if frozen.unfit.is_none()
-            && matches!(upgrade::newer_schema(&mut sql, &call.within(APPLY_TIMEOUT), &self.config).await, Ok(Some(_)))
+            && matches!(upgrade::newer_schema_version(&mut sql, &call.within(APPLY_TIMEOUT), &self.config).await, Ok(Some(_)))
         {
             frozen.unfit = Some(Ineligible::Older);
         }
@@ -210,15 +215,15 @@ impl Replication for Mariadb {
     }
 
     async fn close_clients(&self, deadline: Duration) -> Result<(), EngineError> {
-        clients::close_remote(EngineKind::Mariadb, &self.control, deadline).await
+        clients::close_tcp_clients(EngineKind::Mariadb, &self.control, deadline).await
     }
 
     async fn close_blockers(&self, deadline: Duration) -> Result<(), EngineError> {
         clients::close_blockers(EngineKind::Mariadb, &self.control, deadline).await
     }
 
-    async fn writers(&self, deadline: Duration) -> Result<Vec<Writer>, EngineError> {
-        blockers::writers(EngineKind::Mariadb, &self.monitor, deadline).await
+    async fn demotion_blockers(&self, deadline: Duration) -> Result<Vec<Writer>, EngineError> {
+        blockers::list_writers(EngineKind::Mariadb, &self.monitor, deadline).await
     }
 
     async fn replay_blockers(&self, deadline: Duration) -> Result<Vec<String>, EngineError> {
@@ -228,23 +233,23 @@ impl Replication for Mariadb {
 
 #[async_trait]
 impl SyncReplication for Mariadb {
-    async fn attached(&self, deadline: Duration) -> Result<Vec<Attached>, EngineError> {
+    async fn connected_replicas(&self, deadline: Duration) -> Result<Vec<Attached>, EngineError> {
         let call = Call::new("list the replicas", deadline);
         let mut sql = self.monitor.lock(&call).await?;
-        sync::attached(&mut sql, &call).await
+        sync::list_replicas(&mut sql, &call).await
     }
 
-    async fn set_rule(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError> {
+    async fn set_sync_rule(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("set the sync rule", deadline);
         let mut sql = self.control(&call).await?;
-        sync::set_rule(&mut sql, &call, rule).await
+        sync::set_semi_sync(&mut sql, &call, rule).await
     }
 
-    async fn confirm_rule(&self, deadline: Duration) -> Result<Position, EngineError> {
+    async fn confirm_sync_rule(&self, deadline: Duration) -> Result<Position, EngineError> {
         self.write_marker(deadline).await
     }
 
-    async fn exclude(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError> {
+    async fn exclude_replica(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("exclude a member", deadline);
         let mut sql = self.control(&call).await?;
         tokio::time::timeout_at(call.deadline, sync::exclude(&mut sql, &call, member))
@@ -252,7 +257,7 @@ impl SyncReplication for Mariadb {
             .unwrap_or_else(|_| Err(call.error(Fault::Timeout, format!("{member} is still attached"))))
     }
 
-    async fn include(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError> {
+    async fn include_replica(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("include a member", deadline);
         let mut sql = self.control(&call).await?;
         sync::include(&mut sql, &call, &self.config, member).await
@@ -265,20 +270,20 @@ impl Reclone for Mariadb {
         copy::reclone(host, &self.config, donor).await
     }
 
-    fn donation(&self, stdout: &Path) -> Option<Job> {
+    fn clone_donor_job(&self, stdout: &Path) -> Option<Job> {
         Some(copy::donor_job(&self.config, stdout))
     }
 
-    async fn donates(&self, begins: bool, deadline: Duration) -> Result<(), EngineError> {
+    async fn set_serving_clone(&self, is_starting: bool, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("prepare to serve a clone", deadline);
-        receive::set_serial_apply(&mut *self.control(&call).await?, &call, begins).await
+        receive::set_serial_apply(&mut *self.control(&call).await?, &call, is_starting).await
     }
 
     async fn check_donation(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("read the DDL log", deadline);
-        let connection = super::PersistentConnection::new(self.logged.clone().unlogged());
+        let connection = super::PersistentConnection::new(self.binlog_target.clone().unlogged());
         let log = async { super::DdlLog::load(&mut *connection.lock(&call).await?, &call, &self.config.data_dir).await };
-        // A server parameter that forbids this query must not rule out every clone.
+        // Only warn if the log is unreadable: a server parameter that forbids this query must not make every clone fail.
         let log = log.await.inspect_err(|error| tracing::warn!(%error, "Cannot check the clone for concurrent DDL"));
         log.map_or(Ok(()), |log| log.check_nothing_recreated())
     }
@@ -290,19 +295,20 @@ impl Backup for Mariadb {
         &self.restorer
     }
 
-    fn alone(&self) -> Option<&dyn crate::TemporaryOps> {
+    fn temporary_server_ops(&self) -> Option<&dyn crate::TemporaryOps> {
         Some(self)
     }
 
-    /// A newer server opens the data as they are.
-    fn successor(&self) -> Option<&dyn crate::MajorUpgrade> {
+    /// No upgrade step is needed: a newer server opens the data as they are.
+    fn major_upgrade(&self) -> Option<&dyn crate::MajorUpgrade> {
         None
     }
 
-    async fn keep_log(&self, archived: Option<&crate::ArchivedLog>, deadline: Duration) -> Result<(), EngineError> {
+    async fn retain_unarchived_log(&self, archived: Option<&crate::ArchivedLog>, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("retain the binary logs for archiving", deadline);
-        // Uses a separate connection, so that health probes never wait for this.
-        log_retention::retain(&mut self.logged.connect(&call).await?, &call, &self.config, &self.log_expiry, archived).await
+        // Use a separate connection, so that health probes never wait for binlog retention.
+        log_retention::retain(&mut self.binlog_target.connect(&call).await?, &call, &self.config, &self.log_expiry, archived)
+            .await
     }
 }
 
@@ -312,41 +318,41 @@ impl Import for Mariadb {
         self.adopt_data(host, members, &old.gtid_state).await
     }
 
-    async fn give_back(&self, host: &dyn Host, _old: &SourceProfile) -> Result<(), EngineError> {
+    async fn revert_adoption(&self, host: &dyn Host, _old: &SourceProfile) -> Result<(), EngineError> {
         self.undo_adoption(host).await
     }
 
-    fn outside(&self, source: &crate::SourceEndpoint) -> Option<Box<dyn crate::ExternalServer>> {
+    fn external_server(&self, source: &crate::SourceEndpoint) -> Option<Box<dyn crate::ExternalServer>> {
         Some(Box::new(external::SourceServer::new(&self.config, source)))
     }
 
-    /// Migration uses binlog replication.
-    fn logical(&self, _source: &crate::SourceEndpoint, _cluster_id: &str) -> Option<crate::postgres::LogicalMigration> {
+    /// Not needed: migration uses binlog replication.
+    fn logical_migration(&self, _source: &crate::SourceEndpoint, _cluster_id: &str) -> Option<crate::postgres::LogicalMigration> {
         None
     }
 }
 
 impl Accounts for Mariadb {
-    fn renew(&self, generated: &Secret) -> PasswordReset {
-        accounts::DIALECT.password_reset(&self.config, generated, self.start())
+    fn password_reset_start(&self, generated: &Secret) -> PasswordReset {
+        accounts::PASSWORD_RESET_DIALECT.password_reset(&self.config, generated, self.start_request())
     }
 
-    fn passwords(&self) -> &dyn crate::Passwords {
+    fn password_rotation(&self) -> &dyn crate::Passwords {
         self
     }
 
-    fn people(&self) -> &dyn crate::UserAccounts {
+    fn user_accounts(&self) -> &dyn crate::UserAccounts {
         self
     }
 }
 
 #[async_trait]
 impl Tls for Mariadb {
-    fn wire(&self) -> &ReplicationTls {
+    fn replication_tls(&self) -> &ReplicationTls {
         &self.config.wire
     }
 
-    async fn shown(&self, _host: &dyn Host, deadline: Duration) -> Result<ServerChain, EngineError> {
+    async fn served_certificate_chain(&self, _host: &dyn Host, deadline: Duration) -> Result<ServerChain, EngineError> {
         crate::replication_tls::read_chain(EngineKind::Mariadb, self.config.port, deadline).await
     }
 
@@ -356,12 +362,12 @@ impl Tls for Mariadb {
         Ok(self.probe.lock(&call).await?.run(&call, "FLUSH LOCAL SSL").await?)
     }
 
-    /// The agent issues the certificate together with its chain.
+    /// Nothing to do: the agent issues the certificate together with its chain.
     async fn replace_chain(&self, _host: &dyn Host, _chain: String, _deadline: Duration) -> Result<(), EngineError> {
         Ok(())
     }
 
-    async fn demand_tls(&self, _host: &dyn Host, required: bool, deadline: Duration) -> Result<(), EngineError> {
+    async fn set_tls_required(&self, _host: &dyn Host, required: bool, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("change member authentication", deadline);
         Ok(tls::set_required(&mut *self.control(&call).await?, &call, required).await?)
     }
@@ -369,35 +375,42 @@ impl Tls for Mariadb {
 
 #[async_trait]
 impl BinlogReplication for Mariadb {
-    fn errant(&self) -> Option<&dyn ErrantTransactions> {
+    fn errant_transactions(&self) -> Option<&dyn ErrantTransactions> {
         Some(self)
     }
 
-    async fn keep_places(&self, disconnected: usize, deadline: Duration) -> Result<(), EngineError> {
-        self.reserve.adjust(&self.control, disconnected, &Call::new("reserve connection slots for replicas", deadline)).await
+    async fn reserve_replica_connections(&self, disconnected: usize, deadline: Duration) -> Result<(), EngineError> {
+        self.connection_reserve
+            .adjust(&self.control, disconnected, &Call::new("reserve connection slots for replicas", deadline))
+            .await
     }
 
     async fn delay_commits(&self, delay: Duration, deadline: Duration) -> Result<(), EngineError> {
         self.throttle.set(&self.control, delay, &Call::new("delay commits", deadline)).await
     }
 
-    async fn record_events(&self, deadline: Duration) -> Result<(), EngineError> {
-        self.events.record(&self.monitor, deadline).await
+    async fn record_disabled_events(&self, deadline: Duration) -> Result<(), EngineError> {
+        self.events.record_disabled(&self.monitor, deadline).await
     }
 
-    async fn hand_on(&self, keeps_running: bool, deadline: Duration) -> Result<(), EngineError> {
+    async fn prepare_agent_handover(&self, keeps_running: bool, deadline: Duration) -> Result<(), EngineError> {
         if !keeps_running {
             return Ok(());
         }
         let call = Call::new("hand the server over to another agent", deadline);
         self.throttle.set(&self.control, Duration::ZERO, &call).await?;
-        self.reserve.adjust(&self.control, 0, &call).await
+        self.connection_reserve.adjust(&self.control, 0, &call).await
     }
 }
 
 #[async_trait]
 impl ProxyProtocol for Mariadb {
-    async fn takes_origins(&self, member: MemberId, at: (&str, u16), deadline: Duration) -> Result<bool, EngineError> {
-        self.accepts_proxy(member, at, Call::new("check the server's PROXY protocol support", deadline)).await
+    async fn accepts_proxy_protocol(
+        &self,
+        member: MemberId,
+        address: (&str, u16),
+        deadline: Duration,
+    ) -> Result<bool, EngineError> {
+        self.accepts_proxy(member, address, Call::new("check the server's PROXY protocol support", deadline)).await
     }
 }

@@ -1,19 +1,19 @@
-//! A MariaDB source server: see [`crate::external`].
+//! An external MariaDB primary that the cluster replicates from until the cutover: see [`crate::external`].
 //!
 //! ```text
-//!   close   create marker table ─► read_only ─► stop events ─► lock all accounts but the cluster's ─► end all sessions
-//!   open    undo all of that, and drop the marker table last
+//!   block writes   create marker table ─► read_only ─► stop events ─► lock all accounts but the cluster's ─► end all sessions
+//!   unblock        undo all of that, and drop the marker table last
 //! ```
 //!
-//! `read_only` stops neither privileged accounts nor scheduled events, and is lost at a restart. Account locks persist. Accounts
-//! that the user had already locked are not listed in the marker table, and stay locked.
+//! `read_only` stops neither privileged accounts nor scheduled events, and is lost at a restart. So accounts are locked too,
+//! which persists. Accounts that the user had already locked are not listed in the marker table, and stay locked.
 
 use std::time::Duration;
 
 use async_trait::async_trait;
 use regent_core::{EngineKind, MemberId, Position};
 
-use super::state::parse;
+use super::state::parse_gtids;
 use super::{accounts, dump, read_only_bypass, write};
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
@@ -22,7 +22,7 @@ use crate::external::{ExternalServer, Permit, SourceEndpoint, SourceStatus};
 use crate::host::Host;
 use crate::mysql_family::privileges::LoginPrivileges;
 use crate::mysql_family::session::{Call, PersistentConnection, Row, Session, SqlError, Target, literal};
-use crate::mysql_family::setup::NO_BINLOG;
+use crate::mysql_family::session_setup::NO_BINLOG;
 
 /// Account changes may have to wait for a lock.
 const DDL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -40,9 +40,9 @@ const CREATE_MARKER: &str = "CREATE TABLE IF NOT EXISTS regent.closed (PRIMARY K
     SELECT User, Host FROM mysql.global_priv LIMIT 0";
 const STOP_EVENTS: &str = "CREATE TABLE IF NOT EXISTS regent.closed_events (id INT PRIMARY KEY) ENGINE=InnoDB; \
     SET GLOBAL event_scheduler = OFF";
-const LOCK: &str = "UPDATE mysql.global_priv p JOIN regent.closed c ON c.User = p.User AND c.Host = p.Host \
+const LOCK_ACCOUNTS: &str = "UPDATE mysql.global_priv p JOIN regent.closed c ON c.User = p.User AND c.Host = p.Host \
     SET p.Priv = JSON_SET(p.Priv, '$.account_locked', true); FLUSH PRIVILEGES";
-const UNLOCK: &str = "UPDATE mysql.global_priv p JOIN regent.closed c ON c.User = p.User AND c.Host = p.Host \
+const UNLOCK_ACCOUNTS: &str = "UPDATE mysql.global_priv p JOIN regent.closed c ON c.User = p.User AND c.Host = p.Host \
     SET p.Priv = JSON_REMOVE(p.Priv, '$.account_locked'); FLUSH PRIVILEGES; SET GLOBAL read_only = OFF";
 const DROP_MARKER: &str = "DROP TABLE IF EXISTS regent.closed_events; DROP TABLE IF EXISTS regent.closed";
 
@@ -58,7 +58,7 @@ const CLIENT_SESSIONS: &str = "SELECT id FROM information_schema.PROCESSLIST WHE
     AND user NOT IN ('system user', 'event_scheduler') AND user NOT LIKE 'regent\\_m%' AND command NOT LIKE 'Binlog Dump%' \
     AND command NOT IN ('Daemon', 'Slave_IO', 'Slave_SQL', 'Slave_worker')";
 
-/// Reached over the network, with a user account.
+/// The source server, reached over the network with a user account.
 pub(super) struct SourceServer {
     config: Config,
     endpoint: SourceEndpoint,
@@ -75,7 +75,7 @@ fn schema_comment(cluster: &str) -> String {
 fn lock_sql(login: &str) -> String {
     format!(
         "INSERT IGNORE INTO regent.closed SELECT User, Host FROM mysql.global_priv WHERE User NOT LIKE 'regent%' AND User <> {} \
-         AND {IS_UNLOCKED}; {LOCK}",
+         AND {IS_UNLOCKED}; {LOCK_ACCOUNTS}",
         literal(login)
     )
 }
@@ -84,7 +84,7 @@ impl SourceServer {
     pub(super) fn new(config: &Config, endpoint: &SourceEndpoint) -> Self {
         let tunnel = config.wire.tunnel(EngineKind::Mariadb, MemberId::SOURCE, &endpoint.host, endpoint.port);
         let target = Target::new(&endpoint.host, endpoint.port, &endpoint.login, &endpoint.password)
-            .via(tunnel)
+            .with_tunnel(tunnel)
             .only_verified(endpoint.is_site);
         Self { config: config.clone(), endpoint: endpoint.clone(), monitor: PersistentConnection::new(target.clone()), target }
     }
@@ -98,21 +98,21 @@ impl SourceServer {
         self.target.connect(call).await.map_err(|failed| self.with_address(failed))
     }
 
-    /// Disables binary logging if the login is allowed to, and returns whether changes are still logged. At another site they
-    /// always are, so that accounts reach all its servers.
+    /// Disables binary logging if the login is allowed to, and returns whether changes are still logged. If the source is another
+    /// Regent cluster, logging stays on, so that accounts reach all its servers.
     async fn admin_session(&self, call: &Call) -> Result<(Session, bool), EngineError> {
         let mut session = self.connect(call).await?;
-        let is_logged = self.endpoint.is_site || LoginPrivileges::read(&mut session, call).await?.is_limited();
+        let is_logged = self.endpoint.is_site || LoginPrivileges::read(&mut session, call).await?.lacks_super();
         if !is_logged {
             session.run(call, NO_BINLOG).await?;
         }
         Ok((session, is_logged))
     }
 
-    /// Like [`Self::admin_session`], but fails if `permit` has lapsed.
+    /// Like [`Self::admin_session`], but fails if another agent has become the coordinator.
     async fn permitted_session(&self, call: &Call, permit: &dyn Permit) -> Result<(Session, bool), EngineError> {
         let connected = self.admin_session(call).await?;
-        match permit.holds().await {
+        match permit.is_still_valid().await {
             true => Ok(connected),
             false => Err(call.error(Fault::Refused, "another agent is now the coordinator")),
         }
@@ -135,7 +135,7 @@ impl SourceServer {
             let detail = "read_only was set outside Regent: SET GLOBAL read_only = OFF, then repeat the cutover";
             return Err(call.error(Fault::Refused, detail));
         }
-        // The marker comes first, so that a partly failed attempt can be undone.
+        // Create the marker table first, so that a partly failed attempt can be undone.
         session.run(call, CREATE_MARKER).await?;
         write::set_read_only(session, call, call.remaining().saturating_sub(TIME_RESERVE)).await?;
         self.evict_clients(session, call, status.flag("events")).await?;
@@ -143,12 +143,12 @@ impl SourceServer {
         if !last.flag("shut") || !last.flag("closed") {
             return Err(call.error(Fault::Refused, "another session re-enabled writes concurrently"));
         }
-        Ok(Position::Mariadb(parse(last.text("state"))?))
+        Ok(Position::Mariadb(parse_gtids(last.text("state"))?))
     }
 
     /// Blocks new logins and ends all client sessions.
-    async fn evict_clients(&self, session: &mut Session, call: &Call, events: bool) -> Result<(), EngineError> {
-        if events {
+    async fn evict_clients(&self, session: &mut Session, call: &Call, scheduler_is_on: bool) -> Result<(), EngineError> {
+        if scheduler_is_on {
             session.run(call, STOP_EVENTS).await?;
         }
         session.run(call, &lock_sql(&self.endpoint.login)).await?;
@@ -172,7 +172,7 @@ impl SourceServer {
 
 #[async_trait]
 impl ExternalServer for SourceServer {
-    async fn examine(&self, members: &[MemberId]) -> Result<PreflightReport, EngineError> {
+    async fn run_preflight(&self, members: &[MemberId]) -> Result<PreflightReport, EngineError> {
         let call = Call::new("query the source server", DDL_TIMEOUT);
         let prepared = format!(
             "SELECT COUNT(*) AS ours FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = 'regent' AND SCHEMA_COMMENT = {}",
@@ -182,7 +182,7 @@ impl ExternalServer for SourceServer {
         family_source::examine(EngineKind::Mariadb, &self.target, &self.config, members, prepared, &self.endpoint).await
     }
 
-    async fn admit(&self, members: &[MemberId]) -> Result<(), EngineError> {
+    async fn create_member_accounts(&self, members: &[MemberId]) -> Result<(), EngineError> {
         let call = Call::new("create accounts on the source server", DDL_TIMEOUT);
         let (mut session, is_logged) = self.admin_session(&call).await?;
         let build_sql = match (self.endpoint.is_site, is_logged) {
@@ -199,7 +199,7 @@ impl ExternalServer for SourceServer {
         Ok(session.run(&call, &format!("{schema_sql}; {accounts_sql}")).await?)
     }
 
-    async fn look(&self, deadline: Duration) -> Result<SourceStatus, EngineError> {
+    async fn source_status(&self, deadline: Duration) -> Result<SourceStatus, EngineError> {
         let call = Call::new("inspect the source server", deadline);
         let mut session = self.monitor.lock(&call).await.map_err(|failed| self.with_address(failed))?;
         let row = session.row(&call, STATUS_SQL).await?.unwrap_or_default();
@@ -207,11 +207,13 @@ impl ExternalServer for SourceServer {
         let problem = "it is not writable (read_only): set `move_in.from` to the writable server";
         let to_do = match by_hand {
             true if !read_only || row.flag("events") => MANUAL_STEPS.to_owned(),
-            true => read_only_bypass::problem(&mut session, &call, &self.endpoint.login, &row).await?.unwrap_or_default(),
+            true => {
+                read_only_bypass::describe_accounts(&mut session, &call, &self.endpoint.login, &row).await?.unwrap_or_default()
+            }
             false => String::new(),
         };
         Ok(SourceStatus {
-            position: Position::Mariadb(parse(row.text("state"))?),
+            position: Position::Mariadb(parse_gtids(row.text("state"))?),
             system_id: String::new(),
             version: row.text("version").to_owned(),
             closed,
@@ -225,17 +227,17 @@ impl ExternalServer for SourceServer {
         dump::copy_source(host, &self.config, &self.endpoint, &self.target, members).await.map(|()| true)
     }
 
-    /// The data contain no parameters. The operator configures them on the members.
-    async fn inherit(&self, _host: &dyn Host) -> Result<(), EngineError> {
+    /// Nothing to import: the operator configures the parameters on the members.
+    async fn import_settings(&self, _host: &dyn Host) -> Result<(), EngineError> {
         Ok(())
     }
 
-    async fn close(&self, permit: &dyn Permit, deadline: Duration) -> Result<Position, EngineError> {
+    async fn block_source_writes(&self, permit: &dyn Permit, deadline: Duration) -> Result<Position, EngineError> {
         let call = Call::new("block writes on the source server", deadline);
         let (mut session, is_logged) = self.permitted_session(&call, permit).await?;
-        // At another site everything is logged, whatever the login's privileges.
+        // In another Regent cluster everything is binlogged, so `is_logged` does not reveal the privileges. Read them.
         let is_limited =
-            if self.endpoint.is_site { LoginPrivileges::read(&mut session, &call).await?.is_limited() } else { is_logged };
+            if self.endpoint.is_site { LoginPrivileges::read(&mut session, &call).await?.lacks_super() } else { is_logged };
         if is_limited {
             // Fails before creating anything, because that would be binlogged.
             return Err(call.error(Fault::Refused, "the login has no SUPER, and cannot block writes: stop the server"));
@@ -243,13 +245,13 @@ impl ExternalServer for SourceServer {
         self.block_writes(&mut session, &call).await
     }
 
-    /// `read_only` stops neither privileged accounts nor running statements, so no client may be connected.
+    /// Also requires that no client is connected, because `read_only` stops neither privileged accounts nor running statements.
     async fn closed(&self, deadline: Duration) -> Result<Position, EngineError> {
         let call = Call::new("verify that writes have stopped on the source server", deadline);
         let mut session = self.connect(&call).await?;
         let mut clients_sql = format!("{CLIENT_SESSIONS} AND user <> {}", literal(&self.endpoint.login));
-        if LoginPrivileges::read(&mut session, &call).await?.is_limited() {
-            // Local sessions are the provider's, and cannot be ended.
+        if LoginPrivileges::read(&mut session, &call).await?.lacks_super() {
+            // Ignore local sessions: they belong to the managed database's provider, and cannot be ended.
             clients_sql += " AND host NOT REGEXP '^(localhost|127[.]0[.]0[.]1|::1)(:|$)'";
         }
         let mut last = Row::default();
@@ -260,7 +262,7 @@ impl ExternalServer for SourceServer {
                 return Err(call.error(Fault::Refused, MANUAL_STEPS));
             }
             // Checks the accounts before the sessions, because an application may connect for each write.
-            if let Some(problem) = read_only_bypass::problem(&mut session, &call, &self.endpoint.login, &last).await? {
+            if let Some(problem) = read_only_bypass::describe_accounts(&mut session, &call, &self.endpoint.login, &last).await? {
                 return Err(call.error(Fault::Refused, problem));
             }
             let count = session.rows(&call, &clients_sql).await?.len();
@@ -269,11 +271,11 @@ impl ExternalServer for SourceServer {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Ok(Position::Mariadb(parse(last.text("state"))?))
+        Ok(Position::Mariadb(parse_gtids(last.text("state"))?))
     }
 
-    /// A restart resets `read_only`.
-    async fn keep_out(&self, deadline: Duration) -> Result<(), EngineError> {
+    /// Blocks writes again if a restart has reset `read_only` or the event scheduler.
+    async fn enforce_write_block(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("block clients on the old server", deadline);
         let (mut session, _) = self.admin_session(&call).await?;
         let status = session.row(&call, STATUS_SQL).await?.unwrap_or_default();
@@ -284,7 +286,7 @@ impl ExternalServer for SourceServer {
         Ok(())
     }
 
-    async fn open(&self, permit: &dyn Permit, deadline: Duration) -> Result<(), EngineError> {
+    async fn unblock_source_writes(&self, permit: &dyn Permit, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("unblock the source server", deadline);
         let (mut session, _) = self.permitted_session(&call, permit).await?;
         let status = session.row(&call, STATUS_SQL).await?.unwrap_or_default();
@@ -292,7 +294,7 @@ impl ExternalServer for SourceServer {
             return Ok(());
         }
         let events = if status.flag("had_events") { "; SET GLOBAL event_scheduler = ON" } else { "" };
-        Ok(session.run(&call, &format!("{UNLOCK}{events}; {DROP_MARKER}")).await?)
+        Ok(session.run(&call, &format!("{UNLOCK_ACCOUNTS}{events}; {DROP_MARKER}")).await?)
     }
 }
 

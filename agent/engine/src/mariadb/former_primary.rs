@@ -6,7 +6,8 @@
 //!         └─► undecided ──► InnoDB recovers and reports the end of its last commit, then the server exits ──► Start
 //! ```
 //!
-//! The built-in `--init-rpl-role=SLAVE` also removes acknowledged transactions, which the receiver would then skip as its own.
+//! The built-in `--init-rpl-role=SLAVE` is not used. It also removes acknowledged transactions, which the receiver would then
+//! skip because they have its own server ID.
 
 use std::time::Duration;
 
@@ -24,10 +25,10 @@ use crate::host::Host;
 const ACTION: &str = "ask InnoDB for its last commit";
 /// An unknown option makes the server exit after its storage engines have recovered, but before it resolves prepared transactions.
 const ABORT_OPTION: &str = "--regent-only-looks";
-/// The real start does not have to repeat this recovery.
+/// For InnoDB's crash recovery, which the real start then does not have to repeat.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
 
-/// See [`crate::traits::Lifecycle::start_behind`].
+/// See [`crate::traits::Lifecycle::start_as_former_primary`].
 pub(super) async fn start(host: &dyn Host, config: &Config, start: Start, successor: &Position) -> Result<(), EngineError> {
     let server = u32::try_from(config.member.0).unwrap_or(u32::MAX);
     let successor_holds = if let Position::Mariadb(gtids) = successor { gtids.newest_of(0, server) } else { 0 };
@@ -35,7 +36,7 @@ pub(super) async fn start(host: &dyn Host, config: &Config, start: Start, succes
         let replaced = (successor_holds > 0).then(|| Box::new(FormerPrimary { server, successor_holds, committed }));
         Start { replaced, ..start.clone() }
     };
-    if host.ask(Rpc::Start(start_at(None)), LOG_SCAN_TIMEOUT).await? != RpcReply::Undecided {
+    if host.call_supervisor(Rpc::Start(start_at(None)), LOG_SCAN_TIMEOUT).await? != RpcReply::Undecided {
         return Ok(());
     }
     let committed = last_commit(host, config).await?;
@@ -43,23 +44,26 @@ pub(super) async fn start(host: &dyn Host, config: &Config, start: Start, succes
         tracing::warn!("InnoDB does not report its last commit: the server starts with all its writes, and will be recloned");
     }
     let start = if committed.is_some() { start_at(committed) } else { start };
-    host.ask(Rpc::Start(start), LOG_SCAN_TIMEOUT).await.map(drop)
+    host.call_supervisor(Rpc::Start(start), LOG_SCAN_TIMEOUT).await.map(drop)
 }
 
-/// InnoDB reports its last commit only on the first start after a crash.
+/// Runs InnoDB's recovery to learn the binlog position of its last commit, which it reports only on the first start after a crash.
 async fn last_commit(host: &dyn Host, config: &Config) -> Result<Option<(String, u64)>, EngineError> {
-    if !is_reliable(&server_output(host, vec!["--no-defaults".to_owned(), "--version".to_owned()], LOG_SCAN_TIMEOUT).await?) {
+    if !reports_last_commit(
+        &server_output(host, vec!["--no-defaults".to_owned(), "--version".to_owned()], LOG_SCAN_TIMEOUT).await?,
+    ) {
         return Ok(None);
     }
     let mut args = launch::start(config).args;
-    // On exit the server deletes its DDL recovery log, which the real start needs to undo interrupted DDL. This run gets a dummy.
+    // On exit the server deletes its DDL recovery log, which the real start needs to undo interrupted DDL. So give this run a
+    // dummy path.
     args.extend([format!("--log-ddl-recovery={}", config.run_dir.join("no-ddl.log").display()), ABORT_OPTION.to_owned()]);
     Ok(parse_commit(&server_output(host, args, RECOVERY_TIMEOUT).await?))
 }
 
 async fn server_output(host: &dyn Host, args: Vec<String>, timeout: Duration) -> Result<String, EngineError> {
     match run_job(host, ACTION, tool_job(Tool::Mariadbd, args, timeout), timeout).await? {
-        // The real start will report the cause of a crash. After a deliberate termination, no start is wanted.
+        // Tolerate a crash, whose cause the real start will report. Fail after a deliberate kill, so that no start follows.
         RpcReply::JobDone { code, tail } if code >= 0 || tail.contains("got signal") => Ok(tail),
         _ => Err(EngineError::new(ACTION, Fault::Tool, "the server was terminated meanwhile")),
     }
@@ -67,7 +71,7 @@ async fn server_output(host: &dyn Host, args: Vec<String>, timeout: Duration) ->
 
 /// Releases up to 2023 report the commit whose page was written last, which may not be the last commit. The versions accepted
 /// here are a year newer.
-fn is_reliable(version: &str) -> bool {
+fn reports_last_commit(version: &str) -> bool {
     let is_new = |release| (Version(10, 11, 10)..Version(11, 0, 0)).contains(&release) || release >= Version(11, 4, 4);
     version.contains(" Ver ") && Version::of(version).is_some_and(is_new)
 }
@@ -93,10 +97,11 @@ mod tests {
     }
 
     #[test]
-    fn old_or_unknown_version_is_unreliable() {
-        let check =
-            |number| is_reliable(&format!("/usr/sbin/mariadbd  Ver {number}-MariaDB-0+deb13u1 for debian-linux-gnu on x86_64"));
+    fn last_commit_of_an_old_or_unknown_version_is_not_trusted() {
+        let check = |number| {
+            reports_last_commit(&format!("/usr/sbin/mariadbd  Ver {number}-MariaDB-0+deb13u1 for debian-linux-gnu on x86_64"))
+        };
         assert_eq!(["11.8.9", "10.11.18", "10.11.5", "11.1.2"].map(check), [true, true, false, false]);
-        assert!(!is_reliable(""));
+        assert!(!reports_last_commit(""));
     }
 }

@@ -5,11 +5,11 @@ use regent_core::server_settings::{canonical_name, is_applied};
 use regent_supervisor::protocol::{Start, StartRepair};
 use regent_supervisor::relay::RELAY_LOG;
 
-use crate::config::{Config, foreign_files};
+use crate::config::{Config, other_engine_files};
 use crate::{password_recovery, replication_tls};
 
-/// `init_connect` while clients are kept out. The server ends every new session in which it fails. It does not run for
-/// accounts with CONNECTION ADMIN (the agent's), and lets the members' replication accounts in.
+/// The `init_connect` statement while clients are kept out. The server ends every new session in which the statement fails. It
+/// does not run for accounts with CONNECTION ADMIN (the agent's), and lets the members' replication accounts in.
 pub(super) const REJECT_CLIENTS: &str = "BEGIN NOT ATOMIC IF CURRENT_USER() NOT LIKE 'regent%' THEN \
     SIGNAL SQLSTATE '08004' SET MESSAGE_TEXT = 'closed: not known to be on the current history'; END IF; END";
 
@@ -17,9 +17,9 @@ pub(super) const REJECT_CLIENTS: &str = "BEGIN NOT ATOMIC IF CURRENT_USER() NOT 
 pub(super) const PARALLEL_APPLY: &str = "SET GLOBAL slave_parallel_threads=16";
 pub(super) const SERIAL_APPLY: &str = "SET GLOBAL slave_parallel_threads=0";
 
-/// Before 11.6 the default character set is latin1. The option is omitted if the user's collation belongs to another character
-/// set, because the server would not start.
-fn character_set(config: &Config) -> Option<String> {
+/// The option for utf8mb4, because the default before 11.6 is latin1. `None` if the user sets a character set, or a collation of
+/// another character set, with which the server would not start.
+fn character_set_option(config: &Config) -> Option<String> {
     let is_overridden = config.server_settings.iter().any(|(name, value)| match canonical_name(name).as_str() {
         "character_set_server" => true,
         "collation_server" => !value.to_ascii_lowercase().starts_with("utf8mb4"),
@@ -28,7 +28,7 @@ fn character_set(config: &Config) -> Option<String> {
     (!is_overridden).then(|| "--character-set-server=utf8mb4".to_owned())
 }
 
-/// Whether `name` means `event_scheduler`. The server also accepts a prefix.
+/// Whether `name` means `event_scheduler`. The server also accepts abbreviated option names.
 fn is_scheduler(name: &str) -> bool {
     let name = canonical_name(name);
     let name = name.strip_prefix("loose_").unwrap_or(&name);
@@ -56,32 +56,33 @@ const INIT_SETTINGS: [&str; 6] = [
 pub(super) fn init_options(config: &Config) -> Vec<String> {
     let applies = |name: &str| INIT_SETTINGS.contains(&canonical_name(name).as_str());
     let custom = config.server_settings.iter().filter(|(name, _)| applies(name)).map(|(name, value)| format!("--{name}={value}"));
-    character_set(config).into_iter().chain(custom).collect()
+    character_set_option(config).into_iter().chain(custom).collect()
 }
 
-/// Starts the server read-only, detached, closed to clients and without semi-sync.
+/// Starts the server read-only, not replicating, closed to clients and without semi-sync.
 pub(super) fn start(config: &Config) -> Start {
     let run_dir = config.run_dir.display();
     let mut args = vec![
         "--no-defaults".to_owned(),
         // Not /tmp: a starting server removes the temporary tables of any other server that uses the same directory. The
-        // supervisor creates this one.
+        // supervisor creates `<data>.tmp`.
         format!("--tmpdir={}.tmp", config.data_dir.display()),
         format!("--innodb-buffer-pool-size={}M", config.cache_mb),
         "--max-relay-log-size=134217728".to_owned(),
-        // Crash recovery reads the whole newest binlog. Before 11.4, so does a new primary for each replica that connects.
+        // Keep binlogs small: crash recovery reads the whole newest one. Before 11.4, so does a new primary for each replica that
+        // connects.
         "--max-binlog-size=16M".to_owned(),
         // By default the server keeps binlogs forever, and purges only if it has a replica.
         "--binlog-expire-logs-seconds=86400".to_owned(),
         "--loose-slave-connections-needed-for-purge=0".to_owned(),
-        // Each statement's text would be an extra event, and a replica syncs every event before it acknowledges.
+        // Annotations add an event per statement, which slows commits: a replica syncs every event before it acknowledges.
         "--binlog-annotate-row-events=OFF".to_owned(),
-        // The binlog has rows, not statements.
+        // Safe, because the binlog has rows, not statements.
         "--log-bin-trust-function-creators=ON".to_owned(),
-        // See `wants_events`.
+        // The agent enables the scheduler only on the primary. See `wants_events`.
         "--event-scheduler=OFF".to_owned(),
     ];
-    args.extend(character_set(config));
+    args.extend(character_set_option(config));
     // The user's parameters override the defaults above. Regent's managed ones come last, in case validation missed a name.
     args.extend(replication_tls::mariadb_arguments(config));
     let custom = config.server_settings.iter();
@@ -91,7 +92,7 @@ pub(super) fn start(config: &Config) -> Start {
         format!("--datadir={}", config.data_dir.display()),
         format!("--socket={run_dir}/mariadb.sock"),
         format!("--pid-file={run_dir}/mariadb.pid"),
-        format!("--bind-address={}", config.family_bind_address()),
+        format!("--bind-address={}", config.mysql_bind_address()),
         format!("--port={}", config.port),
         format!("--extra-port={}", config.admin_port),
         format!("--server-id={}", config.member.0),
@@ -104,7 +105,7 @@ pub(super) fn start(config: &Config) -> Start {
     Start {
         args,
         files: config.wire.start_files(EngineKind::Mariadb),
-        foreign: foreign_files(EngineKind::Mariadb),
+        foreign: other_engine_files(EngineKind::Mariadb),
         remove: ["sock", "sock.lock", "pid"]
             .iter()
             .map(|suffix| config.run_dir.join(format!("mariadb.{suffix}")))
@@ -131,9 +132,9 @@ const FIXED_OPTIONS: &[&str] = &[
     "--sync-binlog=1",
     "--innodb-flush-log-at-trx-commit=1",
     "--innodb-doublewrite=ON",
-    // An acknowledged transaction is on the replica's disk. A follow order can relax this.
+    // Syncs each transaction to the replica's disk before it is acknowledged. The agent can relax this at runtime.
     "--sync-relay-log=1",
-    // Only OFF keeps what was acknowledged and not applied; `relay` replays it.
+    // ON would discard transactions that were acknowledged but not applied. The `relay` module replays them.
     "--relay-log-recovery=OFF",
     "--rpl-semi-sync-master-enabled=OFF",
     "--rpl-semi-sync-master-wait-point=AFTER_SYNC",
@@ -141,10 +142,10 @@ const FIXED_OPTIONS: &[&str] = &[
     "--rpl-semi-sync-master-timeout=4294967295",
     "--rpl-semi-sync-slave-enabled=OFF",
     // A stopping receiver connects to the primary to end its dump thread. This limits how long a hung or unreachable primary
-    // delays a freeze. In seconds; 0 means 30.
+    // delays a failover. In seconds; 0 means 30.
     "--rpl-semi-sync-slave-kill-conn-timeout=1",
-    // Longer than the default stall tolerance, because STOP SLAVE does not interrupt a reconnect. The agent handles a stalled
-    // connection earlier.
+    // Longer than the default `stall_tolerance_ms`, to avoid a reconnect attempt, which STOP SLAVE cannot interrupt. The agent
+    // handles a stalled connection earlier.
     "--slave-net-timeout=8",
     // Retries forever.
     "--master-retry-count=0",
@@ -191,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn only_refused_parameters_override_user_settings() {
+    fn options_that_override_user_settings_are_all_refused_as_user_settings() {
         let args = start(&config(&[("slow_query_log", "ON")])).args;
         let index = args.iter().position(|arg| arg == "--slow_query_log=ON").expect("the user's");
         for arg in &args[index + 1..] {

@@ -1,4 +1,4 @@
-//! Queries to the running server while `mariadb-backup` streams it.
+//! Queries to the running server while `mariadb-backup` streams a backup.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use regent_core::position::MariadbGtids;
 
 use super::Mariadb;
 use super::copy::backup_gtids;
-use super::state::parse;
+use super::state::parse_gtids;
 use crate::error::EngineError;
 use crate::mysql_family::clients::IS_CLIENT;
 use crate::mysql_family::session::{Call, literal};
@@ -19,9 +19,10 @@ impl Mariadb {
         Ok(!self.monitor.lock(&call).await?.rows(&call, &sql).await?.is_empty())
     }
 
-    /// The position of a backup whose position file has this `line`, and the line with that position.
+    /// Given the `line` of a backup's position file, returns the backup's true GTID position and the corrected line.
     ///
-    /// The tool records `gtid_current_pos`. A replica advances that only after a commit, so its binlog may be ahead.
+    /// `mariadb-backup` records `gtid_current_pos`. A replica advances that only after a commit, so its binlog may be ahead and
+    /// is consulted too.
     pub async fn backup_position(&self, line: &str, deadline: Duration) -> Result<(MariadbGtids, String), EngineError> {
         let call = Call::new("read the position of the backup", deadline);
         let mut fields = line.split('\t');
@@ -29,7 +30,7 @@ impl Mariadb {
         let sql = format!("SELECT BINLOG_GTID_POS({}, {}) AS logged", literal(file), literal(offset));
         let row = self.monitor.lock(&call).await?.row(&call, &sql).await?;
         let logged = row.as_ref().map_or("", |row| row.text("logged"));
-        let newest = parse(&format!("{logged},{}", backup_gtids(line)))?.newest_per_domain();
-        Ok((parse(&newest)?, format!("{file}\t{offset}\t{newest}\n")))
+        let newest = parse_gtids(&format!("{logged},{}", backup_gtids(line)))?.newest_per_domain();
+        Ok((parse_gtids(&newest)?, format!("{file}\t{offset}\t{newest}\n")))
     }
 }

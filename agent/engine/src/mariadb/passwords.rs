@@ -1,5 +1,5 @@
-//! Password rotation for Regent's accounts. An account has one password, so a replica that disconnects before it learns the new
-//! one reconnects a moment later.
+//! Password rotation for Regent's accounts. An account has only one password, so a replica that disconnects before it learns the
+//! new password can reconnect only a moment later.
 
 use std::time::Duration;
 
@@ -14,23 +14,23 @@ use crate::passwords::{self, Passwords};
 
 #[async_trait]
 impl Passwords for Mariadb {
-    fn own(&self) -> [&Secret; 2] {
+    fn current_passwords(&self) -> [&Secret; 2] {
         passwords::current(&self.config)
     }
 
-    async fn change(&self, to: [&str; 2], deadline: Duration) -> Result<(), EngineError> {
+    async fn change_passwords(&self, new_passwords: [&str; 2], deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("change the passwords", deadline);
         let busy = || call.error(Fault::Refused, "another agent write is in progress");
-        // The agent bypasses `read_only`, so this lock keeps its write from following a demotion.
-        let _guard = tokio::time::timeout_at(call.deadline, self.logged_write.lock()).await.map_err(|_| busy())?;
-        let mut session = self.logged.connect(&call).await?;
+        // The agent bypasses `read_only`, so hold this lock to keep the write from happening after a demotion.
+        let _guard = tokio::time::timeout_at(call.deadline, self.binlog_write_mutex.lock()).await.map_err(|_| busy())?;
+        let mut session = self.binlog_target.connect(&call).await?;
         let writable = session.is_writable(&call).await?;
         if !writable {
             return Err(call.error(Fault::ReadOnly, "the server is no longer the primary"));
         }
-        let [agent, member] = to.map(|password| hash(&Secret::new(password)));
-        // Updates the grant table directly, so that no password policy here or on a replica refuses it. Logs statements, in case
-        // a replica lacks a row.
+        let [agent, member] = new_passwords.map(|password| hash(&Secret::new(password)));
+        // Update the grant table directly, so that no password policy here or on a replica refuses the change. Use
+        // statement-based logging, so that a missing row does not stop a replica.
         let set = |hash: &str| format!("UPDATE mysql.global_priv SET Priv = JSON_SET(Priv, '$.authentication_string', '{hash}')");
         let sql = format!(
             "SET SESSION binlog_format = STATEMENT; {} WHERE User REGEXP '^regent_m[0-9]+(_async)?$'; \
@@ -41,9 +41,13 @@ impl Passwords for Mariadb {
         Ok(session.run(&call, &sql).await?)
     }
 
-    async fn takes(&self, admin: &str, deadline: Duration) -> Result<bool, EngineError> {
+    async fn accepts_admin_password(&self, admin_password: &str, deadline: Duration) -> Result<bool, EngineError> {
         let call = Call::new("test the new password", deadline);
-        match Target::new("127.0.0.1", self.config.admin_port, ADMIN, &Secret::new(admin)).without_tls().connect(&call).await {
+        match Target::new("127.0.0.1", self.config.admin_port, ADMIN, &Secret::new(admin_password))
+            .without_tls()
+            .connect(&call)
+            .await
+        {
             Ok(_) => Ok(true),
             Err(refused) if refused.error.fault == Fault::Denied => Ok(false),
             Err(failed) => Err(failed.into()),

@@ -21,9 +21,9 @@ const TABLES: &str = "SELECT table_schema, table_name, table_type FROM informati
 
 #[async_trait]
 impl ProxyLookups for Mariadb {
-    async fn verifiers(&self, user: &str, _method: Method, deadline: Duration) -> Result<Vec<Verifier>, EngineError> {
+    async fn password_verifiers(&self, user: &str, _method: Method, deadline: Duration) -> Result<Vec<Verifier>, EngineError> {
         let call = Call::new("look up an account", deadline);
-        // A comparison of text would ignore trailing spaces.
+        // Compare as binary, because a text comparison would ignore trailing spaces.
         let sql = format!("SELECT Priv FROM mysql.global_priv WHERE CAST(User AS BINARY) = {}", literal(user));
         let rows = self.lookups.lock(&call).await?.rows(&call, &sql).await?;
         Ok(rows.iter().flat_map(|row| native_verifiers(&serde_json::from_str(row.first()).unwrap_or_default())).collect())
@@ -34,11 +34,11 @@ impl ProxyLookups for Mariadb {
         let mut session = self.lookups.lock(&call).await?;
         let limit = format!("SET STATEMENT max_statement_time = {} FOR", deadline.as_secs_f32());
         let programs = session.rows(&call, &format!("{limit} {}", stored_programs::query(&[ROUTINES, TRIGGERS, VIEWS]))).await?;
-        let mut definitions: Vec<_> = programs.iter().map(stored_programs::definition).collect();
+        let mut definitions: Vec<_> = programs.iter().map(stored_programs::parse_definition).collect();
         let tables = session.rows(&call, &format!("{limit} {TABLES}")).await?;
         let (sequences, tables): (Vec<_>, Vec<_>) = tables.iter().partition(|row| row.text("table_type") == "SEQUENCE");
         definitions.extend(sequences.iter().map(|row| Definition::new("SEQUENCE", row.text("table_name"), Some(""))));
-        // Sequences are the only state that a column default can access.
+        // Sequences are the only state that a column default can access, so without any, skip the defaults.
         if sequences.is_empty() {
             return Ok(Some(definitions));
         }
@@ -64,8 +64,8 @@ impl ProxyLookups for Mariadb {
 
 /// The columns of a table that use a sequence. `None` if they cannot be read now.
 ///
-/// Describing a view, as `information_schema.columns` does, runs its functions with this session's rights. `HANDLER` refuses
-/// a view, and its lock keeps one from taking the table's name.
+/// Describing a view, as `information_schema.columns` does, runs its functions with this session's privileges. So the table is
+/// opened with `HANDLER` first, which refuses a view, and whose lock keeps a view from taking the table's name.
 async fn sequence_defaults(session: &mut Session, call: &Call, table: &Row) -> Option<String> {
     let name = format!("{}.{}", identifier(table.text("table_schema")), identifier(table.text("table_name")));
     let no_wait = "SET STATEMENT lock_wait_timeout = 0 FOR";
@@ -77,7 +77,7 @@ async fn sequence_defaults(session: &mut Session, call: &Call, table: &Row) -> O
     Some(row?.optional("Create Table")?.lines().filter(|line| line.contains("val(")).collect())
 }
 
-/// An account lists its further methods in `auth_or`, such as the old password during a rotation.
+/// An account's `mysql_native_password` hashes, including those in `auth_or`, such as the old password during a rotation.
 fn native_verifiers(account: &Value) -> Vec<Verifier> {
     std::iter::once(account)
         .chain(account["auth_or"].as_array().into_iter().flatten())

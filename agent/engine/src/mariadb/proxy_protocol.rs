@@ -14,7 +14,7 @@ const SETTING: &str = "proxy_protocol_networks";
 const QUERY: &str = "SELECT SUBSTRING_INDEX(USER(), '@', -1) AS me, @@GLOBAL.proxy_protocol_networks AS networks";
 
 impl Mariadb {
-    /// See [`crate::traits::ProxyProtocol::takes_origins`].
+    /// Whether the server of `member` accepts a PROXY protocol header from this host.
     pub(super) async fn accepts_proxy(
         &self,
         member: MemberId,
@@ -28,14 +28,14 @@ impl Mariadb {
         let account = replication_account(self.config.member);
         let target = Target::new(host, port, &account, &self.config.replication_password);
         let tunnel = self.config.wire.tunnel(EngineKind::Mariadb, member, host, port);
-        let row = target.via(tunnel).connect(&call).await?.row(&call, QUERY).await?;
+        let row = target.with_tunnel(tunnel).connect(&call).await?.row(&call, QUERY).await?;
         let row = row.ok_or_else(|| call.error(Fault::Server, "no answer"))?;
-        Ok(allows(row.text("networks"), row.text("me")))
+        Ok(networks_contain(row.text("networks"), row.text("me")))
     }
 }
 
 /// Whether `client`, this host's address as the server sees it, is in one of `networks`.
-fn allows(networks: &str, client: &str) -> bool {
+fn networks_contain(networks: &str, client: &str) -> bool {
     let Ok(client) = client.parse::<IpAddr>() else { return false };
     networks.split([',', ' ']).any(|network| network == "*" || in_network(client.to_canonical(), network))
 }
@@ -60,8 +60,10 @@ mod tests {
     fn only_listed_networks_may_send_a_proxy_header() {
         let networks = "::1, 10.1.0.0/16 ,localhost 10.2.0.7";
         for (client, allowed) in [("10.1.9.9", true), ("10.2.0.7", true), ("::1", true), ("10.2.0.8", false), ("::2", false)] {
-            assert_eq!(allows(networks, client), allowed, "{client}");
+            assert_eq!(networks_contain(networks, client), allowed, "{client}");
         }
-        assert!(allows("*", "fd00::1") && allows("0.0.0.0/0", "10.9.9.9") && !allows("", "10.9.9.9"));
+        assert!(
+            networks_contain("*", "fd00::1") && networks_contain("0.0.0.0/0", "10.9.9.9") && !networks_contain("", "10.9.9.9")
+        );
     }
 }

@@ -8,19 +8,19 @@ use crate::mysql_family::session::{Call, Row, Session, literal};
 /// The bits of SUPER and READ_ONLY ADMIN in the grant table. Which of them bypasses `read_only` depends on the version.
 const BYPASS_BITS: u64 = (1 << 15) | (1 << 33);
 
-/// Without `sql_log_bin = 0`, the lock would replicate to the members and stay there.
+/// The remedy includes `sql_log_bin = 0`, or the account lock would replicate to the members and stay there.
 const REMEDY: &str =
     "for each, on that server: SET SESSION sql_log_bin = 0; ALTER USER … ACCOUNT LOCK; or revoke READ_ONLY ADMIN";
 
-/// Describes the unlocked remote accounts that have such a privilege, directly or through a role, whether connected or not.
+/// Describes the unlocked remote accounts that can bypass `read_only`, directly or through a role, whether connected or not.
 /// `None` if there are none. `status` is the source's status row.
-pub(super) async fn problem(
+pub(super) async fn describe_accounts(
     session: &mut Session,
     call: &Call,
     login: &str,
     status: &Row,
 ) -> Result<Option<String>, EngineError> {
-    // This level (from version 12) applies to all accounts.
+    // No account can bypass `read_only = NO_LOCK_NO_ADMIN` (MariaDB 12 and newer).
     if status.text("shut").eq_ignore_ascii_case("NO_LOCK_NO_ADMIN") {
         return Ok(None);
     }
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn query_covers_both_privileges_and_skips_the_migration_login() {
+    fn query_covers_super_and_read_only_admin_and_skips_the_migration_login() {
         let sql = sql("it's me");
         assert!(sql.contains("& 8589967360 ") && sql.contains("p.User <> 'it''s me'"), "{sql}");
     }

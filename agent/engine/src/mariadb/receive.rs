@@ -1,4 +1,5 @@
-//! The replica side: freeze, follow, and the drain that must precede any change to a channel.
+//! Replica operations: freeze (stop receiving and report the position for a failover), follow a primary, and drain (apply the
+//! relay logs), which must precede any change to the channel.
 //!
 //! Once both replication threads are stopped, the next START SLAVE, CHANGE MASTER or RESET SLAVE discards the relay logs,
 //! including acknowledged transactions. So this module stops an applier only after it has applied everything received.
@@ -11,12 +12,12 @@ use tokio::time::Instant;
 
 use super::accounts::receiver_account;
 use super::launch::{PARALLEL_APPLY, SERIAL_APPLY};
-use super::state::{Channel, Snapshot, reached, sequences};
+use super::state::{Channel, ServerState, has_reached, sequence_per_domain};
 use super::write::end_clients;
 use super::{relay, stale_connection};
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
-use crate::mysql_family::session::{APPLY_TIMEOUT, Call, Session, literal, seconds};
+use crate::mysql_family::session::{APPLY_TIMEOUT, Call, Session, literal, timeout_seconds};
 use crate::mysql_family::tls;
 use crate::replication_tls::Trust;
 use crate::types::{FrozenState, Upstream};
@@ -25,7 +26,7 @@ use crate::types::{FrozenState, Upstream};
 const TIME_RESERVE: Duration = Duration::from_millis(20);
 /// How often a drain checks for applier errors.
 const DRAIN_POLL: Duration = Duration::from_millis(500);
-/// Limits a replay during a failover. The next freeze may find it finished.
+/// Limits a relay log replay during a failover. The replay continues, and the next freeze may find it finished.
 const REPLAY_TIMEOUT: Duration = Duration::from_millis(300);
 /// How often a starting receiver is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(4);
@@ -34,9 +35,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(25);
 /// How long to wait for a starting receiver. Later faults appear in the status.
 const START_TIMEOUT: Duration = Duration::from_millis(700);
 
-/// See [`crate::traits::Replication::freeze`].
-pub(super) async fn freeze(sql: &mut Session, call: &Call, reach: Option<&Position>) -> Result<FrozenState, EngineError> {
-    if let Some(Position::Mariadb(goal)) = reach {
+/// Stops the receiver, after catching up to `catch_up_to` if given, and returns the position for a failover.
+pub(super) async fn freeze(sql: &mut Session, call: &Call, catch_up_to: Option<&Position>) -> Result<FrozenState, EngineError> {
+    if let Some(Position::Mariadb(goal)) = catch_up_to {
         catch_up(sql, &call.within(call.remaining() * 3 / 4), &goal.newest_per_domain()).await?;
     }
     sql.run(call, "STOP SLAVE IO_THREAD").await?;
@@ -54,7 +55,7 @@ pub(super) async fn freeze(sql: &mut Session, call: &Call, reach: Option<&Positi
             } else if backlog_has_one_origin(&state) {
                 (state, Some(if is_applying { Ineligible::Applies } else { Ineligible::For(error.detail) }))
             } else {
-                // The newest received GTID describes the whole backlog only if all of it has one origin.
+                // Fail, because the newest received GTID describes the whole backlog only if all of it has one server ID.
                 return Err(error);
             }
         }
@@ -68,14 +69,14 @@ pub(super) async fn freeze(sql: &mut Session, call: &Call, reach: Option<&Positi
 
 /// Retries a stopped applier, because the cause (a full disk, a lock) may be gone. The receiver has stopped too, so START SLAVE
 /// would discard the relay logs. They are replayed instead.
-async fn resume_applier(sql: &mut Session, call: &Call) -> Result<Snapshot, EngineError> {
-    let state = Snapshot::read(sql, call).await?;
-    if state.channel.as_ref().is_none_or(|channel| channel.applying || (channel.diverged() && !channel.hit_errant())) {
+async fn resume_applier(sql: &mut Session, call: &Call) -> Result<ServerState, EngineError> {
+    let state = ServerState::read(sql, call).await?;
+    if state.channel.as_ref().is_none_or(|channel| channel.applying || (channel.diverged() && !channel.stopped_at_errant())) {
         return Ok(state);
     }
     match relay::replay(sql, &call.within(REPLAY_TIMEOUT.min(call.remaining() / 2))).await {
-        Ok(()) => Ok(Snapshot::read(sql, call).await?),
-        // The position is unchanged, because the receiver is stopped.
+        Ok(()) => Ok(ServerState::read(sql, call).await?),
+        // The earlier state still has the right position, because the receiver is stopped.
         Err(error) => {
             tracing::warn!(%error, "the relay log is not fully applied");
             Ok(state)
@@ -96,18 +97,18 @@ async fn end_blockers(sql: &mut Session, call: &Call) -> Result<(), EngineError>
     Ok(())
 }
 
-fn backlog_has_one_origin(state: &Snapshot) -> bool {
+fn backlog_has_one_origin(state: &ServerState) -> bool {
     let origins =
         |text: &str| text.split(',').map(|gtid| gtid.rsplitn(2, '-').last().unwrap_or("").to_owned()).collect::<Vec<_>>();
-    state.channel.as_ref().is_some_and(|channel| origins(&channel.received) == origins(&state.slave_pos))
+    state.channel.as_ref().is_some_and(|channel| origins(&channel.received_gtids) == origins(&state.slave_pos))
 }
 
-/// Waits until `goal` is applied or the deadline passes. The latter is no error, because the caller compares positions.
+/// Waits until `goal` is applied or the deadline passes. A timeout is no error, because the caller compares positions.
 async fn catch_up(sql: &mut Session, call: &Call, goal: &str) -> Result<(), EngineError> {
     loop {
-        let state = Snapshot::read(sql, call).await?;
+        let state = ServerState::read(sql, call).await?;
         let is_stopped = state.channel.as_ref().is_none_or(|channel| !channel.applying);
-        if reached(&state.newest()?, goal) || is_stopped || call.remaining() < Duration::from_millis(20) {
+        if has_reached(&state.newest_gtids()?, goal) || is_stopped || call.remaining() < Duration::from_millis(20) {
             return Ok(());
         }
         wait_applied(sql, call, goal, DRAIN_POLL).await?;
@@ -116,39 +117,43 @@ async fn catch_up(sql: &mut Session, call: &Call, goal: &str) -> Result<(), Engi
 
 /// Waits for at most one poll interval.
 async fn wait_applied(sql: &mut Session, call: &Call, goal: &str, timeout: Duration) -> Result<(), EngineError> {
-    let slice = seconds(DRAIN_POLL.min(timeout).min(call.remaining().saturating_sub(Duration::from_millis(10))));
+    let slice = timeout_seconds(DRAIN_POLL.min(timeout).min(call.remaining().saturating_sub(Duration::from_millis(10))));
     Ok(sql.run(call, &format!("SELECT MASTER_GTID_WAIT({}, {slice})", literal(goal))).await?)
 }
 
 /// Applies all completely received transactions within `timeout`. The receiver must be stopped.
 ///
 /// Fails with [`Fault::Refused`] when the applier has stopped with an error, or needs longer.
-pub(super) async fn drain(sql: &mut Session, call: &Call, timeout: Duration) -> Result<Snapshot, EngineError> {
+pub(super) async fn drain(sql: &mut Session, call: &Call, timeout: Duration) -> Result<ServerState, EngineError> {
     let until = Instant::now() + timeout.min(call.remaining().saturating_sub(TIME_RESERVE));
     loop {
-        let state = Snapshot::read(sql, call).await?;
+        let state = ServerState::read(sql, call).await?;
         if state.is_drained()? {
             return Ok(state);
         }
         let channel = state.channel.clone().unwrap_or_default();
         if !channel.applying {
-            let detail =
-                format!("{} was received, the applier stopped at {}: {}", channel.received, state.slave_pos, channel.error());
+            let detail = format!(
+                "{} was received, the applier stopped at {}: {}",
+                channel.received_gtids,
+                state.slave_pos,
+                channel.error()
+            );
             return Err(call.error(Fault::Refused, detail));
         }
         let left = until.saturating_duration_since(Instant::now());
         if left.is_zero() {
-            let detail = format!("{} was received, only {} is applied", channel.received, state.slave_pos);
+            let detail = format!("{} was received, only {} is applied", channel.received_gtids, state.slave_pos);
             return Err(call.error(Fault::Refused, detail));
         }
-        wait_applied(sql, call, &channel.received, left).await?;
+        wait_applied(sql, call, &channel.received_gtids, left).await?;
     }
 }
 
-/// See [`crate::traits::Reclone::donates`]. With parallel appliers, a clone may contain prepared transactions that no binlog
-/// resolves (MDEV-36025). The receiver keeps running, or the relay logs would be discarded.
+/// Switches to a single applier thread while this server serves a clone, and back. With parallel appliers, a clone may contain
+/// prepared transactions that no binlog resolves (MDEV-36025). The receiver keeps running, or the relay logs would be discarded.
 pub(super) async fn set_serial_apply(sql: &mut Session, call: &Call, is_serial: bool) -> Result<(), EngineError> {
-    let state = Snapshot::read(sql, call).await?;
+    let state = ServerState::read(sql, call).await?;
     if !state.channel.as_ref().is_some_and(|channel| channel.applying && !channel.receiver_stopped()) {
         return Ok(());
     }
@@ -165,8 +170,8 @@ pub(super) async fn follow(sql: &mut Session, call: &Call, config: &Config, upst
              names it";
         return Err(call.error(Fault::Refused, reason));
     }
-    let (primary, upstream) = (upstream, &tls::endpoint(config, EngineKind::Mariadb, upstream, call)?);
-    let state = Snapshot::read(sql, call).await?;
+    let (primary, upstream) = (upstream, &tls::receiver_endpoint(config, EngineKind::Mariadb, upstream, call)?);
+    let state = ServerState::read(sql, call).await?;
     if !state.read_only {
         return Err(call.error(Fault::Refused, "the server is writable: fence it first"));
     }
@@ -182,7 +187,7 @@ pub(super) async fn follow(sql: &mut Session, call: &Call, config: &Config, upst
             return Ok(());
         }
         if is_receiving && !channel.diverged() {
-            // Only while the receiver runs: a START SLAVE after both have stopped discards what was received.
+            // Safe only while the receiver runs: with both replication threads stopped, START SLAVE discards the relay logs.
             return Ok(sql.run(call, "START SLAVE SQL_THREAD").await?);
         }
         if channel.applying && channel.user == receiver_account(config.member, upstream.acknowledges) {
@@ -200,7 +205,7 @@ pub(super) async fn follow(sql: &mut Session, call: &Call, config: &Config, upst
         return Err(call.error(Fault::Diverged, detail));
     }
     let mut current = state;
-    if is_on_history(&current, upstream)? {
+    if primary_contains_local(&current, upstream)? {
         change_source(sql, call, config, upstream, &mut current).await
     } else {
         let primary = upstream.primary_position.as_ref().map(ToString::to_string).unwrap_or_default();
@@ -212,16 +217,17 @@ fn is_same_source(channel: &Channel, config: &Config, upstream: &Upstream) -> bo
     channel.host == upstream.host
         && channel.port == upstream.port.to_string()
         && channel.using_gtid.eq_ignore_ascii_case("Slave_Pos")
-        && channel.heartbeat.parse::<f64>().is_ok_and(|s| (s - upstream.heartbeat_ms as f64 / 1000.0).abs() < 0.001)
+        && channel.heartbeat_period.parse::<f64>().is_ok_and(|s| (s - upstream.heartbeat_ms as f64 / 1000.0).abs() < 0.001)
         && channel.tls == tls_options(config, upstream)
         && [true, false].iter().any(|acks| channel.user == receiver_account(config.member, *acks))
         && config.replication_password.is_on_receiver()
 }
 
-/// Returns `MASTER_SSL`, `MASTER_SSL_CA` and `MASTER_SSL_VERIFY_SERVER_CERT`. A receiver that does not verify falls back to
-/// plaintext, so it always requests TLS from a member: after a downgrade, accounts may require TLS although the older agent
-/// reports nothing about its server. An external source may offer only obsolete TLS, so TLS is requested only if known to work.
-/// Verification also needs the address in the certificate. If the agent relays the connection, the receiver verifies the agent.
+/// Returns `MASTER_SSL`, `MASTER_SSL_CA` and `MASTER_SSL_VERIFY_SERVER_CERT`. TLS is always requested from a member: after a
+/// downgrade, its accounts may require TLS although its older agent does not report that. This is safe, because a receiver that
+/// does not verify falls back to plaintext. An external source may offer only obsolete TLS, so there TLS is requested only if
+/// known to work. Verification also needs the source's address in its certificate. If the agent relays the connection, the
+/// receiver verifies the agent.
 fn tls_options(config: &Config, upstream: &Upstream) -> (bool, String, bool) {
     let trust = config.wire.trust(upstream.member);
     let verified_by = |member| (true, crate::replication_tls::anchors_path(&config.data_dir, member).display().to_string(), true);
@@ -232,11 +238,11 @@ fn tls_options(config: &Config, upstream: &Upstream) -> (bool, String, bool) {
     }
 }
 
-/// Whether the primary has all local transactions. Its own writes since its position was read are no divergence. If it has lost
-/// any of those, it refuses the receiver (error 1236).
-fn is_on_history(state: &Snapshot, upstream: &Upstream) -> Result<bool, EngineError> {
-    // An external source's server ID is unknown here. The histories were compared earlier, and this replica may have advanced
-    // since.
+/// Whether the primary has all local transactions. Transactions that the primary wrote after its position was read are no
+/// divergence. If it has lost any of those, it refuses the receiver (error 1236).
+fn primary_contains_local(state: &ServerState, upstream: &Upstream) -> Result<bool, EngineError> {
+    // Skip the check for an external source, whose server ID is unknown here. The histories were compared earlier, and this
+    // replica may have advanced since.
     if upstream.member.is_source() {
         return Ok(true);
     }
@@ -251,9 +257,13 @@ fn is_on_history(state: &Snapshot, upstream: &Upstream) -> Result<bool, EngineEr
 /// Detects that this member lacks writes from its own time as primary, after an old disk was restored or a clone predates them.
 /// Returns the last sequence number that it wrote and the last that it has. The receiver drops events with its own server ID, and
 /// MariaDB does not allow changing that with `log_slave_updates`, so replication would silently skip them.
-fn lacks_own_writes(state: &Snapshot, member: MemberId, primary: Option<&Position>) -> Result<Option<(u64, u64)>, EngineError> {
+fn lacks_own_writes(
+    state: &ServerState,
+    member: MemberId,
+    primary: Option<&Position>,
+) -> Result<Option<(u64, u64)>, EngineError> {
     let Some(Position::Mariadb(primary)) = primary else { return Ok(None) };
-    let newest = sequences(&state.newest()?).get(&0).copied().unwrap_or(0);
+    let newest = sequence_per_domain(&state.newest_gtids()?).get(&0).copied().unwrap_or(0);
     let written = primary.newest_of(0, u32::try_from(member.0).unwrap_or(u32::MAX));
     Ok((written > newest).then_some((written, newest)))
 }
@@ -270,14 +280,14 @@ async fn change_source(
     call: &Call,
     config: &Config,
     upstream: &Upstream,
-    state: &mut Snapshot,
+    state: &mut ServerState,
 ) -> Result<(), EngineError> {
     if let Some(channel) = state.channel.clone() {
         if !channel.receiver_stopped() {
             sql.run(call, "STOP SLAVE IO_THREAD").await?;
         }
         if !channel.applying && !state.is_drained()? {
-            // If the backlog is too large for this order, the next one continues.
+            // Report a timeout as a refusal: the next follow order continues the replay.
             relay::replay(sql, call).await.map_err(|error| match error.fault {
                 Fault::Timeout => call.error(Fault::Refused, error.detail),
                 _ => error,
@@ -287,7 +297,8 @@ async fn change_source(
             tracing::warn!(%error, "the channel stays as it is: its relay logs are not applied");
             match error.fault {
                 Fault::Refused if channel.diverged() => call.error(Fault::Diverged, error.detail),
-                // The wait changes nothing. A timeout would count as an unknown outcome, for which the agent kills the server.
+                // Report a refusal, as waiting changed nothing. A timeout would count as an unknown outcome, for which the agent
+                // kills the server.
                 Fault::Timeout => call.error(Fault::Refused, error.detail),
                 _ => error,
             }
@@ -305,10 +316,11 @@ async fn change_source(
         }
         _ => String::new(),
     };
-    // A former primary's own writes are only in its binlog. They must be included in the position that it replicates from.
-    let demoted = if reached(&state.slave_pos, &state.binlog_pos) { "" } else { ", MASTER_DEMOTE_TO_SLAVE=1" };
+    // A former primary's own writes are only in its binlog, so `MASTER_DEMOTE_TO_SLAVE` adds them to `gtid_slave_pos`.
+    let demoted = if has_reached(&state.slave_pos, &state.binlog_pos) { "" } else { ", MASTER_DEMOTE_TO_SLAVE=1" };
     let (ssl, ca, verify) = tls_options(config, upstream);
-    // Synced once, here: after a power loss an empty channel file would hide relay logs whose transactions were acknowledged.
+    // Sync the replication info files once, here: after a power loss, an empty file would hide relay logs with acknowledged
+    // transactions.
     let batch = format!(
         "STOP SLAVE; {set_gtids}{PARALLEL_APPLY}; SET GLOBAL rpl_semi_sync_master_enabled=OFF; SET GLOBAL rpl_semi_sync_slave_enabled={acks}; \
          SET GLOBAL sync_master_info=1; SET GLOBAL sync_relay_log_info=1; \
@@ -331,15 +343,14 @@ async fn change_source(
     await_receiver(sql, call, upstream).await
 }
 
-/// The GTID state of a clone without a binlog. It was taken at `copied` (newest GTID per domain), which is in the primary's
-/// history. In strict mode all origins share one sequence, so the clone has all of each origin whose newest number is not above
-/// its own. It will receive the others.
+/// The GTID state of a clone without a binlog. The clone was taken at `copied` (newest GTID per domain), which is in the
+/// primary's history. In strict mode all server IDs share one sequence, so each GTID of `primary` that is not above `copied` is
+/// in the clone. The remaining GTIDs arrive by replication.
 fn clone_gtids(primary: &str, copied: &str) -> String {
-    let cloned = sequences(copied);
-    let contained = primary
-        .split(',')
-        .map(str::trim)
-        .filter(|gtid| sequences(gtid).iter().all(|(domain, number)| cloned.get(domain).is_some_and(|newest| number <= newest)));
+    let cloned = sequence_per_domain(copied);
+    let contained = primary.split(',').map(str::trim).filter(|gtid| {
+        sequence_per_domain(gtid).iter().all(|(domain, number)| cloned.get(domain).is_some_and(|newest| number <= newest))
+    });
     let mut gtids: Vec<&str> = copied.split(',').map(str::trim).collect();
     let mut origins: Vec<&str> = gtids.iter().filter_map(|gtid| gtid.rsplit_once('-').map(|(origin, _)| origin)).collect();
     for gtid in contained {
@@ -359,12 +370,12 @@ async fn await_receiver(sql: &mut Session, call: &Call, upstream: &Upstream) -> 
     let window = call.within(START_TIMEOUT.min(call.remaining() / 2));
     let mut started = tokio::time::Instant::now();
     loop {
-        let state = Snapshot::read(sql, call).await?;
+        let state = ServerState::read(sql, call).await?;
         let Some(channel) = state.channel else { return Err(call.error(Fault::Server, "the channel is gone")) };
         if channel.diverged() {
             return Err(call.error(Fault::Diverged, channel.error()));
         }
-        // Only a source that accepted our position names its binlog.
+        // The binlog name is set only once the source has accepted our position.
         if channel.connected() && !channel.source_log.is_empty() {
             return Ok(());
         }
@@ -372,7 +383,7 @@ async fn await_receiver(sql: &mut Session, call: &Call, upstream: &Upstream) -> 
             tracing::info!(upstream = %upstream.member, error = channel.error(), "the receiver is not streaming yet");
             return Ok(());
         }
-        // With a stopped applier too, this would discard what was received.
+        // Restart the receiver only while the applier runs, or the relay logs would be discarded.
         if channel.receiver_errno != 0 && channel.applying && started.elapsed() > RETRY_DELAY {
             sql.run(call, "STOP SLAVE IO_THREAD; START SLAVE IO_THREAD").await?;
             started = tokio::time::Instant::now();
@@ -387,7 +398,7 @@ mod tests {
 
     #[test]
     fn clone_that_lacks_the_members_own_writes_is_detected() {
-        let copy = Snapshot { slave_pos: "0-1-17187".to_owned(), ..Snapshot::default() };
+        let copy = ServerState { slave_pos: "0-1-17187".to_owned(), ..ServerState::default() };
         let primary = Position::Mariadb("0-1-17634,0-2-12162".parse().expect("GTIDs"));
         let lacks = |member| lacks_own_writes(&copy, MemberId(member), Some(&primary)).expect("GTIDs");
         assert_eq!(lacks(1), Some((17634, 17187)));
@@ -395,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn clone_state_includes_origins_that_ended_before_it() {
+    fn clone_gtid_state_includes_servers_whose_last_write_precedes_the_clone() {
         assert_eq!(clone_gtids("0-1-7,0-2-9,0-3-20", "0-2-9"), "0-2-9,0-1-7");
         assert_eq!(clone_gtids("0-1-12,0-2-9", "0-2-9"), "0-2-9", "0-1-8 may or may not be in it: it will come");
         assert_eq!(clone_gtids("0-2-15", "0-2-9"), "0-2-9");

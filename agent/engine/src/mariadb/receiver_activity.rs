@@ -1,10 +1,10 @@
-//! Tracks traffic from the primary, and the time since the last of it.
+//! Tracks how long ago the replica last received anything from the primary.
 
 use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use super::Mariadb;
-use super::state::{self, Channel, Snapshot};
+use super::state::{self, Channel, ServerState};
 use crate::types::ReceiverStatus;
 
 /// After this time, a partly received transaction no longer counts as being in transfer.
@@ -19,10 +19,10 @@ pub(super) struct ReceiverActivity {
     /// File and offset in the primary's binlog.
     file_pos: (String, String),
     /// The newest complete transaction.
-    received: String,
+    received_gtids: String,
     traffic_at: Option<Instant>,
     /// When a part of the next transaction last arrived.
-    partial_at: Option<Instant>,
+    partial_received_at: Option<Instant>,
     polled_at: Option<Instant>,
 }
 
@@ -30,35 +30,40 @@ impl ReceiverActivity {
     /// Returns the milliseconds since the last traffic, and whether a transaction is in transfer.
     fn observe(&mut self, channel: &Channel, now: Instant) -> (u64, bool) {
         let interrupted_at = self.polled_at.replace(now).filter(|at| now.duration_since(*at) > MAX_POLL_GAP);
-        // The primary sends heartbeats only when idle.
-        let complete = self.received != channel.received || self.heartbeats != channel.heartbeats;
+        // The primary sends heartbeats only when idle, so a heartbeat also means that no transaction is in transfer.
+        let complete = self.received_gtids != channel.received_gtids || self.heartbeats != channel.received_heartbeats;
         let file_pos = (channel.source_log.clone(), channel.source_position.clone());
         let has_traffic = complete || self.file_pos != file_pos || self.traffic_at.is_none();
         if has_traffic {
-            // The traffic may date from the start of the interruption. That is assumed unless the next poll finds more.
-            (self.traffic_at, self.partial_at) = (Some(interrupted_at.unwrap_or(now)), (!complete).then_some(now));
-            (self.heartbeats, self.file_pos) = (channel.heartbeats, file_pos);
-            self.received.clone_from(&channel.received);
+            // After a polling gap, date the traffic to the start of the gap. The next poll corrects this if more has arrived.
+            (self.traffic_at, self.partial_received_at) = (Some(interrupted_at.unwrap_or(now)), (!complete).then_some(now));
+            (self.heartbeats, self.file_pos) = (channel.received_heartbeats, file_pos);
+            self.received_gtids.clone_from(&channel.received_gtids);
         }
         let age = |at: Instant| now.duration_since(at);
         let idle = self.traffic_at.filter(|_| !has_traffic).map_or(Duration::ZERO, age);
-        (u64::try_from(idle.as_millis()).unwrap_or(u64::MAX), self.partial_at.is_some_and(|at| age(at) < PARTIAL_TIMEOUT))
+        (
+            u64::try_from(idle.as_millis()).unwrap_or(u64::MAX),
+            self.partial_received_at.is_some_and(|at| age(at) < PARTIAL_TIMEOUT),
+        )
     }
 }
 
 impl Mariadb {
-    pub(super) fn receiver_status(&self, state: &Snapshot, channel: &Channel) -> ReceiverStatus {
-        let applied = state::reached(&state.slave_pos, &channel.received);
-        let (silent_ms, receives) = self.activity.lock().unwrap_or_else(PoisonError::into_inner).observe(channel, Instant::now());
+    pub(super) fn receiver_status(&self, state: &ServerState, channel: &Channel) -> ReceiverStatus {
+        let applied = state::has_reached(&state.slave_pos, &channel.received_gtids);
+        let (silent_ms, receives) =
+            self.receiver_activity.lock().unwrap_or_else(PoisonError::into_inner).observe(channel, Instant::now());
         ReceiverStatus {
             connected: channel.connected(),
             stopped: channel.receiver_stopped(),
-            // An enabled receiver acknowledges as soon as it reconnects.
+            // A receiver with semi-sync enabled counts too, because it acknowledges as soon as it reconnects.
             acknowledges: state.acks_enabled || state.acks_active,
             silent_ms,
             receives,
             lag_ms: if applied { 0 } else { channel.behind_seconds.unwrap_or(0).max(1) * 1000 },
-            unapplied: (channel.delay_seconds == 0).then(|| state::gap_to(&state.slave_pos, &channel.received)),
+            unapplied: (channel.delay_seconds == 0)
+                .then(|| state::transactions_behind(&state.slave_pos, &channel.received_gtids)),
             unapplied_bytes: channel.unapplied_bytes.filter(|_| channel.delay_seconds == 0 && !applied),
             error: match channel.error() {
                 none if none.is_empty() && channel.connected() && !channel.applying => "the applier is not running".to_owned(),
@@ -74,10 +79,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn traffic_before_a_pause_does_not_hide_the_idle_time() {
+    fn traffic_before_a_polling_gap_does_not_hide_the_idle_time() {
         let (mut activity, started) = (ReceiverActivity::default(), Instant::now());
         let mut silent_ms = |heartbeats, ms| {
-            activity.observe(&Channel { heartbeats, ..Channel::default() }, started + Duration::from_millis(ms)).0
+            activity
+                .observe(&Channel { received_heartbeats: heartbeats, ..Channel::default() }, started + Duration::from_millis(ms))
+                .0
         };
         assert_eq!([silent_ms(1, 0), silent_ms(2, 4000), silent_ms(2, 4200)], [0, 0, 4200]);
         assert_eq!([silent_ms(3, 4400), silent_ms(3, 4600)], [0, 200]);
@@ -86,14 +93,14 @@ mod tests {
     #[test]
     fn large_transaction_is_in_transfer_until_complete() {
         let mut activity = ReceiverActivity::default();
-        let mut channel = Channel { received: "0-1-7".to_owned(), source_position: "100".to_owned(), ..Channel::default() };
+        let mut channel = Channel { received_gtids: "0-1-7".to_owned(), source_position: "100".to_owned(), ..Channel::default() };
         assert!(!activity.observe(&channel, Instant::now()).1);
         channel.source_position = "1048676".to_owned();
         assert!(activity.observe(&channel, Instant::now()).1);
         assert!(activity.observe(&channel, Instant::now()).1, "the next part may take a moment");
-        (channel.source_position, channel.received) = ("2097252".to_owned(), "0-1-8".to_owned());
+        (channel.source_position, channel.received_gtids) = ("2097252".to_owned(), "0-1-8".to_owned());
         assert!(!activity.observe(&channel, Instant::now()).1);
-        (channel.source_position, channel.heartbeats) = ("2097300".to_owned(), 1);
+        (channel.source_position, channel.received_heartbeats) = ("2097300".to_owned(), 1);
         assert!(!activity.observe(&channel, Instant::now()).1, "there is nothing to send");
     }
 }

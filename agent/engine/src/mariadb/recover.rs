@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::state::Snapshot;
+use super::state::ServerState;
 use super::{Mariadb, copy, relay, upgrade};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
@@ -17,7 +17,7 @@ impl Mariadb {
         let call = Call::new("recover the relay log", deadline);
         loop {
             match self.recover_once(host, &call).await {
-                // The persistent connection was to the previous server process, or a statement hangs and a new session may succeed.
+                // Retry in a new session: the connection may belong to the previous server process, or a statement may hang.
                 Err(error) if matches!(error.fault, Fault::Unreachable | Fault::Timeout) && call.remaining() > RETRY_DELAY => {
                     tracing::warn!(%error, "the relay log is not fully applied yet, trying again");
                     tokio::time::sleep(RETRY_DELAY).await;
@@ -31,27 +31,27 @@ impl Mariadb {
         let mut sql = self.control(call).await?;
         if !self.upgrade_checked.swap(true, Ordering::Relaxed) {
             let failed = upgrade::run_if_needed(host, &mut sql, call, &self.config).await;
-            self.review_state().outdated = failed;
+            self.table_check_state().upgrade_error = failed;
         }
         copy::init_position(&mut sql, call, &self.config).await?;
         let replayed = self.replay(&mut sql, call).await;
         if replayed.as_ref().is_err_and(|error| error.fault == Fault::Diverged) {
-            // The caller now knows of the divergence. A forced failover may promote the server as it is.
-            self.replayed.store(true, Ordering::Relaxed);
+            // Do not replay again: the caller now knows of the divergence, and a forced failover may promote the server as it is.
+            self.relay_logs_replayed.store(true, Ordering::Relaxed);
         }
         replayed
     }
 
     pub(super) async fn replay(&self, sql: &mut Session, call: &Call) -> Result<(), EngineError> {
-        if self.replayed.load(Ordering::Relaxed) {
+        if self.relay_logs_replayed.load(Ordering::Relaxed) {
             return Ok(());
         }
-        // If a receiver has reported a position since the server's start, a replay has preceded it.
-        let has_received = Snapshot::read(sql, call).await?.channel.is_some_and(|channel| !channel.received.is_empty());
+        // Skip the replay if the receiver has run since the server's start, because a replay always precedes that.
+        let has_received = ServerState::read(sql, call).await?.channel.is_some_and(|channel| !channel.received_gtids.is_empty());
         if !has_received {
             relay::replay(sql, call).await?;
         }
-        self.replayed.store(true, Ordering::Relaxed);
+        self.relay_logs_replayed.store(true, Ordering::Relaxed);
         Ok(())
     }
 }

@@ -1,8 +1,8 @@
 //! Applies a restarted replica's relay logs before anything else, because the server would discard them.
 //!
-//! In GTID mode START SLAVE discards relay logs and asks the primary again; if that is gone, acknowledged transactions are lost.
-//! So the applier alone is started at the first relay event that is not applied, in the file-position mode, which keeps the
-//! files: transactions keep their GTIDs, and `gtid_slave_pos` moves with them.
+//! In GTID mode START SLAVE discards relay logs and asks the primary again; if the primary is gone, acknowledged transactions are
+//! lost. So the applier alone is started at the first unapplied relay event, in file-position mode, which keeps the files.
+//! Transactions keep their GTIDs, and `gtid_slave_pos` advances with them.
 //!
 //! ```text
 //!   relay.000002  … 0-1-6 | 0-1-7      applied: gtid_slave_pos = 0-1-7
@@ -17,7 +17,7 @@ use regent_supervisor::relay::RELAY_LOG;
 
 use super::launch::PARALLEL_APPLY;
 use super::memory_tables;
-use super::state::{AppliedGtids, Snapshot, reached, sequences};
+use super::state::{AppliedGtids, ServerState, has_reached, sequence_per_domain};
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::session::{Call, Row, Session, literal};
 
@@ -34,18 +34,18 @@ const PAGE_SIZE: usize = 20_000;
 #[derive(Debug, Default)]
 struct Backlog {
     /// File and offset of the first event group that is not applied.
-    first: Option<(String, String)>,
+    first_unapplied: Option<(String, String)>,
     /// The newest complete GTID of each domain beyond what was applied.
-    goal: BTreeMap<u64, (u64, String)>,
+    target_gtids: BTreeMap<u64, (u64, String)>,
     applied: AppliedGtids,
     /// The group that is being read.
-    group: Option<EventGroup>,
+    current_group: Option<EventGroup>,
 }
 
 #[derive(Debug)]
 struct EventGroup {
     domain: u64,
-    number: u64,
+    sequence: u64,
     gtid: String,
     /// One statement that commits by itself (DDL).
     standalone: bool,
@@ -53,41 +53,41 @@ struct EventGroup {
 
 /// Applies the relay logs of a server that has not started a receiver or an applier yet. Safe to repeat.
 pub(super) async fn replay(sql: &mut Session, call: &Call) -> Result<(), EngineError> {
-    let state = Snapshot::read(sql, &call.within(SQL_TIMEOUT)).await?;
+    let state = ServerState::read(sql, &call.within(SQL_TIMEOUT)).await?;
     let Some(channel) = state.channel.as_ref().filter(|channel| !channel.relay_log.is_empty()) else { return Ok(()) };
     if !channel.receiver_stopped() || (channel.applying && channel.using_gtid != "No") {
         return Ok(());
     }
     sql.run(&call.within(SQL_TIMEOUT), "STOP SLAVE").await?;
     // Reads the state again, because the applier of an earlier replay may have run until now.
-    let state = Snapshot::read(sql, &call.within(SQL_TIMEOUT)).await?;
+    let state = ServerState::read(sql, &call.within(SQL_TIMEOUT)).await?;
     let backlog = Backlog::read(sql, call, &state).await?;
-    let Some((file, offset)) = &backlog.first else { return Ok(()) };
-    let goal = backlog.goal.values().map(|(_, gtid)| gtid.as_str()).collect::<Vec<_>>().join(",");
+    let Some((file, offset)) = &backlog.first_unapplied else { return Ok(()) };
+    let goal = backlog.target_gtids.values().map(|(_, gtid)| gtid.as_str()).collect::<Vec<_>>().join(",");
     if goal.is_empty() {
         return Ok(());
     }
     memory_tables::open(sql, call).await;
     tracing::info!(from = state.slave_pos, to = goal, file, "applying the relay logs from before the restart");
-    // Uses one applier thread and names a source binlog. A parallel applier that starts in the middle of a relay log compares
-    // that name, and crashes the server with signal 11 if it is empty (11.8.6).
+    // Use one applier thread and a dummy `MASTER_LOG_FILE`. A parallel applier that starts in the middle of a relay log compares
+    // that name, and crashes the server with signal 11 if it is empty (seen on MariaDB 11.8.6).
     let from =
         format!("MASTER_LOG_FILE='binlog.000001', MASTER_LOG_POS=4, RELAY_LOG_FILE={}, RELAY_LOG_POS={offset}", literal(file));
     let batch =
         format!("SET GLOBAL slave_parallel_threads=0; CHANGE MASTER TO MASTER_USE_GTID=no, {from}; START SLAVE SQL_THREAD");
     sql.run(&call.within(SQL_TIMEOUT), &batch).await?;
-    wait_for(sql, call, &goal).await?;
-    // A torn last group is rolled back here: it was never acknowledged.
+    wait_until_applied(sql, call, &goal).await?;
+    // Stopping the applier rolls back an incomplete last transaction, which was never acknowledged.
     Ok(sql.run(&call.within(SQL_TIMEOUT), &format!("STOP SLAVE SQL_THREAD; {PARALLEL_APPLY}")).await?)
 }
 
-async fn wait_for(sql: &mut Session, call: &Call, goal: &str) -> Result<(), EngineError> {
+async fn wait_until_applied(sql: &mut Session, call: &Call, goal: &str) -> Result<(), EngineError> {
     loop {
         let slice = call.remaining().saturating_sub(Duration::from_millis(20)).min(Duration::from_millis(500)).as_secs_f64();
         let step = &call.within(SQL_TIMEOUT);
         sql.run(step, &format!("SELECT MASTER_GTID_WAIT({}, {slice:.3})", literal(goal))).await?;
-        let state = Snapshot::read(sql, step).await?;
-        if reached(&state.slave_pos, goal) {
+        let state = ServerState::read(sql, step).await?;
+        if has_reached(&state.slave_pos, goal) {
             return Ok(());
         }
         let applying = state.channel.as_ref().is_some_and(|channel| channel.applying);
@@ -110,7 +110,7 @@ fn next_file(file: &str) -> Option<String> {
 
 impl Backlog {
     /// Reads all relay logs, starting with the applier's current one.
-    async fn read(sql: &mut Session, call: &Call, state: &Snapshot) -> Result<Self, EngineError> {
+    async fn read(sql: &mut Session, call: &Call, state: &ServerState) -> Result<Self, EngineError> {
         let mut backlog = Self { applied: state.applied()?, ..Self::default() };
         let file = state.channel.as_ref().map_or("", |channel| &channel.relay_log);
         let mut file = file.rsplit('/').next().unwrap_or(file).to_owned();
@@ -121,14 +121,14 @@ impl Backlog {
         loop {
             match backlog.read_file(sql, call, &file).await {
                 Ok(true) => torn = 0,
-                // If the server has opened no relay log, every file number appears empty.
+                // If the server has opened no relay log, every file number appears empty, so give up after a few.
                 Ok(false) if torn == MAX_TORN_FILES => {
                     return Err(call.error(Fault::Server, "the server opened no relay log: see the server log"));
                 }
                 Ok(false) => torn += 1,
-                // "Could not find target log": the last one was read.
+                // "Could not find target log": all relay logs have been read.
                 Err(failed) if failed.number == 1220 && failed.error.detail.contains("find target log") => return Ok(backlog),
-                // A torn end after a power loss. Nothing after it was acknowledged, and any later file is empty.
+                // Tolerate a torn end after a power loss. Nothing after it was acknowledged, and any later file is empty.
                 Err(failed) if failed.number == 1220 && torn < MAX_TORN_FILES => {
                     torn += 1;
                     tracing::warn!(file, error = %failed, "a relay log is torn");
@@ -154,7 +154,7 @@ impl Backlog {
             };
             let events = format!("SHOW RELAYLOG EVENTS IN {} {page}", literal(file));
             let (rows, result) = sql.partial_rows(&call.within(PAGE_TIMEOUT), &events).await;
-            // The events before a torn end may have been acknowledged.
+            // Keep the rows even on an error, because the events before a torn end may have been acknowledged.
             rows.iter().for_each(|row| self.add_row(file, row));
             result?;
             match rows.last() {
@@ -170,9 +170,11 @@ impl Backlog {
 
     fn add_event(&mut self, file: &str, offset: &str, kind: &str, info: &str) {
         if kind == "Gtid" {
-            self.group = EventGroup::parse(info);
-            if self.first.is_none() && self.group.as_ref().is_some_and(|group| !self.applied.contains(&group.gtid)) {
-                self.first = Some((file.to_owned(), offset.to_owned()));
+            self.current_group = EventGroup::parse(info);
+            if self.first_unapplied.is_none()
+                && self.current_group.as_ref().is_some_and(|group| !self.applied.contains(&group.gtid))
+            {
+                self.first_unapplied = Some((file.to_owned(), offset.to_owned()));
             }
             return;
         }
@@ -180,13 +182,13 @@ impl Backlog {
             "Xid" | "XA_prepare" => true,
             "Query" => {
                 let word = info.rsplit("; ").next().unwrap_or(info).trim();
-                self.group.as_ref().is_some_and(|group| group.standalone) || word == "COMMIT" || word == "ROLLBACK"
+                self.current_group.as_ref().is_some_and(|group| group.standalone) || word == "COMMIT" || word == "ROLLBACK"
             }
             _ => false,
         };
-        let ended = if ends_group { self.group.take() } else { None };
+        let ended = if ends_group { self.current_group.take() } else { None };
         if let Some(group) = ended.filter(|group| !self.applied.contains(&group.gtid)) {
-            self.goal.insert(group.domain, (group.number, group.gtid));
+            self.target_gtids.insert(group.domain, (group.sequence, group.gtid));
         }
     }
 }
@@ -195,8 +197,8 @@ impl EventGroup {
     /// Parses "BEGIN GTID 0-1-7" or "GTID 0-1-7", ignoring trailing words.
     fn parse(info: &str) -> Option<Self> {
         let gtid = info.split("GTID ").nth(1)?.split_whitespace().next()?.to_owned();
-        let (domain, number) = sequences(&gtid).into_iter().next()?;
-        Some(Self { domain, number, gtid, standalone: !info.starts_with("BEGIN") && !info.starts_with("XA") })
+        let (domain, number) = sequence_per_domain(&gtid).into_iter().next()?;
+        Some(Self { domain, sequence: number, gtid, standalone: !info.starts_with("BEGIN") && !info.starts_with("XA") })
     }
 }
 
@@ -205,14 +207,14 @@ mod tests {
     use super::*;
 
     fn read(applied: &str, events: &[(&str, &str, &str)]) -> Backlog {
-        let state = Snapshot { slave_pos: applied.to_owned(), ..Snapshot::default() };
+        let state = ServerState { slave_pos: applied.to_owned(), ..ServerState::default() };
         let mut backlog = Backlog { applied: state.applied().expect("GTIDs"), ..Backlog::default() };
         events.iter().for_each(|(offset, kind, info)| backlog.add_event("relay.000003", offset, kind, info));
         backlog
     }
 
     #[test]
-    fn goal_covers_only_complete_unapplied_groups() {
+    fn replay_target_covers_only_complete_unapplied_transactions() {
         let events = [
             ("4", "Format_desc", ""),
             ("300", "Gtid", "BEGIN GTID 0-1-7"),
@@ -223,25 +225,25 @@ mod tests {
             ("540", "Write_rows_v1", "table_id: 18"),
         ];
         let backlog = read("0-1-7", &events);
-        assert_eq!(backlog.first, Some(("relay.000003".to_owned(), "400".to_owned())));
-        assert_eq!(backlog.goal.values().map(|(_, gtid)| gtid.as_str()).collect::<Vec<_>>(), ["0-1-8"]);
+        assert_eq!(backlog.first_unapplied, Some(("relay.000003".to_owned(), "400".to_owned())));
+        assert_eq!(backlog.target_gtids.values().map(|(_, gtid)| gtid.as_str()).collect::<Vec<_>>(), ["0-1-8"]);
     }
 
     #[test]
     fn nothing_is_replayed_when_all_was_applied() {
         let backlog = read("0-2-12", &[("300", "Gtid", "BEGIN GTID 0-1-7"), ("340", "Xid", "")]);
-        assert!(backlog.first.is_none());
+        assert!(backlog.first_unapplied.is_none());
     }
 
     #[test]
     fn sequence_number_used_by_a_local_write_is_still_replayed() {
         let state =
-            Snapshot { binlog_state: "0-1-912,0-2-913".to_owned(), slave_pos: "0-1-912".to_owned(), ..Snapshot::default() };
+            ServerState { binlog_state: "0-1-912,0-2-913".to_owned(), slave_pos: "0-1-912".to_owned(), ..ServerState::default() };
         let mut backlog = Backlog { applied: state.applied().expect("GTIDs"), ..Backlog::default() };
         backlog.add_event("relay.000003", "300", "Gtid", "GTID 0-1-913");
         backlog.add_event("relay.000003", "340", "Query", "drop table a, b");
         backlog.add_event("relay.000003", "400", "Gtid", "BEGIN GTID 0-1-914");
-        assert_eq!(backlog.first, Some(("relay.000003".to_owned(), "300".to_owned())));
+        assert_eq!(backlog.first_unapplied, Some(("relay.000003".to_owned(), "300".to_owned())));
     }
 
     #[test]

@@ -20,7 +20,7 @@ impl Mariadb {
             self.unlock_writes(&mut sql, &call, true).await?;
             write::promote(&mut sql, &call, rule).await?;
         }
-        self.events.resume_later();
+        self.events.spawn_restore_statuses();
         self.spawn_cleanup();
         Ok(())
     }
@@ -29,18 +29,18 @@ impl Mariadb {
     pub(super) async fn stop_writes(&self, deadline: Duration) -> Result<Demoted, EngineError> {
         let call = Call::new("demote", deadline);
         // Reports a refusal instead of a timeout, because a demotion with an unknown outcome gets the server killed.
-        let _guard = tokio::time::timeout(deadline / 2, self.logged_write.lock())
+        let _guard = tokio::time::timeout(deadline / 2, self.binlog_write_mutex.lock())
             .await
             .map_err(|_| call.error(Fault::Refused, "an agent write is waiting for a replica"))?;
         let mut sql = self.control(&call).await?;
         let events = launch::wants_events(&self.config);
-        match write::demote(&mut sql, &call, &self.logged, events).await {
+        match write::demote(&mut sql, &call, &self.binlog_target, events).await {
             Ok((demoted, lock)) => {
                 *self.write_lock.lock().await = lock;
                 Ok(demoted)
             }
             Err(error) => {
-                // If the server stays writable, scheduled events must resume too.
+                // The server may still be writable, so run the promotion cleanup, which restarts the event scheduler.
                 self.spawn_cleanup();
                 Err(error)
             }
@@ -51,7 +51,7 @@ impl Mariadb {
     pub(super) async fn fence(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("fence", deadline);
         let mut sql = self.control(&call).await?;
-        let lock = write::soft_fence(&mut sql, &call, &self.logged, launch::wants_events(&self.config)).await?;
+        let lock = write::soft_fence(&mut sql, &call, &self.binlog_target, launch::wants_events(&self.config)).await?;
         *self.write_lock.lock().await = lock;
         Ok(())
     }
@@ -90,7 +90,7 @@ mod tests {
     #[tokio::test]
     async fn demotion_is_refused_while_an_agent_write_hangs() {
         let server = Mariadb::new(Config { admin_port: 1, ..config(&[]) }).expect("an engine");
-        let _guard = server.logged_write.lock().await;
+        let _guard = server.binlog_write_mutex.lock().await;
         let refused = server.demote(Duration::from_millis(50)).await.expect_err("a write is under way");
         assert_eq!(refused.fault, Fault::Refused, "{refused}");
     }

@@ -10,17 +10,17 @@ use crate::config::Config;
 use crate::mysql_family::session::{Call, SqlError, Target};
 use crate::types::Upstream;
 
-/// A failover may be waiting behind this step.
+/// Short, because a failover may be waiting for this step.
 const TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Failures only delay the reconnect.
+/// Errors are only logged, because they merely delay the reconnect.
 pub(super) async fn end(config: &Config, primary: &Upstream, call: &Call) {
     if let Err(error) = kill_own_dump_threads(config, primary, &call.within(TIMEOUT)).await {
         tracing::info!(%error, "Could not end the previous replication connection on the primary");
     }
 }
 
-/// An account without privileges sees and kills only its own threads.
+/// Logs in with the member's replication account, which can see and kill only its own threads.
 async fn kill_own_dump_threads(config: &Config, primary: &Upstream, call: &Call) -> Result<(), SqlError> {
     let account = receiver_account(config.member, true);
     let mut session = Target::to_member(config, primary.member, (&primary.host, primary.port), &account).connect(call).await?;

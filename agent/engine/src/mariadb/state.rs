@@ -16,11 +16,11 @@ const STATE_SQL: &str = "SELECT @@GLOBAL.read_only AS read_only, @@GLOBAL.gtid_b
     @@GLOBAL.rpl_semi_sync_slave_enabled AS acks, @@GLOBAL.sync_relay_log AS sync_relay_log, @@version AS version; \
     SHOW ALL SLAVES STATUS; SHOW GLOBAL STATUS LIKE 'Rpl\\_semi\\_sync\\_%'";
 
-/// The replica has used one of the primary's sequence numbers for a local transaction.
-const OUT_OF_ORDER: u64 = 1950;
+/// The applier's error when the replica has used one of the primary's sequence numbers for a local transaction.
+const GTID_ORDER_ERROR: u64 = 1950;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Snapshot {
+pub(super) struct ServerState {
     pub(super) read_only: bool,
     /// Newest sequence number per (domain, server) in the binlog. Empty in a fresh clone.
     pub(super) binlog_state: String,
@@ -60,12 +60,12 @@ pub(super) struct Channel {
     pub(super) host: String,
     pub(super) port: String,
     pub(super) user: String,
-    pub(super) heartbeat: String,
+    pub(super) heartbeat_period: String,
     pub(super) using_gtid: String,
     /// Whether TLS is enabled, the CA file, and whether the source is verified.
     pub(super) tls: (bool, String, bool),
     /// `Slave_IO_Running`: `No`, `Connecting`, `Preparing` or `Yes`.
-    pub(super) receiver: String,
+    pub(super) receiver_state: String,
     /// `Slave_SQL_Running`.
     pub(super) applying: bool,
     pub(super) receiver_errno: u64,
@@ -75,24 +75,24 @@ pub(super) struct Channel {
     /// The applier failed after it had begun a statement. DDL or a non-transactional change may have taken effect.
     pub(super) failed_in_statement: bool,
     /// Newest GTID per domain that was received completely; empty after a restart.
-    pub(super) received: String,
-    /// The source's binlog that is read; empty until the source has sent something.
+    pub(super) received_gtids: String,
+    /// The source's binlog file that the receiver reads. Empty until the source has sent something.
     pub(super) source_log: String,
     pub(super) source_position: String,
     /// The relay log that the applier reads.
     pub(super) relay_log: String,
-    pub(super) heartbeats: u64,
+    pub(super) received_heartbeats: u64,
     pub(super) behind_seconds: Option<u64>,
     pub(super) delay_seconds: u64,
     pub(super) unapplied_bytes: Option<u64>,
 }
 
-pub(super) fn parse(text: &str) -> Result<MariadbGtids, EngineError> {
+pub(super) fn parse_gtids(text: &str) -> Result<MariadbGtids, EngineError> {
     text.parse().map_err(|error: PositionError| EngineError::new("read GTIDs", Fault::Server, error.to_string()))
 }
 
 /// The newest sequence number of each domain.
-pub(super) fn sequences(text: &str) -> BTreeMap<u64, u64> {
+pub(super) fn sequence_per_domain(text: &str) -> BTreeMap<u64, u64> {
     let mut numbers = BTreeMap::new();
     for gtid in text.split(',') {
         let mut parts = gtid.trim().split('-').map(|part| part.parse::<u64>().ok());
@@ -105,19 +105,19 @@ pub(super) fn sequences(text: &str) -> BTreeMap<u64, u64> {
 }
 
 /// Whether `position` has reached `goal` in each of its domains. Within one history, comparing sequence numbers suffices.
-pub(super) fn reached(position: &str, goal: &str) -> bool {
-    let current = sequences(position);
-    sequences(goal).iter().all(|(domain, number)| current.get(domain).is_some_and(|newest| newest >= number))
+pub(super) fn has_reached(position: &str, goal: &str) -> bool {
+    let current = sequence_per_domain(position);
+    sequence_per_domain(goal).iter().all(|(domain, number)| current.get(domain).is_some_and(|newest| newest >= number))
 }
 
 /// The number of transactions by which `position` is behind `goal`.
-pub(super) fn gap_to(position: &str, goal: &str) -> u64 {
-    let current = sequences(position);
+pub(super) fn transactions_behind(position: &str, goal: &str) -> u64 {
+    let current = sequence_per_domain(position);
     let gap = |(domain, number): (u64, u64)| number.saturating_sub(current.get(&domain).copied().unwrap_or_default());
-    sequences(goal).into_iter().map(gap).fold(0, u64::saturating_add)
+    sequence_per_domain(goal).into_iter().map(gap).fold(0, u64::saturating_add)
 }
 
-impl Snapshot {
+impl ServerState {
     pub(super) async fn read(sql: &mut Session, call: &Call) -> Result<Self, SqlError> {
         let mut snapshot = Self::default();
         for row in sql.rows(call, STATE_SQL).await? {
@@ -154,28 +154,28 @@ impl Snapshot {
 
     /// Includes `gtid_slave_pos`, because a fresh clone has those transactions but no binlog.
     pub(super) fn executed(&self) -> Result<MariadbGtids, EngineError> {
-        parse(&format!("{},{}", self.binlog_state, self.slave_pos))
+        parse_gtids(&format!("{},{}", self.binlog_state, self.slave_pos))
     }
 
     /// Covers all received or executed transactions.
     pub(super) fn position(&self) -> Result<Position, EngineError> {
-        let received = self.channel.as_ref().map_or("", |channel| channel.received.as_str());
-        parse(&format!("{},{},{received}", self.binlog_state, self.slave_pos)).map(Position::Mariadb)
+        let received = self.channel.as_ref().map_or("", |channel| channel.received_gtids.as_str());
+        parse_gtids(&format!("{},{},{received}", self.binlog_state, self.slave_pos)).map(Position::Mariadb)
     }
 
     /// Newest GTID per domain that was executed, wherever it came from.
-    pub(super) fn newest(&self) -> Result<String, EngineError> {
-        Ok(parse(&format!("{},{}", self.binlog_pos, self.slave_pos))?.newest_per_domain())
+    pub(super) fn newest_gtids(&self) -> Result<String, EngineError> {
+        Ok(parse_gtids(&format!("{},{}", self.binlog_pos, self.slave_pos))?.newest_per_domain())
     }
 
     pub(super) fn applied(&self) -> Result<AppliedGtids, EngineError> {
-        Ok(AppliedGtids { executed: self.executed()?, replicated: sequences(&self.slave_pos) })
+        Ok(AppliedGtids { executed: self.executed()?, replicated: sequence_per_domain(&self.slave_pos) })
     }
 
     /// Whether every completely received transaction is applied.
     pub(super) fn is_drained(&self) -> Result<bool, EngineError> {
         let applied = self.applied()?;
-        Ok(self.channel.as_ref().is_none_or(|channel| channel.received.split(',').all(|gtid| applied.contains(gtid))))
+        Ok(self.channel.as_ref().is_none_or(|channel| channel.received_gtids.split(',').all(|gtid| applied.contains(gtid))))
     }
 
     /// Whether this is a clone that has written no binlog yet.
@@ -185,11 +185,11 @@ impl Snapshot {
 }
 
 impl AppliedGtids {
-    /// A sequence number in the local binlog counts only for its own server ID. A replica's local write, such as interrupted DDL
-    /// that crash recovery completed, takes the number of the next replicated transaction.
+    /// Whether `gtid` is applied. A sequence number in the local binlog counts only for its own server ID, because a replica's
+    /// local write (such as interrupted DDL that crash recovery completed) takes the number of the next replicated transaction.
     pub(super) fn contains(&self, gtid: &str) -> bool {
         let is_replicated = |(domain, number)| self.replicated.get(domain).is_some_and(|newest| newest >= number);
-        sequences(gtid).iter().all(is_replicated) || gtid.parse().is_ok_and(|one| self.executed.contains(&one))
+        sequence_per_domain(gtid).iter().all(is_replicated) || gtid.parse().is_ok_and(|one| self.executed.contains(&one))
     }
 }
 
@@ -200,34 +200,34 @@ impl Channel {
             host: text("Master_Host"),
             port: text("Master_Port"),
             user: text("Master_User"),
-            heartbeat: text("Slave_heartbeat_period"),
+            heartbeat_period: text("Slave_heartbeat_period"),
             using_gtid: text("Using_Gtid"),
             tls: (row.flag("Master_SSL_Allowed"), text("Master_SSL_CA_File"), row.flag("Master_SSL_Verify_Server_Cert")),
-            receiver: text("Slave_IO_Running"),
+            receiver_state: text("Slave_IO_Running"),
             applying: row.flag("Slave_SQL_Running"),
             receiver_errno: row.number("Last_IO_Errno").unwrap_or(0),
             receiver_error: text("Last_IO_Error"),
             applier_errno: row.number("Last_SQL_Errno").unwrap_or(0),
             applier_error: without_values(row.text("Last_SQL_Error")),
             failed_in_statement: row.text("Last_SQL_Error").contains("on query"),
-            received: text("Gtid_IO_Pos"),
+            received_gtids: text("Gtid_IO_Pos"),
             source_log: text("Master_Log_File"),
             source_position: text("Read_Master_Log_Pos"),
             relay_log: text("Relay_Log_File"),
-            heartbeats: row.number("Slave_received_heartbeats").unwrap_or(0),
+            received_heartbeats: row.number("Slave_received_heartbeats").unwrap_or(0),
             behind_seconds: row.number("Seconds_Behind_Master"),
             delay_seconds: row.number("SQL_Delay").unwrap_or(0),
-            unapplied_bytes: crate::mysql_family::relay::unapplied_bytes(row, "Master"),
+            unapplied_bytes: crate::mysql_family::relay_log::unapplied_bytes(row, "Master"),
         }
     }
 
     pub(super) fn receiver_stopped(&self) -> bool {
-        self.receiver == "No"
+        self.receiver_state == "No"
     }
 
-    /// Whether the receiver streams. After a fatal refusal it still shows "Yes" until its thread has exited.
+    /// Whether the receiver streams. After the source's fatal error 1236, it still shows "Yes" until its thread has exited.
     pub(super) fn connected(&self) -> bool {
-        self.receiver == "Yes" && !self.is_refused()
+        self.receiver_state == "Yes" && !self.is_refused()
     }
 
     fn is_refused(&self) -> bool {
@@ -243,14 +243,14 @@ impl Channel {
         }
     }
 
-    /// Whether the applier stopped cleanly at an errant transaction. The error stays after that has been removed.
-    pub(super) fn hit_errant(&self) -> bool {
-        self.applier_errno == OUT_OF_ORDER && !self.failed_in_statement
+    /// Whether the applier stopped cleanly at an errant transaction. The error remains after the transaction has been removed.
+    pub(super) fn stopped_at_errant(&self) -> bool {
+        self.applier_errno == GTID_ORDER_ERROR && !self.failed_in_statement
     }
 
     /// Whether only a reclone helps: the source lacks the requested transactions, or the rows differ from the source's.
     pub(super) fn diverged(&self) -> bool {
-        self.is_refused() || self.applier_errno == OUT_OF_ORDER || DIVERGENCE_ERRORS.contains(&self.applier_errno)
+        self.is_refused() || self.applier_errno == GTID_ORDER_ERROR || DIVERGENCE_ERRORS.contains(&self.applier_errno)
     }
 }
 
@@ -259,38 +259,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn goal_is_reached_by_sequence_number_per_domain() {
-        assert!(reached("0-2-9", "0-1-7"));
-        assert!(!reached("0-2-6", "0-1-7"));
-        assert!(!reached("0-2-9", "0-1-7,1-1-1"));
-        assert!(reached("", ""));
+    fn gtid_positions_are_compared_by_sequence_number_per_domain() {
+        assert!(has_reached("0-2-9", "0-1-7"));
+        assert!(!has_reached("0-2-6", "0-1-7"));
+        assert!(!has_reached("0-2-9", "0-1-7,1-1-1"));
+        assert!(has_reached("", ""));
     }
 
     #[test]
     fn local_write_does_not_mask_an_unapplied_transaction() {
-        let channel = Channel { received: "0-1-913".to_owned(), ..Channel::default() };
-        let state = |binlog: &str, replicated: &str| Snapshot {
+        let channel = Channel { received_gtids: "0-1-913".to_owned(), ..Channel::default() };
+        let state = |binlog: &str, replicated: &str| ServerState {
             binlog_state: binlog.to_owned(),
             slave_pos: replicated.to_owned(),
             channel: Some(channel.clone()),
-            ..Snapshot::default()
+            ..ServerState::default()
         };
-        let drained = |state: Snapshot| state.is_drained().expect("GTIDs");
+        let drained = |state: ServerState| state.is_drained().expect("GTIDs");
         assert!(!drained(state("0-1-912,0-2-913", "0-1-912")));
         assert!(drained(state("0-1-913,0-2-914", "0-2-300")), "its own binlog has it");
         assert!(drained(state("", "0-2-914")), "a fresh copy");
     }
 
     #[test]
-    fn refused_receiver_is_disconnected_while_its_thread_exits() {
-        let ending = Channel { receiver: "Yes".to_owned(), receiver_errno: 1236, ..Channel::default() };
+    fn receiver_with_error_1236_counts_as_disconnected_while_its_thread_exits() {
+        let ending = Channel { receiver_state: "Yes".to_owned(), receiver_errno: 1236, ..Channel::default() };
         assert!(!ending.connected() && ending.diverged());
-        assert!(Channel { receiver: "Yes".to_owned(), ..Channel::default() }.connected());
+        assert!(Channel { receiver_state: "Yes".to_owned(), ..Channel::default() }.connected());
     }
 
     #[test]
     fn fresh_clone_counts_its_cloned_position_as_executed() {
-        let copy = Snapshot { slave_pos: "0-1-7".to_owned(), ..Snapshot::default() };
+        let copy = ServerState { slave_pos: "0-1-7".to_owned(), ..ServerState::default() };
         assert!(copy.is_fresh_clone());
         assert_eq!(copy.executed().expect("GTIDs").to_string(), "0-1-7");
     }
@@ -303,7 +303,7 @@ mod tests {
         for number in rows_and_tables.into_iter().chain(applied_twice) {
             assert!(diverged(number), "{number}");
         }
-        // None, a full disk, a lock, a deadlock.
+        // No error, a full disk, a lock wait timeout, a deadlock.
         for number in [0, 1021, 1205, 1213] {
             assert!(!diverged(number), "{number}");
         }

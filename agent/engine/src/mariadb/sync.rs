@@ -1,11 +1,11 @@
-//! Reads and changes the sync set on the primary.
+//! Reads and changes the sync set on the primary: the replicas whose semi-sync acknowledgements release commits.
 
 use std::time::Duration;
 
 use regent_core::{MemberId, Position};
 
 use super::accounts::{lock_sql, member_of, member_sql, receiver_account};
-use super::state::Snapshot;
+use super::state::ServerState;
 use super::write::semi_sync_value;
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
@@ -47,11 +47,11 @@ async fn sessions_of(sql: &mut Session, call: &Call, member: MemberId) -> Result
     Ok(rows.iter().filter(is_match).filter_map(|row| row.number("id")).collect())
 }
 
-/// See [`crate::traits::SyncReplication::attached`].
-pub(super) async fn attached(sql: &mut Session, call: &Call) -> Result<Vec<Attached>, EngineError> {
+/// See [`crate::traits::SyncReplication::connected_replicas`].
+pub(super) async fn list_replicas(sql: &mut Session, call: &Call) -> Result<Vec<Attached>, EngineError> {
     let mut replicas: Vec<Attached> = Vec::new();
     let threads = dump_threads(sql, call).await?;
-    end_foreign_acks(sql, call, &threads).await?;
+    kill_nonmember_semisync(sql, call, &threads).await?;
     for replica in threads.into_iter().filter_map(|thread| thread.replica) {
         // An earlier connection's thread may still be exiting. A member counts once, with the flags of all its threads.
         match replicas.iter_mut().find(|known| known.member == replica.member) {
@@ -66,9 +66,9 @@ pub(super) async fn attached(sql: &mut Session, call: &Call) -> Result<Vec<Attac
     Ok(replicas)
 }
 
-/// A non-member may read the binlog, but its acknowledgement would release a commit that no member has. MariaDB reports only how
-/// many replicas acknowledge, not which.
-async fn end_foreign_acks(sql: &mut Session, call: &Call, threads: &[DumpThread]) -> Result<(), EngineError> {
+/// Kills the dump threads of all non-members if any of them uses semi-sync, because MariaDB reports only how many replicas
+/// acknowledge, not which. A non-member may read the binlog, but its acknowledgement would release a commit that no member has.
+async fn kill_nonmember_semisync(sql: &mut Session, call: &Call, threads: &[DumpThread]) -> Result<(), EngineError> {
     let foreign: Vec<&DumpThread> = threads.iter().filter(|thread| thread.replica.is_none()).collect();
     if foreign.is_empty() {
         return Ok(());
@@ -85,21 +85,21 @@ async fn end_foreign_acks(sql: &mut Session, call: &Call, threads: &[DumpThread]
     Ok(())
 }
 
-/// See [`crate::traits::SyncReplication::set_rule`].
-pub(super) async fn set_rule(sql: &mut Session, call: &Call, rule: &SyncRule) -> Result<(), EngineError> {
+/// See [`crate::traits::SyncReplication::set_sync_rule`].
+pub(super) async fn set_semi_sync(sql: &mut Session, call: &Call, rule: &SyncRule) -> Result<(), EngineError> {
     let value = semi_sync_value(call, rule)?;
     Ok(sql.run(call, &format!("SET GLOBAL rpl_semi_sync_master_enabled={value}")).await?)
 }
 
-/// The marker of [`crate::traits::SyncReplication::confirm_rule`].
+/// The binlogged write whose acknowledgement proves that semi-sync is in force.
 ///
-/// Transactions that were flushed before the rule was in force never wait. The marker is flushed after them, and its
-/// acknowledgement covers them, because a replica receives in order. The position is read after that.
+/// Transactions that were flushed before semi-sync was enabled never wait. The marker is flushed after them, and its
+/// acknowledgement covers them, because a replica receives in order. The position is read after that acknowledgement.
 pub(super) const MARKER: &str = "REPLACE INTO regent.marker VALUES (1, NOW(6))";
 
-/// Checks that this primary enforces a sync rule, and returns its position.
-pub(super) async fn position_under_rule(sql: &mut Session, call: &Call) -> Result<Position, EngineError> {
-    let state = Snapshot::read(sql, call).await?;
+/// Checks that semi-sync is active on this primary, and returns its position.
+pub(super) async fn semi_sync_position(sql: &mut Session, call: &Call) -> Result<Position, EngineError> {
+    let state = ServerState::read(sql, call).await?;
     let status = sql.row(call, "SHOW GLOBAL STATUS LIKE 'Rpl\\_semi\\_sync\\_master\\_status'").await?;
     if state.read_only {
         return Err(call.error(Fault::ReadOnly, "only a serving primary has a sync rule"));
@@ -110,11 +110,11 @@ pub(super) async fn position_under_rule(sql: &mut Session, call: &Call) -> Resul
     Ok(Position::Mariadb(state.executed()?))
 }
 
-/// See [`crate::traits::SyncReplication::exclude`].
+/// Locks a member's replication accounts and ends its sessions, so that it can no longer acknowledge.
 pub(super) async fn exclude(sql: &mut Session, call: &Call, member: MemberId) -> Result<(), EngineError> {
     sql.run(call, &lock_sql(member, "LOCK")).await?;
-    // Ends all its sessions, because one that logged in just before the lock may become a dump thread later. Requires two empty
-    // polls, because a new session may not be listed yet.
+    // End all the member's sessions, because one that logged in just before the lock may become a dump thread later. Require two
+    // empty polls, because a new session may not be listed yet.
     let mut empty_polls = 0;
     while empty_polls < 2 {
         let sessions = sessions_of(sql, call, member).await?;
@@ -127,7 +127,7 @@ pub(super) async fn exclude(sql: &mut Session, call: &Call, member: MemberId) ->
     Ok(())
 }
 
-/// See [`crate::traits::SyncReplication::include`].
+/// Unlocks a member's replication accounts, or creates them if they are missing.
 pub(super) async fn include(sql: &mut Session, call: &Call, config: &Config, member: MemberId) -> Result<(), EngineError> {
     let names = [true, false].map(|acknowledges| literal(&receiver_account(member, acknowledges))).join(", ");
     let query = format!("SELECT COUNT(*) AS accounts FROM mysql.global_priv WHERE User IN ({names}) AND Host = '%'");

@@ -10,7 +10,7 @@ use regent_core::{EngineKind, Position};
 use regent_supervisor::protocol::Start;
 
 use super::relay::{self, SQL_TIMEOUT};
-use super::state::Snapshot;
+use super::state::ServerState;
 use super::{Mariadb, copy};
 use crate::error::EngineError;
 use crate::host::Host;
@@ -27,16 +27,16 @@ const ENABLE_WRITES: &str = "SET GLOBAL read_only=OFF";
 
 #[async_trait]
 impl TemporaryOps for Mariadb {
-    async fn copy(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
+    async fn copy_for_backup(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
         copy::reclone(host, &self.config, donor).await
     }
 
-    async fn read_all(&self, deadline: Duration) -> Result<u64, EngineError> {
+    async fn scan_all_tables(&self, deadline: Duration) -> Result<u64, EngineError> {
         let call = Call::new("read all tables", deadline);
-        temporary::read_all(&mut *self.control(&call).await?, &call).await
+        temporary::read_all_tables(&mut *self.control(&call).await?, &call).await
     }
 
-    async fn try_out(&self, deadline: Duration) -> Result<(), EngineError> {
+    async fn smoke_test(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("test the copy", deadline);
         temporary::test_write(&mut *self.control(&call).await?, &call, ENABLE_WRITES).await
     }
@@ -49,32 +49,33 @@ impl TemporaryOps for Mariadb {
         temporary::relocate(host, &self.config, check_only).await
     }
 
-    fn replay(&self, start: Start, _target: &Position) -> Start {
-        temporary::replay_start(start)
+    fn configure_replay(&self, start: Start, _target: &Position) -> Start {
+        temporary::with_replay_options(start)
     }
 
     /// Returns once the whole binlog is applied.
     async fn begin(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("apply the binlog", deadline);
         let mut sql = self.control(&call).await?;
-        let snapshot = Snapshot::read(&mut sql, &call.within(SQL_TIMEOUT)).await?;
+        let snapshot = ServerState::read(&mut sql, &call.within(SQL_TIMEOUT)).await?;
         if snapshot.is_fresh_clone() {
-            // The base backup's transactions are in no local binlog.
+            // The base backup's transactions are in no local binlog, so seed the binlog's GTID state with them.
             let set_gtids = format!("SET GLOBAL gtid_binlog_state={}", literal(&snapshot.slave_pos));
             sql.run(&call.within(SQL_TIMEOUT), &set_gtids).await?;
         }
         if !temporary::memory_tables(&mut sql, &call).await?.is_empty() {
-            // The binlog changes MEMORY rows that no base backup has. A table filter would skip those tables' DDL too.
+            // The binlog changes MEMORY rows that no base backup has, so ignore missing rows. A table filter would skip those
+            // tables' DDL too.
             sql.run(&call.within(SQL_TIMEOUT), "SET GLOBAL slave_exec_mode = IDEMPOTENT").await?;
         }
         sql.run(&call.within(SQL_TIMEOUT), ATTACH_RELAY_LOGS).await?;
         relay::replay(&mut sql, &call).await
     }
 
-    async fn replayed(&self, _host: &dyn Host, deadline: Duration) -> Result<ReplayProgress, EngineError> {
+    async fn replay_progress(&self, _host: &dyn Host, deadline: Duration) -> Result<ReplayProgress, EngineError> {
         let call = Call::new("read the position", deadline);
         let mut sql = self.monitor.lock(&call).await?;
-        let position = Position::Mariadb(Snapshot::read(&mut sql, &call).await?.executed()?);
+        let position = Position::Mariadb(ServerState::read(&mut sql, &call).await?.executed()?);
         Ok(ReplayProgress { position, is_over: true, work: temporary::io_activity(&mut sql, &call).await? })
     }
 
@@ -83,7 +84,7 @@ impl TemporaryOps for Mariadb {
         temporary::review_restored(&mut *self.control(&call).await?, &call, handover, EngineKind::Mariadb).await
     }
 
-    async fn finish(&self, _host: &dyn Host, _target: &Position, deadline: Duration) -> Result<(), EngineError> {
+    async fn finish_replay(&self, _host: &dyn Host, _target: &Position, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("end the previous data incarnation", deadline);
         Ok(self.control(&call).await?.run(&call, "STOP SLAVE; RESET SLAVE ALL").await?)
     }

@@ -18,8 +18,8 @@ const ACTION: &str = "upgrade the system tables";
 const CONSEQUENCE: &str = "procedures, events or accounts may fail";
 /// Upgrading only the system tables normally takes seconds.
 const TIMEOUT: Duration = Duration::from_secs(3600);
-/// `mariadb-upgrade` records its version in the first file (the second before MariaDB 11). A clone lacks that file, and has its
-/// donor's version in the third (the fourth before MariaDB 11.1).
+/// `mariadb-upgrade` records its version in `mariadb_upgrade_info` (`mysql_upgrade_info` before MariaDB 11). A clone lacks that
+/// file, and has its donor's version in `mariadb_backup_info` (`xtrabackup_info` before 11.1).
 const VERSION_FILES: [&str; 4] = ["mariadb_upgrade_info", "mysql_upgrade_info", "mariadb_backup_info", "xtrabackup_info"];
 
 /// Upgrades system tables of another major version. A failure does not prevent replication, and is returned for the operator.
@@ -49,15 +49,16 @@ pub(super) fn outdated_error() -> EngineError {
 
 /// Whether the system tables have an older major version than the server. `mariadb-upgrade` refuses newer ones.
 pub(super) async fn is_needed(sql: &mut Session, call: &Call, config: &Config) -> Result<bool, EngineError> {
-    Ok(versions(sql, call, config).await?.is_some_and(|row| is_mismatch(&row) && newer_version(&row).is_none()))
+    Ok(read_versions(sql, call, config).await?.is_some_and(|row| is_mismatch(&row) && newer_version(&row).is_none()))
 }
 
-/// The system tables' major version, if it is newer than the server's. The server then lacks their procedures, events and accounts.
-pub(super) async fn newer_schema(sql: &mut Session, call: &Call, config: &Config) -> Result<Option<String>, SqlError> {
-    Ok(versions(sql, call, config).await?.as_ref().and_then(newer_version))
+/// The system tables' major version, if it is newer than the server's. The server then cannot use the procedures, events and
+/// accounts in them.
+pub(super) async fn newer_schema_version(sql: &mut Session, call: &Call, config: &Config) -> Result<Option<String>, SqlError> {
+    Ok(read_versions(sql, call, config).await?.as_ref().and_then(newer_version))
 }
 
-async fn versions(sql: &mut Session, call: &Call, config: &Config) -> Result<Option<Row>, SqlError> {
+async fn read_versions(sql: &mut Session, call: &Call, config: &Config) -> Result<Option<Row>, SqlError> {
     let files = VERSION_FILES.map(|file| format!("LOAD_FILE({})", literal(&config.data_dir.join(file).to_string_lossy())));
     let query = format!("SELECT @@version AS now, CONVERT(COALESCE({}) USING utf8mb4) AS noted", files.join(", "));
     sql.row(&call.within(SQL_TIMEOUT), &query).await

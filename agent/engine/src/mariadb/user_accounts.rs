@@ -1,5 +1,5 @@
-//! Password rotation for user accounts. A MariaDB account can have several authentication methods. The old password is the second
-//! one, stored with its expiry time.
+//! Password rotation for user accounts. A MariaDB account can have several authentication methods, so the old password is kept as
+//! a second method, with its expiry time.
 
 use std::time::Duration;
 
@@ -9,13 +9,13 @@ use super::Mariadb;
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::session::{Call, Row, literal};
 use crate::user_accounts;
-use crate::user_accounts::{ACTION, Login, NewPassword, UserAccounts, native_hash, old_still_valid, refused};
+use crate::user_accounts::{ACTION, Login, NewPassword, UserAccounts, native_hash, old_password_valid_error, refused};
 
 /// A key in the account's `Priv` JSON: `{"hash": …, "until": Unix seconds}`. The server preserves unknown keys.
-const OLD_KEY: &str = "regent_old_password";
+const OLD_PASSWORD_KEY: &str = "regent_old_password";
 const PLUGIN: &str = "mysql_native_password";
 
-fn columns() -> String {
+fn account_columns() -> String {
     format!(
         "User AS name, Host AS host, JSON_VALUE(Priv, '$.plugin') AS plugin, JSON_VALUE(Priv, '$.authentication_string') AS stored, \
          (SELECT 'Y' IN (u.Super_priv, u.Create_user_priv, u.Grant_priv, u.Insert_priv, u.Update_priv, u.Delete_priv, u.File_priv, \
@@ -25,8 +25,8 @@ fn columns() -> String {
          ON r.User = m.Role AND r.Host = '' WHERE m.User = p.User AND m.Host = p.Host \
          AND 'Y' IN (r.Super_priv, r.Create_user_priv, r.Grant_priv, r.Insert_priv, r.Update_priv)) AS powerful, \
          IF(JSON_COMPACT(JSON_QUERY(Priv, '$.auth_or')) = '[{{}}]', 0, COALESCE(JSON_LENGTH(Priv, '$.auth_or'), 0)) AS ways, \
-         JSON_VALUE(Priv, '$.{OLD_KEY}.until') AS until, \
-         JSON_UNQUOTE(JSON_SEARCH(Priv, 'one', JSON_VALUE(Priv, '$.{OLD_KEY}.hash'), NULL, '$.auth_or')) AS place"
+         JSON_VALUE(Priv, '$.{OLD_PASSWORD_KEY}.until') AS until, \
+         JSON_UNQUOTE(JSON_SEARCH(Priv, 'one', JSON_VALUE(Priv, '$.{OLD_PASSWORD_KEY}.hash'), NULL, '$.auth_or')) AS place"
     )
 }
 
@@ -54,7 +54,7 @@ impl UserAccounts for Mariadb {
 
     async fn end_old_passwords(&self, now: u64, deadline: Duration) -> Result<Option<u64>, EngineError> {
         let call = Call::new("expire old passwords", deadline);
-        let accounts = self.accounts_where(&format!("JSON_EXISTS(Priv, '$.{OLD_KEY}')"), &call).await?;
+        let accounts = self.accounts_where(&format!("JSON_EXISTS(Priv, '$.{OLD_PASSWORD_KEY}')"), &call).await?;
         let (expired, pending): (Vec<&Row>, Vec<&Row>) =
             accounts.iter().partition(|account| account.number("until").is_none_or(|until| until <= now));
         if !expired.is_empty() {
@@ -68,16 +68,16 @@ impl UserAccounts for Mariadb {
 
 impl Mariadb {
     async fn accounts_where(&self, filter: &str, call: &Call) -> Result<Vec<Row>, EngineError> {
-        let sql = format!("SELECT {} FROM mysql.global_priv p WHERE {filter}", columns());
-        Ok(self.logged.connect(call).await?.rows(call, &sql).await?)
+        let sql = format!("SELECT {} FROM mysql.global_priv p WHERE {filter}", account_columns());
+        Ok(self.binlog_target.connect(call).await?.rows(call, &sql).await?)
     }
 
     /// Updates the grant table directly, because a replica's password policy may refuse a hash.
     async fn write_accounts(&self, changes: Vec<String>, call: &Call) -> Result<(), EngineError> {
         let busy = || call.error(Fault::Refused, "another agent write is in progress: try again");
-        // The agent bypasses `read_only`, so this lock keeps its write from following a demotion.
-        let _guard = tokio::time::timeout_at(call.deadline, self.logged_write.lock()).await.map_err(|_| busy())?;
-        let mut session = self.logged.connect(call).await?;
+        // The agent bypasses `read_only`, so hold this lock to keep the write from happening after a demotion.
+        let _guard = tokio::time::timeout_at(call.deadline, self.binlog_write_mutex.lock()).await.map_err(|_| busy())?;
+        let mut session = self.binlog_target.connect(call).await?;
         let writable = session.is_writable(call).await?;
         if !writable {
             return Err(call.error(Fault::ReadOnly, "the server is no longer the primary"));
@@ -105,20 +105,20 @@ fn rotate_sql(account: &Row, request: &NewPassword, hash: &str) -> Result<Option
     }
     let Some(until) = request.keep_until else {
         let changed = if stored == hash { "Priv".to_owned() } else { with_password("Priv", hash, request.now) };
-        return Ok((stored != hash || has_old).then(|| update_sql(account, &without_old(account, &changed))));
+        return Ok((stored != hash || has_old).then(|| update_sql(account, &without_old_password(account, &changed))));
     };
     if stored == hash {
         return Ok(None);
     }
     if has_old && account.number("until").is_none_or(|until| until > request.now) {
-        return Err(old_still_valid(name));
+        return Err(old_password_valid_error(name));
     }
     let old = literal(stored);
-    // In the server's format, `{}` stands for the method that is stored outside the list.
+    // In `auth_or`, `{}` stands for the account's main method, which is stored outside the list.
     let methods = format!("JSON_ARRAY(JSON_OBJECT(), JSON_OBJECT('plugin', '{PLUGIN}', 'authentication_string', {old}))");
     let record = format!("JSON_OBJECT('hash', {old}, 'until', {until})");
     let changed = with_password("Priv", hash, request.now);
-    Ok(Some(update_sql(account, &format!("JSON_SET({changed}, '$.auth_or', {methods}, '$.{OLD_KEY}', {record})"))))
+    Ok(Some(update_sql(account, &format!("JSON_SET({changed}, '$.auth_or', {methods}, '$.{OLD_PASSWORD_KEY}', {record})"))))
 }
 
 fn with_password(priv_: &str, hash: &str, now: u64) -> String {
@@ -126,17 +126,17 @@ fn with_password(priv_: &str, hash: &str, now: u64) -> String {
 }
 
 fn expire_sql(account: &Row) -> String {
-    update_sql(account, &without_old(account, "Priv"))
+    update_sql(account, &without_old_password(account, "Priv"))
 }
 
-/// Keeps any authentication methods that users have added since.
-fn without_old(account: &Row, priv_: &str) -> String {
+/// The SQL expression that removes the old password. Keeps any authentication methods that users have added since the rotation.
+fn without_old_password(account: &Row, priv_: &str) -> String {
     let path = account.optional("place").and_then(|path| path.strip_suffix(".authentication_string"));
     match path {
-        Some(_) if account.number("ways") == Some(2) => format!("JSON_REMOVE({priv_}, '$.auth_or', '$.{OLD_KEY}')"),
-        Some(path) => format!("JSON_REMOVE({priv_}, {}, '$.{OLD_KEY}')", literal(path)),
-        // After a user's ALTER USER, the server leaves a list that has only the current password.
-        None if account.number("ways") == Some(0) => format!("JSON_REMOVE({priv_}, '$.auth_or', '$.{OLD_KEY}')"),
-        None => format!("JSON_REMOVE({priv_}, '$.{OLD_KEY}')"),
+        Some(_) if account.number("ways") == Some(2) => format!("JSON_REMOVE({priv_}, '$.auth_or', '$.{OLD_PASSWORD_KEY}')"),
+        Some(path) => format!("JSON_REMOVE({priv_}, {}, '$.{OLD_PASSWORD_KEY}')", literal(path)),
+        // After a user's ALTER USER, `auth_or` has only the current password, so remove the whole list.
+        None if account.number("ways") == Some(0) => format!("JSON_REMOVE({priv_}, '$.auth_or', '$.{OLD_PASSWORD_KEY}')"),
+        None => format!("JSON_REMOVE({priv_}, '$.{OLD_PASSWORD_KEY}')"),
     }
 }

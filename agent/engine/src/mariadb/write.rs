@@ -7,17 +7,17 @@ use regent_core::{EngineKind, Position};
 use super::accounts::ADMIN;
 use super::launch::REJECT_CLIENTS;
 use super::receive::drain;
-use super::state::Snapshot;
+use super::state::ServerState;
 use super::write_lock;
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::clients;
 use crate::mysql_family::session::{Call, Row, Session, SqlError, Target, literal};
 use crate::types::{Demoted, SyncRule};
 
-/// Time reserved for the statements after the one that may block.
+/// Time reserved for the fencing steps after `SET GLOBAL read_only`, which may block.
 const TIME_RESERVE: Duration = Duration::from_millis(300);
 
-/// The reserve for a demotion. If its refusal arrives too late, the agent kills a healthy server.
+/// Time reserved to report a failed demotion before the agent times out and kills a healthy server.
 const DEMOTE_RESERVE: Duration = Duration::from_secs(1);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
@@ -26,27 +26,27 @@ const POLL_INTERVAL: Duration = Duration::from_millis(3);
 pub(super) const PROBE: &str = "REPLACE INTO regent.probe VALUES (1, NOW(6))";
 
 /// The sessions of clients.
-const CLIENTS: &str = "FROM information_schema.processlist WHERE user NOT IN ('system user', 'event_scheduler', 'regent', 'regent_check') \
+const FROM_CLIENT_SESSIONS: &str = "FROM information_schema.processlist WHERE user NOT IN ('system user', 'event_scheduler', 'regent', 'regent_check') \
     AND command NOT LIKE 'Binlog Dump%' AND command NOT IN ('Daemon', 'Slave_IO', 'Slave_SQL', 'Slave_worker')";
 
-/// Narrows [`CLIENTS`] to DDL that started before writes were stopped.
+/// Narrows [`FROM_CLIENT_SESSIONS`] to DDL that started before writes were stopped.
 const LATE_DDL: &str = "AND info REGEXP '^(?s)(\\\\s|/\\\\*.*?\\\\*/|(--|#).*?\\\\n)*+\
     (alter|create|drop|grant|rename|revoke|set\\\\s+statement|truncate)\\\\b' \
     AND time_ms > TIMESTAMPDIFF(MICROSECOND, @closed, SYSDATE(6)) / 1000 - 100";
 
 /// See [`crate::traits::Health::probe_write`]. The session writes no binlog.
 pub(super) async fn probe(sql: &mut Session, call: &Call) -> Result<(), EngineError> {
-    // The agent's account could write to a read-only server.
+    // Check `read_only` explicitly, because the agent's account bypasses it.
     if !sql.is_writable(call).await? {
         return Err(call.error(Fault::ReadOnly, "read_only is ON"));
     }
     Ok(sql.run(call, PROBE).await?)
 }
 
-/// See [`crate::traits::Replication::promote`]. The caller runs the cleanup.
+/// Applies the relay logs and enables writes. The caller then runs [`finish_promotion`].
 pub(super) async fn promote(sql: &mut Session, call: &Call, rule: &SyncRule) -> Result<(), EngineError> {
     let semi_sync = semi_sync_value(call, rule)?;
-    let mut state = Snapshot::read(sql, call).await?;
+    let mut state = ServerState::read(sql, call).await?;
     let is_receiving = state.channel.as_ref().is_some_and(|channel| !channel.receiver_stopped());
     if is_receiving || !state.is_drained()? {
         sql.run(call, "STOP SLAVE IO_THREAD").await?;
@@ -57,8 +57,8 @@ pub(super) async fn promote(sql: &mut Session, call: &Call, rule: &SyncRule) -> 
     } else {
         String::new()
     };
-    // One round trip, which ends at the first failed statement. The applier stops first, or it would itself wait forever for
-    // acknowledgements under the rule.
+    // One round trip, which ends at the first failed statement. Stop the applier before enabling semi-sync, or its commits would
+    // wait forever for acknowledgements.
     let batch = format!(
         "STOP SLAVE; {set_gtids}SET GLOBAL rpl_semi_sync_slave_enabled=OFF; SET GLOBAL rpl_semi_sync_master_enabled={semi_sync}; \
          SET GLOBAL read_only=OFF; SET GLOBAL init_connect=''; {PROBE}; SELECT @@GLOBAL.read_only AS read_only"
@@ -81,8 +81,8 @@ pub(super) fn semi_sync_value(call: &Call, rule: &SyncRule) -> Result<&'static s
 
 /// Removes a promoted server's old channel, and starts the event scheduler if the user wants `events`.
 pub(super) async fn finish_promotion(sql: &mut Session, call: &Call, events: bool) -> Result<(), SqlError> {
-    // A server that has been fenced or become a replica since keeps its channel, and runs no events.
-    let state = Snapshot::read(sql, call).await?;
+    // Do nothing if the server has been fenced or has become a replica since the promotion.
+    let state = ServerState::read(sql, call).await?;
     if state.read_only {
         return Ok(());
     }
@@ -103,7 +103,7 @@ pub(super) async fn demote(
         if failed.number == 0 {
             return Err(failed.into());
         }
-        let blockers = blockers(sql, call).await.unwrap_or_default();
+        let blockers = describe_blockers(sql, call).await.unwrap_or_default();
         return Err(call.error(Fault::Refused, format!("writes could not be stopped in time: {blockers}")));
     }
     if events {
@@ -115,10 +115,10 @@ pub(super) async fn demote(
         Ok(lock) => lock,
         Err(error) => return Err(abort_demotion(sql, call, &error.detail).await),
     };
-    // Nothing refuses the demotion from here on.
+    // From here on, the demotion is no longer rolled back.
     admit_clients(sql, call, false).await?;
     clients::close_after_reply(EngineKind::Mariadb, sql, call).await?;
-    let state = Snapshot::read(sql, call).await?;
+    let state = ServerState::read(sql, call).await?;
     if !state.read_only {
         return Err(call.error(Fault::Server, "read_only was switched off outside Regent"));
     }
@@ -132,11 +132,11 @@ pub(super) async fn set_read_only(sql: &mut Session, call: &Call, timeout: Durat
         .await
 }
 
-/// A statement that passed the `read_only` check and then waited continues afterwards. The server checks again at table locks and
-/// commits, but not for DDL. That DDL would be acknowledged but missing from the final position.
+/// Kills DDL that passed the `read_only` check and then waited. The server checks again at table locks and commits, but not for
+/// DDL, so that DDL would be acknowledged but missing from the final position.
 async fn end_late_ddl(sql: &mut Session, call: &Call) -> Result<(), EngineError> {
     loop {
-        let late = sql.rows(call, &format!("SELECT id {CLIENTS} {LATE_DDL}")).await?;
+        let late = sql.rows(call, &format!("SELECT id {FROM_CLIENT_SESSIONS} {LATE_DDL}")).await?;
         if late.is_empty() {
             return Ok(());
         }
@@ -148,7 +148,8 @@ async fn end_late_ddl(sql: &mut Session, call: &Call) -> Result<(), EngineError>
     }
 }
 
-/// `read_only` allows XA PREPARE, so a prepared transaction could exist only on this server.
+/// Ends all client sessions if XA has been used. `read_only` allows XA PREPARE, so a prepared transaction could otherwise exist
+/// only on this server.
 async fn end_xa_clients(sql: &mut Session, call: &Call) -> Result<(), EngineError> {
     let xa_starts = sql.row(call, "SHOW GLOBAL STATUS LIKE 'Com_xa_start'").await?;
     if xa_starts.is_none_or(|row| row.number("Value") == Some(0)) {
@@ -158,7 +159,7 @@ async fn end_xa_clients(sql: &mut Session, call: &Call) -> Result<(), EngineErro
     clients::close_after_reply(EngineKind::Mariadb, sql, call).await?;
     kill_soft(sql, call, "CONNECTION", &sessions).await?;
     let ids: Vec<&str> = sessions.iter().map(|row| row.text("id")).chain(["0"]).collect();
-    while sql.row(call, &format!("SELECT id {CLIENTS} AND id IN ({})", ids.join(", "))).await?.is_some() {
+    while sql.row(call, &format!("SELECT id {FROM_CLIENT_SESSIONS} AND id IN ({})", ids.join(", "))).await?.is_some() {
         if call.remaining() < DEMOTE_RESERVE / 2 {
             return Err(abort_demotion(sql, call, "sessions that may use XA did not end").await);
         }
@@ -167,9 +168,9 @@ async fn end_xa_clients(sql: &mut Session, call: &Call) -> Result<(), EngineErro
     Ok(())
 }
 
-/// Enables writes again, and returns the refusal.
+/// Enables writes again, and returns the error that explains why the demotion failed.
 async fn abort_demotion(sql: &mut Session, call: &Call, reason: &str) -> EngineError {
-    let blockers = blockers(sql, call).await.unwrap_or_default();
+    let blockers = describe_blockers(sql, call).await.unwrap_or_default();
     match sql.run(call, "SET GLOBAL read_only=OFF").await {
         Ok(()) => call.error(Fault::Refused, format!("{reason}: {blockers}")),
         Err(failed) => failed.into(),
@@ -177,9 +178,9 @@ async fn abort_demotion(sql: &mut Session, call: &Call, reason: &str) -> EngineE
 }
 
 /// Describes the sessions that may block a demotion: busy ones first, then idle ones, which may hold locks.
-async fn blockers(sql: &mut Session, call: &Call) -> Result<String, EngineError> {
+async fn describe_blockers(sql: &mut Session, call: &Call) -> Result<String, EngineError> {
     let query = format!(
-        "SELECT id, user, host, time_ms, IFNULL(state, '') AS state, LEFT(IFNULL(info, command), 80) AS doing {CLIENTS} \
+        "SELECT id, user, host, time_ms, IFNULL(state, '') AS state, LEFT(IFNULL(info, command), 80) AS doing {FROM_CLIENT_SESSIONS} \
          ORDER BY command = 'Sleep', time_ms DESC LIMIT 5"
     );
     let rows = sql.rows(call, &query).await?;
@@ -206,7 +207,7 @@ pub(super) async fn soft_fence(
         let detail = format!("{}; the server must be killed", failed.error.detail);
         return Err(call.error(if failed.number == 0 { failed.fault() } else { Fault::Timeout }, detail));
     }
-    let state = Snapshot::read(sql, call).await?;
+    let state = ServerState::read(sql, call).await?;
     if !state.read_only {
         return Err(call.error(Fault::Server, "read_only was switched off outside Regent"));
     }
@@ -229,7 +230,7 @@ pub(super) async fn end_clients(sql: &mut Session, call: &Call) -> Result<(), En
 }
 
 async fn client_sessions(sql: &mut Session, call: &Call) -> Result<Vec<Row>, SqlError> {
-    sql.rows(call, &format!("SELECT id {CLIENTS} AND user NOT LIKE '{ADMIN}\\_m%'")).await
+    sql.rows(call, &format!("SELECT id {FROM_CLIENT_SESSIONS} AND user NOT LIKE '{ADMIN}\\_m%'")).await
 }
 
 pub(super) async fn kill_soft(sql: &mut Session, call: &Call, scope: &str, sessions: &[Row]) -> Result<(), EngineError> {

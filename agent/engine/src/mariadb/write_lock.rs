@@ -16,7 +16,8 @@ use crate::mysql_family::session::{Call, Session, Target};
 const BYPASS_ACCOUNTS: &str = "SELECT 1 FROM mysql.global_priv WHERE CAST(JSON_VALUE(Priv, '$.access') AS UNSIGNED) & (8589934592 | 32768) <> 0 \
     AND User NOT LIKE 'regent%' AND User <> 'mariadb.sys' LIMIT 1";
 
-/// Sessions that wait for the lock or have uncommitted changes. Events run as their definer, which may be `regent`.
+/// Sessions that wait for the lock or have uncommitted changes. `regent` is not excluded, because events run as their definer,
+/// which may be that account.
 const PENDING_WRITERS: &str = "SELECT id FROM information_schema.processlist WHERE user <> 'system user' AND command NOT LIKE 'Binlog Dump%' \
     AND (state LIKE 'Waiting for % lock' OR id IN (SELECT trx_mysql_thread_id FROM information_schema.innodb_trx \
     WHERE trx_rows_modified > 0))";
@@ -43,7 +44,7 @@ pub(super) async fn release(mut lock: Session, sql: &mut Session, call: &Call, s
     if !still_primary {
         end_writers(sql, call).await?;
     }
-    // Losing the session also releases the lock.
+    // An error is harmless, because losing the session also releases the lock.
     if let Err(error) = lock.run(call, "UNLOCK TABLES").await {
         tracing::debug!(%error, "the lock was lost with its session");
     }

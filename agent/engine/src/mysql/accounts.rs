@@ -23,37 +23,37 @@ use crate::{user_accounts, verify};
 pub(super) const CLONE_ACCOUNT: &str = "regent_clone";
 
 /// The SQL that resets lost passwords. A user account also keeps its old password.
-pub(super) const DIALECT: Dialect = Dialect {
-    auth: auth_clause,
-    user_auth: |password| format!("IDENTIFIED BY {} RETAIN CURRENT PASSWORD", literal(password.reveal())),
-    read_only: "super_read_only",
-    // No password policy can inspect a hash.
-    policies: ["DO 0"; 2],
+pub(super) const PASSWORD_RESET_DIALECT: Dialect = Dialect {
+    auth_clause,
+    user_auth_clause: |password| format!("IDENTIFIED BY {} RETAIN CURRENT PASSWORD", literal(password.reveal())),
+    read_only_variable: "super_read_only",
+    // No policy needs to be disabled, because password policies cannot inspect a hash.
+    policy_bypass_sql: ["DO 0"; 2],
 };
 
 /// What `probe_write` writes.
 pub(super) const PROBE: &str = "INSERT INTO regent.probe (id, at) VALUES (1, NOW(6)) ON DUPLICATE KEY UPDATE at = NOW(6)";
 
-/// The binlogged marker, which replicas acknowledge like any client commit.
+/// A binlogged write that proves that semi-sync is in force, because replicas acknowledge it like any client commit.
 pub(super) const MARKER: &str = "INSERT INTO regent.marker (id, at) VALUES (1, NOW(6)) ON DUPLICATE KEY UPDATE at = NOW(6)";
 
-/// The `--init-file` for a new data directory. `owner` is the password with which the bootstrap scripts log in.
-pub(super) fn bootstrap_sql(config: &Config, members: &[MemberId], owner: &Secret) -> String {
+/// The `--init-file` for a new data directory. The bootstrap scripts log in with `owner_password`.
+pub(super) fn bootstrap_sql(config: &Config, members: &[MemberId], owner_password: &Secret) -> String {
     let mut lines = agent_only_sql(config);
     lines.extend(config.root_password.iter().flat_map(|password| root_sql(password, &config.root_host)));
     lines.extend(cluster_sql(config, members));
     lines.extend(check_account_sql(&config.admin_password));
-    if let Some(database) = config.first_database() {
+    if let Some(database) = config.initial_database() {
         lines.push(format!("CREATE DATABASE IF NOT EXISTS {}{}", identifier(database), charset_clause(config)));
     }
     if let Some(application) = &config.application {
         lines.push(create_user(&application.user, "%", &application.password));
-        // In a grant an underscore in a database's name is a wildcard.
+        // Escape `_` and `%`, which are wildcards in the database name of a grant.
         let database = application.database.replace('\\', "\\\\").replace('_', "\\_").replace('%', "\\%");
         let grant =
             |privileges: &str, user: &str| format!("GRANT {privileges} ON {}.* TO {}@'%'", identifier(&database), literal(user));
         lines.push(grant(application.owner.as_ref().map_or("ALL", |_| user_accounts::WRITE_PRIVILEGES), &application.user));
-        for (user, password, privileges) in user_accounts::extra_accounts(application, owner) {
+        for (user, password, privileges) in user_accounts::extra_accounts(application, owner_password) {
             lines.extend([create_user(user, "%", &password), grant(privileges, user)]);
         }
     }
@@ -63,7 +63,7 @@ pub(super) fn bootstrap_sql(config: &Config, members: &[MemberId], owner: &Secre
 /// Members' accounts and Regent's tables; safe to repeat.
 pub(super) fn cluster_sql(config: &Config, members: &[MemberId]) -> Vec<String> {
     let mut lines: Vec<String> = members.iter().flat_map(|member| member_sql(*member, &config.replication_password)).collect();
-    lines.push(create_internal(CLONE_ACCOUNT, "%", &config.replication_password));
+    lines.push(create_internal_user(CLONE_ACCOUNT, "%", &config.replication_password));
     lines.push(format!("GRANT BACKUP_ADMIN ON *.* TO '{CLONE_ACCOUNT}'@'%'"));
     lines.push("CREATE DATABASE IF NOT EXISTS regent".to_owned());
     lines.extend(["probe", "marker"].map(|table| {
@@ -72,12 +72,13 @@ pub(super) fn cluster_sql(config: &Config, members: &[MemberId]) -> Vec<String> 
     lines
 }
 
-/// The read-only account, with the agent's password. It uses the admin port, so it takes no connection from clients.
+/// Creates the read-only account for consistency checks, with the agent's password. It uses the admin port, so it takes no
+/// connection from clients.
 pub(crate) fn check_account_sql(password: &Secret) -> [String; 3] {
     let name = format!("'{}'@'127.0.0.1'", verify::ACCOUNT);
     [
         format!("DROP USER IF EXISTS {name}"),
-        create_internal(verify::ACCOUNT, "127.0.0.1", password),
+        create_internal_user(verify::ACCOUNT, "127.0.0.1", password),
         format!("GRANT SELECT, SERVICE_CONNECTION_ADMIN ON *.* TO {name}"),
     ]
 }
@@ -90,10 +91,10 @@ pub(super) fn scratch_sql(config: &Config) -> String {
 /// A member's replication account, unlocked, with this password; safe to repeat.
 pub(super) fn member_sql(member: MemberId, password: &Secret) -> Vec<String> {
     let name = replication_account(member);
-    vec![create_internal(&name, "%", password), format!("GRANT REPLICATION SLAVE ON *.* TO '{name}'@'%'")]
+    vec![create_internal_user(&name, "%", password), format!("GRANT REPLICATION SLAVE ON *.* TO '{name}'@'%'")]
 }
 
-/// The variant for a login with limited privileges. `comment` identifies the account later.
+/// Like [`member_sql`], for a login with limited privileges. `comment` identifies the account later.
 pub(super) fn tagged_member_sql(member: MemberId, password: &Secret, comment: &str) -> Vec<String> {
     let mut lines = member_sql(member, password);
     lines[0] += &format!(" COMMENT {}", literal(comment));
@@ -104,7 +105,7 @@ pub(super) fn tagged_member_sql(member: MemberId, password: &Secret, comment: &s
 const BYPASS_PRIVILEGES: &str =
     "CONNECTION_ADMIN, SYSTEM_VARIABLES_ADMIN, SESSION_VARIABLES_ADMIN, REPLICATION_SLAVE_ADMIN, SUPER";
 
-/// Creates `root` for users of the image, with all privileges except those that bypass fencing.
+/// Creates `root`, as users of the container image expect, with all privileges except those that bypass fencing.
 fn root_sql(password: &Secret, host: &str) -> Vec<String> {
     let login = format!("IDENTIFIED WITH caching_sha2_password BY {}", literal(password.reveal()));
     let revoke = |name: &str| format!("REVOKE {BYPASS_PRIVILEGES} ON *.* FROM {name}");
@@ -118,7 +119,8 @@ fn root_sql(password: &Secret, host: &str) -> Vec<String> {
     lines
 }
 
-/// For a source server. Includes the agent's account, because members get it with the data. User accounts are unchanged.
+/// Creates Regent's accounts and tables on a migration's source server. Includes the agent's account, because members get it with
+/// the cloned data. User accounts are unchanged.
 pub(super) fn source_sql(config: &Config, members: &[MemberId]) -> Vec<String> {
     agent_sql(config).into_iter().chain(cluster_sql(config, members)).collect()
 }
@@ -126,7 +128,7 @@ pub(super) fn source_sql(config: &Config, members: &[MemberId]) -> Vec<String> {
 fn agent_sql(config: &Config) -> Vec<String> {
     let mut lines = Vec::new();
     for host in ["127.0.0.1", "localhost"] {
-        lines.push(create_internal("regent", host, &config.admin_password));
+        lines.push(create_internal_user("regent", host, &config.admin_password));
         lines.push(format!("GRANT ALL ON *.* TO 'regent'@'{host}' WITH GRANT OPTION"));
     }
     lines
@@ -134,13 +136,13 @@ fn agent_sql(config: &Config) -> Vec<String> {
 
 fn agent_only_sql(config: &Config) -> Vec<String> {
     let mut lines = agent_sql(config);
-    // `--initialize-insecure` creates root without a password.
+    // Lock root, which `--initialize-insecure` creates without a password.
     lines.push("ALTER USER 'root'@'localhost' ACCOUNT LOCK".to_owned());
     lines
 }
 
 /// Creates one of Regent's accounts. It never expires, or `default_password_lifetime` would lock out all agents on the same day.
-fn create_internal(user: &str, host: &str, password: &Secret) -> String {
+fn create_internal_user(user: &str, host: &str, password: &Secret) -> String {
     format!("CREATE USER IF NOT EXISTS '{user}'@'{host}' {} PASSWORD EXPIRE NEVER", auth_clause(password))
 }
 
@@ -155,17 +157,18 @@ fn create_user(user: &str, host: &str, password: &Secret) -> String {
     format!("CREATE USER {}@'{host}' IDENTIFIED WITH caching_sha2_password BY {password}", literal(user))
 }
 
-/// The user's `sql_mode` also applies to the init file. With `NO_BACKSLASH_ESCAPES`, a password would gain an extra backslash.
+/// Resets the user's `sql_mode`, which also applies to the init file. With `NO_BACKSLASH_ESCAPES`, a password would gain an extra
+/// backslash.
 const PREAMBLE: &str = "SET SESSION sql_mode = '';\n";
 
 /// Formats statements for `--init-file`, one per line.
 pub(super) fn init_file(lines: &[String]) -> String {
-    // A line feed in a password would end the statement.
+    // Escape line breaks, because one in a password would end the statement.
     let line = |line: &String| line.replace('\n', "\\n").replace('\r', "\\r") + ";\n";
     std::iter::once(PREAMBLE.to_owned()).chain(lines.iter().map(line)).collect()
 }
 
-/// The user's character set and collation, which the server ignores during initialization.
+/// The `CREATE DATABASE` clause for the user's character set and collation, which the server ignores during initialization.
 fn charset_clause(config: &Config) -> String {
     let clause = |(name, value): &(String, String)| {
         let is_safe = value.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');

@@ -4,35 +4,35 @@ use regent_core::MemberId;
 use regent_supervisor::protocol::Rpc;
 
 use super::{Mysql, accounts};
-use crate::adoption::{OWN_ACCOUNTS, SQL_TIMEOUT, stop, wait_until_up};
+use crate::adoption::{REGENT_ACCOUNTS_SQL, SQL_TIMEOUT, stop, wait_until_up};
 use crate::config::Secret;
 use crate::error::EngineError;
 use crate::host::Host;
 use crate::mysql_family::session::Call;
 use crate::traits::*;
 
-const ADOPT: &str = "adopt the data";
-const UNDO: &str = "undo the adoption";
+const ADOPT_ACTION: &str = "adopt the data";
+const UNDO_ACTION: &str = "undo the adoption";
 const ENABLE_WRITES: &str = "SET GLOBAL super_read_only = OFF; SET GLOBAL read_only = OFF";
 const BLOCK_WRITES: &str = "SET GLOBAL super_read_only = ON";
 
 impl Mysql {
     pub(super) async fn adopt_data(&self, host: &dyn Host, members: &[MemberId]) -> Result<(), EngineError> {
-        // No user account has this password, so none is reset.
-        let renewal = self.renew(&Secret::new("\0"));
-        host.ask(Rpc::Start(renewal.start), SQL_TIMEOUT).await?;
+        // A password-reset start creates the agent's account. No user account has this dummy password, so none is reset.
+        let renewal = self.password_reset_start(&Secret::new("\0"));
+        host.call_supervisor(Rpc::Start(renewal.start), SQL_TIMEOUT).await?;
         let result = async {
-            wait_until_up(self, host, ADOPT).await?;
-            host.ask(Rpc::Write { files: renewal.after }, SQL_TIMEOUT).await?;
+            wait_until_up(self, host, ADOPT_ACTION).await?;
+            host.call_supervisor(Rpc::Write { files: renewal.after }, SQL_TIMEOUT).await?;
             self.create_objects(members).await
         };
         let result = result.await;
-        let stopped = stop(self, host, ADOPT).await;
+        let stopped = stop(self, host, ADOPT_ACTION).await;
         result.and(stopped)
     }
 
     async fn create_objects(&self, members: &[MemberId]) -> Result<(), EngineError> {
-        let call = Call::new(ADOPT, SQL_TIMEOUT);
+        let call = Call::new(ADOPT_ACTION, SQL_TIMEOUT);
         let mut unlogged = self.unlogged.lock(&call).await?;
         let statements = accounts::cluster_sql(&self.config, members);
         unlogged.run(&call, &format!("{ENABLE_WRITES}; {}", statements.join("; "))).await?;
@@ -42,22 +42,22 @@ impl Mysql {
     }
 
     pub(super) async fn undo_adoption(&self, host: &dyn Host) -> Result<(), EngineError> {
-        // An attempt that was interrupted may have dropped the agent's own account.
-        let renewal = self.renew(&Secret::new("\0"));
-        host.ask(Rpc::Start(renewal.start), SQL_TIMEOUT).await?;
+        // Use a password-reset start, which recreates the agent's account: an interrupted attempt may have dropped it.
+        let renewal = self.password_reset_start(&Secret::new("\0"));
+        host.call_supervisor(Rpc::Start(renewal.start), SQL_TIMEOUT).await?;
         let result = async {
-            wait_until_up(self, host, UNDO).await?;
-            host.ask(Rpc::Write { files: renewal.after }, SQL_TIMEOUT).await?;
-            let call = Call::new(UNDO, SQL_TIMEOUT);
+            wait_until_up(self, host, UNDO_ACTION).await?;
+            host.call_supervisor(Rpc::Write { files: renewal.after }, SQL_TIMEOUT).await?;
+            let call = Call::new(UNDO_ACTION, SQL_TIMEOUT);
             let mut session = self.unlogged.lock(&call).await?;
             session.run(&call, &format!("{ENABLE_WRITES}; DROP DATABASE IF EXISTS regent")).await?;
             let names: Vec<String> =
-                session.rows(&call, OWN_ACCOUNTS).await?.iter().map(|row| row.text("name").to_owned()).collect();
+                session.rows(&call, REGENT_ACCOUNTS_SQL).await?.iter().map(|row| row.text("name").to_owned()).collect();
             // This drops the agent's account too, but its session survives.
             Ok(session.run(&call, &format!("RESET REPLICA ALL; DROP USER {}", names.join(", "))).await?)
         };
         let result = result.await;
-        let stopped = stop(self, host, UNDO).await;
+        let stopped = stop(self, host, UNDO_ACTION).await;
         result.and(stopped)
     }
 }

@@ -9,26 +9,27 @@ use crate::error::{EngineError, Fault};
 use crate::mysql_family::session::Call;
 use crate::replication_tls::anchors_path;
 
-/// Whether `source_ca` shows that the receiver connects directly to a member. At any other address an impostor could get the
-/// password: another site is remote, and the agent's verifying relay frees its port when the agent exits.
+/// Whether `source_ca` shows that the receiver connects directly to a member. Only then may it resume without verification. At
+/// any other address an impostor could get the password: another site is remote, and the agent's verifying relay frees its port
+/// when the agent exits.
 fn is_member_ca(source_ca: &str, config: &Config) -> bool {
     let others = [MemberId::SOURCE, config.member];
     others.iter().all(|other| anchors_path(&config.data_dir, *other).display().to_string() != source_ca)
 }
 
 impl Mysql {
-    /// A channel remembers its CA file. An older agent would change the source without changing that file, and the server would
-    /// then reject every later primary. See [`crate::traits::BinlogReplication::hand_on`].
+    /// Clears the channel's `SOURCE_SSL_CA`. An older agent would change the source without changing the CA file, and the server
+    /// would then reject every later primary. See [`crate::traits::BinlogReplication::prepare_agent_handover`].
     pub(super) async fn clear_source_ca(&self, keeps_running: bool, call: &Call) -> Result<(), EngineError> {
         let mut session = self.control(call).await?;
         let state = State::read(&mut session, call).await?;
         let Some(channel) = state.channel.filter(|channel| !channel.source_ca.is_empty()) else { return Ok(()) };
         if !channel.applier_on {
-            // A change of source would discard what was received.
+            // With the applier stopped, `CHANGE REPLICATION SOURCE` would discard the relay logs.
             return Err(call.error(Fault::Refused, "the applier is not running"));
         }
-        // A server that is about to stop does not send its password to an unverified source.
-        let resumes = keeps_running && channel.receiver != "OFF" && is_member_ca(&channel.source_ca, &self.config);
+        // If the server is about to stop, leave the receiver stopped, so that it sends no password to an unverified source.
+        let resumes = keeps_running && channel.receiver_state != "OFF" && is_member_ca(&channel.source_ca, &self.config);
         let restart = if resumes { "; START REPLICA IO_THREAD" } else { "" };
         let sql = format!("STOP REPLICA IO_THREAD; CHANGE REPLICATION SOURCE TO SOURCE_SSL_CA = ''{restart}");
         Ok(session.run(call, &sql).await?)

@@ -28,14 +28,14 @@ struct LoginState {
     /// Has two valid values during a rotation.
     password: Secret,
     /// Passwords that the server has refused.
-    refused: BTreeSet<String>,
+    refused_passwords: BTreeSet<String>,
 }
 
 impl AuthCache {
     pub(super) fn new(config: &Config) -> Self {
         let account = |user: &str, password: &Secret| {
             let (user, password) = (user.to_owned(), password.clone());
-            LoginState { user, password, refused: BTreeSet::new() }
+            LoginState { user, password, refused_passwords: BTreeSet::new() }
         };
         let application = config.application.as_ref().map(|application| account(&application.user, &application.password));
         // If root is restricted to other hosts, the agent cannot log in with it.
@@ -48,19 +48,19 @@ impl AuthCache {
         let mut entries = self.accounts.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(account) = entries.iter_mut().find(|account| account.user == user) {
             account.password.prefer(password);
-            account.refused.remove(password);
+            account.refused_passwords.remove(password);
         }
         drop(entries);
         self.warm();
     }
 
-    /// Logs in in the background. A refused password is not retried, because it has been changed and repeated failures may lock
-    /// the account.
+    /// Logs in with each account in a background task. A refused password is not retried, because it has been changed and
+    /// repeated failures may lock the account.
     pub(super) fn warm(&self) {
         let (port, known) = (self.port, Arc::clone(&self.accounts));
         tokio::spawn(async move {
             let entries = known.lock().unwrap_or_else(PoisonError::into_inner).clone();
-            for LoginState { user, password, refused } in entries {
+            for LoginState { user, password, refused_passwords: refused } in entries {
                 let passwords = spawn_blocking(move || password.known()).await.unwrap_or_default();
                 for text in passwords.into_iter().filter(|text| !refused.contains(text)) {
                     let target = Target::new("127.0.0.1", port, &user, &Secret::new(text.clone()));
@@ -71,7 +71,7 @@ impl AuthCache {
                     if error.fault() == Fault::Denied {
                         let mut entries = known.lock().unwrap_or_else(PoisonError::into_inner);
                         for account in entries.iter_mut().filter(|known| known.user == user) {
-                            account.refused.insert(text.clone());
+                            account.refused_passwords.insert(text.clone());
                         }
                     }
                 }

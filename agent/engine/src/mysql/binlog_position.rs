@@ -11,15 +11,15 @@ use regent_core::EngineKind;
 use regent_core::position::GtidSet;
 
 use crate::error::{EngineError, Fault};
-use crate::mysql_family::dump::log_status;
+use crate::mysql_family::dump::binlog_status_sql;
 use crate::mysql_family::session::{Call, Session, literal};
 
 /// Allows 64 GiB per binlog file.
 const OFFSET_BITS: u32 = 36;
 /// Replaces the UUID's version group. No real server UUID has this value.
-const NO_VERSION: &str = "0000";
+const PSEUDO_UUID_VERSION: &str = "0000";
 
-/// The end of a transaction, or of a file's header.
+/// A binlog position at the end of a transaction or of a file's header.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct BinlogPosition {
     /// The UUID of its GTID encoding: see [`pseudo_uuid`].
@@ -27,18 +27,18 @@ pub(super) struct BinlogPosition {
     file: String,
     offset: u64,
     /// The encoded file and offset. It is at least 1, and increases along the binlog.
-    number: u64,
+    encoded: u64,
 }
 
 /// The UUID that stands for the binlog of server `uuid`. It differs from the server's own, and is unique to that server.
 fn pseudo_uuid(uuid: &str) -> String {
-    let group = |(index, group)| if index == 2 { NO_VERSION } else { group };
+    let group = |(index, group)| if index == 2 { PSEUDO_UUID_VERSION } else { group };
     uuid.split('-').enumerate().map(group).collect::<Vec<_>>().join("-")
 }
 
-/// Whether `text`, a UUID or a GTID set, contains such a UUID.
+/// Whether `text`, a UUID or a GTID set, contains a UUID made by [`pseudo_uuid`].
 pub(super) fn has_pseudo_uuid(text: &str) -> bool {
-    text.split(',').any(|source| source.split('-').nth(2) == Some(NO_VERSION))
+    text.split(',').any(|source| source.split('-').nth(2) == Some(PSEUDO_UUID_VERSION))
 }
 
 impl BinlogPosition {
@@ -46,13 +46,13 @@ impl BinlogPosition {
     pub(super) fn new(uuid: &str, file: &str, offset: u64) -> Option<Self> {
         let index: u64 = file.rsplit_once('.')?.1.parse().ok()?;
         let fits = (1..1 << (63 - OFFSET_BITS)).contains(&index) && offset < 1 << OFFSET_BITS;
-        fits.then(|| Self { uuid: uuid.to_owned(), file: file.to_owned(), offset, number: (index << OFFSET_BITS) + offset })
+        fits.then(|| Self { uuid: uuid.to_owned(), file: file.to_owned(), offset, encoded: (index << OFFSET_BITS) + offset })
     }
 
     /// The current binlog position of this session's server.
     pub(super) async fn end_of_log(session: &mut Session, call: &Call) -> Result<Self, EngineError> {
         let server = session.row(call, "SELECT @@server_uuid AS uuid, @@version AS version").await?.unwrap_or_default();
-        let log = session.row(call, log_status(EngineKind::Mysql, server.text("version"))).await?;
+        let log = session.row(call, binlog_status_sql(EngineKind::Mysql, server.text("version"))).await?;
         let position =
             log.and_then(|log| Self::new(&pseudo_uuid(server.text("uuid")), log.text("File"), log.number("Position")?));
         position.ok_or_else(|| {
@@ -61,25 +61,25 @@ impl BinlogPosition {
     }
 
     pub(super) fn latest(self, other: Self) -> Self {
-        if other.number > self.number { other } else { self }
+        if other.encoded > self.encoded { other } else { self }
     }
 
     /// The GTID set that stands for the binlog up to this position.
     pub(super) fn gtids(&self) -> GtidSet {
         let mut gtids = GtidSet::default();
-        gtids.insert(&self.uuid, 1, self.number);
+        gtids.insert(&self.uuid, 1, self.encoded);
         gtids
     }
 
     /// Whether `position` extends further into this binlog.
     pub(super) fn is_behind(&self, position: &GtidSet) -> bool {
         let mut next = GtidSet::default();
-        next.insert(&self.uuid, self.number + 1, self.number + 1);
+        next.insert(&self.uuid, self.encoded + 1, self.encoded + 1);
         position.contains(&next)
     }
 
     /// The `CHANGE REPLICATION SOURCE` options that resume replication from this position.
-    pub(super) fn options(&self) -> String {
+    pub(super) fn change_source_options(&self) -> String {
         format!(
             "SOURCE_LOG_FILE = {}, SOURCE_LOG_POS = {}, SOURCE_AUTO_POSITION = 0, ASSIGN_GTIDS_TO_ANONYMOUS_TRANSACTIONS = {}",
             literal(&self.file),

@@ -1,4 +1,4 @@
-//! The chain of the certificate that MySQL generates in its data directory.
+//! Installs the chain of the certificate that MySQL generates in its data directory.
 
 use std::time::Duration;
 
@@ -18,13 +18,13 @@ const TLS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Mysql {
     pub(super) async fn install_chain(&self, host: &dyn Host, chain: String, call: &Call) -> Result<(), EngineError> {
-        // A connection of its own, so that no promotion waits for it.
+        // Use a separate connection, so that a promotion never waits for the TLS reload.
         let mut session = self.client_port.connect(call).await?;
         let rows = session.rows(call, "SELECT @@ssl_cert AS file").await?;
         if rows.iter().all(|row| row.text("file") != FILE) {
             return Ok(());
         }
-        // The file may hold a user's certificate that the server has not read yet. It must not be overwritten.
+        // Reload first: the file may hold a user's certificate that the server has not read yet, which must not be overwritten.
         session.run(call, RELOAD).await?;
         let loaded = replication_tls::read_chain(EngineKind::Mysql, self.config.port, TLS_TIMEOUT).await?.pin();
         if loaded.is_empty() || !chain.starts_with(&loaded) {

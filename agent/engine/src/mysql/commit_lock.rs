@@ -7,23 +7,24 @@ use crate::error::{EngineError, Fault};
 use crate::mysql_family::dump::SKIPPED_TABLES;
 use crate::mysql_family::session::{Call, Row, Session, SqlError, identifier};
 
-/// Finds a statement older than 100 ms, which may run for hours. The lock could not close its tables, and later statements on
-/// them would wait. `SLEEP` and `GET_LOCK` read no table. `Connect` is the command of a scheduled event.
+/// Finds a statement that has run for over 100 ms. The lock would wait for it, perhaps for hours, and stall later statements on
+/// its tables. `SLEEP` and `GET_LOCK` read no table and are ignored. Scheduled events show as `Connect`.
 const LONG_STATEMENT: &str = "SELECT CONCAT('connection ', t.PROCESSLIST_ID, ', for ', ROUND(e.TIMER_WAIT / 1e12, 1), ' s') AS who \
     FROM performance_schema.threads t JOIN performance_schema.events_statements_current e \
     ON e.THREAD_ID = t.THREAD_ID AND e.END_EVENT_ID IS NULL \
     WHERE t.PROCESSLIST_ID <> CONNECTION_ID() AND COALESCE(t.PROCESSLIST_STATE, '') NOT IN ('User lock', 'User sleep') \
     AND e.TIMER_WAIT > 1e11 AND t.PROCESSLIST_COMMAND IN ('Query', 'Execute', 'Connect') ORDER BY e.TIMER_WAIT DESC LIMIT 1";
 
-/// If the agent's host is lost, the server ends the idle session. Otherwise the lock would be held for hours.
+/// Makes the server end the idle session soon if the agent's host is lost. Otherwise the lock would be held for hours.
 const SHORT_TIMEOUTS: &str = "SET SESSION wait_timeout = 5, lock_wait_timeout = 2";
 pub(super) const UNLOCK: &str = "UNLOCK TABLES; SET SESSION wait_timeout = 604800, lock_wait_timeout = 30";
 
-/// A lock wait timeout, a deadlock, and a table that was dropped concurrently.
-const RETRYABLE: [u16; 3] = [1205, 1213, 1146];
+/// Lock wait timeout, deadlock, and table dropped concurrently.
+const RETRYABLE_ERRORS: [u16; 3] = [1205, 1213, 1146];
 
-/// Describes a long-running statement. Without statement timing or the performance schema, uses the process list's whole seconds.
-pub(super) async fn long_statement(session: &mut Session, call: &Call) -> Result<Option<String>, EngineError> {
+/// Describes a long-running statement, if any. Without performance schema timing, falls back to `SHOW PROCESSLIST`, which counts
+/// whole seconds.
+pub(super) async fn find_long_statement(session: &mut Session, call: &Call) -> Result<Option<String>, EngineError> {
     let rows = session.rows(call, &format!("{LONG_STATEMENT}; SHOW PROCESSLIST")).await?;
     let is_running = |row: &Row| {
         matches!(row.text("Command"), "Query" | "Execute") && !matches!(row.text("State"), "User lock" | "User sleep")
@@ -49,10 +50,10 @@ pub(super) async fn lock(session: &mut Session, call: &Call) -> Result<Option<&'
     let reason = match locked {
         Ok(None) => return Ok(None),
         Ok(Some(reason)) => reason,
-        Err(failed) if RETRYABLE.contains(&failed.number) => "another session holds a lock",
+        Err(failed) if RETRYABLE_ERRORS.contains(&failed.number) => "another session holds a lock",
         Err(failed) => return Err(failed.into()),
     };
-    // After a timeout on a table, the server still holds the global lock.
+    // A timeout while flushing a table leaves the global lock held, so release it.
     session.run(call, UNLOCK).await?;
     Ok(Some(reason))
 }
@@ -79,10 +80,10 @@ async fn lock_tables(session: &mut Session, call: &Call, with_system: bool) -> R
     check_xa(session, call).await
 }
 
-/// The position already includes prepared XA transactions, but a snapshot lacks their rows.
+/// Reports a prepared XA transaction as a reason to retry: the binlog position includes it, but a snapshot lacks its rows.
 async fn check_xa(session: &mut Session, call: &Call) -> Result<Option<&'static str>, SqlError> {
     let found = match session.row(call, "XA RECOVER").await {
-        // Without the privilege for XA RECOVER, they appear as transactions with changed rows and no connection.
+        // Without the privilege for XA RECOVER, look for InnoDB transactions with changed rows and no connection.
         Err(failed) if failed.number == 1401 || failed.fault() == Fault::Denied => {
             let orphans = "SELECT 1 FROM information_schema.INNODB_TRX WHERE trx_mysql_thread_id = 0 AND trx_rows_modified > 0";
             session.row(call, orphans).await?

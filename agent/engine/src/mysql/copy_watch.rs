@@ -17,21 +17,21 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// After this time without data, the donor may be dead.
+/// After this time without data, check whether the donor is still reachable.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The limit if the donor still responds. It may be waiting for a lock (up to `clone_ddl_timeout`) or flushing dirty pages.
+/// The longest stall allowed for a reachable donor, which may wait for a lock (up to `clone_ddl_timeout`) or flush dirty pages.
 const MAX_STALL: Duration = Duration::from_secs(1800);
 
-/// Sums the stages that transfer data. The others are local to the recipient and report no progress. `FILE SYNC` takes as long as
-/// the volume needs for each file.
+/// Sums the bytes of the clone stages that transfer data. `alone` counts running stages that are local to the recipient: they
+/// report no progress and can be slow (`FILE SYNC`), so they do not count as a stall.
 const PROGRESS_SQL: &str = "SELECT COALESCE(SUM(IF(STAGE IN ('FILE COPY', 'PAGE COPY', 'REDO COPY'), ESTIMATE, 0)), 0) AS estimate, \
      COALESCE(SUM(IF(STAGE IN ('FILE COPY', 'PAGE COPY', 'REDO COPY'), DATA, 0)), 0) AS copied, \
      COALESCE(SUM(STATE = 'In Progress' AND STAGE NOT IN ('FILE COPY', 'PAGE COPY', 'REDO COPY')), 0) AS alone \
      FROM performance_schema.clone_progress";
 
 impl Mysql {
-    /// Reports the clone's progress. Returns only if it has stalled.
+    /// Reports the clone's progress. Returns only if the clone has stalled.
     pub(super) async fn monitor_clone(&self, host: &dyn Host, donor: &Donor) -> EngineError {
         let (mut last, mut progress_at, mut session) = (0, Instant::now(), None);
         let mut probe_at = progress_at + STALL_TIMEOUT;
@@ -51,7 +51,7 @@ impl Mysql {
                             (last, progress_at) = (copied, Instant::now());
                             probe_at = progress_at + STALL_TIMEOUT;
                         }
-                        host.progress(fraction(copied, estimate), &progress_text(copied, estimate, is_local));
+                        host.report_progress(fraction(copied, estimate), &progress_text(copied, estimate, is_local));
                     }
                     Err(_) => session = None,
                 }

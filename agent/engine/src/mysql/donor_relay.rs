@@ -11,7 +11,7 @@ use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
 
-/// The recipient opens one connection per thread, and has at most 16 threads (`clone_max_concurrency`).
+/// Ample: the recipient opens one connection per thread, and has at most 16 threads (`clone_max_concurrency`).
 const MAX_CONNECTIONS: usize = 128;
 
 /// The relay stops when this is dropped.
@@ -44,7 +44,7 @@ impl DonorRelay {
         Ok(Some(Self { port: local_port, task: tokio::spawn(relay).abort_handle() }))
     }
 
-    /// On 127.0.0.1.
+    /// The port that the relay listens on, at 127.0.0.1.
     pub(super) fn port(&self) -> u16 {
         self.port
     }

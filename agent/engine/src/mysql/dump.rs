@@ -1,5 +1,5 @@
-//! Logical copy of a source server that cannot be cloned: it has an earlier major version, is managed, or lacks the plugin or
-//! GTIDs. A consistent dump is loaded into a new directory while writes continue.
+//! Logical copy of a source server that cannot be cloned: it has an earlier major version, is a managed service, or lacks the
+//! clone plugin or GTIDs. A consistent dump is loaded into a new directory while writes continue.
 //!
 //! ```text
 //!   <data>.new:  empty database ─► temporary server ◄── copy, compare ◄── snapshot barrier ◄── source server
@@ -15,7 +15,7 @@ use regent_supervisor::protocol::{FileContent, Job, Rpc, RpcReply};
 use tokio::time::timeout;
 
 use super::binlog_position::BinlogPosition;
-use super::dump_job::EXCLUDED;
+use super::dump_job::SYSTEM_DATABASES;
 use super::reclone::{COPY_TIMEOUT, REMOVE_TIMEOUT, SHORT_TIMEOUT, exit_error, sibling_dir};
 use super::{Mysql, accounts, snapshot_barrier};
 use crate::error::{EngineError, Fault};
@@ -33,8 +33,8 @@ pub(super) struct DumpOptions<'a> {
     pub(super) members: &'a [MemberId],
     /// Whether the copy will replicate by file and position.
     pub(super) by_position: bool,
-    /// Whether the system tables may have another version. An upgrade grants accounts the privileges that were split off from
-    /// theirs.
+    /// Whether the system tables may be from another version. The upgrade also grants accounts the new privileges that were split
+    /// off from those they hold.
     pub(super) needs_upgrade: bool,
 }
 
@@ -48,35 +48,36 @@ impl Mysql {
     ) -> Result<(), EngineError> {
         let call = Call::new(ACTION, QUERY_TIMEOUT);
         let mut session = source.connect(&call).await?;
-        let bytes = dump::size(&mut session, &call, KIND).await?;
-        let dump_args = dump::system_tables(&mut session).await?;
-        // These accounts come first, because the server refuses `CREATE USER` once it has the grant tables of an older major
-        // version.
-        let definers = dump::placeholders(&mut session, EXCLUDED).await?.into_iter().flat_map(|definer| definer.create);
+        let bytes = dump::tablespace_bytes(&mut session, &call, KIND).await?;
+        let dump_args = dump::system_table_args(&mut session).await?;
+        // Create the agent's and the definers' accounts first: `CREATE USER` fails once an older major version's grant tables are
+        // loaded.
+        let definers =
+            dump::definer_placeholders(&mut session, SYSTEM_DATABASES).await?.into_iter().flat_map(|definer| definer.create_sql);
         let first_accounts = accounts::scratch_sql(&self.config) + &accounts::init_file(&definers.collect::<Vec<_>>());
         drop(session);
         if dump::copy_exists(host, bytes).await? {
             return Ok(());
         }
         external_files::check_dirs(host, &self.config, ACTION).await?;
-        host.ask(Rpc::Run(Job::RemoveNew), REMOVE_TIMEOUT).await?;
+        host.call_supervisor(Rpc::Run(Job::RemoveNew), REMOVE_TIMEOUT).await?;
         let new_dir = sibling_dir(&self.config.data_dir, ".new");
-        host.progress(0.0, "creating an empty database for the dump");
+        host.report_progress(0.0, "creating an empty database for the dump");
         self.initialise_directory(host, ACTION, &new_dir, first_accounts).await?;
         let load = Box::pin(async {
             let mut sink = dump::connect_when_ready(&self.admin_port).await?;
             let mut source = Source::connect(source).await?;
             let (executed, position) = snapshot_barrier::snapshot(host, &mut source, options.by_position).await?;
             sink.run(&format!("SET GLOBAL gtid_purged = {}", literal(&executed))).await?;
-            let views = dump::copy_server(&mut source, &mut sink, EXCLUDED).await?;
+            let views = dump::copy_server(&mut source, &mut sink, SYSTEM_DATABASES).await?;
             dump::create_programs(views, &mut sink).await?;
             sink.run("SHUTDOWN").await.map(|()| position)
         });
         let position =
-            dump::run(host, self.dump_job(endpoint, dump_args, &new_dir), (&self.admin_port, KIND, bytes), load).await?;
+            dump::run_import(host, self.dump_job(endpoint, dump_args, &new_dir), (&self.admin_port, KIND, bytes), load).await?;
         self.upgrade_copy(host, &new_dir, options, position).await?;
         external_files::relocate(host, &self.config, ACTION).await?;
-        host.progress(1.0, "the copy is complete");
+        host.report_progress(1.0, "the copy is complete");
         Ok(())
     }
 
@@ -88,7 +89,7 @@ impl Mysql {
         options: &DumpOptions<'_>,
         position: Option<BinlogPosition>,
     ) -> Result<(), EngineError> {
-        host.progress(0.99, "upgrading the system tables to this major version");
+        host.report_progress(0.99, "upgrading the system tables to this major version");
         let init_file = FileContent {
             path: self.run_file("init.sql"),
             text: accounts::init_file(&accounts::source_sql(&self.config, options.members)),
@@ -96,15 +97,17 @@ impl Mysql {
         let upgrade = if options.needs_upgrade { "--upgrade=FORCE" } else { "--upgrade=AUTO" };
         let extra_args = [upgrade.to_owned(), format!("--init-file={}", init_file.path.display())];
         let args = self.loader_args(new_dir).into_iter().chain(extra_args).collect();
-        let job = host.ask(Rpc::Run(self.mysqld_job(args, vec![init_file], COPY_TIMEOUT)), COPY_TIMEOUT + SHORT_TIMEOUT);
+        let job =
+            host.call_supervisor(Rpc::Run(self.mysqld_job(args, vec![init_file], COPY_TIMEOUT)), COPY_TIMEOUT + SHORT_TIMEOUT);
         tokio::pin!(job);
         let mut session = tokio::select! {
             ended = &mut job => return Err(exit_error(ended)),
             up = self.await_recipient(host, COPY_TIMEOUT) => up?,
         };
-        // The follow order supplies the real address.
-        let channel = position
-            .map(|position| format!("CHANGE REPLICATION SOURCE TO SOURCE_HOST = 'outside.invalid', {}", position.options()));
+        // The host is a placeholder. The real address is set when the member is told to replicate.
+        let channel = position.map(|position| {
+            format!("CHANGE REPLICATION SOURCE TO SOURCE_HOST = 'outside.invalid', {}", position.change_source_options())
+        });
         let result = session.run(&Call::new(ACTION, QUERY_TIMEOUT), channel.as_deref().unwrap_or("DO 0")).await;
         drop(session);
         self.stop_recipient(host).await;
@@ -112,7 +115,7 @@ impl Mysql {
             Ok(Ok(RpcReply::JobDone { code: 0, .. })) => Ok(result?),
             Ok(ended) => Err(exit_error(ended)),
             Err(_) => {
-                host.ask(Rpc::CancelJob, SHORT_TIMEOUT).await?;
+                host.call_supervisor(Rpc::CancelJob, SHORT_TIMEOUT).await?;
                 let _cancelled = timeout(SHORT_TIMEOUT, &mut job).await;
                 Err(EngineError::new(ACTION, Fault::Timeout, "the temporary server did not stop"))
             }

@@ -8,9 +8,9 @@ use regent_supervisor::protocol::{FileContent, Job, Tool};
 use super::reclone::COPY_TIMEOUT;
 use super::{AGENT, Mysql, settings};
 use crate::external::SourceEndpoint;
-use crate::mysql_family::dump::{READY, login_file};
+use crate::mysql_family::dump::{SIGNAL_READY_SQL, login_file};
 
-pub(super) const EXCLUDED: &str = "('mysql','information_schema','performance_schema','sys')";
+pub(super) const SYSTEM_DATABASES: &str = "('mysql','information_schema','performance_schema','sys')";
 
 /// Options of the temporary server that loads the dump. They override the user's parameters only during the load.
 const LOADER_OPTIONS: [&str; 13] = [
@@ -26,7 +26,7 @@ const LOADER_OPTIONS: [&str; 13] = [
     "--sql-require-primary-key=OFF",
     "--loose-sql-generate-invisible-primary-key=OFF",
     "--loose-restrict-fk-on-non-standard-key=OFF",
-    // The copy is valid only after a clean shutdown anyway.
+    // Commits need no flush, because the copy is used only after a clean shutdown.
     "--innodb-flush-log-at-trx-commit=0",
     "--max-allowed-packet=1073741824",
 ];
@@ -51,7 +51,7 @@ impl Mysql {
         let local = (AGENT, &self.config.admin_password);
         let local =
             login_file(local, ("127.0.0.1", self.config.admin_port), "ssl-mode=REQUIRED\nmax-allowed-packet=1073741824\n");
-        let texts = [source, local, READY.to_owned()];
+        let texts = [source, local, SIGNAL_READY_SQL.to_owned()];
         let mut secrets: Vec<FileContent> =
             files.iter().cloned().zip(texts).map(|(path, text)| FileContent { path, text }).collect();
         secrets.extend(ca_pem.map(|text| FileContent { path: ca, text }));
@@ -72,7 +72,7 @@ mod tests {
     use crate::config::tests::config;
 
     #[test]
-    fn loader_keeps_all_files_in_the_new_directory() {
+    fn dump_loading_server_keeps_all_files_in_the_new_directory() {
         let config = crate::Config {
             admin_port: 33062,
             ..config(&[("innodb_log_group_home_dir", "/fast"), ("lower_case_table_names", "1")])
@@ -89,6 +89,9 @@ mod tests {
         let server = &args[4 + count..];
         assert!(server.contains(&"--datadir=/data.new".to_owned()) && server.contains(&"--lower-case-table-names=1".to_owned()));
         assert!(!server.iter().any(|arg| arg.contains("/fast")), "{server:?}");
-        assert!(secrets[0].text.contains("password=\"a\\\"b\\\\c#d\"\n") && secrets[2].text == crate::mysql_family::dump::READY);
+        assert!(
+            secrets[0].text.contains("password=\"a\\\"b\\\\c#d\"\n")
+                && secrets[2].text == crate::mysql_family::dump::SIGNAL_READY_SQL
+        );
     }
 }

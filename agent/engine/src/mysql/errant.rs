@@ -1,6 +1,6 @@
-//! Covers a replica's harmless errant transactions with empty ones on the primary.
+//! Repairs a replica's errant transactions that changed no data, by committing empty ones with the same GTIDs on the primary.
 //!
-//! Otherwise the other members would ask that replica for them after its promotion, when its binlog may have expired.
+//! Otherwise, once that replica is promoted, the other members would request those GTIDs from a binlog that may have expired.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use regent_core::Position;
 use regent_core::position::GtidSet;
 
 use super::Mysql;
-use super::state::gtids;
+use super::state::parse_gtids;
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::binlog_tail::BinlogTail;
 use crate::mysql_family::session::{Call, Session, literal};
@@ -24,7 +24,7 @@ impl ErrantTransactions for Mysql {
         let Position::Mysql(primary) = primary else { return Ok(None) };
         let call = &Call::new("inspect errant transactions", deadline);
         let sql = &mut self.admin_port.connect(call).await?;
-        let errant = executed(sql, call).await?.minus(primary).without_server(origin);
+        let errant = executed_gtids(sql, call).await?.minus(primary).without_server(origin);
         if errant.count() == 0 {
             return Ok(None);
         }
@@ -36,9 +36,9 @@ impl ErrantTransactions for Mysql {
         let Position::Mysql(found) = found else { return Ok(()) };
         let call = &Call::new("cover errant transactions", deadline);
         let sql = &mut self.admin_port.connect(call).await?;
-        let missing = found.minus(&executed(sql, call).await?);
+        let missing = found.minus(&executed_gtids(sql, call).await?);
         for (source, number) in missing.gtids() {
-            // `super_read_only` does not stop an empty transaction, so a demotion must not come between the check and the commit.
+            // `super_read_only` allows empty transactions, so hold the control connection to keep a demotion out until the commit.
             let _role = self.control(call).await?;
             let call = &call.within(COMMIT_TIMEOUT);
             let busy = format!("SELECT @@GLOBAL.read_only OR LOCATE({}, @@GLOBAL.gtid_owned) AS busy", literal(source));
@@ -56,20 +56,25 @@ impl ErrantTransactions for Mysql {
 pub(super) async fn check_harmless(sql: &mut Session, call: &Call, mut unread: GtidSet) -> Result<(), EngineError> {
     let mut tail = BinlogTail::open(sql, call).await?;
     while unread.count() > 0 {
-        tail.skip_files(sql, call, |before| gtids(before, call).is_ok_and(|before| before.contains(&unread))).await?;
-        unread = unread.minus(&read_one_of(&unread, &mut tail, sql, call).await?);
+        tail.skip_files(sql, call, |before| parse_gtids(before, call).is_ok_and(|before| before.contains(&unread))).await?;
+        unread = unread.minus(&check_previous_errant(&unread, &mut tail, sql, call).await?);
     }
     Ok(())
 }
 
-async fn executed(sql: &mut Session, call: &Call) -> Result<GtidSet, EngineError> {
-    gtids(sql.row(call, "SELECT @@GLOBAL.gtid_executed").await?.unwrap_or_default().first(), call)
+async fn executed_gtids(sql: &mut Session, call: &Call) -> Result<GtidSet, EngineError> {
+    parse_gtids(sql.row(call, "SELECT @@GLOBAL.gtid_executed").await?.unwrap_or_default().first(), call)
 }
 
-/// Reads back to the next transaction of `wanted`, which must be harmless.
-async fn read_one_of(wanted: &GtidSet, tail: &mut BinlogTail, sql: &mut Session, call: &Call) -> Result<GtidSet, EngineError> {
-    while let Some(transaction) = tail.previous(sql, call).await? {
-        let gtid = gtids(&transaction.gtid, call)?;
+/// Reads the binlog backwards to the next transaction in `wanted`, and returns its GTID. Fails if it may have changed data.
+async fn check_previous_errant(
+    wanted: &GtidSet,
+    tail: &mut BinlogTail,
+    sql: &mut Session,
+    call: &Call,
+) -> Result<GtidSet, EngineError> {
+    while let Some(transaction) = tail.previous_transaction(sql, call).await? {
+        let gtid = parse_gtids(&transaction.gtid, call)?;
         match (gtid.count() == 1 && wanted.contains(&gtid), transaction.is_harmless) {
             (true, true) => return Ok(gtid),
             (true, false) => return Err(call.error(Fault::Diverged, format!("{gtid} may have changed data"))),

@@ -1,8 +1,8 @@
-//! A MySQL source server: see [`crate::external`].
+//! The external MySQL server that a cluster migrates or replicates from: see [`crate::external`].
 //!
 //! Writes are blocked by `super_read_only`, which applies to all accounts, is persisted, and leaves replicas connected. Operators
-//! set it too, so the agent writes a marker first and removes it last. On a managed server ([`crate::mysql_family::privileges`])
-//! the operator blocks writes, and the provider may offer only `read_only`.
+//! set it too, so the agent records its own block in a marker, which it writes first and removes last. On a managed service
+//! ([`crate::mysql_family::privileges`]) the operator blocks writes, and the provider may offer only `read_only`.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use regent_core::{EngineKind, MemberId, Position};
 
 use super::binlog_position::BinlogPosition;
-use super::state::gtids;
+use super::state::parse_gtids;
 use super::{Mysql, accounts, dump, read_only_bypass};
 use crate::config::{Config, replication_account};
 use crate::error::{EngineError, Fault};
@@ -20,7 +20,7 @@ use crate::host::Host;
 use crate::mysql_family::dump::ACTION;
 use crate::mysql_family::privileges::LoginPrivileges;
 use crate::mysql_family::session::{Call, PersistentConnection, Row, Session, SqlError, Target, literal};
-use crate::mysql_family::setup::NO_BINLOG;
+use crate::mysql_family::session_setup::NO_BINLOG;
 
 /// Changes to accounts and plugins may have to wait for a lock.
 const DDL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -37,27 +37,27 @@ const STATUS_SQL: &str = "SELECT @@GLOBAL.gtid_executed AS executed, @@GLOBAL.ve
 const CAN_CLONE: &str =
     "SELECT COUNT(*) AS active FROM information_schema.PLUGINS WHERE PLUGIN_NAME = 'clone' AND PLUGIN_STATUS = 'ACTIVE'";
 
-/// `read_only` alone does not stop privileged accounts.
+/// Asks for `super_read_only`, because `read_only` does not stop privileged accounts.
 const MANUAL_STEPS: &str =
     "block writes manually (`move_in.closed_by_hand`): SET PERSIST super_read_only = ON, then repeat the cutover";
 
 const PROVIDER_STEPS: &str = "block writes manually (`move_in.closed_by_hand`): have its provider set read_only or super_read_only, then repeat \
      the cutover";
 
-/// The comment that identifies this cluster's accounts on the source. It also keeps members that started by file and position in
-/// that mode, even if `gtid_mode` changes.
+/// The comment that identifies this cluster's accounts on the source. It also records that replication uses binlog file and
+/// position, so that members stay in that mode even if `gtid_mode` changes.
 fn account_tag(by_position: bool) -> &'static str {
     if by_position { "of Regent, which moves in by position" } else { "of Regent, which moves in" }
 }
 
-/// The marker is an attribute of Regent's account on the source.
-const SET_MARKER: &str = "ALTER USER 'regent'@'localhost' ATTRIBUTE '{\"regent_closed\": true}'";
-const CLEAR_MARKER: &str = "ALTER USER 'regent'@'localhost' ATTRIBUTE '{\"regent_closed\": null}'";
+/// Records that Regent blocked writes, in an attribute of its account on the source.
+const SET_BLOCKED_MARKER: &str = "ALTER USER 'regent'@'localhost' ATTRIBUTE '{\"regent_closed\": true}'";
+const CLEAR_BLOCKED_MARKER: &str = "ALTER USER 'regent'@'localhost' ATTRIBUTE '{\"regent_closed\": null}'";
 
-/// Other sessions of the migration login. Any that remain could unblock writes.
+/// Lists the migration login's other sessions. They could unblock writes, so they are killed.
 const OTHER_SESSIONS: &str = "SELECT ID AS id FROM performance_schema.processlist WHERE ID <> CONNECTION_ID() AND USER = ";
 
-/// Reached over the network, with the migration login.
+/// The source server, reached over the network with the migration login.
 pub(super) struct SourceServer {
     config: Config,
     endpoint: SourceEndpoint,
@@ -69,7 +69,7 @@ impl SourceServer {
     pub(super) fn new(config: &Config, endpoint: &SourceEndpoint) -> Self {
         let tunnel = config.wire.tunnel(EngineKind::Mysql, MemberId::SOURCE, &endpoint.host, endpoint.port);
         let target = Target::new(&endpoint.host, endpoint.port, &endpoint.login, &endpoint.password)
-            .via(tunnel)
+            .with_tunnel(tunnel)
             .only_verified(endpoint.is_site);
         Self { config: config.clone(), endpoint: endpoint.clone(), monitor: PersistentConnection::new(target.clone()), target }
     }
@@ -79,7 +79,7 @@ impl SourceServer {
         EngineError { detail: format!("{host}:{port} as {login}: {}", failed.error.detail), ..failed.error }
     }
 
-    async fn logged_session(&self, call: &Call) -> Result<Session, EngineError> {
+    async fn binlogged_session(&self, call: &Call) -> Result<Session, EngineError> {
         self.target.connect(call).await.map_err(|failed| self.with_address(failed))
     }
 
@@ -87,13 +87,14 @@ impl SourceServer {
         self.target.clone().unlogged().connect(call).await.map_err(|failed| self.with_address(failed))
     }
 
+    /// Whether members replicate from the source by binlog file and position instead of GTIDs.
     fn is_by_position(&self, status: &Row) -> bool {
         status.flag("by_position") && !self.endpoint.is_site
     }
 
-    /// Covers at least everything that the source had written when `status` was read.
+    /// A position that includes at least everything that the source had written when `status` was read.
     async fn position(&self, status: &Row, session: &mut Session, call: &Call) -> Result<Position, EngineError> {
-        let executed = gtids(status.text("executed"), call)?;
+        let executed = parse_gtids(status.text("executed"), call)?;
         Ok(Position::Mysql(match self.is_by_position(status) {
             true => executed.union(&BinlogPosition::end_of_log(session, call).await?.gtids()),
             false => executed,
@@ -105,16 +106,22 @@ impl SourceServer {
         if status.flag("fenced") {
             return Ok(None);
         }
-        if !LoginPrivileges::read(session, call).await?.is_limited() {
+        if !LoginPrivileges::read(session, call).await?.lacks_super() {
             return Ok(Some(MANUAL_STEPS.to_owned()));
         }
-        // This is reported first, because privileges cannot be revoked once the server is read-only.
-        let bypass = read_only_bypass::problem(session, call).await?;
+        // Report accounts that bypass `read_only` first, because privileges cannot be revoked once the server is read-only.
+        let bypass = read_only_bypass::describe_bypass(session, call).await?;
         Ok(bypass.or_else(|| (!status.flag("shut")).then(|| PROVIDER_STEPS.to_owned())))
     }
 
     /// Creates only the missing replication accounts, because these statements are binlogged.
-    async fn admit_logged(&self, members: &[MemberId], tag: &str, session: &mut Session, call: &Call) -> Result<(), EngineError> {
+    async fn create_accounts_binlogged(
+        &self,
+        members: &[MemberId],
+        tag: &str,
+        session: &mut Session,
+        call: &Call,
+    ) -> Result<(), EngineError> {
         let existing = "SELECT User AS name FROM mysql.user WHERE User LIKE 'regent%' AND Host = '%' AND Repl_slave_priv = 'Y'";
         let existing = session.rows(call, existing).await?;
         for member in
@@ -145,7 +152,7 @@ impl SourceServer {
         }
         if !status.flag("closed") {
             // The marker comes first, so that a partly failed attempt can be undone.
-            session.run(call, SET_MARKER).await?;
+            session.run(call, SET_BLOCKED_MARKER).await?;
         }
         let wait = call.remaining().as_secs().saturating_sub(2).max(1);
         let sql = format!(
@@ -176,27 +183,27 @@ impl SourceServer {
 
 #[async_trait]
 impl ExternalServer for SourceServer {
-    async fn examine(&self, members: &[MemberId]) -> Result<PreflightReport, EngineError> {
+    async fn run_preflight(&self, members: &[MemberId]) -> Result<PreflightReport, EngineError> {
         let call = Call::new("query the source server", DDL_TIMEOUT);
         let sql = "SELECT COUNT(*) > 0 AS ours FROM information_schema.USER_ATTRIBUTES WHERE USER LIKE 'regent%' AND ATTRIBUTE LIKE '%moves in%'";
-        let is_prepared = self.logged_session(&call).await?.row(&call, sql).await?.unwrap_or_default().flag("ours");
+        let is_prepared = self.binlogged_session(&call).await?.row(&call, sql).await?.unwrap_or_default().flag("ours");
         family_source::examine(EngineKind::Mysql, &self.target, &self.config, members, is_prepared, &self.endpoint).await
     }
 
-    async fn admit(&self, members: &[MemberId]) -> Result<(), EngineError> {
+    async fn create_member_accounts(&self, members: &[MemberId]) -> Result<(), EngineError> {
         let call = Call::new("create accounts on the source server", DDL_TIMEOUT);
         if self.endpoint.is_site {
             let accounts = members.iter().flat_map(|member| accounts::member_sql(*member, &self.config.replication_password));
-            // An account that was locked while this cluster was active may have reached that site with a clone.
+            // Also unlock the accounts: one locked while this cluster was active may have been cloned to the other site.
             let unlock =
                 |member: &MemberId| format!("ALTER USER IF EXISTS '{}'@'%' ACCOUNT UNLOCK", replication_account(*member));
             let statements: Vec<String> = accounts.chain(members.iter().map(unlock)).collect();
-            return Ok(self.logged_session(&call).await?.run(&call, &statements.join("; ")).await?);
+            return Ok(self.binlogged_session(&call).await?.run(&call, &statements.join("; ")).await?);
         }
-        let mut session = self.logged_session(&call).await?;
+        let mut session = self.binlogged_session(&call).await?;
         let by_position = self.is_by_position(&session.row(&call, STATUS_SQL).await?.unwrap_or_default());
-        if LoginPrivileges::read(&mut session, &call).await?.is_limited() {
-            return self.admit_logged(members, account_tag(by_position), &mut session, &call).await;
+        if LoginPrivileges::read(&mut session, &call).await?.lacks_super() {
+            return self.create_accounts_binlogged(members, account_tag(by_position), &mut session, &call).await;
         }
         let mut session = self.unlogged_session(&call).await?;
         // Cloning is the fast method. Without the plugin, members load a dump.
@@ -211,7 +218,7 @@ impl ExternalServer for SourceServer {
         Ok(session.run(&call, &format!("{lines}; {tag_sql}")).await?)
     }
 
-    async fn look(&self, deadline: Duration) -> Result<SourceStatus, EngineError> {
+    async fn source_status(&self, deadline: Duration) -> Result<SourceStatus, EngineError> {
         let call = Call::new("inspect the source server", deadline);
         let mut session = self.monitor.lock(&call).await.map_err(|failed| self.with_address(failed))?;
         let row = session.row(&call, STATUS_SQL).await?.unwrap_or_default();
@@ -229,13 +236,13 @@ impl ExternalServer for SourceServer {
         })
     }
 
-    /// Members of the source's major version clone it like any primary.
+    /// Loads a dump of the source. Returns `false` instead if the source can be cloned like any primary.
     async fn copy(&self, host: &dyn Host, members: &[MemberId]) -> Result<bool, EngineError> {
         if self.endpoint.is_site {
             return Ok(false);
         }
         let call = Call::new(ACTION, DDL_TIMEOUT);
-        let mut session = self.logged_session(&call).await?;
+        let mut session = self.binlogged_session(&call).await?;
         let has_plugin = session.row(&call, CAN_CLONE).await?.unwrap_or_default().flag("active");
         let by_position = self.is_by_position(&session.row(&call, STATUS_SQL).await?.unwrap_or_default());
         drop(session);
@@ -254,15 +261,15 @@ impl ExternalServer for SourceServer {
         local.copy_source(host, (&self.endpoint, &self.target), &options).await.map(|()| true)
     }
 
-    /// The data contain no parameters. The operator configures them on the members.
-    async fn inherit(&self, _host: &dyn Host) -> Result<(), EngineError> {
+    /// Nothing to do: database parameters are not copied, and the operator configures them on the members.
+    async fn import_settings(&self, _host: &dyn Host) -> Result<(), EngineError> {
         Ok(())
     }
 
-    async fn close(&self, permit: &dyn Permit, deadline: Duration) -> Result<Position, EngineError> {
+    async fn block_source_writes(&self, permit: &dyn Permit, deadline: Duration) -> Result<Position, EngineError> {
         let call = Call::new("block writes on the source server", deadline);
         let mut session = self.unlogged_session(&call).await?;
-        if !permit.holds().await {
+        if !permit.is_still_valid().await {
             return Err(call.error(Fault::Refused, "another agent is now the coordinator"));
         }
         self.block_writes(&mut session, &call).await
@@ -270,7 +277,7 @@ impl ExternalServer for SourceServer {
 
     async fn closed(&self, deadline: Duration) -> Result<Position, EngineError> {
         let call = Call::new("verify that writes have stopped on the source server", deadline);
-        let mut session = self.logged_session(&call).await?;
+        let mut session = self.binlogged_session(&call).await?;
         let mut last = Row::default();
         // Checks twice, because the first status may predate the last write.
         for _ in 0..2 {
@@ -282,20 +289,20 @@ impl ExternalServer for SourceServer {
         self.position(&last, &mut session, &call).await
     }
 
-    /// `super_read_only` also applies to connected sessions.
-    async fn keep_out(&self, _deadline: Duration) -> Result<(), EngineError> {
+    /// Nothing to do: `super_read_only` also stops the writes of connected sessions.
+    async fn enforce_write_block(&self, _deadline: Duration) -> Result<(), EngineError> {
         Ok(())
     }
 
-    async fn open(&self, permit: &dyn Permit, deadline: Duration) -> Result<(), EngineError> {
+    async fn unblock_source_writes(&self, permit: &dyn Permit, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("unblock the source server", deadline);
-        let mut session = self.logged_session(&call).await?;
-        if !permit.holds().await {
+        let mut session = self.binlogged_session(&call).await?;
+        if !permit.is_still_valid().await {
             return Err(call.error(Fault::Refused, "another agent is now the coordinator"));
         }
         if session.row(&call, STATUS_SQL).await?.unwrap_or_default().flag("closed") {
             let unblock = "SET GLOBAL super_read_only = OFF; SET GLOBAL read_only = OFF; RESET PERSIST IF EXISTS super_read_only";
-            session.run(&call, &format!("{NO_BINLOG}; {unblock}; {CLEAR_MARKER}")).await?;
+            session.run(&call, &format!("{NO_BINLOG}; {unblock}; {CLEAR_BLOCKED_MARKER}")).await?;
         }
         Ok(())
     }
@@ -312,8 +319,10 @@ mod tests {
         let (login, password) = ("root".to_owned(), Secret::new("x"));
         let endpoint =
             SourceEndpoint { host: "127.0.0.1".to_owned(), port: 1, login, password, is_site: true, closed_by_hand: false };
-        let refused =
-            SourceServer::new(&config(&[]), &endpoint).look(Duration::from_secs(1)).await.expect_err("nobody was verified");
+        let refused = SourceServer::new(&config(&[]), &endpoint)
+            .source_status(Duration::from_secs(1))
+            .await
+            .expect_err("nobody was verified");
         assert_eq!(refused.fault, Fault::Refused, "{refused}");
     }
 }

@@ -1,7 +1,8 @@
 //! A password as MySQL's `caching_sha2_password` stores it: SHA-256-crypt with 5000 rounds and a salt of 20 characters.
 //!
-//! No password policy applies to an account that is created from a hash, because the server cannot inspect it. The algorithm is
-//! Ulrich Drepper's "Unix crypt using SHA-256". Other implementations truncate the salt to 16 characters.
+//! No password policy applies to an account that is created from a hash, because the server never sees the password. The
+//! algorithm is Ulrich Drepper's "Unix crypt using SHA-256". It is implemented here because other implementations truncate the
+//! salt to 16 characters.
 
 use std::hash::{BuildHasher as _, RandomState};
 
@@ -19,7 +20,7 @@ const ROUNDS: usize = 5000;
 /// The value for `IDENTIFIED WITH caching_sha2_password AS '…'`. It needs no escaping, and has a new salt at each call.
 pub(super) fn generate(password: &str) -> String {
     let mut salt = [0; SALT_LEN];
-    // Salts must differ, and need not be secret.
+    // Salts must differ but need not be secret, so `RandomState` is random enough.
     let random = RandomState::new();
     for (index, part) in salt.chunks_mut(10).enumerate() {
         let mut bits = random.hash_one(index);
@@ -28,7 +29,7 @@ pub(super) fn generate(password: &str) -> String {
             bits /= 64;
         }
     }
-    with_salt(password.as_bytes(), &salt)
+    hash_with_salt(password.as_bytes(), &salt)
 }
 
 /// Whether a stored `authentication_string` matches `password`. The server's salts may contain any byte, and it stores the rounds
@@ -42,7 +43,7 @@ pub(super) fn verify(stored: &[u8], password: &str) -> bool {
     }
 }
 
-fn with_salt(password: &[u8], salt: &[u8]) -> String {
+fn hash_with_salt(password: &[u8], salt: &[u8]) -> String {
     format!("$A$005${}{}", String::from_utf8_lossy(salt), digest_of(password, salt, ROUNDS))
 }
 
@@ -104,11 +105,11 @@ fn encode(hash: &[u8; 32]) -> String {
 mod tests {
     use super::*;
 
-    /// Accepted by MySQL 9.7.
+    /// MySQL 9.7 accepts the expected hash.
     #[test]
     fn hash_matches_the_servers_format() {
         let known = "$A$005$abcdefghijklmnopqrst5RskoKqVY1Iq1j5.WKO7YC3tqZHlpo6oZZEDh2Gk7E0";
-        assert_eq!(with_salt(b"abc", b"abcdefghijklmnopqrst"), known);
+        assert_eq!(hash_with_salt(b"abc", b"abcdefghijklmnopqrst"), known);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Checks `init_connect`, which the server runs for each new session.
 //!
-//! The server ends a session in which it fails, and also runs it for replicas, which have only one privilege. Such a value in
-//! Regent's configuration is ignored. This module detects one that was set or persisted on the server itself.
+//! The server ends any session whose `init_connect` fails. Replicas run it too, with only the replication privilege, so it can
+//! lock them out. Regent ignores such a value in its own configuration; this module replaces one set or persisted on the server.
 
 use regent_core::server_settings::{canonical_name, only_sets_session};
 
@@ -11,7 +11,7 @@ use crate::error::EngineError;
 use crate::mysql_family::session::{Call, literal};
 
 /// The user's configured `init_connect`, if replicas can run it. Otherwise empty.
-pub(super) fn configured(config: &Config) -> &str {
+pub(super) fn configured_value(config: &Config) -> &str {
     let setting =
         config.server_settings.iter().rfind(|(name, _)| canonical_name(name).trim_start_matches("loose_") == "init_connect");
     setting.map(|(_, value)| value.as_str()).filter(|sql| only_sets_session(sql)).unwrap_or_default()
@@ -30,6 +30,6 @@ impl Mysql {
             "Ignoring this server's init_connect: it also runs for replicas and locks them out. It may only set session \
              variables (SET …)"
         );
-        Ok(session.run(call, &format!("SET GLOBAL init_connect = {}", literal(configured(&self.config)))).await?)
+        Ok(session.run(call, &format!("SET GLOBAL init_connect = {}", literal(configured_value(&self.config)))).await?)
     }
 }

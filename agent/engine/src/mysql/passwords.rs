@@ -14,29 +14,29 @@ use crate::passwords::{self, Passwords};
 /// The agent, replication and clone accounts.
 const REGENT_ACCOUNTS: &str = "SELECT user AS name, host, user IN ('regent', 'regent_check') AS agent \
     FROM mysql.user WHERE user REGEXP '^regent(_check|_clone|_m[0-9]+)?$'";
-/// Narrows them to those with a retained old password.
+/// Narrows the query above to accounts with a retained old password.
 const HAS_OLD_PASSWORD: &str = " AND JSON_CONTAINS_PATH(COALESCE(user_attributes, '{}'), 'one', '$.additional_password')";
 
 #[async_trait]
 impl Passwords for Mysql {
-    fn own(&self) -> [&Secret; 2] {
+    fn current_passwords(&self) -> [&Secret; 2] {
         passwords::current(&self.config)
     }
 
-    async fn change(&self, to: [&str; 2], deadline: Duration) -> Result<(), EngineError> {
+    async fn change_passwords(&self, to: [&str; 2], deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("change the passwords", deadline);
-        // Repeating the change would replace the retained old password with the new one.
-        if self.takes(to[0], deadline).await? && self.is_member_password(to[1], &call).await? {
+        // Skip a change that was already made: repeating it would replace the retained old password with the new one.
+        if self.accepts_admin_password(to[0], deadline).await? && self.accepts_replication_password(to[1], &call).await? {
             return Ok(());
         }
         let [agent, member] = to.map(|password| auth_clause(&Secret::new(password)));
-        self.alter(REGENT_ACCOUNTS, &call, |is_agent| {
+        self.alter_accounts(REGENT_ACCOUNTS, &call, |is_agent| {
             format!("{} RETAIN CURRENT PASSWORD", if is_agent { &agent } else { &member })
         })
         .await
     }
 
-    async fn takes(&self, admin: &str, deadline: Duration) -> Result<bool, EngineError> {
+    async fn accepts_admin_password(&self, admin: &str, deadline: Duration) -> Result<bool, EngineError> {
         let call = Call::new("test the new password", deadline);
         match Target::new("127.0.0.1", self.config.admin_port, AGENT, &Secret::new(admin)).connect(&call).await {
             Ok(_) => Ok(true),
@@ -51,15 +51,15 @@ impl Passwords for Mysql {
 
     async fn forget(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("discard the old passwords", deadline);
-        self.alter(&format!("{REGENT_ACCOUNTS}{HAS_OLD_PASSWORD}"), &call, |_| "DISCARD OLD PASSWORD".to_owned()).await
+        self.alter_accounts(&format!("{REGENT_ACCOUNTS}{HAS_OLD_PASSWORD}"), &call, |_| "DISCARD OLD PASSWORD".to_owned()).await
     }
 }
 
-/// The password was right, and the account is locked.
+/// The login error for a locked account. It implies that the password was right.
 const ACCOUNT_LOCKED: u16 = 3118;
 
 impl Mysql {
-    async fn is_member_password(&self, password: &str, call: &Call) -> Result<bool, EngineError> {
+    async fn accepts_replication_password(&self, password: &str, call: &Call) -> Result<bool, EngineError> {
         let account = replication_account(self.config.member);
         match Target::new("127.0.0.1", self.config.port, &account, &Secret::new(password)).connect(call).await {
             Ok(_) => Ok(true),
@@ -71,7 +71,12 @@ impl Mysql {
 
     /// Alters all accounts that `query` selects, in one atomic statement. It is binlogged and so reaches the replicas, where a
     /// missing account is no error.
-    async fn alter(&self, query: &str, call: &Call, clause: impl Fn(bool) -> String + Send + Sync) -> Result<(), EngineError> {
+    async fn alter_accounts(
+        &self,
+        query: &str,
+        call: &Call,
+        clause: impl Fn(bool) -> String + Send + Sync,
+    ) -> Result<(), EngineError> {
         let accounts = self.unlogged.lock(call).await?.rows(call, query).await?;
         if accounts.is_empty() {
             return Ok(());

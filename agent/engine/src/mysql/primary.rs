@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use regent_core::Position;
 
-use super::state::{State, gtids};
+use super::state::{State, parse_gtids};
 use super::{Mysql, accounts, by_position, xa};
 use crate::error::{EngineError, Fault};
-use crate::mysql_family::session::{Call, Session, SessionGuard, SqlError, literal, seconds};
+use crate::mysql_family::session::{Call, Session, SessionGuard, SqlError, literal, timeout_seconds};
 use crate::types::{Demoted, SyncRule};
 
 /// How long a fence waits for the control connection before it opens one of its own.
@@ -17,7 +17,7 @@ const CONTROL_TIMEOUT: Duration = Duration::from_millis(100);
 /// Time reserved for the reply to arrive.
 const TIME_RESERVE: Duration = Duration::from_millis(300);
 
-/// For creating the other members' accounts, which a backup's lock may block.
+/// Timeout for creating the other members' accounts, which a backup's lock may block.
 const ACCOUNTS_TIMEOUT: Duration = Duration::from_secs(1);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -31,8 +31,8 @@ enum FenceSession<'a> {
 /// Kills an applier that waits for the rest of a transaction that will never arrive.
 ///
 /// A primary that dies while sending leaves a partial transaction in the relay log. STOP REPLICA would wait a minute for the rest
-/// (`SLAVE_WAIT_GROUP_DONE` in the server's source). So does an applier that gets both commands, so the KILL must end it first.
-/// The partial transaction was never acknowledged, and is rolled back as in a restart.
+/// (`SLAVE_WAIT_GROUP_DONE` in the server's source), even with a KILL pending, so this waits until the applier has exited. The
+/// partial transaction was never acknowledged, and is rolled back as in a restart.
 pub(super) async fn abort_partial_trx(session: &mut Session, call: &Call) -> Result<(), EngineError> {
     let query = "SELECT t.PROCESSLIST_ID AS applier, c.PROCESSING_TRANSACTION AS torn \
          FROM performance_schema.replication_applier_status_by_coordinator c \
@@ -58,9 +58,9 @@ impl Mysql {
     /// ```
     pub(super) async fn become_writable(&self, rule: &SyncRule, call: &Call) -> Result<(), EngineError> {
         let mut session = self.control(call).await?;
-        let mut state = State::read_stopped(&mut session, call).await?;
+        let mut state = State::stop_receiver_and_read(&mut session, call).await?;
         if state.is_by_position() {
-            if let Some(reason) = state.unfit_reason() {
+            if let Some(reason) = state.promotion_blocker() {
                 return Err(call.error(Fault::Refused, reason));
             }
             // A member that was selected for promotion has applied everything it received.
@@ -68,16 +68,16 @@ impl Mysql {
             state.channel = None;
         }
         if state.channel.is_some() {
-            self.drain(&mut state, &mut session, call).await?;
+            self.drain_relay_log(&mut state, &mut session, call).await?;
             abort_partial_trx(&mut session, call).await?;
         }
-        // One round trip. A batch ends at its first failure, so writes are never enabled before the sync rule is in force.
+        // One round trip. A batch ends at its first failure, so writes are never enabled before semi-sync is configured.
         let stop = if state.channel.is_some() { "STOP REPLICA; " } else { "" };
         let sql = format!(
             "{stop}SET GLOBAL rpl_semi_sync_replica_enabled = OFF; {}; SET GLOBAL read_only = OFF; SET GLOBAL offline_mode = OFF; {}; \
              SELECT @@GLOBAL.read_only + @@GLOBAL.super_read_only + @@GLOBAL.offline_mode AS closed",
-            rule_sql(rule),
-            xa::admit_sql(&self.config)
+            sync_rule_sql(rule),
+            xa::admit_clients_sql(&self.config)
         );
         let rows = session.rows(call, &sql).await?;
         if rows.last().and_then(|row| row.number("closed")) != Some(0) {
@@ -86,24 +86,24 @@ impl Mysql {
         self.stale_channel.store(state.channel.is_some(), Ordering::Relaxed);
         let mut unlogged = self.unlogged.lock(call).await?;
         unlogged.run(call, accounts::PROBE).await?;
-        // The promotion has succeeded. `include` later creates any missing account, and reports its own errors.
+        // Only warn: the promotion has succeeded, and a missing account is created again when its member is admitted as a replica.
         if let Err(error) = self.create_missing_accounts(rule, &mut unlogged, &call.within(ACCOUNTS_TIMEOUT)).await {
             tracing::warn!(%error, "accounts of other members are still missing");
         }
         Ok(())
     }
 
-    /// Waits until everything that was received completely is applied. The applier does not run after a restart of the server.
-    async fn drain(&self, state: &mut State, session: &mut Session, call: &Call) -> Result<(), EngineError> {
+    /// Waits until all complete transactions in the relay log are applied. Starts the applier if a restart left it stopped.
+    async fn drain_relay_log(&self, state: &mut State, session: &mut Session, call: &Call) -> Result<(), EngineError> {
         let Some(channel) = &state.channel else { return Ok(()) };
         if channel.is_drained(&state.executed) {
             return Ok(());
         }
-        if let Some(reason) = state.unfit_reason() {
+        if let Some(reason) = state.promotion_blocker() {
             return Err(call.error(Fault::Refused, reason));
         }
         let received = literal(&channel.received.to_string());
-        let wait = seconds(call.remaining().saturating_sub(TIME_RESERVE));
+        let wait = timeout_seconds(call.remaining().saturating_sub(TIME_RESERVE));
         let start = if channel.applier_on { "" } else { "START REPLICA SQL_THREAD; " };
         let sql = format!("{start}SELECT WAIT_FOR_EXECUTED_GTID_SET({received}, {wait}) AS late");
         match session.row(call, &sql).await?.and_then(|row| row.number("late")) {
@@ -112,8 +112,8 @@ impl Mysql {
         }
     }
 
-    /// Members that joined after this server was cloned have no account here, because a read-only server cannot create one. A
-    /// locked account stays locked: only `include` lifts an exclusion.
+    /// Creates the accounts of members that joined after this server was cloned, which it could not do while read-only. The
+    /// locked account of an excluded member stays locked.
     async fn create_missing_accounts(&self, rule: &SyncRule, unlogged: &mut Session, call: &Call) -> Result<(), EngineError> {
         let mut wanted = self.members.lock().map(|members| members.clone()).unwrap_or_default();
         wanted.extend(rule.others.iter().copied());
@@ -129,7 +129,7 @@ impl Mysql {
         Ok(())
     }
 
-    /// See [`crate::traits::Replication::demote`]. `offline_mode` is of no use here: it would end the streams of replicas.
+    /// See [`crate::traits::Replication::demote`]. It avoids `offline_mode`, which would disconnect the replicas.
     pub(super) async fn stop_writes(&self, call: &Call) -> Result<Demoted, EngineError> {
         let mut session = self.control(call).await?;
         let wait = call.remaining().saturating_sub(TIME_RESERVE).as_secs().max(1);
@@ -137,14 +137,14 @@ impl Mysql {
         if let Err(failed) = session.run(call, &read_only).await {
             return Err(self.abort_demotion(failed, &mut session, call).await);
         }
-        xa::end_clients(&mut session, call, &self.config).await?;
+        xa::disconnect_clients(&mut session, call, &self.config).await?;
         let sql =
             "SET SESSION lock_wait_timeout = 2; SELECT @@GLOBAL.super_read_only AS fenced, @@GLOBAL.gtid_executed AS executed";
         let row = session.row(call, sql).await?.unwrap_or_default();
         if !row.flag("fenced") {
             return Err(call.error(Fault::Server, "the server is still writable after super_read_only"));
         }
-        Ok(Demoted::Fenced(Position::Mysql(gtids(row.text("executed"), call)?)))
+        Ok(Demoted::Fenced(Position::Mysql(parse_gtids(row.text("executed"), call)?)))
     }
 
     /// Enables writes again after a lock timeout, and returns a refusal that names the blocking sessions.
@@ -158,7 +158,7 @@ impl Mysql {
              FROM performance_schema.processlist p LEFT JOIN information_schema.innodb_trx t ON t.trx_mysql_thread_id = p.ID \
              WHERE p.ID <> CONNECTION_ID() AND p.USER NOT IN ('system user', 'event_scheduler') \
              AND p.COMMAND NOT LIKE 'Binlog Dump%' AND (t.trx_id IS NOT NULL OR p.COMMAND <> 'Sleep')) AS blockers";
-        // The failed statement has used up the deadline. This one waits for no lock.
+        // The failed statement has used up the deadline, so take a new one. These statements wait for no lock.
         let grace = Call::new(call.action, Duration::from_secs(1));
         match session.row(&grace, sql).await {
             Ok(Some(row)) if !row.flag("closed") => {
@@ -171,16 +171,16 @@ impl Mysql {
         }
     }
 
-    /// See [`crate::traits::Replication::soft_fence`]. `offline_mode` comes first: it needs no lock, and ends clients and the
-    /// streams that could still acknowledge. A waiting commit then waits forever. Only killing the server ends it without
-    /// committing.
+    /// See [`crate::traits::Replication::soft_fence`]. `offline_mode` comes first: it needs no lock, and disconnects clients and
+    /// the replicas that could still acknowledge. Fails if a commit is waiting for an acknowledgement, because only killing the
+    /// server ends that wait without committing.
     pub(super) async fn fence(&self, call: &Call) -> Result<(), EngineError> {
         let mut session = match self.control.lock(&call.within(CONTROL_TIMEOUT)).await {
             Ok(lease) => FenceSession::Control(lease),
             Err(_) => FenceSession::Dedicated(Box::new(self.admin_port.connect(call).await?)),
         };
         let session = session.get();
-        let state = State::read_after("SET GLOBAL offline_mode = ON", session, call).await?;
+        let state = State::run_and_read("SET GLOBAL offline_mode = ON", session, call).await?;
         if state.super_read_only {
             return Ok(());
         }
@@ -202,8 +202,8 @@ impl Mysql {
     }
 }
 
-/// The statements that enforce `rule`. The count is set before semi-sync is enabled, so no commit waits for too few replicas.
-pub(super) fn rule_sql(rule: &SyncRule) -> String {
+/// The statements that configure semi-sync. The replica count is set first, so that no commit waits for too few replicas.
+pub(super) fn sync_rule_sql(rule: &SyncRule) -> String {
     match rule.required_acks {
         0 => "SET GLOBAL rpl_semi_sync_source_enabled = OFF".to_owned(),
         count => format!(

@@ -21,10 +21,10 @@ const ROUTINES: Catalog =
 
 #[async_trait]
 impl ProxyLookups for Mysql {
-    async fn verifiers(&self, user: &str, method: Method, deadline: Duration) -> Result<Vec<Verifier>, EngineError> {
+    async fn password_verifiers(&self, user: &str, method: Method, deadline: Duration) -> Result<Vec<Verifier>, EngineError> {
         let call = Call::new("look up an account", deadline);
         if method == Method::CachingSha2 {
-            // The server keeps this verifier only in a cache that SQL cannot read.
+            // SQL cannot read the server's cache of these verifiers, so compute them from the configured application password.
             let Some(account) = self.config.application.clone().filter(|account| account.user == user) else {
                 return Ok(Vec::new());
             };
@@ -33,7 +33,7 @@ impl ProxyLookups for Mysql {
             };
             return Ok(passwords.iter().map(|password| Verifier::caching_sha2(password.as_bytes())).collect());
         }
-        // A comparison of text would ignore trailing spaces.
+        // Compare the name as bytes, because a text comparison ignores trailing spaces.
         let sql = format!(
             "SELECT authentication_string AS newest, user_attributes->>'$.additional_password' AS retained FROM mysql.user \
              WHERE plugin = 'mysql_native_password' AND CAST(user AS BINARY) = {}",
@@ -46,7 +46,7 @@ impl ProxyLookups for Mysql {
     async fn stored_programs(&self, deadline: Duration) -> Result<Option<Vec<Definition>>, EngineError> {
         let call = Call::new("list stored programs", deadline);
         let rows = self.lookups.lock(&call).await?.rows(&call, &stored_programs::query(&[ROUTINES, TRIGGERS, VIEWS])).await?;
-        Ok(Some(rows.iter().map(stored_programs::definition).collect()))
+        Ok(Some(rows.iter().map(stored_programs::parse_definition).collect()))
     }
 
     async fn account_rules(&self, deadline: Duration) -> Result<Vec<Rule>, EngineError> {

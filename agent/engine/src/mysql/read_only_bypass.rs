@@ -16,22 +16,22 @@ const BYPASS_SQL: &str = "WITH RECURSIVE may (User, Host) AS (SELECT User, Host 
     SELECT DISTINCT DEFINER AS definer FROM information_schema.ROUTINES \
     WHERE SECURITY_TYPE = 'DEFINER' AND ROUTINE_SCHEMA NOT IN ('mysql', 'sys'); SHOW PROCESSLIST";
 
-/// The provider's accounts connect from these.
+/// Accounts limited to these hosts are assumed to be the provider's.
 const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 /// Describes the bypassing accounts and the remedy. `None` if there are only the provider's. The migration login counts too,
 /// because others may know its password.
-pub(super) async fn problem(session: &mut Session, call: &Call) -> Result<Option<String>, EngineError> {
-    let names = writers(&session.rows(call, BYPASS_SQL).await?);
+pub(super) async fn describe_bypass(session: &mut Session, call: &Call) -> Result<Option<String>, EngineError> {
+    let names = bypassing_accounts(&session.rows(call, BYPASS_SQL).await?);
     let remedy =
         "REVOKE SUPER, CONNECTION_ADMIN ON *.* from each, or the role that gives it; or have super_read_only switched on";
     Ok((!names.is_empty())
         .then(|| format!("read_only does not keep these accounts from writing: {}; {remedy}", short_list(&names))))
 }
 
-fn writers(rows: &[Row]) -> Vec<String> {
+fn bypassing_accounts(rows: &[Row]) -> Vec<String> {
     let definers: BTreeSet<&str> = rows.iter().filter_map(|row| row.optional("definer")).collect();
-    // Locking an account does not end its sessions.
+    // A locked account still counts while it is connected, because locking does not end its sessions.
     let connected: BTreeSet<&str> = rows.iter().filter(|row| row.has("Command")).map(|row| row.text("User")).collect();
     let name = |row: &Row| format!("{}@{}", row.text("user"), row.text("host"));
     let has_access =
@@ -48,10 +48,10 @@ mod tests {
     }
 
     #[test]
-    fn remote_connected_and_definer_accounts_can_write() {
+    fn privileged_account_is_reported_if_it_has_remote_access_or_is_a_definer() {
         let account = |user, host, locked| row(&[("user", user), ("host", host), ("locked", locked)]);
         let accounts = [account("provider", "localhost", "0"), account("former", "%", "1"), account("app", "10.%", "0")];
-        let with_row = |columns: &[(&str, &str)]| writers(&[&accounts[..], &[row(columns)]].concat());
+        let with_row = |columns: &[(&str, &str)]| bypassing_accounts(&[&accounts[..], &[row(columns)]].concat());
         assert_eq!(with_row(&[("User", "provider"), ("Command", "Sleep")]), ["app@10.%"]);
         assert_eq!(with_row(&[("User", "former"), ("Command", "Sleep")]), ["former@%", "app@10.%"]);
         assert_eq!(with_row(&[("definer", "former@%")]), ["former@%", "app@10.%"]);

@@ -30,10 +30,10 @@ use crate::{bootstrap, user_accounts};
 
 const ACTION: &str = "make a copy";
 
-/// Verifies the donor. The file is in the run directory while the recipient runs.
+/// The CA file that verifies the donor's certificate. It is in the run directory while the recipient runs.
 const DONOR_CA: &str = "donor-ca.pem";
 
-/// Initialization takes about 3 s, but hours on a volume that is slow on first use. A timeout would restart it from scratch.
+/// Generous, because a timeout restarts initialization: it usually takes 3 s, but hours on a volume that is slow on first use.
 const INIT_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
 
 /// For starting the member's own server as recipient, including crash recovery. Beyond this, a scratch server is faster.
@@ -42,7 +42,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(600);
 /// For small requests to the supervisor.
 pub(super) const SHORT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The directory to remove may hold a complete clone.
+/// Generous, because the directory to remove may hold a complete clone.
 pub(super) const REMOVE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// For a full copy. It only guards against a server that never exits.
@@ -56,23 +56,23 @@ const DONOR_RETRY: Duration = Duration::from_secs(1);
 /// The donor's `ER_CLONE_TOO_MANY_CONCURRENT_CLONES`. The recipient reports that number only in the text of its own error.
 const DONOR_BUSY: &str = " 3634 :";
 
-/// Disk space for the redo log and undo growth.
+/// Extra disk space that a clone requires, for the redo log and undo growth.
 const SPARE_BYTES: u64 = 256 << 20;
 
 impl Mysql {
     /// See [`crate::traits::Lifecycle::initialise`].
     pub(super) async fn initialise_data(&self, host: &dyn Host, members: &[MemberId]) -> Result<(), EngineError> {
         let action = "initialise";
-        bootstrap::begin(host).await?;
+        bootstrap::begin_init(host).await?;
         let owner = user_accounts::owner_password(&self.config);
         let accounts = accounts::bootstrap_sql(&self.config, members, &owner);
         self.initialise_directory(host, action, &self.config.data_dir.clone(), accounts).await?;
         external_files::relocate(host, &self.config, action).await?;
-        let found = bootstrap::find(host, &self.config).await?;
+        let found = bootstrap::find_scripts(host, &self.config).await?;
         if found.needs_server() {
             bootstrap::run_scripts(host, &found, self.script_context(&owner)).await?;
         }
-        bootstrap::end(host).await
+        bootstrap::finish_init(host).await
     }
 
     fn script_context(&self, owner: &Secret) -> bootstrap::ScriptContext {
@@ -84,7 +84,14 @@ impl Mysql {
             "read-only=OFF",
             "offline-mode=OFF",
         ];
-        bootstrap::mysql_family_context(&self.config, "mysql", &self.run_file("mysql.sock"), self.start(), &options, owner)
+        bootstrap::mysql_family_context(
+            &self.config,
+            "mysql",
+            &self.run_file("mysql.sock"),
+            self.start_request(),
+            &options,
+            owner,
+        )
     }
 
     pub(super) async fn initialise_directory(
@@ -97,10 +104,10 @@ impl Mysql {
         let init_file = self.run_file("init.sql");
         let args = settings::initialise_arguments(&self.config, &data.to_string_lossy(), &init_file.to_string_lossy());
         let job = self.mysqld_job(args, vec![FileContent { path: init_file, text: accounts }], INIT_TIMEOUT);
-        match host.ask(Rpc::Run(job), INIT_TIMEOUT + SHORT_TIMEOUT).await? {
+        match host.call_supervisor(Rpc::Run(job), INIT_TIMEOUT + SHORT_TIMEOUT).await? {
             RpcReply::JobDone { code: 0, .. } => Ok(()),
             RpcReply::JobDone { code, tail } => {
-                Err(EngineError::new(action, tool_fault(&tail), format!("mysqld exited with {code}: {tail}")))
+                Err(EngineError::new(action, classify_output(&tail), format!("mysqld exited with {code}: {tail}")))
             }
             other => Err(EngineError::new(action, Fault::Tool, format!("unexpected reply {other:?}"))),
         }
@@ -113,7 +120,7 @@ impl Mysql {
 
     /// See [`crate::traits::Reclone::reclone`].
     pub(super) async fn clone_donor(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
-        let DirectoryState { empty, complete, free_bytes: free } = inspect(host).await?;
+        let DirectoryState { empty, has_complete_clone: complete, free_bytes: free } = inspect_data_dir(host).await?;
         if complete {
             return Ok(());
         }
@@ -124,16 +131,17 @@ impl Mysql {
             return Err(EngineError::new(ACTION, Fault::DiskFull, detail));
         }
         external_files::check_dirs(host, &self.config, ACTION).await?;
-        host.ask(Rpc::Run(Job::RemoveNew), REMOVE_TIMEOUT).await?;
+        host.call_supervisor(Rpc::Run(Job::RemoveNew), REMOVE_TIMEOUT).await?;
         self.clone_to_new(host, donor, empty).await?;
         external_files::relocate(host, &self.config, ACTION).await
     }
 
     async fn clone_to_new(&self, host: &dyn Host, donor: &Donor, empty: bool) -> Result<(), EngineError> {
-        // A server with files outside the data directory is not used, because it must be able to return to them until the swap.
+        // Do not use the member's server if it has files outside the data directory: they must stay usable until the clone is
+        // swapped in.
         if !empty && external_files::external_dirs(&self.config).is_empty() {
-            host.progress(0.0, "starting the local server as clone recipient");
-            match self.clone_with(host, donor, &self.config.data_dir.clone(), START_TIMEOUT).await {
+            host.report_progress(0.0, "starting the local server as clone recipient");
+            match self.clone_with_recipient(host, donor, &self.config.data_dir.clone(), START_TIMEOUT).await {
                 // The server did not start: its directory is corrupt, or it lacks this cluster's accounts.
                 Err(CloneError::NoRecipient(error)) => {
                     tracing::warn!(%error, "the local server is unusable, creating a temporary one")
@@ -147,21 +155,27 @@ impl Mysql {
 
     /// Uses a scratch server in `<data>.scratch`, which is removed afterwards.
     async fn clone_with_scratch(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
-        host.progress(0.0, "creating a temporary server as clone recipient");
-        host.ask(Rpc::Run(Job::RemoveScratch), REMOVE_TIMEOUT).await?;
+        host.report_progress(0.0, "creating a temporary server as clone recipient");
+        host.call_supervisor(Rpc::Run(Job::RemoveScratch), REMOVE_TIMEOUT).await?;
         let scratch = sibling_dir(&self.config.data_dir, ".scratch");
         self.initialise_directory(host, ACTION, &scratch, accounts::scratch_sql(&self.config)).await?;
-        let copied = self.clone_with(host, donor, &scratch, COPY_TIMEOUT).await.map_err(CloneError::into_inner);
-        host.ask(Rpc::Run(Job::RemoveScratch), SHORT_TIMEOUT).await?;
+        let copied = self.clone_with_recipient(host, donor, &scratch, COPY_TIMEOUT).await.map_err(CloneError::into_inner);
+        host.call_supervisor(Rpc::Run(Job::RemoveScratch), SHORT_TIMEOUT).await?;
         copied
     }
 
     /// Starts a recipient on `data` and runs the clone. The recipient has exited when this returns.
-    async fn clone_with(&self, host: &dyn Host, donor: &Donor, data: &Path, timeout: Duration) -> Result<(), CloneError> {
+    async fn clone_with_recipient(
+        &self,
+        host: &dyn Host,
+        donor: &Donor,
+        data: &Path,
+        timeout: Duration,
+    ) -> Result<(), CloneError> {
         let args = settings::recipient_args(&self.config, &data.to_string_lossy());
         let ca_pem = self.donor_ca(donor);
         let secrets = ca_pem.iter().map(|text| FileContent { path: self.run_file(DONOR_CA), text: text.clone() }).collect();
-        let job = host.ask(Rpc::Run(self.mysqld_job(args, secrets, COPY_TIMEOUT)), COPY_TIMEOUT + SHORT_TIMEOUT);
+        let job = host.call_supervisor(Rpc::Run(self.mysqld_job(args, secrets, COPY_TIMEOUT)), COPY_TIMEOUT + SHORT_TIMEOUT);
         tokio::pin!(job);
         let result = tokio::select! {
             // The recipient exited unexpectedly.
@@ -170,13 +184,13 @@ impl Mysql {
         };
         // `SHUTDOWN` was sent. If the server is still running, the job is cancelled.
         if tokio::time::timeout(SHORT_TIMEOUT, &mut job).await.is_err() {
-            host.ask(Rpc::CancelJob, SHORT_TIMEOUT).await.map_err(CloneError::Failed)?;
+            host.call_supervisor(Rpc::CancelJob, SHORT_TIMEOUT).await.map_err(CloneError::Failed)?;
             let _ = tokio::time::timeout(SHORT_TIMEOUT, &mut job).await;
         }
         result
     }
 
-    /// The CA certificates with which the recipient verifies its peer.
+    /// The CA certificates that verify the donor, or the local agent's TLS relay if the clone goes through it.
     fn donor_ca(&self, donor: &Donor) -> Option<String> {
         let tls = &self.config.wire;
         tls.anchors(if tls.trust(donor.member).needs_tunnel() { self.config.member } else { donor.member })
@@ -199,7 +213,7 @@ impl Mysql {
             match self.admin_port.connect(&Call::new(ACTION, SHORT_TIMEOUT)).await {
                 Ok(session) => return Ok(session),
                 Err(failed) if Instant::now() > until || failed.fault() == Fault::Denied => {
-                    let _ = host.ask(Rpc::CancelJob, SHORT_TIMEOUT).await;
+                    let _ = host.call_supervisor(Rpc::CancelJob, SHORT_TIMEOUT).await;
                     return Err(failed.error);
                 }
                 Err(_) => tokio::time::sleep(POLL_INTERVAL / 4).await,
@@ -208,7 +222,7 @@ impl Mysql {
     }
 
     pub(super) async fn stop_recipient(&self, host: &dyn Host) {
-        // Uses a new session, because a stalled clone may block its own for a long time.
+        // Uses a new session, because a stalled clone may block the existing session for a long time.
         let call = Call::new(ACTION, SHORT_TIMEOUT);
         let result = match self.admin_port.connect(&call).await {
             Ok(mut session) => session.run(&call, "SHUTDOWN").await,
@@ -216,7 +230,7 @@ impl Mysql {
         };
         if let Err(failed) = result {
             tracing::warn!(error = %failed, "the clone recipient did not accept SHUTDOWN, ending its job");
-            let _ = host.ask(Rpc::CancelJob, SHORT_TIMEOUT).await;
+            let _ = host.call_supervisor(Rpc::CancelJob, SHORT_TIMEOUT).await;
         }
     }
 
@@ -233,7 +247,8 @@ impl Mysql {
         };
         let local_port = tls_port.or_else(|| relay.as_ref().map(DonorRelay::port));
         let (host, port) = local_port.map_or((donor.host.as_str(), donor.port), |port| ("127.0.0.1", port));
-        // With a CA, the recipient verifies the donor's certificate, or that of the agent, which verifies the donor.
+        // With a CA, the recipient verifies the donor's certificate, or that of the agent's relay, which in turn verifies the
+        // donor.
         let ca = self.donor_ca(donor).map(|_| self.run_file(DONOR_CA).display().to_string());
         let sql = format!(
             "SET GLOBAL clone_ssl_ca = {}; SET GLOBAL clone_valid_donor_list = {}; CLONE INSTANCE FROM '{}'@{}:{} IDENTIFIED BY {} DATA DIRECTORY = {} REQUIRE SSL",
@@ -246,7 +261,7 @@ impl Mysql {
             literal(&target.to_string_lossy()),
         );
         clone_when_free(session, &call, &sql).await.map_err(|failed| {
-            // Error 3862 quotes the donor's message.
+            // Error 3862 only quotes the donor's message, so recognize a refusal by its text.
             let refused = ["Access denied", "offline mode", "locked"].iter().any(|text| failed.error.detail.contains(text));
             let fault = if refused { Fault::Refused } else { failed.error.fault };
             EngineError { fault, ..failed.error }
@@ -254,7 +269,8 @@ impl Mysql {
     }
 }
 
-/// A donor serves one clone at a time, and the replicas of a new cluster all ask at once. Waiting is cheaper than a new recipient.
+/// Retries while the donor is busy, which is cheaper than starting a new recipient. A donor serves one clone at a time, and the
+/// replicas of a new cluster all ask at once.
 async fn clone_when_free(session: &mut Session, call: &Call, sql: &str) -> Result<(), SqlError> {
     let until = Instant::now() + DONOR_WAIT;
     loop {
@@ -266,7 +282,7 @@ async fn clone_when_free(session: &mut Session, call: &Call, sql: &str) -> Resul
     }
 }
 
-/// Distinguishes whether another recipient may succeed.
+/// Tells an unusable recipient, where another recipient may succeed, from a failure of the clone itself.
 enum CloneError {
     /// The recipient never responded.
     NoRecipient(EngineError),
@@ -285,17 +301,17 @@ pub(super) fn exit_error(result: Result<RpcReply, EngineError>) -> EngineError {
     match result {
         Err(error) => error,
         Ok(RpcReply::JobDone { code, tail }) => {
-            EngineError::new(ACTION, tool_fault(&tail), format!("mysqld exited with {code}: {tail}"))
+            EngineError::new(ACTION, classify_output(&tail), format!("mysqld exited with {code}: {tail}"))
         }
         Ok(other) => EngineError::new(ACTION, Fault::Tool, format!("unexpected reply {other:?}")),
     }
 }
 
-fn tool_fault(tail: &str) -> Fault {
+fn classify_output(tail: &str) -> Fault {
     if tail.contains("No space left") || tail.contains("errno: 28") { Fault::DiskFull } else { Fault::Tool }
 }
 
-/// `<data>.new` and the like.
+/// Appends `suffix` to the data directory's path, as in `<data>.new`.
 pub(super) fn sibling_dir(data: &Path, suffix: &str) -> PathBuf {
     let mut name = data.as_os_str().to_owned();
     name.push(suffix);
@@ -304,15 +320,15 @@ pub(super) fn sibling_dir(data: &Path, suffix: &str) -> PathBuf {
 
 struct DirectoryState {
     empty: bool,
-    /// The clone is complete, but its swap was interrupted after the old data were removed.
-    complete: bool,
+    /// `<data>.new` is complete, but moving it into place was interrupted after the old data were removed.
+    has_complete_clone: bool,
     free_bytes: u64,
 }
 
-async fn inspect(host: &dyn Host) -> Result<DirectoryState, EngineError> {
-    match host.ask(Rpc::Run(Job::Inspect), SHORT_TIMEOUT).await? {
+async fn inspect_data_dir(host: &dyn Host) -> Result<DirectoryState, EngineError> {
+    match host.call_supervisor(Rpc::Run(Job::Inspect), SHORT_TIMEOUT).await? {
         RpcReply::Inspected { empty, free_bytes, has_new, .. } => {
-            Ok(DirectoryState { empty, complete: has_new && empty, free_bytes })
+            Ok(DirectoryState { empty, has_complete_clone: has_new && empty, free_bytes })
         }
         other => Err(EngineError::new("inspect the data directory", Fault::Tool, format!("unexpected reply {other:?}"))),
     }

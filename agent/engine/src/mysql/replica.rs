@@ -11,46 +11,48 @@ use regent_core::position::GtidSet;
 use regent_core::{EngineKind, Position};
 use tokio_util::sync::CancellationToken;
 
-use super::state::{Channel, State, gtids};
+use super::state::{Channel, State, parse_gtids};
 use super::{Mysql, binlog_position, by_position};
 use crate::config::replication_account;
 use crate::error::{EngineError, Fault};
-use crate::mysql_family::session::{APPLY_TIMEOUT, Call, Session, Target, literal, seconds};
+use crate::mysql_family::session::{APPLY_TIMEOUT, Call, Session, Target, literal, timeout_seconds};
 use crate::mysql_family::tls;
 use crate::types::{FrozenState, Upstream};
 
 /// Time reserved for stopping the receiver and reading the state, after waiting for a position.
 pub(super) const TIME_RESERVE: Duration = Duration::from_millis(300);
 
-/// The receiver retries by itself only every second; a new primary opens within milliseconds.
+/// The agent restarts a failed receiver this soon: MySQL retries only every second, but a promotion takes milliseconds.
 const RETRY_DELAY: Duration = Duration::from_millis(15);
 
 /// How long `follow` waits for the receiver to connect.
 pub(super) const ATTACH_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The primary may be dead, and a failover then waits for this query.
+/// Timeout for reading the primary's GTIDs. Short, because the primary may be dead and a failover waits for this query.
 const PRIMARY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// On a replica, source-side semi-sync would block the applier.
-const SOURCE_OFF: &str = "SET GLOBAL rpl_semi_sync_source_enabled = OFF";
+/// Disables source-side semi-sync, which would block a replica's applier.
+const SOURCE_SEMI_SYNC_OFF: &str = "SET GLOBAL rpl_semi_sync_source_enabled = OFF";
 
 impl Mysql {
-    /// See [`crate::traits::Replication::freeze`]. It survives a restart, because the server starts with `skip_replica_start`.
-    pub(super) async fn stop_receiving(&self, reach: Option<&Position>, call: &Call) -> Result<FrozenState, EngineError> {
+    /// See [`crate::traits::Replication::freeze_receiver`]. The receiver stays stopped across a restart, because of
+    /// `skip_replica_start`.
+    pub(super) async fn stop_receiving(&self, target: Option<&Position>, call: &Call) -> Result<FrozenState, EngineError> {
         let mut session = self.control(call).await?;
-        if let Some(Position::Mysql(reach)) = reach
-            && !(binlog_position::has_pseudo_uuid(&reach.to_string()) && by_position::wait_for(reach, &mut session, call).await?)
+        if let Some(Position::Mysql(target)) = target
+            && !(binlog_position::has_pseudo_uuid(&target.to_string())
+                && by_position::wait_until_applied(target, &mut session, call).await?)
         {
-            let wait = seconds(call.remaining().saturating_sub(TIME_RESERVE));
-            // The result is ignored, because the returned position shows it.
-            let sql = format!("DO WAIT_FOR_EXECUTED_GTID_SET({}, {wait})", literal(&reach.to_string()));
+            let wait = timeout_seconds(call.remaining().saturating_sub(TIME_RESERVE));
+            // A timeout is ignored, because the returned position shows whether the target was reached.
+            let sql = format!("DO WAIT_FOR_EXECUTED_GTID_SET({}, {wait})", literal(&target.to_string()));
             session.run(call, &sql).await?;
         }
-        let state = State::read_stopped(&mut session, call).await?;
-        if state.channel.as_ref().is_some_and(|channel| channel.receiver != "OFF") {
+        let state = State::stop_receiver_and_read(&mut session, call).await?;
+        if state.channel.as_ref().is_some_and(|channel| channel.receiver_state != "OFF") {
             return Err(call.error(Fault::Server, "the receiver still runs after STOP REPLICA IO_THREAD"));
         }
-        let unfit = match state.unfit_reason().or_else(|| by_position::ahead_of_source(&state, reach?)) {
+        let unfit = match state.promotion_blocker().or_else(|| by_position::ahead_of_source(&state, target?)) {
             Some(reason) => Some(Ineligible::For(reason)),
             None if !is_applying(&state, &mut session, call).await? => None,
             None => Some(State::read(&mut session, call).await?.applier_failure().map_or(Ineligible::Applies, Ineligible::For)),
@@ -58,7 +60,8 @@ impl Mysql {
         Ok(FrozenState { position: Position::Mysql(state.all_gtids()), origin: state.uuid.clone(), unfit })
     }
 
-    /// See [`crate::traits::Lifecycle::recover`]. The applier does not run after a restart, and must finish before a promotion.
+    /// See [`crate::traits::Lifecycle::recover`]. Starts the applier after a restart, because a promotion needs the relay log
+    /// applied.
     pub(super) async fn apply_received(&self, call: &Call) -> Result<(), EngineError> {
         let mut session = self.control(call).await?;
         let state = State::read(&mut session, call).await?;
@@ -83,8 +86,8 @@ impl Mysql {
             session.run(call, &format!("SET GLOBAL sync_relay_log = {}", upstream.sync_relay_log())).await?;
         }
         // `endpoint` may be the agent's TLS relay. `upstream` keeps the primary's real address.
-        let endpoint = &tls::endpoint(&self.config, EngineKind::Mysql, upstream, call)?;
-        if self.try_by_position(&mut state, upstream, endpoint, &mut session, call).await? {
+        let endpoint = &tls::receiver_endpoint(&self.config, EngineKind::Mysql, upstream, call)?;
+        if self.try_follow_by_position(&mut state, upstream, endpoint, &mut session, call).await? {
             return Ok(());
         }
         if self.is_following(&state, endpoint) {
@@ -94,18 +97,18 @@ impl Mysql {
             return if skip_start { Ok(()) } else { Ok(session.run(call, "START REPLICA SQL_THREAD").await?) };
         }
         self.check_probe_table(&state, call).await?;
-        // Nothing has changed yet, so an unresponsive primary is no reason to kill this server.
+        // Report a timeout as an unreachable primary, so that this server, which is still unchanged, is not killed for it.
         self.compare_histories(&state, upstream, &call.within(PRIMARY_TIMEOUT)).await.map_err(|error| match error.fault {
             Fault::Timeout => call.error(Fault::Unreachable, error.detail),
             _ => error,
         })?;
         prepare_replica(&state, &mut session, call).await?;
         let drained = state.channel.as_ref().is_none_or(|channel| channel.is_drained(&state.executed));
-        if state.source_enabled && drained {
+        if state.semi_sync_source && drained {
             self.rejoin_as_replica(endpoint, &mut session, call).await?;
         } else {
-            if state.source_enabled {
-                session.run(call, SOURCE_OFF).await?;
+            if state.semi_sync_source {
+                session.run(call, SOURCE_SEMI_SYNC_OFF).await?;
             }
             self.change_source(&state, endpoint, &mut session, call).await?;
         }
@@ -116,7 +119,7 @@ impl Mysql {
 
     /// Resumes replication by file and position if this server uses it and `upstream` is the external source, and returns whether
     /// it did. If `upstream` is a member, leaves that mode and refreshes `state`.
-    async fn try_by_position(
+    async fn try_follow_by_position(
         &self,
         state: &mut State,
         upstream: &Upstream,
@@ -128,16 +131,16 @@ impl Mysql {
             if upstream.member.is_source() {
                 return self.resume_by_position(state, endpoint, session, call).await.map(|()| true);
             }
-            by_position::finish(state, upstream, session, call).await?;
+            by_position::switch_to_gtids(state, upstream, session, call).await?;
             *state = State::read(session, call).await?;
         } else if upstream.member.is_source() && by_position::is_position_lost(state, upstream) {
-            return Err(call.error(Fault::Diverged, by_position::NO_POSITION));
+            return Err(call.error(Fault::Diverged, by_position::UNKNOWN_POSITION_ERROR));
         }
         Ok(false)
     }
 
-    /// Regent's tables are not binlogged, so only a directory that it initialised or cloned has them. This also opens the table
-    /// and the connection that a promotion needs for its write probe.
+    /// Checks that Regent initialised or cloned this data directory: `regent.probe` is not binlogged, so no other has it. This
+    /// also opens the table and the connection that a promotion needs for its write probe.
     async fn check_probe_table(&self, state: &State, call: &Call) -> Result<(), EngineError> {
         match self.unlogged.lock(call).await?.run(call, "SELECT COUNT(*) FROM regent.probe").await {
             Err(failed) if matches!(failed.number, 1049 | 1146) => {
@@ -152,14 +155,14 @@ impl Mysql {
     fn is_following(&self, state: &State, upstream: &Upstream) -> bool {
         let Some(channel) = &state.channel else { return false };
         state.super_read_only
-            && !state.source_enabled
-            && state.replica_enabled == upstream.acknowledges
+            && !state.semi_sync_source
+            && state.semi_sync_replica == upstream.acknowledges
             && state.acknowledges == upstream.acknowledges
-            && channel.receiver == "ON"
-            && self.points_at(channel, upstream)
+            && channel.receiver_state == "ON"
+            && self.is_configured_for(channel, upstream)
     }
 
-    pub(super) fn points_at(&self, channel: &Channel, upstream: &Upstream) -> bool {
+    pub(super) fn is_configured_for(&self, channel: &Channel, upstream: &Upstream) -> bool {
         channel.host == upstream.host
             && channel.port == u64::from(upstream.port)
             && channel.user == replication_account(self.config.member)
@@ -168,8 +171,8 @@ impl Mysql {
             && channel.source_ca == self.source_ca(upstream)
     }
 
-    /// The CA file that verifies the primary, or the agent's relay that verifies it instead. Only the certificate is checked, not
-    /// the host name. Empty if the primary's member reports no certificate.
+    /// The CA file that verifies the primary, or the agent's TLS relay if one is used. Only the certificate is checked, not the
+    /// host name. Empty if the primary's agent reports no certificate.
     fn source_ca(&self, upstream: &Upstream) -> String {
         let trust = self.config.wire.trust(upstream.member);
         let member = if trust.needs_tunnel() { self.config.member } else { upstream.member };
@@ -200,17 +203,18 @@ impl Mysql {
             }
             Err(failed) => return Err(failed.into()),
         };
-        let errant = errant(&local.minus(&gtids(row.text("executed"), call)?), row.text("uuid"));
+        let errant = errant_gtids(&local.minus(&parse_gtids(row.text("executed"), call)?), row.text("uuid"));
         if errant.count() > 0 && (upstream.member.is_source() || !self.are_harmless(&errant, call).await?) {
             return Err(call.error(Fault::Diverged, format!("the primary lacks {errant}, which this server holds")));
         }
-        let missing = gtids(row.text("purged"), call)?.minus(&local);
+        let missing = parse_gtids(row.text("purged"), call)?.minus(&local);
         if missing.count() > 0 {
             return Err(call.error(Fault::Diverged, format!("the primary has purged {missing}, which this server lacks")));
         }
         Ok(())
     }
 
+    /// Whether the binlog shows that none of the `errant` transactions changed data.
     async fn are_harmless(&self, errant: &GtidSet, call: &Call) -> Result<bool, EngineError> {
         match super::errant::check_harmless(&mut self.admin_port.connect(call).await?, call, errant.clone()).await {
             Err(error) if matches!(error.fault, Fault::Diverged | Fault::Server) => Ok(false),
@@ -218,15 +222,15 @@ impl Mysql {
         }
     }
 
-    /// For a former primary with empty relay logs. Disabling source-side semi-sync takes up to a second, because the server joins
-    /// a thread that polls once a second. The receiver therefore starts before that, and the applier, which semi-sync would
-    /// block, after it.
+    /// Turns a former primary with empty relay logs into a replica. Disabling source-side semi-sync takes up to a second, because
+    /// the server joins a thread that polls once a second. So the receiver starts first, then semi-sync is disabled, and then the
+    /// applier, which semi-sync would block, starts.
     async fn rejoin_as_replica(&self, upstream: &Upstream, session: &mut Session, call: &Call) -> Result<(), EngineError> {
         let flag = semi_sync_sql(upstream);
         let options = self.receiver_options(upstream);
         let sql = format!(
             "STOP REPLICA; {flag}; CHANGE REPLICATION SOURCE TO {options}, SOURCE_AUTO_POSITION = 1; START REPLICA IO_THREAD; \
-             {SOURCE_OFF}; START REPLICA SQL_THREAD"
+             {SOURCE_SEMI_SYNC_OFF}; START REPLICA SQL_THREAD"
         );
         Ok(session.run(call, &sql).await?)
     }
@@ -247,7 +251,7 @@ impl Mysql {
         }
         let start = "STOP REPLICA IO_THREAD; START REPLICA SQL_THREAD";
         if let Err(failed) = session.run(call, start).await {
-            // A clone of a replica has that replica's channel, but none of its relay logs.
+            // A clone of a replica has that replica's channel but none of its relay logs, so the channel must be recreated.
             let is_cloned = matches!(failed.number, 1871 | 1872 | 13117 | 13118) && state.all_gtids() == state.executed;
             if !is_cloned {
                 return Err(failed.into());
@@ -261,8 +265,8 @@ impl Mysql {
         let state = State::read(session, call).await?;
         let channel = state.channel.as_ref().ok_or_else(|| call.error(Fault::Server, "the channel has vanished"))?;
         if !channel.applier_on {
-            if self.points_at(channel, upstream) && !channel.diverged() {
-                // The receiver can still acknowledge while the applier is stopped.
+            if self.is_configured_for(channel, upstream) && !channel.diverged() {
+                // Start the receiver anyway: it can acknowledge commits while the applier is stopped.
                 session.run(call, &format!("{flag}; START REPLICA IO_THREAD")).await?;
             }
             let fault = if channel.diverged() { Fault::Diverged } else { Fault::Server };
@@ -291,7 +295,8 @@ impl Mysql {
     }
 }
 
-/// Whether a frozen replica cannot be promoted yet. Ends client sessions if their locks block the applier.
+/// Whether a replica with a stopped receiver is still applying its relay log, and so cannot be promoted yet. Ends client sessions
+/// if their locks block the applier.
 async fn is_applying(state: &State, session: &mut Session, call: &Call) -> Result<bool, EngineError> {
     let Some(channel) = state.channel.as_ref().filter(|channel| !channel.is_drained(&state.executed)) else { return Ok(false) };
     if !channel.applier_on
@@ -301,7 +306,7 @@ async fn is_applying(state: &State, session: &mut Session, call: &Call) -> Resul
         return Ok(true);
     }
     let late = match state.is_by_position() {
-        // The freeze is repeated, and then reports the position.
+        // There are no GTIDs to wait for, so report a backlog. The repeated request then gets the final position.
         true => "1".to_owned(),
         false => {
             format!("WAIT_FOR_EXECUTED_GTID_SET({}, {})", literal(&channel.received.to_string()), APPLY_TIMEOUT.as_secs_f64())
@@ -324,7 +329,7 @@ async fn is_applying(state: &State, session: &mut Session, call: &Call) -> Resul
     Ok(true)
 }
 
-/// Run this before starting the receiver. It also sets `@started`, from which [`await_receiver`] counts errors.
+/// Switches replica-side semi-sync; run it before starting the receiver. [`await_receiver`] ignores errors older than `@started`.
 pub(super) fn semi_sync_sql(upstream: &Upstream) -> &'static str {
     if upstream.acknowledges {
         "SET GLOBAL rpl_semi_sync_replica_enabled = ON, @started = NOW(6)"
@@ -333,14 +338,14 @@ pub(super) fn semi_sync_sql(upstream: &Upstream) -> &'static str {
     }
 }
 
-/// The server's minimum is 0.001 s. Zero would disable heartbeats.
+/// The heartbeat period, clamped because zero would disable heartbeats. The server's minimum is 0.001 s.
 fn heartbeat_ms(upstream: &Upstream) -> u64 {
     upstream.heartbeat_ms.clamp(10, 2000)
 }
 
 /// The errant part of `missing`. It excludes the primary's own transactions, which are sent before they appear in its
 /// `gtid_executed`. If the primary has really lost some, it refuses the receiver (error 13114).
-fn errant(missing: &GtidSet, primary_uuid: &str) -> GtidSet {
+fn errant_gtids(missing: &GtidSet, primary_uuid: &str) -> GtidSet {
     if primary_uuid.is_empty() { missing.clone() } else { missing.without_server(primary_uuid) }
 }
 
@@ -349,19 +354,19 @@ async fn prepare_replica(state: &State, session: &mut Session, call: &Call) -> R
     if !state.super_read_only {
         session.run(call, "SET GLOBAL super_read_only = ON").await?;
     }
-    if state.source_enabled && State::read(session, call).await?.commits_waiting {
+    if state.semi_sync_source && State::read(session, call).await?.commits_waiting {
         // No client may be told that these commits succeeded.
         return Err(call.error(Fault::Refused, "commits wait for replicas here; the server must be killed, not demoted"));
     }
     Ok(())
 }
 
-/// Waits until the receiver is connected, and restarts it if its attempt came too early. An unreachable primary is no error,
-/// because the server keeps retrying.
+/// Waits until the receiver is connected, and restarts it after each failed attempt. An unreachable primary is no error, because
+/// the server keeps retrying.
 ///
-/// Only a failed attempt is interrupted. The table keeps the last error during the next attempt, and stopping an attempt that has
-/// reached the primary would cost a second. The primary's acknowledgement thread polls the dead connection that long before it
-/// notices a new one (`Ack_receiver` in the server's source).
+/// `replication_connection_status` keeps the last error during the next attempt, so only newer errors cause a restart.
+/// Interrupting an attempt that has reached the primary would cost a second: the primary's acknowledgement thread polls the dead
+/// connection that long before it notices a new one (`Ack_receiver` in the server's source).
 pub(super) async fn await_receiver(
     session: &mut Session,
     superseded: &CancellationToken,
@@ -404,8 +409,8 @@ mod tests {
     #[test]
     fn primarys_own_uncommitted_transactions_are_not_errant() {
         let call = Call { action: "test", deadline: tokio::time::Instant::now() };
-        let missing = gtids(&format!("{A}:7-9:tag:2,{B}:3"), &call).expect("a set");
-        assert_eq!(errant(&missing, A).to_string(), format!("{B}:3"));
-        assert_eq!(errant(&missing, ""), missing);
+        let missing = parse_gtids(&format!("{A}:7-9:tag:2,{B}:3"), &call).expect("a set");
+        assert_eq!(errant_gtids(&missing, A).to_string(), format!("{B}:3"));
+        assert_eq!(errant_gtids(&missing, ""), missing);
     }
 }

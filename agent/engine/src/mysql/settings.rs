@@ -4,7 +4,7 @@
 //!   mysqld  --no-defaults  [ defaults ]  [ the user's ]  [ managed ]  [ persisted by the user, unless managed ]    the last one wins
 //! ```
 //!
-//! The supervisor adds the last part, because its file is in the data directory.
+//! The supervisor appends the persisted variables, because their file is in the data directory.
 
 use regent_core::EngineKind;
 use regent_core::server_settings::{canonical_name, is_applied};
@@ -13,21 +13,21 @@ use regent_core::settings::Acknowledge;
 use crate::config::Config;
 use crate::mysql_family::external_files;
 
-/// Without time zone tables, the server does not start with a named time zone.
+/// Overrides a named time zone, with which a server that has no time zone tables would not start.
 const SYSTEM_TIME_ZONE: &str = "--default-time-zone=SYSTEM";
 
-/// Arguments of the member's server: read-only, detached, closed to clients and without semi-sync.
+/// Arguments of the member's server. It starts read-only, not replicating, closed to clients and without semi-sync.
 pub(super) fn arguments(config: &Config, acknowledge: Acknowledge) -> Vec<String> {
-    let mut args = base(config, &config.data_dir.to_string_lossy());
-    args.extend(defaults(config));
+    let mut args = base_args(config, &config.data_dir.to_string_lossy());
+    args.extend(default_args(config));
     if acknowledge == Acknowledge::Disk {
-        // In this mode the relay log is synced after every event: five times for one row, and thousands of times for a large
-        // change. A compressed transaction is two events. Without syncing, compression only costs a fifth of three servers'
-        // throughput.
+        // This mode syncs the relay log after every event: five times for one row, thousands of times for a large change.
+        // Compression reduces a transaction to two events. Without those syncs it stays off, because it costs a three-server
+        // cluster a fifth of its throughput.
         args.push(option("binlog-transaction-compression", "ON"));
     }
     args.extend(user_settings(config).map(|(name, value)| user_option(name, value)));
-    args.extend(managed(config));
+    args.extend(managed_args(config));
     args
 }
 
@@ -39,7 +39,7 @@ fn user_settings(config: &Config) -> impl Iterator<Item = &(String, String)> {
 fn user_option(name: &str, value: &str) -> String {
     let is_log = canonical_name(name).trim_start_matches("loose_") == "log_error_services";
     if is_log && !value.contains("log_sink_internal") {
-        // Regent reads the cause of an exit from the standard log format. Other sinks may stay.
+        // Add the standard log sink to the user's, because Regent reads the cause of an exit from that format.
         let separator = if value.contains(',') { "," } else { ";" };
         let others = value.trim().trim_end_matches([';', ',']);
         let separator = if others.is_empty() { "" } else { separator };
@@ -66,7 +66,7 @@ fn clamp_packet<'a>(name: &str, value: &'a str) -> &'a str {
 /// Arguments of `mysqld --initialize-insecure` in `data`. They include the user's, because `lower_case_table_names` is fixed then.
 pub(super) fn initialise_arguments(config: &Config, data: &str, init_file: &str) -> Vec<String> {
     let mut args = vec!["--no-defaults".to_owned(), option("datadir", data)];
-    args.extend(defaults(config));
+    args.extend(default_args(config));
     args.extend(single_dir_options(config));
     args.extend(["--initialize-insecure", "--skip-log-bin", "--secure-file-priv=NULL", SYSTEM_TIME_ZONE].map(str::to_owned));
     args.push(option("init-file", init_file));
@@ -75,10 +75,10 @@ pub(super) fn initialise_arguments(config: &Config, data: &str, init_file: &str)
 
 /// Arguments of a clone recipient that runs on `data` and serves only the agent.
 pub(super) fn recipient_args(config: &Config, data: &str) -> Vec<String> {
-    let mut args = base(config, data);
-    args.extend(defaults(config));
+    let mut args = base_args(config, data);
+    args.extend(default_args(config));
     args.extend(single_dir_options(config));
-    args.extend(managed(config));
+    args.extend(managed_args(config));
     // The server refuses to clone with less than 2 MiB.
     args.push(option("max-allowed-packet", "64M"));
     args.push(option("bind-address", "127.0.0.1"));
@@ -99,7 +99,7 @@ fn option(name: &str, value: &str) -> String {
     format!("--{}={value}", name.replace('_', "-"))
 }
 
-fn base(config: &Config, data: &str) -> Vec<String> {
+fn base_args(config: &Config, data: &str) -> Vec<String> {
     let run_dir = config.run_dir.to_string_lossy();
     vec![
         "--no-defaults".to_owned(),
@@ -113,7 +113,7 @@ fn base(config: &Config, data: &str) -> Vec<String> {
 
 /// Defaults for small servers, which the user's parameters override. The performance schema keeps only what Regent reads, because
 /// its own defaults take 300 MiB.
-fn defaults(config: &Config) -> Vec<String> {
+fn default_args(config: &Config) -> Vec<String> {
     let mut args = vec![
         option("innodb-buffer-pool-size", &format!("{}M", config.cache_mb.max(16))),
         option("innodb-redo-log-capacity", &format!("{}M", (config.cache_mb / 2).clamp(32, 4096))),
@@ -129,17 +129,17 @@ fn defaults(config: &Config) -> Vec<String> {
         // All clients connect through a few routers. With name resolution on, a hundred failed connections would block a whole
         // router.
         "max-connect-errors=4294967295",
-        // The binlog has rows, not statements. `loose`: it is deprecated.
+        // Safe, because the binlog has rows, not statements. The option is deprecated, hence `loose`.
         "loose-log-bin-trust-function-creators=ON",
-        // Regent checks version compatibility before a promotion. A replica that refused afterwards would stop replicating.
+        // Regent checks versions before a promotion, so replicas must not stop replicating from a newer primary afterwards.
         "loose-replica-allow-higher-version-source=ON",
         "log-error-verbosity=2",
         "binlog-expire-logs-seconds=86400",
-        // A new primary scans its newest binlog for each replica that connects, at 10 ms per MiB of small transactions. Its first
-        // commit waits for that, which takes 10 s with the default of 1 GiB. Crash recovery scans it too.
+        // Keep binlogs small. A new primary scans its newest binlog for each replica that connects, at 10 ms per MiB of small
+        // transactions, which delays its first commit by 10 s at the default of 1 GiB. Crash recovery scans the file too.
         "max-binlog-size=16M",
-        // A replica applies a busy primary's group commit in parallel, with one sync. With four workers, 64 clients write twice
-        // as fast as it applies, and a failover waits for the backlog.
+        // A replica applies a group commit in parallel, with one sync. Four workers are too few: 64 clients write twice as fast
+        // as they apply, and a failover waits for the backlog.
         "replica-parallel-workers=16",
         "performance-schema-digests-size=0",
         "performance-schema-error-size=0",
@@ -172,11 +172,11 @@ fn defaults(config: &Config) -> Vec<String> {
 }
 
 /// The options on which Regent's guarantees depend.
-fn managed(config: &Config) -> Vec<String> {
+fn managed_args(config: &Config) -> Vec<String> {
     let mut args = vec![
         option("server-id", &config.member.0.to_string()),
         option("port", &config.port.to_string()),
-        option("bind-address", &config.family_bind_address()),
+        option("bind-address", &config.mysql_bind_address()),
         option("admin-address", "127.0.0.1"),
         option("admin-port", &config.admin_port.to_string()),
     ];
@@ -191,7 +191,8 @@ fn managed(config: &Config) -> Vec<String> {
         // Otherwise accounts whose hashes have another storage format, including Regent's, would be locked out.
         "loose-caching-sha2-password-enforce-storage-format=OFF",
         "secure-file-priv=NULL",
-        // `CLONE` copies tables of these engines without rows, and a restart empties MEMORY tables. The last two are Percona's.
+        // `CLONE` copies tables of these engines without rows, and a restart empties MEMORY tables. ROCKSDB and TOKUDB are
+        // Percona's.
         "disabled-storage-engines=MyISAM,MEMORY,ARCHIVE,MERGE,FEDERATED,BLACKHOLE,ROCKSDB,TOKUDB",
         // A single GTID history, in which each transaction is durable before it becomes visible.
         "log-bin=binlog",
@@ -199,7 +200,8 @@ fn managed(config: &Config) -> Vec<String> {
         "gtid-mode=ON",
         "enforce-gtid-consistency=ON",
         "log-replica-updates=ON",
-        // A restored old disk lacks this server's own later writes, which the receiver would otherwise skip. GTIDs prevent loops.
+        // A server restored from an old disk must replicate its own later writes, which it would otherwise skip. GTIDs prevent
+        // loops.
         "replicate-same-server-id=ON",
         "binlog-format=ROW",
         "binlog-row-image=FULL",
@@ -208,7 +210,7 @@ fn managed(config: &Config) -> Vec<String> {
         "sync-binlog=1",
         "innodb-flush-log-at-trx-commit=1",
         "innodb-doublewrite=ON",
-        // An acknowledged transaction is synced first, and survives a restart. A follow order can relax this.
+        // Sync each transaction before acknowledging it, so that it survives a restart. The agent can relax this at run time.
         "sync-relay-log=1",
         "relay-log-recovery=OFF",
         "relay-log-purge=ON",
@@ -216,8 +218,8 @@ fn managed(config: &Config) -> Vec<String> {
         // A replica that skips errors diverges silently.
         "replica-exec-mode=STRICT",
         "replica-skip-errors=OFF",
-        // Longer than the default stall tolerance, because STOP REPLICA does not interrupt a reconnect. The agent handles a
-        // stalled connection earlier.
+        // Longer than the stalls that Regent tolerates by default, to avoid reconnects, which STOP REPLICA cannot interrupt. The
+        // agent handles a stalled connection earlier.
         "replica-net-timeout=8",
         "rpl-stop-replica-timeout=10",
         "performance-schema=ON",
@@ -241,7 +243,7 @@ mod tests {
     use crate::config::tests::config;
 
     #[test]
-    fn only_refused_parameters_override_user_settings() {
+    fn every_option_that_regent_overrides_is_refused_as_a_user_parameter() {
         let args = arguments(&config(&[("sql_mode", "ANSI")]), Acknowledge::Disk);
         let index = args.iter().position(|arg| arg == "--sql-mode=ANSI").expect("the user's");
         for arg in &args[index + 1..] {
@@ -285,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn bind_address_includes_loopback_for_the_probe() {
+    fn bind_address_always_covers_loopback() {
         assert_eq!(crate::config::bind_address("10.0.0.7"), "10.0.0.7,127.0.0.1");
         assert_eq!(crate::config::bind_address("0.0.0.0"), "0.0.0.0");
     }

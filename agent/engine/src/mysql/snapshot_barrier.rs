@@ -1,11 +1,11 @@
-//! The snapshot barrier of a dump. Commits are blocked while the snapshot is taken, so its GTIDs or binlog position are known
-//! exactly.
+//! Takes the consistent snapshot of a dump. Commits are blocked meanwhile, so its GTIDs or binlog position are known exactly.
 //!
 //! ```text
 //!   wait until no long statement runs ─► block commits ─► read position ─► snapshot ─► check position is unchanged ─► unlock
 //! ```
 //!
-//! Writes wait for some hundredths of a second. Behind a long statement the lock would stall every client, so it waits for a pause.
+//! Writes wait for some hundredths of a second. A lock queued behind a long statement would stall every client, so it is taken
+//! only while none runs.
 
 use std::time::Duration;
 
@@ -28,18 +28,18 @@ const RETRY_DELAY: Duration = Duration::from_secs(30);
 /// The longest that commits on the source stay blocked.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The executed GTIDs, and the binlog position if the source is followed by position.
+/// The executed GTIDs, and the binlog position if replication from the source uses file and position.
 type SnapshotPosition = (String, Option<BinlogPosition>);
 
 /// Takes the source's snapshot, and returns its position.
 pub(super) async fn snapshot(host: &dyn Host, source: &mut Source, by_position: bool) -> Result<SnapshotPosition, EngineError> {
-    stop_commits(&mut source.catalog, host).await?;
+    block_commits(&mut source.catalog_session, host).await?;
     let call = Call::new(ACTION, SNAPSHOT_TIMEOUT);
-    let before = position(&mut source.catalog, &call, by_position).await?;
-    source.begin(&call).await?;
+    let before = position(&mut source.catalog_session, &call, by_position).await?;
+    source.begin_snapshot(&call).await?;
     // Uses the session that took the lock, which proves that the lock was held until now.
-    let after = position(&mut source.catalog, &call, by_position).await?;
-    source.catalog.run(&call, UNLOCK).await?;
+    let after = position(&mut source.catalog_session, &call, by_position).await?;
+    source.catalog_session.run(&call, UNLOCK).await?;
     if after != before {
         return Err(call.error(Fault::Timeout, "a write bypassed the locks at the start of the dump: the dump restarts"));
     }
@@ -52,11 +52,11 @@ async fn position(session: &mut Session, call: &Call, by_position: bool) -> Resu
     Ok((executed.text("executed").to_owned(), binlog))
 }
 
-async fn stop_commits(session: &mut Session, host: &dyn Host) -> Result<(), EngineError> {
+async fn block_commits(session: &mut Session, host: &dyn Host) -> Result<(), EngineError> {
     let until = Instant::now() + QUIET_TIMEOUT;
     loop {
         let call = Call::new(ACTION, QUERY_TIMEOUT);
-        let (blocker, pause) = match commit_lock::long_statement(session, &call).await? {
+        let (blocker, pause) = match commit_lock::find_long_statement(session, &call).await? {
             Some(blocker) => (blocker, POLL_INTERVAL),
             None => match commit_lock::lock(session, &call).await? {
                 Some(reason) => (reason.to_owned(), RETRY_DELAY),
@@ -69,7 +69,7 @@ async fn stop_commits(session: &mut Session, host: &dyn Host) -> Result<(), Engi
             );
             return Err(call.error(Fault::Timeout, detail));
         }
-        host.progress(0.0, &format!("waiting for long-running statements on the source server ({blocker})"));
+        host.report_progress(0.0, &format!("waiting for long-running statements on the source server ({blocker})"));
         sleep(pause).await;
     }
 }

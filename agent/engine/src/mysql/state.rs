@@ -19,14 +19,14 @@ pub(super) struct State {
     pub(super) uuid: String,
     pub(super) version: String,
     /// `rpl_semi_sync_source_enabled`.
-    pub(super) source_enabled: bool,
+    pub(super) semi_sync_source: bool,
     /// `rpl_semi_sync_replica_enabled`.
-    pub(super) replica_enabled: bool,
+    pub(super) semi_sync_replica: bool,
     /// See [`crate::Upstream::sync_relay_log`].
     pub(super) sync_relay_log: u64,
-    /// Whether commits wait for an acknowledgement. The server counts only the head of the queue.
+    /// Whether commits wait for an acknowledgement. Not a count, because the server counts only the first in the commit queue.
     pub(super) commits_waiting: bool,
-    /// Whether the running receiver acknowledges. Also true while it reconnects.
+    /// Whether the running receiver sends semi-sync acknowledgements. Also true while it reconnects.
     pub(super) acknowledges: bool,
     pub(super) channel: Option<Channel>,
 }
@@ -41,7 +41,7 @@ pub(super) struct Channel {
     /// The CA file that verifies the source. Empty if it is not verified.
     pub(super) source_ca: String,
     /// ON, CONNECTING or OFF.
-    pub(super) receiver: String,
+    pub(super) receiver_state: String,
     pub(super) applier_on: bool,
     pub(super) received: GtidSet,
     pub(super) receiver_error: (u64, String),
@@ -49,12 +49,13 @@ pub(super) struct Channel {
     pub(super) delay_s: u64,
     /// The UUID that is assigned to transactions without GTIDs. Normally empty.
     pseudo_uuid: String,
-    /// The applied position of a source without GTIDs.
+    /// The applied position in the binlog of a source without GTIDs.
     file_pos: Option<BinlogPosition>,
     /// Whether transactions without GTIDs wait to be applied.
-    behind: bool,
+    has_anonymous_backlog: bool,
     /// Time since the last event or heartbeat from the source.
     idle_ms: u64,
+    /// Whether a transaction is being received right now.
     in_transfer: bool,
     /// Age of the newest transaction that is applied or being applied.
     applied_age_ms: u64,
@@ -87,7 +88,7 @@ const CHANNEL_SQL: &str = "SELECT c.HOST AS host, c.PORT AS port, c.USER AS user
      LEFT JOIN performance_schema.replication_applier_configuration ac ON ac.CHANNEL_NAME = c.CHANNEL_NAME \
      LEFT JOIN performance_schema.replication_applier_status a ON a.CHANNEL_NAME = c.CHANNEL_NAME WHERE c.CHANNEL_NAME = ''";
 
-const STOPPED_SQL: &str = "SELECT SERVICE_STATE AS receiver, RECEIVED_TRANSACTION_SET AS received, \
+const STOPPED_CHANNEL_SQL: &str = "SELECT SERVICE_STATE AS receiver, RECEIVED_TRANSACTION_SET AS received, \
      (SELECT SERVICE_STATE FROM performance_schema.replication_applier_status WHERE CHANNEL_NAME = '') AS applier, \
      DESIRED_DELAY AS delay_s, ASSIGN_GTIDS_TO_ANONYMOUS_TRANSACTIONS_VALUE AS counts_as \
      FROM performance_schema.replication_connection_status \
@@ -98,9 +99,9 @@ const APPLIER_ERROR_SQL: &str = "(SELECT LAST_ERROR_NUMBER AS applier_errno, LAS
      UNION ALL (SELECT LAST_ERROR_NUMBER, LAST_ERROR_MESSAGE \
      FROM performance_schema.replication_applier_status_by_coordinator WHERE CHANNEL_NAME = '' AND LAST_ERROR_NUMBER <> 0) LIMIT 1";
 
-/// MySQL's errors that require a reclone, in addition to [`DIVERGENCE_ERRORS`]: a column type mismatch, an XA transaction that is
-/// prepared twice, and unreadable relay logs. Only the primary has those transactions in a usable form.
-const NEEDS_RECLONE: [u64; 4] = [13146, 1440, 1594, 13121];
+/// MySQL's applier errors that require a reclone, in addition to [`DIVERGENCE_ERRORS`]: a column type mismatch, an XA transaction
+/// that is prepared twice, and unreadable relay logs. The replica cannot apply its copy of the failed transaction.
+const RECLONE_ERRORS: [u64; 4] = [13146, 1440, 1594, 13121];
 
 impl State {
     pub(super) async fn read(session: &mut Session, call: &Call) -> Result<Self, EngineError> {
@@ -109,15 +110,15 @@ impl State {
     }
 
     /// Runs `first`, then reads the state, in the same round trip.
-    pub(super) async fn read_after(first: &str, session: &mut Session, call: &Call) -> Result<Self, EngineError> {
+    pub(super) async fn run_and_read(first: &str, session: &mut Session, call: &Call) -> Result<Self, EngineError> {
         let sql = format!("{first};{SERVER_SQL};{SEMI_SYNC_SQL};{CHANNEL_SQL};{APPLIER_ERROR_SQL}");
         Self::query(&sql, session, call).await
     }
 
     /// Stops the receiver and reads the position. Every failover waits for this, so the tables that take milliseconds (status
     /// variables, lag) are read only if the applier is stopped.
-    pub(super) async fn read_stopped(session: &mut Session, call: &Call) -> Result<Self, EngineError> {
-        let sql = format!("STOP REPLICA IO_THREAD;{SERVER_SQL};{STOPPED_SQL}");
+    pub(super) async fn stop_receiver_and_read(session: &mut Session, call: &Call) -> Result<Self, EngineError> {
+        let sql = format!("STOP REPLICA IO_THREAD;{SERVER_SQL};{STOPPED_CHANNEL_SQL}");
         let state = Self::query(&sql, session, call).await?;
         let idle = state.channel.as_ref().is_some_and(|channel| !channel.applier_on || channel.is_by_position());
         if idle { Self::read(session, call).await } else { Ok(state) }
@@ -126,9 +127,10 @@ impl State {
     async fn query(sql: &str, session: &mut Session, call: &Call) -> Result<Self, EngineError> {
         let mut state = Self::from_rows(&session.rows(call, sql).await?, call)?;
         if let Some(channel) = state.channel.as_mut().filter(|channel| channel.is_by_position()) {
-            let (file_pos, behind) = by_position::applied(&channel.pseudo_uuid, session, call).await?;
-            // This channel's relay logs are discarded once the applier stops.
-            (channel.file_pos, channel.behind, channel.received) = (file_pos, behind && channel.applier_on, GtidSet::default());
+            let (file_pos, behind) = by_position::applied_position(&channel.pseudo_uuid, session, call).await?;
+            // Count only applied transactions, because this channel's relay logs are discarded once the applier stops.
+            (channel.file_pos, channel.has_anonymous_backlog, channel.received) =
+                (file_pos, behind && channel.applier_on, GtidSet::default());
         }
         Ok(state)
     }
@@ -152,10 +154,10 @@ impl State {
                 state.offline = row.flag("offline_mode") || row.flag("closed");
                 row.text("uuid").clone_into(&mut state.uuid);
                 row.text("version").clone_into(&mut state.version);
-                state.source_enabled = row.flag("source_enabled");
-                state.replica_enabled = row.flag("replica_enabled");
+                state.semi_sync_source = row.flag("source_enabled");
+                state.semi_sync_replica = row.flag("replica_enabled");
                 state.sync_relay_log = row.number("sync_relay_log").unwrap_or(0);
-                state.executed = gtids(row.text("executed"), call)?;
+                state.executed = parse_gtids(row.text("executed"), call)?;
             } else if row.text("name").eq_ignore_ascii_case("Rpl_semi_sync_source_wait_sessions") {
                 state.commits_waiting = row.number("value").unwrap_or(0) > 0;
             } else if row.text("name").eq_ignore_ascii_case("Rpl_semi_sync_replica_status") {
@@ -166,7 +168,7 @@ impl State {
                 channel.applier_error = (number, without_values(row.text("applier_error")));
             }
         }
-        let receiving = state.channel.as_ref().is_some_and(|channel| channel.receiver != "OFF");
+        let receiving = state.channel.as_ref().is_some_and(|channel| channel.receiver_state != "OFF");
         state.acknowledges &= receiving;
         if state.uuid.is_empty() {
             return Err(call.error(Fault::Server, "the server did not report its identity"));
@@ -198,11 +200,12 @@ impl State {
         }
     }
 
-    /// Why the server cannot be promoted, even after waiting. Other applier errors may be transient, so the applier is restarted.
-    pub(super) fn unfit_reason(&self) -> Option<String> {
+    /// Why the server cannot be promoted, even after waiting. Applier errors count only if they mean divergence: the rest may be
+    /// transient, and are retried.
+    pub(super) fn promotion_blocker(&self) -> Option<String> {
         let channel = self.channel.as_ref()?;
         if channel.is_by_position() && channel.is_refused() {
-            // The source's binlog may have been reset, so that all its positions are lower than this one.
+            // The source's binlog may have been reset, which would make this replica's stale position look the most advanced.
             return Some(format!(
                 "the source server does not recognize this replica's binlog position: {}",
                 channel.receiver_error.1
@@ -229,15 +232,15 @@ impl Channel {
             user: row.text("user").to_owned(),
             heartbeat_ms: row.number("heartbeat_ms").unwrap_or(0),
             source_ca: row.text("source_ca").to_owned(),
-            receiver: row.text("receiver").to_owned(),
+            receiver_state: row.text("receiver").to_owned(),
             applier_on: row.flag("applier"),
-            received: gtids(row.text("received"), call)?,
+            received: parse_gtids(row.text("received"), call)?,
             receiver_error: (row.number("receiver_errno").unwrap_or(0), row.text("receiver_error").to_owned()),
             applier_error: (0, String::new()),
             delay_s: row.number("delay_s").unwrap_or(0),
             pseudo_uuid: row.text("counts_as").to_owned(),
             file_pos: None,
-            behind: false,
+            has_anonymous_backlog: false,
             in_transfer: row.flag("receives"),
             idle_ms: row.number("silent_ms").unwrap_or(NEVER_MS).min(NEVER_MS),
             applied_age_ms: row.number("applied_age_ms").unwrap_or(NEVER_MS).min(NEVER_MS),
@@ -246,7 +249,7 @@ impl Channel {
 
     /// Whether every received transaction is applied.
     pub(super) fn is_drained(&self, executed: &GtidSet) -> bool {
-        executed.contains(&self.received) && !self.behind
+        executed.contains(&self.received) && !self.has_anonymous_backlog
     }
 
     fn is_by_position(&self) -> bool {
@@ -255,14 +258,14 @@ impl Channel {
 
     /// Whether the error that stopped the channel means that the histories have diverged.
     pub(super) fn diverged(&self) -> bool {
-        self.is_refused() || NEEDS_RECLONE.contains(&self.applier_error.0) || DIVERGENCE_ERRORS.contains(&self.applier_error.0)
+        self.is_refused() || RECLONE_ERRORS.contains(&self.applier_error.0) || DIVERGENCE_ERRORS.contains(&self.applier_error.0)
     }
 
     /// Whether the source has permanently refused the receiver, because it lacks the requested transactions.
     fn is_refused(&self) -> bool {
         let (number, text) = &self.receiver_error;
         if self.is_by_position() {
-            // Any read error from this position counts, because a reclone starts after it.
+            // Treat any binlog read error as permanent, because a reclone resumes past the failing position.
             return matches!(number, 1236 | 13114) && !text.contains("same server_uuid");
         }
         matches!(number, 1236 | 13114 | 13117)
@@ -271,14 +274,14 @@ impl Channel {
 
     fn status(&self, executed: &GtidSet, acknowledges: bool) -> ReceiverStatus {
         let error = match (self.applier_error.0, self.applier_on) {
-            (0, false) if self.receiver == "ON" => "the applier is not running",
+            (0, false) if self.receiver_state == "ON" => "the applier is not running",
             (0, _) => &self.receiver_error.1,
             _ => &self.applier_error.1,
         };
         ReceiverStatus {
             // After a fatal refusal, the receiver still shows "ON" until its thread has exited.
-            connected: self.receiver == "ON" && !self.is_refused(),
-            stopped: self.receiver == "OFF",
+            connected: self.receiver_state == "ON" && !self.is_refused(),
+            stopped: self.receiver_state == "OFF",
             acknowledges,
             silent_ms: self.idle_ms,
             receives: self.in_transfer,
@@ -292,7 +295,7 @@ impl Channel {
 }
 
 /// Parses a GTID set in the server's format.
-pub(super) fn gtids(text: &str, call: &Call) -> Result<GtidSet, EngineError> {
+pub(super) fn parse_gtids(text: &str, call: &Call) -> Result<GtidSet, EngineError> {
     text.parse().map_err(|error| call.error(Fault::Server, format!("read a position: {error}")))
 }
 
@@ -301,7 +304,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn data_conflicts_and_torn_relay_logs_diverge_but_transient_errors_do_not() {
+    fn data_conflicts_and_corrupt_relay_logs_mean_divergence_but_transient_errors_do_not() {
         let diverged = |number: u64| Channel { applier_error: (number, String::new()), ..Channel::default() }.diverged();
         let rows_and_tables = [1032, 1050, 1062, 1146, 13146];
         let applied_twice = [1125, 1128, 1304, 1305, 1359, 1360, 1440, 1507, 1517, 1537, 1539, 1826];
@@ -309,7 +312,7 @@ mod tests {
         for number in rows_and_tables.into_iter().chain(applied_twice).chain(unreadable) {
             assert!(diverged(number), "{number}");
         }
-        // None, a full disk, a lock, a deadlock.
+        // No error, disk full, lock wait timeout, deadlock.
         for number in [0, 1021, 1205, 1213] {
             assert!(!diverged(number), "{number}");
         }

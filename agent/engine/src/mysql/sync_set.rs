@@ -1,12 +1,12 @@
-//! The sync set on the primary: attached replicas, required acknowledgements and excluded members.
+//! Manages the primary's semi-sync replicas: which are connected, how many must acknowledge, and which are locked out.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use regent_core::{MemberId, Position};
 
-use super::primary::rule_sql;
-use super::state::gtids;
+use super::primary::sync_rule_sql;
+use super::state::parse_gtids;
 use super::{Mysql, accounts};
 use crate::config::replication_account;
 use crate::error::{EngineError, Fault};
@@ -14,8 +14,8 @@ use crate::mysql_family::clients;
 use crate::mysql_family::session::{Call, FOREIGN_ACK_WARNING, Row, Session, literal};
 use crate::types::{Attached, SyncRule};
 
-/// A semi-sync replica identifies itself with a user variable in its session.
-const ATTACHED_SQL: &str = "SELECT t.PROCESSLIST_ID AS id, t.PROCESSLIST_USER AS user, t.PROCESSLIST_HOST AS host, t.PROCESSLIST_STATE AS state, \
+/// Lists the connected binlog readers. A semi-sync replica is recognized by a user variable in its session.
+const BINLOG_READERS_SQL: &str = "SELECT t.PROCESSLIST_ID AS id, t.PROCESSLIST_USER AS user, t.PROCESSLIST_HOST AS host, t.PROCESSLIST_STATE AS state, \
      (SELECT v.VARIABLE_VALUE FROM performance_schema.user_variables_by_thread v WHERE v.THREAD_ID = t.THREAD_ID \
        AND v.VARIABLE_NAME IN ('rpl_semi_sync_replica', 'rpl_semi_sync_slave') LIMIT 1) AS acknowledges \
      FROM performance_schema.threads t \
@@ -24,8 +24,8 @@ const ATTACHED_SQL: &str = "SELECT t.PROCESSLIST_ID AS id, t.PROCESSLIST_USER AS
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Mysql {
-    /// See [`crate::traits::SyncReplication::attached`].
-    pub(super) async fn list_attached(&self, call: &Call) -> Result<Vec<Attached>, EngineError> {
+    /// See [`crate::traits::SyncReplication::connected_replicas`].
+    pub(super) async fn list_replicas(&self, call: &Call) -> Result<Vec<Attached>, EngineError> {
         let mut session = self.control(call).await?;
         if self.stale_channel.swap(false, Ordering::Relaxed)
             && let Err(failed) = session.run(call, "RESET REPLICA ALL").await
@@ -34,12 +34,12 @@ impl Mysql {
             tracing::warn!(error = %failed, "the channel of the former replica could not be removed, trying again later");
         }
         let mut replicas: Vec<Attached> = Vec::new();
-        for row in session.rows(call, ATTACHED_SQL).await? {
-            let Some(replica) = attached(&row) else {
-                end_foreign_acks(&row, &mut session, call).await?;
+        for row in session.rows(call, BINLOG_READERS_SQL).await? {
+            let Some(replica) = parse_replica(&row) else {
+                kill_foreign_semi_sync(&row, &mut session, call).await?;
                 continue;
             };
-            // A reconnected replica may be listed twice, until the server notices that the old stream is dead.
+            // Merge duplicates: a reconnected replica is listed twice until the server notices that the old stream is dead.
             match replicas.iter_mut().find(|other| other.member == replica.member) {
                 Some(other) => {
                     (other.acknowledges, other.seeks) = (other.acknowledges || replica.acknowledges, other.seeks && replica.seeks)
@@ -51,11 +51,11 @@ impl Mysql {
         Ok(replicas)
     }
 
-    /// See [`crate::traits::SyncReplication::set_rule`].
-    pub(super) async fn apply_rule(&self, rule: &SyncRule, call: &Call) -> Result<(), EngineError> {
+    /// See [`crate::traits::SyncReplication::set_sync_rule`].
+    pub(super) async fn apply_sync_rule(&self, rule: &SyncRule, call: &Call) -> Result<(), EngineError> {
         let check = "SELECT @@GLOBAL.rpl_semi_sync_source_enabled AS enabled, \
              @@GLOBAL.rpl_semi_sync_source_wait_for_replica_count AS count";
-        let row = self.control(call).await?.row(call, &format!("{}; {check}", rule_sql(rule))).await?.unwrap_or_default();
+        let row = self.control(call).await?.row(call, &format!("{}; {check}", sync_rule_sql(rule))).await?.unwrap_or_default();
         let is_set = match rule.required_acks {
             0 => !row.flag("enabled"),
             count => row.flag("enabled") && row.number("count") == Some(u64::from(count)),
@@ -63,8 +63,9 @@ impl Mysql {
         if is_set { Ok(()) } else { Err(call.error(Fault::Server, "the server did not keep the sync rule")) }
     }
 
-    /// See [`crate::traits::SyncReplication::confirm_rule`]. The marker has its own connection, because it may wait long and must
-    /// not block `set_rule`. If an earlier marker still waits, this one fails on its row lock instead of queueing.
+    /// Commits a binlogged marker row, which waits for acknowledgements like any commit: see
+    /// [`crate::traits::SyncReplication::confirm_sync_rule`]. It has its own connection, so that a long wait does not block
+    /// changes to semi-sync. If an earlier marker still waits, this one fails on its row lock instead of queueing.
     pub(super) async fn commit_marker(&self, call: &Call) -> Result<Position, EngineError> {
         let mut session = self.marker.lock(call).await?;
         if let Err(failed) = session.run(call, accounts::MARKER).await {
@@ -73,11 +74,12 @@ impl Mysql {
             return Err(if is_blocked { timeout() } else { failed.into() });
         }
         let row = session.row(call, "SELECT @@GLOBAL.gtid_executed AS executed").await?.unwrap_or_default();
-        Ok(Position::Mysql(gtids(row.text("executed"), call)?))
+        Ok(Position::Mysql(parse_gtids(row.text("executed"), call)?))
     }
 
-    /// See [`crate::traits::SyncReplication::exclude`]. Also succeeds for a member without an account, which cannot attach anyway.
-    pub(super) async fn lock_member(&self, member: MemberId, call: &Call) -> Result<(), EngineError> {
+    /// See [`crate::traits::SyncReplication::exclude_replica`]. Also succeeds for a member without an account, which cannot
+    /// connect anyway.
+    pub(super) async fn lock_member_account(&self, member: MemberId, call: &Call) -> Result<(), EngineError> {
         let name = replication_account(member);
         let mut session = self.unlogged.lock(call).await?;
         session.run(call, &format!("ALTER USER IF EXISTS '{name}'@'%' ACCOUNT LOCK")).await?;
@@ -97,10 +99,10 @@ impl Mysql {
         Ok(())
     }
 
-    /// See [`crate::traits::SyncReplication::include`].
-    pub(super) async fn unlock_member(&self, member: MemberId, call: &Call) -> Result<(), EngineError> {
+    /// See [`crate::traits::SyncReplication::include_replica`].
+    pub(super) async fn unlock_member_account(&self, member: MemberId, call: &Call) -> Result<(), EngineError> {
         let mut session = self.unlogged.lock(call).await?;
-        // Checks first, because a backup's lock can block account changes for hours, and most accounts need none.
+        // Checks first, because a backup's lock can block account changes for hours, and most accounts need no change.
         let name = literal(&replication_account(member));
         let query = format!("SELECT account_locked = 'Y' AS locked FROM mysql.user WHERE user = {name} AND host = '%'");
         match session.row(call, &query).await? {
@@ -115,8 +117,8 @@ impl Mysql {
     }
 }
 
-/// A non-member may read the binlog, but its acknowledgement would release a commit that no member has.
-async fn end_foreign_acks(row: &Row, session: &mut Session, call: &Call) -> Result<(), EngineError> {
+/// Disconnects a non-member binlog reader if it uses semi-sync: its acknowledgement could release a commit that no member has.
+async fn kill_foreign_semi_sync(row: &Row, session: &mut Session, call: &Call) -> Result<(), EngineError> {
     if !row.flag("acknowledges") {
         return Ok(());
     }
@@ -125,9 +127,9 @@ async fn end_foreign_acks(row: &Row, session: &mut Session, call: &Call) -> Resu
     clients::run_kill(session, call, &format!("KILL {}", row.text("id"))).await
 }
 
-fn attached(row: &Row) -> Option<Attached> {
+fn parse_replica(row: &Row) -> Option<Attached> {
     let member = row.text("user").strip_prefix("regent_m")?.parse().ok().map(MemberId)?;
-    // Before its first event, a stream searches for its start position.
+    // A dump thread that is still searching for its start position does not count as streaming.
     let streaming = ["sent all", "Sending binlog"].iter().any(|text| row.text("state").contains(text));
     Some(Attached { member, acknowledges: row.flag("acknowledges"), streaming, seeks: !row.text("state").contains("sent all") })
 }

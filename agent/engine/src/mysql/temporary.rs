@@ -22,7 +22,8 @@ use crate::types::Donor;
 const START_REPLAY: &str = "CHANGE REPLICATION SOURCE TO SOURCE_HOST = '-', SOURCE_AUTO_POSITION = 0, RELAY_LOG_FILE = 'relay.000001', \
      RELAY_LOG_POS = 4; START REPLICA SQL_THREAD";
 
-/// Whether the applier has finished. Its coordinator reports that as soon as it has handed the last transaction to a worker.
+/// Whether the applier has finished. Also checks the workers, because the coordinator reports idle once it has dispatched
+/// everything.
 const IDLE_SQL: &str = "SELECT COUNT(*) AS idle FROM performance_schema.threads WHERE NAME = 'thread/sql/replica_sql' \
      AND PROCESSLIST_STATE LIKE '% has read all relay log%' \
      AND NOT EXISTS (SELECT 1 FROM performance_schema.replication_applier_status_by_worker WHERE APPLYING_TRANSACTION <> '')";
@@ -31,22 +32,22 @@ const ENABLE_WRITES: &str = "SET GLOBAL super_read_only = OFF; SET GLOBAL read_o
 
 #[async_trait]
 impl TemporaryOps for Mysql {
-    async fn copy(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
+    async fn copy_for_backup(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
         self.clone_donor(host, donor).await
     }
 
-    /// A clone of a replica has its channel, and none of its relay logs.
+    /// Removes the replication channel that a clone inherits from a replica donor, without its relay logs.
     async fn detach(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("reset the donor's replication settings", deadline);
         Ok(self.unlogged.lock(&call).await?.run(&call, "STOP REPLICA; RESET REPLICA ALL").await?)
     }
 
-    async fn read_all(&self, deadline: Duration) -> Result<u64, EngineError> {
+    async fn scan_all_tables(&self, deadline: Duration) -> Result<u64, EngineError> {
         let call = Call::new("read all tables", deadline);
-        temporary::read_all(&mut *self.unlogged.lock(&call).await?, &call).await
+        temporary::read_all_tables(&mut *self.unlogged.lock(&call).await?, &call).await
     }
 
-    async fn try_out(&self, deadline: Duration) -> Result<(), EngineError> {
+    async fn smoke_test(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("test the copy", deadline);
         temporary::test_write(&mut *self.marker.lock(&call).await?, &call, ENABLE_WRITES).await
     }
@@ -55,8 +56,8 @@ impl TemporaryOps for Mysql {
         temporary::relocate(host, &self.config, check_only).await
     }
 
-    fn replay(&self, start: Start, _target: &Position) -> Start {
-        temporary::replay_start(start)
+    fn configure_replay(&self, start: Start, _target: &Position) -> Start {
+        temporary::with_replay_options(start)
     }
 
     async fn begin(&self, deadline: Duration) -> Result<(), EngineError> {
@@ -64,7 +65,7 @@ impl TemporaryOps for Mysql {
         Ok(self.unlogged.lock(&call).await?.run(&call, START_REPLAY).await?)
     }
 
-    async fn replayed(&self, _host: &dyn Host, deadline: Duration) -> Result<ReplayProgress, EngineError> {
+    async fn replay_progress(&self, _host: &dyn Host, deadline: Duration) -> Result<ReplayProgress, EngineError> {
         let call = Call::new("apply the binlog", deadline);
         let mut session = self.status.lock(&call).await?;
         // Read before the position, so that a position that still advances is not taken as final.
@@ -85,7 +86,7 @@ impl TemporaryOps for Mysql {
         temporary::review_restored(&mut *self.unlogged.lock(&call).await?, &call, handover, EngineKind::Mysql).await
     }
 
-    async fn finish(&self, _host: &dyn Host, _target: &Position, deadline: Duration) -> Result<(), EngineError> {
+    async fn finish_replay(&self, _host: &dyn Host, _target: &Position, deadline: Duration) -> Result<(), EngineError> {
         self.detach(deadline).await
     }
 }

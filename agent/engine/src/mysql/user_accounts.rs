@@ -8,12 +8,12 @@ use super::{Mysql, hash};
 use crate::error::EngineError;
 use crate::mysql_family::session::{Call, Row, literal};
 use crate::user_accounts;
-use crate::user_accounts::{ACTION, Login, NewPassword, UserAccounts, native_hash, old_still_valid, refused};
+use crate::user_accounts::{ACTION, Login, NewPassword, UserAccounts, native_hash, old_password_valid_error, refused};
 
 /// The account attribute with the old password's expiry, in Unix seconds.
 const EXPIRY_KEY: &str = "regent_old_password_until";
 
-fn columns() -> String {
+fn account_columns() -> String {
     format!(
         "user AS name, host, plugin, HEX(authentication_string) AS hashed, \
          'Y' IN (Super_priv, Create_user_priv, Grant_priv, Insert_priv, Update_priv, Delete_priv, File_priv, Shutdown_priv, \
@@ -34,7 +34,7 @@ impl UserAccounts for Mysql {
         self.require_acks(&call).await?;
         let mut session = self.marker.lock(&call).await?;
         // Reads the accounts after taking the connection, so that an earlier attempt's change is not repeated.
-        let sql = format!("SELECT {} FROM mysql.user u WHERE user = {}", columns(), literal(&request.account));
+        let sql = format!("SELECT {} FROM mysql.user u WHERE user = {}", account_columns(), literal(&request.account));
         let accounts = self.unlogged.lock(&call).await?.rows(&call, &sql).await?;
         if accounts.is_empty() {
             return Err(user_accounts::no_such_account(&request.account));
@@ -45,7 +45,7 @@ impl UserAccounts for Mysql {
         let password = request.password.reveal();
         let mut changes = Vec::new();
         for account in &accounts {
-            // Repeating the change would replace the retained old password with the new one.
+            // Skip an account that already has the password: another change would overwrite the retained old password.
             if !has_password(account, password)? {
                 changes.extend(rotate_sql(account, request)?);
             } else if request.keep_until.is_none() && account.flag("twofold") {
@@ -66,7 +66,7 @@ impl UserAccounts for Mysql {
     async fn end_old_passwords(&self, now: u64, deadline: Duration) -> Result<Option<u64>, EngineError> {
         let call = Call::new("expire old passwords", deadline);
         let marked = format!("JSON_CONTAINS_PATH(COALESCE(user_attributes, '{{}}'), 'one', '$.metadata.{EXPIRY_KEY}')");
-        let sql = format!("SELECT {} FROM mysql.user u WHERE {marked}", columns());
+        let sql = format!("SELECT {} FROM mysql.user u WHERE {marked}", account_columns());
         let accounts = self.unlogged.lock(&call).await?.rows(&call, &sql).await?;
         let (expired, pending): (Vec<&Row>, Vec<&Row>) =
             accounts.iter().partition(|account| account.number("until").is_none_or(|until| until <= now));
@@ -76,7 +76,7 @@ impl UserAccounts for Mysql {
             for account in expired {
                 match session.run(&call, &expire_sql(account)).await {
                     Ok(()) => tracing::info!(account = account.text("name"), "The old password has expired"),
-                    // The other accounts' passwords still expire.
+                    // Continue, so that the other accounts' old passwords still expire.
                     Err(error) => failure = Some(error),
                 }
             }
@@ -89,14 +89,14 @@ impl UserAccounts for Mysql {
 }
 
 impl Mysql {
-    /// An account change locks all accounts until replicas acknowledge it, and no replica can log in meanwhile. So enough
-    /// replicas must be attached first.
+    /// Checks that enough replicas acknowledge commits. An account change blocks all logins until it is acknowledged, so a
+    /// missing replica could not reconnect to acknowledge it.
     async fn require_acks(&self, call: &Call) -> Result<(), EngineError> {
         self.commit_marker(call).await.map(drop)
     }
 }
 
-fn name(account: &Row) -> String {
+fn quoted_account(account: &Row) -> String {
     format!("{}@{}", literal(account.text("name")), literal(account.text("host")))
 }
 
@@ -105,18 +105,18 @@ fn has_password(account: &Row, password: &str) -> Result<bool, EngineError> {
     match account.text("plugin") {
         "caching_sha2_password" => Ok(hash::verify(&bytes, password)),
         "mysql_native_password" => Ok(bytes == native_hash(password).as_bytes()),
-        other => Err(refused(format!("{} authenticates with {other}, which Regent cannot change", name(account)))),
+        other => Err(refused(format!("{} authenticates with {other}, which Regent cannot change", quoted_account(account)))),
     }
 }
 
 fn rotate_sql(account: &Row, request: &NewPassword) -> Result<Vec<String>, EngineError> {
-    let (name, password) = (name(account), literal(request.password.reveal()));
+    let (name, password) = (quoted_account(account), literal(request.password.reveal()));
     let Some(until) = request.keep_until else {
         return Ok(vec![format!("ALTER USER IF EXISTS {name} IDENTIFIED BY {password}"), expire_sql(account)]);
     };
-    // An old password without an expiry comes from the user's own RETAIN CURRENT PASSWORD.
+    // Never overwrite a valid old password. One without an expiry comes from the user's own RETAIN CURRENT PASSWORD.
     if account.flag("twofold") && account.number("until").is_none_or(|until| until > request.now) {
-        return Err(old_still_valid(account.text("name")));
+        return Err(old_password_valid_error(account.text("name")));
     }
     let attribute = literal(&format!("{{\"{EXPIRY_KEY}\": {until}}}"));
     Ok(vec![format!("ALTER USER IF EXISTS {name} IDENTIFIED BY {password} RETAIN CURRENT PASSWORD ATTRIBUTE {attribute}")])
@@ -124,5 +124,5 @@ fn rotate_sql(account: &Row, request: &NewPassword) -> Result<Vec<String>, Engin
 
 fn expire_sql(account: &Row) -> String {
     let attribute = literal(&format!("{{\"{EXPIRY_KEY}\": null}}"));
-    format!("ALTER USER IF EXISTS {} DISCARD OLD PASSWORD ATTRIBUTE {attribute}", name(account))
+    format!("ALTER USER IF EXISTS {} DISCARD OLD PASSWORD ATTRIBUTE {attribute}", quoted_account(account))
 }

@@ -1,8 +1,8 @@
-//! Keeps clients away from a demoted primary.
+//! Disconnects the clients of a demoted primary and rejects new ones, so that none can finish an XA transaction there.
 //!
-//! `super_read_only` allows XA PREPARE and XA COMMIT (9.7), which would be acknowledged but missing from the final position. If
-//! XA is used, that position is therefore read only after every session has ended. Prepared transactions are resolved on the next
-//! primary.
+//! As of MySQL 9.7, `super_read_only` allows XA PREPARE and XA COMMIT, which would succeed but be missing from the demoted
+//! primary's final GTID set. If XA is used, that set is therefore read only after every session has ended. Prepared transactions
+//! are resolved on the next primary.
 
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ use crate::error::{EngineError, Fault};
 use crate::mysql_family::clients;
 use crate::mysql_family::session::{Call, Session, literal};
 
-/// `init_connect` while clients are kept out: the server ends every new session in which it fails. (`offline_mode` would also end
-/// the replicas' streams.) The status query recognizes it by its prefix.
+/// An `init_connect` that fails for all accounts but Regent's, so the server ends new client sessions. (`offline_mode` would also
+/// disconnect the replicas.) The status query recognizes this value by its prefix.
 const REJECT_CLIENTS: &str = "SET @closed = IF(CURRENT_USER() LIKE 'regent%', 0, (SELECT 1 UNION ALL SELECT 2))";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -24,12 +24,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const TIME_RESERVE: Duration = Duration::from_millis(500);
 
 /// Unlike [`clients::IS_CLIENT`], this includes killed sessions: they can resolve an XA transaction until they have ended.
-const CLIENTS: &str = "SELECT ID AS id FROM performance_schema.processlist \
+const CLIENT_SESSIONS_SQL: &str = "SELECT ID AS id FROM performance_schema.processlist \
      WHERE USER NOT IN ('system user', 'event_scheduler', 'regent', 'regent_clone') AND USER NOT LIKE 'regent\\_m%' AND COMMAND <> 'Daemon'";
 
 /// Admits new sessions by restoring the configured `init_connect`. A value that was set directly on the server is kept.
-pub(super) fn admit_sql(config: &Config) -> String {
-    let configured = literal(init_connect::configured(config));
+pub(super) fn admit_clients_sql(config: &Config) -> String {
+    let configured = literal(init_connect::configured_value(config));
     format!("SET GLOBAL init_connect = IF(@@GLOBAL.init_connect LIKE 'SET @closed =%', {configured}, @@GLOBAL.init_connect)")
 }
 
@@ -40,7 +40,7 @@ pub(super) fn rejects_clients(init_connect: &str) -> bool {
 
 /// Refuses new client sessions and closes existing ones, on a server that was just made read-only. If a session that may use XA
 /// does not end in time, enables writes again and fails with [`Fault::Refused`].
-pub(super) async fn end_clients(session: &mut Session, call: &Call, config: &Config) -> Result<(), EngineError> {
+pub(super) async fn disconnect_clients(session: &mut Session, call: &Call, config: &Config) -> Result<(), EngineError> {
     let close = format!(
         "SET GLOBAL init_connect = {}; SELECT MAX(ID) AS newest FROM performance_schema.processlist",
         literal(REJECT_CLIENTS)
@@ -51,14 +51,14 @@ pub(super) async fn end_clients(session: &mut Session, call: &Call, config: &Con
     if rows.len() == 1 && rows[0].number("Value") == Some(0) {
         return Ok(());
     }
-    let clients = format!("{CLIENTS} AND ID <= {newest}");
+    let clients = format!("{CLIENT_SESSIONS_SQL} AND ID <= {newest}");
     loop {
         let clients = session.rows(call, &clients).await?;
         if clients.is_empty() {
             return Ok(());
         }
         if call.remaining() < TIME_RESERVE {
-            session.run(call, &format!("{}; SET GLOBAL read_only = OFF", admit_sql(config))).await?;
+            session.run(call, &format!("{}; SET GLOBAL read_only = OFF", admit_clients_sql(config))).await?;
             let detail = format!("{} client sessions did not end, and could commit or roll back XA transactions", clients.len());
             return Err(call.error(Fault::Refused, detail));
         }

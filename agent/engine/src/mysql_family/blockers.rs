@@ -5,7 +5,7 @@ use std::time::Duration;
 use regent_core::EngineKind;
 
 use super::clients::{IS_CLIENT, process_list};
-use super::copy::NO_VIEW;
+use super::copy::REJECT_VIEW_HINT;
 use super::session::{Call, PersistentConnection, Row, Session, identifier};
 use crate::error::EngineError;
 use crate::types::Writer;
@@ -13,7 +13,7 @@ use crate::types::Writer;
 /// `ER_LOCK_WAIT_TIMEOUT`.
 const LOCK_TIMEOUT: u16 = 1205;
 
-/// Every write and `LOCK TABLES … WRITE` holds the global intention lock, for which `read_only` waits.
+/// Lists the holders of the global intention lock, for which `read_only` waits: every write and `LOCK TABLES … WRITE`.
 const MYSQL_WRITERS: &str = "SELECT t.PROCESSLIST_ID AS id, t.PROCESSLIST_USER AS user, t.PROCESSLIST_HOST AS host, \
     t.PROCESSLIST_TIME AS time, CRC32(t.PROCESSLIST_INFO) AS statement, l.LOCK_TYPE = 'SHARED_NO_READ_WRITE' AS locks, \
     l.OBJECT_SCHEMA AS db, l.OBJECT_NAME AS name \
@@ -25,8 +25,8 @@ const MYSQL_WRITERS: &str = "SELECT t.PROCESSLIST_ID AS id, t.PROCESSLIST_USER A
 const MARIADB_WRITES: &str = "info REGEXP '^(?s)(\\\\s|/\\\\*.*?\\\\*/|(--|#).*?\\\\n)*+\
     (alter|commit|create|delete|drop|insert|load|optimize|rename|repair|replace|truncate|update)\\\\b'";
 
-/// See [`crate::traits::Replication::writers`].
-pub(crate) async fn writers(
+/// See [`crate::traits::Replication::demotion_blockers`].
+pub(crate) async fn list_writers(
     kind: EngineKind,
     connection: &PersistentConnection,
     deadline: Duration,
@@ -36,7 +36,7 @@ pub(crate) async fn writers(
     if kind == EngineKind::Mysql {
         let writer = |row: &Row| match row.flag("locks") {
             true => table_lock(&describe(row), row.text("db"), row.text("name")),
-            false => statement(row),
+            false => running_write(row),
         };
         return Ok(session.rows(&call, MYSQL_WRITERS).await?.iter().map(writer).collect());
     }
@@ -44,18 +44,18 @@ pub(crate) async fn writers(
         "SELECT id, user, host, time, query_id AS statement FROM {} WHERE {IS_CLIENT} AND {MARIADB_WRITES}",
         process_list(kind)
     );
-    let mut writers: Vec<Writer> = session.rows(&call, &sql).await?.iter().map(statement).collect();
+    let mut writers: Vec<Writer> = session.rows(&call, &sql).await?.iter().map(running_write).collect();
     writers.extend(mariadb_table_locks(&mut session, &call).await?);
     Ok(writers)
 }
 
-/// A table that is in use and cannot be read is locked for writing.
+/// Finds write-locked tables by trying to read each table that is in use, without waiting for its lock.
 async fn mariadb_table_locks(session: &mut Session, call: &Call) -> Result<Vec<Writer>, EngineError> {
     let mut locks = Vec::new();
     for table in session.rows(call, "SHOW OPEN TABLES WHERE In_use > 0").await? {
         let (database, name) = (table.text("Database"), table.text("Table"));
         let read = format!(
-            "SET STATEMENT lock_wait_timeout = 0 FOR SELECT 1 FROM {}.{} {NO_VIEW} LIMIT 0",
+            "SET STATEMENT lock_wait_timeout = 0 FOR SELECT 1 FROM {}.{} {REJECT_VIEW_HINT} LIMIT 0",
             identifier(database),
             identifier(name)
         );
@@ -69,7 +69,8 @@ async fn mariadb_table_locks(session: &mut Session, call: &Call) -> Result<Vec<W
     Ok(locks)
 }
 
-/// See [`crate::traits::Replication::replay_blockers`]. Sessions with the oldest transactions are the suspects; without any, the longest idle.
+/// See [`crate::traits::Replication::replay_blockers`]. Returns the sessions with the oldest transactions or, if none has a
+/// transaction, those idle longest.
 pub(crate) async fn replay_blockers(
     kind: EngineKind,
     connection: &PersistentConnection,
@@ -89,7 +90,7 @@ pub(crate) async fn replay_blockers(
     Ok(rows.iter().filter(|row| row.flag("in_transaction") == any_transaction).map(describe).collect())
 }
 
-fn statement(row: &Row) -> Writer {
+fn running_write(row: &Row) -> Writer {
     Writer {
         key: format!("{} {}", row.text("id"), row.text("statement")),
         is_lasting: row.number("time") > Some(0),

@@ -9,7 +9,8 @@ use regent_core::EngineKind;
 use super::session::{Call, PersistentConnection, Session};
 use crate::error::EngineError;
 
-/// SQL condition on the process list that selects applications. Binlog readers stay: a replica writes the binlog too.
+/// SQL condition on the process list that selects application sessions. It spares binlog readers, which can read from a replica
+/// too.
 pub(crate) const IS_CLIENT: &str = "user NOT IN ('system user', 'event_scheduler', 'unauthenticated user', 'regent', 'regent_clone') \
     AND user <> 'regent_check' AND user NOT LIKE 'regent\\_m%' AND command NOT LIKE 'Binlog Dump%' AND command NOT IN ('Daemon', 'Killed')";
 
@@ -38,14 +39,14 @@ pub(crate) async fn close_after_reply(kind: EngineKind, session: &mut Session, c
             return Ok(());
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-        // Only these: pools reconnect at once, and would keep the loop going.
+        // Poll only the sessions that were busy: pools reconnect at once, and would keep the loop going.
         let ids = busy.iter().map(|row| row.text("id")).collect::<Vec<_>>().join(", ");
         clients = session.rows(call, &format!("{list} AND id IN ({ids})")).await?;
     }
 }
 
-/// See [`crate::traits::Replication::close_clients`]. Holding `control` keeps a promotion from running in between.
-pub(crate) async fn close_remote(
+/// See [`crate::traits::Replication::close_clients`]. Holds `control`, so that no promotion runs between the check and the kills.
+pub(crate) async fn close_tcp_clients(
     kind: EngineKind,
     control: &PersistentConnection,
     deadline: Duration,
@@ -60,7 +61,7 @@ pub(crate) async fn close_remote(
     kill(kind, &mut session, &call, ids).await
 }
 
-/// See [`crate::traits::Replication::close_blockers`]. An idle session may hold table locks.
+/// See [`crate::traits::Replication::close_blockers`]. Also closes idle sessions, because they may hold table locks.
 pub(crate) async fn close_blockers(
     kind: EngineKind,
     control: &PersistentConnection,
@@ -78,7 +79,7 @@ pub(crate) async fn close_blockers(
 
 /// Closes these sessions. It does not wait for their rollback.
 pub(crate) async fn kill(kind: EngineKind, session: &mut Session, call: &Call, ids: Vec<u64>) -> Result<(), EngineError> {
-    // A hard KILL on MariaDB would commit a transaction that waits for a replica.
+    // Kill softly on MariaDB, where a hard KILL would commit a transaction that waits for a replica.
     let kill = if kind == EngineKind::Mariadb { "KILL SOFT CONNECTION" } else { "KILL" };
     for id in ids {
         run_kill(session, call, &format!("{kill} {id}")).await?;

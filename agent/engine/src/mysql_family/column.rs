@@ -2,12 +2,12 @@
 //!
 //! `regentctl verify` and every logical copy compare tables by this digest.
 
-use super::json;
+use super::exact_json;
 use super::session::{Row, identifier, literal};
 
 /// Version 1 hashes `FLOAT` and JSON exactly, and includes the history of system-versioned tables.
 pub(crate) const DIGEST_VERSION: u8 = 1;
-/// The `row_end` of a current row before MariaDB 11.5, and from then on.
+/// The `row_end` of a current row in a system-versioned table: before MariaDB 11.5, and since 11.5.
 pub(crate) const CURRENT_ROW_END: [&str; 2] = ["'2038-01-19 03:14:07.999999'", "'2106-02-07 06:28:15.999999'"];
 
 /// The columns that a table stores.
@@ -22,27 +22,27 @@ pub(crate) struct Column {
     pub(crate) name: String,
     pub(crate) kind: Kind,
     pub(crate) character_set: String,
-    /// The server computes it when a row is written.
+    /// Whether this is a stored generated column.
     pub(crate) is_generated: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Printed exactly.
+    /// Integers, DECIMAL and YEAR, whose text form is exact.
     Number,
     /// Stored as a number: ENUM, SET, BIT.
     Ordinal,
-    /// Not exact as text.
+    /// FLOAT, whose text form loses digits.
     Float,
     Double,
-    /// As text, in the session's time zone.
+    /// Dates and times, read as text in the session's time zone.
     Time,
-    /// Read as bytes.
+    /// CHAR and VARCHAR, read as bytes.
     Text,
     Bytes,
     Vector,
     /// BLOB and TEXT types that can exceed 64 KiB.
-    Large,
+    LargeObject,
     /// MySQL's binary JSON.
     Json,
     /// The end of a row's period in a system-versioned table.
@@ -57,7 +57,7 @@ impl Columns {
         let is_versioned = table_type == "SYSTEM VERSIONED";
         let mut all: Vec<Column> = rows.clone().filter_map(Column::read).collect();
         if is_versioned && !rows.into_iter().any(|row| row.text("GENERATION_EXPRESSION") == "ROW END") {
-            // The catalog does not list implicit period columns.
+            // Add the implicit period columns, which the catalog does not list.
             let hidden = |(name, kind): (&str, Kind)| Column {
                 name: name.to_owned(),
                 kind,
@@ -69,15 +69,15 @@ impl Columns {
         Self { all, is_versioned }
     }
 
-    /// What follows `FROM` to read every stored row.
-    pub(crate) fn source(&self, database: &str, table: &str) -> String {
+    /// The table reference for a `FROM` clause that reads every stored row, including history.
+    pub(crate) fn table_reference(&self, database: &str, table: &str) -> String {
         let history = if self.is_versioned { " FOR SYSTEM_TIME ALL" } else { "" };
         format!("{}.{}{history}", identifier(database), identifier(table))
     }
 
-    /// The select list for the row count `found` and the `digest`. Not every server has `MD5`.
-    pub(crate) fn digest(&self) -> String {
-        let values: String = self.all.iter().map(|column| format!(", {}", column.digest())).collect();
+    /// The select list for a table's row count (`found`) and checksum (`digest`). Uses SHA-2, because not every server has `MD5`.
+    pub(crate) fn digest_sql(&self) -> String {
+        let values: String = self.all.iter().map(|column| format!(", {}", column.digest_sql())).collect();
         format!(
             "COUNT(*) AS found, SUM(CAST(CONV(LEFT(SHA2(CONCAT_WS(',', ''{values}), 256), 15), 16, 10) AS UNSIGNED)) AS digest"
         )
@@ -103,7 +103,7 @@ impl Column {
             "binary" | "varbinary" => Kind::Bytes,
             "char" | "varchar" => Kind::Text,
             "vector" => Kind::Vector,
-            "mediumblob" | "longblob" | "mediumtext" | "longtext" => Kind::Large,
+            "mediumblob" | "longblob" | "mediumtext" | "longtext" => Kind::LargeObject,
             "json" => Kind::Json,
             _ => Kind::Other,
         };
@@ -116,14 +116,14 @@ impl Column {
     }
 
     /// An expression that prints the stored value without loss.
-    pub(crate) fn exact(&self) -> String {
+    pub(crate) fn exact_value_sql(&self) -> String {
         let name = identifier(&self.name);
         match self.kind {
-            // A FLOAT prints six digits, a DOUBLE all of them.
-            // MariaDB neither prints nor parses a negative zero. It stores one when a tiny number is rounded to FLOAT.
+            // Convert to DOUBLE, because a FLOAT prints only six digits. MariaDB neither prints nor parses a negative zero, so
+            // use a tiny negative number, which rounds to it.
             Kind::Float => format!("IF({name} = 0 AND ATAN2({name}, -1) < 0, -1e-300, {name} * 1e0)"),
             Kind::Double => format!("{name} * 1e0"),
-            // The driver does not know the column type.
+            // Read as plain bytes, because the driver does not know the VECTOR type.
             Kind::Vector => format!("UNHEX(HEX({name}))"),
             Kind::Ordinal => format!("CAST({name} AS UNSIGNED)"),
             Kind::RowEnd => format!("IF(CAST({name} AS CHAR) IN ({}), NULL, {name})", CURRENT_ROW_END.join(", ")),
@@ -131,13 +131,13 @@ impl Column {
         }
     }
 
-    /// A short text for a value, never NULL.
-    fn digest(&self) -> String {
-        let exact = self.exact();
+    /// An expression for this column's part of the row checksum: short, and never NULL.
+    fn digest_sql(&self) -> String {
+        let exact = self.exact_value_sql();
         let value = match self.kind {
             Kind::Number | Kind::Float | Kind::Double | Kind::Time | Kind::Ordinal | Kind::RowEnd => exact,
-            Kind::Json => json::digest(&exact),
-            Kind::Text | Kind::Bytes | Kind::Vector | Kind::Large | Kind::Other => format!("CRC32({exact})"),
+            Kind::Json => exact_json::digest(&exact),
+            Kind::Text | Kind::Bytes | Kind::Vector | Kind::LargeObject | Kind::Other => format!("CRC32({exact})"),
         };
         format!("IFNULL({value}, 'N')")
     }
@@ -148,7 +148,7 @@ impl Column {
     }
 
     /// An expression for the column's value, in the form that [`Column::literal`] accepts.
-    pub(crate) fn key(&self) -> String {
+    pub(crate) fn key_value_sql(&self) -> String {
         let name = identifier(&self.name);
         match self.kind {
             Kind::Ordinal => format!("{name} + 0"),
@@ -163,10 +163,10 @@ impl Column {
         let is_number = || value.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b'-' | b'.'));
         match self.kind {
             Kind::Number | Kind::Ordinal => (!value.is_empty() && is_number()).then(|| value.to_owned()),
-            // The column's collation wins over the literal's.
+            // No COLLATE is needed, because the column's collation takes precedence over the literal's.
             Kind::Text => hex().map(|hex| format!("_{} {hex}", self.character_set)),
             Kind::Bytes => hex(),
-            Kind::Time | Kind::RowEnd | Kind::Large | Kind::Json | Kind::Other => Some(literal(value)),
+            Kind::Time | Kind::RowEnd | Kind::LargeObject | Kind::Json | Kind::Other => Some(literal(value)),
             Kind::Float | Kind::Double | Kind::Vector => None,
         }
     }
@@ -201,7 +201,7 @@ mod tests {
         assert_eq!(column("int", "").literal("-7"), Some("-7".to_owned()));
         assert_eq!(column("int", "").literal("7 OR 1"), None);
         assert_eq!(column("datetime", "").literal("2026-01-01' OR '"), Some("'2026-01-01'' OR '''".to_owned()));
-        assert_eq!(column("int", "").digest(), "IFNULL(`a``b`, 'N')");
+        assert_eq!(column("int", "").digest_sql(), "IFNULL(`a``b`, 'N')");
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Flow control: delays commits so that replicas keep up. It uses the group commit delay, and larger groups also apply faster.
 //!
-//! Two variables set the delay and the commit count that ends it. Regent's count doubles as a marker, by which an agent
-//! recognizes a delay that its predecessor left. A server without the marker is changed only to throttle it.
+//! One variable sets the delay, and another the commit count that ends it early. Regent sets a distinctive count, by which a
+//! restarted agent recognizes a leftover delay. Without that count, the variables are left alone unless throttling is needed.
 
 use std::time::Duration;
 
@@ -14,11 +14,11 @@ use crate::config::Config;
 use crate::error::{EngineError, Fault};
 
 /// More commits than ever wait together, and a number that no user would choose.
-const MARKER: u64 = 99_997;
+const MARKER_COUNT: u64 = 99_997;
 
 pub(crate) struct CommitThrottle {
     /// The variables for the commit count and for the delay in µs.
-    names: [&'static str; 2],
+    variable_names: [&'static str; 2],
     state: Mutex<ThrottleState>,
 }
 
@@ -31,9 +31,9 @@ struct ThrottleState {
 }
 
 impl ThrottleState {
-    /// Records the user's values, even while throttling. Returns whether Regent has set each variable.
+    /// Remembers any value that the user has set, even during throttling. Returns whether Regent set the count, and the delay.
     fn observe(&mut self, commits: u64, us: u64) -> [bool; 2] {
-        let is_marked = commits == MARKER;
+        let is_marked = commits == MARKER_COUNT;
         let is_ours = [is_marked, if self.own_delays.is_empty() { is_marked } else { self.own_delays.contains(&us) }];
         for ((user_values, value), _) in
             self.user_values.iter_mut().zip([commits, us]).zip(is_ours).filter(|(_, is_ours)| !is_ours)
@@ -51,21 +51,24 @@ impl CommitThrottle {
             _ => ["binlog_group_commit_sync_no_delay_count", "binlog_group_commit_sync_delay"],
         };
         Self {
-            names,
-            state: Mutex::new(ThrottleState { user_values: names.map(|name| configured(config, name)), own_delays: Vec::new() }),
+            variable_names: names,
+            state: Mutex::new(ThrottleState {
+                user_values: names.map(|name| configured_value(config, name)),
+                own_delays: Vec::new(),
+            }),
         }
     }
 
     /// See [`crate::traits::BinlogReplication::delay_commits`].
     pub(crate) async fn set(&self, connection: &PersistentConnection, delay: Duration, call: &Call) -> Result<(), EngineError> {
         let mut session = connection.lock(call).await?;
-        let (mut state, [count, time]) = (self.state.lock().await, self.names);
+        let (mut state, [count, time]) = (self.state.lock().await, self.variable_names);
         let row = session.row(call, &format!("SELECT @@GLOBAL.{count} AS commits, @@GLOBAL.{time} AS us")).await?;
         let Some((commits, before)) = row.and_then(|row| row.number("commits").zip(row.number("us"))) else {
             return Err(call.error(Fault::Server, "the server did not report its commit delay"));
         };
         let is_ours = state.observe(commits, before);
-        // The marker is set first and removed last.
+        // Set the marker count first and remove it last, so that Regent's delay is always recognizable.
         if delay.is_zero() {
             if is_ours.contains(&true) {
                 session
@@ -78,15 +81,15 @@ impl CommitThrottle {
             state.own_delays.clear();
             return Ok(());
         }
-        // MySQL waits in steps of a tenth of the delay.
+        // Round up to a multiple of 10 µs, because MySQL waits in steps of a tenth of the delay.
         let us = u64::try_from(delay.as_micros().next_multiple_of(10)).unwrap_or(u64::MAX);
         state.own_delays = if is_ours[1] { vec![before, us] } else { vec![us] };
-        Ok(session.run(call, &format!("SET GLOBAL {count} = {MARKER}, GLOBAL {time} = {us}")).await?)
+        Ok(session.run(call, &format!("SET GLOBAL {count} = {MARKER_COUNT}, GLOBAL {time} = {us}")).await?)
     }
 }
 
 /// The user's configured value, or `DEFAULT`.
-fn configured(config: &Config, name: &str) -> String {
+fn configured_value(config: &Config, name: &str) -> String {
     let setting =
         config.server_settings.iter().rfind(|(setting, _)| canonical_name(setting).trim_start_matches("loose_") == name);
     setting

@@ -12,7 +12,7 @@ use super::session::{Call, PersistentConnection};
 use crate::error::{EngineError, Fault};
 
 /// The first increase: enough for the returning replicas, and for some clients that connect before them.
-const STEP: u64 = 16;
+const FIRST_INCREASE: u64 = 16;
 /// Each connection costs memory, so the limit grows only to this multiple of the user's value.
 const MAX_FACTOR: u64 = 2;
 /// The largest `max_connections` that the servers accept.
@@ -20,33 +20,33 @@ const SERVER_MAX: u64 = 100_000;
 
 pub(crate) struct ConnectionReserve {
     /// The status variable that counts refused connections.
-    counter: &'static str,
+    refusal_counter: &'static str,
     state: Mutex<ReserveState>,
 }
 
 #[derive(Default)]
 struct ReserveState {
     raised: Option<RaisedLimit>,
-    /// The counter's value at the last poll. `None` while all replicas are connected.
-    refused: Option<u64>,
+    /// The number of refused connections at the last poll. `None` while all replicas are connected.
+    refused_count: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct RaisedLimit {
     /// The user's `max_connections`.
     original: u64,
-    /// If the server reports another value, a user has changed it or the server has restarted.
-    to: u64,
+    /// The limit that Regent set. If the server reports another, a user has changed it or the server has restarted.
+    current: u64,
 }
 
 impl ConnectionReserve {
     pub(crate) fn new(kind: EngineKind) -> Self {
-        // MariaDB also has MySQL's counter, but never increments it. It counts refusals only among all aborted connections.
+        // MariaDB never increments `Connection_errors_max_connections`, so use its count of all aborted connections.
         let counter = if kind == EngineKind::Mariadb { "Aborted_connects" } else { "Connection_errors_max_connections" };
-        Self { counter, state: Mutex::default() }
+        Self { refusal_counter: counter, state: Mutex::default() }
     }
 
-    /// See [`crate::traits::BinlogReplication::keep_places`].
+    /// See [`crate::traits::BinlogReplication::reserve_replica_connections`].
     pub(crate) async fn adjust(
         &self,
         connection: &PersistentConnection,
@@ -55,7 +55,7 @@ impl ConnectionReserve {
     ) -> Result<(), EngineError> {
         let mut state = self.state.lock().await;
         if disconnected == 0 {
-            state.refused = None;
+            state.refused_count = None;
             if state.raised.is_none() {
                 return Ok(());
             }
@@ -63,18 +63,19 @@ impl ConnectionReserve {
         let mut session = connection.lock(call).await?;
         let sql = format!(
             "SELECT @@GLOBAL.max_connections AS most; SHOW GLOBAL STATUS WHERE Variable_name IN ('Threads_connected', '{}')",
-            self.counter
+            self.refusal_counter
         );
         let rows = session.rows(call, &sql).await?;
         let count = |name: &str| rows.iter().find(|row| row.text("Variable_name") == name)?.number("Value");
         let limit = rows.iter().find_map(|row| row.number("most"));
-        let (Some(limit), Some(used), Some(refused)) = (limit, count("Threads_connected"), count(self.counter)) else {
+        let (Some(limit), Some(used), Some(refused)) = (limit, count("Threads_connected"), count(self.refusal_counter)) else {
             return Err(call.error(Fault::Server, "the server did not report its connection count"));
         };
-        // Otherwise the replicas are disconnected for another reason.
+        // Raise the limit only if the server is full and refusing connections. Otherwise the replicas are missing for another
+        // reason.
         let is_full =
-            state.refused.replace(refused).is_some_and(|before| refused > before) && used + disconnected as u64 >= limit;
-        let original = state.raised.filter(|raised| raised.to == limit).map_or(limit, |raised| raised.original);
+            state.refused_count.replace(refused).is_some_and(|before| refused > before) && used + disconnected as u64 >= limit;
+        let original = state.raised.filter(|raised| raised.current == limit).map_or(limit, |raised| raised.original);
         let next = match disconnected {
             0 => original,
             _ if is_full => next_limit(original, limit),
@@ -92,15 +93,15 @@ impl ConnectionReserve {
                 tracing::info!(original, "All replicas are connected: max_connections is restored");
             }
         }
-        state.raised = (next != original).then_some(RaisedLimit { original, to: next });
+        state.raised = (next != original).then_some(RaisedLimit { original, current: next });
         Ok(())
     }
 }
 
 fn next_limit(original: u64, limit: u64) -> u64 {
-    // The surplus doubles each time.
-    let highest = (original * MAX_FACTOR + STEP).min(SERVER_MAX);
-    (limit + (limit - original).max(STEP)).min(highest).max(limit)
+    // The excess over the original limit doubles each time.
+    let highest = (original * MAX_FACTOR + FIRST_INCREASE).min(SERVER_MAX);
+    (limit + (limit - original).max(FIRST_INCREASE)).min(highest).max(limit)
 }
 
 #[cfg(test)]

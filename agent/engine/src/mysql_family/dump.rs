@@ -1,7 +1,7 @@
 //! The initial copy of a MySQL or MariaDB source server whose files cannot be cloned.
 //!
-//! A job starts a server on the new directory and gives it the source's system tables, empty. The agent then copies everything else
-//! into it ([`super::copy`]).
+//! A supervisor job starts a server on the new directory and loads the definitions of the source's system tables. The agent then
+//! copies all rows and other objects into that server ([`super::copy`]).
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use regent_core::versions::Version;
 use regent_supervisor::protocol::{Job, Rpc, RpcReply, Tool};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::copy::{Program, ProgramKind, Sink, Source, Table, names, step};
+use super::copy::{Program, ProgramKind, Sink, Source, Table, query_first_column, statement_call};
 use super::session::{Call, Session, Target, identifier, literal};
 use crate::config::Secret;
 use crate::error::{EngineError, Fault, last_lines};
@@ -27,8 +27,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(1800);
 const JOB_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The job's last statement. It tells the agent that the system tables are there.
-pub(crate) const READY: &str = "CREATE DATABASE regent_ready;\n";
-/// Disk space for the redo log and undo growth.
+pub(crate) const SIGNAL_READY_SQL: &str = "CREATE DATABASE regent_ready;\n";
+/// Extra disk space that a copy requires, for the redo log and undo growth.
 const SPARE_BYTES: u64 = 256 << 20;
 
 /// Tables in `mysql` that are specific to one server, or are recreated by statements. All others are copied: accounts, time
@@ -52,9 +52,9 @@ pub(crate) async fn check_versions(
     let args = ["--no-defaults", "--version"].map(str::to_owned).to_vec();
     let timeout_ms = u64::try_from(QUERY_TIMEOUT.as_millis()).unwrap_or(u64::MAX);
     let job = Job::Tool { tool, args, env: Vec::new(), secrets: Vec::new(), stdout: None, stdin: None, timeout_ms };
-    let output = match host.ask(Rpc::Run(job), QUERY_TIMEOUT * 2).await? {
+    let output = match host.call_supervisor(Rpc::Run(job), QUERY_TIMEOUT * 2).await? {
         RpcReply::JobDone { code: 0, tail } => tail,
-        // Starting the binary will reveal any problem with it.
+        // Skip the check. A broken binary is reported when the server is started.
         _ => return Ok(None),
     };
     let Some((own, old)) = Version::of(&output).zip(Version::of(source)) else { return Ok(None) };
@@ -67,12 +67,12 @@ pub(crate) async fn check_versions(
     Err(EngineError::new(ACTION, Fault::Refused, detail))
 }
 
-/// Whether a complete copy exists already, because its swap was interrupted after the old data were removed.
+/// Whether a complete copy exists already, because moving it into place was interrupted after the old data were removed.
 ///
 /// # Errors
 /// There is no copy, and too little disk space for one of `bytes`.
 pub(crate) async fn copy_exists(host: &dyn Host, bytes: u64) -> Result<bool, EngineError> {
-    let free = match host.ask(Rpc::Run(Job::Inspect), QUERY_TIMEOUT).await? {
+    let free = match host.call_supervisor(Rpc::Run(Job::Inspect), QUERY_TIMEOUT).await? {
         RpcReply::Inspected { empty: true, has_new: true, .. } => return Ok(true),
         RpcReply::Inspected { free_bytes, .. } => free_bytes,
         other => return Err(EngineError::new(ACTION, Fault::Tool, format!("unexpected reply: {other:?}"))),
@@ -86,26 +86,26 @@ pub(crate) async fn copy_exists(host: &dyn Host, bytes: u64) -> Result<bool, Eng
 }
 
 /// The statement that shows the current binlog position. MySQL renamed it in 8.2.
-pub(crate) fn log_status(kind: EngineKind, version: &str) -> &'static str {
+pub(crate) fn binlog_status_sql(kind: EngineKind, version: &str) -> &'static str {
     let is_renamed = kind == EngineKind::Mysql && Version::of(version).is_some_and(|version| version >= Version(8, 2, 0));
     if is_renamed { "SHOW BINARY LOG STATUS" } else { "SHOW MASTER STATUS" }
 }
 
-/// Bytes of all tables.
-pub(crate) async fn size(session: &mut Session, call: &Call, kind: EngineKind) -> Result<u64, EngineError> {
+/// The total size of the InnoDB tablespaces.
+pub(crate) async fn tablespace_bytes(session: &mut Session, call: &Call, kind: EngineKind) -> Result<u64, EngineError> {
     let tablespaces = if kind == EngineKind::Mariadb { "INNODB_SYS_TABLESPACES" } else { "INNODB_TABLESPACES" };
     let sql = format!("SELECT CAST(COALESCE(SUM(FILE_SIZE), 0) AS UNSIGNED) AS bytes FROM information_schema.{tablespaces}");
     Ok(session.row(call, &sql).await?.and_then(|row| row.number("bytes")).unwrap_or(0))
 }
 
 /// The dump program's arguments for the definitions of the system tables, without [`SKIPPED_TABLES`].
-pub(crate) async fn system_tables(session: &mut Session) -> Result<Vec<String>, EngineError> {
-    // MariaDB's `user` is a view.
+pub(crate) async fn system_table_args(session: &mut Session) -> Result<Vec<String>, EngineError> {
+    // Skip views too, such as MariaDB's `mysql.user`.
     let others = format!(
         "SELECT CONCAT('--ignore-table=mysql.', TABLE_NAME) FROM information_schema.TABLES WHERE TABLE_SCHEMA = 'mysql' \
          AND (TABLE_TYPE = 'VIEW' OR TABLE_NAME REGEXP '{SKIPPED_TABLES}')"
     );
-    let mut args = names(session, &others).await?;
+    let mut args = query_first_column(session, &others).await?;
     args.extend(
         [
             "--no-data",
@@ -132,7 +132,7 @@ pub(crate) fn login_file((user, password): (&str, &Secret), (host, port): (&str,
     )
 }
 
-/// Connects to the new server once the job has run [`READY`].
+/// Connects to the new server once the job has run [`SIGNAL_READY_SQL`].
 pub(crate) async fn connect_when_ready(loader: &Target) -> Result<Sink<'static>, EngineError> {
     let until = Instant::now() + START_TIMEOUT;
     loop {
@@ -147,7 +147,7 @@ pub(crate) async fn connect_when_ready(loader: &Target) -> Result<Sink<'static>,
     }
 }
 
-/// Copies and compares the rows of the system tables, and all databases except `excluded`, an SQL list.
+/// Copies the rows of the system tables and all databases not in the SQL list `excluded`, and checks them against the source.
 ///
 /// Returns the views, which the caller creates with [`create_programs`].
 pub(crate) async fn copy_server(source: &mut Source, sink: &mut Sink<'_>, excluded: &str) -> Result<Vec<Program>, EngineError> {
@@ -158,18 +158,18 @@ pub(crate) async fn copy_server(source: &mut Source, sink: &mut Sink<'_>, exclud
          AND (TABLE_SCHEMA NOT IN {excluded} OR TABLE_SCHEMA = 'mysql' AND TABLE_NAME NOT REGEXP '{SKIPPED_TABLES}') \
          ORDER BY TABLE_SCHEMA <> 'mysql', TABLE_TYPE <> 'SEQUENCE', 1, 2"
     );
-    let tables = source.catalog.rows(&step(), &tables).await?;
-    let mut programs = Program::read_all(&mut source.catalog, "mysql").await?;
-    // The job creates the other programs. A trigger must not fire while rows are copied.
+    let tables = source.catalog_session.rows(&statement_call(), &tables).await?;
+    let mut programs = Program::read_all(&mut source.catalog_session, "mysql").await?;
+    // The job has created the routines and events of `mysql`. Its triggers are created last, so that copied rows do not fire them.
     programs.retain(|program| program.kind == ProgramKind::Trigger);
-    for database in names(&mut source.catalog, &databases).await? {
+    for database in query_first_column(&mut source.catalog_session, &databases).await? {
         let options = source.database_options(&database).await?;
         sink.run(&format!("CREATE DATABASE IF NOT EXISTS {}{options}", identifier(&database))).await?;
-        programs.extend(Program::read_all(&mut source.catalog, &database).await?);
+        programs.extend(Program::read_all(&mut source.catalog_session, &database).await?);
     }
     let mut rows = 0;
     for listed in &tables {
-        let table = Table::read(&mut source.catalog, listed.text("db"), listed.text("name")).await?;
+        let table = Table::read(&mut source.catalog_session, listed.text("db"), listed.text("name")).await?;
         sink.use_database(&table.database).await?;
         rows += if table.database == "mysql" {
             sink.run(&format!("DELETE FROM {}", identifier(&table.name))).await?;
@@ -185,20 +185,20 @@ pub(crate) async fn copy_server(source: &mut Source, sink: &mut Sink<'_>, exclud
 }
 
 pub(crate) async fn create_programs(programs: Vec<Program>, sink: &mut Sink<'_>) -> Result<(), EngineError> {
-    Program::create_all(programs, sink).await?.pop().map_or(Ok(()), |(program, reason)| Err(reason.about(program)))
+    Program::create_all(programs, sink).await?.pop().map_or(Ok(()), |(program, reason)| Err(reason.with_object(program)))
 }
 
 /// A locked placeholder account for a definer.
 ///
 /// `CREATE VIEW` checks the definers of what the view reads, before the server has loaded the copied accounts. A placeholder
 /// lasts only in the server's memory, because the source's grant rows replace its own.
-pub(crate) struct Placeholder {
+pub(crate) struct PlaceholderAccount {
     pub(crate) account: String,
-    pub(crate) create: [String; 2],
+    pub(crate) create_sql: [String; 2],
 }
 
-/// For the definers of the source's views and routines.
-pub(crate) async fn placeholders(source: &mut Session, excluded: &str) -> Result<Vec<Placeholder>, EngineError> {
+/// Placeholder accounts for the definers of the source's views and routines.
+pub(crate) async fn definer_placeholders(source: &mut Session, excluded: &str) -> Result<Vec<PlaceholderAccount>, EngineError> {
     let definers = format!(
         "SELECT DEFINER FROM information_schema.VIEWS WHERE TABLE_SCHEMA NOT IN {excluded} \
          UNION SELECT DEFINER FROM information_schema.ROUTINES WHERE ROUTINE_SCHEMA NOT IN {excluded}"
@@ -212,24 +212,24 @@ pub(crate) async fn placeholders(source: &mut Session, excluded: &str) -> Result
             }
         };
         let grant = format!("GRANT SELECT, EXECUTE, SHOW VIEW ON *.* TO {account}");
-        Placeholder { create: [format!("CREATE {kind} IF NOT EXISTS {account} {options}"), grant], account }
+        PlaceholderAccount { create_sql: [format!("CREATE {kind} IF NOT EXISTS {account} {options}"), grant], account }
     };
-    Ok(names(source, &definers).await?.iter().map(placeholder).collect())
+    Ok(query_first_column(source, &definers).await?.iter().map(placeholder).collect())
 }
 
 /// Runs `job`, which starts the server `loader`, concurrently with `load`, which shuts it down. `bytes` is the source's size.
-pub(crate) async fn run<T>(
+pub(crate) async fn run_import<T>(
     host: &dyn Host,
     job: Job,
     (loader, kind, bytes): (&Target, EngineKind, u64),
     load: impl Future<Output = Result<T, EngineError>>,
 ) -> Result<T, EngineError> {
     let job = async {
-        match host.ask(Rpc::Run(job), JOB_TIMEOUT).await? {
+        match host.call_supervisor(Rpc::Run(job), JOB_TIMEOUT).await? {
             RpcReply::JobDone { code: 0, .. } => Ok(()),
             RpcReply::JobDone { code, tail } => {
                 tracing::error!(output = last_lines(&tail, 4), "The import failed");
-                // The client prints the failed statement before its error.
+                // Keep only the error, without the failed statement that the client prints before it.
                 let error = tail.rfind("\nERROR ").map_or(&*tail, |start| &tail[start..]);
                 Err(EngineError::new(ACTION, Fault::Tool, format!("exit code {code}: {}", without_values(&last_lines(error, 4)))))
             }
@@ -242,7 +242,7 @@ pub(crate) async fn run<T>(
     never = report_progress(host, loader, kind, bytes) => match never {},
     };
     if !job.is_terminated() {
-        let _cancelled = host.ask(Rpc::CancelJob, QUERY_TIMEOUT).await;
+        let _cancelled = host.call_supervisor(Rpc::CancelJob, QUERY_TIMEOUT).await;
         let _ended = timeout(QUERY_TIMEOUT, job).await;
     }
     result.map_err(|error| EngineError { doing: ACTION, ..error })
@@ -255,9 +255,12 @@ async fn report_progress(host: &dyn Host, loader: &Target, kind: EngineKind, tot
         let call = Call::new(ACTION, QUERY_TIMEOUT);
         // The server may be busy, or not started yet.
         let Ok(mut session) = loader.connect(&call).await else { continue };
-        let bytes = size(&mut session, &call, kind).await.unwrap_or(last);
+        let bytes = tablespace_bytes(&mut session, &call, kind).await.unwrap_or(last);
         if std::mem::replace(&mut last, bytes) != bytes {
-            host.progress(fraction(bytes, total).min(0.98), &format!("{} of about {} MiB copied", bytes >> 20, total >> 20));
+            host.report_progress(
+                fraction(bytes, total).min(0.98),
+                &format!("{} of about {} MiB copied", bytes >> 20, total >> 20),
+            );
         }
     }
 }

@@ -29,7 +29,8 @@ const DATA_DIRS: [(&str, &[&str]); 5] = [
 
 const DOUBLEWRITE: [&str; 2] = ["#ib_*.dblwr", "#ib_*.bdblwr"];
 
-/// Other paths that a server writes to or scans for tablespaces. Without `log_error`, a tool's last output can be reported.
+/// Other paths that a server writes to or scans for tablespaces. Omitting `log_error` also lets the agent report a job's last
+/// output.
 const OTHER_PATHS: [&str; 7] = [
     "general_log_file",
     "innodb_buffer_pool_filename",
@@ -43,13 +44,13 @@ const OTHER_PATHS: [&str; 7] = [
 /// The system tablespace's files.
 const DATA_FILE_PATH: &str = "innodb_data_file_path";
 
-/// Undo logs may be large, and their volume slow.
+/// Generous, because undo logs may be large, and their volume slow.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
 
 /// Whether this setting must be omitted for a server that keeps all its files in its data directory.
 #[must_use]
 pub fn is_external_path(kind: EngineKind, name: &str) -> bool {
-    // A starting MariaDB removes the temporary tables of any other server that uses the same directory.
+    // Omit `tmpdir` too: a starting MariaDB removes the temporary tables of any other server that uses that directory.
     let shared = (kind == EngineKind::Mariadb).then_some("tmpdir");
     DATA_DIRS.iter().map(|(setting, _)| *setting).chain(OTHER_PATHS).chain(shared).any(|setting| is_setting(name, setting))
 }
@@ -64,10 +65,10 @@ pub fn relocates_data(name: &str) -> bool {
 #[must_use]
 pub fn external_dirs(config: &Config) -> Vec<ExternalDir> {
     let resolve = |(setting, files): &(&str, &[&str])| {
-        let dir = value(config, setting).filter(|dir| !dir.is_empty())?;
+        let dir = setting_value(config, setting).filter(|dir| !dir.is_empty())?;
         let mut files: Vec<String> = files.iter().map(|file| (*file).to_owned()).collect();
         if *setting == "innodb_data_home_dir" {
-            files.extend(system_files(config).map(str::to_owned));
+            files.extend(system_tablespace_files(config).map(str::to_owned));
         }
         Some(ExternalDir { dir: dir.into(), files })
     };
@@ -75,8 +76,8 @@ pub fn external_dirs(config: &Config) -> Vec<ExternalDir> {
 }
 
 /// Refuses a file layout that cannot be cloned.
-pub(crate) fn check(config: &Config) -> Result<(), EngineError> {
-    match system_files(config).find(|file| Path::new(file).components().count() != 1) {
+pub(crate) fn check_layout(config: &Config) -> Result<(), EngineError> {
+    match system_tablespace_files(config).find(|file| Path::new(file).components().count() != 1) {
         Some(file) => Err(EngineError::new(
             "read the configuration",
             Fault::Refused,
@@ -108,19 +109,19 @@ async fn run_job(host: &dyn Host, config: &Config, action: &'static str, check_o
         return Ok(());
     }
     if !check_only {
-        host.progress(1.0, "moving logs to their configured directories");
+        host.report_progress(1.0, "moving logs to their configured directories");
     }
-    let result = host.ask(Rpc::Run(Job::Place { homes: dirs, only_look: check_only }), MOVE_TIMEOUT).await;
+    let result = host.call_supervisor(Rpc::Run(Job::Place { homes: dirs, only_look: check_only }), MOVE_TIMEOUT).await;
     result.map(|_| ()).map_err(|error| EngineError { doing: action, ..error })
 }
 
-fn system_files(config: &Config) -> impl Iterator<Item = &str> {
-    let path = value(config, DATA_FILE_PATH).unwrap_or("ibdata1");
+fn system_tablespace_files(config: &Config) -> impl Iterator<Item = &str> {
+    let path = setting_value(config, DATA_FILE_PATH).unwrap_or("ibdata1");
     path.split(';').filter_map(|file| file.split(':').next()).map(str::trim).filter(|file| !file.is_empty())
 }
 
-/// The last occurrence wins.
-fn value<'a>(config: &'a Config, setting: &str) -> Option<&'a str> {
+/// The configured value of `setting`. The last occurrence wins.
+fn setting_value<'a>(config: &'a Config, setting: &str) -> Option<&'a str> {
     let mut settings = config.server_settings.iter().rev();
     settings.find(|(name, _)| is_setting(name, setting)).map(|(_, value)| value.trim())
 }
@@ -129,7 +130,7 @@ fn value<'a>(config: &'a Config, setting: &str) -> Option<&'a str> {
 fn is_setting(option: &str, setting: &str) -> bool {
     let name = canonical_name(option);
     let name = name.strip_prefix("loose_").unwrap_or(&name);
-    // The server itself refuses an ambiguous abbreviation.
+    // Ambiguous abbreviations need no check here, because the server refuses them.
     name == setting || (name.len() > "innodb_d".len() && setting.starts_with(name))
 }
 
@@ -157,8 +158,8 @@ mod tests {
     fn system_tablespace_files_follow_the_configured_names() {
         let settings = [("innodb_data_home_dir", "/a"), ("innodb_data_file_path", "one:12M;two:10M:autoextend")];
         assert!(external_dirs(&config(&settings))[0].files.ends_with(&["one".to_owned(), "two".to_owned()]));
-        assert!(check(&config(&settings)).is_ok() && check(&config(&[])).is_ok());
-        let refused = check(&config(&[("innodb_data_file_path", "ibdata1:12M;/b/two:10M:autoextend")]));
+        assert!(check_layout(&config(&settings)).is_ok() && check_layout(&config(&[])).is_ok());
+        let refused = check_layout(&config(&[("innodb_data_file_path", "ibdata1:12M;/b/two:10M:autoextend")]));
         assert!(refused.is_err_and(|error| error.detail.contains("innodb_data_home_dir")));
     }
 }

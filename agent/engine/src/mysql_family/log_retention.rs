@@ -14,19 +14,19 @@ use crate::config::Config;
 use crate::error::EngineError;
 use crate::log_retention::ArchivedLog;
 
-/// The value that Regent starts its servers with.
+/// The `binlog_expire_logs_seconds` that Regent starts its servers with.
 const DEFAULT_EXPIRY_S: u64 = 86_400;
 const HOUR: u64 = 3600;
 /// MariaDB's maximum: 99 days.
 const MAX_EXPIRY_S: u64 = 99 * 86_400;
-/// Regent's values are this many seconds past a whole hour, so that any later agent recognizes them.
+/// An expiry that Regent raised is this many seconds past a whole hour, so that a restarted agent can tell it from the user's.
 const MARKER_S: u64 = 7;
 
 /// The user's expiry in seconds, as last read from the server. 0 if it was never read.
 #[derive(Debug, Default)]
 pub(crate) struct ConfiguredExpiry(AtomicU64);
 
-/// Makes the server retain binlogs that are not `archived`. The user's expiry is changed only for that, and is restored later.
+/// Raises the binlog expiry while unarchived binlogs would be purged, and restores the user's value afterwards.
 pub(crate) async fn retain(
     sql: &mut Session,
     call: &Call,
@@ -43,7 +43,7 @@ pub(crate) async fn retain(
     }
     let normal = Some(cache.0.load(Ordering::Relaxed))
         .filter(|seconds| *seconds > 0)
-        .unwrap_or_else(|| configured(&config.server_settings));
+        .unwrap_or_else(|| configured_expiry(&config.server_settings));
     let mut target = archived.map_or(normal, |archived| needed_expiry(normal, archived));
     if let Some(archived) = archived.filter(|_| target > normal) {
         let logs = sql.rows(call, "SHOW BINARY LOGS").await?.iter().filter_map(|row| row.number("File_size")).sum();
@@ -62,7 +62,7 @@ pub(crate) async fn retain(
 }
 
 /// The configured expiry, in seconds.
-fn configured(settings: &[(String, String)]) -> u64 {
+fn configured_expiry(settings: &[(String, String)]) -> u64 {
     let get = |key: &str| {
         settings.iter().rfind(|(name, _)| canonical_name(name) == key).and_then(|(_, value)| value.trim().parse::<u64>().ok())
     };
@@ -72,7 +72,7 @@ fn configured(settings: &[(String, String)]) -> u64 {
         .unwrap_or(DEFAULT_EXPIRY_S)
 }
 
-/// Rounded to whole hours, so that it rarely changes.
+/// The expiry that keeps all unarchived binlogs. Rounded up to whole hours, so that it rarely changes.
 fn needed_expiry(normal: u64, archived: &ArchivedLog) -> u64 {
     let needed = archived.age.as_secs() + HOUR;
     if needed <= normal { normal } else { (needed.next_multiple_of(HOUR) + HOUR).min(MAX_EXPIRY_S - HOUR) + MARKER_S }
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn configured_expiry_is_read_from_either_parameter() {
-        let expiry = |name: &str, value: &str| configured(&[(name.to_owned(), value.to_owned())]);
+        let expiry = |name: &str, value: &str| configured_expiry(&[(name.to_owned(), value.to_owned())]);
         assert_eq!(expiry("binlog-expire-logs-seconds", "604800"), 604_800);
         assert_eq!(expiry("expire_logs_days", "3"), 3 * 86_400);
         assert_eq!(expiry("max_connections", "3"), DEFAULT_EXPIRY_S);

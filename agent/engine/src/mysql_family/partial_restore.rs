@@ -15,7 +15,7 @@ pub(crate) use primary::{LOADER, quote_grantee};
 use regent_core::EngineKind;
 use tokio::sync::Mutex;
 
-use super::copy::{Program, ProgramKind, Sink, Source, Storage, names, qualified, step};
+use super::copy::{Program, ProgramKind, Sink, Source, Storage, qualified_name, query_first_column, statement_call};
 use super::session::{Target, identifier, literal};
 use super::task_account::{READ_GRANTS, TaskAccount};
 use super::{copy, events};
@@ -27,7 +27,7 @@ use crate::partial_restore::{Destination, Part, PartialRestore, Report, STAGING,
 const ACTION: &str = "restore";
 const ENABLE_WRITES: &str = "SET GLOBAL read_only = OFF, GLOBAL max_allowed_packet = 1073741824";
 /// Reads the temporary server.
-const READER: TaskAccount<'_> = TaskAccount("regent_read", "127.0.0.1");
+const READER_ACCOUNT: TaskAccount<'_> = TaskAccount("regent_read", "127.0.0.1");
 /// Inserts the rows on MySQL, where the agent's account creates the definitions.
 const MYSQL_LOADER: TaskAccount<'_> = TaskAccount("regent_load", "127.0.0.1");
 const LOADER_GRANTS: [&str; 2] =
@@ -46,26 +46,30 @@ pub(crate) fn admin_target(kind: EngineKind, config: &Config) -> Target {
 
 #[async_trait]
 impl PartialRestore for Restorer {
-    async fn check_free(&self, part: &Part, into: &str) -> Result<(), EngineError> {
-        Primary::connect(self.kind, &self.local).await?.check_free(part, into).await
+    async fn check_target_absent(&self, part: &Part, into: &str) -> Result<(), EngineError> {
+        Primary::connect(self.kind, &self.local).await?.check_name_unused(part, into).await
     }
 
-    async fn find(&self, part: &Part) -> Result<u64, EngineError> {
-        let mut session = self.local.connect(&step()).await?;
-        session.run(&step(), ENABLE_WRITES).await?;
-        let databases = names(&mut session, "SHOW DATABASES").await?;
+    async fn prepare_source(&self, part: &Part) -> Result<u64, EngineError> {
+        let mut session = self.local.connect(&statement_call()).await?;
+        session.run(&statement_call(), ENABLE_WRITES).await?;
+        let databases = query_first_column(&mut session, "SHOW DATABASES").await?;
         if !databases.contains(&part.database) {
             return Err(not_found(ACTION, &Part { table: None, ..part.clone() }, &databases));
         }
         let mut from = format!("FROM information_schema.TABLES WHERE TABLE_SCHEMA = {}", literal(&part.database));
         if let Some(table) = &part.table {
-            let tables = names(&mut session, &format!("SELECT TABLE_NAME {from} ORDER BY 1")).await?;
+            let tables = query_first_column(&mut session, &format!("SELECT TABLE_NAME {from} ORDER BY 1")).await?;
             if !tables.contains(table) {
                 return Err(not_found(ACTION, part, &tables));
             }
             from += &format!(" AND TABLE_NAME = {}", literal(table));
         }
-        Ok(names(&mut session, &format!("SELECT SUM(DATA_LENGTH + INDEX_LENGTH) {from}")).await?.concat().parse().unwrap_or(0))
+        Ok(query_first_column(&mut session, &format!("SELECT SUM(DATA_LENGTH + INDEX_LENGTH) {from}"))
+            .await?
+            .concat()
+            .parse()
+            .unwrap_or(0))
     }
 
     async fn restore(
@@ -76,26 +80,31 @@ impl PartialRestore for Restorer {
         to: Destination<'_>,
         hold_events: bool,
     ) -> Result<Report, EngineError> {
-        let mut source = self.source().await?;
+        let mut source = self.connect_source().await?;
         // Events are restored only with a whole database under its original name.
         let notes = match part.table.is_none() && into == part.database {
             true => {
-                events::review_database(&mut self.local.clone().unlogged().connect(&step()).await?, &step(), into, hold_events)
-                    .await?
+                events::review_database(
+                    &mut self.local.clone().unlogged().connect(&statement_call()).await?,
+                    &statement_call(),
+                    into,
+                    hold_events,
+                )
+                .await?
             }
             false => Vec::new(),
         };
-        source.begin(&step()).await?;
+        source.begin_snapshot(&statement_call()).await?;
         let mut plan = Plan::read(&mut source, part, into).await?;
         match to {
             Destination::File(script) => self.trial_load(&mut source, &mut plan, Some(script)).await?,
             Destination::Primary(to) => {
                 let mut primary = Primary::connect(self.kind, &admin_target(self.kind, to.config)).await?;
-                primary.check_free(part, into).await?;
+                primary.check_name_unused(part, into).await?;
                 primary.check_dependents(&mut plan).await?;
                 match to.dry_run {
                     true => self.trial_load(&mut source, &mut plan, None).await?,
-                    false => self.load(&mut source, &mut plan, primary, to.config).await?,
+                    false => self.load_into_primary(&mut source, &mut plan, primary, to.config).await?,
                 }
             }
         }
@@ -103,16 +112,16 @@ impl PartialRestore for Restorer {
     }
 
     async fn dump(&self, _host: &dyn Host, script: Script<'_>) -> Result<Report, EngineError> {
-        self.local.connect(&step()).await?.run(&step(), ENABLE_WRITES).await?;
-        let mut source = self.source().await?;
-        source.begin(&step()).await?;
+        self.local.connect(&statement_call()).await?.run(&statement_call(), ENABLE_WRITES).await?;
+        let mut source = self.connect_source().await?;
+        source.begin_snapshot(&statement_call()).await?;
         dump::write(self.kind, &mut source, &mut Sink::connect(&self.local.clone().unlogged(), Some(script)).await?).await
     }
 
     async fn clean_up(&self, primary: &Config) -> Result<(), EngineError> {
         let created = std::mem::take(&mut *self.created.lock().await);
         let admin = admin_target(self.kind, primary);
-        Primary::connect(self.kind, &admin).await?.remove(&created).await?;
+        Primary::connect(self.kind, &admin).await?.clean_up(&created).await?;
         if self.kind == EngineKind::Mysql { MYSQL_LOADER.remove(&admin).await } else { Ok(()) }
     }
 }
@@ -122,87 +131,99 @@ impl Restorer {
         Self { kind, local: admin_target(kind, config), created: Mutex::default() }
     }
 
-    async fn source(&self) -> Result<Source, EngineError> {
-        // The temporary server is closed to clients.
-        Source::connect(&READER.create(&self.local, &[READ_GRANTS, "USAGE /*!80000 , CONNECTION_ADMIN */ ON *.*"]).await?).await
+    async fn connect_source(&self) -> Result<Source, EngineError> {
+        // The reader needs `CONNECTION_ADMIN`, because the temporary server is closed to ordinary clients.
+        Source::connect(&READER_ACCOUNT.create(&self.local, &[READ_GRANTS, "USAGE /*!80000 , CONNECTION_ADMIN */ ON *.*"]).await?)
+            .await
     }
 
-    /// Loads the tables into the temporary server itself, which proves that the statements give the same rows.
+    /// Loads the tables into a staging database on the temporary server, to verify that the generated SQL reproduces the rows.
     async fn trial_load(&self, source: &mut Source, plan: &mut Plan, script: Option<Script<'_>>) -> Result<(), EngineError> {
-        // A sequence outlives its table, and must not be set back.
-        let omits_sequences = script.is_some() && !plan.is_copy() && plan.part.table.is_some() && plan.report.tables > 0;
+        // Leave a single table's sequences out of the script: they survive a dropped table, and must not be set back.
+        let omits_sequences = script.is_some() && !plan.is_renamed() && plan.part.table.is_some() && plan.report.tables > 0;
         if omits_sequences {
             plan.report.shared.append(&mut plan.report.also_restored);
         }
         let mut sink = Sink::connect(&self.local.clone().unlogged(), script).await?;
-        sink.session.run(&step(), &plan.create_staging()).await?;
+        sink.session.run(&statement_call(), &plan.create_staging_sql()).await?;
         sink.use_database(STAGING).await?;
         for table in &plan.tables {
             if omits_sequences && table.storage == Storage::Sequence {
-                sink.session.run(&step(), &table.create.to_string()).await?;
+                sink.session.run(&statement_call(), &table.create.to_string()).await?;
                 continue;
             }
             if plan.part.table.is_none() {
-                sink.record(&format!("DROP TABLE IF EXISTS {}", identifier(&table.name))).await?;
+                sink.append_to_script(&format!("DROP TABLE IF EXISTS {}", identifier(&table.name))).await?;
             }
             plan.report.rows += source.copy_table(table, &mut sink).await?;
         }
         for program in &plan.programs {
-            sink.record(&program.script()).await?;
+            sink.append_to_script(&program.script()).await?;
         }
         Ok(())
     }
 
-    async fn load(&self, source: &mut Source, plan: &mut Plan, mut primary: Primary, config: &Config) -> Result<(), EngineError> {
+    async fn load_into_primary(
+        &self,
+        source: &mut Source,
+        plan: &mut Plan,
+        mut primary: Primary,
+        config: &Config,
+    ) -> Result<(), EngineError> {
         let mut created = self.created.lock().await;
-        let mut login = primary.loader(config, &plan.into).await?;
+        let mut login = primary.prepare_loader(config, &plan.target_database).await?;
         let mut sink = Sink::connect(&login, None).await?;
-        sink.run(&plan.create_staging()).await?;
+        sink.run(&plan.create_staging_sql()).await?;
         if self.kind == EngineKind::Mysql {
             login = MYSQL_LOADER.create(&login, &LOADER_GRANTS).await?;
         }
         let mut rows = Sink::connect(&login, None).await?;
         rows.use_database(STAGING).await?;
         plan.bind_to_target();
-        let (existing, mut renames) = (copy::tables(&mut sink.session, &plan.into).await?, Vec::new());
+        let (existing, mut renames) = (copy::tables(&mut sink.session, &plan.target_database).await?, Vec::new());
         for table in &plan.tables {
-            let name = qualified(&plan.into, &table.name);
+            let name = qualified_name(&plan.target_database, &table.name);
             if table.storage != Storage::Sequence {
                 sink.use_database(STAGING).await?;
                 copy::create_table(table, &mut sink).await?;
                 plan.report.rows += source.copy_rows(table, &mut rows).await?;
-                renames.push(format!("{} TO {name}", qualified(STAGING, &table.name)));
+                renames.push(format!("{} TO {name}", qualified_name(STAGING, &table.name)));
             } else if !existing.contains(&table.name) {
-                // A column default does not follow a renamed sequence.
-                created.enter_target(&mut sink, plan).await?;
+                // Create sequences directly in the target database, because renaming one would not update the column defaults
+                // that use it.
+                created.use_target_database(&mut sink, plan).await?;
                 sink.run(&table.create.to_string()).await?;
                 created.tables.push(name);
                 source.copy_rows(table, &mut sink).await?;
             }
         }
-        created.enter_target(&mut sink, plan).await?;
+        created.use_target_database(&mut sink, plan).await?;
         if !renames.is_empty() {
             sink.run(&format!("RENAME TABLE {}", renames.join(", "))).await?;
         }
-        // Clients may write to the tables from here on, so nothing drops them any more.
+        // Clients may write to the tables from here on, so remove them from the cleanup list.
         let is_new = std::mem::take(&mut *created).database.is_some();
         let finished = async {
             create_programs(plan, &mut sink).await?;
-            for table in plan.tables.iter().filter(|_| plan.is_copy()) {
-                primary.copy_read_grants(table, &plan.into).await?;
+            for table in plan.tables.iter().filter(|_| plan.is_renamed()) {
+                primary.copy_read_grants(table, &plan.target_database).await?;
             }
-            if is_new && plan.is_copy() { primary.copy_grants(&plan.part.database, &plan.into).await } else { Ok(()) }
+            if is_new && plan.is_renamed() {
+                primary.copy_grants(&plan.part.database, &plan.target_database).await
+            } else {
+                Ok(())
+            }
         };
-        finished.await.map_err(|error| error.about("the tables are restored and verified, but a later step failed"))
+        finished.await.map_err(|error| error.with_object("the tables are restored and verified, but a later step failed"))
     }
 }
 
 async fn create_programs(plan: &mut Plan, sink: &mut Sink<'_>) -> Result<(), EngineError> {
     let mut failed = Vec::new();
     for (program, reason) in Program::create_all(std::mem::take(&mut plan.programs), sink).await? {
-        // A view's base tables may no longer exist.
+        // A refused view only counts as left out, because its base tables may no longer exist.
         let is_optional = program.kind == ProgramKind::View && plan.part.table.is_none() && reason.fault != Fault::ReadOnly;
-        if is_optional { &mut plan.report.left_out } else { &mut failed }.push(reason.about(program).detail);
+        if is_optional { &mut plan.report.left_out } else { &mut failed }.push(reason.with_object(program).detail);
     }
     if failed.is_empty() { Ok(()) } else { Err(EngineError::new(ACTION, Fault::Server, failed.join("; "))) }
 }

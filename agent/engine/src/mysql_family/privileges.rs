@@ -1,5 +1,5 @@
-//! The login's privileges on a source server. Managed services withhold `SUPER`: then no write can bypass the binlog, no physical
-//! copy is possible, and only the operator can block writes.
+//! The migration login's privileges on a source server. Managed services withhold `SUPER`: then no write can bypass the binlog,
+//! no physical copy is possible, and only the operator can block writes.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use regent_core::EngineKind;
 use super::session::{Call, Session};
 use crate::error::EngineError;
 
-const ALL: &str = "ALL PRIVILEGES";
+const ALL_PRIVILEGES: &str = "ALL PRIVILEGES";
 
 /// Without these, a dump omits objects, sometimes silently.
 const READ_PRIVILEGES: [&str; 4] = ["SELECT", "SHOW VIEW", "TRIGGER", "EVENT"];
@@ -58,15 +58,15 @@ impl LoginPrivileges {
     }
 
     fn has(&self, name: &str) -> bool {
-        self.global.contains(ALL) || self.global.contains(name)
+        self.global.contains(ALL_PRIVILEGES) || self.global.contains(name)
     }
 
     /// Whether the login lacks `SUPER`, as on a managed service.
-    pub(crate) fn is_limited(&self) -> bool {
+    pub(crate) fn lacks_super(&self) -> bool {
         !self.has("SUPER")
     }
 
-    /// The missing privileges among those that even a limited login needs.
+    /// The required privileges that the login lacks. `SUPER` is not required.
     pub(crate) fn missing(&self, kind: EngineKind) -> Vec<String> {
         let specific: &[&str] = if kind == EngineKind::Mariadb { &MARIADB_PRIVILEGES } else { &MYSQL_PRIVILEGES };
         let missing = READ_PRIVILEGES.iter().chain(&COMMON_PRIVILEGES).chain(specific).filter(|name| !self.has(name));
@@ -83,17 +83,17 @@ mod tests {
         EVENT, TRIGGER ON *.* TO `admin`@`%` WITH GRANT OPTION";
 
     #[test]
-    fn login_without_super_is_limited_but_can_suffice() {
+    fn login_without_super_can_have_all_required_privileges() {
         let managed = LoginPrivileges::parse([
             MANAGED,
             "GRANT ROLE_ADMIN,SHOW_ROUTINE ON *.* TO `admin`@`%`",
             "GRANT `r`@`%` TO `admin`@`%`",
         ]);
-        assert!(managed.is_limited() && managed.missing(EngineKind::Mysql).is_empty(), "{managed:?}");
+        assert!(managed.lacks_super() && managed.missing(EngineKind::Mysql).is_empty(), "{managed:?}");
         let all =
             LoginPrivileges::parse(["GRANT ALL PRIVILEGES ON *.* TO `mover`@`%` IDENTIFIED BY PASSWORD '*1' WITH GRANT OPTION"]);
-        assert!(!all.is_limited() && all.missing(EngineKind::Mariadb).is_empty(), "{all:?}");
-        assert!(LoginPrivileges::parse(["GRANT ALL PRIVILEGES ON `shop`.* TO `app`@`%`"]).is_limited());
+        assert!(!all.lacks_super() && all.missing(EngineKind::Mariadb).is_empty(), "{all:?}");
+        assert!(LoginPrivileges::parse(["GRANT ALL PRIVILEGES ON `shop`.* TO `app`@`%`"]).lacks_super());
     }
 
     #[test]

@@ -18,17 +18,17 @@ const ROW_LOCK_WAITS: &str = "SELECT trx_mysql_thread_id AS id FROM information_
 struct Dialect {
     time_limit: &'static str,
     elapsed_ms: &'static str,
-    /// Pairs of connection IDs, named `blocks` and `blocker`.
+    /// A query for pairs of connection IDs: the waiting one as `blocks`, and the lock holder as `blocker`.
     lock_waits: &'static str,
-    counts_index_use: &'static str,
-    counting_hint: &'static str,
-    /// A condition on (database, table, index).
-    is_unused: &'static str,
+    index_stats_enabled: &'static str,
+    index_stats_hint: &'static str,
+    /// A condition on (database, table, index) that selects unused indexes.
+    unused_condition: &'static str,
 }
 
 const MYSQL: Dialect = Dialect {
     time_limit: "SET SESSION max_execution_time = 1000",
-    // `time` is the difference of two whole seconds, so it can be 1 after a millisecond.
+    // Subtract a second: `time` is the difference of two whole seconds, so it can be 1 after a millisecond.
     elapsed_ms: "(GREATEST(time, 1) - 1) * 1000",
     lock_waits: "SELECT w.processlist_id AS blocks, b.processlist_id AS blocker FROM ( \
         (SELECT requesting_thread_id AS waiter, blocking_thread_id AS holder FROM performance_schema.data_lock_waits LIMIT 5000) \
@@ -38,23 +38,23 @@ const MYSQL: Dialect = Dialect {
           WHERE w.lock_status = 'PENDING' AND IF(w.lock_type IN ('EXCLUSIVE', 'SHARED_NO_READ_WRITE'), \
             b.lock_status = 'GRANTED', b.lock_type IN ('EXCLUSIVE', 'SHARED_NO_READ_WRITE')) LIMIT 5000)) pairs \
         JOIN performance_schema.threads w ON w.thread_id = waiter JOIN performance_schema.threads b ON b.thread_id = holder",
-    counts_index_use: "@@performance_schema_max_table_instances <> 0 AND @@performance_schema_max_table_handles <> 0",
-    counting_hint: "MySQL does not count index use with these settings. Set the database parameters \
+    index_stats_enabled: "@@performance_schema_max_table_instances <> 0 AND @@performance_schema_max_table_handles <> 0",
+    index_stats_hint: "MySQL does not count index use with these settings. Set the database parameters \
         performance_schema_max_table_instances and performance_schema_max_table_handles to -1, which needs a restart.",
-    is_unused: "IN (SELECT object_schema, object_name, index_name \
+    unused_condition: "IN (SELECT object_schema, object_name, index_name \
         FROM performance_schema.table_io_waits_summary_by_index_usage WHERE count_star = 0)",
 };
 
 const MARIADB: Dialect = Dialect {
     time_limit: "SET SESSION max_statement_time = 1",
     elapsed_ms: "FLOOR(time_ms)",
-    // All read-only transactions have the ID 0, so it identifies none.
+    // Skip transaction ID 0, which all read-only transactions share.
     lock_waits: "SELECT DISTINCT w.trx_mysql_thread_id AS blocks, b.trx_mysql_thread_id AS blocker \
         FROM information_schema.innodb_lock_waits JOIN information_schema.innodb_trx w ON w.trx_requested_lock_id = requested_lock_id \
         JOIN information_schema.innodb_trx b ON b.trx_id = blocking_trx_id AND b.trx_id <> 0",
-    counts_index_use: "@@GLOBAL.userstat",
-    counting_hint: "MariaDB does not count index use with these settings. Set the database parameter userstat to ON.",
-    is_unused: "NOT IN (SELECT table_schema, table_name, index_name FROM information_schema.index_statistics)",
+    index_stats_enabled: "@@GLOBAL.userstat",
+    index_stats_hint: "MariaDB does not count index use with these settings. Set the database parameter userstat to ON.",
+    unused_condition: "NOT IN (SELECT table_schema, table_name, index_name FROM information_schema.index_statistics)",
 };
 
 pub(crate) struct MysqlProfiler {
@@ -69,16 +69,16 @@ impl MysqlProfiler {
         Self { kind, dialect, connection: PersistentConnection::new(target.with_setup(dialect.time_limit)) }
     }
 
-    /// The columns that [`Self::session`] reads, and their table. MySQL deprecates it, but the one in
-    /// `performance_schema` lacks the text of prepared statements.
-    fn sessions(&self) -> String {
+    /// The select list and `FROM` clause for [`Self::session`]. MySQL deprecates `information_schema.processlist`, but
+    /// `performance_schema.processlist` lacks the text of prepared statements.
+    fn sessions_sql(&self) -> String {
         let elapsed = self.dialect.elapsed_ms;
         format!(
             "id, user, db, command, state, LEFT(info, 1024) AS statement, {elapsed} AS elapsed_ms FROM information_schema.processlist"
         )
     }
 
-    fn session(&self, row: &Row) -> Option<Session> {
+    fn parse_session(&self, row: &Row) -> Option<Session> {
         let state = if row.text("command") == "Sleep" { "idle" } else { row.text("state") };
         Some(Session {
             id: row.number("id")?,
@@ -97,11 +97,11 @@ impl Profiler for MysqlProfiler {
     async fn sample(&self, deadline: Duration) -> Result<Sample, EngineError> {
         let call = Call::new("sample sessions", deadline);
         let mut connection = self.connection.lock(&call).await?;
-        let active = format!("SELECT {} WHERE command NOT IN ('Sleep', 'Connect') AND {IS_CLIENT}", self.sessions());
+        let active = format!("SELECT {} WHERE command NOT IN ('Sleep', 'Connect') AND {IS_CLIENT}", self.sessions_sql());
         let rows = connection.rows(&call, &format!("{active} ORDER BY elapsed_ms DESC LIMIT {SESSIONS_MAX}; {COUNTERS}")).await?;
-        let mut sessions: Vec<_> = rows.iter().filter_map(|row| self.session(row)).collect();
+        let mut sessions: Vec<_> = rows.iter().filter_map(|row| self.parse_session(row)).collect();
         let counter = |name: &str| rows.iter().rfind(|row| row.text("Variable_name") == name)?.number("Value");
-        // The thread state does not show a row lock. Asking InnoDB latches its lock table, so it is asked only if one waits.
+        // Thread states do not show row lock waits. Querying InnoDB latches its lock table, so do it only if a session is waiting.
         if counter("Innodb_row_lock_current_waits") > Some(0) {
             let waiting: Vec<_> =
                 connection.rows(&call, ROW_LOCK_WAITS).await?.iter().filter_map(|row| row.number("id")).collect();
@@ -120,22 +120,27 @@ impl Profiler for MysqlProfiler {
         let call = Call::new("find blocking sessions", deadline);
         let sql = format!(
             "SELECT blocks, {} JOIN ({}) waits ON id = blocker WHERE blocks IN ({}) ORDER BY elapsed_ms DESC LIMIT {SESSIONS_MAX}",
-            self.sessions(),
+            self.sessions_sql(),
             self.dialect.lock_waits,
             waiting.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
         );
         let rows = self.connection.lock(&call).await?.rows(&call, &sql).await?;
-        Ok(rows.iter().filter_map(|row| Some(Blocker { blocks: row.number("blocks")?, session: self.session(row)? })).collect())
+        Ok(rows
+            .iter()
+            .filter_map(|row| Some(Blocker { blocks: row.number("blocks")?, session: self.parse_session(row)? }))
+            .collect())
     }
 
     async fn unused_indexes(&self, deadline: Duration) -> Result<UnusedIndexes, EngineError> {
-        let Dialect { counts_index_use, counting_hint, is_unused, .. } = *self.dialect;
+        let Dialect {
+            index_stats_enabled: counts_index_use, index_stats_hint: counting_hint, unused_condition: is_unused, ..
+        } = *self.dialect;
         let call = Call::new("find unused indexes", deadline);
         let mut connection = self.connection.lock(&call).await?;
         if !connection.row(&call, &format!("SELECT {counts_index_use} AS counts")).await?.is_some_and(|row| row.flag("counts")) {
             return Ok(UnusedIndexes { indexes: Vec::new(), incomplete: Some(counting_hint.to_owned()) });
         }
-        // Neither engine counts the use of a full-text index.
+        // Skip full-text indexes, whose use neither engine counts.
         let sql = format!(
             "SELECT s.table_schema, s.table_name, s.index_name, z.stat_value * @@innodb_page_size AS bytes \
              FROM information_schema.statistics s LEFT JOIN mysql.innodb_index_stats z ON z.database_name = s.table_schema \

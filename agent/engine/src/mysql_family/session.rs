@@ -26,7 +26,7 @@ pub(crate) use row::Row;
 use sqlx::mysql::MySqlConnection;
 use sqlx::{AssertSqlSafe, Connection as _};
 pub(crate) use target::Target;
-pub(crate) use text::{identifier, literal, seconds};
+pub(crate) use text::{identifier, literal, timeout_seconds};
 use tokio::time::Instant;
 
 use crate::error::{EngineError, Fault};
@@ -35,8 +35,8 @@ use crate::error::{EngineError, Fault};
 /// connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a freeze waits for the applier. A slower replica is not promoted yet, and is asked again: a promotion that takes too
-/// long gets the server killed, which would restart a large transaction.
+/// How long a failover waits for a replica's applier. A slower replica is not promoted yet, and is asked again: a promotion that
+/// takes too long gets the server killed, which would restart a large transaction.
 pub(crate) const APPLY_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Applier errors that mean the data differ and need a reclone: missing or duplicate rows, tables, databases, accounts or
@@ -59,7 +59,7 @@ pub(crate) struct Call {
 }
 
 pub(crate) struct Session {
-    /// Taken only when the session is dropped.
+    /// `None` only while the session is being dropped.
     connection: Option<MySqlConnection>,
     /// A statement is in progress, or was when its future was dropped.
     busy: bool,
@@ -120,7 +120,7 @@ impl Session {
         drop(statement);
         self.last_used = Instant::now();
         let outcome = match result {
-            Err(_) => Err(call.timed_out(&format!("no answer in time to {}", verb(sql)))),
+            Err(_) => Err(call.timed_out(&format!("no answer in time to {}", statement_prefix(sql)))),
             Ok(Ok(())) => {
                 self.busy = false;
                 Ok(())
@@ -161,6 +161,6 @@ impl Drop for Session {
 }
 
 /// The first words of a statement: for messages, which must not show its values (some are passwords).
-fn verb(sql: &str) -> String {
+fn statement_prefix(sql: &str) -> String {
     sql.split_whitespace().take(2).collect::<Vec<_>>().join(" ")
 }

@@ -4,10 +4,10 @@ use regent_proxyapi::programs::Definition;
 
 use super::session::Row;
 
-/// Users choose the size of their programs. Beyond this total, the longest bodies count as unknown.
+/// Limits the total size of the program bodies that are read. Beyond it, the longest bodies count as unknown.
 const BYTES_MAX: usize = 16 << 20;
 
-/// Expressions for the kind, the name and the body, and the table that has them.
+/// SQL expressions for a program's kind, name and body, and the catalog table to select them from.
 pub(crate) type Catalog = [&'static str; 4];
 
 pub(crate) const TRIGGERS: Catalog = ["'TRIGGER'", "event_object_table", "action_statement", "information_schema.triggers"];
@@ -25,6 +25,6 @@ pub(crate) fn query(catalogs: &[Catalog]) -> String {
     )
 }
 
-pub(crate) fn definition(row: &Row) -> Definition {
+pub(crate) fn parse_definition(row: &Row) -> Definition {
     Definition::new(row.text("kind"), row.text("name"), row.optional("source"))
 }

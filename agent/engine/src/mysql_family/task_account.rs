@@ -1,18 +1,19 @@
 //! Accounts that exist for one task, with a random password and only the privileges of that task.
 //!
-//! MariaDB calls the deterministic functions of a view whenever it prepares the view. That includes `CREATE VIEW`,
-//! `SHOW CREATE VIEW` and `information_schema.COLUMNS`, so the agent's own account must run none of these.
+//! MariaDB calls the deterministic functions of a view whenever it prepares the view. That includes `CREATE VIEW`, `SHOW CREATE
+//! VIEW` and `information_schema.COLUMNS`. The agent's account must run none of these, or users' code would get its privileges.
 
-use super::copy::step;
+use super::copy::statement_call;
 use super::session::{Target, literal};
 use crate::error::EngineError;
 use crate::user_accounts::random_password;
 
-/// Reads rows and definitions. It lacks `EXECUTE`. The server shows a trigger or an event only to an account that could change it.
+/// Privileges to read rows and definitions, deliberately without `EXECUTE`. `TRIGGER` and `EVENT` are needed even to see those
+/// objects.
 pub(crate) const READ_GRANTS: &str = "SELECT, SHOW VIEW, TRIGGER, EVENT, CREATE TEMPORARY TABLES /*M! , BINLOG MONITOR */ \
     /*!80020 , SERVICE_CONNECTION_ADMIN, SESSION_VARIABLES_ADMIN */ ON *.*";
 
-/// Creates views on MariaDB.
+/// Privileges to create views on MariaDB.
 pub(crate) const VIEW_GRANTS: &str = "SELECT, EXECUTE, CREATE VIEW, SHOW VIEW, SET USER ON *.*";
 
 /// A user name and a host.
@@ -20,7 +21,7 @@ pub(crate) const VIEW_GRANTS: &str = "SELECT, EXECUTE, CREATE VIEW, SHOW VIEW, S
 pub(crate) struct TaskAccount<'a>(pub(crate) &'a str, pub(crate) &'a str);
 
 impl TaskAccount<'_> {
-    /// Creates the account outside the binlog, and returns its login to `admin`'s server.
+    /// Creates the account on `admin`'s server, without binary logging, and returns its login.
     pub(crate) async fn create(self, admin: &Target, grants: &[&str]) -> Result<Target, EngineError> {
         let (name, password) = (self.name(), random_password());
         let grants: String = grants.iter().map(|grant| format!("; GRANT {grant} TO {name}")).collect();
@@ -41,5 +42,5 @@ impl TaskAccount<'_> {
 
 async fn run_unlogged(admin: &Target, sql: &str) -> Result<(), EngineError> {
     let target = admin.clone().unlogged().with_setup("SET SESSION lock_wait_timeout = 30");
-    Ok(target.connect(&step()).await?.run(&step(), sql).await?)
+    Ok(target.connect(&statement_call()).await?.run(&statement_call(), sql).await?)
 }

@@ -18,14 +18,14 @@ const TABLES: &str = "SELECT TABLE_SCHEMA AS db, TABLE_NAME AS name, ENGINE FROM
 /// The database that [`test_write`] creates.
 const TRIAL_DB: &str = "regent_trial";
 
-/// A replay counts only once it is complete, and a clean shutdown flushes everything, so no step needs to be durable.
+/// Turns syncing off during binlog replay: the data are used only once it is complete, and a clean shutdown flushes everything.
 const NO_SYNC_OPTIONS: [&str; 3] = ["--sync-binlog=0", "--innodb-flush-log-at-trx-commit=0", "--sync-relay-log=0"];
 
-/// No replayed transaction may have the server's own ID.
+/// A `server_id` that no replayed transaction has, because the server would take such a transaction for its own.
 const REPLAY_SERVER_ID: u32 = u32::MAX;
 
 /// Reads every row of every table, including large values. Returns the number of tables.
-pub(crate) async fn read_all(sql: &mut Session, call: &Call) -> Result<u64, EngineError> {
+pub(crate) async fn read_all_tables(sql: &mut Session, call: &Call) -> Result<u64, EngineError> {
     let mut tables = sql.rows(call, TABLES).await?;
     tables.retain(|table| Storage::of(table) != Storage::External);
     for table in &tables {
@@ -59,7 +59,7 @@ pub(crate) async fn memory_tables(sql: &mut Session, call: &Call) -> Result<Vec<
     Ok(tables.iter().map(|table| format!("{}.{}", table.text("db"), table.text("name"))).collect())
 }
 
-/// See [`crate::TemporaryOps::hand_over`]. The session must write no binlog.
+/// Lists what needs attention in restored data: see [`crate::TemporaryOps::hand_over`]. The session must write no binlog.
 pub(crate) async fn review_restored(
     sql: &mut Session,
     call: &Call,
@@ -84,7 +84,7 @@ pub(crate) async fn review_restored(
     Ok(notes)
 }
 
-/// See [`crate::TemporaryOps::place`].
+/// Moves files to their configured directories: see [`crate::TemporaryOps::place`].
 pub(crate) async fn relocate(host: &dyn Host, config: &Config, check_only: bool) -> Result<(), EngineError> {
     const ACTION: &str = "move logs to their configured directories";
     if check_only {
@@ -94,7 +94,8 @@ pub(crate) async fn relocate(host: &dyn Host, config: &Config, check_only: bool)
     }
 }
 
-/// See [`crate::ReplayProgress::work`]. Newer MariaDB versions count a transaction's page reads only when it ends.
+/// A counter that grows while the server works: see [`crate::ReplayProgress::work`]. It sums several, because newer MariaDB
+/// versions count a transaction's page reads only when it ends.
 pub(crate) async fn io_activity(sql: &mut Session, call: &Call) -> Result<u64, EngineError> {
     let counters = "SHOW GLOBAL STATUS WHERE Variable_name IN \
          ('Innodb_buffer_pool_read_requests', 'Innodb_data_read', 'Innodb_data_written', 'Innodb_lsn_current')";
@@ -102,10 +103,10 @@ pub(crate) async fn io_activity(sql: &mut Session, call: &Call) -> Result<u64, E
 }
 
 /// Adds the options for replaying relay logs.
-pub(crate) fn replay_start(mut start: Start) -> Start {
+pub(crate) fn with_replay_options(mut start: Start) -> Start {
     start.args.extend(NO_SYNC_OPTIONS.map(str::to_owned));
     start.args.push(format!("--server-id={REPLAY_SERVER_ID}"));
-    // The server cannot read a relay log event that exceeds this.
+    // Use the maximum, because the server cannot read a relay log event larger than `max_allowed_packet`.
     start.args.push("--max-allowed-packet=1073741824".to_owned());
     start
 }

@@ -9,7 +9,12 @@ use crate::password_recovery::MEMBER_ACCOUNTS;
 use crate::types::Upstream;
 
 /// The address that the receiver connects to: `upstream` itself, or the agent's relay, which verifies `upstream` on its behalf.
-pub(crate) fn endpoint(config: &Config, kind: EngineKind, upstream: &Upstream, call: &Call) -> Result<Upstream, EngineError> {
+pub(crate) fn receiver_endpoint(
+    config: &Config,
+    kind: EngineKind,
+    upstream: &Upstream,
+    call: &Call,
+) -> Result<Upstream, EngineError> {
     let relay_port = config.wire.forward(kind, upstream.member, (&upstream.host, upstream.port));
     let relay_port = relay_port
         .map_err(|error| call.error(Fault::Refused, format!("cannot tunnel to the primary through the agent: {error}")))?;
@@ -22,8 +27,8 @@ pub(crate) fn endpoint(config: &Config, kind: EngineKind, upstream: &Upstream, c
 
 /// On a primary, sets whether member accounts require TLS. Skips accounts that already match, because a backup's lock may block
 /// account changes.
-pub(crate) async fn set_required(session: &mut Session, call: &Call, demand: bool) -> Result<(), SqlError> {
-    let (mismatch, wanted) = if demand { ("''", "SSL") } else { ("'ANY'", "NONE") };
+pub(crate) async fn set_required(session: &mut Session, call: &Call, required: bool) -> Result<(), SqlError> {
+    let (mismatch, wanted) = if required { ("''", "SSL") } else { ("'ANY'", "NONE") };
     let sql = format!(
         "SELECT User AS user FROM mysql.user WHERE User REGEXP '{MEMBER_ACCOUNTS}' AND Host = '%' AND ssl_type = {mismatch}"
     );

@@ -1,4 +1,4 @@
-//! Splits the SQL of MySQL and MariaDB into words, quoted texts and single characters. Pure.
+//! Splits the SQL of MySQL and MariaDB into words, quoted strings and single characters.
 
 use std::ops::Range;
 
@@ -33,7 +33,7 @@ pub fn significant(sql: &[u8]) -> Vec<Range<usize>> {
     tokens
 }
 
-/// The name that a token stands for.
+/// Removes the backticks or double quotes from an identifier.
 #[must_use]
 pub fn unquoted(token: &str) -> String {
     let inner = |quote: &str| Some(token.strip_prefix(quote)?.strip_suffix(quote)?.replace(&quote.repeat(2), quote));
@@ -42,8 +42,8 @@ pub fn unquoted(token: &str) -> String {
 
 /// Whether `sql` has `database` as a qualifier. Strings count too, because they may be dynamic SQL.
 ///
-/// A table may be named like its database. Before one of its `columns`, in lower case, the qualifier means the table.
-pub(crate) fn mentions(sql: &str, database: &str, columns: &[String]) -> bool {
+/// A table may be named like its database, so a qualifier before one of that table's `columns` (in lower case) does not count.
+pub(crate) fn has_database_qualifier(sql: &str, database: &str, columns: &[String]) -> bool {
     let normalize = |text: &str| text.to_lowercase().replace(['`', '"'], " ").split_whitespace().collect::<Vec<_>>().join(" ");
     let (sql, name) = (normalize(sql), normalize(database));
     let is_column =
@@ -58,7 +58,7 @@ pub(crate) fn is_word(c: char) -> bool {
     c.is_ascii_alphanumeric() || matches!(c, '_' | '$') || !c.is_ascii()
 }
 
-/// A backslash escapes only within `string_quotes`.
+/// The byte length of the first token. A backslash escapes only within `string_quotes`.
 fn token_length(sql: &[u8], string_quotes: &[u8]) -> usize {
     match sql[0] {
         quote @ (b'`' | b'\'' | b'"') => quoted_length(sql, string_quotes.contains(&quote)),
@@ -84,16 +84,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quotes_keep_their_contents_together() {
+    fn quoted_string_or_identifier_is_one_token() {
         assert_eq!(split(r"`a``,\`('it''s\', é',x_1"), [r"`a``,\`", "(", r"'it''s\', é'", ",", "x_1"]);
     }
 
     #[test]
     fn qualifier_is_found_in_any_quoting_or_case() {
         for sql in ["INSERT INTO g.audit", "FROM`g`.`t`", "FROM G . t", "PREPARE s FROM 'DELETE FROM \"g\".t'"] {
-            assert!(mentions(sql, "g", &["a".to_owned()]), "{sql}");
+            assert!(has_database_qualifier(sql, "g", &["a".to_owned()]), "{sql}");
         }
-        assert!(!mentions("SELECT log.g, g FROM log", "g", &[]));
-        assert!(!mentions("SELECT `g`.`a` FROM `g`", "g", &["a".to_owned()]));
+        assert!(!has_database_qualifier("SELECT log.g, g FROM log", "g", &[]));
+        assert!(!has_database_qualifier("SELECT `g`.`a` FROM `g`", "g", &["a".to_owned()]));
     }
 }

@@ -1,4 +1,4 @@
-//! Creates Regent's roles in adopted data, and removes them on rollback.
+//! Creates Regent's roles when it takes over (adopts) an existing data directory, and removes them on rollback.
 //!
 //! The existing superuser connects without a password through a private socket. No extension worker or vacuum runs meanwhile.
 
@@ -8,7 +8,7 @@ use std::time::Duration;
 use regent_core::MemberId;
 use regent_supervisor::protocol::{Rpc, Start, StartRepair};
 
-use super::directory::{connect_when_up, request, stop_cleanly};
+use super::directory::{call_supervisor, connect_when_up, stop_cleanly};
 use super::session::{Target, identifier, literal};
 use super::{Postgres, hba, settings, sync_rule};
 use crate::adoption::SQL_TIMEOUT;
@@ -17,8 +17,8 @@ use crate::error::{EngineError, Fault};
 use crate::examine::SourceProfile;
 use crate::host::Host;
 
-const ADOPT: &str = "adopt the data";
-const ROLL_BACK: &str = "undo the adoption";
+const ADOPT_ACTION: &str = "adopt the data";
+const ROLLBACK_ACTION: &str = "undo the adoption";
 
 /// Lists Regent's roles, the agent's own last.
 const REGENT_ROLES: &str = "SELECT rolname::text AS name FROM pg_roles WHERE rolname ~ '^regent(_check|_loaders|_load_[0-9a-f]{8}|_replicas|_m[0-9]+)?$' \
@@ -29,16 +29,16 @@ impl Postgres {
         self.check_version(host, false).await?;
         let mut start = self.superuser_start(&old.superuser);
         start.files.extend(old.files.iter().cloned());
-        request(host, Rpc::Start(start), Duration::from_secs(60)).await?;
+        call_supervisor(host, Rpc::Start(start), Duration::from_secs(60)).await?;
         let created = self.create_roles(host, members, &old.superuser).await;
-        let stopped = stop_cleanly(host, ADOPT).await;
+        let stopped = stop_cleanly(host, ADOPT_ACTION).await;
         created.and(stopped)
     }
 
     async fn create_roles(&self, host: &dyn Host, members: &[MemberId], superuser: &str) -> Result<(), EngineError> {
         let target = self.superuser_target(superuser);
         let mut session = connect_when_up(host, &target).await?;
-        // The roles are created in one transaction, so an interrupted adoption can be repeated.
+        // The roles are created in one transaction, so if `regent` exists, an earlier attempt has created them all.
         if !session.rows("SELECT 1 FROM pg_roles WHERE rolname = 'regent'").await?.is_empty() {
             return Ok(());
         }
@@ -52,13 +52,13 @@ impl Postgres {
         let mut start = self.superuser_start(&old.superuser);
         // With a lower `wal_level`, a server that has logical slots does not start.
         start.args.extend(["-c", "wal_level=logical"].map(str::to_owned));
-        request(host, Rpc::Start(start), Duration::from_secs(60)).await?;
+        call_supervisor(host, Rpc::Start(start), Duration::from_secs(60)).await?;
         let undone = async {
             self.drop_slots(host, old).await?;
             self.drop_roles(host, &old.superuser).await
         };
         let undone = undone.await;
-        let stopped = stop_cleanly(host, ROLL_BACK).await;
+        let stopped = stop_cleanly(host, ROLLBACK_ACTION).await;
         undone.and(stopped)
     }
 
@@ -73,7 +73,7 @@ impl Postgres {
                 "the old server does not start with logical replication slots ({}): start the cluster, drop them, and stop it again",
                 cdc_slots.join(", ")
             );
-            return Err(EngineError::new(ROLL_BACK, Fault::Refused, detail));
+            return Err(EngineError::new(ROLLBACK_ACTION, Fault::Refused, detail));
         }
         let is_regent = "slot_type = 'physical' AND slot_name ~ '^regent_'";
         session.run(&format!("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE {is_regent}")).await
@@ -101,7 +101,7 @@ impl Postgres {
 
     /// A start as a primary that admits only the adopted database's superuser.
     fn superuser_start(&self, name: &str) -> Start {
-        let mut start = settings::recovery_only(&self.config, self.major(), &std::collections::BTreeMap::new());
+        let mut start = settings::recovery_only_start(&self.config, self.major(), &std::collections::BTreeMap::new());
         start.mend = Some(StartRepair::Wal);
         let rule = format!("local all {} trust\n", identifier(name));
         for file in start.files.iter_mut().filter(|file| file.path == Path::new(hba::HBA_FILE)) {
@@ -113,7 +113,7 @@ impl Postgres {
     fn superuser_target(&self, name: &str) -> Target {
         let target = Target::new("127.0.0.1", self.config.port, name, &Secret::new(""));
         let timeout = SQL_TIMEOUT.as_millis().to_string();
-        target.with_socket(self.config.run_dir.clone()).for_superuser().with("statement_timeout", &timeout)
+        target.with_socket(self.config.run_dir.clone()).for_superuser().with_setting("statement_timeout", &timeout)
     }
 
     /// SQL that creates the members' roles, as at bootstrap. It must run in one transaction.
@@ -128,9 +128,9 @@ impl Postgres {
             let password = literal(self.config.replication_password.reveal());
             let account = crate::config::replication_account(*member);
             sql += &format!("CREATE ROLE {account} LOGIN REPLICATION IN ROLE {role} PASSWORD {password};");
-            sql += &sync_rule::ignore_triggers(&account);
+            sql += &sync_rule::skip_login_triggers_sql(&account);
         }
-        sql + &sync_rule::ignore_triggers("regent")
+        sql + &sync_rule::skip_login_triggers_sql("regent")
     }
 }
 

@@ -1,18 +1,19 @@
 //! Keeps the WAL archive restorable across failovers.
 //!
 //! A restore probes timelines in order and silently stops before the first that the archive lacks. It cannot pass a missing
-//! segment either. But a server archives only its own WAL, so a dead primary's backlog would never be archived. Also, an archive
-//! that never overwrites rejects duplicates: a placeholder for a timeline whose history it has, or the rest of a segment in which
-//! two primaries began. The archiver then retries that file forever and archives no later WAL.
+//! segment either. A server archives only its own WAL, so this module queues a dead primary's backlog on the new one. Also, an
+//! archive that never overwrites rejects duplicate names: a placeholder history file for a timeline that it knows, or a partial
+//! segment that two primaries forked from. The archiver would retry such a file forever and archive no later WAL, so this module
+//! skips it.
 //!
 //! ```text
 //!   primary on timeline 9; archived for certain up to timeline 6 and segment A2:
 //!                  enqueue histories 7, 8 and segments A3, A4 ─► all archived ─► confirmed up to 9 and A4
-//!   a file fails ─► withdraw it ─► do others succeed? ┬─ yes ─► enqueue it again; after MAX_ROUNDS failed rounds, skip it
+//!   a file fails ─►  dequeue it ─► do others succeed? ┬─ yes ─► enqueue it again; after MAX_ROUNDS failed rounds, skip it
 //!                                                     └─ no  ─► the archive is unavailable: no conclusion about the file
 //! ```
 //!
-//! The confirmed progress is stored in the settings of Regent's role, so it replicates to every successor.
+//! The confirmed progress is stored in the settings of Regent's role, so it replicates to every later primary.
 
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ mod queue;
 mod state;
 
 use progress::ArchiverStatus;
-use queue::{prepare_batch, with_status};
+use queue::{filter_by_status, prepare_batch};
 use state::ArchiveAction;
 pub(super) use state::ArchiveState;
 
@@ -67,7 +68,7 @@ impl Postgres {
                 0
             }
         };
-        Ok(ArchiveReport { left_out: skipped, trouble: state.archive.problem(&status) })
+        Ok(ArchiveReport { left_out: skipped, trouble: state.archive.error_to_report(&status) })
     }
 
     /// Returns `None` if this server does not archive, or maintenance is not due yet.
@@ -79,16 +80,16 @@ impl Postgres {
         }
         let mut status = ArchiverStatus::from_row(&row);
         if let Some(timeline) = status.timeline {
-            if self.state().archive.primary_age(timeline) < START_DELAY {
+            if self.state().archive.time_as_primary(timeline) < START_DELAY {
                 return Ok(None);
             }
             if status.confirmed.as_ref().is_none_or(|confirmed| confirmed.timeline != timeline) {
                 let ancestors = wal::ancestors(session, timeline).await?;
-                status.find_gap(timeline, &ancestors, row.parse("segment").unwrap_or(16 << 20));
+                status.find_unconfirmed_files(timeline, &ancestors, row.parse("segment").unwrap_or(16 << 20));
             }
         }
-        let candidates: Vec<&String> = status.gap.iter().chain(&status.failing).collect();
-        status.ready = with_status(session, &candidates, "ready").await?;
+        let candidates: Vec<&String> = status.unconfirmed_files.iter().chain(&status.failing_file).collect();
+        status.queued_files = filter_by_status(session, &candidates, "ready").await?;
         Ok(Some(status))
     }
 
@@ -108,25 +109,26 @@ impl Postgres {
         let mut lost = Vec::new();
         match action {
             ArchiveAction::Nothing => {}
-            ArchiveAction::SaveProgress(confirmed) => return session.run(&confirmed.sql()).await.map(|()| lost),
+            ArchiveAction::SaveProgress(confirmed) => return session.run(&confirmed.save_sql()).await.map(|()| lost),
             ArchiveAction::Enqueue(names) => {
                 let batch = prepare_batch(&mut session, names, status.timeline).await?;
-                lost = batch.lost;
+                lost = batch.lost_segments;
                 if batch.files.is_empty() {
                     return Ok(lost);
                 }
                 tracing::info!(?names, "archiving files that other members may not archive");
-                host.ask(Rpc::Write { files: batch.files }, time_left()).await?;
+                host.call_supervisor(Rpc::Write { files: batch.files }, time_left()).await?;
             }
-            ArchiveAction::Withdraw(name) => {
-                host.ask(Rpc::PassTimelines { next: 0, archive: false, withdraw: vec![name.clone()] }, time_left()).await?;
-                if !with_status(&mut session, &[name], "ready").await?.is_empty() {
+            ArchiveAction::Dequeue(name) => {
+                host.call_supervisor(Rpc::PassTimelines { next: 0, archive: false, withdraw: vec![name.clone()] }, time_left())
+                    .await?;
+                if !filter_by_status(&mut session, &[name], "ready").await?.is_empty() {
                     return Err(call
                         .error(Fault::Tool, "the supervisor is older than the agent, and cannot withdraw files from archiving"));
                 }
             }
         }
-        // A new segment wakes the archiver from its one-minute sleep. It also shows whether the archive accepts any file.
+        // Switch WAL segments to wake the archiver from its one-minute sleep, and to test whether the archive accepts any file.
         if status.timeline.is_some() {
             session.run("SELECT pg_logical_emit_message(false, 'regent', 'archive'); SELECT pg_switch_wal()").await?;
         }

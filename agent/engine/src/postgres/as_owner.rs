@@ -9,14 +9,15 @@ mod login;
 mod toc;
 
 pub(super) use archive::{Archive, RestoreTarget};
-pub(super) use login::{ABANDONED_LOGINS, LOADER_PREFIX, OwnerLogin, create_role, drop_roles};
-pub(super) use toc::{Id, Ids, RELATIONS};
+pub(super) use login::{ABANDONED_LOGINS, LOADER_PREFIX, OwnerLogin, create_role_sql, drop_roles};
+pub(super) use toc::{Id, Ids, PG_CLASS_OID};
 
 use super::session::SessionGuard;
 use crate::error::EngineError;
 
-/// The view has bound the relation by OID, so no rename can come between finding the owner and reading.
-const GIVE_TO_OWNER: &str = "DO $$ DECLARE owner_name name; BEGIN \
+/// Gives the reading function to the relation's owner. The view has bound the relation by OID, so a rename cannot swap it before
+/// the read.
+const SET_FUNCTION_OWNER: &str = "DO $$ DECLARE owner_name name; BEGIN \
     SELECT DISTINCT pg_get_userbyid(relowner) INTO STRICT owner_name FROM pg_rewrite r \
         JOIN pg_depend ON classid = r.tableoid AND objid = r.oid JOIN pg_class c ON refclassid = c.tableoid AND refobjid = c.oid \
         WHERE ev_class = 'pg_temp.regent_read'::regclass AND c.oid <> ev_class; \
@@ -26,13 +27,14 @@ const GIVE_TO_OWNER: &str = "DO $$ DECLARE owner_name name; BEGIN \
 
 /// Returns the one text value of `query`, which reads one relation. Rolls back the session's transaction.
 ///
-/// A `SECURITY DEFINER` function of the owner runs the query, and code inside it cannot change its role. The view keeps the
-/// session's access to the rows, so forced row security hides none. The rollback removes whatever that code left in the session.
+/// A `SECURITY DEFINER` function of the relation's owner runs the query, so user code inside it cannot change its role. The
+/// function reads through a view with the session's privileges, so forced row security hides no rows. The rollback removes
+/// whatever user code left in the session.
 pub(super) async fn read(session: &mut SessionGuard<'_>, query: &str) -> Result<String, EngineError> {
     let sql = format!(
         "BEGIN; CREATE TEMP VIEW regent_read AS {query}; GRANT SELECT ON pg_temp.regent_read TO PUBLIC; \
          CREATE FUNCTION pg_temp.regent_call() RETURNS text SECURITY DEFINER LANGUAGE sql AS 'TABLE pg_temp.regent_read'; \
-         {GIVE_TO_OWNER}; SET TRANSACTION READ ONLY; SELECT pg_temp.regent_call() AS value; ROLLBACK"
+         {SET_FUNCTION_OWNER}; SET TRANSACTION READ ONLY; SELECT pg_temp.regent_call() AS value; ROLLBACK"
     );
     Ok(session.row(&sql).await?.text("value").to_owned())
 }

@@ -1,5 +1,5 @@
-//! Checks before a start: the version of the binaries, and the origin of the data. Settings depend on the version. A version that
-//! is too old is refused before it changes anything.
+//! Checks before a start: the version of the binaries, on which settings depend, and whether the data were a primary's. A version
+//! that is too old is refused before it changes anything.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ impl Postgres {
     /// an error.
     pub(super) async fn check_version(&self, host: &dyn Host, is_new: bool) -> Result<(), EngineError> {
         // `pg_controldata` ships with the server, and needs neither a data directory nor the server's privileges.
-        let output = match controldata(host, vec!["--version".to_owned()]).await {
+        let output = match run_pg_controldata(host, vec!["--version".to_owned()]).await {
             Ok(output) => output,
             Err(error) => {
                 tracing::warn!(%error, "the server's version is not known: settings that only some versions have are not forced");
@@ -42,13 +42,14 @@ impl Postgres {
         Ok(())
     }
 
-    /// Runs before each start with CDC, because a former primary may have slots that are useless on a replica.
+    /// With change data capture, records before each start whether the server was a primary, whose logical slots are useless on a
+    /// replica.
     pub(super) async fn detect_former_primary(&self, host: &dyn Host) {
         if !self.uses_cdc() {
             return;
         }
         let args = vec!["-D".to_owned(), self.config.data_dir.display().to_string()];
-        match controldata(host, args).await {
+        match run_pg_controldata(host, args).await {
             Ok(text) if was_primary(&text) => self.state().cdc.set_was_primary(),
             Ok(_) => {}
             Err(error) => tracing::debug!(%error, "it is not known whether the server was a primary"),
@@ -56,11 +57,11 @@ impl Postgres {
     }
 }
 
-async fn controldata(host: &dyn Host, args: Vec<String>) -> Result<String, EngineError> {
+async fn run_pg_controldata(host: &dyn Host, args: Vec<String>) -> Result<String, EngineError> {
     let mut attempts = 0..ATTEMPTS;
     loop {
         match run_tool_for_output(host, ACTION, Tool::PgControldata, args.clone()).await {
-            // Another job may be ending.
+            // Retry, because the supervisor may still be finishing another job.
             Err(error) if error.fault == Fault::Tool && attempts.next().is_some() => sleep(RETRY_DELAY).await,
             result => return result,
         }

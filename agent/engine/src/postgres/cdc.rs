@@ -1,4 +1,4 @@
-//! Logical replication slots for CDC that survive a change of primary (PostgreSQL 17 and later).
+//! Logical replication slots for change data capture (CDC) that survive a change of primary (PostgreSQL 17 and later).
 //!
 //! ```text
 //!   primary   user slots created with `failover` ◄── a consumer gets a change once as many members have it as a commit needs
@@ -6,9 +6,9 @@
 //!   replica   synchronizes the user slots (`sync_replication_slots`), so it has them when it is promoted
 //! ```
 //!
-//! Both settings are stored in the upstream's file ([`super::settings`]), so a start has neither. A promotion finds the user
-//! slots and the members' slots in place. A member's slot retains no more WAL than the server would without it
-//! ([`super::member_slots`]). A consumer's slot is limited by free disk space.
+//! These two parameters are stored in `regent_receiver.conf` ([`super::settings`]), which every start empties. A replica already
+//! has the user slots and the members' slots when it is promoted. A member's slot retains no more WAL than the server would
+//! without it ([`super::member_slots`]). A consumer's slot is limited by free disk space.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ pub(super) const SLOT_SYNC_SINCE: u32 = 17;
 const WARN_BYTES: u64 = 1 << 30;
 
 /// SQL for the bytes of WAL that a slot retains.
-pub(super) const RETAINED: &str = "pg_wal_lsn_diff(CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END, restart_lsn)";
+pub(super) const RETAINED_WAL_SQL: &str = "pg_wal_lsn_diff(CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END, restart_lsn)";
 
 /// The longest that disconnecting CDC consumers may delay a clean shutdown.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -60,16 +60,16 @@ pub(super) struct CdcState {
     is_logical: bool,
     /// The server was a primary in an earlier run, and has not been a replica since.
     pub(super) was_primary: bool,
-    pub(super) rule: Option<SyncRule>,
+    pub(super) sync_rule: Option<SyncRule>,
     /// The members in `synchronized_standby_slots`, if known.
-    pub(super) awaited: Option<Vec<MemberId>>,
+    pub(super) awaited_replicas: Option<Vec<MemberId>>,
     pub(super) maintained_at: Option<Instant>,
     /// No member slot exists, and none is needed.
-    pub(super) is_clean: bool,
-    /// Replicas that were too slow. They get no new slot until the WAL that the old one retained is removed.
+    pub(super) has_no_member_slots: bool,
+    /// Replicas whose slot was dropped for lagging. They get no new slot until the WAL that the old one retained is removed.
     pub(super) evicted: Vec<MemberId>,
     /// Free bytes on the fullest replica volume.
-    replica_space: Option<u64>,
+    replica_free_bytes: Option<u64>,
 }
 
 impl CdcState {
@@ -86,11 +86,11 @@ impl CdcState {
     }
 
     pub(super) fn set_replica_space(&mut self, free_bytes: Option<u64>) {
-        self.replica_space = free_bytes;
+        self.replica_free_bytes = free_bytes;
     }
 
     pub(super) fn set_rule(&mut self, rule: &SyncRule) {
-        self.rule = Some(rule.clone());
+        self.sync_rule = Some(rule.clone());
     }
 
     pub(super) fn on_exit(&mut self, log_tail: &str) {
@@ -108,7 +108,7 @@ impl Postgres {
         cdc.enabled || cdc.required
     }
 
-    /// Whether slots are synchronized to survive a failover. `required` is ignored, because it concerns only this server.
+    /// Whether slots are synchronized to survive a failover. Only the cluster's setting counts, not existing slots on this server.
     pub(super) fn syncs_slots(&self) -> bool {
         let state = self.state();
         state.major >= SLOT_SYNC_SINCE && state.cdc.enabled
@@ -121,7 +121,8 @@ impl Postgres {
             return;
         }
         let mut extra = vec!["wal_level=logical"];
-        // A user's value on the command line would override the one that a replica is given ([`Postgres::feedback`]).
+        // A user's `hot_standby_feedback` is on the command line and would override [`Postgres::hot_standby_feedback`], so force
+        // it on there.
         let is_user_set = self.config.server_settings.iter().any(|(name, _)| name.eq_ignore_ascii_case("hot_standby_feedback"));
         if self.major() >= SLOT_SYNC_SINCE {
             let is_dynamic = |arg: &String| arg.starts_with("primary_slot_name=") || arg.starts_with("sync_replication_slots=");
@@ -135,7 +136,7 @@ impl Postgres {
 
     /// The `hot_standby_feedback` for a replica of `source`, or `None` to keep the user's value. Without feedback, vacuum removes
     /// rows that a CDC slot needs. An external source gets none: it would retain rows for queries that it knows nothing of.
-    pub(super) fn feedback(&self, source: MemberId) -> Option<&'static str> {
+    pub(super) fn hot_standby_feedback(&self, source: MemberId) -> Option<&'static str> {
         match source.is_source() {
             true => Some("off"),
             false => (self.uses_cdc() && self.major() >= SLOT_SYNC_SINCE).then_some("on"),
@@ -159,7 +160,7 @@ impl Postgres {
     pub(super) async fn check_cdc(&self, call: Call) -> Result<CdcHealth, EngineError> {
         let mut session = self.status.lock(call).await?;
         self.detect_major(&mut session);
-        // A replica manages its synchronized slots itself.
+        // Only count a replica's synchronized slots, without checking them, because PostgreSQL manages those itself.
         let (survives, synced) = match self.major() >= SLOT_SYNC_SINCE {
             true => ("failover::text", "(synced AND pg_is_in_recovery())"),
             false => ("'false'", "false"),
@@ -168,7 +169,7 @@ impl Postgres {
             "SELECT current_setting('wal_level') AS level, (SELECT count(*) FROM pg_replication_slots WHERE {synced} \
              AND NOT temporary AND wal_status <> 'lost')::text AS copies, \
              (NOT pg_is_in_recovery() OR EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming'))::text AS attached, s.* FROM (VALUES (1)) one LEFT JOIN (SELECT slot_name::text AS name, \
-             active::text AS active, greatest({RETAINED}, 0)::bigint::text AS kept, {survives} AS survives FROM pg_replication_slots \
+             active::text AS active, greatest({RETAINED_WAL_SQL}, 0)::bigint::text AS kept, {survives} AS survives FROM pg_replication_slots \
              WHERE slot_type = 'logical' AND NOT temporary AND NOT {synced}) s ON true ORDER BY name"
         );
         let rows = session.rows_prepared(&sql).await?;
@@ -179,7 +180,7 @@ impl Postgres {
         let (enabled, free_space, replica_space) = {
             let mut state = self.state();
             state.cdc.is_logical = logical;
-            (state.cdc.enabled, state.free_space, state.cdc.replica_space)
+            (state.cdc.enabled, state.free_space, state.cdc.replica_free_bytes)
         };
         if report.capture.copies > 0 && !enabled {
             report.warnings.push(
@@ -218,10 +219,10 @@ impl Postgres {
     }
 }
 
-/// The most bytes of WAL that the slot may retain: the free disk space, since a full volume stops the database. Replicas retain
-/// as much for their synchronized copies.
+/// The most bytes of WAL that the slot may retain: the free disk space, since a full volume stops the database. For a failover
+/// slot the replicas' free space counts too, because their copies retain as much.
 fn retention_limit(slot: &Slot, free_space: Option<u64>, replica_space: Option<u64>) -> Option<u64> {
-    // Replicas retain that much anyway.
+    // Replicas keep `BASE_RETENTION` bytes of WAL anyway, so their limit is never lower.
     let replica_space = replica_space.filter(|_| slot.survives).map(|free_space| free_space.max(BASE_RETENTION));
     free_space.into_iter().chain(replica_space).min()
 }
@@ -268,8 +269,11 @@ mod tests {
     fn external_source_gets_no_slot_or_standby_feedback() {
         let server = Postgres::new(config(&[])).expect("an engine");
         server.state().major = 17;
-        server.want_changes(true);
-        assert_eq!((server.feedback(MemberId(1)), server.feedback(MemberId::SOURCE)), (Some("on"), Some("off")));
+        server.set_cdc_enabled(true);
+        assert_eq!(
+            (server.hot_standby_feedback(MemberId(1)), server.hot_standby_feedback(MemberId::SOURCE)),
+            (Some("on"), Some("off"))
+        );
         let values = |source| server.slot_settings(source).into_iter().map(|(_, value)| value).collect::<Vec<_>>();
         assert_eq!(
             (values(MemberId(1)), values(MemberId::SOURCE)),
@@ -282,9 +286,9 @@ mod tests {
         let server = Postgres::new(config(&[])).expect("an engine");
         server.state().major = 17;
         let level = |start: &Start| start.args.iter().rfind(|arg| arg.starts_with("wal_level=")).cloned();
-        assert_eq!(level(&server.start()).as_deref(), Some("wal_level=replica"));
-        server.heed("FATAL:  logical replication slot \"cdc\" exists, but \"wal_level\" < \"logical\"\n");
-        let start = server.start();
+        assert_eq!(level(&server.start_request()).as_deref(), Some("wal_level=replica"));
+        server.record_start_failure("FATAL:  logical replication slot \"cdc\" exists, but \"wal_level\" < \"logical\"\n");
+        let start = server.start_request();
         assert_eq!(level(&start).as_deref(), Some("wal_level=logical"));
         for name in ["primary_slot_name=", "sync_replication_slots="] {
             assert!(start.args.iter().all(|arg| !arg.starts_with(name)), "{name} could not be changed while it runs");

@@ -1,11 +1,11 @@
 //! The read-only role of consistency checks. The primary creates it when a check first needs it.
 
 use super::session::{Call, Target, identifier, literal};
-use super::sync_rule::ignore_triggers;
+use super::sync_rule::skip_login_triggers_sql;
 use crate::error::EngineError;
-use crate::verify::{ACCOUNT, waits_for_account};
+use crate::verify::{ACCOUNT, missing_account_error};
 
-/// Fixes the cause of the role's `refused` login to `database`. Returns that error if it cannot.
+/// After a `refused` login to `database`, creates the role or grants it `CONNECT`. Returns that error for any other cause.
 pub(super) async fn repair(admin: &Target, database: &str, refused: EngineError, call: Call) -> Result<(), EngineError> {
     let statements = match refused.sqlstate() {
         Some("28P01") => None,
@@ -14,25 +14,25 @@ pub(super) async fn repair(admin: &Target, database: &str, refused: EngineError,
     };
     let mut session = admin.connect(call).await?;
     if session.row("SELECT pg_is_in_recovery() AS standby").await?.flag("standby") {
-        return Err(waits_for_account(&refused));
+        return Err(missing_account_error(&refused));
     }
     tracing::info!(account = ACCOUNT, database, "Preparing the account for consistency checks");
     session.run(&statements.unwrap_or_else(|| create_sql(admin.password().reveal()))).await
 }
 
-/// An existing role is replaced, because its creator could be a member of it.
+/// SQL that creates the role. It replaces an existing role of that name, whose creator could be a member of it.
 fn create_sql(password: &str) -> String {
     format!(
         "DO $$ BEGIN IF to_regrole('{ACCOUNT}') IS NOT NULL THEN DROP OWNED BY {ACCOUNT}; DROP ROLE {ACCOUNT}; END IF; END $$; \
          CREATE ROLE {ACCOUNT} LOGIN BYPASSRLS IN ROLE pg_read_all_data PASSWORD {}; ALTER ROLE {ACCOUNT} SET lc_messages = 'C'; \
          ALTER ROLE {ACCOUNT} SET log_statement = 'none'; ALTER ROLE {ACCOUNT} SET log_min_duration_statement = -1; {}",
         literal(password),
-        ignore_triggers(ACCOUNT)
+        skip_login_triggers_sql(ACCOUNT)
     )
 }
 
 /// A statement that gives the role the agent's new password, if the role exists.
-pub(super) fn set_password(password: &str) -> String {
+pub(super) fn set_password_sql(password: &str) -> String {
     let body =
         format!("BEGIN ALTER ROLE {ACCOUNT} PASSWORD {}; EXCEPTION WHEN undefined_object THEN NULL; END", literal(password));
     format!("DO {};", literal(&body))

@@ -1,11 +1,12 @@
-//! Loads custom client rules into the running server.
+//! Loads the user's `pg_hba.conf` and `pg_ident.conf` rules into the running server.
 //!
 //! ```text
-//!   read, validate ([`crate::client_rules`]) ─► pg_hba.conf ─► server finds errors? ── no ─► reload, behind the gate ([`hba`])
+//!   read, validate ([`crate::client_rules`]) ─► pg_hba.conf ─► server finds errors? ── no ─► reload; blocked clients stay blocked ([`hba`])
 //!                                                               └ yes: restore the old text; a server loads no invalid file
 //! ```
 //!
-//! The server always starts without them, because invalid rules prevent a start, and their validity can change with its settings.
+//! The server always starts without the user's rules: invalid rules prevent a start, and their validity can change with its
+//! settings.
 
 use std::time::Duration;
 
@@ -26,7 +27,7 @@ use crate::replication_tls;
 /// Short, because a promotion may be waiting right after a start.
 const FIRST_LOAD_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The errors that the server finds in both files. A rule that merely cannot match does not invalidate the others.
+/// The errors in `pg_hba.conf` and `pg_ident.conf`. A rule that merely cannot match is ignored, because the others still load.
 const ERRORS_SQL: &str = "\
     SELECT line_number::text AS line, error, 'rule' AS kind FROM pg_hba_file_rules \
     WHERE error IS NOT NULL AND error NOT LIKE '%record cannot match because%' \
@@ -45,17 +46,17 @@ pub struct ClientRulesStatus {
 #[derive(Debug, Default)]
 pub(super) struct ClientRulesState {
     /// The number of the server start to which `loaded` and `rejected` apply.
-    start: u64,
+    start_count: u64,
     loaded: Option<ClientRules>,
     /// Rules that the server rejected, with the reason.
     rejected: Option<(ClientRules, String)>,
     /// New rules from the last poll. They are loaded only if the next poll finds the same, as the file may be half written.
-    candidate: Option<ClientRules>,
+    pending_rules: Option<ClientRules>,
     /// At least one poll has completed.
     has_polled: bool,
     last_valid: Option<ClientRules>,
     /// The server started without custom rules, so it admits any client with a password until valid rules are loaded.
-    by_password: bool,
+    uses_default_rule: bool,
 }
 
 impl ClientRulesState {
@@ -65,13 +66,13 @@ impl ClientRulesState {
     }
 
     /// The current `pg_hba.conf`, with the given TLS requirement for members.
-    pub(super) fn rules(&self, config: &Config, require_tls: bool) -> FileContent {
+    pub(super) fn hba_file(&self, config: &Config, require_tls: bool) -> FileContent {
         let clients = match &self.loaded {
             Some(rules) => Clients::Custom(rules),
-            None if config.client_rules.is_some() && !self.by_password => Clients::Denied,
+            None if config.client_rules.is_some() && !self.uses_default_rule => Clients::Denied,
             None => Clients::ByPassword,
         };
-        hba::rules(require_tls, clients)
+        hba::hba_file(require_tls, clients)
     }
 }
 
@@ -81,9 +82,9 @@ impl Postgres {
         let Ok(mut state) = timeout_at(call.deadline, self.hba.lock()).await else {
             return Err(call.error(Fault::Timeout, "an earlier call is still changing client access"));
         };
-        let start = self.state().starts;
-        if state.start != start {
-            *state = ClientRulesState { start, last_valid: state.last_valid.take(), ..ClientRulesState::default() };
+        let start = self.state().start_count;
+        if state.start_count != start {
+            *state = ClientRulesState { start_count: start, last_valid: state.last_valid.take(), ..ClientRulesState::default() };
         }
         Ok(state)
     }
@@ -106,7 +107,7 @@ impl Postgres {
             _ => Err("reading the client rules timed out".to_owned()),
         };
         let mut state = self.lock_hba(&call).await?;
-        if !state.has_polled && state.start == 0 {
+        if !state.has_polled && state.start_count == 0 {
             self.read_active_rules(&mut state, call).await?;
         }
         let reason = match configured {
@@ -115,13 +116,15 @@ impl Postgres {
         };
         let has_no_rules = reason.is_some() && state.loaded.is_none();
         if let Some(last_valid) = state.last_valid.clone().filter(|_| has_no_rules) {
-            // A server restart must not lock out all clients.
+            // Fall back to the last valid rules, so that a server restart does not lock out all clients.
             self.load_rules(host, &mut state, last_valid, call).await?;
         }
         state.has_polled = true;
         let (fingerprint, effect) = match &state.loaded {
             Some(rules) => (rules.fingerprint(), "the previous rules stay in force"),
-            None if state.by_password => (String::new(), "any client with a password is admitted until the server restarts"),
+            None if state.uses_default_rule => {
+                (String::new(), "any client with a password is admitted until the server restarts")
+            }
             None => ("nobody".to_owned(), "only Regent can connect"),
         };
         Ok(ClientRulesStatus {
@@ -136,15 +139,15 @@ impl Postgres {
         let sql = format!("SELECT pg_read_file('{rules}') AS rules, pg_read_file('{maps}', 0, 1048576, true) AS maps");
         let row = self.status.lock(call).await?.row(&sql).await?;
         match hba::previous_access(row.text("rules")) {
-            // The previous agent exited before it had validated the file.
+            // Ignore an invalid file: the previous agent exited before it had validated it.
             Some(PreviousAccess::Custom(_)) if self.rule_errors(call).await?.is_some() => {}
             Some(PreviousAccess::Custom(rules)) => {
-                // The previous agent may also have exited before the reload.
+                // Reload, in case the previous agent exited before it did.
                 self.reload(&mut self.control.lock(call).await?).await?;
                 state.loaded = Some(ClientRules { rules, maps: row.text("maps").to_owned() });
                 state.last_valid.clone_from(&state.loaded);
             }
-            Some(PreviousAccess::ByPassword) => state.by_password = true,
+            Some(PreviousAccess::ByPassword) => state.uses_default_rule = true,
             None => {}
         }
         Ok(())
@@ -159,14 +162,14 @@ impl Postgres {
         call: Call,
     ) -> Result<Option<String>, EngineError> {
         if state.loaded.as_ref() == Some(&desired) {
-            (state.candidate, state.rejected) = (None, None);
+            (state.pending_rules, state.rejected) = (None, None);
             return Ok(None);
         }
         if let Some((_, reason)) = state.rejected.as_ref().filter(|(rejected, _)| *rejected == desired) {
             return Ok(Some(reason.clone()));
         }
-        if state.loaded.is_some() && state.candidate.as_ref() != Some(&desired) {
-            state.candidate = Some(desired);
+        if state.loaded.is_some() && state.pending_rules.as_ref() != Some(&desired) {
+            state.pending_rules = Some(desired);
             return Ok(None);
         }
         let reason = self.load_rules(host, state, desired.clone(), call).await?;
@@ -185,21 +188,21 @@ impl Postgres {
         let require_tls = self.config.wire.requires_tls() == Some(true);
         let gate = format!("SELECT (pg_stat_file('{}', true)).size::text AS size", hba::GATE_FILE);
         let has_gate = self.status.lock(call).await?.row(&gate).await?.optional("size").is_some();
-        // A server that an older agent started has no gate file.
+        // Create the included file that blocks clients if it is missing, as on a server that an older agent started.
         let mut files = if has_gate { Vec::new() } else { vec![hba::closed_gate()] };
-        files.extend([hba::ident(&rules), hba::rules(require_tls, Clients::Custom(&rules))]);
+        files.extend([hba::ident_file(&rules), hba::hba_file(require_tls, Clients::Custom(&rules))]);
         write(host, files, call).await?;
         let errors = self.rule_errors(call).await;
         if !matches!(errors, Ok(None)) {
             let previous = state.loaded.clone().unwrap_or_default();
-            write(host, vec![hba::ident(&previous), state.rules(&self.config, require_tls)], call).await?;
+            write(host, vec![hba::ident_file(&previous), state.hba_file(&self.config, require_tls)], call).await?;
             return errors;
         }
         let mut session = self.control.lock(call).await?;
         let keyword_sql = format!("SELECT pg_read_file('{}', 0, 64, true) AS word", hba::CLIENTS_FILE);
-        let open = session.row(&keyword_sql).await?.text("word").trim() == hba::OPEN;
+        let open = session.row(&keyword_sql).await?.text("word").trim() == hba::ALL_DATABASES;
         self.set_client_access(&mut session, open).await?;
-        self.control.target().barrier(&call).await?;
+        self.control.target().wait_for_postmaster(&call).await?;
         tracing::info!(print = rules.fingerprint(), "the custom client rules are in force");
         state.last_valid = Some(rules.clone());
         state.loaded = Some(rules);

@@ -19,7 +19,7 @@ const OUTPUT_SETTINGS: [(&str, &str); 9] = [
     ("search_path", "pg_catalog"),
 ];
 
-/// Common table expressions for the users' schemas and relations. Extensions and types create their members themselves.
+/// Common table expressions for the users' schemas and relations. They exclude objects that an extension or a type creates itself.
 const USER_OBJECTS: &str = "\
     WITH space AS (SELECT oid FROM pg_namespace WHERE nspname !~ '^(pg_|information_schema$|regent_move_in)'), \
     made AS (SELECT classid, objid FROM pg_depend WHERE deptype = 'e' OR deptype = 'i' AND classid <> 'pg_class'::regclass), \
@@ -50,7 +50,7 @@ const DEFINITIONS: &str = "\
         FROM pg_type t WHERE typnamespace IN (TABLE space) AND (tableoid, oid) NOT IN (TABLE made)";
 
 /// The OIDs of child tables whose columns a dump and reload reorders, because it puts the inherited ones first.
-pub(super) const REORDERED: &str = "\
+pub(super) const REORDERED_TABLES_SQL: &str = "\
     WITH RECURSIVE reordered (oid) AS (SELECT child.oid FROM pg_inherits JOIN pg_class child ON child.oid = inhrelid \
         WHERE NOT relispartition AND (SELECT array_agg(attnum ORDER BY attnum) <> array_agg(attnum ORDER BY \
             (SELECT min(ARRAY[i.inhseqno, p.attnum]) FROM pg_inherits i JOIN pg_attribute p ON p.attrelid = i.inhparent \
@@ -64,16 +64,16 @@ pub(super) struct Relation {
     pub(super) is_table: bool,
     is_catalog: bool,
     /// Returns one `digest`: the number of rows, a space, and the sum of their hashes.
-    pub(super) query: String,
+    pub(super) digest_sql: String,
 }
 
 impl Relation {
     /// Runs the query with the privileges of the relation's owner.
     pub(super) async fn digest(&self, session: &mut SessionGuard<'_>) -> Result<String, EngineError> {
         if self.is_catalog {
-            return Ok(session.row(&self.query).await?.text("digest").to_owned());
+            return Ok(session.row(&self.digest_sql).await?.text("digest").to_owned());
         }
-        as_owner::read(session, &self.query).await
+        as_owner::read(session, &self.digest_sql).await
     }
 }
 
@@ -82,7 +82,7 @@ pub(super) async fn differing_definition(
     source: &mut SessionGuard<'_>,
     copy: &mut SessionGuard<'_>,
 ) -> Result<Option<String>, EngineError> {
-    let sql = definitions("true");
+    let sql = definitions_sql("true");
     let (expected, found) = tokio::try_join!(source.rows(&sql), copy.rows(&sql))?;
     let found: BTreeSet<_> = found.iter().map(|row| (row.text("name"), row.text("digest"))).collect();
     Ok(expected
@@ -91,19 +91,19 @@ pub(super) async fn differing_definition(
         .map(|row| row.text("name").to_owned()))
 }
 
-/// Sessions that print values exactly.
-pub(super) fn exact_output(target: Target) -> Target {
-    OUTPUT_SETTINGS.into_iter().fold(target, |target, (name, value)| target.with(name, value))
+/// Makes the target's sessions print values exactly.
+pub(super) fn with_exact_output(target: Target) -> Target {
+    OUTPUT_SETTINGS.into_iter().fold(target, |target, (name, value)| target.with_setting(name, value))
 }
 
-/// The same settings as statements, for a script that has run a dump before.
-pub(super) fn exact_script() -> String {
+/// [`OUTPUT_SETTINGS`] as `SET` statements, for a script in which a dump may have changed them.
+pub(super) fn exact_output_sql() -> String {
     let settings = [("client_encoding", "UTF8"), ("standard_conforming_strings", "on")].iter().chain(&OUTPUT_SETTINGS);
     settings.map(|(name, value)| format!("SET {name} = '{value}';\n")).collect()
 }
 
 /// A query for the `name` and `digest` of each object whose `relation` meets `condition`.
-pub(super) fn definitions(condition: &str) -> String {
+pub(super) fn definitions_sql(condition: &str) -> String {
     format!(
         "{USER_OBJECTS} SELECT name COLLATE \"C\", hashtextextended(facts COLLATE \"C\", 0)::text AS digest FROM ({DEFINITIONS}) d WHERE {condition}"
     )
@@ -111,7 +111,7 @@ pub(super) fn definitions(condition: &str) -> String {
 
 /// The tables and sequences whose row of `pg_class` meets `condition`.
 pub(super) async fn relations(session: &mut SessionGuard<'_>, condition: &str) -> Result<Vec<Relation>, EngineError> {
-    // By name, because inheritance can give a reloaded table another column order.
+    // Order the columns by name, because inheritance can give a reloaded table another column order.
     let sql = format!(
         "{USER_OBJECTS} SELECT oid::regclass AS name, relkind = 'r' AS is_table, (SELECT string_agg(format('t.%I', attname), ', ' ORDER BY attname) \
          FROM pg_attribute WHERE attrelid = rel.oid AND attnum > 0 AND NOT attisdropped AND attgenerated <> 'v' \
@@ -122,24 +122,24 @@ pub(super) async fn relations(session: &mut SessionGuard<'_>, condition: &str) -
         name: row.text("name").to_owned(),
         is_table: row.flag("is_table"),
         is_catalog: false,
-        query: digest(row.text("columns"), &format!("ONLY {} t", row.text("name"))),
+        digest_sql: digest(row.text("columns"), &format!("ONLY {} t", row.text("name"))),
     });
     Ok(relations.collect())
 }
 
-/// A dump fills the holes of a sparse large object with zeros.
+/// The large objects, compared without trailing zeros, because a dump fills the holes of a sparse one with zeros.
 pub(super) fn large_objects() -> Relation {
     let query = digest("loid, pageno, rtrim(data, '\\x00')", "pg_largeobject WHERE rtrim(data, '\\x00') <> ''");
-    Relation { name: "pg_largeobject".to_owned(), is_table: false, is_catalog: true, query }
+    Relation { name: "pg_largeobject".to_owned(), is_table: false, is_catalog: true, digest_sql: query }
 }
 
-/// `concat` calls the types' output functions. A cast could be a function of the user's.
+/// A query for the row count and checksum. It prints values with `concat`, because a cast could run a user's function.
 fn digest(columns: &str, from: &str) -> String {
     format!("SELECT concat(count(*), ' ', sum(hashtextextended(concat(ROW({columns})) COLLATE \"C\", 0))) AS digest FROM {from}")
 }
 
 /// A statement that fails if `query` returns a row. The error includes the row's only column.
-pub(super) fn assertion(query: &str) -> String {
+pub(super) fn assert_empty_sql(query: &str) -> String {
     let body = format!(
         "DECLARE regent_found text := ({query} LIMIT 1); BEGIN IF regent_found IS NOT NULL THEN \
          RAISE EXCEPTION 'the copy differs from the backup: %', regent_found; END IF; END"

@@ -1,6 +1,6 @@
 //! Consistency checks for PostgreSQL. A standby has the same rows at the same physical locations, so tables are scanned by
-//! location, and each row is hashed with its location and writing transaction. This needs no key or collation, and a value that
-//! changes back counts as a different row.
+//! `ctid`, and each row is hashed with its `ctid` and `xmin`. This needs no key or collation, and a value that changes back
+//! counts as a different row.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,29 +18,29 @@ use crate::verify::{ACCOUNT, Contents, POLL_INTERVAL, STATEMENT_TIMEOUT, micros}
 
 /// The relations that are compared: ordinary tables, materialized views and large objects. Unlogged data differs by design, and
 /// so do sequences, whose values are logged in advance.
-const COMPARED: &str = "pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace JOIN pg_am a ON a.oid = c.relam \
+const COMPARED_RELATIONS: &str = "pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace JOIN pg_am a ON a.oid = c.relam \
      WHERE c.relkind IN ('r', 'm') AND c.relpersistence = 'p' AND c.relispopulated AND a.amname = 'heap' \
      AND (c.oid = 'pg_largeobject'::regclass OR n.nspname <> 'information_schema' AND n.nspname !~ '^pg_')";
 
 /// Larger values are compared by their size alone: as text they would take much of the server's memory.
-const VALUE_MAX: u32 = 1 << 20;
+const MAX_HASHED_BYTES: u32 = 1 << 20;
 /// The minimum and maximum number of blocks in a chunk, however few rows they hold.
 const CHUNK_BLOCKS: (u64, u64) = (16, 8192);
 /// The highest tuple offset in a block.
 const MAX_OFFSET: u16 = u16::MAX;
-/// At the start of a WAL block or segment, the insert LSN points past the header.
+/// The WAL block size. At the start of a block or segment the insert LSN points past the header, which is then subtracted.
 const WAL_BLOCK: u64 = 8192;
 const MIN_WAL_SEGMENT: u64 = 1 << 20;
 
 /// The maximum age and idle time of a connection to a primary. A database with open sessions cannot be dropped, renamed or
 /// copied, and the server waits only 5 s for them to end.
-const LIFETIME: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(1));
+const CONNECTION_LIFETIME: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(1));
 
 /// The approximate server time that a new session costs.
 const SESSION_COST: Duration = Duration::from_millis(5);
 
 /// Begins the transaction that reads a table. Where the server can, it refuses a view that has taken the table's name.
-const BEGIN: &str = "BEGIN READ ONLY; SELECT set_config('restrict_nonsystem_relation_kind', 'view, foreign-table', true) \
+const BEGIN_SCAN_SQL: &str = "BEGIN READ ONLY; SELECT set_config('restrict_nonsystem_relation_kind', 'view, foreign-table', true) \
     WHERE current_setting('restrict_nonsystem_relation_kind', true) IS NOT NULL";
 
 /// The session that a statement needs.
@@ -71,15 +71,15 @@ struct Connection {
 
 /// A table's current size, and the SQL to scan it.
 struct Layout {
-    from: String,
-    hash: String,
+    from_clause: String,
+    row_hash_sql: String,
     blocks: u64,
 }
 
 impl Reader {
     /// `target`: the agent's own account.
     pub(super) fn new(target: Target) -> Self {
-        Self { target: for_scans(target), cached: Arc::default(), server_time_us: AtomicU64::new(0) }
+        Self { target: with_scan_settings(target), cached: Arc::default(), server_time_us: AtomicU64::new(0) }
     }
 
     async fn connect(&self, call: Call, access: Access<'_>) -> Result<Connection, EngineError> {
@@ -94,13 +94,13 @@ impl Reader {
     }
 
     async fn connect_read_only(&self, call: Call, database: &str) -> Result<PersistentConnection, EngineError> {
-        // The role may be missing, and then its privilege to connect.
+        // Allow two repairs: one to create the role, and one to grant it `CONNECT`.
         let mut repairs = 0..2;
         loop {
             let login = self.target.unprivileged(ACCOUNT, &Secret::new(self.target.password().reveal()));
-            let session = PersistentConnection::new(for_scans(login.in_database(database)));
+            let session = PersistentConnection::new(with_scan_settings(login.in_database(database)));
             let Err(refused) = session.lock(call).await.map(drop) else { return Ok(session) };
-            // The connection limit of one database must not hold up the checks of the others.
+            // Report one database's connection limit as an ordinary error, so that the checks of the other databases continue.
             if refused.fault == Fault::TooManyConnections && refused.detail.contains(&format!("for database \"{database}\"")) {
                 return Err(call.error(Fault::Server, refused.detail));
             } else if repairs.next().is_none() {
@@ -128,20 +128,20 @@ impl Reader {
         drop(session);
         connection.used_at = Instant::now();
         self.server_time_us.fetch_add(micros(started.elapsed()), Ordering::Relaxed);
-        // An error may have left a transaction open.
+        // Discard the connection after an error, which may have left a transaction open.
         *cached = result.is_ok().then_some(connection);
         result
     }
 
-    /// Schedules closing the connection to a primary: see [`LIFETIME`].
+    /// Schedules closing the connection to a primary: see [`CONNECTION_LIFETIME`].
     fn schedule_close(&self) {
         let cached = Arc::clone(&self.cached);
         tokio::spawn(async move {
             let is_old = |connection: &mut Connection| {
-                connection.opened_at.elapsed() > LIFETIME.0 || connection.used_at.elapsed() >= LIFETIME.1
+                connection.opened_at.elapsed() > CONNECTION_LIFETIME.0 || connection.used_at.elapsed() >= CONNECTION_LIFETIME.1
             };
             let _old = cached.lock().await.take_if(is_old);
-            tokio::time::sleep(LIFETIME.1).await;
+            tokio::time::sleep(CONNECTION_LIFETIME.1).await;
             let _idle = cached.lock().await.take_if(is_old);
         });
     }
@@ -159,7 +159,7 @@ impl Reader {
 
     async fn layout(&self, call: Call, table: &Table) -> Result<Option<Layout>, EngineError> {
         let sql = format!(
-            "SELECT (pg_relation_size(c.oid) / current_setting('block_size')::int)::text AS blocks FROM {COMPARED} \
+            "SELECT (pg_relation_size(c.oid) / current_setting('block_size')::int)::text AS blocks FROM {COMPARED_RELATIONS} \
              AND n.nspname = {schema} AND c.relname = {name}; \
              SELECT f.attname, f.attnum::text, f.attlen::text FROM pg_attribute f JOIN pg_class c ON c.oid = f.attrelid \
              JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname = {schema} AND c.relname = {name} \
@@ -173,10 +173,10 @@ impl Reader {
         // An array, because a function takes at most 100 arguments.
         let hash = format!("hashtextextended(concat(t.ctid, t.xmin, ARRAY[{}]::int8[]) COLLATE \"C\", 0)", values.join(", "));
         let from = format!("ONLY {}.{} AS t", identifier(&table.schema), identifier(&table.name));
-        Ok(Some(Layout { from, hash, blocks }))
+        Ok(Some(Layout { from_clause: from, row_hash_sql: hash, blocks }))
     }
 
-    async fn read(&self, call: Call, chunk: &TableChunk) -> Result<ChunkRead, EngineError> {
+    async fn read_chunk(&self, call: Call, chunk: &TableChunk) -> Result<ChunkRead, EngineError> {
         let Some(layout) = self.layout(call, &chunk.table).await? else { return Ok(ChunkRead::new(ChunkDigest::Gone)) };
         let invalid_key = || call.error(Fault::Server, "its rows were scanned by a different method");
         let key = |key: &Key| key_tid(key).ok_or_else(invalid_key);
@@ -197,10 +197,10 @@ impl Reader {
         let upper_bound = bound.map(|bound| format!(" AND t.ctid <= {}", tid_literal(bound))).unwrap_or_default();
         let limit = max_rows.map(|max_rows| format!(" LIMIT {max_rows}")).unwrap_or_default();
         let sql = format!(
-            "{BEGIN}; SELECT count(*)::text AS found, bit_xor(h)::text AS digest, max(at)::text AS last FROM \
+            "{BEGIN_SCAN_SQL}; SELECT count(*)::text AS found, bit_xor(h)::text AS digest, max(at)::text AS last FROM \
              (SELECT t.ctid AS at, {} AS h FROM {} WHERE t.ctid > {}{upper_bound}{limit}) p; ROLLBACK",
-            layout.hash,
-            layout.from,
+            layout.row_hash_sql,
+            layout.from_clause,
             tid_literal(after)
         );
         let started = Instant::now();
@@ -215,7 +215,7 @@ impl Reader {
         Ok(ChunkRead { until: until.map(to_key), end: end.map(to_key), read_us, ..ChunkRead::new(result) })
     }
 
-    async fn list(&self, after: Option<&Table>, max_tables: usize, deadline: Duration) -> Result<Tables, EngineError> {
+    async fn list_tables(&self, after: Option<&Table>, max_tables: usize, deadline: Duration) -> Result<Tables, EngineError> {
         let call = Call::new("list the tables", deadline);
         let from = after.map(|table| table.database.as_str()).unwrap_or_default();
         let databases = self.databases(call, from).await?;
@@ -232,8 +232,8 @@ impl Reader {
             let after_filter = after_filter.unwrap_or_default();
             let limit = max_tables - found.len();
             let sql = format!(
-                "SELECT count(*)::text AS left FROM {COMPARED}{after_filter}; \
-                 SELECT n.nspname AS schema, c.relname AS name FROM {COMPARED}{after_filter} ORDER BY 1, 2 LIMIT {limit}"
+                "SELECT count(*)::text AS left FROM {COMPARED_RELATIONS}{after_filter}; \
+                 SELECT n.nspname AS schema, c.relname AS name FROM {COMPARED_RELATIONS}{after_filter} ORDER BY 1, 2 LIMIT {limit}"
             );
             let rows = self.rows(call, Access::Catalog(database), &sql).await?;
             let table = |row: &Row| {
@@ -242,7 +242,7 @@ impl Reader {
             };
             let tables: Vec<Table> = rows.iter().filter_map(table).collect();
             let counted = rows.first().and_then(|row| row.parse("left")).unwrap_or_default();
-            // Tables may have been created or dropped between the two statements.
+            // Prefer a complete list to the count, because tables may have been created or dropped between the two statements.
             remaining += if tables.len() < limit { tables.len() as u64 } else { counted };
             found.extend(tables);
         }
@@ -252,7 +252,7 @@ impl Reader {
 
     async fn scan_chunk(&self, chunk: &TableChunk, deadline: Duration) -> Result<ChunkRead, EngineError> {
         let call = Call::new("compare rows", deadline);
-        let mut scan = match self.read(call, chunk).await {
+        let mut scan = match self.read_chunk(call, chunk).await {
             // Corrupt data or a corrupt index.
             Err(error) if matches!(error.sqlstate(), Some("XX001" | "XX002")) => {
                 tracing::error!(table = %chunk.table, %error, "A table cannot be read");
@@ -281,10 +281,13 @@ impl Reader {
     }
 }
 
-fn for_scans(target: Target) -> Target {
-    let target = super::compare::exact_output(target).with("enable_seqscan", "off").with("lock_timeout", "200");
-    // The server warns at each login if the database sets a role that the account cannot take.
-    target.with("client_min_messages", "error").with("statement_timeout", &STATEMENT_TIMEOUT.as_millis().to_string())
+fn with_scan_settings(target: Target) -> Target {
+    let target =
+        super::compare::with_exact_output(target).with_setting("enable_seqscan", "off").with_setting("lock_timeout", "200");
+    // Suppress warnings: the server gives one at each login if the database sets a role that the account cannot assume.
+    target
+        .with_setting("client_min_messages", "error")
+        .with_setting("statement_timeout", &STATEMENT_TIMEOUT.as_millis().to_string())
 }
 
 /// SQL that hashes a column. It uses the type's output function, because a cast could run a user's function.
@@ -292,7 +295,7 @@ fn column_hash(row: &Row) -> String {
     let (name, number) = (identifier(row.text("attname")), row.text("attnum"));
     let hash = format!("hashtextextended(concat(num_nulls(t.{name}), t.{name}) COLLATE \"C\", {number})");
     if row.text("attlen") == "-1" {
-        format!("CASE WHEN pg_column_size(t.{name}) > {VALUE_MAX} THEN pg_column_size(t.{name}) ELSE {hash} END")
+        format!("CASE WHEN pg_column_size(t.{name}) > {MAX_HASHED_BYTES} THEN pg_column_size(t.{name}) ELSE {hash} END")
     } else {
         hash
     }
@@ -321,16 +324,16 @@ fn record_end(next: u64) -> u64 {
 #[async_trait]
 impl Contents for Reader {
     async fn tables(&self, after: Option<&Table>, max_tables: usize, deadline: Duration) -> Result<Tables, EngineError> {
-        let listed = self.list(after, max_tables, deadline).await;
+        let listed = self.list_tables(after, max_tables, deadline).await;
         self.disconnect();
         listed
     }
 
-    async fn look(&self, chunk: &TableChunk, deadline: Duration) -> Result<ChunkRead, EngineError> {
+    async fn checksum_chunk(&self, chunk: &TableChunk, deadline: Duration) -> Result<ChunkRead, EngineError> {
         self.server_time_us.store(0, Ordering::Relaxed);
         let scan = self.scan_chunk(chunk, deadline).await;
         let scan = scan.map(|scan| ChunkRead { took_us: self.server_time_us.load(Ordering::Relaxed), ..scan });
-        // A standby terminates conflicting sessions itself.
+        // Keep the connection to a standby, which terminates conflicting sessions itself.
         if !scan.as_ref().is_ok_and(|scan| scan.position.is_empty()) {
             self.schedule_close();
         }
@@ -345,7 +348,7 @@ impl Contents for Reader {
         Ok(rows.first().and_then(|row| row.parse::<u64>("applied")).is_some_and(|applied| applied >= position))
     }
 
-    async fn settle(&self, deadline: Duration) -> Result<(), EngineError> {
+    async fn wait_commits_visible(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("wait for commits", deadline);
         self.schedule_close();
         let mut pending = self.waiting_commits(call).await?;

@@ -5,8 +5,8 @@
 //!                     └── the slot retains more than the primary's free space: dropped, as a full volume stops the primary
 //! ```
 //!
-//! A large, busy database writes more during a clone than any fixed limit allows, and a retry would do no better. So the limit is
-//! the free disk space.
+//! A large, busy database can write more during a clone than any fixed limit allows, and a retry would do no better. So the
+//! slot's limit is the free disk space.
 
 use std::time::Duration;
 
@@ -14,14 +14,14 @@ use super::Postgres;
 use super::session::{Call, SessionGuard, Target, literal};
 use crate::error::EngineError;
 
-/// Appended to a member's account name to form the slot name. A clone may replay for a long time before it streams.
-pub(super) const COPY_SLOT: &str = "_copy";
+/// Appended to a member's account name to name the slot, which must outlast the clone's replay until it streams.
+pub(super) const CLONE_SLOT_SUFFIX: &str = "_copy";
 
 /// The error that a stream gets when its slot is removed.
-const TERMINATED: &str = "terminating connection due to administrator command";
+const TERMINATED_MESSAGE: &str = "terminating connection due to administrator command";
 
 /// SQL for the bytes of WAL that a slot retains.
-const RETAINED: &str = "pg_wal_lsn_diff(pg_current_wal_flush_lsn(), restart_lsn)";
+const RETAINED_WAL_SQL: &str = "pg_wal_lsn_diff(pg_current_wal_flush_lsn(), restart_lsn)";
 
 impl Postgres {
     /// On the primary: drops clone slots that are obsolete or retain too much WAL.
@@ -29,11 +29,14 @@ impl Postgres {
         // A streaming member no longer needs its slot, and an invalidated slot retains nothing.
         let obsolete = format!(
             "wal_status = 'lost' OR EXISTS (SELECT FROM pg_stat_replication WHERE state = 'streaming' \
-             AND slot_name = substring(application_name from '^regent_m[0-9]+') || '{COPY_SLOT}')"
+             AND slot_name = substring(application_name from '^regent_m[0-9]+') || '{CLONE_SLOT_SUFFIX}')"
         );
         drop_slots(session, &obsolete).await;
         let Some(free_space) = self.state().free_space else { return };
-        let sql = format!("SELECT slot_name, {RETAINED}::text AS kept FROM pg_replication_slots WHERE {}", oversized(free_space));
+        let sql = format!(
+            "SELECT slot_name, {RETAINED_WAL_SQL}::text AS kept FROM pg_replication_slots WHERE {}",
+            oversized_slot_condition(free_space)
+        );
         let Ok(slots) = session.rows(&sql).await else { return };
         for slot in &slots {
             let (slot, retained) = (slot.text("slot_name"), slot.text("kept"));
@@ -42,26 +45,26 @@ impl Postgres {
         if !slots.is_empty() {
             let terminate = format!(
                 "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE active AND {}",
-                oversized(free_space)
+                oversized_slot_condition(free_space)
             );
             if let Err(error) = session.run(&terminate).await {
                 tracing::debug!(%error, "cannot end the WAL stream of a clone");
             }
-            drop_slots(session, &oversized(free_space)).await;
+            drop_slots(session, &oversized_slot_condition(free_space)).await;
         }
     }
 }
 
 /// An SQL condition for clone slots that retain more than `free_space` bytes.
-fn oversized(free_space: u64) -> String {
-    format!("slot_name ~ '^regent_m[0-9]+{COPY_SLOT}$' AND {RETAINED} > {free_space}")
+fn oversized_slot_condition(free_space: u64) -> String {
+    format!("slot_name ~ '^regent_m[0-9]+{CLONE_SLOT_SUFFIX}$' AND {RETAINED_WAL_SQL} > {free_space}")
 }
 
 /// Drops the inactive clone slots that meet `condition`. A failure is retried at the next call.
 pub(super) async fn drop_slots(session: &mut SessionGuard<'_>, condition: &str) {
     let sql = format!(
         "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots \
-         WHERE NOT active AND slot_name ~ '^regent_m[0-9]+{COPY_SLOT}$' AND ({condition})"
+         WHERE NOT active AND slot_name ~ '^regent_m[0-9]+{CLONE_SLOT_SUFFIX}$' AND ({condition})"
     );
     if let Err(error) = session.run(&sql).await {
         tracing::debug!(%error, "cannot drop the replication slot of a clone");
@@ -70,13 +73,13 @@ pub(super) async fn drop_slots(session: &mut SessionGuard<'_>, condition: &str) 
 
 /// If the primary terminated the clone, replaces the error with the cause and a remedy.
 pub(super) async fn explain_abort(primary: &Target, account: &str, error: EngineError) -> EngineError {
-    if !error.detail.contains(TERMINATED) {
+    if !error.detail.contains(TERMINATED_MESSAGE) {
         return error;
     }
     let sql = format!(
         "SELECT current_setting('max_slot_wal_keep_size') AS most, (SELECT wal_status FROM pg_replication_slots \
          WHERE slot_name = {}) AS status",
-        literal(&format!("{account}{COPY_SLOT}"))
+        literal(&format!("{account}{CLONE_SLOT_SUFFIX}"))
     );
     let query = async { primary.connect(Call::new(error.doing, Duration::from_secs(5))).await?.row(&sql).await };
     let reason = match query.await {

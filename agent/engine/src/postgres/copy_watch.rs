@@ -5,7 +5,7 @@ use std::time::Duration;
 use regent_supervisor::protocol::Rpc;
 use tokio::time::Instant;
 
-use super::directory::request;
+use super::directory::call_supervisor;
 use super::session::{Call, Target};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
@@ -14,11 +14,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Generous, because the progress query shares a network link that the copy saturates.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The source neither replies nor sends data: its machine may be frozen.
+/// The limit for a source that neither replies nor sends data. Its machine may be hung.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The source replies but sends no data: it may have to write a checkpoint first.
+/// The limit for a source that replies but sends no data. It may have to write a checkpoint first.
 const NO_DATA_TIMEOUT: Duration = Duration::from_secs(1800);
-/// The tool works locally: it reads the local WAL, or syncs the received files one by one.
+/// The limit while the tool works locally: it reads the local WAL, or syncs the received files one by one.
 const LOCAL_WORK_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
 
 /// The monitored tool, which determines how the source reports its progress.
@@ -64,15 +64,15 @@ impl CopyTool {
         let Self::Basebackup(bytes) = self else { return };
         if now.is_reading {
             let fraction = (now.progress as f64 / (*bytes).max(1) as f64).min(0.99);
-            host.progress(fraction, &format!("{} of about {} MiB copied", now.progress >> 20, bytes >> 20));
+            host.report_progress(fraction, &format!("{} of about {} MiB copied", now.progress >> 20, bytes >> 20));
         } else if before.is_reading && before.progress > 0 {
-            host.progress(0.99, "copied, writing it to the disk");
+            host.report_progress(0.99, "copied, writing it to the disk");
         }
     }
 }
 
 /// Runs a tool that reads from `source`, and cancels it if it stalls.
-pub(super) async fn watch(
+pub(super) async fn run_monitored(
     host: &dyn Host,
     source: &Target,
     kind: CopyTool,
@@ -82,7 +82,7 @@ pub(super) async fn watch(
         result = tool => return result,
         stalled = wait_for_stall(host, source, &kind) => stalled,
     };
-    if let Err(error) = request(host, Rpc::CancelJob, REPLY_TIMEOUT).await {
+    if let Err(error) = call_supervisor(host, Rpc::CancelJob, REPLY_TIMEOUT).await {
         tracing::debug!(%error, "The aborted tool may still be running");
     }
     Err(stalled)

@@ -6,7 +6,7 @@ use super::Postgres;
 use super::session::Call;
 use crate::error::EngineError;
 
-const SQL: &str = "\
+const COUNTERS_SQL: &str = "\
     SELECT current_setting('max_connections') AS most, \
            (SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend') AS connections, \
            (SELECT coalesce(max(extract(epoch FROM clock_timestamp() - xact_start)), 0) FROM pg_stat_activity \
@@ -20,15 +20,15 @@ const SQL: &str = "\
     FROM pg_stat_database";
 
 /// Expensive: it stats every file of every database.
-const SIZES: &str = "SELECT datname, pg_database_size(oid) AS bytes FROM pg_database WHERE datallowconn AND datconnlimit <> -2 AND NOT datistemplate";
+const DATABASE_SIZES_SQL: &str = "SELECT datname, pg_database_size(oid) AS bytes FROM pg_database WHERE datallowconn AND datconnlimit <> -2 AND NOT datistemplate";
 
 impl Postgres {
-    pub(super) async fn counts_now(&self, sizes: bool, call: Call) -> Result<ServerCounters, EngineError> {
+    pub(super) async fn query_counters(&self, sizes: bool, call: Call) -> Result<ServerCounters, EngineError> {
         // A new session, so that the persistent ones never wait for statistics.
         let mut session = self.status.target().connect(call).await?;
-        let row = session.row(SQL).await?;
-        // The sizes can be slow to read, and are then omitted.
-        let databases = if sizes { session.rows(SIZES).await.unwrap_or_default() } else { Vec::new() };
+        let row = session.row(COUNTERS_SQL).await?;
+        // Omit the sizes if their slow query fails or times out.
+        let databases = if sizes { session.rows(DATABASE_SIZES_SQL).await.unwrap_or_default() } else { Vec::new() };
         let sized = databases.iter().filter_map(|row| Some((row.text("datname").to_owned(), row.parse("bytes")?)));
         Ok(ServerCounters {
             connections: row.parse("connections"),

@@ -1,7 +1,8 @@
 //! Releases the locks of clients whose machine died while a reply was on its way.
 //!
-//! TCP keepalive covers only idle connections. With data in flight the kernel retries for a quarter of an hour. `tcp_user_timeout` would
-//! shorten that, but it also disconnects a live client that stops reading.
+//! TCP keepalive covers only idle connections. With data in flight the kernel retries for a quarter of an hour.
+//! `tcp_user_timeout` would shorten that, but it also disconnects a live client that stops reading. So the agent finds dead peers
+//! in the kernel's TCP socket table, and terminates their backends.
 
 use super::Postgres;
 use super::session::Call;
@@ -10,8 +11,8 @@ use crate::tcp_table;
 
 impl Postgres {
     pub(super) async fn end_dead_clients_now(&self, call: Call) -> Result<(), EngineError> {
-        // Reading the table takes milliseconds even when it is empty, which is too much for an idle agent.
-        let retries = tcp_table::retries();
+        // Reading the kernel's TCP socket table takes milliseconds, so skip it unless the retransmission count has changed.
+        let retries = tcp_table::retry_count();
         let before = std::mem::replace(&mut self.state().tcp_retries, retries);
         if retries.is_some() && retries == before {
             return Ok(());
@@ -27,7 +28,7 @@ impl Postgres {
              WHERE backend_type = 'client backend' AND (client_addr, client_port) IN (VALUES {})",
             clients.join(", ")
         );
-        // A connection of its own, so that no health probe waits for it.
+        // Use a new connection, so that no health probe waits for this query.
         for row in self.status.target().connect(call).await?.rows(&sql).await? {
             tracing::info!(client = row.text("client"), "Ended the session of a client that no longer answers");
         }

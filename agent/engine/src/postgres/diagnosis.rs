@@ -1,8 +1,8 @@
 //! Diagnoses a receiver that is not streaming by querying the primary, because the replica reports the cause only in its log.
 //!
-//! The member's replication account may read, in the database `postgres` of the primary, the timeline, its history and the
-//! names of the WAL segments (it could copy all of that anyway). A replica cannot follow when its last whole record is not
-//! on the primary's history, or when the primary no longer has the segment that comes next.
+//! The member's replication account reads the primary's timeline, timeline history and WAL segment names in the database
+//! `postgres` (it could copy all of them anyway). A replica cannot follow if its last complete record is not on the primary's
+//! history, or if the primary no longer has the next segment.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ pub(super) enum Diagnosis {
     /// The replica is off the primary's history, and needs a rewind or a reclone.
     Diverged(String),
     /// The primary has removed WAL that the replica needs, so only a full reclone helps.
-    Recycled(String),
+    WalRemoved(String),
     /// The upstream did not reply, or is not a primary (yet).
     Unknown(String),
 }
@@ -32,24 +32,24 @@ impl Diagnosis {
     pub(super) fn message(self) -> String {
         match self {
             Self::CanFollow => Reason::ReplicaDisconnected.tag("not connected to the primary"),
-            Self::Diverged(reason) | Self::Recycled(reason) | Self::Unknown(reason) => reason,
+            Self::Diverged(reason) | Self::WalRemoved(reason) | Self::Unknown(reason) => reason,
         }
     }
 }
 
 impl Postgres {
-    /// Starts a background diagnosis if the stream has been down for `after` and none ran in that time. A later status has the
-    /// result.
-    pub(super) fn diagnose_if_due(&self, reported: &WalPosition, after: Duration) {
+    /// Starts a background diagnosis if the stream has been down for `delay` and none ran in that time. A later status poll
+    /// reports the result.
+    pub(super) fn diagnose_if_due(&self, reported: &WalPosition, delay: Duration) {
         let mut state = self.state();
-        let is_down = state.last_streamed.is_some_and(|since| since.elapsed() >= after);
-        let is_due = state.diagnosed_at.is_none_or(|last| last.elapsed() >= after.max(TIMEOUT));
+        let is_down = state.last_streamed.is_some_and(|since| since.elapsed() >= delay);
+        let is_due = state.diagnosed_at.is_none_or(|last| last.elapsed() >= delay.max(TIMEOUT));
         let Some((host, port)) = state.upstream.clone().filter(|_| is_down && is_due) else { return };
         state.diagnosed_at = Some(Instant::now());
         drop(state);
         let source = self.config.wire.source();
         let primary = Target::to_member(&self.config, source, &host, port);
-        // On another site, the upstream is a replica.
+        // An upstream on another site may itself be a standby.
         let cascading = source.is_some_and(MemberId::is_source);
         let (local, shared, upstream, reported) =
             (self.status.target().clone(), self.state.clone(), Some((host, port)), reported.clone());
@@ -76,17 +76,18 @@ async fn diagnose(
     let mut local = local.connect(call).await?;
     let progress = wal::progress(&mut local).await?;
     let mut replica = reported.clone();
-    // Use the end of the last complete record, since later bytes get overwritten. It is on the reported timeline, and never ahead.
+    // Use the end of the last complete record, since later bytes get overwritten. It is on the reported timeline, and not past
+    // `reported`.
     if progress.all_replayed() {
-        replica = wal::replayed(&mut local, &progress).await?;
+        replica = wal::replayed_position(&mut local, &progress).await?;
     }
     let newer = wal::newer_timelines(&mut local, replica.timeline).await?;
     let mut session = primary.connect(call).await?;
-    evaluate(&mut session, &replica, &newer, cascading).await
+    compare_with_upstream(&mut session, &replica, &newer, cascading).await
 }
 
 /// `newer`: timelines of which the replica has the history file but no WAL. `cascading`: the upstream may be a standby.
-async fn evaluate(
+async fn compare_with_upstream(
     primary: &mut SessionGuard<'_>,
     replica: &WalPosition,
     newer: &[u32],
@@ -102,7 +103,7 @@ async fn evaluate(
              current_setting('wal_keep_size') AS kept, current_setting('max_slot_wal_keep_size') AS most",
         )
         .await?;
-    let upstream = wal::reported(primary, &progress).await?;
+    let upstream = wal::reported_position(primary, &progress).await?;
     if progress.in_recovery && is_behind(&upstream, replica, newer) {
         let reason = format!("the upstream standby is on timeline {}, but a later one is known", upstream.timeline);
         return Ok(Diagnosis::Unknown(reason));
@@ -113,7 +114,7 @@ async fn evaluate(
             "this server's history ends at {replica}, which is not on the primary's at {upstream}"
         )));
     }
-    // Until it restarts, the replica requests the newest timeline that it knows of.
+    // An abandoned timeline counts as divergence: until it restarts, the replica requests the newest timeline that it knows of.
     if let Some(abandoned) = newer.iter().find(|newer| !is_in_history(**newer, &upstream)) {
         return Ok(Diagnosis::Diverged(format!("it waits for timeline {abandoned}, which is not on the primary's history")));
     }
@@ -121,7 +122,7 @@ async fn evaluate(
     let number = replica.lsn.0 / size;
     let per_file = (1_u64 << 32) / size;
     let name = format!("{:08X}{:08X}", number / per_file, number % per_file);
-    // On any timeline, because a fork copies the segment. Later segments exist, so a missing one was removed.
+    // Look for the segment on any timeline, because a fork copies it. If it is missing and later segments exist, it was removed.
     let sql = format!("SELECT 1 FROM pg_ls_waldir() WHERE length(name) = 24 AND substr(name, 9) = '{name}'");
     if primary.rows(&sql).await?.is_empty() && number < upstream.lsn.0 / size {
         let (keep_size, slot_limit) = (row.text("kept"), row.text("most"));
@@ -130,7 +131,7 @@ async fn evaluate(
             "the primary has removed the WAL segment {name} that this replica needs next: raise its wal_keep_size \
                  ({keep_size}){limit}"
         );
-        return Ok(Diagnosis::Recycled(reason));
+        return Ok(Diagnosis::WalRemoved(reason));
     }
     if let Some((next, fork)) = next_timeline(replica.timeline, &upstream) {
         // A primary sends the fork's segment from the next timeline's file. That file is missing if the primary knew of the

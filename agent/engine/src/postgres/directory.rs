@@ -7,8 +7,8 @@ use regent_core::position::{Lsn, WalPosition};
 use regent_core::{MemberId, Position};
 use regent_supervisor::protocol::{FileContent, Hello, Job, Rpc, RpcReply, StopMode, Tool};
 
-use super::copy_slot::{COPY_SLOT, drop_slots, explain_abort};
-use super::copy_watch::{CopyTool, watch};
+use super::copy_slot::{CLONE_SLOT_SUFFIX, drop_slots, explain_abort};
+use super::copy_watch::{CopyTool, run_monitored};
 use super::session::{Call, SessionGuard, Target, identifier, literal};
 use super::{Postgres, settings, tablespaces, tls};
 use crate::bootstrap;
@@ -29,10 +29,10 @@ pub(super) const COPY_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// For connecting to a donor, and for short queries.
 const DONOR_TIMEOUT: Duration = Duration::from_secs(10);
-/// A donor stats every file to compute its size. The next attempt finds them cached.
+/// Generous, because a donor stats every file to compute its size. After a timeout, the next attempt finds them cached.
 const SIZE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// In the run directory while a tool reads from a donor.
+/// The CA file that verifies a donor. It is in the run directory while a tool reads from that donor.
 const DONOR_CA: &str = "donor-ca.pem";
 
 /// Bytes reserved for the WAL that is streamed during a copy.
@@ -52,7 +52,7 @@ fn owner_of(application: &Application) -> &str {
 }
 
 /// SQL that lets the reader role read, and the application role write, every object that the owner creates.
-fn default_privileges(application: &Application) -> String {
+fn default_privileges_sql(application: &Application) -> String {
     let owner = identifier(owner_of(application));
     let writes = application.owner.iter().map(|_| (&application.user, "SELECT, INSERT, UPDATE, DELETE", "SELECT, USAGE, UPDATE"));
     let reads = application.reader.iter().map(|reader| (&reader.user, "SELECT", "SELECT"));
@@ -68,14 +68,14 @@ fn default_privileges(application: &Application) -> String {
 impl Postgres {
     pub(super) async fn initialise_now(&self, host: &dyn Host, members: &[MemberId]) -> Result<(), EngineError> {
         self.check_version(host, true).await?;
-        bootstrap::begin(host).await?;
+        bootstrap::begin_init(host).await?;
         self.initdb(host).await?;
-        request(host, Rpc::Start(settings::first_primary(&self.config, self.major())), Duration::from_secs(30)).await?;
+        call_supervisor(host, Rpc::Start(settings::bootstrap_start(&self.config, self.major())), Duration::from_secs(30)).await?;
         let created = self.populate(host, members).await;
         let stopped = stop_cleanly(host, "initialise").await;
         created?;
         stopped?;
-        bootstrap::end(host).await
+        bootstrap::finish_init(host).await
     }
 
     async fn initdb(&self, host: &dyn Host) -> Result<(), EngineError> {
@@ -104,22 +104,26 @@ impl Postgres {
         if let Err(error) = self.clear_initdb_sizes(host).await {
             tracing::warn!(%error, "postgresql.conf keeps initdb's small max_wal_size: set it in server_settings");
         }
-        let found = bootstrap::find(host, &self.config).await?;
+        let found = bootstrap::find_scripts(host, &self.config).await?;
         if found.dir.is_none() {
             return Ok(());
         }
-        // In the official container images the application's account is the superuser.
+        // Make the application's role a superuser while the scripts run, as it is in the official container images.
         self.set_superuser(host, true).await?;
-        bootstrap::run_scripts(host, &found, self.scripts()).await?;
+        bootstrap::run_scripts(host, &found, self.script_context()).await?;
         self.set_superuser(host, false).await
     }
 
     async fn clear_initdb_sizes(&self, host: &dyn Host) -> Result<(), EngineError> {
         let row =
             connect_when_up(host, self.control.target()).await?.row("SELECT pg_read_file('postgresql.conf') AS text").await?;
-        request(host, Rpc::Write { files: vec![settings::without_initdb_sizes(row.text("text"))] }, bootstrap::SYNC_TIMEOUT)
-            .await
-            .map(drop)
+        call_supervisor(
+            host,
+            Rpc::Write { files: vec![settings::without_initdb_sizes(row.text("text"))] },
+            bootstrap::SYNC_TIMEOUT,
+        )
+        .await
+        .map(drop)
     }
 
     async fn set_superuser(&self, host: &dyn Host, enabled: bool) -> Result<(), EngineError> {
@@ -131,10 +135,10 @@ impl Postgres {
     }
 
     /// The environment of the init scripts. They log in as `regent`, the only admitted role, and act as the application's role.
-    fn scripts(&self) -> bootstrap::ScriptContext {
+    fn script_context(&self) -> bootstrap::ScriptContext {
         let secret = self.config.run_dir.join("init-scripts.pgpass");
         let application = self.config.application.as_ref();
-        let database = self.config.first_database().unwrap_or("postgres");
+        let database = self.config.initial_database().unwrap_or("postgres");
         let mut env = vec![
             ("PGHOST", self.config.run_dir.display().to_string()),
             ("PGPORT", self.config.port.to_string()),
@@ -145,7 +149,7 @@ impl Postgres {
             ("POSTGRES_USER", "regent".to_owned()),
             ("POSTGRES_DB", database.to_owned()),
         ];
-        // The objects that the scripts create must belong to a user's role.
+        // Set a role, so that the objects that the scripts create belong to a user's role and not to `regent`.
         let superuser = self.config.root_password.as_ref().map(|_| "postgres");
         if let Some(role) = application.map(owner_of).or(superuser) {
             let role = role.replace('\\', "\\\\").replace(' ', "\\ ");
@@ -155,16 +159,16 @@ impl Postgres {
             engine: "postgres",
             start: None,
             env: env.into_iter().map(|(name, value)| (name.to_owned(), value)).collect(),
-            secrets: vec![FileContent { path: secret, text: settings::pass_line("regent", &self.config.admin_password) }],
+            secrets: vec![FileContent { path: secret, text: settings::pgpass_line("regent", &self.config.admin_password) }],
         }
     }
 
     async fn create_accounts(&self, host: &dyn Host, members: &[MemberId]) -> Result<(), EngineError> {
-        let target = self.control.target().clone().with("statement_timeout", "60000");
+        let target = self.control.target().clone().with_setting("statement_timeout", "60000");
         let mut session = connect_when_up(host, &target).await?;
         if let Some(application) = &self.config.application {
             for role in [&application.owner, &application.reader].into_iter().flatten() {
-                // A role without a password cannot log in.
+                // A role without a configured password is still created, but cannot log in.
                 let password = role.password.iter().map(|password| format!(" PASSWORD {}", literal(password.reveal())));
                 session.run(&format!("CREATE ROLE {} LOGIN{}", identifier(&role.user), password.collect::<String>())).await?;
             }
@@ -179,7 +183,7 @@ impl Postgres {
             } else {
                 session.run(&format!("ALTER DATABASE {database} OWNER TO {owner}")).await?;
             }
-            let grants = default_privileges(application);
+            let grants = default_privileges_sql(application);
             if !grants.is_empty() {
                 let app_target = target.clone().in_database(&application.database);
                 app_target.connect(session.call()).await?.run(&grants).await?;
@@ -196,11 +200,11 @@ impl Postgres {
     }
 
     pub(super) async fn reclone_now(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
-        // On an external server, an unmanaged slot would retain WAL forever.
-        self.copy_now(host, donor, CopyPurpose::Member { follows: donor.keeps_log }).await
+        // Create a slot only on a donor that manages it. On an external server it would retain WAL forever.
+        self.copy_from_donor(host, donor, CopyPurpose::Member { follows: donor.keeps_log }).await
     }
 
-    pub(super) async fn copy_now(&self, host: &dyn Host, donor: &Donor, purpose: CopyPurpose) -> Result<(), EngineError> {
+    pub(super) async fn copy_from_donor(&self, host: &dyn Host, donor: &Donor, purpose: CopyPurpose) -> Result<(), EngineError> {
         let action = "reclone";
         if self.major() == 0 {
             // A joining member has not detected its version yet. The tools need it to enforce the authentication method.
@@ -208,19 +212,19 @@ impl Postgres {
         }
         let before = free_space(host, action).await?;
         // Remove an older or interrupted copy first, to free its space.
-        request(host, Rpc::Run(Job::PrepareNew), Duration::from_secs(600)).await?;
+        call_supervisor(host, Rpc::Run(Job::PrepareNew), Duration::from_secs(600)).await?;
         let free = free_space(host, action).await?.max(before);
         let account = replication_account(self.config.member);
         let primary = Target::to_member(&self.config, Some(donor.member), &donor.host, donor.port);
         let (total, bytes) = match (purpose, donor.bytes) {
-            // Its tablespaces are copied into its data directory.
-            (CopyPurpose::Temporary, _) => sizes_of(&primary).await.map(|(total, _)| (total, total))?,
+            // A temporary server needs space for the total, because tablespaces are copied into its data directory.
+            (CopyPurpose::Temporary, _) => donor_sizes(&primary).await.map(|(total, _)| (total, total))?,
             (_, Some(bytes)) => (bytes, bytes),
-            (_, None) => sizes_of(&primary).await?,
+            (_, None) => donor_sizes(&primary).await?,
         };
         let mut session = primary.connect(Call::new(action, DONOR_TIMEOUT)).await.map_err(explain_lockout)?;
-        // Left by a copy that was interrupted.
-        drop_slots(&mut session, &format!("slot_name = '{account}{COPY_SLOT}'")).await;
+        // Drop any slot left by an interrupted copy.
+        drop_slots(&mut session, &format!("slot_name = '{account}{CLONE_SLOT_SUFFIX}'")).await;
         if free < bytes + bytes / 20 + WAL_RESERVE {
             let detail = format!("the copy needs about {} MiB, {} MiB are free", (bytes + WAL_RESERVE) >> 20, free >> 20);
             return Err(EngineError::new(action, Fault::DiskFull, detail));
@@ -228,14 +232,14 @@ impl Postgres {
         let dirs = tablespaces::locations(&mut session, &self.config.data_dir).await?;
         drop(session);
         let mappings = match purpose {
-            CopyPurpose::Temporary => tablespaces::into_copy(&dirs, &self.new_dir()),
+            CopyPurpose::Temporary => tablespaces::nested_mappings(&dirs, &self.new_dir()),
             CopyPurpose::Member { .. } => tablespaces::stage(host, &primary, dirs).await?,
         };
         let copy = self.basebackup(host, donor, &account, (purpose, mappings));
-        if let Err(error) = watch(host, &primary, CopyTool::Basebackup(total), copy).await {
+        if let Err(error) = run_monitored(host, &primary, CopyTool::Basebackup(total), copy).await {
             return Err(explain_abort(&primary, &account, error).await);
         }
-        host.progress(1.0, "copied");
+        host.report_progress(1.0, "copied");
         Ok(())
     }
 
@@ -252,17 +256,17 @@ impl Postgres {
         args.extend(["--wal-method=stream", "--checkpoint=fast", "--no-password", "--progress"].map(str::to_owned));
         args.extend(mappings);
         if purpose == (CopyPurpose::Member { follows: true }) {
-            args.extend(["--create-slot".to_owned(), format!("--slot={account}{COPY_SLOT}")]);
+            args.extend(["--create-slot".to_owned(), format!("--slot={account}{CLONE_SLOT_SUFFIX}")]);
         }
         let env = vec![("PGPASSFILE".to_owned(), secret.display().to_string())];
         let mut secrets =
-            vec![FileContent { path: secret, text: settings::pass_line(account, &self.config.replication_password) }];
+            vec![FileContent { path: secret, text: settings::pgpass_line(account, &self.config.replication_password) }];
         secrets.extend(self.donor_ca(donor));
         run_tool(host, "run pg_basebackup", Tool::PgBasebackup, args, env, secrets, COPY_TIMEOUT).await.map(drop)
     }
 
-    /// The connection string for tools that read from a donor. The donor waits longer for them than for clients, as their disk
-    /// may stall.
+    /// The connection string for tools that read from a donor. It raises the donor's TCP timeout, because a tool may stall on its
+    /// disk.
     pub(super) fn donor_conninfo(&self, donor: &Donor, account: &str) -> String {
         format!(
             "host='{}' port={} user={account} {} gssencmode=disable connect_timeout=5 keepalives=1 \
@@ -274,7 +278,7 @@ impl Postgres {
         )
     }
 
-    /// The CA file with which those tools verify the donor.
+    /// The CA file with which `pg_basebackup` and `pg_rewind` verify the donor.
     pub(super) fn donor_ca(&self, donor: &Donor) -> Option<FileContent> {
         let text = self.config.wire.anchors(donor.member)?;
         Some(FileContent { path: self.config.run_dir.join(DONOR_CA), text })
@@ -304,23 +308,27 @@ impl Postgres {
     }
 }
 
-pub(super) async fn request(host: &dyn Host, message: Rpc, deadline: Duration) -> Result<RpcReply, EngineError> {
-    host.ask(message, deadline).await
+pub(super) async fn call_supervisor(host: &dyn Host, message: Rpc, deadline: Duration) -> Result<RpcReply, EngineError> {
+    host.call_supervisor(message, deadline).await
 }
 
 /// Bytes that are free on the data directory's volume.
 async fn free_space(host: &dyn Host, action: &'static str) -> Result<u64, EngineError> {
-    match request(host, Rpc::Run(Job::Inspect), Duration::from_secs(60)).await? {
+    match call_supervisor(host, Rpc::Run(Job::Inspect), Duration::from_secs(60)).await? {
         RpcReply::Inspected { free_bytes, .. } => Ok(free_bytes),
         other => Err(EngineError::new(action, Fault::Tool, format!("the supervisor answered {other:?}"))),
     }
 }
 
-/// Stops a briefly started server. It may flush all its buffers first, because a kill would force the whole operation to restart.
+/// Stops a briefly started server, with time to flush all its buffers, because a kill would force the whole operation to restart.
 pub(super) async fn stop_cleanly(host: &dyn Host, action: &'static str) -> Result<(), EngineError> {
     let kill_after_ms = u64::try_from(bootstrap::STOP_TIMEOUT.as_millis()).unwrap_or(u64::MAX);
-    match request(host, Rpc::Stop { how: StopMode::Fast, kill_after_ms }, bootstrap::STOP_TIMEOUT + Duration::from_secs(30))
-        .await?
+    match call_supervisor(
+        host,
+        Rpc::Stop { how: StopMode::Fast, kill_after_ms },
+        bootstrap::STOP_TIMEOUT + Duration::from_secs(30),
+    )
+    .await?
     {
         RpcReply::Stopped(Some(exit)) if exit.code == Some(0) => Ok(()),
         other => Err(EngineError::new(action, Fault::Server, format!("the server did not stop cleanly: {other:?}"))),
@@ -343,7 +351,7 @@ pub(super) async fn run_tool(
 }
 
 pub(super) async fn run_job(host: &dyn Host, action: &'static str, job: Job, deadline: Duration) -> Result<String, EngineError> {
-    match request(host, Rpc::Run(job), deadline).await? {
+    match call_supervisor(host, Rpc::Run(job), deadline).await? {
         RpcReply::JobDone { code: 0, tail } => Ok(tail),
         RpcReply::JobDone { code, tail } => {
             let is_disk_full = tail.contains("No space left on device");
@@ -352,9 +360,9 @@ pub(super) async fn run_job(host: &dyn Host, action: &'static str, job: Job, dea
                 -1 => format!("it was killed, or took longer than {} min", deadline.as_secs().div_ceil(60)),
                 code => format!("exit code {code}"),
             };
-            // `pg_restore` prints the whole failed statement after its error.
+            // Cut off the failed statement, which `pg_restore` prints in full after its error.
             let error = tail.split_once("Command was: ").map_or(&*tail, |(error, _)| error);
-            // The server's error precedes its hint and context.
+            // Keep enough lines to include the server's `ERROR:` line, which precedes its hint and context.
             let lines =
                 error.lines().rev().take(12).position(|line| line.contains("ERROR:")).map_or(4, |after| (after + 1).max(4));
             Err(EngineError::new(action, fault, format!("{status}: {}", last_lines(error, lines))))
@@ -380,7 +388,7 @@ pub(super) async fn connect_when_up<'t>(host: &dyn Host, target: &'t Target) -> 
         match target.connect(call).await {
             Err(error) if error.fault == Fault::Unreachable => {
                 // The supervisor refuses this request if the server has exited, and then waiting is pointless.
-                if request(host, Rpc::Listen, SUPERVISOR_TIMEOUT).await.is_err_and(|error| error.fault == Fault::Tool) {
+                if call_supervisor(host, Rpc::Listen, SUPERVISOR_TIMEOUT).await.is_err_and(|error| error.fault == Fault::Tool) {
                     return Err(call.error(Fault::Server, format!("it exited: {}", exit_reason(host).await)));
                 }
                 call.pause(Duration::from_millis(50), &error.detail).await?;
@@ -392,17 +400,17 @@ pub(super) async fn connect_when_up<'t>(host: &dyn Host, target: &'t Target) -> 
 
 /// The log line that explains the server's last exit.
 async fn exit_reason(host: &dyn Host) -> String {
-    let hello = request(host, Rpc::hello(), SUPERVISOR_TIMEOUT).await;
+    let hello = call_supervisor(host, Rpc::hello(), SUPERVISOR_TIMEOUT).await;
     let Ok(RpcReply::Hello(Hello { last_exit: Some(exit), .. })) = hello else { return "see the server log".to_owned() };
     let reason = exit.tail.lines().find(|line| line.contains("could not bind") || line.contains("FATAL: "));
     reason.map_or_else(|| last_lines(&exit.tail, 1), str::to_owned)
 }
 
 /// The donor's size in bytes: the total, and the part on the data volume, which excludes external tablespaces.
-async fn sizes_of(donor: &Target) -> Result<(u64, u64), EngineError> {
+async fn donor_sizes(donor: &Target) -> Result<(u64, u64), EngineError> {
     let sql = "SELECT sum(pg_database_size(oid))::bigint::text AS bytes, (SELECT coalesce(sum(pg_tablespace_size(oid)), 0) \
                FROM pg_tablespace WHERE pg_tablespace_location(oid) LIKE '/%')::bigint::text AS elsewhere FROM pg_database";
-    let target = donor.clone().with("statement_timeout", &SIZE_TIMEOUT.as_millis().to_string());
+    let target = donor.clone().with_setting("statement_timeout", &SIZE_TIMEOUT.as_millis().to_string());
     let mut session = target.connect(Call::new("reclone", DONOR_TIMEOUT)).await.map_err(explain_lockout)?;
     session.set_call(Call::new("read the database size", SIZE_TIMEOUT));
     let row = session.row(sql).await?;
@@ -430,7 +438,7 @@ pub(super) fn was_primary(controldata: &str) -> bool {
         .is_some_and(|state| matches!(&*state, "shut down" | "shutting down" | "in production"))
 }
 
-/// Maps a `NOLOGIN` error to a temporary refusal. A member that left the sync set is locked out until its clone may start.
+/// Maps a `NOLOGIN` error to a temporary refusal. A member removed from the synchronous replicas is locked out until it may clone.
 pub(super) fn explain_lockout(error: EngineError) -> EngineError {
     match error.detail.contains("is not permitted to log in") {
         true => EngineError::new(error.doing, Fault::Refused, "the primary does not admit this member yet"),

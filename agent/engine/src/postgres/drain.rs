@@ -14,13 +14,13 @@ pub(super) const IS_CLIENT: &str = "backend_type = 'client backend' AND usename 
 
 /// Commits that still run after this are left to the shutdown. On a saturated machine the drain needs most of a second.
 const REPLY_GRACE: Duration = Duration::from_secs(2);
-const POLL: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Terminates the backends that wait for their client, and returns one row for each backend that may still commit.
 ///
-/// `pg_stat_get_backend_wait_event` reads shared memory, not a snapshot, so only microseconds pass between the check and the signal.
-/// A busy client leaves its backend waiting only briefly, hence the repeated checks. `0 * attempt` keeps the planner from evaluating
-/// the check once. A long statement is waited for only while it commits.
+/// `pg_stat_get_backend_wait_event` reads shared memory, not a snapshot, so only microseconds pass between the check and the
+/// signal. A busy client leaves its backend waiting only briefly, hence the repeated checks. `0 * attempt` keeps the planner from
+/// evaluating the check only once. Statements older than 500 ms are ignored unless they are committing.
 fn terminate_idle_sql() -> String {
     format!(
         "WITH clients AS MATERIALIZED (SELECT id, pid, count(*) OVER () AS total FROM pg_stat_get_backend_idset() id \
@@ -33,20 +33,20 @@ fn terminate_idle_sql() -> String {
 }
 
 impl Postgres {
-    /// Refuses new client sessions, and closes the others between two statements.
+    /// Refuses new client sessions, and closes each existing one between two statements.
     pub(super) async fn drain_clients(&self) -> Result<(), EngineError> {
         let call = Call::new("drain client sessions", REPLY_GRACE);
         let mut session = self.control.lock(call).await?;
         self.set_client_access(&mut session, false).await?;
-        self.control.target().barrier(&call).await?;
+        self.control.target().wait_for_postmaster(&call).await?;
         let sql = terminate_idle_sql();
         while !session.rows(&sql).await?.is_empty() {
-            call.pause(POLL, "statements of clients to finish").await?;
+            call.pause(POLL_INTERVAL, "statements of clients to finish").await?;
         }
         Ok(())
     }
 
-    /// See [`crate::object_checks::Replication::close_clients`].
+    /// See [`crate::traits::Replication::close_clients`].
     pub(super) async fn close_remote_clients(&self, call: Call) -> Result<(), EngineError> {
         let sql = format!(
             "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE {IS_CLIENT} AND client_addr IS NOT NULL AND pg_is_in_recovery()"

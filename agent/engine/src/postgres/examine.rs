@@ -1,4 +1,4 @@
-//! Adoption preflight checks for PostgreSQL: see [`crate::examine`].
+//! Preflight checks before Regent takes over (adopts) an existing PostgreSQL server: see [`crate::examine`].
 
 mod facts;
 mod inherited;
@@ -10,13 +10,13 @@ use self::facts::Facts;
 use crate::error::EngineError;
 use crate::examine::{Finding, PreflightReport, ServerPosition, SocketLogin, SourceProfile, is_managed};
 
-/// Larger WAL segments would require raising `min_wal_size` on every member.
+/// The largest supported WAL segment size. Larger ones would require raising `min_wal_size` on every member.
 const LARGEST_SEGMENT: u64 = 32 << 20;
 
 /// Preloaded libraries of other HA managers, which promote on their own.
 const HA_MANAGERS: [&str; 3] = ["repmgr", "pg_auto_failover", "pgautofailover"];
 
-pub(crate) async fn examine(access: &SocketLogin) -> Result<PreflightReport, EngineError> {
+pub(crate) async fn run_preflight(access: &SocketLogin) -> Result<PreflightReport, EngineError> {
     Ok(build_report(&Facts::read(access).await?))
 }
 
@@ -37,12 +37,12 @@ fn build_report(facts: &Facts) -> PreflightReport {
         taken: facts.settings.iter().filter(|(name, _)| is_managed(EngineKind::Postgres, name)).cloned().collect(),
         ..SourceProfile::default()
     };
-    let summary = format!("{} databases, {} roles", facts.databases.len(), facts.roles);
-    PreflightReport { findings: evaluate(facts), holds: summary, heritage: inherited }
+    let summary = format!("{} databases, {} roles", facts.databases.len(), facts.role_count);
+    PreflightReport { findings: collect_findings(facts), holds: summary, heritage: inherited }
 }
 
-fn evaluate(facts: &Facts) -> Vec<Finding> {
-    let about = Finding::about;
+fn collect_findings(facts: &Facts) -> Vec<Finding> {
+    let about = Finding::for_objects;
     let mut findings: Vec<Finding> = [
         about(
             true,
@@ -52,7 +52,7 @@ fn evaluate(facts: &Facts) -> Vec<Finding> {
         ),
         about(
             true,
-            &facts.unlogged,
+            &facts.unlogged_relations,
             "unlogged tables and sequences would lose their contents: a member's server begins as a standby, which empties them",
             "ALTER TABLE or ALTER SEQUENCE … SET LOGGED, or TRUNCATE where the rows do not matter",
         ),
@@ -83,7 +83,7 @@ fn evaluate(facts: &Facts) -> Vec<Finding> {
         ),
         about(
             false,
-            &facts.without_password,
+            &facts.roles_without_password,
             "these roles have no password and cannot log in where members require one",
             "ALTER ROLE … PASSWORD",
         ),
@@ -168,22 +168,22 @@ mod tests {
 
     /// Asserts that exactly one finding blocks the adoption, and that it has a remedy.
     fn assert_refused(facts: &Facts, expected: &str) {
-        let findings: Vec<Finding> = evaluate(facts).into_iter().filter(|finding| finding.refuses).collect();
+        let findings: Vec<Finding> = collect_findings(facts).into_iter().filter(|finding| finding.refuses).collect();
         assert!(findings.len() == 1 && findings[0].what.contains(expected) && !findings[0].remedy.is_empty(), "{findings:?}");
     }
 
     #[test]
-    fn ordinary_server_passes() {
-        assert_eq!(evaluate(&healthy()), []);
+    fn ordinary_server_has_no_preflight_findings() {
+        assert_eq!(collect_findings(&healthy()), []);
     }
 
     #[test]
-    fn standby_is_refused() {
+    fn adopting_a_standby_is_refused() {
         assert_refused(&Facts { in_recovery: true, ..healthy() }, "standby of another server");
     }
 
     #[test]
-    fn replication_slots_are_refused_by_name() {
+    fn replication_slots_block_adoption_and_are_named() {
         assert_refused(&Facts { logical_slots: names(&["debezium"]), ..healthy() }, "debezium");
         assert_refused(&Facts { physical_slots: names(&["standby1"]), ..healthy() }, "standby1");
     }
@@ -196,7 +196,7 @@ mod tests {
 
     #[test]
     fn unlogged_tables_with_rows_are_refused() {
-        assert_refused(&Facts { unlogged: names(&["shop.cache"]), ..healthy() }, "shop.cache");
+        assert_refused(&Facts { unlogged_relations: names(&["shop.cache"]), ..healthy() }, "shop.cache");
     }
 
     #[test]
@@ -217,13 +217,13 @@ mod tests {
     #[test]
     fn warnings_do_not_block_adoption() {
         let facts = Facts {
-            without_password: names(&["postgres"]),
+            roles_without_password: names(&["postgres"]),
             extensions: names(&["postgis 3.3.2"]),
             prepared_xacts: 1,
             pending_restart: names(&["max_connections"]),
             ..Facts::default()
         };
-        let findings = evaluate(&facts);
+        let findings = collect_findings(&facts);
         assert!(findings.iter().all(|finding| !finding.refuses), "{findings:?}");
         for expected in ["postgres", "postgis 3.3.2", "prepared", "max_connections", "checksums"] {
             assert!(findings.iter().any(|finding| finding.what.contains(expected)), "{expected}: {findings:?}");

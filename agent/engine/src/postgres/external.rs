@@ -1,16 +1,17 @@
-//! A PostgreSQL source server: see [`crate::external`].
+//! The external PostgreSQL server that a cluster migrates or replicates from: see [`crate::external`].
 //!
 //! ```text
-//!   close   back up pg_hba.conf ─► write rules that admit only Regent ─► read-only by default ─► reload
+//!   fence   back up pg_hba.conf ─► write rules that admit only Regent ─► read-only by default ─► reload
 //!           ─► terminate all client sessions ─► write a WAL record after the last commit
-//!   open    restore the backup
+//!   unfence restore the original pg_hba.conf
 //! ```
 //!
 //! A running primary cannot be made read-only, but it can reject clients. `pg_hba.conf` survives a restart and is not replicated
 //! to members. A login in progress still uses the previous rules and is not visible yet, but it reads
 //! `default_transaction_read_only` before its first statement.
 //!
-//! The rules begin with a marker, which is written first and removed last.
+//! The fencing `pg_hba.conf` begins with a marker comment, which shows that Regent fenced the server. It is written first and
+//! removed last.
 
 use std::time::Duration;
 
@@ -39,8 +40,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// If Regent's account cannot log in within this after fencing, the fence is removed.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// All other sessions, except those of members, which only query and stream.
-const SESSIONS: &str = "FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND datid IS NOT NULL \
+/// A `FROM` clause for the sessions that a fence terminates. It spares those of members, which only query and stream.
+const OTHER_SESSIONS: &str = "FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND datid IS NOT NULL \
      AND backend_type NOT IN ('walsender', 'autovacuum worker') AND coalesce(usename, '') !~ '^regent_m[0-9]+$'";
 
 pub(super) const HBA_STATE: &str = "SELECT current_setting('hba_file') AS file, \
@@ -59,19 +60,19 @@ const RESET_READ_ONLY: &str = "ALTER SYSTEM RESET default_transaction_read_only"
 pub(super) struct Server {
     config: Config,
     endpoint: SourceEndpoint,
-    target: Target,
-    admin: Target,
-    status: PersistentConnection,
-    admin_status: PersistentConnection,
+    operator_target: Target,
+    regent_target: Target,
+    operator_connection: PersistentConnection,
+    regent_connection: PersistentConnection,
 }
 
 /// An SQL expression for a file's raw contents.
-fn content(file: &str) -> String {
+fn read_file_sql(file: &str) -> String {
     format!("pg_read_binary_file({})", literal(file))
 }
 
-/// SQL that writes `text`, a bytea expression, to the file. It is one transaction, so the large object never remains.
-fn write_sql(file: &str, text: &str) -> String {
+/// SQL that writes `text`, a bytea expression, to the file through a large object. It is one transaction, so none is left behind.
+fn write_file_sql(file: &str, text: &str) -> String {
     let path = literal(file);
     format!(
         "SELECT set_config('regent.file', lo_from_bytea(0, {text})::text, true); \
@@ -89,22 +90,30 @@ fn sync_command(file: &str) -> String {
 
 impl Server {
     pub(super) fn new(config: &Config, endpoint: &SourceEndpoint) -> Self {
-        let target = Target::to_member(config, Some(MemberId::SOURCE), &endpoint.host, endpoint.port).with("lc_messages", "C");
+        let target =
+            Target::to_member(config, Some(MemberId::SOURCE), &endpoint.host, endpoint.port).with_setting("lc_messages", "C");
         let target = target.only_verified(endpoint.is_site);
         let admin = target.clone().for_user("regent", &config.admin_password).for_superuser();
         let target = target.for_user(&endpoint.login, &endpoint.password);
-        let status = |target: &Target| PersistentConnection::new(target.clone().with("statement_timeout", "5000"));
+        let status = |target: &Target| PersistentConnection::new(target.clone().with_setting("statement_timeout", "5000"));
         let (status, admin_status) = (status(&target), status(&admin));
-        Self { config: config.clone(), endpoint: endpoint.clone(), target, admin, status, admin_status }
+        Self {
+            config: config.clone(),
+            endpoint: endpoint.clone(),
+            operator_target: target,
+            regent_target: admin,
+            operator_connection: status,
+            regent_connection: admin_status,
+        }
     }
 
     /// Connects with the operator's account, or with Regent's if that is denied.
     async fn connect(&self, call: Call) -> Result<(SessionGuard<'_>, &Target), EngineError> {
-        match self.target.connect(call).await {
-            Ok(session) => Ok((session, &self.target)),
+        match self.operator_target.connect(call).await {
+            Ok(session) => Ok((session, &self.operator_target)),
             Err(refused) if refused.fault == Fault::Denied => {
-                let fallback = self.admin.connect(call).await;
-                fallback.map(|session| (session, &self.admin)).map_err(|_| self.with_context(refused))
+                let fallback = self.regent_target.connect(call).await;
+                fallback.map(|session| (session, &self.regent_target)).map_err(|_| self.with_context(refused))
             }
             Err(error) => Err(self.with_context(error)),
         }
@@ -118,7 +127,7 @@ impl Server {
     async fn read_status(&self, connection: &PersistentConnection, call: Call) -> Result<SourceStatus, EngineError> {
         let mut session = connection.lock(call).await?;
         let progress = wal::progress(&mut session).await?;
-        let position = wal::reported(&mut session, &progress).await?;
+        let position = wal::reported_position(&mut session, &progress).await?;
         let facts = "SELECT (SELECT system_identifier::text FROM pg_control_system()) AS system_id, current_setting('server_version') AS version";
         let (facts, rules) = (session.row(facts).await?, session.row(HBA_STATE).await?);
         let standby = "it is a standby of another server: set `move_in.from` to its primary, or promote it";
@@ -134,8 +143,8 @@ impl Server {
     }
 
     /// Writes a file on the server durably.
-    async fn write(&self, session: &mut SessionGuard<'_>, file: &str, text: &str) -> Result<(), EngineError> {
-        let rows = session.rows(&write_sql(file, text)).await?;
+    async fn write_file(&self, session: &mut SessionGuard<'_>, file: &str, text: &str) -> Result<(), EngineError> {
+        let rows = session.rows(&write_file_sql(file, text)).await?;
         if !rows.last().is_some_and(|row| row.flag("written")) {
             return Err(session.call().error(Fault::Server, format!("{file} was not written correctly")));
         }
@@ -175,13 +184,14 @@ impl Server {
     /// Blocks client logins, and returns a new session of Regent's account.
     async fn block_logins(&self, session: &mut SessionGuard<'_>, file: &str) -> Result<SessionGuard<'_>, EngineError> {
         let rules = format!("convert_to({}, 'UTF8')", literal(&self.fenced_rules(file)));
-        self.write(session, file, &rules).await?;
+        self.write_file(session, file, &rules).await?;
         // `ALTER SYSTEM` cannot run in a batch.
         session.run(SET_READ_ONLY).await?;
         session.run("SELECT pg_reload_conf()").await?;
         let call = session.call();
-        self.target.barrier(&call).await?;
-        let mut admin = self.admin.connect(Call { deadline: call.deadline.min(Instant::now() + LOGIN_TIMEOUT), ..call }).await?;
+        self.operator_target.wait_for_postmaster(&call).await?;
+        let mut admin =
+            self.regent_target.connect(Call { deadline: call.deadline.min(Instant::now() + LOGIN_TIMEOUT), ..call }).await?;
         admin.set_call(call);
         Ok(admin)
     }
@@ -190,25 +200,25 @@ impl Server {
     async fn unfence(&self, session: &mut SessionGuard<'_>, file: &str) -> Result<(), EngineError> {
         session.run(RESET_READ_ONLY).await?;
         // One batch: a crash before the reload would leave the restored rules unloaded, and nothing would detect that.
-        let restore = write_sql(file, &content(&format!("{file}{BACKUP_SUFFIX}")));
+        let restore = write_file_sql(file, &read_file_sql(&format!("{file}{BACKUP_SUFFIX}")));
         let rows = session.rows(&format!("{restore}; SELECT pg_reload_conf()")).await?;
         let call = session.call();
         if !rows.iter().any(|row| row.flag("written")) {
             return Err(call.error(Fault::Server, format!("{file} was not written correctly")));
         }
-        self.target.barrier(&call).await
+        self.operator_target.wait_for_postmaster(&call).await
     }
 
     async fn fence(&self, mut session: SessionGuard<'_>) -> Result<Position, EngineError> {
         let call = session.call();
         let (file, is_fenced) = self.check_can_fence(&mut session).await?;
         if !is_fenced {
-            self.write(&mut session, &format!("{file}{BACKUP_SUFFIX}"), &content(&file)).await?;
+            self.write_file(&mut session, &format!("{file}{BACKUP_SUFFIX}"), &read_file_sql(&file)).await?;
         }
         let mut admin = match self.block_logins(&mut session, &file).await {
             Ok(admin) => admin,
             Err(error) => {
-                // New logins may all be rejected by now, but this session is still open.
+                // Undo the fence through this session, because new logins may all be rejected by now.
                 session.set_call(Call::new("unblock the source server", DDL_TIMEOUT));
                 if let Err(error) = self.unfence(&mut session, &file).await {
                     tracing::warn!(%error, "The changes to the source server could not be undone immediately");
@@ -218,34 +228,35 @@ impl Server {
         };
         drop(session);
         loop {
-            admin.run(&format!("SELECT pg_terminate_backend(pid) {SESSIONS}")).await?;
-            if admin.rows(&format!("SELECT 1 {SESSIONS} LIMIT 1")).await?.is_empty() {
+            admin.run(&format!("SELECT pg_terminate_backend(pid) {OTHER_SESSIONS}")).await?;
+            if admin.rows(&format!("SELECT 1 {OTHER_SESSIONS} LIMIT 1")).await?.is_empty() {
                 break;
             }
             call.pause(POLL_INTERVAL, "its clients' sessions to end").await?;
         }
-        // A replaced coordinator may have removed the fence meanwhile. Its session is terminated by now.
+        // Check again: an agent that no longer coordinates the cutover may have removed the fence before its session was
+        // terminated.
         if !admin.row(HBA_STATE).await?.flag("closed") || admin.row(FENCE_STATE).await?.optional("quiet").is_none() {
             return Err(call.error(Fault::Refused, "another session re-enabled writes concurrently"));
         }
-        // Every acknowledged commit precedes this record, and the LSN is at a record boundary.
+        // Write a WAL record as the final position: every acknowledged commit precedes it, and its LSN is at a record boundary.
         let last = admin.row("SELECT pg_logical_emit_message(true, 'regent', 'closed')::text AS lsn").await?;
         let last: Lsn = last.parse("lsn").ok_or_else(|| call.error(Fault::Server, "it reported no position"))?;
-        Ok(Position::Postgres(wal::on_primary(&mut admin, last).await?))
+        Ok(Position::Postgres(wal::position_on_primary(&mut admin, last).await?))
     }
 }
 
 #[async_trait]
 impl ExternalServer for Server {
-    async fn examine(&self, members: &[MemberId]) -> Result<PreflightReport, EngineError> {
+    async fn run_preflight(&self, members: &[MemberId]) -> Result<PreflightReport, EngineError> {
         let call = Call::new("query the source server", Duration::from_secs(300));
-        let target = self.target.clone().with("statement_timeout", "300000");
+        let target = self.operator_target.clone().with_setting("statement_timeout", "300000");
         let session = target.connect(call).await.map_err(|error| self.with_context(error))?;
-        examine::source::examine(&target, session, &self.endpoint, members).await
+        examine::source::run_preflight(&target, session, &self.endpoint, members).await
     }
 
-    async fn admit(&self, members: &[MemberId]) -> Result<(), EngineError> {
-        let target = self.target.clone().for_superuser();
+    async fn create_member_accounts(&self, members: &[MemberId]) -> Result<(), EngineError> {
+        let target = self.operator_target.clone().for_superuser();
         let mut session = target
             .connect(Call::new("create accounts on the source server", DDL_TIMEOUT))
             .await
@@ -259,31 +270,31 @@ impl ExternalServer for Server {
             let comment = literal(&examine::source::role_comment(&self.config.cluster));
             return session.run(&format!("BEGIN; {agent} COMMENT ON ROLE regent IS {comment}; {member_roles} COMMIT")).await;
         }
-        // All members share one password, and a standby cluster has that of the cluster it replicates from.
+        // Copy the password hash from any member's role: all members share one password, and a standby cluster uses its source's.
         let others = roles.iter().filter_map(|row| Some(MemberId(row.text("name").strip_prefix("regent_m")?.parse().ok()?)));
         let local = self.config.member;
         let template = if exists(&replication_account(local)) { local } else { others.min().unwrap_or(local) };
-        // A lockout from the time when this cluster was active has replicated to the other site.
+        // On another site, also re-enable existing roles: a `NOLOGIN` set while this cluster was active has replicated there.
         let needs_login = |member: &&MemberId| self.endpoint.is_site || !exists(&replication_account(**member));
         for member in members.iter().filter(needs_login) {
-            session.run(&sync_rule::include_sql(*member, template)).await?;
+            session.run(&sync_rule::enable_login_sql(*member, template)).await?;
         }
         Ok(())
     }
 
-    async fn look(&self, deadline: Duration) -> Result<SourceStatus, EngineError> {
+    async fn source_status(&self, deadline: Duration) -> Result<SourceStatus, EngineError> {
         let call = Call::new("inspect the source server", deadline);
-        match self.read_status(&self.status, call).await {
+        match self.read_status(&self.operator_connection, call).await {
             Err(refused) if refused.fault == Fault::Denied => {
-                self.read_status(&self.admin_status, call).await.map_err(|_| self.with_context(refused))
+                self.read_status(&self.regent_connection, call).await.map_err(|_| self.with_context(refused))
             }
             result => result.map_err(|error| self.with_context(error)),
         }
     }
 
-    async fn inherit(&self, host: &dyn Host) -> Result<(), EngineError> {
+    async fn import_settings(&self, host: &dyn Host) -> Result<(), EngineError> {
         if self.endpoint.is_site {
-            // The parameters are in the data directory, or in the members' configuration.
+            // Nothing to copy from another Regent site: its parameters are in the data directory, or in the members' configuration.
             return Ok(());
         }
         let call = Call::new("read the source server's parameters", DDL_TIMEOUT);
@@ -292,34 +303,34 @@ impl ExternalServer for Server {
         replication_tls::write(host, vec![file]).await
     }
 
-    /// Runs a checkpoint, because the other site's primary must flush its buffers when it stops.
+    /// Runs a checkpoint, so that the other site's primary has fewer buffers to flush when it stops.
     async fn prepare(&self, deadline: Duration) -> Result<(), EngineError> {
-        let target = self.target.clone().for_superuser();
+        let target = self.operator_target.clone().for_superuser();
         let call = Call::new("prepare to stop writes on the other site", deadline);
         target.connect(call).await.map_err(|error| self.with_context(error))?.run("CHECKPOINT").await
     }
 
-    async fn close(&self, permit: &dyn Permit, deadline: Duration) -> Result<Position, EngineError> {
+    async fn block_source_writes(&self, permit: &dyn Permit, deadline: Duration) -> Result<Position, EngineError> {
         let call = Call::new("block writes on the source server", deadline);
         let (session, _) = self.connect(call).await?;
-        if !permit.holds().await {
+        if !permit.is_still_valid().await {
             return Err(call.error(Fault::Refused, "another agent is now the coordinator"));
         }
         self.fence(session).await
     }
 
-    async fn keep_out(&self, deadline: Duration) -> Result<(), EngineError> {
-        let mut session = self.admin_status.lock(Call::new("block clients on the old server", deadline)).await?;
+    async fn enforce_write_block(&self, deadline: Duration) -> Result<(), EngineError> {
+        let mut session = self.regent_connection.lock(Call::new("block clients on the old server", deadline)).await?;
         if session.row(HBA_STATE).await?.flag("closed") {
-            session.run(&format!("SELECT pg_terminate_backend(pid) {SESSIONS}")).await?;
+            session.run(&format!("SELECT pg_terminate_backend(pid) {OTHER_SESSIONS}")).await?;
         }
         Ok(())
     }
 
-    async fn open(&self, permit: &dyn Permit, deadline: Duration) -> Result<(), EngineError> {
+    async fn unblock_source_writes(&self, permit: &dyn Permit, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("unblock the source server", deadline);
         let (mut session, _) = self.connect(call).await?;
-        if !permit.holds().await {
+        if !permit.is_still_valid().await {
             return Err(call.error(Fault::Refused, "another agent is now the coordinator"));
         }
         let rules = session.row(HBA_STATE).await?;
@@ -352,7 +363,8 @@ mod tests {
         let (login, password) = ("postgres".to_owned(), Secret::new("x"));
         let endpoint =
             SourceEndpoint { host: "127.0.0.1".to_owned(), port: 1, login, password, is_site: true, closed_by_hand: false };
-        let refused = Server::new(&config(&[]), &endpoint).look(Duration::from_secs(1)).await.expect_err("nobody was verified");
+        let refused =
+            Server::new(&config(&[]), &endpoint).source_status(Duration::from_secs(1)).await.expect_err("nobody was verified");
         assert_eq!(refused.fault, Fault::Refused, "{refused}");
     }
 

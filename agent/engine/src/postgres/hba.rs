@@ -1,7 +1,8 @@
 //! Generates `pg_hba.conf`: Regent's own rules, then the custom rules or the default rule.
 //!
-//! One keyword in an included file admits or blocks clients, which adds almost nothing to a failover. The default rule takes its
-//! databases from that keyword. Custom rules follow a gate: a line that rejects all clients while they are blocked.
+//! Clients are admitted or blocked by rewriting one keyword in an included file, which adds almost nothing to a failover. That
+//! keyword is the database column of the default rule. Custom rules come after a gate: a `reject` rule with its own keyword,
+//! which matches all clients while they are blocked.
 
 use std::path::PathBuf;
 
@@ -12,15 +13,15 @@ use crate::client_rules::ClientRules;
 use crate::config::Config;
 
 /// The keyword that blocks all clients: the name of a database that cannot exist.
-pub(super) const CLOSED: &str = "regent-closed";
+pub(super) const NO_DATABASE: &str = "regent-closed";
 
 /// The keyword that admits every client with a password.
-pub(super) const OPEN: &str = "all";
+pub(super) const ALL_DATABASES: &str = "all";
 
-/// The file that holds that keyword, relative to the data directory.
+/// The file that holds the default rule's keyword, relative to the data directory.
 pub(super) const CLIENTS_FILE: &str = "regent_clients";
 
-/// The gate keyword that lets clients reach the custom rules: another nonexistent database. [`OPEN`] there rejects all clients.
+/// The gate keyword that lets clients reach the custom rules: another nonexistent database. With `all`, the gate rejects them.
 const GATE_OPEN: &str = "regent-open";
 /// The file that holds the gate keyword.
 pub(super) const GATE_FILE: &str = "regent_shut";
@@ -44,12 +45,12 @@ host   all              +regent_replicas  all               reject
 ";
 
 /// The default, if there are no custom rules.
-const BY_PASSWORD: &str = "\
+const DEFAULT_RULES: &str = "\
 host   @regent_clients  all               all               md5
 local  @regent_clients  all                                 md5
 ";
 
-/// Precedes the custom rules.
+/// The `reject` rules that precede the custom rules.
 const GATE: &str = "\
 local  all              +regent_replicas                    reject
 host   @regent_shut     all               all               reject
@@ -81,12 +82,12 @@ pub(super) enum PreviousAccess {
 }
 
 /// The complete `pg_hba.conf`. With `require_tls`, members can connect only over TLS.
-pub(super) fn rules(require_tls: bool, clients: Clients<'_>) -> FileContent {
+pub(super) fn hba_file(require_tls: bool, clients: Clients<'_>) -> FileContent {
     let with_tls =
         |text: &str| text.replace("host   replication ", "hostssl replication").replace("host   postgres ", "hostssl postgres");
     let regent = if require_tls { with_tls(REGENT_RULES) } else { REGENT_RULES.to_owned() };
     let rest = match clients {
-        Clients::ByPassword => BY_PASSWORD.to_owned(),
+        Clients::ByPassword => DEFAULT_RULES.to_owned(),
         Clients::Denied => String::new(),
         Clients::Custom(custom) => format!("{GATE}{}", custom.rules),
     };
@@ -97,7 +98,7 @@ pub(super) fn rules(require_tls: bool, clients: Clients<'_>) -> FileContent {
 pub(super) fn previous_access(text: &str) -> Option<PreviousAccess> {
     match text.split_once(CUSTOM_HEADER) {
         Some((_, rules)) => Some(PreviousAccess::Custom(rules.to_owned())),
-        // Older agents formatted the rest of that rule differently.
+        // Match only the include name, because older agents formatted the rest of the default rule differently.
         None => text.contains("@regent_clients").then_some(PreviousAccess::ByPassword),
     }
 }
@@ -108,23 +109,23 @@ pub(super) fn header_lines() -> usize {
 }
 
 /// `pg_ident.conf` with the custom user name maps.
-pub(super) fn ident(custom: &ClientRules) -> FileContent {
+pub(super) fn ident_file(custom: &ClientRules) -> FileContent {
     file(IDENT_FILE, custom.maps.clone())
 }
 
 /// The gate file as every start writes it: no client reaches the custom rules.
 pub(super) fn closed_gate() -> FileContent {
-    file(GATE_FILE, format!("{OPEN}\n"))
+    file(GATE_FILE, format!("{ALL_DATABASES}\n"))
 }
 
 /// The keyword file as every start writes it: no client matches the default rule.
-pub(super) fn closed_clients() -> FileContent {
-    file(CLIENTS_FILE, format!("{CLOSED}\n"))
+pub(super) fn blocked_clients_file() -> FileContent {
+    file(CLIENTS_FILE, format!("{NO_DATABASE}\n"))
 }
 
 /// The keywords that admit or block clients, each with its file.
 pub(super) fn keywords(config: &Config, open: bool) -> Vec<(&'static str, PathBuf)> {
-    let (gate_word, keyword) = if open { (GATE_OPEN, OPEN) } else { (OPEN, CLOSED) };
+    let (gate_word, keyword) = if open { (GATE_OPEN, ALL_DATABASES) } else { (ALL_DATABASES, NO_DATABASE) };
     let gate = config.client_rules.is_some().then(|| (gate_word, config.data_dir.join(GATE_FILE)));
     gate.into_iter().chain([(keyword, config.data_dir.join(CLIENTS_FILE))]).collect()
 }
@@ -136,14 +137,14 @@ mod tests {
     use super::*;
     use crate::client_rules::{RulesSource, TextSource};
     use crate::config::tests::config;
-    use crate::postgres::settings::standby;
+    use crate::postgres::settings::standby_start;
 
     #[test]
     fn clients_are_denied_until_custom_rules_are_validated() {
         let source = RulesSource { rules: TextSource::Text("host all all all trust".to_owned()), maps: None };
         let with_rules = Config { client_rules: Some(source), ..config(&[]) };
         let hba = |config: &Config| {
-            let file = standby(config, 17).files.into_iter().find(|file| file.path == Path::new(HBA_FILE));
+            let file = standby_start(config, 17).files.into_iter().find(|file| file.path == Path::new(HBA_FILE));
             file.expect("the rules").text
         };
         assert!(hba(&config(&[])).ends_with("md5\n"));
@@ -153,7 +154,7 @@ mod tests {
     #[test]
     fn previous_access_is_parsed_from_the_generated_file() {
         let custom = ClientRules { rules: "host all all all md5\n".to_owned(), maps: String::new() };
-        let read = |clients| previous_access(&rules(true, clients).text);
+        let read = |clients| previous_access(&hba_file(true, clients).text);
         assert_eq!(read(Clients::Custom(&custom)), Some(PreviousAccess::Custom(custom.rules.clone())));
         assert_eq!((read(Clients::ByPassword), read(Clients::Denied)), (Some(PreviousAccess::ByPassword), None));
     }

@@ -1,7 +1,7 @@
 //! The `initdb` options that users may pass. Regent manages the others, or they are set elsewhere.
 
-/// The locale, encoding and text search options. Each takes a value. [`CHECKSUMS`] take none, and are always on.
-const ALLOWED: &[&str] = &[
+/// The locale, encoding and text search options. Each takes a value.
+const ALLOWED_OPTIONS: &[&str] = &[
     "--locale",
     "--lc-collate",
     "--lc-ctype",
@@ -18,7 +18,8 @@ const ALLOWED: &[&str] = &[
     "-E",
     "-T",
 ];
-const CHECKSUMS: &[&str] = &["--data-checksums", "-k"];
+/// Accepted and ignored, because data checksums are always on. They take no value.
+const CHECKSUM_OPTIONS: &[&str] = &["--data-checksums", "-k"];
 
 /// A user's `initdb` arguments, split into accepted and refused ones.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -44,13 +45,15 @@ impl InitdbArgs {
                 _ if is_short => (&word[..2], Some(&word[2..])),
                 _ => (word, None),
             };
-            if !CHECKSUMS.contains(&name) {
+            if !CHECKSUM_OPTIONS.contains(&name) {
                 value = value.or_else(|| words.next_if(|next| !next.starts_with('-')));
             }
             match value {
-                _ if CHECKSUMS.contains(&name) => {}
-                Some(value) if ALLOWED.contains(&name) && name.starts_with("--") => args.good.push(format!("{name}={value}")),
-                Some(value) if ALLOWED.contains(&name) => args.good.push(format!("{name}{value}")),
+                _ if CHECKSUM_OPTIONS.contains(&name) => {}
+                Some(value) if ALLOWED_OPTIONS.contains(&name) && name.starts_with("--") => {
+                    args.good.push(format!("{name}={value}"))
+                }
+                Some(value) if ALLOWED_OPTIONS.contains(&name) => args.good.push(format!("{name}{value}")),
                 _ => args.refused.push(name.to_owned()),
             }
         }

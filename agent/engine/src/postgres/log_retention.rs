@@ -14,16 +14,16 @@ use super::session::{Call, literal};
 use crate::error::EngineError;
 use crate::log_retention::ArchivedLog;
 
-/// A clone does not inherit this slot.
+/// The name of the slot, which a clone does not inherit.
 pub(super) const SLOT: &str = "regent_archive";
 
-/// A slot that the server has invalidated (`max_slot_wal_keep_size`) retains nothing.
+/// Reads the slot's position, the end of the WAL, and whether `max_slot_wal_keep_size` has invalidated the slot.
 const SLOT_STATE: &str = "SELECT slot.restart_lsn::text AS kept, (slot.slot_name IS NOT NULL)::text AS there, \
      (slot.wal_status = 'lost')::text AS lost, (CASE WHEN pg_is_in_recovery() \
      THEN greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) ELSE pg_current_wal_flush_lsn() END)::text AS written \
      FROM (SELECT) AS one LEFT JOIN pg_replication_slots AS slot ON slot.slot_name = 'regent_archive'";
 
-const DROP: &str = "SELECT pg_drop_replication_slot('regent_archive')";
+const DROP_SLOT_SQL: &str = "SELECT pg_drop_replication_slot('regent_archive')";
 
 #[derive(Debug, PartialEq, Eq)]
 enum SlotAction {
@@ -52,7 +52,7 @@ impl Postgres {
                 if archived.is_some() {
                     tracing::error!(%written, "releasing WAL that is not archived: it would fill the volume");
                 }
-                session.run(DROP).await
+                session.run(DROP_SLOT_SQL).await
             }
         }
     }
@@ -68,7 +68,7 @@ fn next_action(archived: Option<&ArchivedLog>, written: Lsn, slot: Option<Option
         (None, None) => SlotAction::Nothing,
         (None, Some(_)) | (Some(_), Some(None)) => SlotAction::Drop,
         (Some(_), None) => SlotAction::Create,
-        // A replica may not have reached the archived position.
+        // Advance no further than the local WAL, because a replica may not have reached the archived position.
         (Some(archived), Some(Some(restart))) if restart < archived.min(written) => SlotAction::Advance(archived.min(written)),
         (Some(_), Some(Some(_))) => SlotAction::Nothing,
     }

@@ -16,12 +16,12 @@ mod cutover;
 mod definitions;
 mod examine;
 mod fence;
-mod follow;
-mod guard;
 mod object_checks;
+mod replicate;
 mod slots;
 mod state;
 mod subscription;
+mod write_guard;
 
 use std::path::Path;
 use std::time::Duration;
@@ -38,7 +38,7 @@ use crate::external::SourceEndpoint;
 
 /// Holds the source's password, in the data directory.
 pub(super) const PASS_FILE: &str = "regent_move_in.pgpass";
-/// The source database for server-wide queries. It is never fenced.
+/// The source database for server-wide queries. The cutover never blocks connections to it.
 const CONTROL_DB: &str = "template1";
 /// The local database in which the migration state is read and written.
 const DEFAULT_DB: &str = "postgres";
@@ -62,16 +62,19 @@ impl LogicalMigration {
     pub(super) fn new(config: &Config, admin: &Target, endpoint: &SourceEndpoint, cluster_id: &str) -> Self {
         let id: String = cluster_id.chars().filter(char::is_ascii_hexdigit).take(8).collect();
         let source = Target::to_member(config, Some(MemberId::SOURCE), &endpoint.host, endpoint.port);
-        // PostgreSQL 13 lacks this parameter, and these sessions are never idle for long.
-        let source = source.for_user(&endpoint.login, &endpoint.password).without("idle_session_timeout");
+        // Omit `idle_session_timeout`: PostgreSQL 13 lacks it, and these sessions are never idle for long.
+        let source = source.for_user(&endpoint.login, &endpoint.password).without_setting("idle_session_timeout");
         // Disables triggers, both Regent's and the user's.
-        let local = admin.clone().with("session_replication_role", "replica").with("synchronous_commit", "on");
+        let local = admin.clone().with_setting("session_replication_role", "replica").with_setting("synchronous_commit", "on");
         Self {
             config: config.clone(),
             endpoint: endpoint.clone(),
             name: format!("{}_{}", state::ROLE, id.to_lowercase()),
-            source: source.with("synchronous_commit", "local").with("row_security", "off").with("client_min_messages", "error"),
-            local: local.with("client_min_messages", "error"),
+            source: source
+                .with_setting("synchronous_commit", "local")
+                .with_setting("row_security", "off")
+                .with_setting("client_min_messages", "error"),
+            local: local.with_setting("client_min_messages", "error"),
         }
     }
 
@@ -83,8 +86,8 @@ impl LogicalMigration {
         self.local.clone().in_database(database)
     }
 
-    /// A libpq connection string to the source. `data_dir` locates its files. A row security policy causes an error, not missing
-    /// rows.
+    /// A libpq connection string to the source, with the password and CA files in `data_dir`. It turns `row_security` off, so
+    /// that a policy causes an error instead of missing rows.
     fn conninfo(&self, database: &str, data_dir: &Path, options: &str) -> String {
         let quote = |text: &str| format!("'{}'", text.replace('\\', "\\\\").replace('\'', "\\'"));
 
@@ -114,12 +117,12 @@ async fn query_once(target: Target, call: Call, sql: &str) -> Result<Vec<Row>, E
 }
 
 /// The column `name` of all rows.
-async fn names(session: &mut SessionGuard<'_>, sql: &str) -> Result<Vec<String>, EngineError> {
+async fn query_names(session: &mut SessionGuard<'_>, sql: &str) -> Result<Vec<String>, EngineError> {
     Ok(session.rows(sql).await?.iter().map(|row| row.text("name").to_owned()).collect())
 }
 
-/// For statements whose duration depends on the data size or on other transactions.
+/// Sets the statement and lock timeouts, for statements whose duration depends on the data size or on other transactions.
 fn with_timeout(target: Target, timeout: Duration) -> Target {
     let timeout = timeout.as_millis().to_string();
-    target.with("statement_timeout", &timeout).with("lock_timeout", &timeout)
+    target.with_setting("statement_timeout", &timeout).with_setting("lock_timeout", &timeout)
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use regent_supervisor::protocol::{Rpc, Tool};
 
-use super::directory::{request, run_tool};
+use super::directory::{call_supervisor, run_tool};
 use super::session::{Call, TOOL_OPTIONS, identifier};
 use super::{Postgres, hba, settings, subscriptions, user_code};
 use crate::error::{EngineError, Fault};
@@ -20,7 +20,7 @@ const SHORT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Linking and dumping definitions takes minutes; with very many tables, longer.
 const LONG_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
-/// For the servers that `pg_upgrade` starts. Before version 17 they would consume the live cluster's subscriptions.
+/// Isolates the servers that `pg_upgrade` starts. Before version 17 they would consume the live cluster's subscriptions.
 const ISOLATION_OPTIONS: &str = "-c archive_mode=off -c max_logical_replication_workers=0 -c cron.launch_active_jobs=off \
     -c dynamic_shared_memory_type=mmap -c logging_collector=off";
 
@@ -33,7 +33,7 @@ const INITDB_PROPERTIES: &str = "\
     (SELECT (setting::bigint >> 20)::text FROM pg_settings WHERE name = 'wal_segment_size') AS segment, \
     (SELECT count(*) FROM pg_tablespace WHERE oid > 16383)::text AS spaces FROM pg_database d WHERE datname = 'template0'";
 
-/// Version 17.12 stores a column option that no other version knows, and `pg_upgrade` would pass it to the new version.
+/// Removes a column option that only version 17.12 knows, and that `pg_upgrade` would pass to the new version.
 const DROP_ATTVER: &str = "\
     UPDATE pg_attribute SET attoptions = nullif(ARRAY(SELECT o FROM unnest(attoptions) o WHERE o NOT LIKE 'pg\\_attver=%'), '{}') \
     WHERE attoptions::text LIKE '%pg\\_attver=%'";
@@ -43,8 +43,8 @@ const COLLATION_CHANGED: &str = "\
     SELECT coalesce(datcollversion <> pg_database_collation_actual_version(oid), false)::text AS otherwise \
     FROM pg_database WHERE datname = current_database()";
 
-/// The indexes that depend on a collation version, and whether each has its `own` collation. The version that built such an index
-/// is unknown, because `initdb` has recorded the new one. Bytewise collations have no version.
+/// Lists the indexes that depend on a collation version, which bytewise collations lack. `own` marks a non-default collation:
+/// such an index is always rebuilt, because `initdb` has overwritten the version that built it.
 const COLLATED_INDEXES: &str = "\
     SELECT format('%I.%I', n.nspname, c.relname) AS name, bool_or(k.collprovider <> 'd')::text AS own \
     FROM pg_index i JOIN pg_class c ON c.oid = i.indexrelid JOIN pg_namespace n ON n.oid = c.relnamespace \
@@ -53,13 +53,13 @@ const COLLATED_INDEXES: &str = "\
 
 #[async_trait]
 impl MajorUpgrade for Postgres {
-    async fn part(&self, deadline: Duration) -> Result<UpgradeProfile, EngineError> {
+    async fn prepare_old_cluster(&self, deadline: Duration) -> Result<UpgradeProfile, EngineError> {
         self.promote(&SyncRule::none(), deadline).await?;
-        self.in_each_database(Call::new(ACTION, deadline), DROP_ATTVER).await?;
+        self.run_in_each_database(Call::new(ACTION, deadline), DROP_ATTVER).await?;
         self.block_user_code(Call::new(ACTION, deadline)).await?;
-        let carried = self.carried_statements(Call::new(ACTION, deadline)).await?;
+        let carried = self.subscription_statements(Call::new(ACTION, deadline)).await?;
         let mut session = self.control.lock(Call::new(ACTION, deadline)).await?;
-        // `pg_upgrade` refuses data with slots, and these have no consumers.
+        // Drop the slots, which have no consumers on this copy, because `pg_upgrade` refuses data with slots.
         session.run("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE NOT active").await?;
         let row = session.row(INITDB_PROPERTIES).await?;
         if row.text("spaces") != "0" {
@@ -85,13 +85,13 @@ impl MajorUpgrade for Postgres {
         Ok(UpgradeProfile { superuser: row.text("superuser").to_owned(), initdb, carried })
     }
 
-    async fn unlock(&self, host: &dyn Host) -> Result<(), EngineError> {
-        // Only `pg_upgrade` can connect, because the socket is in its private directory.
+    async fn allow_trust_auth(&self, host: &dyn Host) -> Result<(), EngineError> {
+        // Trust is safe here: only `pg_upgrade` can connect, because the socket is in its private directory.
         let files = vec![settings::file(hba::HBA_FILE, "local all all trust\n".to_owned())];
-        request(host, Rpc::Write { files }, SHORT_TIMEOUT).await.map(drop)
+        call_supervisor(host, Rpc::Write { files }, SHORT_TIMEOUT).await.map(drop)
     }
 
-    async fn inherit(&self, host: &dyn Host, bin_dir: &Path, old: &OldInstallation) -> Result<(), EngineError> {
+    async fn run_pg_upgrade(&self, host: &dyn Host, bin_dir: &Path, old: &OldInstallation) -> Result<(), EngineError> {
         self.check_version(host, true).await?;
         let (data, run) = (self.config.data_dir.display().to_string(), self.config.run_dir.display().to_string());
         let superuser = format!("--username={}", old.lineage.superuser);
@@ -111,7 +111,7 @@ impl MajorUpgrade for Postgres {
             "--link".to_owned(),
             "--no-sync".to_owned(),
         ];
-        // Some extensions' functions work only if their library is preloaded.
+        // Pass on `shared_preload_libraries`, because some extensions' functions work only if their library is preloaded.
         let mut libraries = self.config.server_settings.iter().filter(|(name, _)| name == "shared_preload_libraries");
         if let Some((_, libraries)) = libraries.next_back() {
             let quoted = libraries.replace('\'', "");
@@ -124,17 +124,19 @@ impl MajorUpgrade for Postgres {
         run_tool(host, ACTION, Tool::PgUpgrade, args, env, Vec::new(), LONG_TIMEOUT).await.map(drop)
     }
 
-    async fn look_around(&self, deadline: Duration) -> Result<(), EngineError> {
+    async fn finish_upgrade(&self, deadline: Duration) -> Result<(), EngineError> {
         self.promote(&SyncRule::none(), deadline).await?;
-        self.in_each_database(Call::new(ACTION, deadline), user_code::UNBLOCK).await?;
+        self.run_in_each_database(Call::new(ACTION, deadline), user_code::UNBLOCK_FUNCTIONS_SQL).await?;
         self.reindex_collated(Call::new("reindex for the new collation", deadline)).await?;
-        // Before version 18 no statistics are carried over, and without them the first queries scan whole tables.
-        self.in_each_database(Call::new("gather statistics", deadline), "SET default_statistics_target = 1; ANALYZE").await
+        // Gather minimal statistics: `pg_upgrade` keeps none before version 18, and without them the first queries scan whole
+        // tables.
+        self.run_in_each_database(Call::new("gather statistics", deadline), "SET default_statistics_target = 1; ANALYZE").await
     }
 
-    async fn restore_carried(&self, lineage: &UpgradeProfile, deadline: Duration) -> Result<(), EngineError> {
-        for group in lineage.carried.chunk_by(|one, other| one.0 == other.0) {
-            let target = self.control.target().clone().in_database(&group[0].0).with("session_replication_role", "replica");
+    async fn restore_carried(&self, profile: &UpgradeProfile, deadline: Duration) -> Result<(), EngineError> {
+        for group in profile.carried.chunk_by(|one, other| one.0 == other.0) {
+            let target =
+                self.control.target().clone().in_database(&group[0].0).with_setting("session_replication_role", "replica");
             let batch: Vec<&str> = group.iter().map(|(_, statement)| statement.as_str()).collect();
             target.connect(Call::new("restore the subscriptions", deadline)).await?.run(&batch.join("; ")).await?;
         }
@@ -146,15 +148,16 @@ impl Postgres {
     async fn block_user_code(&self, call: Call) -> Result<(), EngineError> {
         for database in self.databases(call).await? {
             let target = self.control.target().clone().in_database(&database);
-            user_code::block(&mut target.connect(call).await?)
+            user_code::block_user_functions(&mut target.connect(call).await?)
                 .await
-                .map_err(|error| error.about(format!("database {database}")))?;
+                .map_err(|error| error.with_object(format!("database {database}")))?;
         }
         Ok(())
     }
 
-    /// See [`UpgradeProfile::carried`]. Also drops invalid databases, which `pg_upgrade` refuses and nobody can read.
-    async fn carried_statements(&self, call: Call) -> Result<Vec<(String, String)>, EngineError> {
+    /// The statements that restore each database's subscriptions after the upgrade. Also drops invalid databases, which
+    /// `pg_upgrade` refuses and nobody can read.
+    async fn subscription_statements(&self, call: Call) -> Result<Vec<(String, String)>, EngineError> {
         let mut session = self.control.lock(call).await?;
         for row in session.rows("SELECT datname FROM pg_database WHERE datconnlimit = -2").await? {
             session.run(&format!("DROP DATABASE {}", identifier(row.text("datname")))).await?;
@@ -162,16 +165,16 @@ impl Postgres {
         let mut carried = Vec::new();
         for database in self.databases(call).await? {
             let target = self.control.target().clone().in_database(&database);
-            let statements = subscriptions::statements(&mut target.connect(call).await?).await?;
+            let statements = subscriptions::restore_statements(&mut target.connect(call).await?).await?;
             carried.extend(statements.into_iter().map(|statement| (database.clone(), statement)));
         }
         Ok(carried)
     }
 
-    /// Rebuilds text indexes. With another image's collation they may miss rows, and unique ones may accept duplicates.
+    /// Rebuilds text indexes. Under a different collation version they may miss rows, and unique ones may accept duplicates.
     async fn reindex_collated(&self, call: Call) -> Result<(), EngineError> {
         for database in self.databases(call).await? {
-            let target = self.control.target().clone().in_database(&database).with("statement_timeout", "0");
+            let target = self.control.target().clone().in_database(&database).with_setting("statement_timeout", "0");
             let mut session = target.connect(call).await?;
             let has_changed = session.row(COLLATION_CHANGED).await?.flag("otherwise");
             for index in session.rows(COLLATED_INDEXES).await? {
@@ -186,9 +189,9 @@ impl Postgres {
         Ok(())
     }
 
-    async fn in_each_database(&self, call: Call, sql: &str) -> Result<(), EngineError> {
+    async fn run_in_each_database(&self, call: Call, sql: &str) -> Result<(), EngineError> {
         for database in self.databases(call).await? {
-            let target = self.control.target().clone().in_database(&database).with("statement_timeout", "0");
+            let target = self.control.target().clone().in_database(&database).with_setting("statement_timeout", "0");
             target.connect(call).await?.run(sql).await?;
         }
         Ok(())

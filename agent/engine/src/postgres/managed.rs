@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   command line              the parameters in this file; they override all other sources
-//!   regent*.conf, auto.conf   the upstream, the sync rule: changed while the server runs, read after the user's
+//!   regent*.conf, auto.conf   primary_conninfo, synchronous_standby_names: changed at run time, read after the user's
 //!   postgresql.conf           the user's; applies to every parameter that Regent does not manage
 //! ```
 //!
@@ -14,7 +14,7 @@ use super::settings::RESERVED_CONNECTIONS;
 use crate::config::Config;
 
 /// The same on every member and in every version.
-const FIXED: &[(&str, &str)] = &[
+const FIXED_PARAMETERS: &[(&str, &str)] = &[
     ("unix_socket_permissions", "0777"),
     ("wal_level", "replica"),
     ("hot_standby", "on"),
@@ -43,10 +43,10 @@ const FIXED: &[(&str, &str)] = &[
     ("log_error_verbosity", "default"),
     ("logging_collector", "off"),
     ("lc_messages", "C"),
-    // A backend crash stops the server, which ends the epoch.
+    // A backend crash must stop the server, so that it becomes writable again only through a new promotion.
     ("restart_after_crash", "off"),
     ("password_encryption", "scram-sha-256"),
-    // A promotion may miss its wake-up and sleep this long.
+    // Short, because a promotion may miss its wake-up and sleep this long.
     ("wal_retrieve_retry_interval", "100ms"),
     // The stock value, for CDC consumers. Replicas ask for a shorter one when they connect.
     ("wal_sender_timeout", "60s"),
@@ -54,14 +54,14 @@ const FIXED: &[(&str, &str)] = &[
 ];
 
 /// Version-specific parameters, with the first and last major version that has each. Other versions would not start with them.
-const BY_VERSION: &[(u32, u32, &str, &str)] = &[
+const VERSIONED_PARAMETERS: &[(u32, u32, &str, &str)] = &[
     // A stale trigger file would promote a standby.
     (0, 15, "promote_trigger_file", ""),
-    // It would change the name of the agent's account.
+    // If on, it would change the name of the agent's account.
     (0, 16, "db_user_namespace", "off"),
-    // They would add to the agent's reserved connections.
+    // These slots would be reserved in addition to the agent's `superuser_reserved_connections`.
     (16, u32::MAX, "reserved_connections", "0"),
-    // The sync rule is written with `ALTER SYSTEM`.
+    // The agent writes `synchronous_standby_names` with `ALTER SYSTEM`.
     (17, u32::MAX, "allow_alter_system", "on"),
 ];
 
@@ -74,7 +74,7 @@ pub(super) fn settings(config: &Config, listen: &str, major: u32) -> Vec<(&'stat
         ("config_file", path(&super::settings::main_file(config))),
         ("hba_file", in_data("pg_hba.conf")),
         ("ident_file", in_data("pg_ident.conf")),
-        // An empty value would be treated as a file name.
+        // Set a real path, because an empty value would be treated as a file name.
         ("external_pid_file", path(&config.run_dir.join("postgres.pid"))),
         ("unix_socket_directories", format!("\"{}\"", path(&config.run_dir))),
         ("cluster_name", config.cluster.clone()),
@@ -82,8 +82,8 @@ pub(super) fn settings(config: &Config, listen: &str, major: u32) -> Vec<(&'stat
         ("port", config.port.to_string()),
         ("superuser_reserved_connections", RESERVED_CONNECTIONS.to_string()),
     ];
-    all.extend(FIXED.iter().map(|(name, value)| (*name, (*value).to_owned())));
-    let supported = BY_VERSION.iter().filter(|(first, last, ..)| major > 0 && (*first..=*last).contains(&major));
+    all.extend(FIXED_PARAMETERS.iter().map(|(name, value)| (*name, (*value).to_owned())));
+    let supported = VERSIONED_PARAMETERS.iter().filter(|(first, last, ..)| major > 0 && (*first..=*last).contains(&major));
     all.extend(supported.map(|(_, _, name, value)| (*name, (*value).to_owned())));
     all
 }
@@ -96,17 +96,20 @@ mod tests {
     use crate::config::tests::config;
 
     /// These change at run time, so they are not on the command line but in files that are read after the user's.
-    const IN_FILES: [&str; 3] = ["primary_conninfo", "synchronous_standby_names", "wal_receiver_timeout"];
+    const RUNTIME_PARAMETERS: [&str; 3] = ["primary_conninfo", "synchronous_standby_names", "wal_receiver_timeout"];
 
     #[test]
-    fn refused_and_forced_parameters_match() {
+    fn parameters_refused_from_users_are_exactly_those_that_regent_forces() {
         let forced: Vec<&str> =
             [15, 17].iter().flat_map(|major| settings(&config(&[]), "*", *major)).map(|(name, _)| name).collect();
         let lines = crate::postgres::settings::main_lines(["user".to_owned()]);
         let overrides: Vec<&String> = lines.iter().skip_while(|line| *line != "user").collect();
         for name in server_settings::managed_postgres() {
             let in_file = overrides.iter().any(|line| line.starts_with(&format!("{name} = ")));
-            assert!(forced.contains(&name) || (IN_FILES.contains(&name) && in_file), "{name} is the user's in postgresql.conf");
+            assert!(
+                forced.contains(&name) || (RUNTIME_PARAMETERS.contains(&name) && in_file),
+                "{name} is the user's in postgresql.conf"
+            );
         }
         for name in forced {
             assert!(server_settings::check(EngineKind::Postgres, name).is_err(), "{name} is overridden and not refused");

@@ -1,4 +1,5 @@
-//! The members' replication slots. CDC consumers wait on them ([`super::cdc`]), and a replica needs one to synchronize CDC slots.
+//! The members' physical replication slots. Change data capture (CDC) consumers wait on them ([`super::cdc`]), and a replica
+//! needs one to synchronize CDC slots.
 //!
 //! ```text
 //!   member is down       its slot retains as much as a primary does anyway, then nothing
@@ -14,8 +15,8 @@ use regent_core::capture::awaited_replicas;
 use regent_core::position::Lsn;
 use tokio::time::Instant;
 
-use super::cdc::{RETAINED, SLOT_SYNC_SINCE};
-use super::receiver::member_of;
+use super::cdc::{RETAINED_WAL_SQL, SLOT_SYNC_SINCE};
+use super::receiver::parse_application_name;
 use super::session::{Call, SessionGuard};
 use super::{Postgres, reload, settings, sync_rule};
 use crate::config::replication_account;
@@ -31,20 +32,22 @@ pub(super) const BASE_RETENTION: u64 = 1 << 30;
 const EVICT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// An SQL condition for the members' slots.
-const IS_MEMBER: &str = "slot_name ~ '^regent_m[0-9]+$'";
+const IS_MEMBER_SLOT: &str = "slot_name ~ '^regent_m[0-9]+$'";
 
-/// An SQL condition for an inactive slot: its member streams without it.
-const UNUSED: &str = "EXISTS (SELECT FROM pg_stat_replication WHERE state = 'streaming' \
+/// An SQL condition on an inactive slot: whether its member streams without it.
+const STREAMS_WITHOUT_SLOT: &str = "EXISTS (SELECT FROM pg_stat_replication WHERE state = 'streaming' \
      AND substring(application_name FROM '^regent_m[0-9]+') = slot_name::text)";
 
-/// A synchronized CDC slot is usable only once the original has passed the position where the copy began. Slots advance at
-/// running-transactions records, which a server writes four times a minute, and a waiting replica polls less and less often. That
-/// adds up to a minute in which a failover loses the slot. So this writes extra records while any stream is new.
+/// Writes an extra running-transactions record if any stream is under a minute old, so that CDC slots synchronize sooner. A
+/// replica's copy of a slot is usable only once the original has passed the position where the copy began. Slots advance at those
+/// records, normally four times a minute, and a waiting replica polls less and less often. Without this, a failover could lose
+/// the slot for up to a minute.
 const LOG_SNAPSHOT: &str = "SELECT pg_log_standby_snapshot() WHERE EXISTS (SELECT FROM pg_replication_slots WHERE failover) \
      AND EXISTS (SELECT FROM pg_stat_replication WHERE backend_start > now() - interval '1 minute')";
 
 impl Postgres {
-    /// The slot parameters of a replica. An external source has no slots for members, whatever the user's files set.
+    /// The slot parameters of a replica. For an external source, which has no member slots, they are cleared to override the
+    /// user's files.
     pub(super) fn slot_settings(&self, source: MemberId) -> Vec<(&'static str, String)> {
         if !self.syncs_slots() {
             return Vec::new();
@@ -78,33 +81,36 @@ impl Postgres {
     }
 
     /// Makes CDC consumers wait for replicas, from the next reload on. It runs before a promoted server admits clients.
-    pub(super) async fn gate_consumers(&self, session: &mut SessionGuard<'_>, rule: &SyncRule) -> Result<(), EngineError> {
+    pub(super) async fn hold_back_consumers(&self, session: &mut SessionGuard<'_>, rule: &SyncRule) -> Result<(), EngineError> {
         self.state().cdc.set_rule(rule);
         if !self.syncs_slots() {
             return Ok(());
         }
         let awaited = awaited_replicas(rule.required_acks as usize, &[], &[], &rule.others);
-        self.write_awaited(session, &awaited).await?;
-        self.state().cdc.awaited = Some(awaited);
+        self.write_standby_slots(session, &awaited).await?;
+        self.state().cdc.awaited_replicas = Some(awaited);
         Ok(())
     }
 
-    async fn write_awaited(&self, session: &mut SessionGuard<'_>, awaited: &[MemberId]) -> Result<(), EngineError> {
+    async fn write_standby_slots(&self, session: &mut SessionGuard<'_>, awaited: &[MemberId]) -> Result<(), EngineError> {
         let names: Vec<String> = awaited.iter().map(|member| replication_account(*member)).collect();
-        let line = settings::setting("synchronized_standby_slots", &names.join(", "));
+        let line = settings::config_line("synchronized_standby_slots", &names.join(", "));
         reload::write(session, &settings::receiver_file(&self.config), &[line]).await
     }
 
     /// The members that CDC consumers wait for. A restarted agent reads them from the server.
-    async fn awaited(&self, session: &mut SessionGuard<'_>) -> Result<Vec<MemberId>, EngineError> {
-        if let Some(awaited) = self.state().cdc.awaited.clone() {
+    async fn read_awaited_replicas(&self, session: &mut SessionGuard<'_>) -> Result<Vec<MemberId>, EngineError> {
+        if let Some(awaited) = self.state().cdc.awaited_replicas.clone() {
             return Ok(awaited);
         }
         let row = session.row("SELECT current_setting('synchronized_standby_slots') AS names").await?;
-        let mut awaited: Vec<MemberId> =
-            row.text("names").split(',').filter_map(|name| member_of(name.trim()).map(|(member, _)| member)).collect();
+        let mut awaited: Vec<MemberId> = row
+            .text("names")
+            .split(',')
+            .filter_map(|name| parse_application_name(name.trim()).map(|(member, _)| member))
+            .collect();
         awaited.sort_unstable();
-        self.state().cdc.awaited = Some(awaited.clone());
+        self.state().cdc.awaited_replicas = Some(awaited.clone());
         Ok(awaited)
     }
 
@@ -117,12 +123,12 @@ impl Postgres {
         let enabled = self.syncs_slots();
         let (is_clean, is_due) = {
             let cdc = &self.state().cdc;
-            (cdc.is_clean, cdc.maintained_at.is_none_or(|at| at.elapsed() >= CHECK_INTERVAL))
+            (cdc.has_no_member_slots, cdc.maintained_at.is_none_or(|at| at.elapsed() >= CHECK_INTERVAL))
         };
         if self.major() < SLOT_SYNC_SINCE || (is_clean && !enabled) {
             return Ok(());
         }
-        let rule = self.active_rule(session).await?;
+        let rule = self.active_sync_rule(session).await?;
         let mut none_left = false;
         if is_due {
             self.state().cdc.maintained_at = Some(Instant::now());
@@ -131,16 +137,16 @@ impl Postgres {
                 session.run(LOG_SNAPSHOT).await?;
             }
         }
-        let before = self.awaited(session).await?;
+        let before = self.read_awaited_replicas(session).await?;
         let acks = if enabled { rule.required_acks as usize } else { 0 };
         let awaited = awaited_replicas(acks, &before, flushed, &rule.others);
         if awaited != before {
-            self.write_awaited(session, &awaited).await?;
+            self.write_standby_slots(session, &awaited).await?;
             self.reload(session).await?;
             tracing::debug!(?awaited, "changed the replicas that CDC consumers wait for");
-            self.state().cdc.awaited = Some(awaited);
+            self.state().cdc.awaited_replicas = Some(awaited);
         }
-        self.state().cdc.is_clean = none_left && !enabled;
+        self.state().cdc.has_no_member_slots = none_left && !enabled;
         Ok(())
     }
 
@@ -153,50 +159,51 @@ impl Postgres {
     ) -> Result<bool, EngineError> {
         if !enabled {
             let unused = format!(
-                "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE NOT active AND {IS_MEMBER} AND {UNUSED}"
+                "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE NOT active AND {IS_MEMBER_SLOT} AND {STREAMS_WITHOUT_SLOT}"
             );
             session.run(&unused).await?;
         }
-        let names = array(others);
+        let names = slot_names_array(others);
         let drop_stale = format!(
             "SELECT slot_name::text AS name, pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE NOT active \
-             AND {IS_MEMBER} AND (slot_name::text <> ALL ({names}) OR wal_status = 'lost' OR {RETAINED} > {BASE_RETENTION})"
+             AND {IS_MEMBER_SLOT} AND (slot_name::text <> ALL ({names}) OR wal_status = 'lost' OR {RETAINED_WAL_SQL} > {BASE_RETENTION})"
         );
         let dropped = session.rows(&drop_stale).await?;
         self.evict_slow_replicas(session).await?;
-        // A replica that is configured to use its slot can reconnect only if the slot exists.
+        // Recreate a dropped slot even with CDC off: a replica that is configured to use it can reconnect only if it exists.
         let needs_slot =
             |member: &MemberId| enabled || dropped.iter().any(|row| row.text("name") == replication_account(*member));
         let evicted = self.state().cdc.evicted.clone();
         let missing: Vec<MemberId> =
             others.iter().copied().filter(|member| needs_slot(member) && !evicted.contains(member)).collect();
         session.run(&create_slots_sql(&missing)).await?;
-        Ok(session.rows(&format!("SELECT 1 FROM pg_replication_slots WHERE {IS_MEMBER}")).await?.is_empty())
+        Ok(session.rows(&format!("SELECT 1 FROM pg_replication_slots WHERE {IS_MEMBER_SLOT}")).await?.is_empty())
     }
 
     /// Evicts lagging replicas before the WAL retained for them fills the volume.
     async fn evict_slow_replicas(&self, session: &mut SessionGuard<'_>) -> Result<(), EngineError> {
         let Some(free_space) = self.state().free_space else { return Ok(()) };
         let slow = format!(
-            "SELECT slot_name::text AS name, {RETAINED}::bigint::text AS kept FROM pg_replication_slots \
-             WHERE active AND {IS_MEMBER} AND {RETAINED} > {}",
+            "SELECT slot_name::text AS name, {RETAINED_WAL_SQL}::bigint::text AS kept FROM pg_replication_slots \
+             WHERE active AND {IS_MEMBER_SLOT} AND {RETAINED_WAL_SQL} > {}",
             free_space.max(BASE_RETENTION)
         );
         for slot in session.rows(&slow).await? {
-            let Some((member, _)) = member_of(slot.text("name")) else { continue };
+            let Some((member, _)) = parse_application_name(slot.text("name")) else { continue };
             if !self.state().cdc.evicted.contains(&member) {
                 let retained = slot.text("kept");
                 tracing::error!(%member, retained, free_space, "dropping a replica, which will be recloned: the WAL retained for it would fill this volume");
-                self.evict(member);
+                self.evict_replica(member);
             }
         }
         Ok(())
     }
 
-    /// Only a checkpoint frees WAL, and only while there is no slot. A replica that reconnected at once would retain it all again.
-    fn evict(&self, member: MemberId) {
+    /// Drops the member's slot and runs a checkpoint, which frees the WAL only while there is no slot. The member gets no new
+    /// slot meanwhile, because it would reconnect and retain that WAL again.
+    fn evict_replica(&self, member: MemberId) {
         self.state().cdc.evicted.push(member);
-        let target = self.control.target().clone().with("statement_timeout", &EVICT_TIMEOUT.as_millis().to_string());
+        let target = self.control.target().clone().with_setting("statement_timeout", &EVICT_TIMEOUT.as_millis().to_string());
         let shared = Arc::clone(&self.state);
         tokio::spawn(async move {
             let name = replication_account(member);
@@ -223,20 +230,21 @@ impl Postgres {
         });
     }
 
-    /// A restarted agent has not been given a rule yet, and reads it from the server.
-    async fn active_rule(&self, session: &mut SessionGuard<'_>) -> Result<SyncRule, EngineError> {
-        if let Some(rule) = self.state().cdc.rule.clone() {
+    /// The synchronous replication rule. A restarted agent has not been given one yet, and reads it from the server.
+    async fn active_sync_rule(&self, session: &mut SessionGuard<'_>) -> Result<SyncRule, EngineError> {
+        if let Some(rule) = self.state().cdc.sync_rule.clone() {
             return Ok(rule);
         }
         let account = replication_account(self.config.member);
         let sql = format!(
             "SELECT current_setting('{}') AS names, string_agg(rolname::text, ',') AS members FROM pg_roles \
              WHERE rolname ~ '^regent_m[0-9]+$' AND rolname <> '{account}'",
-            sync_rule::PARAMETER
+            sync_rule::STANDBY_NAMES_PARAMETER
         );
         let row = session.row(&sql).await?;
         let required_acks = sync_rule::parse(row.text("names")).and_then(|(acks, _)| u32::try_from(acks).ok()).unwrap_or(0);
-        let others = row.text("members").split(',').filter_map(|name| member_of(name).map(|(member, _)| member)).collect();
+        let others =
+            row.text("members").split(',').filter_map(|name| parse_application_name(name).map(|(member, _)| member)).collect();
         let rule = SyncRule { required_acks, others };
         self.state().cdc.set_rule(&rule);
         Ok(rule)
@@ -248,15 +256,15 @@ impl Postgres {
 fn obsolete_slots(major: u32, was_primary: bool) -> String {
     let logical = match (major, was_primary) {
         (0, _) | (16, false) => "false",
-        // A replica of that version cannot have any.
+        // Before version 16 a replica cannot have logical slots, so any are left from its time as primary.
         (..16, _) | (16, true) => "slot_type = 'logical'",
         (_, true) => "slot_type = 'logical' AND NOT synced",
         (_, false) => "slot_type = 'logical' AND NOT synced AND failover",
     };
-    format!("{logical} OR {IS_MEMBER} AND restart_lsn IS NOT NULL")
+    format!("{logical} OR {IS_MEMBER_SLOT} AND restart_lsn IS NOT NULL")
 }
 
-fn array(members: &[MemberId]) -> String {
+fn slot_names_array(members: &[MemberId]) -> String {
     let names: Vec<String> = members.iter().map(|member| replication_account(*member)).collect();
     format!("'{{{}}}'::text[]", names.join(","))
 }
@@ -266,7 +274,7 @@ fn create_slots_sql(members: &[MemberId]) -> String {
     format!(
         "SELECT pg_create_physical_replication_slot(name) FROM unnest({}) name \
          WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = name)",
-        array(members)
+        slot_names_array(members)
     )
 }
 

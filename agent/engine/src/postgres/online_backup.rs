@@ -1,7 +1,7 @@
 //! Backup mode of the running server, for a caller that reads the files itself.
 //!
-//! The mode and its replication slot belong to one session, which is never reopened. So a restart fails the backup, and a killed
-//! backup retains no WAL.
+//! Backup mode and its temporary replication slot belong to one session, which is never reopened. So a restart fails the backup,
+//! and a killed backup retains no WAL.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ const CREATE_SLOT: &str = "SELECT pg_create_physical_replication_slot('regent_ba
 const FROM_SLOT: &str = "FROM pg_replication_slots WHERE slot_name = 'regent_backup'";
 const NO_TIMEOUTS: &str =
     "SELECT set_config(name, '0', false) FROM pg_settings WHERE name IN ('statement_timeout', 'transaction_timeout')";
-const START: &str = "SELECT pg_backup_start('regent', true) AS start, bytes_per_wal_segment, blocks_per_segment, \
+const START_BACKUP_SQL: &str = "SELECT pg_backup_start('regent', true) AS start, bytes_per_wal_segment, blocks_per_segment, \
     (current_setting('data_checksums') = 'on' AND database_block_size = 8192) AS has_checksums, \
     format('PG_%s_%s', current_setting('server_version_num')::int / 10000, catalog_version_no) AS version_dir \
     FROM pg_control_init(), pg_control_system()";
@@ -28,11 +28,11 @@ const START: &str = "SELECT pg_backup_start('regent', true) AS start, bytes_per_
 pub struct OnlineBackup<'a> {
     server: &'a Postgres,
     session: SessionGuard<'a>,
-    /// Recovery of the backup starts here.
+    /// The LSN at which recovery of the backup starts.
     pub start: Lsn,
     /// Bytes of a WAL segment.
     pub segment_size: u64,
-    /// Pages in each file of a relation, if pages have 8 KiB and a checksum.
+    /// The number of pages per relation segment file. `None` unless pages have 8 KiB and a checksum.
     pub checksummed_pages: Option<u32>,
     /// This server's subdirectory in a tablespace.
     pub version_dir: String,
@@ -54,13 +54,13 @@ impl<'a> OnlineBackup<'a> {
         session.run(NO_TIMEOUTS).await?;
         session.run(CREATE_SLOT).await?;
         session.set_call(call);
-        let row = session.row(START).await?;
-        let (start, segment_size) = row.parse("start").zip(row.parse("bytes_per_wal_segment")).ok_or_else(no_lsn)?;
+        let row = session.row(START_BACKUP_SQL).await?;
+        let (start, segment_size) = row.parse("start").zip(row.parse("bytes_per_wal_segment")).ok_or_else(missing_lsn_error)?;
         let checksummed_pages = row.parse("blocks_per_segment").filter(|_| row.flag("has_checksums"));
         Ok(Self { server, session, start, segment_size, checksummed_pages, version_dir: row.text("version_dir").to_owned() })
     }
 
-    /// The WAL in `pg_wal` is final up to this position.
+    /// The position up to which the WAL in `pg_wal` is completely written.
     pub async fn written(&self) -> Result<WalPosition, EngineError> {
         self.position(None).await
     }
@@ -68,7 +68,7 @@ impl<'a> OnlineBackup<'a> {
     /// Lets the server recycle the WAL before `lsn`. Fails if the backup's session has ended.
     pub async fn release(&mut self, lsn: Lsn) -> Result<(), EngineError> {
         self.session.set_call(Call::new(ACTION, SHORT_TIMEOUT));
-        // A recovery conflict cancels the statement, and every error drops a temporary slot.
+        // Recreate the slot if it is gone: a recovery conflict may cancel this statement, and every error drops a temporary slot.
         let sql = format!(
             "{CREATE_SLOT} WHERE NOT EXISTS (SELECT {FROM_SLOT}); \
              SELECT pg_replication_slot_advance(slot_name, '{lsn}') {FROM_SLOT} AND restart_lsn < '{lsn}'"
@@ -80,7 +80,7 @@ impl<'a> OnlineBackup<'a> {
     pub async fn stop(&mut self) -> Result<(WalPosition, String), EngineError> {
         self.session.set_call(Call::new(ACTION, SHORT_TIMEOUT));
         let row = self.session.row("SELECT lsn, labelfile FROM pg_backup_stop(false)").await?;
-        let end = self.position(Some(row.parse("lsn").ok_or_else(no_lsn)?)).await?;
+        let end = self.position(Some(row.parse("lsn").ok_or_else(missing_lsn_error)?)).await?;
         Ok((end, row.text("labelfile").to_owned()))
     }
 
@@ -90,18 +90,19 @@ impl<'a> OnlineBackup<'a> {
             let mut session = self.server.control.lock(call).await?;
             let progress = wal::progress(&mut session).await?;
             match stop {
-                // A replica stops at its minimum recovery point, which may lie far behind what it has replayed.
+                // On a replica, use the replayed position if later: the stop LSN is its minimum recovery point, which may lie far
+                // behind.
                 _ if progress.in_recovery => {
-                    Ok(wal::locate(&mut session, progress.replayed.max(stop).ok_or_else(no_lsn)?).await?.0)
+                    Ok(wal::locate(&mut session, progress.replayed.max(stop).ok_or_else(missing_lsn_error)?).await?.0)
                 }
-                Some(stop) => wal::on_primary(&mut session, stop).await,
-                None => wal::reported(&mut session, &progress).await,
+                Some(stop) => wal::position_on_primary(&mut session, stop).await,
+                None => wal::reported_position(&mut session, &progress).await,
             }
         })
         .await
     }
 }
 
-fn no_lsn() -> EngineError {
+fn missing_lsn_error() -> EngineError {
     EngineError::new(ACTION, Fault::Server, "the server reported no WAL position")
 }

@@ -1,6 +1,7 @@
 //! Partial restore for PostgreSQL ([`crate::partial_restore`]): `pg_dump` on the temporary server, and a load into the primary.
 //!
-//! The part gets its new name on the temporary server. The copy is compared before a table is committed or a database is renamed.
+//! The database or table gets its new name on the temporary server. The copy on the primary is verified before a table is
+//! committed or a database is renamed into place.
 
 mod database;
 mod dependencies;
@@ -25,14 +26,14 @@ use crate::traits::*;
 use crate::types::SyncRule;
 
 const ACTION: &str = "restore";
-/// For work that reads or writes the whole part.
+/// For work that reads or writes the whole database or table.
 const LONG_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 const SHORT_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[async_trait]
 impl PartialRestore for Postgres {
-    async fn check_free(&self, part: &Part, into: &str) -> Result<(), EngineError> {
-        let databases = self.names_in("postgres", "SELECT datname AS name FROM pg_database").await?;
+    async fn check_target_absent(&self, part: &Part, into: &str) -> Result<(), EngineError> {
+        let databases = self.query_names_in("postgres", "SELECT datname AS name FROM pg_database").await?;
         let Some(table) = &part.table else {
             return if databases.iter().any(|name| name == into) {
                 Err(already_exists(ACTION, &format!("a database {into}")))
@@ -45,28 +46,29 @@ impl PartialRestore for Postgres {
             return Err(EngineError::new(ACTION, Fault::Refused, reason));
         }
         let exists = format!("SELECT WHERE to_regclass({}) IS NOT NULL", literal(&qualified(into, table)));
-        if self.names_in(&part.database, &exists).await?.is_empty() {
+        if self.query_names_in(&part.database, &exists).await?.is_empty() {
             Ok(())
         } else {
             Err(already_exists(ACTION, &format!("a table {into}.{table}")))
         }
     }
 
-    async fn find(&self, part: &Part) -> Result<u64, EngineError> {
+    async fn prepare_source(&self, part: &Part) -> Result<u64, EngineError> {
         self.promote(&SyncRule::none(), SHORT_TIMEOUT).await?;
-        let databases =
-            self.names_in("postgres", "SELECT datname AS name FROM pg_database WHERE datconnlimit <> -2 ORDER BY 1").await?;
+        let databases = self
+            .query_names_in("postgres", "SELECT datname AS name FROM pg_database WHERE datconnlimit <> -2 ORDER BY 1")
+            .await?;
         if !databases.contains(&part.database) {
             return Err(not_found(ACTION, &Part { table: None, schema: String::new(), ..part.clone() }, &databases));
         }
-        // A database is often closed to connections just before it is dropped.
-        self.names_in("postgres", &format!("ALTER DATABASE {} ALLOW_CONNECTIONS true", identifier(&part.database))).await?;
-        // Prepared transactions were not committed at the recovery target, and hold their locks.
+        // Allow connections, because a database is often closed to them just before it is dropped.
+        self.query_names_in("postgres", &format!("ALTER DATABASE {} ALLOW_CONNECTIONS true", identifier(&part.database))).await?;
+        // Roll back prepared transactions: they were not committed at the recovery target, and hold their locks.
         let prepared = "SELECT gid AS name FROM pg_prepared_xacts WHERE database = current_database()";
-        for id in self.names_in(&part.database, prepared).await? {
-            self.names_in(&part.database, &format!("ROLLBACK PREPARED {}", literal(&id))).await?;
+        for id in self.query_names_in(&part.database, prepared).await? {
+            self.query_names_in(&part.database, &format!("ROLLBACK PREPARED {}", literal(&id))).await?;
         }
-        // The primary may lack these roles, and the copy must not inherit their privileges.
+        // Drop Regent's check and loader roles: the primary may lack them, and the copy must not inherit their privileges.
         self.drop_task_roles(&format!("^(regent_check|{LOADER_PREFIX}[0-9a-f]{{8}})$")).await;
         let size = match &part.table {
             None => "SELECT pg_database_size(current_database()) AS name".to_owned(),
@@ -75,14 +77,14 @@ impl PartialRestore for Postgres {
                     "SELECT relname AS name FROM pg_class WHERE relnamespace = to_regnamespace({}) AND relkind IN ('r', 'p') ORDER BY 1",
                     literal(&identifier(&part.schema))
                 );
-                let tables = self.names_in(&part.database, &tables).await?;
+                let tables = self.query_names_in(&part.database, &tables).await?;
                 if !tables.contains(table) {
                     return Err(not_found(ACTION, part, &tables));
                 }
                 format!("SELECT sum(pg_total_relation_size(name)) AS name FROM ({}) t", table::hierarchy_sql(&part.schema, table))
             }
         };
-        Ok(self.names_in(&part.database, &size).await?.concat().parse().unwrap_or(0))
+        Ok(self.query_names_in(&part.database, &size).await?.concat().parse().unwrap_or(0))
     }
 
     async fn restore(
@@ -101,7 +103,7 @@ impl PartialRestore for Postgres {
         if let Some(live) = &live {
             self.adapt_tablespaces(live, &mut plan).await?;
         }
-        let target = self.admin_in(&plan.database);
+        let target = self.admin_target(&plan.database);
         let mut source = Source::connect(host, &self.config, &target).await?;
         match (to, &live) {
             (Destination::File(mut script), _) => plan.write(&mut source, &mut script).await?,
@@ -109,7 +111,7 @@ impl PartialRestore for Postgres {
                 self.clean_up(primary.config).await?;
                 match &plan.load {
                     Load::Table(table) => Box::pin(table.run(&plan, &mut source, live, &primary)).await?,
-                    Load::Database { publish } => Box::pin(load::database(&plan, &mut source, live, publish)).await?,
+                    Load::Database { rename_sql: publish } => Box::pin(load::database(&plan, &mut source, live, publish)).await?,
                 }
             }
             (Destination::Primary(_), _) => {}
@@ -123,7 +125,7 @@ impl PartialRestore for Postgres {
 
     async fn clean_up(&self, primary: &Config) -> Result<(), EngineError> {
         let live = Self::new(primary.clone())?;
-        let dropped = live.names_in("postgres", &format!("DROP DATABASE IF EXISTS {STAGING} WITH (FORCE)")).await;
+        let dropped = live.query_names_in("postgres", &format!("DROP DATABASE IF EXISTS {STAGING} WITH (FORCE)")).await;
         live.drop_task_roles(&format!("^{LOADER_PREFIX}[0-9a-f]{{8}}$")).await;
         dropped.map(drop)
     }
@@ -140,14 +142,14 @@ fn qualified(schema: &str, name: &str) -> String {
 }
 
 /// The column `name` of each row.
-async fn names(session: &mut SessionGuard<'_>, sql: &str) -> Result<Vec<String>, EngineError> {
+async fn query_names(session: &mut SessionGuard<'_>, sql: &str) -> Result<Vec<String>, EngineError> {
     Ok(session.rows(sql).await?.iter().map(|row| row.text("name").to_owned()).collect())
 }
 
 /// Refuses if the primary lacks one of `roles`.
 async fn check_roles(live: Option<&Postgres>, mut roles: Vec<String>) -> Result<(), EngineError> {
     let Some(live) = live else { return Ok(()) };
-    let existing = live.names_in("postgres", "SELECT rolname AS name FROM pg_roles").await?;
+    let existing = live.query_names_in("postgres", "SELECT rolname AS name FROM pg_roles").await?;
     roles.retain(|role| !existing.contains(role));
     if roles.is_empty() {
         return Ok(());
@@ -160,28 +162,32 @@ async fn check_roles(live: Option<&Postgres>, mut roles: Vec<String>) -> Result<
 }
 
 impl Postgres {
-    /// Sessions in which no event trigger of the user's fires.
-    fn admin_in(&self, database: &str) -> Target {
-        let target = compare::exact_output(self.control.target().clone()).in_database(database);
-        target.with("statement_timeout", "0").with("lock_timeout", "30s").with("session_replication_role", "replica")
+    /// The agent's login to `database`, for sessions in which no event trigger of the user's fires.
+    fn admin_target(&self, database: &str) -> Target {
+        let target = compare::with_exact_output(self.control.target().clone()).in_database(database);
+        target
+            .with_setting("statement_timeout", "0")
+            .with_setting("lock_timeout", "30s")
+            .with_setting("session_replication_role", "replica")
     }
 
-    async fn names_in(&self, database: &str, sql: &str) -> Result<Vec<String>, EngineError> {
-        names(&mut self.admin_in(database).connect(Call::new(ACTION, SHORT_TIMEOUT)).await?, sql).await
+    async fn query_names_in(&self, database: &str, sql: &str) -> Result<Vec<String>, EngineError> {
+        query_names(&mut self.admin_target(database).connect(Call::new(ACTION, SHORT_TIMEOUT)).await?, sql).await
     }
 
-    /// Only logs a failure: a user's function can keep its role from being dropped, and that must not block other restores.
+    /// Drops the temporary roles that match `pattern`. Only logs a failure, which a user's function can cause, so that other
+    /// restores go on.
     pub(super) async fn drop_task_roles(&self, pattern: &str) {
-        if let Err(error) = drop_roles(&self.admin_in("postgres"), Call::new(ACTION, SHORT_TIMEOUT), pattern).await {
+        if let Err(error) = drop_roles(&self.admin_target("postgres"), Call::new(ACTION, SHORT_TIMEOUT), pattern).await {
             tracing::warn!(%error, "Cannot drop a temporary role");
         }
     }
 
     async fn adapt_tablespaces(&self, live: &Self, plan: &mut Plan) -> Result<(), EngineError> {
         let sql = "SELECT spcname AS name FROM pg_tablespace";
-        let existing = live.names_in("postgres", sql).await?;
-        for absent in self.names_in(&plan.database, sql).await?.iter().filter(|name| !existing.contains(name)) {
-            plan.options.push("--no-tablespaces".to_owned());
+        let existing = live.query_names_in("postgres", sql).await?;
+        for absent in self.query_names_in(&plan.database, sql).await?.iter().filter(|name| !existing.contains(name)) {
+            plan.dump_options.push("--no-tablespaces".to_owned());
             plan.report
                 .left_out
                 .push(format!("tablespace {absent}: the cluster lacks it, so the copy lies in the default tablespace"));

@@ -8,18 +8,18 @@ use crate::config::Secret;
 use crate::error::EngineError;
 use crate::password_recovery::PasswordReset;
 
-/// The first matching rule wins. The socket's directory is private to the member.
+/// Goes first in `pg_hba.conf`, where the first matching rule wins. Trust is safe, because the socket's directory is private.
 const TRUST_RULE: &str = "local all regent trust\n";
 
 pub(super) const MEMBER_ROLES: &str = "SELECT rolname::text AS name FROM pg_roles WHERE rolname ~ '^regent_m[0-9]+$'";
 
-/// The second logins of password rotation (see `user_accounts`): `app_2` acts as `app`.
-const SECOND_LOGINS: &str = "SELECT rolname::text AS name FROM pg_roles r WHERE rolname ~ '_2$' AND EXISTS (SELECT FROM pg_db_role_setting \
+/// Lists the alternate roles that password rotation creates (see `user_accounts`): `app_2` acts as `app`.
+const ALTERNATE_ROLES: &str = "SELECT rolname::text AS name FROM pg_roles r WHERE rolname ~ '_2$' AND EXISTS (SELECT FROM pg_db_role_setting \
      WHERE setrole = r.oid AND setdatabase = 0 AND 'role=' || left(rolname, -2) = ANY(setconfig))";
 
 impl Postgres {
     /// Changes `start` so that the agent can log in without a password.
-    pub(super) fn without_password(&self, generated: &Secret, mut start: Start) -> PasswordReset {
+    pub(super) fn with_trust_auth(&self, generated: &Secret, mut start: Start) -> PasswordReset {
         if let Some(file) = start.files.iter_mut().find(|file| file.path.as_os_str() == hba::HBA_FILE) {
             file.text.insert_str(0, TRUST_RULE);
         }
@@ -54,15 +54,15 @@ impl Postgres {
                 accounts.push((role, password));
             }
         }
-        // Their second logins still have the passwords of the data's previous owner.
-        let expired = session.rows(SECOND_LOGINS).await?;
+        // Clear the passwords of the reset roles' alternate roles, which the data's previous owner would still know.
+        let expired = session.rows(ALTERNATE_ROLES).await?;
         let expired = expired.iter().map(|row| row.text("name"));
         let is_reset = |second: &&str| accounts.iter().any(|(role, _)| second.strip_suffix("_2") == Some(role.as_str()));
         let expired = expired.filter(is_reset).map(|second| format!("ALTER ROLE {} PASSWORD NULL;", identifier(second)));
         let alter = |(role, password): &(String, &Secret)| {
             format!("ALTER ROLE {} LOGIN PASSWORD {} VALID UNTIL 'infinity';", identifier(role), literal(password.reveal()))
         };
-        let check = check_account::set_password(config.admin_password.reveal());
+        let check = check_account::set_password_sql(config.admin_password.reveal());
         session.run(&expired.chain(accounts.iter().map(alter)).chain([check]).collect::<String>()).await
     }
 }

@@ -14,20 +14,20 @@ use crate::passwords::{self, Passwords};
 
 #[async_trait]
 impl Passwords for Postgres {
-    fn own(&self) -> [&Secret; 2] {
+    fn current_passwords(&self) -> [&Secret; 2] {
         passwords::current(&self.config)
     }
 
-    async fn change(&self, to: [&str; 2], deadline: Duration) -> Result<(), EngineError> {
+    async fn change_passwords(&self, to: [&str; 2], deadline: Duration) -> Result<(), EngineError> {
         let mut session = self.control.lock(Call::new("change the passwords", deadline)).await?;
         let members = session.rows(MEMBER_ROLES).await?;
         let alter = |role: &str, password: &str| format!("ALTER ROLE {} PASSWORD {};", identifier(role), literal(password));
-        // One batch is one transaction.
+        // Send one batch, so that all passwords change in one transaction.
         let sql: String = members.iter().map(|row| alter(row.text("name"), to[1])).collect();
-        session.run(&(sql + &alter("regent", to[0]) + &check_account::set_password(to[0]))).await
+        session.run(&(sql + &alter("regent", to[0]) + &check_account::set_password_sql(to[0]))).await
     }
 
-    async fn takes(&self, admin: &str, deadline: Duration) -> Result<bool, EngineError> {
+    async fn accepts_admin_password(&self, admin: &str, deadline: Duration) -> Result<bool, EngineError> {
         let target = Target::new("127.0.0.1", self.config.port, "regent", &Secret::new(admin));
         match target.connect(Call::new("test the new password", deadline)).await {
             Ok(_) => Ok(true),
@@ -38,13 +38,13 @@ impl Passwords for Postgres {
 }
 
 impl Postgres {
-    /// The receiver reads this file whenever it connects.
+    /// Updates the replication password file, which the WAL receiver reads whenever it connects.
     pub(super) async fn write_pass_file(&self, session: &mut SessionGuard<'_>) -> Result<(), EngineError> {
         let password = &self.config.replication_password;
         if password.is_on_receiver() {
             return Ok(());
         }
-        let line = settings::pass_line(&replication_account(self.config.member), password);
+        let line = settings::pgpass_line(&replication_account(self.config.member), password);
         let (line, file) = (literal(line.trim_end()), literal(&settings::pass_file(&self.config).display().to_string()));
         // The delimiter and quote are characters that no password has, so the line is written verbatim.
         session.run(&format!(r"COPY (SELECT {line}) TO {file} WITH (FORMAT csv, DELIMITER E'\x01', QUOTE E'\x02')")).await?;

@@ -1,12 +1,12 @@
 //! Promotion, client admission and preparation for shutdown.
 //!
 //! ```text
-//!   write the sync rule ─► pg_promote(false) every 30 ms until recovery ends ─► a marker commit is seen waiting
+//!   set synchronous_standby_names ─► pg_promote(false) every 30 ms until recovery ends ─► a test commit waits for replicas
 //!                       ─► admit clients, reload ─► local write ─► done;   later: CHECKPOINT (pg_rewind needs it)
 //! ```
 //!
-//! The request is repeated because the startup process misses one that arrives between the receiver's exit and its own sleep, and
-//! then sleeps the full interval.
+//! `pg_promote` is repeated because the startup process misses a request that arrives between the receiver's exit and its own
+//! sleep, and then sleeps the full `wal_retrieve_retry_interval`.
 
 use std::time::Duration;
 
@@ -30,14 +30,14 @@ const CHECKPOINT_DELAY: Duration = Duration::from_secs(2);
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A durable transaction that touches no table. It exercises the WAL, the commit log and the flush like a client's write.
-const PROBE: &str =
+const WRITE_PROBE_SQL: &str =
     "SELECT pg_logical_emit_message(true, 'regent', 'probe')::text, current_setting('synchronous_standby_names') AS names";
 
 impl Postgres {
     pub(super) async fn promote_now(&self, rule: &SyncRule, call: Call) -> Result<(), EngineError> {
         sync_rule::check(&call, rule)?;
         let started = Instant::now();
-        let names = sync_rule::names(rule);
+        let names = sync_rule::standby_names(rule);
         let mut session = self.control.lock(call).await?;
         self.prepare_rule(&mut session, &names).await?;
         leave_recovery(&mut session).await?;
@@ -45,27 +45,29 @@ impl Postgres {
         self.reset_passwords(&mut session).await;
         let recovered = started.elapsed();
         if !names.is_empty() {
-            ignore_wraparound(self.prove(&mut session, &names).await)?;
+            ignore_wraparound(self.prove_commits_wait(&mut session, &names).await)?;
         }
         let proven = started.elapsed();
         self.detect_major(&mut session);
-        self.gate_consumers(&mut session, rule).await?;
+        self.hold_back_consumers(&mut session, rule).await?;
         self.set_client_access(&mut session, true).await?;
-        ignore_wraparound(session.run(PROBE).await)?;
+        ignore_wraparound(session.run(WRITE_PROBE_SQL).await)?;
         tracing::info!(?recovered, ?proven, whole = ?started.elapsed(), rule = names, "promoted");
         self.checkpoint_later();
         Ok(())
     }
 
     pub(super) async fn skip_timelines(&self, host: &dyn Host, next: u32, call: Call) -> Result<(), EngineError> {
-        // The placeholders are archived only after the promotion ([`super::archiving`]), because a restore must not end on one.
+        // Placeholder history files for the skipped timelines are archived only after the promotion ([`super::archiving`]),
+        // because a restore must not end on one.
         let skipped = request_repair(host, &call, Rpc::PassTimelines { next, archive: false, withdraw: Vec::new() }).await?;
         tracing::info!(next, skipped, "skipping timeline numbers: no timeline of an earlier epoch is known here");
         self.state().next_timeline = Some(next);
         Ok(())
     }
 
-    /// Histories are compared by timeline ID, so no client is admitted on an ID that an earlier epoch may have used.
+    /// Fails if the promotion created a timeline ID that an earlier primary may have used, because histories are compared by that
+    /// ID.
     async fn check_timeline(&self, session: &mut SessionGuard<'_>) -> Result<(), EngineError> {
         let Some(next) = self.state().next_timeline.take() else { return Ok(()) };
         let created = session.row("SELECT substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8) AS timeline").await?;
@@ -79,22 +81,22 @@ impl Postgres {
 
     pub(super) async fn probe_write_now(&self, call: Call) -> Result<(), EngineError> {
         let mut session = self.status.lock(call).await?;
-        if !self.rule_differs(session.row(PROBE).await?.text("names")) {
+        if !self.rule_differs(session.row(WRITE_PROBE_SQL).await?.text("names")) {
             return Ok(());
         }
         drop(session);
         let restored = async { self.enforce_rule(&mut self.control.lock(call).await?).await };
         if let Err(error) = restored.await {
-            // This is not a server health failure. The next probe retries.
+            // Only warn, because the server itself is healthy. The next probe retries.
             tracing::warn!(%error, "the synchronous replication settings are not as expected");
         }
         Ok(())
     }
 
-    pub(super) async fn admit_now(&self, open: bool, call: Call) -> Result<(), EngineError> {
+    pub(super) async fn admit_clients_now(&self, open: bool, call: Call) -> Result<(), EngineError> {
         let mut session = self.control.lock(call).await?;
         self.set_client_access(&mut session, open).await?;
-        self.control.target().barrier(&call).await?;
+        self.control.target().wait_for_postmaster(&call).await?;
         if open {
             return Ok(());
         }
@@ -107,7 +109,7 @@ impl Postgres {
     }
 
     pub(super) async fn checkpoint_now(&self, call: Call) -> Result<(), EngineError> {
-        let target = self.control.target().clone().with("statement_timeout", &CHECKPOINT_TIMEOUT.as_millis().to_string());
+        let target = self.control.target().clone().with_setting("statement_timeout", &CHECKPOINT_TIMEOUT.as_millis().to_string());
         target.connect(call).await?.run("CHECKPOINT").await
     }
 
@@ -121,9 +123,10 @@ impl Postgres {
         self.reload(session).await
     }
 
-    /// Until a checkpoint, the control file names the old timeline, and `pg_rewind` against this server sees no divergence.
+    /// Schedules a checkpoint. Until one runs, the control file names the old timeline, and `pg_rewind` against this server sees
+    /// no divergence.
     fn checkpoint_later(&self) {
-        let target = self.control.target().clone().with("statement_timeout", &CHECKPOINT_TIMEOUT.as_millis().to_string());
+        let target = self.control.target().clone().with_setting("statement_timeout", &CHECKPOINT_TIMEOUT.as_millis().to_string());
         tokio::spawn(async move {
             tokio::time::sleep(CHECKPOINT_DELAY).await;
             let call = Call::new("checkpoint after the promotion", CHECKPOINT_TIMEOUT);
@@ -159,7 +162,7 @@ async fn leave_recovery(session: &mut SessionGuard<'_>) -> Result<(), EngineErro
         if Instant::now() >= retry_at {
             retry_at = Instant::now() + PROMOTE_INTERVAL;
             match session.run(&format!("{END_SLOT_SYNC}; SELECT pg_promote(false)")).await {
-                // Recovery may have ended since the check.
+                // Ignore errors from `pg_promote` itself, because recovery may have ended since the check.
                 Err(error) if !matches!(error.fault, Fault::Server | Fault::ReadOnly) => return Err(error),
                 _ => {}
             }

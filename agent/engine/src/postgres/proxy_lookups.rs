@@ -12,7 +12,7 @@ use crate::traits::ProxyLookups;
 
 #[async_trait]
 impl ProxyLookups for Postgres {
-    async fn verifiers(&self, user: &str, _method: Method, deadline: Duration) -> Result<Vec<Verifier>, EngineError> {
+    async fn password_verifiers(&self, user: &str, _method: Method, deadline: Duration) -> Result<Vec<Verifier>, EngineError> {
         let call = Call::new("look up an account", deadline);
         let sql = &format!("SELECT rolpassword FROM pg_authid WHERE rolcanlogin AND rolname = {}", literal(user));
         let rows = retry_on_conflict(|| async move { self.lookups.lock(call).await?.rows(sql).await }).await?;

@@ -1,12 +1,12 @@
 //! Starts and stops streaming replication.
 //!
 //! `primary_conninfo` has its own file ([`settings`]), which is rewritten and reloaded. Only the startup process starts
-//! receivers, with the connection string that it last read. So the absence of a receiver proves nothing until that process has
-//! read the new one:
+//! receivers, with the connection string that it last read. So streaming has stopped for good only once that process has read the
+//! new value:
 //!
 //! ```text
-//!   file, reload ─► barrier: the postmaster has passed the signal on ─► pause replay ─► "paused": the startup
-//!   process handles its signals before it says so ─► resume ─► wait until no receiver process exists
+//!   write the file, reload ─► wait until the postmaster has forwarded the signal ─► pause replay ─► wait for "paused",
+//!   which the startup process reports only after handling signals ─► resume ─► wait until no receiver process exists
 //! ```
 
 use std::time::Duration;
@@ -28,22 +28,23 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 const REPAIR_RETRY_DELAY: Duration = Duration::from_millis(5);
 
-/// How long client queries may block WAL replay during `freeze`, for which a failover waits, and during `follow`.
-const FREEZE_GRACE: Duration = Duration::from_millis(50);
+/// How long client queries may block WAL replay: while streaming is stopped for a failover, and (below) while the upstream is
+/// changed.
+const FAILOVER_GRACE: Duration = Duration::from_millis(50);
 const FOLLOW_GRACE: Duration = Duration::from_secs(1);
 
-/// The part of its deadline that `freeze` reserves when it must first reach a position.
-const FREEZE_RESERVE: Duration = Duration::from_millis(500);
+/// Time reserved for stopping the receiver, after waiting for a target position.
+const STOP_TIME_RESERVE: Duration = Duration::from_millis(500);
 
-/// A promotion waits for the slot sync worker, which waits for the primary. That takes seconds if the primary's machine is gone.
+/// Terminates the slot sync worker. A promotion would wait for it, for seconds if the primary's machine is gone.
 pub(super) const END_SLOT_SYNC: &str =
     "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE backend_type = 'slotsync worker'";
 
-/// Appended to the name of a member that must not acknowledge.
+/// Appended to the `application_name` of a replica that must not acknowledge commits.
 pub(super) const ASYNC_SUFFIX: &str = "_async";
 
 impl Postgres {
-    pub(super) async fn freeze_now(
+    pub(super) async fn stop_streaming_now(
         &self,
         host: &dyn Host,
         target: Option<&Position>,
@@ -55,15 +56,15 @@ impl Postgres {
             return Err(call.error(Fault::Refused, "the server is a primary: stop it first"));
         }
         if let Some(Position::Postgres(target)) = target {
-            wait_to_reach(&mut session, target).await?;
+            wait_for_position(&mut session, target).await?;
         }
-        // Unconditionally, because an abandoned command may still be writing the file.
+        // Always clear the upstream, because an abandoned command may still be writing its file.
         self.write_upstream(&mut session, &[]).await?;
-        // Even if the file was already empty: an earlier call may have been interrupted before the receiver exited.
+        // Wait even if no upstream was set: an earlier call may have been interrupted before the receiver exited.
         let mut progress = self.quiesce(&mut session).await?;
         if progress.is_torn_between_segments() {
             repair_wal(host, &call).await?;
-            // A record that lacked only zero bytes is now complete.
+            // Replay again, because the repair may have completed a record that lacked only zero bytes.
             progress = self.quiesce(&mut session).await?;
         }
         let (position, is_shadowed) = wal::locate_replayed(&mut session, &progress).await?;
@@ -77,11 +78,14 @@ impl Postgres {
 
     /// After the upstream was cleared: waits until the receiver has exited and all local WAL is replayed.
     async fn quiesce(&self, session: &mut SessionGuard<'_>) -> Result<Progress, EngineError> {
-        self.reload_conninfo(session, FREEZE_GRACE).await?;
+        self.reload_conninfo(session, FAILOVER_GRACE).await?;
         session.run(END_SLOT_SYNC).await?;
-        // `exhausted` is stronger than `all_replayed`: by then a receiver that was requested but has not started is cancelled.
-        let wait = ("the receiver to end and all local WAL to be replayed", FREEZE_GRACE);
-        wait_for(session, wait, |progress| !progress.receiver_exists && progress.conninfo.is_empty() && progress.exhausted).await
+        // Wait for `exhausted`, not just `all_replayed`: only then is a requested but not yet started receiver cancelled.
+        let wait = ("the receiver to end and all local WAL to be replayed", FAILOVER_GRACE);
+        wait_for_progress(session, wait, |progress| {
+            !progress.receiver_exists && progress.conninfo.is_empty() && progress.is_wal_exhausted
+        })
+        .await
     }
 
     pub(super) async fn follow_now(&self, upstream: &Upstream, call: Call) -> Result<(), EngineError> {
@@ -100,29 +104,29 @@ impl Postgres {
             others: upstream.members.iter().copied().filter(|member| *member != self.config.member).collect(),
         };
         let timeout = format!("{}ms", (upstream.heartbeat_ms.saturating_mul(4)).clamp(2000, 60_000));
-        let changed = sync_rule::write(&mut session, &sync_rule::names(&rule)).await?;
+        let changed = sync_rule::write(&mut session, &sync_rule::standby_names(&rule)).await?;
         if changed {
-            self.state().reset_rule();
+            self.state().reset_sync_rule();
         }
         let mut params = vec![("primary_conninfo", conninfo.as_str()), ("wal_receiver_timeout", timeout.as_str())];
         let slots = self.slot_settings(upstream.member);
         params.extend(slots.iter().map(|(name, value)| (*name, value.as_str())));
-        params.extend(self.feedback(upstream.member).map(|feedback| ("hot_standby_feedback", feedback)));
+        params.extend(self.hot_standby_feedback(upstream.member).map(|feedback| ("hot_standby_feedback", feedback)));
         self.write_pass_file(&mut session).await?;
         let is_new = self.write_upstream(&mut session, &params).await?;
         // Only a changed connection string restarts the receiver.
         if progress.conninfo != conninfo {
             self.state().reset_stream();
-            // Clone slots left from this server's time as primary.
+            // Drop the clone slots left from this server's time as primary.
             drop_slots(&mut session, "true").await;
             self.prepare_replica_slots(&mut session, &upstream.members).await;
             let old = receiver_pid(&mut session).await?;
             self.reload_conninfo(&mut session, FOLLOW_GRACE).await?;
-            wait_for_exit(&mut session, &old, upstream, &self.application_name(upstream.acknowledges)).await?;
+            wait_for_receiver_exit(&mut session, &old, upstream, &self.application_name(upstream.acknowledges)).await?;
             tracing::info!(primary = %upstream.member, acknowledges = upstream.acknowledges, "following");
         } else if changed || is_new {
             self.reload(&mut session).await?;
-            self.control.target().barrier(&call).await?;
+            self.control.target().wait_for_postmaster(&call).await?;
         }
         // Open these connections in advance for a promotion.
         self.marker.lock(call).await?;
@@ -138,30 +142,30 @@ impl Postgres {
         let progress = match progress.conninfo.is_empty() {
             true => {
                 let wait = ("all local WAL to be replayed", FOLLOW_GRACE);
-                wait_for(session, wait, Progress::all_replayed).await.map_err(as_retryable)?
+                wait_for_progress(session, wait, Progress::all_replayed).await.map_err(as_retryable)?
             }
             false => progress,
         };
-        let local = wal::replayed(session, &progress).await?;
+        let local = wal::replayed_position(session, &progress).await?;
         if wal::can_follow(&local, primary) {
-            self.state().diverged = None;
+            self.state().divergence_reason = None;
             return Ok(());
         }
         let detail = format!("this server's history ends at {local}, which is not on that of {} at {primary}", upstream.member);
-        self.state().diverged = Some(detail.clone());
+        self.state().divergence_reason = Some(detail.clone());
         Err(session.call().error(Fault::Diverged, detail))
     }
 
-    /// Writes the upstream's settings, which apply after a reload. An empty list detaches. Returns whether they changed.
+    /// Writes the upstream's settings, which apply after a reload. An empty list stops streaming. Returns whether they changed.
     async fn write_upstream(&self, session: &mut SessionGuard<'_>, upstream: &[(&str, &str)]) -> Result<bool, EngineError> {
         let path = settings::receiver_file(&self.config);
-        let lines: Vec<String> = upstream.iter().map(|(name, value)| settings::setting(name, value)).collect();
+        let lines: Vec<String> = upstream.iter().map(|(name, value)| settings::config_line(name, value)).collect();
         // `COPY` doubles backslashes, and the configuration parser unescapes them.
         let text: String = lines.iter().map(|line| format!("{}\n", line.replace('\\', "\\\\"))).collect();
         let file = literal(&path.display().to_string());
         let current = session.row(&format!("SELECT pg_read_file({file}, 0, 65536, true) AS text")).await?;
         let is_new = current.text("text") != text;
-        // Always rewrite when detaching, because an abandoned call may have written the file since.
+        // Always rewrite when clearing the upstream, because an abandoned call may have written the file since.
         if is_new || upstream.is_empty() {
             reload::write(session, &path, &lines).await?;
         }
@@ -172,15 +176,15 @@ impl Postgres {
     async fn reload_conninfo(&self, session: &mut SessionGuard<'_>, grace: Duration) -> Result<(), EngineError> {
         let call = session.call();
         self.reload(session).await?;
-        self.control.target().barrier(&call).await?;
+        self.control.target().wait_for_postmaster(&call).await?;
         session.run("SELECT pg_wal_replay_pause()").await?;
-        let mut blockers = ReplayBlockers { grace, since: None };
+        let mut blockers = ReplayBlockers { grace, blocked_since: None };
         let paused = loop {
             let state = "SELECT pg_get_wal_replay_pause_state() AS state, \
                  (SELECT wait_event FROM pg_stat_activity WHERE backend_type = 'startup' LIMIT 1) AS startup_wait";
             let checked = match session.row(state).await {
                 Ok(row) if row.text("state") == "paused" => break Ok(()),
-                Ok(row) => blockers.enforce(session, wal::is_replay_blocked(row.text("startup_wait"))).await,
+                Ok(row) => blockers.terminate_if_overdue(session, wal::is_replay_blocked(row.text("startup_wait"))).await,
                 Err(error) => Err(error),
             };
             if checked.is_err() {
@@ -219,8 +223,8 @@ impl Postgres {
     }
 }
 
-/// Has the supervisor complete a partial segment that shadows local WAL, which would make a promotion panic and a restart lose
-/// WAL. It also creates a segment that the server would wait for forever.
+/// Has the supervisor complete a partly received segment that hides local WAL from the server, which would make a promotion panic
+/// and a restart lose WAL. It also creates a missing segment that the server would wait for forever.
 async fn repair_wal(host: &dyn Host, call: &Call) -> Result<(), EngineError> {
     let pages = request_repair(host, call, Rpc::MendWal).await?;
     if pages > 0 {
@@ -229,13 +233,13 @@ async fn repair_wal(host: &dyn Host, call: &Call) -> Result<(), EngineError> {
     Ok(())
 }
 
-/// Returns the number of repaired parts.
+/// Sends a WAL repair request to the supervisor, with retries. Returns the number of pages repaired or timelines skipped.
 pub(super) async fn request_repair(host: &dyn Host, call: &Call, request: Rpc) -> Result<usize, EngineError> {
     loop {
-        match host.ask(request.clone(), call.deadline.saturating_duration_since(Instant::now())).await {
+        match host.call_supervisor(request.clone(), call.deadline.saturating_duration_since(Instant::now())).await {
             Ok(RpcReply::Mended { parts }) => return Ok(parts),
             Ok(other) => return Err(call.error(Fault::Tool, format!("the supervisor answered {other:?}"))),
-            // A disk probe may be under way, or the server may have removed a segment meanwhile.
+            // Retry: the supervisor may be busy with a disk probe, or the server may have removed a segment meanwhile.
             Err(error) if error.fault == Fault::Tool => call.pause(REPAIR_RETRY_DELAY, &error.detail).await?,
             Err(error) => return Err(error),
         }
@@ -243,7 +247,7 @@ pub(super) async fn request_repair(host: &dyn Host, call: &Call, request: Rpc) -
 }
 
 /// The member and whether it may acknowledge, from an `application_name`.
-pub(super) fn member_of(application_name: &str) -> Option<(MemberId, bool)> {
+pub(super) fn parse_application_name(application_name: &str) -> Option<(MemberId, bool)> {
     let (name, acknowledges) = match application_name.strip_suffix(ASYNC_SUFFIX) {
         Some(name) => (name, false),
         None => (application_name, true),
@@ -260,19 +264,19 @@ fn as_retryable(error: EngineError) -> EngineError {
 }
 
 /// Tracks client queries that block WAL replay, such as a dump that conflicts with DDL. The server tolerates them for seconds, or
-/// forever if so configured. But no member can be promoted until every replica has reported its position.
+/// forever if so configured. The agent ends them sooner, because a failover waits until every replica has reported its position.
 struct ReplayBlockers {
     grace: Duration,
-    since: Option<Instant>,
+    blocked_since: Option<Instant>,
 }
 
 impl ReplayBlockers {
     /// Terminates the client sessions once they have blocked replay for longer than `grace`.
-    async fn enforce(&mut self, session: &mut SessionGuard<'_>, is_blocked: bool) -> Result<(), EngineError> {
+    async fn terminate_if_overdue(&mut self, session: &mut SessionGuard<'_>, is_blocked: bool) -> Result<(), EngineError> {
         if !is_blocked {
-            self.since = None;
-        } else if self.since.get_or_insert_with(Instant::now).elapsed() >= self.grace {
-            self.since = None;
+            self.blocked_since = None;
+        } else if self.blocked_since.get_or_insert_with(Instant::now).elapsed() >= self.grace {
+            self.blocked_since = None;
             let sql = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
                  WHERE backend_type = 'client backend' AND usename IS DISTINCT FROM 'regent'";
             let terminated = session.rows(sql).await?.len();
@@ -283,30 +287,33 @@ impl ReplayBlockers {
 }
 
 /// Polls the server's WAL progress until `is_done` accepts it.
-pub(super) async fn wait_for(
+pub(super) async fn wait_for_progress(
     session: &mut SessionGuard<'_>,
     (description, grace): (&'static str, Duration),
     is_done: impl Fn(&Progress) -> bool + Send,
 ) -> Result<Progress, EngineError> {
-    let mut blockers = ReplayBlockers { grace, since: None };
+    let mut blockers = ReplayBlockers { grace, blocked_since: None };
     loop {
         let progress = wal::progress(session).await?;
         if is_done(&progress) {
             return Ok(progress);
         }
-        blockers.enforce(session, progress.is_blocked).await?;
+        blockers.terminate_if_overdue(session, progress.is_blocked).await?;
         session.call().pause(POLL_INTERVAL, description).await?;
     }
 }
 
-/// Keeps streaming until `target` is replayed, or only [`FREEZE_RESERVE`] of the deadline remains.
-async fn wait_to_reach(session: &mut SessionGuard<'_>, target: &regent_core::position::WalPosition) -> Result<(), EngineError> {
-    let until = session.call().deadline.checked_sub(FREEZE_RESERVE).unwrap_or_else(Instant::now);
+/// Keeps streaming until `target` is replayed, or only [`STOP_TIME_RESERVE`] of the deadline remains.
+async fn wait_for_position(
+    session: &mut SessionGuard<'_>,
+    target: &regent_core::position::WalPosition,
+) -> Result<(), EngineError> {
+    let until = session.call().deadline.checked_sub(STOP_TIME_RESERVE).unwrap_or_else(Instant::now);
     loop {
         let progress = wal::progress(session).await?;
         let replayed = progress.replayed.unwrap_or_default();
         // Compare the LSN first, because the timeline takes two more queries.
-        if replayed >= target.lsn && wal::replayed(session, &progress).await?.contains(target) {
+        if replayed >= target.lsn && wal::replayed_position(session, &progress).await?.contains(target) {
             return Ok(());
         }
         if Instant::now() + POLL_INTERVAL >= until {
@@ -323,8 +330,14 @@ async fn receiver_pid(session: &mut SessionGuard<'_>) -> Result<String, EngineEr
 
 /// Waits until the receiver with the old settings is gone: it acknowledges under its old name until then.
 ///
-/// A concurrent reload, as for a renewed certificate, can apply the new settings early. `old` is then the new receiver, and stays.
-async fn wait_for_exit(session: &mut SessionGuard<'_>, old: &str, upstream: &Upstream, name: &str) -> Result<(), EngineError> {
+/// A concurrent reload, as for a renewed certificate, can apply the new settings early. `old` is then the new receiver's PID, so
+/// the wait also ends once a receiver has the new settings.
+async fn wait_for_receiver_exit(
+    session: &mut SessionGuard<'_>,
+    old: &str,
+    upstream: &Upstream,
+    name: &str,
+) -> Result<(), EngineError> {
     let new_receiver = format!(
         "SELECT pid FROM pg_stat_wal_receiver WHERE sender_host = {} AND sender_port = {} AND strpos(conninfo, {}) > 0",
         literal(&upstream.host),
@@ -342,11 +355,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_plain_member_name_acknowledges() {
-        assert_eq!(member_of("regent_m3"), Some((MemberId(3), true)));
-        assert_eq!(member_of("regent_m3_async"), Some((MemberId(3), false)));
+    fn application_name_identifies_the_member_and_whether_it_acknowledges() {
+        assert_eq!(parse_application_name("regent_m3"), Some((MemberId(3), true)));
+        assert_eq!(parse_application_name("regent_m3_async"), Some((MemberId(3), false)));
         for other in ["regent_m", "regent_m+3", "regent_mx", "pg_basebackup", "regent_m3_asyncx", ""] {
-            assert_eq!(member_of(other), None, "{other}");
+            assert_eq!(parse_application_name(other), None, "{other}");
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Reloads the server's configuration.
 //!
-//! One misspelt name in a user's file makes the server ignore the whole reload, including the upstream and the sync rule. In that
-//! case the values last read from that file stay in force until the next start.
+//! One misspelt name in a user's file makes the server ignore the whole reload, including `primary_conninfo` and
+//! `synchronous_standby_names`. The agent then reloads without that file, keeping the values last read from it until the next
+//! start.
 
 use std::path::Path;
 
@@ -14,11 +15,12 @@ const FIRST_ERROR: &str = "SELECT sourcefile AS file, sourceline::text AS line, 
      WHERE error <> 'setting could not be applied' AND sourcefile IS NOT NULL LIMIT 1";
 
 /// The effective values from the user's files.
-const LOADED: &str = "SELECT name, setting FROM pg_settings WHERE sourcefile !~ '/(regent[^/]*|postgresql[.]auto)[.]conf$'";
+const LOADED_SETTINGS_SQL: &str =
+    "SELECT name, setting FROM pg_settings WHERE sourcefile !~ '/(regent[^/]*|postgresql[.]auto)[.]conf$'";
 
-/// The remaining values, as the files have them now. `pg_settings` hides a file's value if the session overrides it, as this one
-/// does for `timezone` and `statement_timeout`. It also omits custom parameters and those of unloaded libraries.
-const HIDDEN: &str = "SELECT f.name, f.setting FROM pg_file_settings f LEFT JOIN pg_settings s ON lower(s.name) = lower(f.name) \
+/// The user's values that `pg_settings` does not show, read from the files: custom parameters, those of unloaded libraries, and
+/// those that this session overrides, such as `timezone` and `statement_timeout`.
+const HIDDEN_SETTINGS_SQL: &str = "SELECT f.name, f.setting FROM pg_file_settings f LEFT JOIN pg_settings s ON lower(s.name) = lower(f.name) \
      WHERE f.error IS NULL AND f.sourcefile !~ '/(regent[^/]*|postgresql[.]auto)[.]conf$' \
      AND (s.name IS NULL OR s.source IN ('global', 'database', 'user', 'database user', 'client', 'session')) ORDER BY f.seqno";
 
@@ -30,7 +32,7 @@ pub(super) async fn write(session: &mut SessionGuard<'_>, path: &Path, lines: &[
 }
 
 impl Postgres {
-    /// Requests a reload. Use a barrier to wait until the postmaster has done it.
+    /// Requests a reload, without waiting until the postmaster has done it.
     pub(super) async fn reload(&self, session: &mut SessionGuard<'_>) -> Result<(), EngineError> {
         let rows = session.rows(&format!("{FIRST_ERROR}; SELECT pg_reload_conf()")).await?;
         let Some(invalid) = rows.iter().find(|row| row.optional("error").is_some()) else { return Ok(()) };
@@ -41,8 +43,8 @@ impl Postgres {
             error,
             "the server's configuration file is invalid: the previous values stay in force until the next start"
         );
-        let loaded = session.rows(&format!("{LOADED}; {HIDDEN}")).await?;
-        let loaded = loaded.iter().map(|row| settings::setting(row.text("name"), row.text("setting")));
+        let loaded = session.rows(&format!("{LOADED_SETTINGS_SQL}; {HIDDEN_SETTINGS_SQL}")).await?;
+        let loaded = loaded.iter().map(|row| settings::config_line(row.text("name"), row.text("setting")));
         write(session, &settings::main_file(&self.config), &settings::main_lines(loaded)).await?;
         session.run("SELECT pg_reload_conf()").await
     }

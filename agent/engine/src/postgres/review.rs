@@ -5,8 +5,9 @@ use super::as_owner::ABANDONED_LOGINS;
 use super::session::Call;
 use crate::error::{EngineError, Fault};
 
-/// Finds databases whose libc or ICU collation version has changed, and `synchronous_commit` overrides that bypass the sync rule.
-const SQL: &str = "\
+/// Finds databases whose libc or ICU collation version has changed, and `synchronous_commit` overrides that bypass synchronous
+/// replication.
+const LATENT_PROBLEMS_SQL: &str = "\
     SELECT (SELECT string_agg(datname, ', ' ORDER BY datname) FROM pg_database \
             WHERE datallowconn AND datconnlimit <> -2 AND datcollversion <> pg_database_collation_actual_version(oid)) AS sorted, \
            (SELECT string_agg(coalesce('database ' || datname, '') || coalesce(' role ' || rolname, ''), ', ') \
@@ -15,9 +16,15 @@ const SQL: &str = "\
            current_setting('regent.settings_ignored', true) AS ignored";
 
 impl Postgres {
-    pub(super) async fn review_now(&self, call: Call) -> Result<(), EngineError> {
+    pub(super) async fn report_latent_problems(&self, call: Call) -> Result<(), EngineError> {
         // A new session: these catalogs may be locked, and the persistent connections must never wait for that.
-        let row = self.status.target().connect(call).await?.row(&format!("{SQL}, ({ABANDONED_LOGINS}) AS abandoned")).await?;
+        let row = self
+            .status
+            .target()
+            .connect(call)
+            .await?
+            .row(&format!("{LATENT_PROBLEMS_SQL}, ({ABANDONED_LOGINS}) AS abandoned"))
+            .await?;
         if let Some(roles) = row.optional("abandoned") {
             tracing::info!(roles, "Dropping the logins of an interrupted load");
             Box::pin(self.drop_task_roles(roles)).await;

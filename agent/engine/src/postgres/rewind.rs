@@ -5,19 +5,19 @@
 //! ```
 //!
 //! Rewound data are consistent only after receiving the WAL that the primary wrote meanwhile. A normal start does not stream
-//! until told to, so the first start happens here. Its receiver never acknowledges commits. After an interruption the data
-//! directory counts as empty and is recloned.
+//! until told to, so this module starts the server once with streaming on, without acknowledging commits. After an interruption
+//! the data directory counts as empty and is recloned.
 
 use std::time::Duration;
 
 use regent_supervisor::protocol::{FileContent, Job, Rpc, Tool};
 use tokio::time::{Instant, sleep};
 
-use super::copy_watch::{CopyTool, watch};
+use super::copy_watch::{CopyTool, run_monitored};
 use super::diagnosis::Diagnosis;
-use super::directory::{COPY_TIMEOUT, explain_lockout, request, run_tool, stop_cleanly};
+use super::directory::{COPY_TIMEOUT, call_supervisor, explain_lockout, run_tool, stop_cleanly};
 use super::session::{Call, SessionGuard, Target};
-use super::stalled_standby::wait_until_open;
+use super::stalled_standby::wait_until_ready;
 use super::{Postgres, settings};
 use crate::bootstrap::SYNC_TIMEOUT;
 use crate::config::replication_account;
@@ -29,24 +29,25 @@ const ACTION: &str = "rewind";
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a locked-out member retries its login.
+/// How long a member retries its login while the primary has disabled its role.
 const LOCKOUT_WAIT: Duration = Duration::from_secs(2);
 
 /// Whether `pg_rewind` finds the primary's timeline. Before PostgreSQL 16 it reads that of the last checkpoint, which is the old
 /// timeline until a new primary has completed a checkpoint.
-const CHECKPOINTED: &str = "\
+const HAS_CHECKPOINTED_SQL: &str = "\
     SELECT (current_setting('server_version_num')::int >= 160000 \
             OR lpad(upper(to_hex(timeline_id)), 8, '0') = substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8))::text AS checkpointed \
     FROM pg_control_checkpoint()";
 
-/// A clone has only the history file of the timeline on which it was taken, and the WAL from there on.
+/// Tests for the history file of `timeline`. A cloned primary has history and WAL only from the timeline on which it was cloned.
 fn has_history_sql(timeline: u32) -> String {
     format!("SELECT 1 FROM pg_ls_waldir() WHERE name = '{timeline:08X}.history'")
 }
 
 const SHORT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A member that left the sync set is readmitted within its next two reports. Retrying avoids a server start in between.
+/// Retries a refused login, which avoids a server start before the next attempt. A member removed from the synchronous replicas
+/// is readmitted within its next two status reports.
 async fn connect_with_retry(primary: &Target) -> Result<SessionGuard<'_>, EngineError> {
     let until = Instant::now() + LOCKOUT_WAIT;
     loop {
@@ -61,13 +62,13 @@ impl Postgres {
     pub(super) async fn rewind_now(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
         let account = replication_account(self.config.member);
         let primary = Target::to_member(&self.config, Some(donor.member), &donor.host, donor.port);
-        if let Some(Diagnosis::Recycled(reason)) = &self.state().diagnosis {
+        if let Some(Diagnosis::WalRemoved(reason)) = &self.state().diagnosis {
             return Err(EngineError::new(ACTION, Fault::Diverged, reason.clone()));
         }
         // Nothing has changed yet, so the caller may retry.
         let retryable = |error: EngineError| EngineError::new(ACTION, Fault::Refused, explain_lockout(error).detail);
         let mut session = connect_with_retry(&primary).await.map_err(retryable)?;
-        let row = session.row(CHECKPOINTED).await.map_err(retryable)?;
+        let row = session.row(HAS_CHECKPOINTED_SQL).await.map_err(retryable)?;
         if !row.flag("checkpointed") {
             return Err(EngineError::new(ACTION, Fault::Refused, "the primary has not finished its first checkpoint yet"));
         }
@@ -78,7 +79,7 @@ impl Postgres {
             return Err(EngineError::new(ACTION, Fault::Diverged, reason));
         }
         drop(session);
-        request(host, Rpc::Run(Job::DoubtData), SHORT_TIMEOUT).await?;
+        call_supervisor(host, Rpc::Run(Job::DoubtData), SHORT_TIMEOUT).await?;
         // The data is modified from here on. No error may be a refusal, which would imply that nothing changed.
         self.rewind_data(host, donor, &account).await.map_err(|error| match error.fault.is_refusal() {
             true => EngineError { fault: Fault::Server, ..error },
@@ -88,15 +89,15 @@ impl Postgres {
 
     async fn rewind_data(&self, host: &dyn Host, donor: &Donor, account: &str) -> Result<(), EngineError> {
         let source = Target::to_member(&self.config, Some(donor.member), &donor.host, donor.port);
-        // `pg_rewind` reads everything written since the histories diverged.
-        watch(host, &source, CopyTool::Rewind, self.run_pg_rewind(host, donor, account)).await?;
-        host.progress(0.9, "receiving what the primary wrote meanwhile");
-        let started = self.become_consistent(host, donor).await;
+        // Watch for stalls instead of using a timeout, because `pg_rewind` reads everything written since the histories diverged.
+        run_monitored(host, &source, CopyTool::Rewind, self.run_pg_rewind(host, donor, account)).await?;
+        host.report_progress(0.9, "receiving what the primary wrote meanwhile");
+        let started = self.stream_until_consistent(host, donor).await;
         let stopped = stop_cleanly(host, ACTION).await;
         started?;
         stopped?;
-        request(host, Rpc::Run(Job::EndData), SYNC_TIMEOUT).await?;
-        host.progress(1.0, "rewound");
+        call_supervisor(host, Rpc::Run(Job::EndData), SYNC_TIMEOUT).await?;
+        host.report_progress(1.0, "rewound");
         Ok(())
     }
 
@@ -104,25 +105,25 @@ impl Postgres {
         let secret = self.config.run_dir.join("rewind.pgpass");
         let source = format!("{} dbname=postgres", self.donor_conninfo(donor, account));
         let mut args = vec!["-D".to_owned(), self.config.data_dir.display().to_string(), format!("--source-server={source}")];
-        // The server stopped cleanly, and single-user mode would lack Regent's settings. The following start syncs every file on
-        // every volume, and the data is valid only after that.
+        // Skip single-user recovery, which would lack Regent's settings: the server stopped cleanly. Skip syncing too: the
+        // following start syncs every file on every volume, and the data count as valid only after that.
         args.extend(["--no-ensure-shutdown", "--no-sync", "--progress"].map(str::to_owned));
         let env = [("PGPASSFILE", secret.display().to_string()), ("LC_ALL", "C".to_owned())];
         let env = env.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
         let mut secrets =
-            vec![FileContent { path: secret, text: settings::pass_line(account, &self.config.replication_password) }];
+            vec![FileContent { path: secret, text: settings::pgpass_line(account, &self.config.replication_password) }];
         secrets.extend(self.donor_ca(donor));
         // "No rewind required" is a success: no writes diverged, and another start finds the timeline that the last one missed.
         run_tool(host, "run pg_rewind", Tool::PgRewind, args, env, secrets, COPY_TIMEOUT).await.map(drop)
     }
 
-    async fn become_consistent(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
+    async fn stream_until_consistent(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
         self.config.wire.set_source(donor.member);
-        let mut start = settings::receiving(&self.config, self.major(), &self.conninfo(&donor.host, donor.port, false));
+        let mut start = settings::streaming_start(&self.config, self.major(), &self.conninfo(&donor.host, donor.port, false));
         self.add_cdc_args(&mut start);
-        request(host, Rpc::Start(start), SHORT_TIMEOUT).await?;
+        call_supervisor(host, Rpc::Start(start), SHORT_TIMEOUT).await?;
         let target = self.control.target().clone();
         let source = Target::to_member(&self.config, Some(donor.member), &donor.host, donor.port);
-        wait_until_open(host, &target, Some(&source)).await
+        wait_until_ready(host, &target, Some(&source)).await
     }
 }

@@ -9,9 +9,9 @@
 //! There is no pool, and only probes use prepared statements. A statement that misses its deadline leaves the protocol in
 //! mid-message, so its connection is never reused. The *server* keeps executing it until its own `statement_timeout`.
 
+mod connection;
 mod defaults;
 mod fault;
-mod lease;
 mod row;
 mod target;
 
@@ -21,8 +21,8 @@ use tokio::time::Instant;
 
 use crate::error::{EngineError, Fault};
 
+pub(crate) use connection::{PersistentConnection, SessionGuard};
 pub(crate) use defaults::TOOL_OPTIONS;
-pub(crate) use lease::{PersistentConnection, SessionGuard};
 pub(crate) use row::Row;
 pub(crate) use target::{Target, ToolLogin};
 

@@ -1,24 +1,23 @@
 //! Server startup: the settings that Regent manages, and the files that block clients.
 //!
 //! ```text
-//!   pg_hba.conf             HA-owned: regent from this machine, replicas, and for clients the line
+//!   pg_hba.conf             written by Regent: admits the local agent and the replicas, and for clients has the line
 //!                             host @regent_clients all all md5 (which accepts MD5 and SCRAM passwords)
 //!                           or custom rules ([`super::hba`]), behind the line
 //!                             host @regent_shut all all reject
 //!   regent_clients          one word: "regent-closed" (no such database) or "all"; reset at every start
-//!   regent_shut             the other way round: "all" or "regent-open"
+//!   regent_shut             one word for the reject line: "all" blocks clients, "regent-open" admits them
 //!   regent.conf             the settings file: regent_tls.conf ([`super::tls`]), postgresql.conf, then regent_receiver.conf
-//!   regent_receiver.conf    the upstream; emptied at every start: detached
-//!   postgresql.auto.conf    the sync rule; emptied at every start: asynchronous
+//!   regent_receiver.conf    primary_conninfo; emptied at every start, so the server is detached (has no upstream)
+//!   postgresql.auto.conf    the sync rule (synchronous_standby_names); emptied at every start
 //!   regent.pgpass           the replication password, so that it is in no setting, statement or log
 //!   standby.signal          every start is a start as a standby; only a promotion makes a primary
 //! ```
 //!
-//! The agent cannot access these files while the server runs. It changes the client keyword and the upstream with `COPY … TO`,
-//! which also works on a standby, and a reload. That write need not be durable or atomic. A start blocks clients and detaches
-//! again, a torn file is a syntax error that leaves the current settings in effect, and an empty file means no upstream. `ALTER
-//! SYSTEM` flushes four times, which slows a failover. It is used only for the sync rule, where a torn file could release waiting
-//! commits.
+//! The agent cannot access these files while the server runs. It changes the one-word files and the upstream with `COPY … TO`,
+//! which also works on a standby, and a reload. That write need not be durable or atomic: a start resets these files, a torn file
+//! is a syntax error that leaves the current settings in effect, and an empty file means no upstream. `ALTER SYSTEM` flushes four
+//! times, which slows a failover. It is used only for the sync rule, where a torn file could release waiting commits.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -29,10 +28,10 @@ use regent_supervisor::protocol::{FileContent, Start, StartRepair};
 
 use super::hba::{self, Clients};
 use super::managed;
-use crate::config::{Config, Secret, foreign_files, replication_account};
+use crate::config::{Config, Secret, other_engine_files, replication_account};
 
-/// The WAL segment size in MiB. At a promotion the new primary, and then each replica, writes and flushes a whole segment before
-/// any commit is acknowledged. With the default 16 MiB that is a fifth of the failover time.
+/// The WAL segment size in MiB. Small, because at a promotion the new primary, and then each replica, writes and flushes a whole
+/// segment before any commit is acknowledged. With the default 16 MiB that is a fifth of the failover time.
 pub(super) const SEGMENT_MB: u32 = 4;
 
 /// For the agent: three persistent connections, a probe, a background checkpoint, and spares.
@@ -52,40 +51,40 @@ pub(super) const REPLICAS_ROLE: &str = "regent_replicas";
 pub(super) const RESERVED_ROLES: &str = "SELECT rolname::text AS name FROM pg_roles WHERE rolname ~ '^regent(_|$)'";
 
 /// A start as a standby: detached, closed to clients, and without a sync rule.
-pub(super) fn standby(config: &Config, major: u32) -> Start {
-    let mut start = common(config, &listen_addresses(&config.listen), major);
+pub(super) fn standby_start(config: &Config, major: u32) -> Start {
+    let mut start = common_start(config, &listen_addresses(&config.listen), major);
     start.files.push(file("standby.signal", String::new()));
     start.mend = Some(StartRepair::Wal);
     start
 }
 
 /// A start as a standby that streams immediately, which rewound data needs to become consistent.
-pub(super) fn receiving(config: &Config, major: u32, conninfo: &str) -> Start {
-    let mut start = standby(config, major);
+pub(super) fn streaming_start(config: &Config, major: u32, conninfo: &str) -> Start {
+    let mut start = standby_start(config, major);
     start.files.retain(|file| file.path != Path::new(RECEIVER_FILE));
-    start.files.push(receive_from(conninfo));
+    start.files.push(upstream_config(conninfo));
     start
 }
 
 /// The file that sets the upstream. An empty `conninfo` detaches.
-pub(super) fn receive_from(conninfo: &str) -> FileContent {
+pub(super) fn upstream_config(conninfo: &str) -> FileContent {
     // The configuration parser unescapes backslashes.
-    let line = setting("primary_conninfo", conninfo).replace('\\', "\\\\");
+    let line = config_line("primary_conninfo", conninfo).replace('\\', "\\\\");
     file(RECEIVER_FILE, line + "\n")
 }
 
 /// A start as a primary: to create the accounts in a data directory that was just initialised. On 127.0.0.1 only.
-pub(super) fn first_primary(config: &Config, major: u32) -> Start {
-    let mut start = common(config, "127.0.0.1", major);
+pub(super) fn bootstrap_start(config: &Config, major: u32) -> Start {
+    let mut start = common_start(config, "127.0.0.1", major);
     start.remove.push("standby.signal".into());
     start
 }
 
 /// A start that only completes recovery. It runs no user code: no extension or subscription workers.
-pub(super) fn recovery_only(config: &Config, major: u32, minimums: &BTreeMap<String, u64>) -> Start {
-    let mut start = first_primary(config, major);
+pub(super) fn recovery_only_start(config: &Config, major: u32, minimums: &BTreeMap<String, u64>) -> Start {
+    let mut start = bootstrap_start(config, major);
     // Replayed prepared transactions need enough `max_prepared_transactions`.
-    raise(&mut start, minimums);
+    apply_minimums(&mut start, minimums);
     let no_workers = ["max_worker_processes=0", "autovacuum=off"];
     start.args.extend(no_workers.into_iter().flat_map(|setting| ["-c".to_owned(), setting.to_owned()]));
     start.mend = Some(StartRepair::Wal);
@@ -99,7 +98,7 @@ pub(super) fn main_file(config: &Config) -> std::path::PathBuf {
 /// Defaults that users may override in `postgresql.conf` or in the server settings.
 const DEFAULTS: &[&str] = &[
     "max_connections = 100",
-    // Independent of the segment size.
+    // Absolute sizes, so that they do not shrink with the segment size.
     "min_wal_size = 80MB",
     "max_wal_size = 1GB",
     "wal_keep_size = 1GB",
@@ -107,8 +106,8 @@ const DEFAULTS: &[&str] = &[
     // After a crash or a rewind, sync once per volume instead of once per file.
     "recovery_init_sync_method = syncfs",
     "max_standby_streaming_delay = 5s",
-    // An idle session must survive 30 s without a network.
-    // No `tcp_user_timeout`: it also disconnects clients that read slowly. See `dead_clients`.
+    // Keepalives let an idle session survive a 30 s network outage. `tcp_user_timeout` is not set, because it also disconnects
+    // clients that read slowly: see `dead_clients`.
     "tcp_keepalives_idle = 10",
     "tcp_keepalives_interval = 5",
     "tcp_keepalives_count = 10",
@@ -126,14 +125,14 @@ pub(super) fn main_lines(user_lines: impl IntoIterator<Item = String>) -> Vec<St
 }
 
 /// The main configuration file, which includes the user's `postgresql.conf`.
-pub(super) fn main_text() -> FileContent {
+pub(super) fn main_config() -> FileContent {
     file(MAIN_FILE, main_lines(["include_if_exists 'postgresql.conf'".to_owned()]).join("\n") + "\n")
 }
 
 /// Comments out the sizes that `initdb` wrote to `postgresql.conf`, which would be mistaken for the user's choice. `initdb` sizes
 /// the WAL in segments, so with Regent's small ones a busy server would checkpoint four times as often.
 pub(super) fn without_initdb_sizes(text: &str) -> FileContent {
-    // `shared_buffers` is on the command line, and each reload would report the file's value as an error.
+    // Comment out `shared_buffers` too: it is on the command line, and each reload would report the file's value as an error.
     let is_size = |line: &str| ["min_wal_size", "max_wal_size", "shared_buffers"].iter().any(|name| line.starts_with(name));
     file("postgresql.conf", text.lines().flat_map(|line| [if is_size(line) { "#" } else { "" }, line, "\n"]).collect())
 }
@@ -141,7 +140,7 @@ pub(super) fn without_initdb_sizes(text: &str) -> FileContent {
 /// Starts without the user's `postgresql.conf`, which the server could not read.
 pub(super) fn skip_user_config(start: &mut Start) {
     start.files.retain(|file| file.path != Path::new(MAIN_FILE));
-    // Replaces the machine-specific value that `initdb` wrote there. `mmap` works everywhere.
+    // Replaces the machine-specific value that `initdb` wrote to `postgresql.conf`. `mmap` works everywhere.
     let memory = "dynamic_shared_memory_type = mmap".to_owned();
     start.files.push(file(MAIN_FILE, main_lines([memory, "regent.settings_ignored = on".to_owned()]).join("\n") + "\n"));
 }
@@ -162,50 +161,51 @@ pub(super) fn pass_file(config: &Config) -> std::path::PathBuf {
 }
 
 /// A configuration file line. Backslashes are not yet escaped.
-pub(super) fn setting(name: &str, value: &str) -> String {
+pub(super) fn config_line(name: &str, value: &str) -> String {
     format!("{name} = '{}'", value.replace('\'', "''"))
 }
 
 /// A password file line that matches every host.
-pub(super) fn pass_line(account: &str, password: &Secret) -> String {
+pub(super) fn pgpass_line(account: &str, password: &Secret) -> String {
     let escape = |field: &str| field.replace('\\', "\\\\").replace(':', "\\:");
     format!("*:*:*:{}:{}\n", escape(account), escape(password.reveal()))
 }
 
-/// A standby needs at least its primary's value for these. No others are raised, because clients can inject text into the log.
-const AS_ON_PRIMARY: [&str; 5] =
+/// A standby needs at least its primary's value for these. Minimums are parsed from the log, where clients can inject text, so no
+/// other parameter is raised.
+const STANDBY_MINIMUM_PARAMETERS: [&str; 5] =
     ["max_connections", "max_worker_processes", "max_wal_senders", "max_prepared_transactions", "max_locks_per_transaction"];
 
 /// The parameters that kept a standby from starting, each with its required minimum.
-pub(super) fn too_low(log_tail: &str) -> Vec<(String, u64)> {
+pub(super) fn parse_required_minimums(log_tail: &str) -> Vec<(String, u64)> {
     let parse_line = |line: &str| {
         let (setting, minimums) = line.split_once(" is a lower setting than on the primary server, where its value was ")?;
-        let name = setting.split(" = ").next()?.rsplit(' ').next().filter(|name| AS_ON_PRIMARY.contains(name))?;
+        let name = setting.split(" = ").next()?.rsplit(' ').next().filter(|name| STANDBY_MINIMUM_PARAMETERS.contains(name))?;
         Some((name.to_owned(), minimums.trim_end().trim_end_matches('.').parse().ok()?))
     };
     log_tail.lines().filter_map(parse_line).collect()
 }
 
-/// Applies the minimum values that [`too_low`] found.
-pub(super) fn raise(start: &mut Start, minimums: &BTreeMap<String, u64>) {
+/// Applies the minimum values that [`parse_required_minimums`] found.
+pub(super) fn apply_minimums(start: &mut Start, minimums: &BTreeMap<String, u64>) {
     start.args.extend(minimums.iter().flat_map(|(name, value)| ["-c".to_owned(), format!("{name}={value}")]));
 }
 
-fn common(config: &Config, listen: &str, major: u32) -> Start {
+fn common_start(config: &Config, listen: &str, major: u32) -> Start {
     let socket = config.run_dir.join(format!(".s.PGSQL.{}", config.port));
     let lock = config.run_dir.join(format!(".s.PGSQL.{}.lock", config.port));
     let clients = if config.client_rules.is_some() { Clients::Denied } else { Clients::ByPassword };
     let mut files = vec![
-        hba::rules(config.wire.requires_tls() == Some(true), clients),
+        hba::hba_file(config.wire.requires_tls() == Some(true), clients),
         hba::closed_gate(),
-        hba::closed_clients(),
-        main_text(),
+        hba::blocked_clients_file(),
+        main_config(),
         file(RECEIVER_FILE, String::new()),
         file("postgresql.auto.conf", "# Emptied by regent at every start; use its server settings instead.\n".to_owned()),
-        file(PASS_FILE, pass_line(&replication_account(config.member), &config.replication_password)),
+        file(PASS_FILE, pgpass_line(&replication_account(config.member), &config.replication_password)),
     ];
     if config.wire.certificate().is_none() {
-        // A clone's file would still refer to its donor's certificate.
+        // Empty the TLS file, because a clone's would still refer to its donor's certificate.
         files.push(file(TLS_FILE, String::new()));
     }
     files.extend(config.wire.start_files(EngineKind::Postgres));
@@ -215,7 +215,7 @@ fn common(config: &Config, listen: &str, major: u32) -> Start {
         files,
         // The supervisor has verified that no server runs. So these files are stale, and their PID may have been reused.
         remove: vec!["postmaster.pid".into(), "recovery.signal".into(), super::logical::PASS_FILE.into(), socket, lock],
-        foreign: foreign_files(EngineKind::Postgres),
+        foreign: other_engine_files(EngineKind::Postgres),
         ..Start::default()
     }
 }
@@ -224,7 +224,7 @@ pub(super) fn file(path: &str, text: String) -> FileContent {
     FileContent { path: path.into(), text }
 }
 
-/// `listen` and 127.0.0.1, for the agent.
+/// The configured address, plus 127.0.0.1 for the agent.
 fn listen_addresses(listen: &str) -> String {
     match listen {
         "0.0.0.0" | "*" | "127.0.0.1" | "localhost" => listen.to_owned(),
@@ -241,15 +241,15 @@ fn arguments(config: &Config, listen: &str, major: u32) -> Vec<String> {
     set("shared_buffers", &format!("{}MB", config.cache_mb.max(1)));
     // The agent itself limits the WAL that clone slots retain.
     set("max_slot_wal_keep_size", "-1");
-    // No archive is read, so none is cleaned. An inherited file may name an archive that others need.
+    // Never clean a WAL archive: this server reads none, and an inherited file may name one that other servers need.
     set("archive_cleanup_command", "");
     set("log_min_messages", "warning");
     if major >= 17 {
-        // This `wal_level` has no logical slots, and some releases exit immediately if slot sync is on.
+        // `wal_level=replica` allows no logical slots, and some releases then exit immediately if slot sync is on.
         set("sync_replication_slots", "off");
     }
     if major >= 18 {
-        // A clone needs its slot throughout a long replay.
+        // Never expire idle slots, because a clone needs its slot throughout a long replay.
         set("idle_replication_slot_timeout", "0");
     }
     settings.extend(config.server_settings.iter().map(|(name, value)| (name.as_str(), clamp_log_level(name, value))));
@@ -275,7 +275,7 @@ mod tests {
 
     #[test]
     fn only_managed_parameters_override_user_settings() {
-        let args = standby(&config(&[("work_mem", "8MB")]), 17).args;
+        let args = standby_start(&config(&[("work_mem", "8MB")]), 17).args;
         let user_arg = args.iter().position(|arg| arg == "work_mem=8MB").expect("the user's");
         for arg in args[user_arg + 1..].iter().filter(|arg| *arg != "-c") {
             let name = arg.split('=').next().unwrap_or_default();
@@ -284,8 +284,8 @@ mod tests {
     }
 
     #[test]
-    fn every_start_is_closed_detached_and_a_standby() {
-        let start = standby(&config(&[]), 17);
+    fn server_starts_as_a_standby_with_no_upstream_and_clients_blocked() {
+        let start = standby_start(&config(&[]), 17);
         let text = |name: &str| start.files.iter().find(|f| f.path == Path::new(name)).map(|f| f.text.clone());
         assert_eq!(text("standby.signal").as_deref(), Some(""));
         assert_eq!(start.mend, Some(StartRepair::Wal));
@@ -299,17 +299,17 @@ mod tests {
         let log_tail = "FATAL:  recovery aborted because of insufficient parameter settings\n\
              DETAIL:  max_connections = 50 is a lower setting than on the primary server, where its value was 100.\n\
              HINT:  You can restart the server after making the necessary configuration changes.\n";
-        assert_eq!(too_low(log_tail), [("max_connections".to_owned(), 100)]);
-        assert_eq!(too_low("FATAL:  the database system is starting up\n"), []);
+        assert_eq!(parse_required_minimums(log_tail), [("max_connections".to_owned(), 100)]);
+        assert_eq!(parse_required_minimums("FATAL:  the database system is starting up\n"), []);
         let injected = "STATEMENT:  fsync = 1 is a lower setting than on the primary server, where its value was 0.\n";
-        assert_eq!(too_low(injected), []);
+        assert_eq!(parse_required_minimums(injected), []);
     }
 
     #[test]
     fn recovery_only_start_has_minimum_settings_and_no_workers() {
         let minimums = [("max_prepared_transactions", 50), ("max_worker_processes", 8)];
         let minimums = minimums.map(|(name, value)| (name.to_owned(), value)).into();
-        let args = recovery_only(&config(&[("max_prepared_transactions", "0")]), 17, &minimums).args;
+        let args = recovery_only_start(&config(&[("max_prepared_transactions", "0")]), 17, &minimums).args;
         let effective = |name: &str| args.iter().rfind(|arg| arg.starts_with(name)).cloned();
         assert_eq!(effective("max_prepared_transactions").as_deref(), Some("max_prepared_transactions=50"));
         assert_eq!(effective("max_worker_processes").as_deref(), Some("max_worker_processes=0"));
@@ -326,13 +326,13 @@ mod tests {
 
     #[test]
     fn no_password_is_in_the_arguments() {
-        let start = standby(&config(&[]), 17);
+        let start = standby_start(&config(&[]), 17);
         assert!(start.args.iter().all(|arg| !arg.contains("admin") && !arg.contains("a:b")));
-        assert_eq!(pass_line("regent_m2", &config(&[]).replication_password), "*:*:*:regent_m2:a\\:b\\\\c\n");
+        assert_eq!(pgpass_line("regent_m2", &config(&[]).replication_password), "*:*:*:regent_m2:a\\:b\\\\c\n");
     }
 
     #[test]
     fn password_file_escapes_the_account() {
-        assert_eq!(pass_line("a:b\\c", &Secret::new("secret")), "*:*:*:a\\:b\\\\c:secret\n");
+        assert_eq!(pgpass_line("a:b\\c", &Secret::new("secret")), "*:*:*:a\\:b\\\\c:secret\n");
     }
 }

@@ -5,8 +5,8 @@
 //! primary writes:
 //!
 //! ```text
-//!   a primary exists  ──► the standby streams from it, without acknowledging, and opens when that transaction has ended
-//!   no primary        ──► the last writer ends its recovery on its own, since its transactions ended when it stopped
+//!   a primary exists  ──► the standby streams from it, without acknowledging, and accepts connections once that transaction ends
+//!   no primary        ──► the former primary ends its recovery on its own, since its transactions ended when it stopped
 //! ```
 //!
 //! A normal recovery may take hours and is left alone: both remedies start only when the server repeatedly reports that it waits
@@ -18,7 +18,7 @@ use regent_supervisor::protocol::{Rpc, RpcReply, StopMode};
 use tokio::time::Instant;
 
 use super::diagnosis::Diagnosis;
-use super::directory::{request, stop_cleanly};
+use super::directory::{call_supervisor, stop_cleanly};
 use super::session::{Call, Target};
 use super::{Postgres, RunState, settings};
 use crate::error::{EngineError, Fault};
@@ -32,30 +32,30 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(60);
 const SOURCE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// By then the server has stopped or been killed.
+/// Long enough for the server to stop or be killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(70);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Logged every `wal_retrieve_retry_interval` by a server that has replayed all its WAL and receives none.
 const WAITING_FOR_WAL: &str = "waiting for WAL to become available";
 
-/// The number of polls that must find the server waiting, because it may open right after one.
+/// The number of polls that must find the server waiting, because it may accept connections right after the first.
 const MIN_WAIT_POLLS: u32 = 2;
 
 /// Logged once when the server is consistent. It may still refuse connections.
-const CONSISTENT: &str = "consistent recovery state reached";
+const CONSISTENT_MESSAGE: &str = "consistent recovery state reached";
 
-/// The number of log lines searched. A stuck standby logs the cause more often than it logs refused connections.
+/// The number of log lines searched. A few suffice, because a stuck standby logs the cause more often than refused connections.
 const TAIL_LINES: usize = 6;
 
-/// The upstream has removed the WAL that the standby needs next.
-const RECYCLED: &str = "has already been removed";
+/// Logged if the upstream has removed the WAL that the standby needs next.
+const WAL_REMOVED_MESSAGE: &str = "has already been removed";
 
-/// The upstream lacks an old history file, as a clone may. The second part rules out a lost connection.
-const NO_HISTORY: [&str; 2] = ["could not receive timeline history file", "No such file"];
+/// Logged if the upstream lacks an old history file, as a clone may. The second part rules out a lost connection.
+const MISSING_HISTORY_MESSAGE: [&str; 2] = ["could not receive timeline history file", "No such file"];
 
 /// Logged repeatedly by a standby whose history has diverged from its upstream's.
-const DIVERGED: [&str; 3] =
+const DIVERGENCE_MESSAGES: [&str; 3] =
     ["before current recovery point", "is not a child of database system timeline", "is not in this server's history"];
 
 /// Tracks a standby that accepts no connections yet.
@@ -63,24 +63,26 @@ const DIVERGED: [&str; 3] =
 pub(super) struct StallState {
     /// The number of polls that found it waiting for WAL.
     wait_polls: u32,
-    /// The `primary_conninfo` that was written (empty: detached again), and whether the reload was requested.
-    source: Option<(String, bool)>,
+    /// The `primary_conninfo` that was written (empty once cleared again), and whether the reload was requested.
+    written_conninfo: Option<(String, bool)>,
 }
 
 impl Postgres {
     pub(super) async fn unblock_standby(&self, host: &dyn Host, source: Option<(&str, u16)>) -> Result<bool, EngineError> {
-        let RpcReply::Said { words: log_tail } = request(host, Rpc::Listen, REPLY_TIMEOUT).await? else { return Ok(false) };
+        let RpcReply::Said { words: log_tail } = call_supervisor(host, Rpc::Listen, REPLY_TIMEOUT).await? else {
+            return Ok(false);
+        };
         let is_waiting = waits_for_wal(&log_tail);
         let conninfo = source.map(|(name, port)| self.conninfo(name, port, false)).unwrap_or_default();
         {
             let mut state = self.state();
             let RunState { stall, diagnosis, .. } = &mut *state;
-            match &stall.source {
+            match &stall.written_conninfo {
                 Some((current, true)) if *current == conninfo => {
                     let Some(line) = divergence_line(&log_tail).filter(|_| source.is_some()) else {
                         return Ok(source.is_none() && is_waiting);
                     };
-                    *diagnosis = is_recycled(line).then(|| Diagnosis::Recycled(line.to_owned()));
+                    *diagnosis = is_wal_removed(line).then(|| Diagnosis::WalRemoved(line.to_owned()));
                     return Err(EngineError::new("receive", Fault::Diverged, line));
                 }
                 // Stream only once all local WAL is replayed. Unreplayed WAL could not be compared with the primary's history.
@@ -92,10 +94,10 @@ impl Postgres {
                 }
                 Some(_) => {}
             }
-            stall.source = Some((conninfo.clone(), false));
+            stall.written_conninfo = Some((conninfo.clone(), false));
         }
-        request(host, Rpc::Write { files: vec![settings::receive_from(&conninfo)] }, REPLY_TIMEOUT).await?;
-        request(host, Rpc::Reload, REPLY_TIMEOUT).await?;
+        call_supervisor(host, Rpc::Write { files: vec![settings::upstream_config(&conninfo)] }, REPLY_TIMEOUT).await?;
+        call_supervisor(host, Rpc::Reload, REPLY_TIMEOUT).await?;
         if let Some((name, port)) = source {
             tracing::info!(
                 from = name,
@@ -103,41 +105,41 @@ impl Postgres {
                 "the server accepts no connections until it has received the list of running transactions"
             );
         }
-        self.state().stall.source = Some((conninfo, true));
+        self.state().stall.written_conninfo = Some((conninfo, true));
         Ok(false)
     }
 
-    /// Completes a start: the server is detached and has replayed all its WAL.
-    pub(super) async fn detach_now(&self, host: &dyn Host, call: Call) -> Result<(), EngineError> {
-        if self.state().stall.source.is_none() {
+    /// Stops any streaming that was started to unblock the standby, and waits until all its WAL is replayed.
+    pub(super) async fn stop_startup_streaming(&self, host: &dyn Host, call: Call) -> Result<(), EngineError> {
+        if self.state().stall.written_conninfo.is_none() {
             return Ok(());
         }
         // Write through the supervisor again, because an abandoned write may still be in progress there.
-        let detach = Rpc::Write { files: vec![settings::receive_from("")] };
-        while let Err(error) = request(host, detach.clone(), REPLY_TIMEOUT).await {
+        let detach = Rpc::Write { files: vec![settings::upstream_config("")] };
+        while let Err(error) = call_supervisor(host, detach.clone(), REPLY_TIMEOUT).await {
             call.pause(POLL_INTERVAL, &error.detail).await?;
         }
-        self.freeze_now(host, None, call).await?;
+        self.stop_streaming_now(host, None, call).await?;
         self.state().stall = StallState::default();
         Ok(())
     }
 
     pub(super) async fn end_recovery_now(&self, host: &dyn Host) -> Result<(), EngineError> {
-        request(host, Rpc::Stop { how: StopMode::Fast, kill_after_ms: 60_000 }, STOP_TIMEOUT).await?;
+        call_supervisor(host, Rpc::Stop { how: StopMode::Fast, kill_after_ms: 60_000 }, STOP_TIMEOUT).await?;
         self.check_version(host, false).await?;
-        let mut start = settings::recovery_only(&self.config, self.major(), &self.state().min_settings);
+        let mut start = settings::recovery_only_start(&self.config, self.major(), &self.state().min_settings);
         self.add_cdc_args(&mut start);
-        request(host, Rpc::Start(start), Duration::from_secs(30)).await?;
+        call_supervisor(host, Rpc::Start(start), Duration::from_secs(30)).await?;
         let target = self.control.target().clone();
         // This may take as long as any start: the server replays WAL and writes a checkpoint.
-        let result = wait_until_open(host, &target, None).await;
+        let result = wait_until_ready(host, &target, None).await;
         stop_cleanly(host, ACTION).await?;
         result
     }
 }
 
 /// Waits until a started server accepts connections. With a `source`, consistency is enough, but the source must stay reachable.
-pub(super) async fn wait_until_open(host: &dyn Host, target: &Target, source: Option<&Target>) -> Result<(), EngineError> {
+pub(super) async fn wait_until_ready(host: &dyn Host, target: &Target, source: Option<&Target>) -> Result<(), EngineError> {
     let call = Call::new("wait for a server that was started", START_TIMEOUT);
     let (mut polled_at, mut reached_at) = (Instant::now(), Instant::now());
     loop {
@@ -146,9 +148,11 @@ pub(super) async fn wait_until_open(host: &dyn Host, target: &Target, source: Op
             result => return result.map(drop),
         };
         // The supervisor refuses this request if the server has exited.
-        let RpcReply::Said { words: log_tail } = request(host, Rpc::Listen, REPLY_TIMEOUT).await? else { return Err(error) };
+        let RpcReply::Said { words: log_tail } = call_supervisor(host, Rpc::Listen, REPLY_TIMEOUT).await? else {
+            return Err(error);
+        };
         if let Some(source) = source {
-            if log_tail.contains(CONSISTENT) {
+            if log_tail.contains(CONSISTENT_MESSAGE) {
                 return Ok(());
             }
             if let Some(line) = divergence_line(&log_tail) {
@@ -173,9 +177,13 @@ fn waits_for_wal(log_tail: &str) -> bool {
 }
 
 fn divergence_line(log_tail: &str) -> Option<&str> {
-    log_tail.lines().rev().take(TAIL_LINES).find(|line| is_recycled(line) || DIVERGED.iter().any(|part| line.contains(part)))
+    log_tail
+        .lines()
+        .rev()
+        .take(TAIL_LINES)
+        .find(|line| is_wal_removed(line) || DIVERGENCE_MESSAGES.iter().any(|part| line.contains(part)))
 }
 
-fn is_recycled(line: &str) -> bool {
-    line.contains(RECYCLED) || NO_HISTORY.iter().all(|part| line.contains(part))
+fn is_wal_removed(line: &str) -> bool {
+    line.contains(WAL_REMOVED_MESSAGE) || MISSING_HISTORY_MESSAGE.iter().all(|part| line.contains(part))
 }

@@ -22,9 +22,9 @@ const DIAGNOSE_AFTER: Duration = Duration::from_secs(2);
 const STABLE_AFTER: Duration = Duration::from_secs(1);
 
 /// A standby pauses replay if certain parameters are lower than its primary's. When resumed it exits, and its next start raises
-/// them ([`super::settings::too_low`]). That is left to the operator, because all replicas may be affected and commits would wait
-/// for them.
-const PAUSED: &str = "WAL replay is paused, manually or because max_connections or a similar setting is lower than the \
+/// them ([`super::settings::parse_required_minimums`]). The restart is left to the operator, because all replicas may be affected
+/// and commits would wait for them.
+const REPLAY_PAUSED_MESSAGE: &str = "WAL replay is paused, manually or because max_connections or a similar setting is lower than the \
      primary's: restart this server, one replica at a time";
 
 impl Postgres {
@@ -33,7 +33,7 @@ impl Postgres {
         let rows = session.rows_prepared(&status_sql()).await?;
         let row = session.first(rows)?;
         let progress = Progress::from_row(&row);
-        let position = wal::reported(&mut session, &progress).await?;
+        let position = wal::reported_position(&mut session, &progress).await?;
         drop(session);
         self.state().cache_timeline(&position);
         self.state().archive_is_off = row.text("archive_mode") == "off";
@@ -48,13 +48,13 @@ impl Postgres {
             system_id: row.text("system_id").to_owned(),
             version: row.text("version").to_owned(),
             receiver,
-            open: row.text("word").trim() == hba::OPEN,
+            open: row.text("word").trim() == hba::ALL_DATABASES,
             waiting_commits: row.parse("waiting").unwrap_or(0),
             acknowledged: row.text("acknowledged").to_owned(),
         })
     }
 
-    /// A lock conflict names its holder. For other recovery conflicts the oldest transactions are the suspects.
+    /// The sessions that block replay: the lock holders or, for other recovery conflicts, those with the oldest transactions.
     pub(super) async fn replay_blockers_now(&self, call: Call) -> Result<Vec<String>, EngineError> {
         let sql = format!(
             "SELECT startup_wait, format('session %s of %s@%s', pid, usename, coalesce(host(client_addr), 'localhost')) AS session \
@@ -78,23 +78,24 @@ impl Postgres {
         if state.streaming_since.is_some_and(|since| since.elapsed() >= STABLE_AFTER) {
             state.last_streamed = Some(Instant::now());
             state.diagnosis = None;
-            state.diverged = None;
+            state.divergence_reason = None;
         }
         let idle_ms = state.last_streamed.get_or_insert_with(Instant::now).elapsed().as_millis();
         let diagnosis = state.diagnosis.clone();
-        let diverged = state.diverged.clone().or_else(|| match &diagnosis {
-            Some(Diagnosis::Diverged(reason) | Diagnosis::Recycled(reason)) => Some(reason.clone()),
+        let diverged = state.divergence_reason.clone().or_else(|| match &diagnosis {
+            Some(Diagnosis::Diverged(reason) | Diagnosis::WalRemoved(reason)) => Some(reason.clone()),
             _ => None,
         });
-        let paused = state.stays_paused(row.text("startup_wait") == "RecoveryPause").then(|| PAUSED.to_owned());
+        let paused = state.stays_paused(row.text("startup_wait") == "RecoveryPause").then(|| REPLAY_PAUSED_MESSAGE.to_owned());
         let error = diverged.clone().or_else(|| diagnosis.map(Diagnosis::message)).or(paused).unwrap_or_default();
         let connected = is_streaming && diverged.is_none();
         let name = row.text("conninfo").split_ascii_whitespace().find_map(|word| word.strip_prefix("application_name="));
         ReceiverStatus {
             connected,
             stopped: false,
-            acknowledges: name.and_then(receiver::member_of).is_some_and(|(_, acknowledges)| acknowledges),
-            // PostgreSQL acknowledges WAL as it arrives, so a commit waits only for the last part.
+            acknowledges: name.and_then(receiver::parse_application_name).is_some_and(|(_, acknowledges)| acknowledges),
+            // Never report a transfer in progress: PostgreSQL acknowledges WAL as it arrives, so a commit waits only for its last
+            // part.
             receives: false,
             silent_ms: row
                 .parse::<f64>("silent_ms")
@@ -118,7 +119,7 @@ impl RunState {
 }
 
 fn unreplayed_bytes(row: &Row) -> u64 {
-    // If replay waits for WAL, only an incomplete record is left.
+    // If replay waits for WAL, report no backlog, because at most an incomplete record is left.
     if row.text("startup_wait") == "RecoveryWalStream" {
         return 0;
     }
@@ -140,7 +141,7 @@ fn status_sql() -> String {
          (SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep')::text AS waiting, \
          (SELECT max(flush_lsn) FROM pg_stat_replication WHERE application_name ~ '^regent_m[0-9]+$')::text AS acknowledged, \
          pg_read_file('{}', 0, 64, true) AS word {}",
-        wal::PROGRESS,
+        wal::PROGRESS_COLUMNS,
         hba::CLIENTS_FILE,
         wal::FROM_RECEIVER
     ))

@@ -1,4 +1,4 @@
-//! The state of subscriptions across a major upgrade. `pg_upgrade` keeps it only from version 17 on.
+//! Preserves the state of subscriptions across a major upgrade. `pg_upgrade` keeps it only from version 17 on.
 //!
 //! Without its list of tables a subscription confirms every change and applies none.
 
@@ -8,7 +8,7 @@ use crate::error::{EngineError, Fault};
 const SUBSCRIPTIONS: &str = "pg_subscription s JOIN pg_database d ON d.oid = subdbid AND datname = current_database()";
 
 /// Runs on the old version. Returns the statements that restore the tables, position and status of this database's subscriptions.
-pub(super) async fn statements(session: &mut SessionGuard<'_>) -> Result<Vec<String>, EngineError> {
+pub(super) async fn restore_statements(session: &mut SessionGuard<'_>) -> Result<Vec<String>, EngineError> {
     if session.major() >= Some(17) {
         return Ok(Vec::new());
     }
@@ -22,7 +22,7 @@ pub(super) async fn statements(session: &mut SessionGuard<'_>) -> Result<Vec<Str
         );
         return Err(session.call().error(Fault::Refused, reason));
     }
-    // The upgrade changes the subscription's OID, from which its origin's name is derived.
+    // Look each subscription up by name, because the upgrade changes its OID, from which its origin's name is derived.
     let sql = format!(
         "SELECT format('INSERT INTO pg_subscription_rel (srsubid, srrelid, srsubstate, srsublsn) \
             SELECT s.oid, %L::regclass, %L, %L FROM {SUBSCRIPTIONS} WHERE subname = %L', srrelid::regclass, srsubstate, srsublsn, subname) AS step FROM {tables} \

@@ -1,12 +1,13 @@
-//! Sets the synchronous replication rule, and proves that commits wait for it.
+//! Sets the synchronous replication rule (`synchronous_standby_names`), and proves with a test commit, the marker, that commits
+//! wait for it.
 //!
-//! `SHOW` and `sync_state` reflect only the querying backend's view. A commit waits only if the *checkpointer* has published that
-//! names are set. It is released by *walsenders*, each using the rule that it last read. So:
+//! `SHOW` and `sync_state` reflect only the querying backend's view. A commit waits only once the *checkpointer* has published
+//! that the parameter is set. It is released by *walsenders*, each using the rule that it last read. So:
 //!
 //! ```text
-//!   set:      ALTER SYSTEM, reload ─► barrier ─► old walsenders terminated and gone ─► every walsender has the new rule
+//!   set:      ALTER SYSTEM, reload ─► postmaster has reloaded ─► old walsenders terminated ─► every walsender has the new rule
 //!   prove:    a marker commit is seen waiting for replicas ─► the checkpointer has the rule
-//!   confirm:  the marker returns, and k named replicas have flushed it ─► its LSN is the minimum promotion position
+//!   confirm:  the marker returns, and enough listed replicas have flushed it ─► its LSN is the minimum promotion position
 //! ```
 //!
 //! A rule that is set before a promotion needs no walsender to be terminated, because all of them start later.
@@ -18,35 +19,35 @@ use regent_core::position::Lsn;
 use regent_core::{MemberId, Position};
 use tokio::time::Instant;
 
-use super::copy_slot::{COPY_SLOT, drop_slots};
-use super::receiver::member_of;
+use super::copy_slot::{CLONE_SLOT_SUFFIX, drop_slots};
+use super::receiver::parse_application_name;
 use super::session::{Call, Row, SessionGuard, literal};
 use super::{Postgres, settings, wal};
 use crate::config::replication_account;
 use crate::error::{EngineError, Fault};
 use crate::types::{Attached, SyncRule};
 
-pub(super) const PARAMETER: &str = "synchronous_standby_names";
+pub(super) const STANDBY_NAMES_PARAMETER: &str = "synchronous_standby_names";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// After this many markers that were not seen waiting, a checkpoint serves as the proof.
 const MARKER_ATTEMPTS: u32 = 5;
 
-/// The `statement_timeout` of that checkpoint, in ms.
+/// The `statement_timeout` of the checkpoint that serves as proof, in ms.
 const CHECKPOINT_TIMEOUT: &str = "600000";
 
 /// Writes the marker: a transaction with one WAL message and no table change. Returns the LSN between the message and its commit.
-const MARKER: &str = "SELECT pg_logical_emit_message(true, 'regent', 'marker')::text AS lsn";
+const COMMIT_MARKER_SQL: &str = "SELECT pg_logical_emit_message(true, 'regent', 'marker')::text AS lsn";
 
 /// Identifies the backend to terminate if the marker is never acknowledged.
 const OWN_PID: &str = "SELECT pg_backend_pid()::text AS pid";
 
-/// Streams of members that can acknowledge.
+/// Lists the walsenders that stream to members.
 const WALSENDERS: &str = "SELECT pid FROM pg_stat_replication WHERE application_name ~ '^regent_m[0-9]+(_async)?$'";
 
 /// The rule as a value of `synchronous_standby_names`. Empty if no acknowledgement is required.
-pub(super) fn names(rule: &SyncRule) -> String {
+pub(super) fn standby_names(rule: &SyncRule) -> String {
     if rule.required_acks == 0 {
         return String::new();
     }
@@ -54,7 +55,7 @@ pub(super) fn names(rule: &SyncRule) -> String {
     format!("ANY {} ({})", rule.required_acks, names.join(", "))
 }
 
-/// Parses a value that [`names`] produced into the acknowledgement count and the standby names.
+/// Parses a value that [`standby_names`] produced into the acknowledgement count and the standby names.
 pub(super) fn parse(names: &str) -> Option<(usize, Vec<String>)> {
     let (count, list) = names.strip_prefix("ANY ")?.strip_suffix(')')?.split_once(" (")?;
     Some((count.parse().ok()?, list.split(", ").map(|name| name.trim_matches('"').to_owned()).collect()))
@@ -74,22 +75,24 @@ pub(super) fn check(call: &Call, rule: &SyncRule) -> Result<(), EngineError> {
 /// Writes the rule durably. It takes effect after a reload. Returns whether it changed.
 pub(super) async fn write(session: &mut SessionGuard<'_>, names: &str) -> Result<bool, EngineError> {
     // Compare with the file, because a reload may be in progress.
-    let sql =
-        format!("SELECT (SELECT setting FROM pg_file_settings WHERE name = '{PARAMETER}' ORDER BY seqno DESC LIMIT 1) AS value");
+    let sql = format!(
+        "SELECT (SELECT setting FROM pg_file_settings WHERE name = '{STANDBY_NAMES_PARAMETER}' ORDER BY seqno DESC LIMIT 1) AS value"
+    );
     let is_new = session.row(&sql).await?.text("value") != names;
     if is_new {
-        session.run(&format!("ALTER SYSTEM SET {PARAMETER} = {}", literal(names))).await?;
+        session.run(&format!("ALTER SYSTEM SET {STANDBY_NAMES_PARAMETER} = {}", literal(names))).await?;
     }
     Ok(is_new)
 }
 
 /// A condition for [`drop_slots`]: the clone slots of all members except these.
 fn slots_except(members: &[MemberId]) -> String {
-    let slots: Vec<String> = members.iter().map(|member| format!("{}{COPY_SLOT}", replication_account(*member))).collect();
+    let slots: Vec<String> =
+        members.iter().map(|member| format!("{}{CLONE_SLOT_SUFFIX}", replication_account(*member))).collect();
     format!("slot_name::text <> ALL ('{{{}}}'::text[])", slots.join(","))
 }
 
-async fn current(session: &mut SessionGuard<'_>) -> Result<String, EngineError> {
+async fn current_standby_names(session: &mut SessionGuard<'_>) -> Result<String, EngineError> {
     Ok(session.row("SELECT current_setting('synchronous_standby_names') AS names").await?.text("names").to_owned())
 }
 
@@ -97,26 +100,26 @@ impl Postgres {
     pub(super) async fn set_rule_now(&self, rule: &SyncRule, call: Call) -> Result<(), EngineError> {
         check(&call, rule)?;
         let mut session = self.control.lock(call).await?;
-        let desired = names(rule);
+        let desired = standby_names(rule);
         self.state().desired_rule = Some(desired.clone());
         self.state().cdc.set_rule(rule);
         let changed = write(&mut session, &desired).await?;
-        // Trust only a change that this agent completed. An earlier call may have ended before the old walsenders exited.
+        // Skip activation only if this agent has completed it. An earlier call may have ended before the old walsenders exited.
         if changed || self.state().active_rule.as_deref() != Some(desired.as_str()) {
             self.activate_rule(&mut session, desired).await?;
         }
-        // A member that was removed before its clone streamed will never fetch the WAL retained for it.
+        // Drop the clone slots of removed members, which will never fetch the WAL retained for them.
         drop_slots(&mut session, &slots_except(&rule.others)).await;
         Ok(())
     }
 
     /// Makes the written rule effective for every session and walsender.
     async fn activate_rule(&self, session: &mut SessionGuard<'_>, desired: String) -> Result<(), EngineError> {
-        self.state().reset_rule();
+        self.state().reset_sync_rule();
         let old = session.rows(WALSENDERS).await?;
         self.reload(session).await?;
-        self.control.target().barrier(&session.call()).await?;
-        if current(session).await? != desired {
+        self.control.target().wait_for_postmaster(&session.call()).await?;
+        if current_standby_names(session).await? != desired {
             let detail = "it does not load its settings: the server log names the invalid line";
             return Err(session.call().error(Fault::Server, detail));
         }
@@ -139,7 +142,7 @@ impl Postgres {
     /// asynchronous. `session` is the control connection, so no other call changes the rule meanwhile.
     pub(super) async fn enforce_rule(&self, session: &mut SessionGuard<'_>) -> Result<(), EngineError> {
         let Some(desired) = self.state().desired_rule.clone() else { return Ok(()) };
-        let found = current(session).await?;
+        let found = current_standby_names(session).await?;
         if found == desired {
             return Ok(());
         }
@@ -148,15 +151,16 @@ impl Postgres {
         self.activate_rule(session, desired).await
     }
 
-    /// Runs before a promotion. There are no writes yet, so only walsenders older than the rule matter, and usually there are none.
+    /// Sets the rule before a promotion. There are no writes yet, so it suffices to end walsenders older than the rule, usually
+    /// none.
     pub(super) async fn prepare_rule(&self, session: &mut SessionGuard<'_>, desired: &str) -> Result<(), EngineError> {
         let call = session.call();
         self.state().desired_rule = Some(desired.to_owned());
-        if current(session).await? != desired {
-            self.state().reset_rule();
-            session.run(&format!("ALTER SYSTEM SET {PARAMETER} = {}", literal(desired))).await?;
+        if current_standby_names(session).await? != desired {
+            self.state().reset_sync_rule();
+            session.run(&format!("ALTER SYSTEM SET {STANDBY_NAMES_PARAMETER} = {}", literal(desired))).await?;
             self.reload(session).await?;
-            self.control.target().barrier(&call).await?;
+            self.control.target().wait_for_postmaster(&call).await?;
         }
         if self.state().active_rule.as_deref() != Some(desired) {
             let old = session.rows(WALSENDERS).await?;
@@ -169,28 +173,28 @@ impl Postgres {
     pub(super) async fn confirm_rule_now(&self, call: Call) -> Result<Position, EngineError> {
         let mut session = self.control.lock(call).await?;
         self.enforce_rule(&mut session).await?;
-        let names = current(&mut session).await?;
+        let names = current_standby_names(&mut session).await?;
         if let Some((acks, replicas)) = parse(&names) {
-            self.prove(&mut session, &names).await?;
+            self.prove_commits_wait(&mut session, &names).await?;
             let mut marker = self.marker.lock(call).await?;
             let pid = marker.row(OWN_PID).await?.text("pid").to_owned();
-            let lsn = match marker.row(MARKER).await {
+            let lsn = match marker.row(COMMIT_MARKER_SQL).await {
                 Ok(row) => row.parse::<Lsn>("lsn").unwrap_or_default(),
                 Err(error) => {
-                    self.drop_marker(pid).await;
+                    self.terminate_marker(pid).await;
                     return Err(error);
                 }
             };
             // A cancelled wait looks like success, so check the replicas' flush positions.
             wait_until_flushed(&mut session, lsn, acks, &replicas).await?;
-            return Ok(Position::Postgres(wal::on_primary(&mut session, lsn).await?));
+            return Ok(Position::Postgres(wal::position_on_primary(&mut session, lsn).await?));
         }
-        let lsn = session.row(MARKER).await?.parse::<Lsn>("lsn").unwrap_or_default();
-        Ok(Position::Postgres(wal::on_primary(&mut session, lsn).await?))
+        let lsn = session.row(COMMIT_MARKER_SQL).await?.parse::<Lsn>("lsn").unwrap_or_default();
+        Ok(Position::Postgres(wal::position_on_primary(&mut session, lsn).await?))
     }
 
     /// Proves that every later commit waits for `names`, which must not be empty.
-    pub(super) async fn prove(&self, session: &mut SessionGuard<'_>, names: &str) -> Result<(), EngineError> {
+    pub(super) async fn prove_commits_wait(&self, session: &mut SessionGuard<'_>, names: &str) -> Result<(), EngineError> {
         if self.state().proven_rule.as_deref() == Some(names) {
             return Ok(());
         }
@@ -203,9 +207,10 @@ impl Postgres {
             }
         }
         if !proven {
-            // Replicas acknowledge faster than the agent can poll. The checkpointer reloads its settings before a checkpoint.
+            // Replicas acknowledge faster than the agent can poll, so force a checkpoint, before which the checkpointer reloads
+            // its settings.
             tracing::info!("proving by a checkpoint that commits wait for replicas");
-            let target = self.control.target().clone().with("statement_timeout", CHECKPOINT_TIMEOUT);
+            let target = self.control.target().clone().with_setting("statement_timeout", CHECKPOINT_TIMEOUT);
             target.connect(call).await?.run("CHECKPOINT").await?;
         }
         self.state().proven_rule = Some(names.to_owned());
@@ -223,7 +228,7 @@ impl Postgres {
         }
         let poll_sql = format!("SELECT wait_event FROM pg_stat_activity WHERE pid = {pid}");
         let outcome = {
-            let mut commit = pin!(marker.row(MARKER));
+            let mut commit = pin!(marker.row(COMMIT_MARKER_SQL));
             loop {
                 // Always finish a started poll, because a connection with a half-read reply is unusable.
                 let mut poll = pin!(session.rows(&poll_sql));
@@ -244,13 +249,13 @@ impl Postgres {
             }
         };
         if outcome != Ok(false) {
-            // The marker may wait for a long time, and its connection was abandoned.
+            // Terminate the marker's backend: it may wait for a long time, and its connection was abandoned.
             session.run(&format!("SELECT pg_terminate_backend({pid})")).await?;
         }
         outcome
     }
 
-    async fn drop_marker(&self, pid: String) {
+    async fn terminate_marker(&self, pid: String) {
         let call = Call::new("end a marker", Duration::from_millis(500));
         let result = match self.control.target().connect(call).await {
             Ok(mut session) => session.run(&format!("SELECT pg_terminate_backend({pid})")).await,
@@ -261,10 +266,10 @@ impl Postgres {
         }
     }
 
-    pub(super) async fn attached_now(&self, call: Call) -> Result<Vec<Attached>, EngineError> {
+    pub(super) async fn query_connected_replicas(&self, call: Call) -> Result<Vec<Attached>, EngineError> {
         let mut session = self.status.lock(call).await?;
         let sql = format!(
-            "SELECT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name LIKE '%{COPY_SLOT}')::text AS copied, \
+            "SELECT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name LIKE '%{CLONE_SLOT_SUFFIX}')::text AS copied, \
              (SELECT active FROM pg_replication_slots WHERE slot_name::text = application_name)::text AS by_slot, r.* \
              FROM (VALUES (1)) AS one LEFT JOIN (SELECT application_name, bool_or(state = 'streaming')::text AS streaming, \
              max(flush_lsn) FILTER (WHERE state = 'streaming')::text AS flushed FROM pg_stat_replication GROUP BY application_name) r ON true"
@@ -277,7 +282,7 @@ impl Postgres {
         let mut attached: Vec<Attached> = Vec::new();
         let mut flushed = Vec::new();
         for row in &rows {
-            let Some((member, acknowledges)) = member_of(row.text("application_name")) else { continue };
+            let Some((member, acknowledges)) = parse_application_name(row.text("application_name")) else { continue };
             let is_eligible = acknowledges && row.flag("by_slot");
             flushed.extend(row.parse::<Lsn>("flushed").filter(|_| is_eligible).map(|lsn| (member, lsn)));
             let streaming = row.flag("streaming");
@@ -296,7 +301,7 @@ impl Postgres {
         Ok(attached)
     }
 
-    pub(super) async fn exclude_now(&self, member: MemberId, call: Call) -> Result<(), EngineError> {
+    pub(super) async fn disable_member_login(&self, member: MemberId, call: Call) -> Result<(), EngineError> {
         let account = replication_account(member);
         let mut session = self.control.lock(call).await?;
         let role = session.rows(&format!("SELECT 1 FROM pg_roles WHERE rolname = {}", literal(&account))).await?;
@@ -305,7 +310,7 @@ impl Postgres {
         }
         session.run(&format!("ALTER ROLE {account} NOLOGIN")).await?;
         // Backends forked before this point have either passed the role check by the time they are visible, or will fail it.
-        self.control.target().barrier(&call).await?;
+        self.control.target().wait_for_postmaster(&call).await?;
         // Terminate only streams that can acknowledge, so that a running rewind or clone is not wasted.
         let streams = format!(
             "FROM pg_stat_activity WHERE usename = {} AND backend_type = 'walsender' AND application_name <> 'pg_basebackup'",
@@ -321,14 +326,14 @@ impl Postgres {
         Ok(())
     }
 
-    pub(super) async fn include_now(&self, member: MemberId, call: Call) -> Result<(), EngineError> {
+    pub(super) async fn enable_member_login(&self, member: MemberId, call: Call) -> Result<(), EngineError> {
         let mut session = self.control.lock(call).await?;
-        session.run(&include_sql(member, self.config.member)).await
+        session.run(&enable_login_sql(member, self.config.member)).await
     }
 }
 
-/// SQL that lets a member attach. A new account copies the password hash of `template`, so that no statement contains a password.
-pub(super) fn include_sql(member: MemberId, template: MemberId) -> String {
+/// SQL that lets a member log in. A new account copies the password hash of `template`, so that no statement contains a password.
+pub(super) fn enable_login_sql(member: MemberId, template: MemberId) -> String {
     let (account, template) = (replication_account(member), replication_account(template));
     format!(
         "DO $regent$ DECLARE hash text; BEGIN \
@@ -336,13 +341,13 @@ pub(super) fn include_sql(member: MemberId, template: MemberId) -> String {
            ELSE SELECT rolpassword INTO STRICT hash FROM pg_authid WHERE rolname = '{template}'; \
              EXECUTE format('CREATE ROLE {account} LOGIN REPLICATION IN ROLE {replicas} PASSWORD %L', hash); \
            END IF; END $regent$; GRANT CONNECT ON DATABASE postgres TO {replicas}; {quiet}",
-        quiet = ignore_triggers(&account),
+        quiet = skip_login_triggers_sql(&account),
         replicas = settings::REPLICAS_ROLE
     )
 }
 
 /// SQL that exempts `account` from login triggers (PostgreSQL 17), which fire for every role, even on a read-only replica.
-pub(super) fn ignore_triggers(account: &str) -> String {
+pub(super) fn skip_login_triggers_sql(account: &str) -> String {
     format!(
         "DO $regent$ BEGIN IF current_setting('server_version_num')::int >= 170000 THEN \
          ALTER ROLE {account} SET event_triggers = off; END IF; END $regent$;"
@@ -390,11 +395,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rule_round_trips() {
+    fn sync_rule_converts_to_standby_names_and_back() {
         let rule = SyncRule { required_acks: 2, others: vec![MemberId(1), MemberId(3)] };
-        assert_eq!(names(&rule), r#"ANY 2 ("regent_m1", "regent_m3")"#);
-        assert_eq!(parse(&names(&rule)), Some((2, vec!["regent_m1".to_owned(), "regent_m3".to_owned()])));
-        assert_eq!(names(&SyncRule::none()), "");
+        assert_eq!(standby_names(&rule), r#"ANY 2 ("regent_m1", "regent_m3")"#);
+        assert_eq!(parse(&standby_names(&rule)), Some((2, vec!["regent_m1".to_owned(), "regent_m3".to_owned()])));
+        assert_eq!(standby_names(&SyncRule::none()), "");
         assert_eq!(parse(""), None);
     }
 
@@ -406,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn unsatisfiable_rule_is_refused() {
+    fn rule_requiring_more_acknowledgements_than_members_is_refused() {
         let call = Call::new("set the rule", Duration::from_secs(1));
         let rule = SyncRule { required_acks: 2, others: vec![MemberId(1)] };
         assert_eq!(check(&call, &rule).map_err(|e| e.fault), Err(Fault::Refused));

@@ -1,5 +1,6 @@
-//! Tablespaces outside the data directory. They have the same path on each machine, because the WAL names it. A clone's are
-//! staged next to the old ones, and swapped in together with the data directory ([`regent_supervisor::external_dirs`]).
+//! Tablespaces outside the data directory. They have the same path on each machine, because the WAL names it. A clone's
+//! tablespaces are staged next to the old ones, and swapped in together with the data directory
+//! ([`regent_supervisor::external_dirs`]).
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use regent_supervisor::external_dirs;
 use regent_supervisor::protocol::{Job, Rpc, RpcReply};
 
-use super::directory::request;
+use super::directory::call_supervisor;
 use super::session::{Call, SessionGuard, Target};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
@@ -39,18 +40,18 @@ pub(super) async fn locations(donor: &mut SessionGuard<'_>, data_dir: &Path) -> 
 /// # Errors
 /// [`Fault::Refused`]: the donor is on the same machine and uses one of these directories, which the copy would replace.
 pub(super) async fn stage(host: &dyn Host, donor: &Target, dirs: Vec<PathBuf>) -> Result<Vec<String>, EngineError> {
-    // With an older supervisor, a copy succeeds if these directories are empty.
+    // An older supervisor cannot stage, so copy without mappings, which succeeds if these directories are empty.
     if dirs.is_empty() || !supports_staging(host).await? {
         return Ok(Vec::new());
     }
-    let mappings = dirs.iter().map(|dir| mapping(dir)).collect();
-    // The donor may have staging directories left from its own clone.
+    let mappings = dirs.iter().map(|dir| staging_mapping(dir)).collect();
+    // A staging directory that newly appears on the donor means a shared path. Ignore those left from the donor's own clone.
     let before = staging_dirs(donor).await?;
-    request(host, Rpc::Run(Job::ExpectSpaces { dirs }), PREPARE_TIMEOUT).await?;
+    call_supervisor(host, Rpc::Run(Job::ExpectSpaces { dirs }), PREPARE_TIMEOUT).await?;
     let Some((location, _)) = staging_dirs(donor).await?.into_iter().find(|entry| !before.contains(entry)) else {
         return Ok(mappings);
     };
-    request(host, Rpc::Run(Job::RemoveNew), PREPARE_TIMEOUT).await?;
+    call_supervisor(host, Rpc::Run(Job::RemoveNew), PREPARE_TIMEOUT).await?;
     let detail = format!(
         "{location} is also the donor's tablespace: two members on one machine cannot share one. Nothing was changed; move \
          its contents (ALTER TABLE … SET TABLESPACE pg_default) and drop it, or give this member a machine of its own"
@@ -65,20 +66,22 @@ async fn staging_dirs(donor: &Target) -> Result<Vec<(String, String)>, EngineErr
 }
 
 async fn supports_staging(host: &dyn Host) -> Result<bool, EngineError> {
-    let hello = request(host, Rpc::hello(), SUPERVISOR_TIMEOUT).await?;
+    let hello = call_supervisor(host, Rpc::hello(), SUPERVISOR_TIMEOUT).await?;
     Ok(matches!(hello, RpcReply::Hello(hello) if hello.expects_spaces))
 }
 
 /// The `pg_basebackup` arguments that place the tablespaces inside `copy`, each below its original path.
-pub(super) fn into_copy(dirs: &[PathBuf], copy: &Path) -> Vec<String> {
-    dirs.iter().map(|dir| map(dir, &copy.join(COPIED_TABLESPACES).join(dir.strip_prefix("/").unwrap_or(dir)))).collect()
+pub(super) fn nested_mappings(dirs: &[PathBuf], copy: &Path) -> Vec<String> {
+    dirs.iter()
+        .map(|dir| mapping_argument(dir, &copy.join(COPIED_TABLESPACES).join(dir.strip_prefix("/").unwrap_or(dir))))
+        .collect()
 }
 
-fn mapping(dir: &Path) -> String {
-    map(dir, &dir.join(external_dirs::NEW))
+fn staging_mapping(dir: &Path) -> String {
+    mapping_argument(dir, &dir.join(external_dirs::NEW))
 }
 
-fn map(dir: &Path, to: &Path) -> String {
+fn mapping_argument(dir: &Path, to: &Path) -> String {
     // An unescaped equals sign would end the first path.
     let escape = |path: &Path| path.display().to_string().replace('=', "\\=");
     format!("--tablespace-mapping={}={}", escape(dir), escape(to))
@@ -90,6 +93,6 @@ mod tests {
 
     #[test]
     fn equals_sign_in_a_path_is_escaped() {
-        assert_eq!(mapping(Path::new("/a=b")), "--tablespace-mapping=/a\\=b=/a\\=b/.regent-new");
+        assert_eq!(staging_mapping(Path::new("/a=b")), "--tablespace-mapping=/a\\=b=/a\\=b/.regent-new");
     }
 }

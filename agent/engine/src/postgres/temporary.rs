@@ -1,6 +1,6 @@
 //! A temporary PostgreSQL server, which verifies a base backup or replays archived WAL on one.
 //!
-//! The WAL is placed in `pg_wal`, cut at the recovery target. The server replays it as a standby without a primary and then
+//! The WAL is placed in `pg_wal`, truncated at the recovery target. The server replays it as a standby without a primary and then
 //! waits, so the caller can query how far it got.
 
 use std::time::Duration;
@@ -20,11 +20,11 @@ use crate::types::{Donor, SyncRule};
 
 const SUPERVISOR_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Every WAL-logged table, including TOAST tables.
+/// Lists every WAL-logged table, including TOAST tables, with a statement (`scan`) that reads it.
 ///
-/// Planning a query would run the functions in a table's index expressions, so `scan` plans none on a user's table. `COPY` does
-/// not take a materialized view. `currtid2` reads one of its pages.
-const TABLES: &str = "\
+/// Planning a query would run the functions in a table's index expressions, so users' tables are read with `COPY`. Materialized
+/// views, which `COPY` rejects, are read page by page with `currtid2`.
+const TABLE_SCANS_SQL: &str = "\
     SELECT name, CASE relkind WHEN 't' THEN 'SELECT count(*) FROM ' || name \
         WHEN 'm' THEN format('SELECT count(currtid2(%1$L, concat(''('', page, '',1)'')::tid)) \
             FROM generate_series(0, pg_relation_size(%1$L) / current_setting(''block_size'')::int - 1) page', name) \
@@ -36,12 +36,12 @@ const TABLES: &str = "\
 /// Disabled, so that every heap page is read instead of an index.
 const INDEX_SCANS: [&str; 3] = ["enable_indexscan", "enable_indexonlyscan", "enable_bitmapscan"];
 
-/// The schema that [`TemporaryOps::try_out`] creates.
+/// The schema that [`TemporaryOps::smoke_test`] creates.
 const TEST_SCHEMA: &str = "regent_trial";
 
 const INVALID_DATABASES: &str = "SELECT oid, datname FROM pg_database WHERE datconnlimit = -2";
-/// See [`TemporaryOps::hand_over`].
-const NOTES: &str = "\
+/// Lists what needs an operator's attention in a restored database: see [`TemporaryOps::hand_over`].
+const RESTORE_WARNINGS_SQL: &str = "\
     SELECT format('subscription %I is disabled. Once the original is gone: ALTER SUBSCRIPTION %1$I ENABLE', subname) AS note \
         FROM pg_subscription JOIN pg_database d ON d.oid = subdbid WHERE subenabled AND datname = current_database() \
     UNION ALL SELECT format('prepared transaction %L holds its locks. End it: COMMIT PREPARED %1$L or ROLLBACK PREPARED %1$L', gid) \
@@ -50,40 +50,40 @@ const NOTES: &str = "\
         WHERE relpersistence = 'u' AND relkind IN ('r', 'S')";
 const HAS_CRON: &str = "SELECT FROM pg_extension WHERE extname = 'pg_cron'";
 const CRON_WARNING: &str = "pg_cron runs its jobs once the server starts. --hold-events disables them";
-const HOLD_CRON: &str = "UPDATE cron.job SET active = false WHERE active \
+const DISABLE_CRON_JOBS: &str = "UPDATE cron.job SET active = false WHERE active \
     RETURNING format('pg_cron job %s is disabled. To release it: SELECT cron.alter_job(%1$s, active := true)', jobid) AS note";
 
 const PAUSE_STATE: &str = "SELECT pg_get_wal_replay_pause_state() AS pause";
 
 #[async_trait]
 impl TemporaryOps for Postgres {
-    async fn copy(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
-        self.copy_now(host, donor, CopyPurpose::Temporary).await
+    async fn copy_for_backup(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
+        self.copy_from_donor(host, donor, CopyPurpose::Temporary).await
     }
 
-    async fn read_all(&self, deadline: Duration) -> Result<u64, EngineError> {
+    async fn scan_all_tables(&self, deadline: Duration) -> Result<u64, EngineError> {
         let call = Call::new("read all tables", deadline);
         let mut count = 0;
         for database in self.databases(call).await? {
-            let mut target = self.status.target().clone().in_database(&database).with("statement_timeout", "0");
+            let mut target = self.status.target().clone().in_database(&database).with_setting("statement_timeout", "0");
             for setting in INDEX_SCANS {
-                target = target.with(setting, "off");
+                target = target.with_setting(setting, "off");
             }
             let mut session = target.connect(call).await?;
-            for table in session.rows(TABLES).await? {
+            for table in session.rows(TABLE_SCANS_SQL).await? {
                 let name = table.text("name");
                 match session.run(table.text("scan")).await {
                     Ok(()) => count += 1,
-                    // A transaction that was open during the copy holds its lock forever on this server.
+                    // Skip a locked table: a transaction that was open during the copy holds its lock forever on this server.
                     Err(error) if error.fault == Fault::Refused => tracing::warn!(name, database, "A locked table is not read"),
-                    Err(error) => return Err(error.about(format!("table {name} of database {database}"))),
+                    Err(error) => return Err(error.with_object(format!("table {name} of database {database}"))),
                 }
             }
         }
         Ok(count)
     }
 
-    async fn try_out(&self, deadline: Duration) -> Result<(), EngineError> {
+    async fn smoke_test(&self, deadline: Duration) -> Result<(), EngineError> {
         self.promote(&SyncRule::none(), deadline).await?;
         let mut session = self.control.lock(Call::new("test the copy", deadline)).await?;
         let sql = format!(
@@ -98,11 +98,11 @@ impl TemporaryOps for Postgres {
         session.run(&format!("DROP SCHEMA {TEST_SCHEMA} CASCADE")).await
     }
 
-    fn replay(&self, mut start: Start, end: &Position) -> Start {
+    fn configure_replay(&self, mut start: Start, end: &Position) -> Start {
         let mut set = |name: &str, value: &str| start.args.extend(["-c".to_owned(), format!("{name}={value}")]);
         // A later argument overrides the value that Regent normally forces.
         if let Some(timeline) = end.timeline() {
-            // `latest` probes timeline IDs in order, and stops at the first missing one.
+            // Name the timeline, because `latest` probes timeline IDs in order and stops at the first missing one.
             set("recovery_target_timeline", &timeline.to_string());
         }
         // This server has no clients, and must not affect external systems.
@@ -114,7 +114,7 @@ impl TemporaryOps for Postgres {
         start
     }
 
-    async fn replayed(&self, host: &dyn Host, deadline: Duration) -> Result<ReplayProgress, EngineError> {
+    async fn replay_progress(&self, host: &dyn Host, deadline: Duration) -> Result<ReplayProgress, EngineError> {
         let call = Call::new("replay the WAL", deadline);
         super::session::retry_on_conflict(|| async {
             let mut session = self.status.lock(call).await?;
@@ -122,15 +122,15 @@ impl TemporaryOps for Postgres {
                 return Err(self.pause_error(host, &call).await);
             }
             let progress = wal::progress(&mut session).await?;
-            let position = wal::replayed(&mut session, &progress).await?;
-            Ok(ReplayProgress { position: Position::Postgres(position), is_over: progress.exhausted, work: 0 })
+            let position = wal::replayed_position(&mut session, &progress).await?;
+            Ok(ReplayProgress { position: Position::Postgres(position), is_over: progress.is_wal_exhausted, work: 0 })
         })
         .await
     }
 
-    async fn finish(&self, host: &dyn Host, end: &Position, deadline: Duration) -> Result<(), EngineError> {
+    async fn finish_replay(&self, host: &dyn Host, end: &Position, deadline: Duration) -> Result<(), EngineError> {
         if let Some(timeline) = end.timeline() {
-            self.pass_timelines(host, timeline + 1, deadline).await?;
+            self.skip_timeline_ids(host, timeline + 1, deadline).await?;
         }
         self.promote(&SyncRule::none(), deadline).await?;
         let call = Call::new("end the previous data incarnation", deadline);
@@ -149,15 +149,19 @@ impl TemporaryOps for Postgres {
         let call = Call::new("examine the restored data", deadline);
         let mut notes = undo_unfinished_drops(&mut self.control.lock(call).await?, handover).await?;
         for database in self.databases(call).await? {
-            let target = self.control.target().clone().in_database(&database).with("session_replication_role", "replica");
+            let target = self.control.target().clone().in_database(&database).with_setting("session_replication_role", "replica");
             let mut session = target.connect(call).await?;
-            notes.extend(session.rows(NOTES).await?.iter().map(|row| format!("database {database}: {}", row.text("note"))));
+            notes.extend(
+                session.rows(RESTORE_WARNINGS_SQL).await?.iter().map(|row| format!("database {database}: {}", row.text("note"))),
+            );
             match (session.rows(HAS_CRON).await?.is_empty(), handover.hold_events) {
                 (true, _) => {}
                 (false, false) => notes.push(format!("database {database}: {CRON_WARNING}")),
-                (false, true) => notes.extend(session.rows(HOLD_CRON).await?.iter().map(|row| row.text("note").to_owned())),
+                (false, true) => {
+                    notes.extend(session.rows(DISABLE_CRON_JOBS).await?.iter().map(|row| row.text("note").to_owned()))
+                }
             }
-            // The original database may still be running, with subscriptions of the same names.
+            // Disable subscriptions, because the original database may still be running with subscriptions of the same names.
             disable_subscriptions(&mut session).await?;
         }
         Ok(notes)
@@ -173,21 +177,22 @@ impl Postgres {
         Ok(rows.iter().map(|row| row.text("name").to_owned()).collect())
     }
 
-    /// Replay pauses if parameters are lower than the primary's were, and the server would exit if resumed. The next start raises
-    /// them.
+    /// Explains a replay that paused because parameters are lower than the primary's were, and records them for the next start.
+    /// The server would exit if resumed.
     async fn pause_error(&self, host: &dyn Host, call: &Call) -> EngineError {
-        let log_tail = match host.ask(Rpc::Listen, SUPERVISOR_TIMEOUT).await {
+        let log_tail = match host.call_supervisor(Rpc::Listen, SUPERVISOR_TIMEOUT).await {
             Ok(RpcReply::Said { words: log_tail }) => log_tail,
             _ => String::new(),
         };
-        self.heed(&log_tail);
+        self.record_start_failure(&log_tail);
         let names: Vec<String> =
-            settings::too_low(&log_tail).iter().map(|(name, minimum)| format!("{name} = {minimum}")).collect();
+            settings::parse_required_minimums(&log_tail).iter().map(|(name, minimum)| format!("{name} = {minimum}")).collect();
         call.error(Fault::Refused, format!("replay is paused: the WAL was written with {}", names.join(", ")))
     }
 }
 
-/// `DROP DATABASE` marks a database invalid before it commits. Its files are intact if that happened in the replayed WAL.
+/// Makes a database valid again if its `DROP DATABASE` had not committed. That statement first marks it invalid; the files are
+/// intact if that happened in the replayed WAL.
 async fn undo_unfinished_drops(session: &mut SessionGuard<'_>, handover: &Handover) -> Result<Vec<String>, EngineError> {
     let mut notes = Vec::new();
     for row in session.rows(INVALID_DATABASES).await? {
@@ -227,7 +232,7 @@ mod tests {
     fn replay_targets_the_final_timeline() {
         let server = Postgres::new(config(&[])).expect("an engine");
         let end = Position::Postgres(WalPosition { timeline: 12, ..WalPosition::default() });
-        let args = server.replay(server.start(), &end).args;
+        let args = server.configure_replay(server.start_request(), &end).args;
         let effective = args.iter().rfind(|arg| arg.starts_with("recovery_target_timeline="));
         assert_eq!(effective.map(String::as_str), Some("recovery_target_timeline=12"), "a later one wins over Regent's own");
     }

@@ -5,8 +5,8 @@
 //!   pg_hba.conf        requires TLS for members once all agents verify certificates
 //! ```
 //!
-//! A primary proves its identity twice: by the certificate that its agent publishes, and by knowing the password's verifier,
-//! bound to that certificate. The second proof also works with any user-supplied certificate.
+//! A primary proves its identity twice: by the certificate that its agent publishes, and by SCRAM channel binding, which shows
+//! that it knows the password's verifier. Channel binding also works with any user-supplied certificate.
 
 use std::path::Path;
 
@@ -21,14 +21,15 @@ use crate::host::Host;
 use crate::replication_tls;
 use crate::replication_tls::Certificate;
 
-/// Names a nonexistent file. By default libpq looks in the inherited home directory, and fails if another user owns it.
-const NO_CERTIFICATE: &str = "sslcert=regent-none";
+/// Names a nonexistent client certificate. Otherwise libpq searches the inherited home directory, and fails if another user owns
+/// it.
+const NO_CLIENT_CERTIFICATE: &str = "sslcert=regent-none";
 
 /// The first major version whose libpq supports `require_auth`.
 const REQUIRE_AUTH_SINCE: u32 = 16;
 
 /// Whether the user configures TLS, whether `regent_tls.conf` is included, and its contents.
-const TLS_STATE: &str = "SELECT \
+const TLS_STATE_SQL: &str = "SELECT \
     (SELECT count(*) > 0 FROM pg_settings WHERE name IN ('ssl', 'ssl_cert_file', 'ssl_key_file') AND source <> 'default' \
        AND coalesce(sourcefile, '') !~ '/regent_tls[.]conf$')::text AS by_people, \
     (pg_read_file('regent.conf', 0, 65536, true) LIKE '%regent_tls.conf%')::text AS included, \
@@ -51,11 +52,12 @@ pub(super) fn conninfo_options(config: &Config, major: u32, member: Option<Membe
     };
     let auth = match trust.channel_binding {
         true => " channel_binding=require",
-        // Otherwise libpq sends the password to any server that asks. The user controls an external server's authentication.
+        // Require SCRAM, or libpq sends the password to any server that asks. External servers are exempt: the user controls
+        // their authentication.
         false if major >= REQUIRE_AUTH_SINCE && member.is_some_and(|member| !member.is_source()) => " require_auth=scram-sha-256",
         false => "",
     };
-    format!("sslmode={mode} {NO_CERTIFICATE}{auth}")
+    format!("sslmode={mode} {NO_CLIENT_CERTIFICATE}{auth}")
 }
 
 impl Postgres {
@@ -64,7 +66,7 @@ impl Postgres {
         let Some(certificate) = self.config.wire.certificate() else { return Ok(()) };
         let target = self.status.target().clone();
         let mut session = target.connect(call).await?;
-        let current = session.row(TLS_STATE).await?;
+        let current = session.row(TLS_STATE_SQL).await?;
         let desired = if current.flag("by_people") { String::new() } else { tls_config() };
         if current.flag("included") && current.text("text") == desired {
             return Ok(());
@@ -72,11 +74,11 @@ impl Postgres {
         self.config.wire.renew(host, EngineKind::Postgres, certificate).await?;
         let mut files = vec![FileContent { path: settings::TLS_FILE.into(), text: desired }];
         if !current.flag("included") {
-            files.push(settings::main_text());
+            files.push(settings::main_config());
         }
         replication_tls::write(host, files).await?;
         self.reload(&mut session).await?;
-        self.control.target().barrier(&call).await
+        self.control.target().wait_for_postmaster(&call).await
     }
 
     pub(super) async fn renew_certificate_now(&self, host: &dyn Host, new: Certificate, call: Call) -> Result<(), EngineError> {
@@ -94,7 +96,7 @@ impl Postgres {
         if !state.is_known(&self.config) {
             return Err(call.error(Fault::Refused, "the custom client rules are not loaded yet"));
         }
-        replication_tls::write(host, vec![state.rules(&self.config, required)]).await?;
+        replication_tls::write(host, vec![state.hba_file(&self.config, required)]).await?;
         let target = self.status.target().clone();
         let mut session = target.connect(call).await?;
         self.reload(&mut session).await?;
@@ -137,7 +139,7 @@ mod tests {
     #[test]
     fn hba_uses_hostssl_only_when_tls_is_required() {
         let lines = |required| {
-            hba::rules(required, hba::Clients::ByPassword).text.lines().filter(|line| line.starts_with("hostssl")).count()
+            hba::hba_file(required, hba::Clients::ByPassword).text.lines().filter(|line| line.starts_with("hostssl")).count()
         };
         assert_eq!((lines(true), lines(false)), (2, 0));
     }

@@ -13,9 +13,9 @@ use super::Postgres;
 use super::session::{Call, Row, SessionGuard, identifier, literal};
 use crate::error::EngineError;
 use crate::user_accounts;
-use crate::user_accounts::{ACTION, Login, NewPassword, UserAccounts, old_still_valid, refused};
+use crate::user_accounts::{ACTION, Login, NewPassword, UserAccounts, old_password_valid_error, refused};
 
-const SECOND_SUFFIX: &str = "_2";
+const SECOND_ROLE_SUFFIX: &str = "_2";
 /// For each major version, the first release in which a role's `role` setting lasts for the whole session.
 const MIN_VERSIONS: [u32; 5] = [130_018, 140_015, 150_010, 160_006, 170_002];
 /// The maximum length of a role name, in bytes.
@@ -25,16 +25,15 @@ const NAME_MAX: usize = 63;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Role {
     name: String,
-    /// It may log in and has a password.
+    /// The role has `LOGIN` and a password.
     can_login: bool,
-    /// In Unix seconds. `None`: never.
-    expires: Option<u64>,
-    /// It already has the requested password.
-    has_new: bool,
+    /// When the password expires, in Unix seconds. `None`: never.
+    expires_at: Option<u64>,
+    has_requested_password: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Change {
+enum PasswordChange {
     /// The password is already set.
     Nothing { user: String, old_until: Option<u64> },
     /// The active role gets the password, and the other role loses its own.
@@ -50,7 +49,7 @@ impl UserAccounts for Postgres {
         let target = self.marker.target().clone();
         let mut session = target.connect(Call::new(ACTION, deadline)).await?;
         let first = base_role(&mut session, &request.account).await?;
-        let second = format!("{first}{SECOND_SUFFIX}");
+        let second = format!("{first}{SECOND_ROLE_SUFFIX}");
         let keep_until = request.keep_until.unwrap_or_default();
         let rows = session.rows(&roles_sql(&first, &second, keep_until)).await?;
         if !rows.iter().any(|row| row.text("name") == first) {
@@ -64,18 +63,18 @@ impl UserAccounts for Postgres {
         }
         let password = request.password.reveal();
         let roles: Vec<Role> = rows.iter().map(|row| parse_role(row, password)).collect();
-        let change = decide(&roles, (&first, &second), request)?;
+        let change = plan_password_change(&roles, (&first, &second), request)?;
         let options = format!("LOGIN PASSWORD {} VALID UNTIL 'infinity'", literal(password));
         let (login, sql) = match change {
-            Change::Nothing { user, old_until } => return Ok(Login { user, old_until, is_new: false }),
-            Change::Replace(user) => {
+            PasswordChange::Nothing { user, old_until } => return Ok(Login { user, old_until, is_new: false }),
+            PasswordChange::Replace(user) => {
                 let others = roles.iter().filter(|role| role.name != user);
                 let revoke: String =
                     others.map(|other| format!("ALTER ROLE {} PASSWORD NULL;", identifier(&other.name))).collect();
                 let sql = format!("{revoke} ALTER ROLE {} {options};", identifier(&user));
                 (Login { user, old_until: None, is_new: true }, sql)
             }
-            Change::Switch { user, old } => {
+            PasswordChange::Switch { user, old } => {
                 let until = rows.first().map(|row| row.text("keep").to_owned()).unwrap_or_default();
                 let mut sql = String::new();
                 if user == second {
@@ -98,9 +97,9 @@ impl UserAccounts for Postgres {
     }
 }
 
-/// The role that `account` acts as. Users may name either of the two.
+/// The role that `account` acts as: `app` for both `app` and `app_2`.
 async fn base_role(session: &mut SessionGuard<'_>, account: &str) -> Result<String, EngineError> {
-    let Some(first) = account.strip_suffix(SECOND_SUFFIX) else { return Ok(account.to_owned()) };
+    let Some(first) = account.strip_suffix(SECOND_ROLE_SUFFIX) else { return Ok(account.to_owned()) };
     let rows = session.rows(&roles_sql(first, account, 0)).await?;
     let is_second = rows.iter().any(|row| row.text("name") == account && row.flag("acts"));
     Ok(if is_second { first } else { account }.to_owned())
@@ -121,7 +120,7 @@ async fn check_hba(session: &mut SessionGuard<'_>, first: &str, second: &str) ->
     }
 }
 
-/// Older releases ignore the `role` setting, or lose it at `DISCARD ALL`, which poolers send.
+/// Refuses older releases: they ignore the `role` setting, or lose it at `DISCARD ALL`, which poolers send.
 async fn check_version(session: &mut SessionGuard<'_>) -> Result<(), EngineError> {
     let rows = session.rows("SELECT current_setting('server_version_num') AS version").await?;
     let version = rows.first().and_then(|row| row.parse::<u32>("version")).unwrap_or_default();
@@ -163,7 +162,12 @@ fn parse_role(row: &Row, password: &str) -> Role {
             .zip(hex::decode(row.text("stored")).ok())
             .is_some_and(|(salt, stored)| scram_matches(password, iterations, &salt, &stored))
     });
-    Role { name: row.text("name").to_owned(), can_login: row.flag("usable"), expires: row.parse("until"), has_new }
+    Role {
+        name: row.text("name").to_owned(),
+        can_login: row.flag("usable"),
+        expires_at: row.parse("until"),
+        has_requested_password: has_new,
+    }
 }
 
 /// RFC 5802: StoredKey is the hash of ClientKey.
@@ -174,22 +178,26 @@ fn scram_matches(password: &str, iterations: NonZeroU32, salt: &[u8], stored: &[
     digest::digest(&digest::SHA256, client.as_ref()).as_ref() == stored
 }
 
-/// `roles`: the first one, and the second if there is one.
-fn decide(roles: &[Role], (first, second): (&str, &str), request: &NewPassword) -> Result<Change, EngineError> {
-    let in_use = roles.iter().max_by_key(|role| (role.can_login, role.expires.unwrap_or(u64::MAX)));
+/// `roles` holds the first role, and the second role if it exists.
+fn plan_password_change(
+    roles: &[Role],
+    (first, second): (&str, &str),
+    request: &NewPassword,
+) -> Result<PasswordChange, EngineError> {
+    let in_use = roles.iter().max_by_key(|role| (role.can_login, role.expires_at.unwrap_or(u64::MAX)));
     let Some(in_use) = in_use else { return Err(user_accounts::no_such_account(first)) };
-    let is_valid = |role: &&Role| role.can_login && role.expires.is_none_or(|until| until > request.now);
+    let is_valid = |role: &&Role| role.can_login && role.expires_at.is_none_or(|until| until > request.now);
     let old = roles.iter().filter(|role| role.name != in_use.name).find(is_valid);
     let user = in_use.name.clone();
-    if in_use.has_new && in_use.expires.is_none() && (old.is_none() || request.keep_until.is_some()) {
-        return Ok(Change::Nothing { user, old_until: old.and_then(|old| old.expires) });
+    if in_use.has_requested_password && in_use.expires_at.is_none() && (old.is_none() || request.keep_until.is_some()) {
+        return Ok(PasswordChange::Nothing { user, old_until: old.and_then(|old| old.expires_at) });
     }
     match old {
         // There is no old password to keep.
-        _ if request.keep_until.is_none() || !in_use.can_login => Ok(Change::Replace(user)),
-        Some(_) => Err(old_still_valid(first)),
+        _ if request.keep_until.is_none() || !in_use.can_login => Ok(PasswordChange::Replace(user)),
+        Some(_) => Err(old_password_valid_error(first)),
         None if second.len() > NAME_MAX => Err(refused(format!("the name {first} is too long for a second login {second}"))),
-        None => Ok(Change::Switch { user: if user == first { second } else { first }.to_owned(), old: user }),
+        None => Ok(PasswordChange::Switch { user: if user == first { second } else { first }.to_owned(), old: user }),
     }
 }
 
@@ -222,22 +230,22 @@ mod tests {
     }
 
     fn role(name: &str, until: Option<u64>, has_new: bool) -> Role {
-        Role { name: name.to_owned(), can_login: true, expires: until, has_new }
+        Role { name: name.to_owned(), can_login: true, expires_at: until, has_requested_password: has_new }
     }
 
     #[test]
     fn roles_alternate_and_old_password_lasts_until_expiry() {
-        let decide = |roles: &[Role], keep| decide(roles, ("app", "app_2"), &request(keep));
-        let switch = |user: &str, old: &str| Ok(Change::Switch { user: user.to_owned(), old: old.to_owned() });
+        let decide = |roles: &[Role], keep| plan_password_change(roles, ("app", "app_2"), &request(keep));
+        let switch = |user: &str, old: &str| Ok(PasswordChange::Switch { user: user.to_owned(), old: old.to_owned() });
         let (app, second) = (role("app", None, false), role("app_2", None, false));
         assert_eq!(decide(std::slice::from_ref(&app), Some(200)), switch("app_2", "app"));
         assert_eq!(decide(&[role("app", Some(99), false), second.clone()], Some(200)), switch("app", "app_2"));
         assert!(decide(&[role("app", Some(101), false), second.clone()], Some(200)).is_err(), "its time is not over");
-        assert_eq!(decide(&[role("app", Some(101), false), second], None), Ok(Change::Replace("app_2".to_owned())));
+        assert_eq!(decide(&[role("app", Some(101), false), second], None), Ok(PasswordChange::Replace("app_2".to_owned())));
         let repeated = decide(&[role("app", Some(200), false), role("app_2", None, true)], Some(300));
-        assert_eq!(repeated, Ok(Change::Nothing { user: "app_2".to_owned(), old_until: Some(200) }));
+        assert_eq!(repeated, Ok(PasswordChange::Nothing { user: "app_2".to_owned(), old_until: Some(200) }));
         let no_password = Role { can_login: false, ..app };
-        assert_eq!(decide(&[no_password], Some(200)), Ok(Change::Replace("app".to_owned())), "it had none");
+        assert_eq!(decide(&[no_password], Some(200)), Ok(PasswordChange::Replace("app".to_owned())), "it had none");
     }
 
     /// The example from RFC 7677.

@@ -20,14 +20,14 @@ use regent_supervisor::wal::parse_history;
 use super::session::{Row, SessionGuard};
 use crate::error::{EngineError, Fault};
 
-/// A timeline's ancestors, oldest first.
+/// A timeline's ancestors, oldest first, each with the LSN at which the next timeline forked from it.
 pub(super) type Ancestors = Vec<(u32, Lsn)>;
 
 /// Every segment's size in bytes is a multiple of this.
-const SMALLEST_SEGMENT: u64 = 1 << 20;
+const MIN_SEGMENT_BYTES: u64 = 1 << 20;
 
 /// The columns of [`Progress`], for a `SELECT` over `(VALUES (1)) one LEFT JOIN pg_stat_wal_receiver r ON true`.
-pub(super) const PROGRESS: &str = "\
+pub(super) const PROGRESS_COLUMNS: &str = "\
     pg_is_in_recovery()::text AS recovery, \
     CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn()::text END AS flushed, \
     CASE WHEN NOT pg_is_in_recovery() THEN substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8) END AS timeline, \
@@ -37,7 +37,7 @@ pub(super) const PROGRESS: &str = "\
     (SELECT wait_event FROM pg_stat_activity WHERE backend_type = 'startup' LIMIT 1) AS startup_wait, \
     current_setting('primary_conninfo') AS conninfo";
 
-/// Where [`PROGRESS`] is selected from.
+/// Where [`PROGRESS_COLUMNS`] is selected from.
 pub(super) const FROM_RECEIVER: &str = "FROM (VALUES (1)) AS one LEFT JOIN pg_stat_wal_receiver r ON true";
 
 /// A server's WAL progress, as it reports it.
@@ -51,14 +51,14 @@ pub(super) struct Progress {
     /// Only on a standby that has streamed since its start. It may be in the middle of a record.
     pub(super) received: Option<Lsn>,
     pub(super) replayed: Option<Lsn>,
-    /// While the receiver streams.
+    /// Set only while the WAL receiver streams.
     received_timeline: Option<u32>,
     /// The history file of `timeline` or `received_timeline`, if the query used [`with_history`].
     history: Option<String>,
     /// A receiver process exists, even if it is still connecting.
     pub(super) receiver_exists: bool,
     /// The startup process has found no more WAL in any source, and sleeps before it retries.
-    pub(super) exhausted: bool,
+    pub(super) is_wal_exhausted: bool,
     /// Client queries block the startup process.
     pub(super) is_blocked: bool,
     pub(super) conninfo: String,
@@ -70,11 +70,11 @@ pub(super) fn is_replay_blocked(startup_wait: &str) -> bool {
 }
 
 pub(super) async fn progress(session: &mut SessionGuard<'_>) -> Result<Progress, EngineError> {
-    let row = session.row(&format!("SELECT {PROGRESS} {FROM_RECEIVER}")).await?;
+    let row = session.row(&format!("SELECT {PROGRESS_COLUMNS} {FROM_RECEIVER}")).await?;
     Ok(Progress::from_row(&row))
 }
 
-/// Adds the current timeline's history file to `select`, which has the columns of [`PROGRESS`]. [`reported`] uses it.
+/// Adds the current timeline's history file to `select`, which has the columns of [`PROGRESS_COLUMNS`]. [`reported_position`] uses it.
 pub(super) fn with_history(select: &str) -> String {
     let name = "CASE WHEN recovery::bool THEN upper(lpad(to_hex(received_tli::int), 8, '0')) ELSE timeline END";
     format!(
@@ -84,7 +84,7 @@ pub(super) fn with_history(select: &str) -> String {
 }
 
 /// The position for status reports: the greater of the received and the replayed LSN.
-pub(super) async fn reported(session: &mut SessionGuard<'_>, progress: &Progress) -> Result<WalPosition, EngineError> {
+pub(super) async fn reported_position(session: &mut SessionGuard<'_>, progress: &Progress) -> Result<WalPosition, EngineError> {
     let (timeline, lsn) = match progress.in_recovery {
         true => (progress.received_timeline, progress.received.max(progress.replayed).unwrap_or_default()),
         false => (Some(progress.timeline.unwrap_or_default()), progress.flushed.unwrap_or_default()),
@@ -98,7 +98,7 @@ pub(super) async fn reported(session: &mut SessionGuard<'_>, progress: &Progress
 }
 
 /// The end of the last complete record, which a failover may rely on. It is final only once all local WAL is replayed.
-pub(super) async fn replayed(session: &mut SessionGuard<'_>, progress: &Progress) -> Result<WalPosition, EngineError> {
+pub(super) async fn replayed_position(session: &mut SessionGuard<'_>, progress: &Progress) -> Result<WalPosition, EngineError> {
     Ok(locate_replayed(session, progress).await?.0)
 }
 
@@ -112,7 +112,7 @@ pub(super) async fn locate_replayed(
 }
 
 /// The full position of an LSN that this primary returned.
-pub(super) async fn on_primary(session: &mut SessionGuard<'_>, lsn: Lsn) -> Result<WalPosition, EngineError> {
+pub(super) async fn position_on_primary(session: &mut SessionGuard<'_>, lsn: Lsn) -> Result<WalPosition, EngineError> {
     let progress = progress(session).await?;
     let timeline = progress.timeline.unwrap_or_default();
     Ok(WalPosition { timeline, lsn, ancestors: ancestors(session, timeline).await? })
@@ -131,7 +131,7 @@ fn read_history(session: &SessionGuard<'_>, timeline: u32, text: &str) -> Result
     let history = parse_history(text).map_err(|line| {
         session.call().error(Fault::Server, format!("the history file of timeline {timeline} has an invalid line: '{line}'"))
     })?;
-    Ok(lsns(history))
+    Ok(to_ancestors(history))
 }
 
 /// The timelines after `current` that have a real history file here, not a placeholder ([`regent_supervisor::timelines`]).
@@ -154,7 +154,7 @@ pub(super) fn can_follow(replica: &WalPosition, primary: &WalPosition) -> bool {
     same_timeline || primary.contains(replica)
 }
 
-fn lsns(history: Vec<(u32, u64)>) -> Ancestors {
+fn to_ancestors(history: Vec<(u32, u64)>) -> Ancestors {
     history.into_iter().map(|(timeline, fork)| (timeline, Lsn(fork))).collect()
 }
 
@@ -170,8 +170,8 @@ pub(super) async fn locate(session: &mut SessionGuard<'_>, lsn: Lsn) -> Result<(
     Ok((position, is_newer))
 }
 
-/// Ignores placeholder history files, which hold only a comment. It uses `pg_read_binary_file`, because a member's account also
-/// runs it and may not read part of a file as text.
+/// The newest timeline with a segment for `lsn`, ignoring placeholder history files, which hold only a comment. Uses
+/// `pg_read_binary_file`, because replication accounts also run this query and may not read part of a file as text.
 async fn newest_segment_timeline(session: &mut SessionGuard<'_>, lsn: Lsn) -> Result<u32, EngineError> {
     // A segment's name is timeline, then LSN / 4 GiB, then the number within: 8 digits each.
     let sql = format!(
@@ -202,7 +202,7 @@ fn normalize(mut timeline: u32, lsn: Lsn, mut ancestors: Ancestors) -> WalPositi
 }
 
 impl Progress {
-    /// Reads the columns of [`PROGRESS`].
+    /// Reads the columns of [`PROGRESS_COLUMNS`].
     pub(super) fn from_row(row: &Row) -> Self {
         Self {
             in_recovery: row.flag("recovery"),
@@ -213,7 +213,7 @@ impl Progress {
             received_timeline: row.parse("received_tli").filter(|timeline| *timeline > 0),
             history: row.optional("history").map(str::to_owned),
             receiver_exists: row.optional("receiver").is_some() || row.text("receivers") != "0",
-            exhausted: row.text("startup_wait") == "RecoveryRetrieveRetryInterval",
+            is_wal_exhausted: row.text("startup_wait") == "RecoveryRetrieveRetryInterval",
             is_blocked: is_replay_blocked(row.text("startup_wait")),
             conninfo: row.text("conninfo").to_owned(),
         }
@@ -221,12 +221,12 @@ impl Progress {
 
     /// Whether the received WAL may end mid-record at a segment boundary. Valid only once all local WAL is replayed.
     pub(super) fn is_torn_between_segments(&self) -> bool {
-        self.received.is_some_and(|received| received.0 % SMALLEST_SEGMENT == 0 && self.replayed < Some(received))
+        self.received.is_some_and(|received| received.0 % MIN_SEGMENT_BYTES == 0 && self.replayed < Some(received))
     }
 
     /// Whether all local WAL is replayed: everything received since the start, or everything that the server can find.
     pub(super) fn all_replayed(&self) -> bool {
-        self.exhausted || self.received.is_some_and(|received| self.replayed >= Some(received))
+        self.is_wal_exhausted || self.received.is_some_and(|received| self.replayed >= Some(received))
     }
 }
 
@@ -234,43 +234,47 @@ impl Progress {
 mod tests {
     use super::*;
 
-    fn at(timeline: u32, lsn: u64, ancestors: &[(u32, u64)]) -> WalPosition {
+    fn wal_position(timeline: u32, lsn: u64, ancestors: &[(u32, u64)]) -> WalPosition {
         WalPosition { timeline, lsn: Lsn(lsn), ancestors: ancestors.iter().map(|(t, l)| (*t, Lsn(*l))).collect() }
     }
 
     #[test]
     fn history_parser_skips_comments_and_rejects_invalid_lines() {
         let text = "1\t0/3000110\tno recovery target specified\n\n# x\n2\t0/4000000\tbefore 2026-01-01 00:00:00\n";
-        assert_eq!(parse_history(text).map(lsns), Ok(vec![(1, Lsn(0x0300_0110)), (2, Lsn(0x0400_0000))]));
+        assert_eq!(parse_history(text).map(to_ancestors), Ok(vec![(1, Lsn(0x0300_0110)), (2, Lsn(0x0400_0000))]));
         assert_eq!(parse_history("1 nonsense"), Err("1 nonsense".to_owned()));
     }
 
     #[test]
     fn wal_past_the_earliest_fork_is_on_no_later_timeline() {
-        let history = lsns(parse_history("6\t0/10\tx\n7\t0/50\tx\n8\t0/30\tx\n").expect("a history"));
+        let history = to_ancestors(parse_history("6\t0/10\tx\n7\t0/50\tx\n8\t0/30\tx\n").expect("a history"));
         assert_eq!(history, [(6, Lsn(0x10)), (7, Lsn(0x30)), (8, Lsn(0x30))]);
         let primary = WalPosition { timeline: 9, lsn: Lsn(0x60), ancestors: history };
-        assert!(can_follow(&at(7, 0x30, &[(6, 0x10)]), &primary));
-        assert!(!can_follow(&at(7, 0x40, &[(6, 0x10)]), &primary));
-        assert!(!can_follow(&at(8, 0x55, &[(6, 0x10), (7, 0x50)]), &primary));
+        assert!(can_follow(&wal_position(7, 0x30, &[(6, 0x10)]), &primary));
+        assert!(!can_follow(&wal_position(7, 0x40, &[(6, 0x10)]), &primary));
+        assert!(!can_follow(&wal_position(8, 0x55, &[(6, 0x10), (7, 0x50)]), &primary));
     }
 
     #[test]
     fn a_position_up_to_the_fork_belongs_to_the_ancestor() {
         let history = vec![(1, Lsn(30)), (2, Lsn(60))];
-        assert_eq!(normalize(3, Lsn(61), history.clone()), at(3, 61, &[(1, 30), (2, 60)]));
-        assert_eq!(normalize(3, Lsn(60), history.clone()), at(2, 60, &[(1, 30)]));
-        assert_eq!(normalize(3, Lsn(30), history), at(1, 30, &[]), "else it would claim what lies up to the second fork");
+        assert_eq!(normalize(3, Lsn(61), history.clone()), wal_position(3, 61, &[(1, 30), (2, 60)]));
+        assert_eq!(normalize(3, Lsn(60), history.clone()), wal_position(2, 60, &[(1, 30)]));
+        assert_eq!(
+            normalize(3, Lsn(30), history),
+            wal_position(1, 30, &[]),
+            "else it would claim what lies up to the second fork"
+        );
     }
 
     #[test]
     fn a_member_beyond_the_fork_cannot_follow() {
-        let primary = at(2, 100, &[(1, 50)]);
-        assert!(can_follow(&at(1, 50, &[]), &primary));
-        assert!(!can_follow(&at(1, 51, &[]), &primary));
-        assert!(can_follow(&at(2, 120, &[(1, 50)]), &primary), "the report about the primary may be old");
-        assert!(!can_follow(&at(2, 60, &[(1, 40)]), &primary));
-        assert!(!can_follow(&at(3, 70, &[(1, 50), (2, 60)]), &primary), "a promotion that was never served");
-        assert!(can_follow(&at(0, 0, &[]), &primary));
+        let primary = wal_position(2, 100, &[(1, 50)]);
+        assert!(can_follow(&wal_position(1, 50, &[]), &primary));
+        assert!(!can_follow(&wal_position(1, 51, &[]), &primary));
+        assert!(can_follow(&wal_position(2, 120, &[(1, 50)]), &primary), "the report about the primary may be old");
+        assert!(!can_follow(&wal_position(2, 60, &[(1, 40)]), &primary));
+        assert!(!can_follow(&wal_position(3, 70, &[(1, 50), (2, 60)]), &primary), "a promotion that was never served");
+        assert!(can_follow(&wal_position(0, 0, &[]), &primary));
     }
 }

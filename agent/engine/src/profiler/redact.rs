@@ -1,4 +1,4 @@
-//! Removes literals and comments from SQL. Pure.
+//! Removes literals and comments from SQL. Does no I/O.
 //!
 //! The text may be truncated anywhere, and the session's SQL mode is unknown. Where it could be read in two ways, the rest is
 //! dropped: one wrong guess would turn the inside of every later string into SQL.
@@ -8,11 +8,11 @@ use serde::Serialize;
 
 use crate::mysql_family::tokens::{is_word, quoted_length};
 
-/// Just below the servers' own limits, so that their truncation is marked too.
-const BYTES_MAX: usize = 1000;
+/// Just below the servers' limits on statement text, so that text which a server truncated also ends in `…`.
+const MAX_STATEMENT_BYTES: usize = 1000;
 /// Statements that begin with these words accept a value without quotes, as in `SET app.key TO secret`.
 const UTILITY_VERBS: [&str; 6] = ["set", "alter", "create", "grant", "change", "start"];
-const BEFORE_VALUE: [&str; 4] = ["=", "to", "password", "identified"];
+const TOKENS_BEFORE_VALUE: [&str; 4] = ["=", "to", "password", "identified"];
 
 /// SQL without comments, and with `?` for each literal or list of literals. It ends in `…` if the rest was dropped.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -28,7 +28,7 @@ impl Statement {
     /// The only constructor, so no raw text leaves this crate.
     #[must_use]
     pub fn redact(engine: EngineKind, sql: &str) -> Self {
-        let end = (0..=BYTES_MAX.min(sql.len())).rfind(|at| sql.is_char_boundary(*at)).unwrap_or(0);
+        let end = (0..=MAX_STATEMENT_BYTES.min(sql.len())).rfind(|at| sql.is_char_boundary(*at)).unwrap_or(0);
         let (mut rest, mut out, mut verb) = (&sql[..end], String::new(), None);
         while let Some((token, length)) = next_token(engine, rest) {
             let text;
@@ -41,7 +41,7 @@ impl Statement {
                     push_syntax(&mut out, text);
                     if text == ";" {
                         verb = None;
-                    } else if is_one_of(verb.get_or_insert(text), &UTILITY_VERBS) && is_one_of(text, &BEFORE_VALUE) {
+                    } else if is_one_of(verb.get_or_insert(text), &UTILITY_VERBS) && is_one_of(text, &TOKENS_BEFORE_VALUE) {
                         break;
                     }
                 }
@@ -50,7 +50,7 @@ impl Statement {
         if rest.is_empty() && end == sql.len() {
             return Self(out.trim_matches([' ', ';']).into());
         }
-        // A long list looks the same wherever it was truncated.
+        // Trim the unfinished list, so that the result does not depend on where the text was truncated.
         Self(format!("{} …", out.trim_start().trim_end_matches([' ', ',', '(', '-', '?'])).into())
     }
 }
@@ -64,15 +64,19 @@ fn next_token(engine: EngineKind, sql: &str) -> Option<(Token, usize)> {
         ([0..=b' ', ..], _) => (Token::Whitespace, 1),
         ([b'-', b'-', ..], true) => (Token::Whitespace, line(&['\n', '\r'])),
         ([b'#', ..] | [b'-', b'-', 0..=b' ', ..], false) => (Token::Whitespace, line(&['\n'])),
-        ([b'/', b'*', ..], true) => (Token::Whitespace, nested_comment(bytes)?),
-        ([b'/', b'*', ..], false) => (Token::Whitespace, mysql_comment(sql)?),
-        ([b'\'', ..], _) | ([b'"', ..], false) => (Token::Literal, string(bytes)?),
-        ([b'e' | b'E' | b'x' | b'X' | b'b' | b'B' | b'n' | b'N', b'\'', ..], _) => (Token::Literal, 1 + string(&bytes[1..])?),
-        ([b'"', ..], true) | ([b'`', ..], false) => (Token::Syntax, quoted_name(sql)?),
-        ([b'0'..=b'9', ..] | [b'.', b'0'..=b'9', ..], _) | ([b'$', b'0'..=b'9', ..], true) => (Token::Literal, number(sql)?),
-        ([b'$', ..], true) => (Token::Literal, dollar_quoted(sql)?),
+        ([b'/', b'*', ..], true) => (Token::Whitespace, nested_comment_length(bytes)?),
+        ([b'/', b'*', ..], false) => (Token::Whitespace, mysql_comment_length(sql)?),
+        ([b'\'', ..], _) | ([b'"', ..], false) => (Token::Literal, string_length(bytes)?),
+        ([b'e' | b'E' | b'x' | b'X' | b'b' | b'B' | b'n' | b'N', b'\'', ..], _) => {
+            (Token::Literal, 1 + string_length(&bytes[1..])?)
+        }
+        ([b'"', ..], true) | ([b'`', ..], false) => (Token::Syntax, quoted_name_length(sql)?),
+        ([b'0'..=b'9', ..] | [b'.', b'0'..=b'9', ..], _) | ([b'$', b'0'..=b'9', ..], true) => {
+            (Token::Literal, number_length(sql)?)
+        }
+        ([b'$', ..], true) => (Token::Literal, dollar_quoted_length(sql)?),
         ([b'?', ..], false) => (Token::Literal, 1),
-        // Quotes or comments in some versions, modes or character sets.
+        // Ambiguous: these start a quote or comment only in some versions, modes or character sets.
         ([b'$' | b'[', ..] | [b'-', b'-', ..], false) => return None,
         _ => {
             let length = sql.find(|c| !is_word(c)).unwrap_or(sql.len()).max(1);
@@ -82,28 +86,29 @@ fn next_token(engine: EngineKind, sql: &str) -> Option<(Token, usize)> {
 }
 
 /// The length of a string literal, if it is the same with and without backslash escapes.
-fn string(sql: &[u8]) -> Option<usize> {
+fn string_length(sql: &[u8]) -> Option<usize> {
     Some(quoted_length(sql, true)).filter(|length| *length == quoted_length(sql, false))
 }
 
-/// In GBK and Shift JIS a backtick can be half of a character, so what looks like a name may span a string or a comment.
-fn quoted_name(sql: &str) -> Option<usize> {
+/// `None` if the name contains a quote or comment opener: in GBK and Shift JIS a backtick can be half of a character, so an
+/// apparent name may span a string or comment.
+fn quoted_name_length(sql: &str) -> Option<usize> {
     let name = sql[1..].split_once(&sql[..1])?.0;
-    (!opens_text(name)).then_some(name.len() + 2)
+    (!has_quote_or_comment(name)).then_some(name.len() + 2)
 }
 
-/// Versions disagree on whether a `$` after a number opens a quote.
-fn number(sql: &str) -> Option<usize> {
+/// `None` if the number contains a `$`, because versions disagree on whether that opens a quote.
+fn number_length(sql: &str) -> Option<usize> {
     let length = sql[1..].find(|c| !is_word(c) && c != '.').map_or(sql.len(), |at| at + 1);
     (!sql[1..length].contains('$')).then_some(length)
 }
 
-fn dollar_quoted(sql: &str) -> Option<usize> {
+fn dollar_quoted_length(sql: &str) -> Option<usize> {
     let (tag, rest) = sql.split_at(sql[1..].find('$')? + 2);
     tag.chars().all(is_word).then_some(rest.find(tag)? + 2 * tag.len())
 }
 
-fn nested_comment(sql: &[u8]) -> Option<usize> {
+fn nested_comment_length(sql: &[u8]) -> Option<usize> {
     let (mut at, mut depth) = (2, 1);
     while depth > 0 {
         (at, depth) = match sql.get(at..at + 2)? {
@@ -115,15 +120,16 @@ fn nested_comment(sql: &[u8]) -> Option<usize> {
     Some(at)
 }
 
-/// The server parses hints and versioned comments, so their first `*/` may lie in a string or an inner comment.
-fn mysql_comment(sql: &str) -> Option<usize> {
+/// `None` if the first `*/` may lie in a string or inner comment, as it can in hints and versioned comments, which the server
+/// parses.
+fn mysql_comment_length(sql: &str) -> Option<usize> {
     let end = sql[2..].find("*/")? + 4;
     let body = &sql[2..end];
     let is_parsed = body.starts_with(['!', '+']) || body.starts_with("M!");
-    (!(is_parsed && (opens_text(body) || body.contains(['`', '$', '['])))).then_some(end)
+    (!(is_parsed && (has_quote_or_comment(body) || body.contains(['`', '$', '['])))).then_some(end)
 }
 
-fn opens_text(sql: &str) -> bool {
+fn has_quote_or_comment(sql: &str) -> bool {
     ["'", "\"", "#", "--", "/*"].iter().any(|opener| sql.contains(opener))
 }
 
@@ -131,7 +137,7 @@ fn is_one_of(text: &str, words: &[&str]) -> bool {
     words.iter().any(|word| text.eq_ignore_ascii_case(word))
 }
 
-/// Statements that differ only in a sign or in the length of a list become equal.
+/// Appends `?`. Drops a minus sign and merges lists, so that statements differing only in these become equal.
 fn push_literal(out: &mut String) {
     if out.strip_suffix('-').is_some_and(|before| before.trim_end().ends_with(['(', ',', '=', '<', '>', '+', '*', '/'])) {
         out.pop();
@@ -140,7 +146,7 @@ fn push_literal(out: &mut String) {
     out.push('?');
 }
 
-/// Statements that differ only in the number of rows become equal.
+/// Appends `text`. Merges `(?), (?)`, so that statements differing only in the number of rows become equal.
 fn push_syntax(out: &mut String, text: &str) {
     out.push_str(text);
     if let Some(before) = out.strip_suffix("(?)").map(str::trim_end).filter(|before| before.ends_with("(?),")) {
@@ -182,8 +188,8 @@ mod tests {
         }
     }
 
-    /// A valid literal or comment. Only these contain `Z` or `7`.
-    fn secret(random: &mut Random, engine: EngineKind, backslashes: bool) -> String {
+    /// A valid literal or comment. Nothing else in the test's SQL contains `Z` or `7`, so those reveal a leak.
+    fn random_secret(random: &mut Random, engine: EngineKind, backslashes: bool) -> String {
         let parts = ["Z", " Z ", "Z", "'", "\"", "`", "\\", "$$", "$", "/*", "*/", "-- ", "#", "\n", "\r", "é", ";"];
         let text: String = (0..5).map(|_| random.pick(&parts)).collect();
         let doubles = random.pick(&[true, false]);
@@ -211,7 +217,7 @@ mod tests {
             let name = if engine == Postgres { r#" "a\" "# } else { r" `a\` " };
             let mut sql = "SELECT ".to_owned();
             for _ in 0..5 {
-                sql += &secret(&mut random, engine, backslashes);
+                sql += &random_secret(&mut random, engine, backslashes);
                 sql += random.pick(&[",", "=", " a$$b ", "),(", name]);
             }
             for (end, _) in sql.char_indices() {

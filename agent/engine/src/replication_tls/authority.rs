@@ -1,5 +1,5 @@
-//! A member's own CA, which signs only its database server's certificate. Its key never leaves the member. Others receive the
-//! certificate and trust it at this member's address only. [`super::DatabaseCa`] cross-signs it for clients.
+//! A member's own CA, which signs only its database server's certificate. The key never leaves the member. Other members receive
+//! the CA certificate and trust it at this member's address only. [`super::DatabaseCa`] cross-signs the CA for clients.
 
 use std::io::{self};
 use std::path::Path;
@@ -92,7 +92,7 @@ fn generate() -> Result<String, rcgen::Error> {
 /// Key and certificate of a CA with at most `depth` CAs below it.
 pub(super) fn generate_ca(name: &str, depth: u8) -> Result<String, rcgen::Error> {
     let key = KeyPair::generate()?;
-    // Successive CAs of one server must have different names.
+    // Successive CAs of one server must have different names, so append part of the public key.
     let suffix = hex::encode(key.public_key_raw().iter().rev().take(8).copied().collect::<Vec<u8>>());
     let certificate = ca_params(&format!("{name} {suffix}"), depth).self_signed(&key)?;
     Ok(format!("{}{}", key.serialize_pem(), certificate.pem()).replace('\r', ""))

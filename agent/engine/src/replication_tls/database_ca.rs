@@ -22,8 +22,8 @@ use super::verifier::verify_chain;
 use super::{Authority, Certificate, ServerChain};
 use crate::config::Secret;
 
-/// In the agent's directory: key and certificate.
-const FILE: &str = "database-ca.pem";
+/// The file in the agent's directory that holds the CA's key and certificate.
+const CA_FILE: &str = "database-ca.pem";
 /// The name suffix of the CA that MySQL generates in a new data directory.
 const MYSQL_CA_SUFFIX: &str = "_Auto_Generated_CA_Certificate";
 
@@ -45,7 +45,7 @@ impl DatabaseCa {
 
     /// The CA that is saved in `directory`, if there is one.
     pub fn load(directory: &Path) -> io::Result<Option<Self>> {
-        match fs::read_to_string(directory.join(FILE)) {
+        match fs::read_to_string(directory.join(CA_FILE)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             pem => Self::from_pem(&pem?).map(Some),
         }
@@ -53,7 +53,7 @@ impl DatabaseCa {
 
     /// Saves the CA durably.
     pub fn save(&self, directory: &Path) -> io::Result<()> {
-        write_private(&directory.join(FILE), self.pem.reveal())
+        write_private(&directory.join(CA_FILE), self.pem.reveal())
     }
 
     /// Key and certificate, for another member.
@@ -75,11 +75,11 @@ impl DatabaseCa {
         server.chain.split_first().is_some_and(|(leaf, rest)| verify_chain(&anchor, leaf, rest, UnixTime::now()).is_ok())
     }
 
-    /// Extends the chain of a certificate from [`Authority::issue`] so that it leads to this CA.
+    /// Cross-signs: extends the chain of a certificate from [`Authority::issue`] so that it leads to this CA.
     pub fn endorse(&self, certificate: Certificate) -> io::Result<Certificate> {
         let chain: Vec<_> = CertificateDer::pem_slice_iter(certificate.chain.as_bytes()).flatten().collect();
         let [leaf, root] = &chain[..] else { return Err(io::Error::other("expected a certificate and its CA")) };
-        Ok(Certificate { chain: self.chain(leaf, root)?, ..certificate })
+        Ok(Certificate { chain: self.cross_signed_chain(leaf, root)?, ..certificate })
     }
 
     /// The chain of a certificate that MySQL has generated, with the path to this CA. `None` for a user's certificate.
@@ -87,10 +87,10 @@ impl DatabaseCa {
     pub fn endorse_generated(&self, server: &ServerChain) -> Option<String> {
         let root = server.root(UnixTime::now()).ok()?;
         subject(root).filter(|(name, _)| name.ends_with(MYSQL_CA_SUFFIX))?;
-        self.chain(server.chain.first()?, root).ok()
+        self.cross_signed_chain(server.chain.first()?, root).ok()
     }
 
-    fn chain(&self, leaf: &CertificateDer<'_>, root: &CertificateDer<'_>) -> io::Result<String> {
+    fn cross_signed_chain(&self, leaf: &CertificateDer<'_>, root: &CertificateDer<'_>) -> io::Result<String> {
         let (name, key) = subject(root).ok_or_else(|| io::Error::other("cannot read the member's CA"))?;
         let mut params = ca_params(&name, 0);
         params.use_authority_key_identifier_extension = true;

@@ -20,7 +20,7 @@ use super::ReplicationTls;
 
 /// A receiver uses one session, and a second while it reconnects. A clone uses one per thread, with at most 16 threads.
 const MAX_SESSIONS: usize = 64;
-/// An accept fails when the process is out of file descriptors.
+/// The pause after a failed `accept`, which happens when the process is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A member's server.
@@ -34,30 +34,30 @@ pub(super) struct Destination {
 
 /// Forwards a port on 127.0.0.1 to one server until it is dropped.
 pub(super) struct Forwarder {
-    to: Destination,
+    destination: Destination,
     port: u16,
     task: AbortHandle,
 }
 
 impl Forwarder {
-    pub(super) fn open(tls: &Arc<ReplicationTls>, to: Destination, runtime: &Handle) -> io::Result<Self> {
+    pub(super) fn open(tls: &Arc<ReplicationTls>, destination: Destination, runtime: &Handle) -> io::Result<Self> {
         let listener = std::net::TcpListener::bind(("127.0.0.1", 0))?;
         listener.set_nonblocking(true)?;
         let port = listener.local_addr()?.port();
         tracing::warn!(
-            server = %to.member,
+            server = %destination.member,
             "this member's server cannot verify the other one's certificate by itself: replication goes through the agents"
         );
-        let task = runtime.spawn(accept_loop(listener, Arc::downgrade(tls), to.clone())).abort_handle();
-        Ok(Self { to, port, task })
+        let task = runtime.spawn(accept_loop(listener, Arc::downgrade(tls), destination.clone())).abort_handle();
+        Ok(Self { destination, port, task })
     }
 
     pub(super) fn port(&self) -> u16 {
         self.port
     }
 
-    pub(super) fn forwards_to(&self, to: &Destination) -> bool {
-        self.to == *to
+    pub(super) fn forwards_to(&self, destination: &Destination) -> bool {
+        self.destination == *destination
     }
 }
 
@@ -68,7 +68,7 @@ impl Drop for Forwarder {
 }
 
 /// Runs until it is aborted, which also ends all sessions.
-async fn accept_loop(listener: std::net::TcpListener, tls: Weak<ReplicationTls>, to: Destination) {
+async fn accept_loop(listener: std::net::TcpListener, tls: Weak<ReplicationTls>, destination: Destination) {
     let Ok(listener) = TcpListener::from_std(listener) else { return };
     let mut sessions = JoinSet::new();
     loop {
@@ -78,7 +78,9 @@ async fn accept_loop(listener: std::net::TcpListener, tls: Weak<ReplicationTls>,
         match listener.accept().await {
             Ok((mut local, _)) => {
                 // Each session uses the primary's current TLS identity.
-                let tunnel = tls.upgrade().and_then(|tls| tls.tunnel(to.kind, to.member, &to.host, to.port));
+                let tunnel = tls
+                    .upgrade()
+                    .and_then(|tls| tls.tunnel(destination.kind, destination.member, &destination.host, destination.port));
                 let Some(tunnel) = tunnel else { continue };
                 sessions.spawn(async move {
                     if let Err(error) = tunnel.forward(&mut local).await {

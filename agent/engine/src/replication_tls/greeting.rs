@@ -7,10 +7,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 /// PostgreSQL's `SSLRequest`: answered by one byte, before any authentication.
-pub(crate) const POSTGRES_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xD2, 0x16, 0x2F];
+pub(crate) const POSTGRES_SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xD2, 0x16, 0x2F];
 
-/// A greeting, or a request for TLS, is much shorter.
-const PACKET_MAX: usize = 4096;
+/// Well above the size of a MySQL greeting or TLS request.
+const MAX_PACKET_BYTES: usize = 4096;
 /// The capability flag for TLS in the server's greeting.
 const CLIENT_SSL: u16 = 0x0800;
 /// Long passwords, protocol 4.1, TLS, authentication by plugins.
@@ -19,7 +19,7 @@ const CAPABILITIES: u32 = 0x0008_8A01;
 /// Returns whether the server supports TLS.
 pub(super) async fn request_tls(kind: EngineKind, stream: &mut TcpStream) -> io::Result<bool> {
     if kind == EngineKind::Postgres {
-        stream.write_all(&POSTGRES_REQUEST).await?;
+        stream.write_all(&POSTGRES_SSL_REQUEST).await?;
         return match stream.read_u8().await? {
             b'S' => Ok(true),
             b'N' => Ok(false),
@@ -43,7 +43,7 @@ pub(super) async fn read_packet(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     let mut header = [0; 4];
     stream.read_exact(&mut header).await?;
     let length = usize::from(header[0]) | (usize::from(header[1]) << 8) | (usize::from(header[2]) << 16);
-    if length > PACKET_MAX {
+    if length > MAX_PACKET_BYTES {
         return Err(io::Error::other("it is not a MySQL or MariaDB server"));
     }
     let mut packet = header.to_vec();

@@ -1,5 +1,5 @@
-//! Enforces SCRAM on connections to a PostgreSQL server without a known trust anchor, so that it proves it knows the password's
-//! verifier. The client library alone would send the password to any server that asks.
+//! Enforces SCRAM on connections to a PostgreSQL server without a known trust anchor, so that the server must prove it knows the
+//! password's verifier. The client library alone would send the password to any server that asks.
 
 use std::io;
 
@@ -72,7 +72,7 @@ mod tests {
             // Requests for a cleartext or MD5 password.
             (auth(3), Vec::new()),
             ([auth(5), vec![0; 4]].concat(), Vec::new()),
-            // Also after the server has accepted the client without authentication, or in the middle of SCRAM.
+            // Password requests are also blocked after a login without authentication, and in the middle of SCRAM.
             ([auth(0), auth(3)].concat(), Vec::new()),
             ([auth(10), auth(3)].concat(), auth(10)),
         ] {

@@ -13,12 +13,12 @@ use tokio_rustls::TlsConnector;
 use super::verifier::{TrustPolicy, client_config, verify_chain};
 use super::{Authority, greeting};
 
-const NO_TLS: &str = "its server does not offer TLS, so other members cannot verify it: restart it once, or remove the \
+const NO_TLS_MESSAGE: &str = "its server does not offer TLS, so other members cannot verify it: restart it once, or remove the \
      setting that disables TLS (ssl, skip_ssl, tls_version)";
-const OLD_FORMAT: &str = "its server's certificate has an obsolete format (X.509 version 1), so other members cannot \
+const OLD_FORMAT_MESSAGE: &str = "its server's certificate has an obsolete format (X.509 version 1), so other members cannot \
      verify it: install a version 3 certificate";
-const EXPIRED: &str = "its server's certificate has expired: renew it";
-const NO_ROOT: &str = "its server's certificate chain lacks the CA, so other members can verify it only through their \
+const EXPIRED_MESSAGE: &str = "its server's certificate has expired: renew it";
+const NO_ROOT_MESSAGE: &str = "its server's certificate chain lacks the CA, so other members can verify it only through their \
      agents: append the CA's certificate to the ssl_cert file (PostgreSQL: ssl_cert_file)";
 
 /// The server certificate, followed by its issuers. Empty if the server does not offer TLS.
@@ -46,12 +46,12 @@ impl ServerChain {
     pub fn identity(&self, host: &str) -> ServerTls {
         let mut tls = ServerTls { known: true, ..ServerTls::default() };
         let Some(leaf) = self.chain.first() else {
-            NO_TLS.clone_into(&mut tls.trouble);
+            NO_TLS_MESSAGE.clone_into(&mut tls.trouble);
             return tls;
         };
         (tls.speaks, tls.binds) = (true, supports_channel_binding(leaf));
         if webpki::EndEntityCert::try_from(leaf).is_err() {
-            OLD_FORMAT.clone_into(&mut tls.trouble);
+            OLD_FORMAT_MESSAGE.clone_into(&mut tls.trouble);
             return tls;
         }
         tls.named = self.matches_host(host);
@@ -93,12 +93,12 @@ impl ServerChain {
 
     /// The root that verifies the server certificate. It is self-signed, as OpenSSL requires when servers verify each other.
     pub(super) fn root(&self, now: UnixTime) -> Result<&CertificateDer<'static>, &'static str> {
-        let Some((leaf, intermediates)) = self.chain.split_first() else { return Err(NO_TLS) };
-        let mut reason = NO_ROOT;
+        let Some((leaf, intermediates)) = self.chain.split_first() else { return Err(NO_TLS_MESSAGE) };
+        let mut reason = NO_ROOT_MESSAGE;
         for root in self.chain.iter().rev().filter(|certificate| is_self_signed(certificate)) {
             match verify_chain(root, leaf, intermediates, now) {
                 Ok(()) => return Ok(root),
-                Err(webpki::Error::CertExpired { .. }) => reason = EXPIRED,
+                Err(webpki::Error::CertExpired { .. }) => reason = EXPIRED_MESSAGE,
                 Err(_) => {}
             }
         }
@@ -115,29 +115,29 @@ pub(super) fn to_pem(certificate: &CertificateDer<'_>) -> String {
 }
 
 /// OIDs of Ed25519, Ed448 and RSA-PSS. They name no hash, which PostgreSQL needs for SCRAM channel binding.
-const WITHOUT_HASH: [&[u8]; 3] =
+const ALGORITHMS_WITHOUT_HASH: [&[u8]; 3] =
     [&[0x2B, 0x65, 0x70], &[0x2B, 0x65, 0x71], &[0x2A, 0x86, 0x48, 0x86, 0xF7, 0x0D, 0x01, 0x01, 0x0A]];
 
 /// Whether the signature algorithm names a hash.
 fn supports_channel_binding(certificate: &[u8]) -> bool {
     // A certificate is a sequence of the signed data, the algorithm (a sequence that starts with its OID) and the signature.
     let algorithm = der_value(certificate).and_then(|all| all.get(der_size(all)?..)).and_then(der_value).and_then(der_value);
-    algorithm.is_some_and(|algorithm| !WITHOUT_HASH.contains(&algorithm))
+    algorithm.is_some_and(|algorithm| !ALGORITHMS_WITHOUT_HASH.contains(&algorithm))
 }
 
 /// The contents of the first DER element.
 fn der_value(der: &[u8]) -> Option<&[u8]> {
-    let (header, length) = lengths(der)?;
+    let (header, length) = der_lengths(der)?;
     der.get(header..header + length)
 }
 
 /// The size of the first DER element, including its header.
 fn der_size(der: &[u8]) -> Option<usize> {
-    lengths(der).map(|(header, length)| header + length)
+    der_lengths(der).map(|(header, length)| header + length)
 }
 
 /// The header length and content length of the first DER element.
-fn lengths(der: &[u8]) -> Option<(usize, usize)> {
+fn der_lengths(der: &[u8]) -> Option<(usize, usize)> {
     let first = usize::from(*der.get(1)?);
     if first < 0x80 {
         return Some((2, first));

@@ -1,5 +1,5 @@
-//! A verifying TLS tunnel for the agent's sessions to another member's server. The client library trusts every public CA besides
-//! the given one, so it cannot do the verification. A peer without that server's certificate is sent nothing.
+//! A verifying TLS tunnel for the agent's sessions to another member's server. The client library trusts every public CA in
+//! addition to the configured CA, so it cannot do the verification. A peer without that server's certificate is sent nothing.
 //!
 //! ```text
 //!   client ── 127.0.0.1:<port> ──► [ Tunnel ] ── verified TLS ──► server
@@ -71,7 +71,7 @@ impl Tunnel {
     }
 
     pub(super) async fn forward(&self, local: &mut TcpStream) -> io::Result<()> {
-        // Acknowledgements of replicas are small, and commits wait for them.
+        // Disable Nagle's algorithm: replica acknowledgements are small, and commits wait for them.
         local.set_nodelay(true)?;
         if matches!(self.policy, TrustPolicy::Any) {
             return self.forward_scram_only(local).await;

@@ -12,6 +12,7 @@ use crate::{
 };
 
 /// Copies a data directory between members.
+#[regent_compat::released_names]
 #[async_trait]
 pub trait Reclone: Send + Sync {
     /// Clones the donor into `<data>.new` and reports progress to `host`. The caller swaps the clone in.
@@ -25,42 +26,49 @@ pub trait Reclone: Send + Sync {
 
     /// The job that streams a clone of the *local* server to `stdout` (a FIFO), for the recipient's [`Reclone::reclone`]
     /// (MariaDB). `None` if the donor's server serves clones itself.
-    fn donation(&self, stdout: &std::path::Path) -> Option<Job>;
+    #[released_as(donation)]
+    fn clone_donor_job(&self, stdout: &std::path::Path) -> Option<Job>;
 
-    /// Adjusts the donor before and after the [`Reclone::donation`] job. A MariaDB replica may need a different apply mode while
+    /// Adjusts the donor before and after the [`Reclone::clone_donor_job`] job. A MariaDB replica may need a different apply mode while
     /// the job runs.
     ///
     /// # Errors
     /// The server cannot be a donor now.
-    async fn donates(&self, is_starting: bool, deadline: Duration) -> Result<(), EngineError>;
+    #[released_as(donates)]
+    async fn set_serving_clone(&self, is_starting: bool, deadline: Duration) -> Result<(), EngineError>;
 
-    /// Fails if the last [`Reclone::donation`] job succeeded, but concurrent DDL has made its output incomplete.
+    /// Fails if the last [`Reclone::clone_donor_job`] job succeeded, but concurrent DDL has made its output incomplete.
     async fn check_donation(&self, _deadline: Duration) -> Result<(), EngineError> {
         Ok(())
     }
 }
 
 /// Supports base backups, restores and major upgrades.
+#[regent_compat::released_names]
 #[async_trait]
 pub trait Backup: Send + Sync {
     /// Restores one database or table, and compares the copy.
     fn partial_restore(&self) -> &dyn PartialRestore;
 
     /// Additional operations on a temporary server. `None` if the engine does not support base backups yet.
-    fn alone(&self) -> Option<&dyn TemporaryOps>;
+    #[released_as(alone)]
+    fn temporary_server_ops(&self) -> Option<&dyn TemporaryOps>;
 
     /// The major upgrade procedure. `None` if a newer server accepts the data as they are.
-    fn successor(&self) -> Option<&dyn MajorUpgrade>;
+    #[released_as(successor)]
+    fn major_upgrade(&self) -> Option<&dyn MajorUpgrade>;
 
     /// Retains unarchived WAL or binlog on a primary or replica, as far as disk space allows. Without backups (`None`), only the
     /// database parameters determine retention.
     ///
     /// # Errors
     /// As [`crate::traits::Health::status`]. Retry.
-    async fn keep_log(&self, archived: Option<&ArchivedLog>, deadline: Duration) -> Result<(), EngineError>;
+    #[released_as(keep_log)]
+    async fn retain_unarchived_log(&self, archived: Option<&ArchivedLog>, deadline: Duration) -> Result<(), EngineError>;
 }
 
 /// Takes over data that Regent did not create.
+#[regent_compat::released_names]
 #[async_trait]
 pub trait Import: Send + Sync {
     /// Adopts the data of a cleanly stopped server: adds the objects that Regent creates at bootstrap, including the accounts of
@@ -71,11 +79,14 @@ pub trait Import: Send + Sync {
     async fn adopt(&self, host: &dyn Host, members: &[MemberId], original: &SourceProfile) -> Result<(), EngineError>;
 
     /// Removes what [`Import::adopt`] created, for a rollback to the old server. Leaves the server stopped.
-    async fn give_back(&self, host: &dyn Host, original: &SourceProfile) -> Result<(), EngineError>;
+    #[released_as(give_back)]
+    async fn revert_adoption(&self, host: &dyn Host, original: &SourceProfile) -> Result<(), EngineError>;
 
     /// The external primary that this cluster is a standby of. `None` if unsupported.
-    fn outside(&self, source: &SourceEndpoint) -> Option<Box<dyn ExternalServer>>;
+    #[released_as(outside)]
+    fn external_server(&self, source: &SourceEndpoint) -> Option<Box<dyn ExternalServer>>;
 
     /// The source server that the cluster with this id follows by logical replication. `None` if unsupported.
-    fn logical(&self, source: &SourceEndpoint, cluster_id: &str) -> Option<postgres::LogicalMigration>;
+    #[released_as(logical)]
+    fn logical_migration(&self, source: &SourceEndpoint, cluster_id: &str) -> Option<postgres::LogicalMigration>;
 }

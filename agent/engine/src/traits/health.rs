@@ -8,6 +8,7 @@ use crate::profiler::Profiler;
 use crate::{Contents, EngineError, Status};
 
 /// Probes the server, and reads its status and counters.
+#[regent_compat::released_names]
 #[async_trait]
 pub trait Health: Send + Sync {
     /// Reads the status for a report over the persistent connection. Also serves as the probe of an existing connection.
@@ -23,7 +24,8 @@ pub trait Health: Send + Sync {
     ///
     /// # Errors
     /// The problem found, or as [`Health::status`].
-    async fn review(&self, deadline: Duration) -> Result<(), EngineError>;
+    #[released_as(review)]
+    async fn check_latent_faults(&self, deadline: Duration) -> Result<(), EngineError>;
 
     /// Opens a new connection on the client port and runs one query.
     ///
@@ -35,9 +37,11 @@ pub trait Health: Send + Sync {
     ///
     /// # Errors
     /// As [`crate::traits::Health::probe_connect`].
-    async fn knock(&self, deadline: Duration) -> Result<(), EngineError>;
+    #[released_as(knock)]
+    async fn probe_liveness(&self, deadline: Duration) -> Result<(), EngineError>;
 
-    /// Makes a small durable write that waits for no replica and leaves no trace in the history. Requires a writable server.
+    /// Makes a small durable write that waits for no replica and leaves no trace in the replication history. Requires a writable
+    /// server.
     ///
     /// # Errors
     /// As [`crate::traits::Health::status`]; [`crate::Fault::DiskFull`], [`crate::Fault::ReadOnly`]. [`crate::Fault::Locked`]
@@ -46,11 +50,13 @@ pub trait Health: Send + Sync {
 
     /// Reads the server's counters for monitoring. With `sizes`, also reads each database's size on disk, which is more
     /// expensive.
-    async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::ServerCounters, EngineError>;
+    #[released_as(counts)]
+    async fn server_counters(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::ServerCounters, EngineError>;
 
     /// A sampler of the server's activity. It connects on first use.
     fn profiler(&self) -> Box<dyn Profiler>;
 
     /// A reader of local table contents, with its own connection. `None` if consistency checks are unsupported.
-    fn contents(&self) -> Option<Box<dyn Contents>>;
+    #[released_as(contents)]
+    fn checksum_reader(&self) -> Option<Box<dyn Contents>>;
 }

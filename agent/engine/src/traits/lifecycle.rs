@@ -9,26 +9,30 @@ use regent_supervisor::protocol::{Start, StopMode};
 use crate::{EngineError, Host};
 
 /// Creates, starts and stops the server.
+#[regent_compat::released_names]
 #[async_trait]
 pub trait Lifecycle: Send + Sync {
-    /// Detects what [`Lifecycle::start`] depends on (PostgreSQL: the version of the binaries). Called before each start.
+    /// Detects what [`Lifecycle::start_request`] depends on (PostgreSQL: the version of the binaries). Called before each start.
     ///
     /// # Errors
     /// [`crate::Fault::Refused`]: this version is unsupported. Nothing was changed.
     async fn prepare_start(&self, host: &dyn Host) -> Result<(), EngineError>;
 
-    /// Sets the replica acknowledgement mode for the next [`Lifecycle::start`]. MySQL's defaults depend on it.
-    fn note_acknowledge(&self, acknowledge: regent_core::settings::Acknowledge);
+    /// Sets the replica acknowledgement mode for the next [`Lifecycle::start_request`]. MySQL's defaults depend on it.
+    #[released_as(note_acknowledge)]
+    fn set_ack_mode(&self, acknowledge: regent_core::settings::Acknowledge);
 
     /// The request that starts the server on the existing files: read-only, detached and closed to clients.
-    fn start(&self) -> Start;
+    #[released_as(start)]
+    fn start_request(&self) -> Start;
 
     /// Starts the server with `start` while another member is primary at position `primary`. MySQL and MariaDB first discard
     /// local transactions beyond it, if possible. Those were never acknowledged, and would force a reclone.
     ///
     /// # Errors
     /// The supervisor refused.
-    async fn start_behind(&self, host: &dyn Host, start: Start, primary: &Position) -> Result<(), EngineError>;
+    #[released_as(start_behind)]
+    async fn start_as_former_primary(&self, host: &dyn Host, start: Start, primary: &Position) -> Result<(), EngineError>;
 
     /// The shutdown mode for a fenced server or a replica.
     fn stop_mode(&self) -> StopMode;
@@ -48,7 +52,8 @@ pub trait Lifecycle: Send + Sync {
     /// Only MariaDB needs it, to apply relay logs that the server would discard and to set the position of a fresh clone.
     ///
     /// # Errors
-    /// Following a primary now could lose received transactions. Retry, and answer no freeze until it succeeds.
+    /// Following a primary now could lose received transactions. Retry, and report no position for a failover until this call
+    /// succeeds.
     async fn recover(&self, host: &dyn Host, deadline: Duration) -> Result<(), EngineError>;
 
     /// Closes idle persistent connections, which reopen on demand. At shutdown, MySQL waits many seconds for clients to

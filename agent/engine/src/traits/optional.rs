@@ -8,10 +8,12 @@ use regent_core::{MemberId, Position};
 use crate::{Donor, EngineError, Host, postgres};
 
 /// Crash recovery, timelines and `pg_rewind` (PostgreSQL).
+#[regent_compat::released_names]
 #[async_trait]
 pub trait WalRecovery: Send + Sync {
-    /// Records the last output of a failed start, so that the next [`crate::traits::Lifecycle::start`] can adapt to it.
-    fn heed(&self, output: &str);
+    /// Records the last output of a failed start, so that the next [`crate::traits::Lifecycle::start_request`] can adapt to it.
+    #[released_as(heed)]
+    fn record_start_failure(&self, output: &str);
 
     /// Helps a starting server that needs more WAL before it accepts connections. Called repeatedly until it does.
     ///
@@ -20,9 +22,10 @@ pub trait WalRecovery: Send + Sync {
     ///
     /// # Errors
     /// [`crate::Fault::Diverged`]: the source has diverged, or no longer has the required WAL. Retry on any other error.
-    async fn assist(&self, host: &dyn Host, source: Option<(&str, u16)>) -> Result<bool, EngineError>;
+    #[released_as(assist)]
+    async fn assist_recovery(&self, host: &dyn Host, source: Option<(&str, u16)>) -> Result<bool, EngineError>;
 
-    /// Ends recovery, closed to all clients, when [`WalRecovery::assist`] reports a waiting server and no source is left. Only
+    /// Ends recovery, closed to all clients, when [`WalRecovery::assist_recovery`] reports a waiting server and no source is left. Only
     /// for the server that last wrote its data. The server is stopped before and after the call.
     ///
     /// # Errors
@@ -41,10 +44,12 @@ pub trait WalRecovery: Send + Sync {
     ///
     /// # Errors
     /// The timeline cannot be guaranteed. Do not promote.
-    async fn pass_timelines(&self, host: &dyn Host, next: u32, deadline: Duration) -> Result<(), EngineError>;
+    #[released_as(pass_timelines)]
+    async fn skip_timeline_ids(&self, host: &dyn Host, next: u32, deadline: Duration) -> Result<(), EngineError>;
 }
 
 /// The WAL archive and logical replication slots (PostgreSQL).
+#[regent_compat::released_names]
 #[async_trait]
 pub trait WalRetention: Send + Sync {
     /// Keeps the WAL archive complete, so that a restore finds the newest timeline. Called every second while the server runs,
@@ -52,27 +57,33 @@ pub trait WalRetention: Send + Sync {
     ///
     /// # Errors
     /// The state is unknown. Retry.
-    async fn tend_archive(&self, host: &dyn Host, deadline: Duration) -> Result<postgres::ArchiveReport, EngineError>;
+    #[released_as(tend_archive)]
+    async fn maintain_wal_archive(&self, host: &dyn Host, deadline: Duration) -> Result<postgres::ArchiveReport, EngineError>;
 
     /// Sets whether the server writes the WAL that CDC consumers need, from its next start.
-    fn want_changes(&self, wanted: bool);
+    #[released_as(want_changes)]
+    fn set_cdc_enabled(&self, wanted: bool);
 
     /// Reads the status of CDC consumers, and gives up on any that retains more WAL than disk space allows. `None` if consumers
     /// read the binlog and leave no state on the server.
     ///
     /// # Errors
     /// The state is unknown. Retry.
-    async fn changes(&self, deadline: Duration) -> Result<Option<postgres::CdcHealth>, EngineError>;
+    #[released_as(changes)]
+    async fn check_cdc_consumers(&self, deadline: Duration) -> Result<Option<postgres::CdcHealth>, EngineError>;
 
     /// Records the free bytes on the data volume, which limit the WAL that a primary retains for a clone.
-    fn note_room(&self, free_bytes: u64);
+    #[released_as(note_room)]
+    fn set_free_space(&self, free_bytes: u64);
 
     /// Records on a primary the free bytes of its fullest replica, or `None` if unknown. Replicas retain as much WAL for CDC
     /// consumers as the primary does.
-    fn note_replicas_room(&self, free_bytes: Option<u64>);
+    #[released_as(note_replicas_room)]
+    fn set_replica_free_space(&self, free_bytes: Option<u64>);
 }
 
 /// Client authentication rules and the sessions of dead clients (PostgreSQL).
+#[regent_compat::released_names]
 #[async_trait]
 pub trait ClientControl: Send + Sync {
     /// Applies the user's current client authentication rules ([`crate::Config::client_rules`]). Called every few seconds while
@@ -80,7 +91,8 @@ pub trait ClientControl: Send + Sync {
     ///
     /// # Errors
     /// The state is unknown. Retry.
-    async fn tend_clients(&self, host: &dyn Host, deadline: Duration) -> Result<postgres::ClientRulesStatus, EngineError>;
+    #[released_as(tend_clients)]
+    async fn apply_client_rules(&self, host: &dyn Host, deadline: Duration) -> Result<postgres::ClientRulesStatus, EngineError>;
 
     /// Ends the sessions of clients whose host is unreachable.
     ///
@@ -90,10 +102,12 @@ pub trait ClientControl: Send + Sync {
 }
 
 /// Maintenance for binlog replication (MySQL, MariaDB).
+#[regent_compat::released_names]
 #[async_trait]
 pub trait BinlogReplication: Send + Sync {
-    /// The default keeps implementations of the released trait compiling. With `None`, an errant transaction costs a reclone.
-    fn errant(&self) -> Option<&dyn ErrantTransactions> {
+    /// With `None`, an errant transaction requires a reclone. The default body keeps implementations of the released trait
+    /// compiling.
+    fn errant_transactions(&self) -> Option<&dyn ErrantTransactions> {
         None
     }
 
@@ -102,7 +116,8 @@ pub trait BinlogReplication: Send + Sync {
     ///
     /// # Errors
     /// As [`crate::traits::Health::status`]. Retry.
-    async fn keep_places(&self, replicas: usize, deadline: Duration) -> Result<(), EngineError>;
+    #[released_as(keep_places)]
+    async fn reserve_replica_connections(&self, replicas: usize, deadline: Duration) -> Result<(), EngineError>;
 
     /// Delays each group commit by `delay`. Zero restores the user's setting.
     ///
@@ -114,14 +129,16 @@ pub trait BinlogReplication: Send + Sync {
     ///
     /// # Errors
     /// As [`crate::traits::Health::status`]. A write that times out keeps running.
-    async fn record_events(&self, deadline: Duration) -> Result<(), EngineError>;
+    #[released_as(record_events)]
+    async fn record_disabled_events(&self, deadline: Duration) -> Result<(), EngineError>;
 
     /// Removes server state that an older agent would not repair, in case of a downgrade. If `keeps_running`, a replica keeps
     /// replicating from a member. Otherwise the server is about to be stopped.
-    async fn hand_on(&self, keeps_running: bool, deadline: Duration) -> Result<(), EngineError>;
+    #[released_as(hand_on)]
+    async fn prepare_agent_handover(&self, keeps_running: bool, deadline: Duration) -> Result<(), EngineError>;
 }
 
-/// Reconciles errant transactions that changed no data ([`regent_core::errant`]).
+/// Reconciles errant transactions that changed no data ([`regent_core::errant_transactions`]).
 #[async_trait]
 pub trait ErrantTransactions: Send + Sync {
     /// Reads from the binlog what this replica has logged beyond `primary`, apart from transactions of the primary's own `origin`.
@@ -140,9 +157,16 @@ pub trait ErrantTransactions: Send + Sync {
 }
 
 /// Client addresses that the router passes on (MariaDB).
+#[regent_compat::released_names]
 #[async_trait]
 pub trait ProxyProtocol: Send + Sync {
     /// Checks whether the server of `member` at this host and port accepts the PROXY protocol from this member's router
     /// (`proxy_protocol_networks`).
-    async fn takes_origins(&self, member: MemberId, at: (&str, u16), deadline: Duration) -> Result<bool, EngineError>;
+    #[released_as(takes_origins)]
+    async fn accepts_proxy_protocol(
+        &self,
+        member: MemberId,
+        address: (&str, u16),
+        deadline: Duration,
+    ) -> Result<bool, EngineError>;
 }

@@ -10,17 +10,19 @@ use regent_proxyapi::{Method, UserVariables, Verifier};
 use crate::EngineError;
 
 /// These calls share one connection, which nothing else uses. They work on a replica too.
+#[regent_compat::released_names]
 #[async_trait]
 pub trait ProxyLookups: Send + Sync {
-    /// The verifiers that a login of `user` by `method` may match.
-    async fn verifiers(&self, user: &str, method: Method, deadline: Duration) -> Result<Vec<Verifier>, EngineError>;
+    /// The stored password hashes that a login of `user` by `method` may match.
+    #[released_as(verifiers)]
+    async fn password_verifiers(&self, user: &str, method: Method, deadline: Duration) -> Result<Vec<Verifier>, EngineError>;
 
     /// The hosts from which each account may log in. Empty on PostgreSQL, where accounts have no host.
     async fn account_rules(&self, _deadline: Duration) -> Result<Vec<Rule>, EngineError> {
         Ok(Vec::new())
     }
 
-    /// The names of each session's user variables. `None` except on MySQL, where a session cannot list its own.
+    /// The names of each session's user variables on MySQL, where a session cannot list its own. `None` on other engines.
     async fn user_variables(&self, deadline: Duration) -> Result<Option<UserVariables>, EngineError>;
 
     /// The routines, triggers, views and sequences of all databases. `None` on PostgreSQL, where a session can read them itself.

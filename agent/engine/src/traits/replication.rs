@@ -8,6 +8,7 @@ use regent_core::{MemberId, Position};
 use crate::{Attached, Demoted, EngineError, FrozenState, Host, SyncRule, Upstream, Writer};
 
 /// Changes the role of the server in a failover or a switchover.
+#[regent_compat::released_names]
 #[async_trait]
 pub trait Replication: Send + Sync {
     /// Stops receiving, even across a server restart, and returns the position held: received or executed, and retained after a
@@ -19,7 +20,13 @@ pub trait Replication: Send + Sync {
     ///
     /// # Errors
     /// The receiver could not be stopped. The caller must assume nothing.
-    async fn freeze(&self, host: &dyn Host, target: Option<&Position>, deadline: Duration) -> Result<FrozenState, EngineError>;
+    #[released_as(freeze)]
+    async fn freeze_receiver(
+        &self,
+        host: &dyn Host,
+        target: Option<&Position>,
+        deadline: Duration,
+    ) -> Result<FrozenState, EngineError>;
 
     /// Replicates from `upstream`, whose history must contain the local one, and prepares for a later promotion. A repeated call
     /// applies changed flags, restarting the receiver if necessary.
@@ -28,8 +35,8 @@ pub trait Replication: Send + Sync {
     /// [`crate::Fault::Diverged`]: the histories have diverged, or the source no longer has the missing transactions. Reclone.
     async fn follow(&self, upstream: &Upstream, deadline: Duration) -> Result<(), EngineError>;
 
-    /// Stops the receiver until the next [`Replication::follow`]. The applier keeps running. PostgreSQL does nothing, because a
-    /// freeze can always interrupt its receiver.
+    /// Stops the receiver until the next [`Replication::follow`]. The applier keeps running. PostgreSQL does nothing, because
+    /// [`Replication::freeze_receiver`] can always interrupt its receiver.
     ///
     /// # Errors
     /// The receiver may still run, or may stop later.
@@ -82,40 +89,47 @@ pub trait Replication: Send + Sync {
     }
 
     /// The writers that [`Replication::demote`] would wait for now.
-    async fn writers(&self, deadline: Duration) -> Result<Vec<Writer>, EngineError>;
+    #[released_as(writers)]
+    async fn demotion_blockers(&self, deadline: Duration) -> Result<Vec<Writer>, EngineError>;
 
     /// The client sessions that probably block replay on this replica. Empty if it waits for none.
     async fn replay_blockers(&self, deadline: Duration) -> Result<Vec<String>, EngineError>;
 }
 
 /// Controls which replicas a commit on the primary waits for.
+#[regent_compat::released_names]
 #[async_trait]
 pub trait SyncReplication: Send + Sync {
-    /// The replicas that are attached now.
-    async fn attached(&self, deadline: Duration) -> Result<Vec<Attached>, EngineError>;
+    /// The replicas that are connected to this server now.
+    #[released_as(attached)]
+    async fn connected_replicas(&self, deadline: Duration) -> Result<Vec<Attached>, EngineError>;
 
     /// Enforces the rule for all later commits. `SyncRule::none()` releases waiting commits.
     ///
     /// # Errors
     /// The server did not apply the change. The old rule may still be in effect.
-    async fn set_rule(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError>;
+    #[released_as(set_rule)]
+    async fn set_sync_rule(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError>;
 
-    /// Confirms that the rule covers everything written before this call, then reads the minimum promotion position.
+    /// Confirms that the sync rule covers all earlier writes. Returns the position that a replica must have to be promoted.
     ///
     /// MySQL and MariaDB wait until a binlogged marker is acknowledged. PostgreSQL waits until the walsenders and the
     /// checkpointer have the rule, and one synchronous commit returns.
     ///
     /// # Errors
     /// [`crate::Fault::Timeout`]: no replica acknowledged in time; the rule may be in force.
-    async fn confirm_rule(&self, deadline: Duration) -> Result<Position, EngineError>;
+    #[released_as(confirm_rule)]
+    async fn confirm_sync_rule(&self, deadline: Duration) -> Result<Position, EngineError>;
 
-    /// Prevents the member's server from acknowledging commits. Locks its replication account without a trace in the history,
-    /// ends its stream, and confirms that the stream is gone.
+    /// Prevents the member's server from acknowledging commits. Locks its replication account without a trace in the replication
+    /// history, ends its stream, and confirms that the stream is gone.
     ///
     /// # Errors
-    /// It may still acknowledge.
-    async fn exclude(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError>;
+    /// The member's server may still acknowledge commits.
+    #[released_as(exclude)]
+    async fn exclude_replica(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError>;
 
     /// Lets the member's server attach again, and creates its account if it is missing.
-    async fn include(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError>;
+    #[released_as(include)]
+    async fn include_replica(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError>;
 }

@@ -7,32 +7,39 @@ use async_trait::async_trait;
 use crate::{Certificate, EngineError, Host, PasswordReset, Passwords, ReplicationTls, Secret, ServerChain, UserAccounts};
 
 /// Changes the passwords of database accounts.
+#[regent_compat::released_names]
 pub trait Accounts: Send + Sync {
     /// The one-time start that resets the server's passwords to the configured ones. Only for data that are known to belong to
     /// this cluster and whose passwords are lost.
     ///
     /// `generated` is the generated application password. User accounts configured with it are reset too. Others are unchanged.
-    fn renew(&self, generated: &Secret) -> PasswordReset;
+    #[released_as(renew)]
+    fn password_reset_start(&self, generated: &Secret) -> PasswordReset;
 
     /// Online password rotation for Regent's accounts.
-    fn passwords(&self) -> &dyn Passwords;
+    #[released_as(passwords)]
+    fn password_rotation(&self) -> &dyn Passwords;
 
     /// Online password rotation for user accounts.
-    fn people(&self) -> &dyn UserAccounts;
+    #[released_as(people)]
+    fn user_accounts(&self) -> &dyn UserAccounts;
 }
 
 /// Manages the certificate of the server, and TLS between members.
+#[regent_compat::released_names]
 #[async_trait]
 pub trait Tls: Send + Sync {
     /// The TLS identities by which this server and those of other members verify each other.
-    fn wire(&self) -> &ReplicationTls;
+    #[released_as(wire)]
+    fn replication_tls(&self) -> &ReplicationTls;
 
-    /// Reads the certificate that the server presents. If the user has not configured TLS, switches it to the member's own
-    /// ([`ReplicationTls::set_certificate`]), where that needs no restart (PostgreSQL).
+    /// Reads the certificate chain that the server presents. If the user has not configured TLS, switches to the member's own
+    /// certificate ([`ReplicationTls::set_certificate`]) where that needs no restart (PostgreSQL).
     ///
     /// # Errors
     /// The state is unknown. Retry.
-    async fn shown(&self, host: &dyn Host, deadline: Duration) -> Result<ServerChain, EngineError>;
+    #[released_as(shown)]
+    async fn served_certificate_chain(&self, host: &dyn Host, deadline: Duration) -> Result<ServerChain, EngineError>;
 
     /// Installs a new member certificate on the running server, without interruption. MySQL generates its own.
     ///
@@ -43,12 +50,13 @@ pub trait Tls: Send + Sync {
     /// Replaces the chain that the running server sends with its self-generated certificate (MySQL). The key is unchanged.
     ///
     /// # Errors
-    /// It may still send the old chain.
+    /// The server may still send the old chain.
     async fn replace_chain(&self, host: &dyn Host, chain: String, deadline: Duration) -> Result<(), EngineError>;
 
     /// Sets whether member accounts require TLS. MySQL and MariaDB must be writable for this.
     ///
     /// # Errors
     /// The previous setting may still apply.
-    async fn demand_tls(&self, host: &dyn Host, required: bool, deadline: Duration) -> Result<(), EngineError>;
+    #[released_as(demand_tls)]
+    async fn set_tls_required(&self, host: &dyn Host, required: bool, deadline: Duration) -> Result<(), EngineError>;
 }

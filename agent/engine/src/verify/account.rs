@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use regent_core::EngineKind;
 
-use super::{ACCOUNT, waits_for_account};
+use super::{ACCOUNT, missing_account_error};
 use crate::config::Secret;
 use crate::error::EngineError;
 use crate::mysql_family::session::{Call, PersistentConnection, Target};
@@ -13,7 +13,8 @@ use crate::user_accounts::native_hash;
 /// `ER_ACCESS_DENIED_ERROR` and `ER_SPECIFIC_ACCESS_DENIED_ERROR`.
 const LOGIN_REFUSED: [u16; 2] = [1045, 1227];
 
-/// A change of accounts blocks logins until its commit is acknowledged. A replica that is not yet connected could never do that.
+/// Whether enough replicas are connected to acknowledge a commit. An account change blocks logins until it is acknowledged, so a
+/// missing replica could never connect.
 const MYSQL_CAN_COMMIT: &str = "SELECT NOT @@GLOBAL.read_only AND (NOT @@GLOBAL.rpl_semi_sync_source_enabled \
     OR VARIABLE_VALUE + 0 >= @@GLOBAL.rpl_semi_sync_source_wait_for_replica_count) AS can \
     FROM performance_schema.global_status WHERE VARIABLE_NAME = 'Rpl_semi_sync_source_clients'";
@@ -21,23 +22,23 @@ const MYSQL_CAN_COMMIT: &str = "SELECT NOT @@GLOBAL.read_only AND (NOT @@GLOBAL.
 pub(super) struct CheckAccount {
     kind: EngineKind,
     pub(super) admin: Target,
-    setup: String,
-    cached: Mutex<Option<Arc<PersistentConnection>>>,
+    session_setup_sql: String,
+    cached_connection: Mutex<Option<Arc<PersistentConnection>>>,
 }
 
 impl CheckAccount {
     /// `setup` runs in each session of the account.
     pub(super) fn new(kind: EngineKind, admin: Target, setup: String) -> Self {
-        Self { kind, admin, setup, cached: Mutex::default() }
+        Self { kind, admin, session_setup_sql: setup, cached_connection: Mutex::default() }
     }
 
     pub(super) fn disconnect(&self) {
-        *self.cached.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.cached_connection.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
     /// Creates the account if its login is refused.
     pub(super) async fn connection(&self, call: &Call) -> Result<Arc<PersistentConnection>, EngineError> {
-        let cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let cached = self.cached_connection.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if let Some(cached) = cached
             && cached.lock(call).await.is_ok()
         {
@@ -46,9 +47,10 @@ impl CheckAccount {
         // This login also finds out which password is current.
         let mut admin = self.admin.connect(call).await?;
         let password = Secret::new(self.admin.password().reveal());
-        let target = self.admin.for_user(ACCOUNT, &password).with_setup(&self.setup);
+        let target = self.admin.for_user(ACCOUNT, &password).with_setup(&self.session_setup_sql);
         let connection = Arc::new(PersistentConnection::new(target.with_setup("SET SESSION TRANSACTION READ ONLY")));
-        // The server answers an unknown account with a random authentication method, so the error does not show that it is missing.
+        // Look the account up: an unknown account gets a random authentication method, so the login error does not show that it
+        // is missing.
         let find = format!("SELECT 1 FROM mysql.user WHERE user = '{ACCOUNT}' AND host = '127.0.0.1'");
         let is_missing = admin.row(call, &find).await?.is_none();
         match connection.lock(call).await.map(drop) {
@@ -58,14 +60,14 @@ impl CheckAccount {
                     _ if admin.row(call, MYSQL_CAN_COMMIT).await?.is_some_and(|row| row.flag("can")) => {
                         crate::mysql::check_account_sql(&password).join("; ")
                     }
-                    _ => return Err(waits_for_account(&refused.error)),
+                    _ => return Err(missing_account_error(&refused.error)),
                 };
                 tracing::info!(account = ACCOUNT, "Creating the account for consistency checks");
                 admin.run(call, &create).await?;
             }
             other => other?,
         }
-        *self.cached.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&connection));
+        *self.cached_connection.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&connection));
         Ok(connection)
     }
 }

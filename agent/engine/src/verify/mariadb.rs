@@ -1,5 +1,5 @@
-//! Consistency checks for MariaDB. A transaction is in the binlog, and so in every position, before it is visible. The server
-//! reports the position up to which transactions are visible.
+//! Consistency checks for MariaDB. A transaction is in the binlog, and so in every position, before it is visible. The check
+//! therefore waits for `binlog_snapshot_position`, up to which transactions are visible.
 
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ impl Contents for Mariadb {
         self.0.tables(after, limit, deadline).await
     }
 
-    async fn look(&self, chunk: &TableChunk, deadline: Duration) -> Result<ChunkRead, EngineError> {
+    async fn checksum_chunk(&self, chunk: &TableChunk, deadline: Duration) -> Result<ChunkRead, EngineError> {
         self.0.checksum(chunk, deadline).await
     }
 
@@ -61,7 +61,7 @@ impl Contents for Mariadb {
         Ok(self.0.rows(&call, &sql).await?.first().is_some_and(|row| row.text("missed") == "0"))
     }
 
-    async fn settle(&self, deadline: Duration) -> Result<(), EngineError> {
+    async fn wait_commits_visible(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("wait for commits", deadline);
         let mut admin = self.0.account.admin.connect(&call).await?;
         let (end, mut visible) = Self::offsets(&mut admin, &call).await?;

@@ -23,7 +23,7 @@ impl Mysql {
     }
 
     /// Uncommitted transactions that have a GTID, including those that wait for an acknowledgement.
-    async fn in_flight(&self, call: &Call) -> Result<BTreeSet<String>, EngineError> {
+    async fn in_flight_gtids(&self, call: &Call) -> Result<BTreeSet<String>, EngineError> {
         let rows = self.0.rows(call, "SELECT @@GLOBAL.gtid_owned AS owned").await?;
         Ok(rows.first().map(|row| parse_owned(row.text("owned"))).unwrap_or_default())
     }
@@ -45,7 +45,7 @@ impl Contents for Mysql {
         self.0.tables(after, limit, deadline).await
     }
 
-    async fn look(&self, chunk: &TableChunk, deadline: Duration) -> Result<ChunkRead, EngineError> {
+    async fn checksum_chunk(&self, chunk: &TableChunk, deadline: Duration) -> Result<ChunkRead, EngineError> {
         self.0.checksum(chunk, deadline).await
     }
 
@@ -55,15 +55,15 @@ impl Contents for Mysql {
         Ok(self.0.rows(&call, &sql).await?.first().is_some_and(|row| row.flag("applied")))
     }
 
-    async fn settle(&self, deadline: Duration) -> Result<(), EngineError> {
+    async fn wait_commits_visible(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("wait for commits", deadline);
-        let mut pending = self.in_flight(&call).await?;
+        let mut pending = self.in_flight_gtids(&call).await?;
         while !pending.is_empty() {
             if call.remaining() < POLL_INTERVAL {
                 return Err(call.error(Fault::Timeout, "commits wait for an acknowledgement"));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
-            let current = self.in_flight(&call).await?;
+            let current = self.in_flight_gtids(&call).await?;
             pending.retain(|gtid| current.contains(gtid));
         }
         Ok(())

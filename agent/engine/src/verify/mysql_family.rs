@@ -31,12 +31,12 @@ pub(super) struct TableReader {
     /// Builds the statement that sets the server-side timeout for a SELECT.
     timeout_sql: fn(Duration) -> String,
     /// The SQL expression for the position of all visible transactions.
-    position: &'static str,
+    position_sql: &'static str,
 }
 
 /// The table metadata that a scan needs.
-struct Layout {
-    from: String,
+struct TableLayout {
+    from_clause: String,
     columns: Columns,
     /// The name and columns of each `NOT NULL` index, best first.
     keys: Vec<(String, Vec<String>)>,
@@ -48,13 +48,14 @@ struct Layout {
 /// Why there is nothing to compare.
 enum ReadError {
     Failed(SqlError),
+    /// The result is known without reading rows, for example because the table is gone.
     Outcome(ChunkDigest),
     Unsupported(String),
 }
 
 impl TableReader {
     pub(super) fn new(kind: EngineKind, admin: Target, timeout_sql: fn(Duration) -> String, position: &'static str) -> Self {
-        Self { account: CheckAccount::new(kind, admin, timeout_sql(STATEMENT_TIMEOUT)), timeout_sql, position }
+        Self { account: CheckAccount::new(kind, admin, timeout_sql(STATEMENT_TIMEOUT)), timeout_sql, position_sql: position }
     }
 
     pub(super) fn disconnect(&self) {
@@ -114,15 +115,15 @@ impl TableReader {
             }
             Err(ReadError::Failed(error)) => return Err(error.into()),
         };
-        let position = session.row(&call, &format!("SELECT {} AS position", self.position)).await?;
+        let position = session.row(&call, &format!("SELECT {} AS position", self.position_sql)).await?;
         result.digest_version = DIGEST_VERSION;
         result.position = position.map(|row| row.text("position").replace('\n', "")).unwrap_or_default();
         Ok(result)
     }
 
     async fn read(&self, session: &mut Session, call: &Call, chunk: &TableChunk) -> Result<ChunkRead, ReadError> {
-        let layout = Layout::read(session, call, &chunk.table).await?;
-        let Some((index, key)) = layout.key(chunk)? else {
+        let layout = TableLayout::read(session, call, &chunk.table).await?;
+        let Some((index, key)) = layout.scan_key(chunk)? else {
             if layout.bytes > layout.max_scan_bytes {
                 return Err(ReadError::Unsupported("has no primary key, and is too large to be compared as a whole".to_owned()));
             }
@@ -154,7 +155,7 @@ impl TableReader {
     }
 }
 
-impl Layout {
+impl TableLayout {
     async fn read(session: &mut Session, call: &Call, table: &Table) -> Result<Self, ReadError> {
         let filter = format!("TABLE_SCHEMA = {} AND TABLE_NAME = {}", literal(&table.schema), literal(&table.name));
         let sql = format!(
@@ -165,7 +166,7 @@ impl Layout {
         );
         let rows = session.rows(call, &sql).await.map_err(ReadError::Failed)?;
         let Some(info) = rows.iter().find(|row| row.has("TABLE_TYPE")) else { return Err(ReadError::Outcome(ChunkDigest::Gone)) };
-        // Views have no rows of their own. Sequences reserve their values in advance.
+        // Skip views, which have no rows of their own, and sequences, which reserve their values in advance.
         if !matches!(info.text("TABLE_TYPE"), "BASE TABLE" | "SYSTEM VERSIONED") {
             return Err(ReadError::Outcome(ChunkDigest::Gone));
         }
@@ -175,15 +176,15 @@ impl Layout {
             other => return Err(ReadError::Unsupported(format!("uses the storage engine {other}"))),
         };
         let mut columns = Columns::read(info.text("TABLE_TYPE"), rows.iter().filter(|row| row.has("DATA_TYPE")));
-        // A replica may recompute generated columns in another time zone.
+        // Skip generated columns, because a replica may recompute them in another time zone.
         columns.all.retain(|column| !column.is_generated);
-        let from = columns.source(&table.schema, &table.name);
+        let from = columns.table_reference(&table.schema, &table.name);
         let keys = usable_keys(&rows, &columns.all);
-        Ok(Self { from, columns, keys, bytes: info.number("DATA_LENGTH").unwrap_or_default(), max_scan_bytes })
+        Ok(Self { from_clause: from, columns, keys, bytes: info.number("DATA_LENGTH").unwrap_or_default(), max_scan_bytes })
     }
 
     /// The index hint and key columns for the scan. If the chunk has bounds, their columns are used.
-    fn key(&self, chunk: &TableChunk) -> Result<Option<(String, Vec<&Column>)>, ReadError> {
+    fn scan_key(&self, chunk: &TableChunk) -> Result<Option<(String, Vec<&Column>)>, ReadError> {
         let given = match (&chunk.after, &chunk.until) {
             (Some(key), _) | (_, ChunkEnd::Key(key) | ChunkEnd::Rows { end: Some(key), .. }) => Some(key_columns(key)),
             _ => None,
@@ -203,7 +204,7 @@ impl Layout {
         self.columns.all.iter().find(|column| column.name == name).ok_or(ReadError::Outcome(ChunkDigest::Gone))
     }
 
-    /// The condition for the rows after `key`, or else for those up to it.
+    /// The SQL condition for the rows after `key` if `is_after`, otherwise for the rows up to `key`.
     fn condition(&self, key: &Key, is_after: bool) -> Result<String, ReadError> {
         let pairs = key.chunks_exact(2).map(|pair| {
             let column = self.column(&pair[0])?;
@@ -226,12 +227,13 @@ impl Layout {
         order: &str,
         skip: u64,
     ) -> Result<Option<Key>, ReadError> {
-        let columns: Vec<String> = key.iter().enumerate().map(|(n, column)| format!("{} AS k{n}", column.key())).collect();
+        let columns: Vec<String> =
+            key.iter().enumerate().map(|(n, column)| format!("{} AS k{n}", column.key_value_sql())).collect();
         let order_by: Vec<String> = key.iter().map(|column| format!("{}{order}", identifier(&column.name))).collect();
         let sql = format!(
             "SELECT {} FROM {} {index} WHERE {condition} ORDER BY {} LIMIT 1 OFFSET {skip}",
             columns.join(", "),
-            self.from,
+            self.from_clause,
             order_by.join(", ")
         );
         let row = session.row(call, &sql).await.map_err(ReadError::Failed)?;
@@ -244,7 +246,7 @@ impl Layout {
 
     /// Count and sum of the rows' hashes.
     async fn hash(&self, session: &mut Session, call: &Call, condition: &str) -> Result<ChunkDigest, ReadError> {
-        let sql = format!("SELECT {} FROM {} WHERE {condition}", self.columns.digest(), self.from);
+        let sql = format!("SELECT {} FROM {} WHERE {condition}", self.columns.digest_sql(), self.from_clause);
         let row = session.row(call, &sql).await.map_err(ReadError::Failed)?.unwrap_or_default();
         Ok(ChunkDigest::Rows { rows: row.number("found").unwrap_or_default(), digest: row.text("digest").to_owned() })
     }

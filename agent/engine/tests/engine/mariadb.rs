@@ -15,14 +15,14 @@ use sqlx::mysql::MySqlSslMode;
 
 use crate::support;
 use crate::support::cluster::{Cluster, ServerSpec};
-use crate::support::sql::{hangs, insert, query_int, run, wait_for};
+use crate::support::sql::{insert, insert_blocks, query_int, run, wait_for};
 use crate::support::wait::{TIMEOUT, until};
 
 const SECOND: Duration = Duration::from_secs(1);
 
 const MARIADB: ServerSpec = ServerSpec {
     kind: EngineKind::Mariadb,
-    engine: |config| Ok(Arc::new(Mariadb::new(config)?)),
+    new_engine: |config| Ok(Arc::new(Mariadb::new(config)?)),
     admin_password: r#"it's a \ "secret"#,
     replication_password: "replicate",
     ssl: MySqlSslMode::Disabled,
@@ -49,7 +49,7 @@ async fn failover_under_load_loses_no_acknowledged_write() {
 #[tokio::test]
 async fn unapplied_acknowledged_rows_survive_replica_crash_and_primary_loss() {
     let cluster = Cluster::serving(&MARIADB, "mariadb-relay", 2).await;
-    cluster.semi_sync().await;
+    cluster.enable_semi_sync().await;
     let mut app = cluster.client(0).await;
     insert(&mut app, 1).await.expect("write");
     let mut locker = cluster.admin(1).await;
@@ -68,7 +68,7 @@ async fn unapplied_acknowledged_rows_survive_replica_crash_and_primary_loss() {
     let replica = &cluster.members[1];
     support::tear_last_relay_log(&replica.host.real_path(&replica.host.data_dir()));
     replica.host.start(&*replica.engine).await;
-    // A crash in the middle of the replay changes nothing.
+    // A crash while the relay log is being replayed must not change the position.
     let _ = replica.engine.recover(&replica.host, Duration::from_millis(25)).await;
     match replica.engine.freeze(&replica.host, None, Duration::from_millis(50)).await {
         Ok(frozen) => assert_eq!(frozen.position, written, "a successful freeze includes every acknowledged write"),
@@ -76,7 +76,7 @@ async fn unapplied_acknowledged_rows_survive_replica_crash_and_primary_loss() {
     }
     replica.host.kill9();
     cluster.start(1).await;
-    let frozen = cluster.freeze(1, None).await;
+    let frozen = cluster.freeze_receiver(1, None).await;
     assert_eq!(frozen.position, written, "the replica has every acknowledged write");
     cluster.engine(1).promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     let mut app = cluster.client(1).await;
@@ -94,9 +94,9 @@ async fn unapplied_acknowledged_rows_survive_replica_crash_and_primary_loss() {
 }
 
 #[tokio::test]
-async fn stall_while_waiting_for_the_applier_is_a_refusal() {
+async fn follow_is_refused_if_server_hangs_while_waiting_for_the_applier() {
     let cluster = Cluster::serving(&MARIADB, "mariadb-stall", 2).await;
-    cluster.semi_sync().await;
+    cluster.enable_semi_sync().await;
     let (mut app, mut locker) = (cluster.client(0).await, cluster.admin(1).await);
     insert(&mut app, 1).await.expect("write");
     wait_for(&mut locker, "SELECT COUNT(*) FROM t", 1).await;
@@ -117,18 +117,18 @@ async fn stall_while_waiting_for_the_applier_is_a_refusal() {
 #[tokio::test]
 async fn diverged_former_primary_is_recloned_and_can_be_promoted() {
     let cluster = Cluster::serving(&SPLIT_DIRS, "mariadb-errant", 3).await;
-    cluster.semi_sync().await;
+    cluster.enable_semi_sync().await;
     let mut app = cluster.client(0).await;
     insert(&mut app, 1).await.expect("write");
     for index in [1, 2] {
-        // One acknowledgement is enough for the write: the other replica may be behind still.
+        // One acknowledgement completes the write, so wait until both replicas have the row.
         wait_for(&mut cluster.admin(index).await, "SELECT COUNT(*) FROM t", 1).await;
-        cluster.timed_freeze(index).await;
+        cluster.timed_freeze_receiver(index).await;
     }
-    assert!(hangs(&mut app, 2).await, "no replica is left to acknowledge");
+    assert!(insert_blocks(&mut app, 2).await, "no replica is left to acknowledge");
     cluster.wait_blocked_commit(0).await;
     cluster.members[0].host.kill9();
-    cluster.engine(1).promote(&cluster.rule(1), TIMEOUT).await.expect("promote m2");
+    cluster.engine(1).promote(&cluster.sync_rule(1), TIMEOUT).await.expect("promote m2");
     cluster.follow(2, 1, true).await.expect("m3 follows m2");
     let mut app = cluster.client(1).await;
     insert(&mut app, 3).await.expect("write");
@@ -149,11 +149,11 @@ async fn diverged_former_primary_is_recloned_and_can_be_promoted() {
     insert(&mut app, 4).await.expect("write");
     let all = cluster.position(1).await;
     cluster.wait_position(0, &all).await;
-    let ((copy, _), (third, _)) = (cluster.timed_freeze(0).await, cluster.timed_freeze(2).await);
+    let ((copy, _), (third, _)) = (cluster.timed_freeze_receiver(0).await, cluster.timed_freeze_receiver(2).await);
     assert!(copy.position.contains(&third.position), "{copy:?} {third:?}");
     assert!(copy.position.contains(&all), "the clone has the whole history: {copy:?}, {all}");
     cluster.members[1].host.kill9();
-    cluster.engine(0).promote(&cluster.rule(0), TIMEOUT).await.expect("promote the clone");
+    cluster.engine(0).promote(&cluster.sync_rule(0), TIMEOUT).await.expect("promote the clone");
     cluster.follow(2, 0, true).await.expect("m3 follows the clone");
     let mut app = cluster.client(0).await;
     insert(&mut app, 5).await.expect("write");
@@ -194,7 +194,7 @@ async fn switchover_keeps_every_write_and_is_refused_by_a_table_lock() {
 #[tokio::test]
 async fn fence_releases_no_waiting_commit_and_closes_all_sessions() {
     let cluster = Cluster::serving(&MARIADB, "mariadb-fence", 2).await;
-    cluster.semi_sync().await;
+    cluster.enable_semi_sync().await;
     let primary = cluster.engine(0);
     let mut app = cluster.client(0).await;
     insert(&mut app, 1).await.expect("write");
@@ -210,10 +210,10 @@ async fn fence_releases_no_waiting_commit_and_closes_all_sessions() {
     assert!(refused, "new clients are kept out");
     assert_eq!(primary.probe_write(TIMEOUT).await.expect_err("read-only").fault, Fault::ReadOnly);
     primary.probe_connect(TIMEOUT).await.expect("the agent logs in");
-    primary.promote(&cluster.rule(0), TIMEOUT).await.expect("promote again");
+    primary.promote(&cluster.sync_rule(0), TIMEOUT).await.expect("promote again");
 
     let mut app = cluster.client(0).await;
-    cluster.timed_freeze(1).await;
+    cluster.timed_freeze_receiver(1).await;
     let mut waiting = cluster.client(0).await;
     let waiter = tokio::spawn(async move { insert(&mut waiting, 3).await });
     cluster.wait_blocked_commit(0).await;
@@ -238,15 +238,15 @@ async fn fence_releases_no_waiting_commit_and_closes_all_sessions() {
 }
 
 #[tokio::test]
-async fn primary_reports_and_changes_the_sync_set() {
+async fn primary_reports_and_changes_which_replicas_acknowledge_commits() {
     let cluster = Cluster::serving(&MARIADB, "mariadb-sync", 3).await;
     let primary = cluster.engine(0);
-    let two_acks = SyncRule { required_acks: 2, ..cluster.rule(0) };
+    let two_acks = SyncRule { required_acks: 2, ..cluster.sync_rule(0) };
     assert_eq!(
         primary.set_rule(&two_acks, TIMEOUT).await.expect_err("MariaDB supports only one acknowledgement").fault,
         Fault::Refused
     );
-    cluster.semi_sync().await;
+    cluster.enable_semi_sync().await;
     cluster.wait_attached(0, &[(2, true), (3, true)]).await;
     let mut app = cluster.client(0).await;
     insert(&mut app, 1).await.expect("write");
@@ -259,10 +259,10 @@ async fn primary_reports_and_changes_the_sync_set() {
     primary.exclude(MemberId(2), TIMEOUT).await.expect("exclude m2");
     println!("exclude: {:.1?}", started.elapsed());
     cluster.wait_attached(0, &[(3, false)]).await;
-    assert!(hangs(&mut app, 2).await, "a replica outside of the sync set acknowledges nothing");
+    assert!(insert_blocks(&mut app, 2).await, "a replica outside of the sync set acknowledges nothing");
     let mut admin = cluster.admin(0).await;
     let markers = "SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE 'REPLACE INTO regent.marker%'";
-    // A slow connection may use up the timeout of one attempt.
+    // Retry, because a slow connection may use up the timeout before the marker write starts.
     until("a marker that waits", async || {
         let error = primary.confirm_rule(2 * SECOND).await.expect_err("no replica acknowledges");
         assert_eq!(error.fault, Fault::Timeout, "{error}");
@@ -292,8 +292,8 @@ async fn primary_reports_and_changes_the_sync_set() {
 async fn faults_are_classified_and_agent_connects_at_max_connections() {
     let cluster = Cluster::serving(&MARIADB, "mariadb-faults", 2).await;
     let (primary, config) = (cluster.engine(0), &cluster.members[0].config);
-    let clients = cluster.all_connections(0).await;
-    // One slot beyond the limit is for administrators.
+    let clients = cluster.exhaust_connections(0).await;
+    // Also take the extra connection that the server reserves for administrators.
     let _last = cluster.reserved_connection(0).await;
     assert_eq!(primary.probe_connect(TIMEOUT).await.expect_err("full").fault, Fault::TooManyConnections);
     primary.status(TIMEOUT).await.expect("status by the extra port");
@@ -307,13 +307,13 @@ async fn faults_are_classified_and_agent_connects_at_max_connections() {
     let owned = Config { server_settings: vec![("sync-binlog".into(), "0".into())], ..config.clone() };
     assert_eq!(Mariadb::new(owned).expect_err("a managed setting").fault, Fault::Refused);
 
-    // A hung primary is reported as a timeout, and delays a freeze by at most the receiver's own timeout.
+    // A hung primary is reported as a timeout, and delays stopping a replica's receiver by at most the receiver's own timeout.
     cluster.members[0].host.suspend();
     let started = Instant::now();
     assert_eq!(primary.status(Duration::from_millis(300)).await.expect_err("hung").fault, Fault::Timeout);
     assert_eq!(primary.probe_connect(Duration::from_millis(300)).await.expect_err("hung").fault, Fault::Timeout);
     assert_in_time!(started.elapsed() < 10 * SECOND, "the deadline was exceeded: {:?}", started.elapsed());
-    let (_, freeze) = cluster.timed_freeze(1).await;
+    let (_, freeze) = cluster.timed_freeze_receiver(1).await;
     println!("freeze under a hung primary: {freeze:.1?}");
     assert_in_time!(freeze < 15 * SECOND, "{freeze:?}");
     cluster.members[0].host.resume();
@@ -326,15 +326,15 @@ async fn init_scripts_and_root_account_work_as_in_the_official_image() {
 }
 
 #[tokio::test]
-async fn routine_locks_are_tolerated_and_events_survive_failover() {
-    support::routine::locks_and_events(&MARIADB, "mariadb-routine").await;
+async fn backup_and_reader_locks_are_tolerated_and_scheduled_events_survive_failover() {
+    support::routine::check_locks_and_events(&MARIADB, "mariadb-routine").await;
 }
 
-/// MariaDB's receiver drops events with its own server ID. The server would follow, but permanently lack its own acknowledged
-/// writes.
+/// MariaDB's receiver drops events with its own server ID. Without a reclone, the server would permanently lack its own
+/// acknowledged writes.
 #[tokio::test]
 async fn member_restored_from_an_old_snapshot_is_recloned() {
-    let (cluster, followed) = support::routine::old_snapshot(&MARIADB, "mariadb-old-disk").await;
+    let (cluster, followed) = support::routine::follow_from_old_snapshot(&MARIADB, "mariadb-old-disk").await;
     let error = followed.expect_err("it follows, and lacks its own writes");
     assert_eq!(error.fault, Fault::Diverged, "{error}");
     cluster.members[0].host.kill9();
@@ -343,12 +343,12 @@ async fn member_restored_from_an_old_snapshot_is_recloned() {
     wait_for(&mut cluster.admin(0).await, "SELECT SUM(id) FROM app_db.t", 3).await;
 }
 
-/// CHANGE MASTER, START SLAVE and RESET SLAVE remove the relay logs one by one; here the server was killed after it had
-/// removed the one that its applier read last.
+/// CHANGE MASTER, START SLAVE and RESET SLAVE remove the relay logs one by one. This simulates a kill just after the applier's
+/// current relay log was removed.
 #[tokio::test]
 async fn replica_killed_while_purging_relay_logs_starts_and_follows() {
     let cluster = Cluster::serving(&MARIADB, "mariadb-removal", 2).await;
-    cluster.semi_sync().await;
+    cluster.enable_semi_sync().await;
     let mut app = cluster.client(0).await;
     insert(&mut app, 1).await.expect("write");
     let replica = &cluster.members[1];
@@ -374,14 +374,15 @@ async fn replica_killed_while_purging_relay_logs_starts_and_follows() {
 
 #[tokio::test]
 async fn stopped_applier_is_restarted_without_data_loss() {
-    support::routine::stopped_applier(&MARIADB, "mariadb-stopped", "STOP SLAVE SQL_THREAD").await;
+    support::routine::check_stopped_applier(&MARIADB, "mariadb-stopped", "STOP SLAVE SQL_THREAD").await;
 }
 
-/// Crash recovery logs an interrupted DDL as a local transaction, with the sequence number of the next received one.
+/// Crash recovery logs an interrupted DDL as a local transaction, with the sequence number of the next received transaction. That
+/// transaction must not be skipped.
 #[tokio::test]
 async fn replica_with_a_local_write_skips_no_acknowledged_transaction() {
     let cluster = Cluster::serving(&MARIADB, "mariadb-own-event", 2).await;
-    cluster.semi_sync().await;
+    cluster.enable_semi_sync().await;
     let mut app = cluster.client(0).await;
     insert(&mut app, 1).await.expect("write");
     let mut locker = cluster.admin(1).await;
@@ -399,7 +400,7 @@ async fn replica_with_a_local_write_skips_no_acknowledged_transaction() {
 }
 
 #[tokio::test]
-async fn demotion_position_is_final() {
+async fn no_write_commits_after_the_position_returned_by_demotion() {
     support::switchover::check_final_position(&MARIADB, "mariadb-final").await;
 }
 
@@ -407,7 +408,7 @@ async fn demotion_position_is_final() {
 #[tokio::test]
 async fn reading_a_memory_table_after_restart_logs_nothing_on_a_replica() {
     let cluster = Cluster::serving(&MARIADB, "mariadb-memory", 2).await;
-    cluster.semi_sync().await;
+    cluster.enable_semi_sync().await;
     let mut app = cluster.client(0).await;
     run(&mut app, "CREATE TABLE `a``b` (id INT) ENGINE=MEMORY; INSERT INTO `a``b` VALUES (1)").await.expect("a table in memory");
     insert(&mut app, 1).await.expect("write");
@@ -431,11 +432,12 @@ async fn commit_throttle_delays_commits_and_restores_user_settings() {
     support::throttle::check(&MARIADB, "mariadb-throttle").await;
 }
 
-const PASSWORD_POLICY: ServerSpec = ServerSpec { server_settings: &[("plugin_load_add", "simple_password_check")], ..MARIADB };
+const WITH_PASSWORD_POLICY: ServerSpec =
+    ServerSpec { server_settings: &[("plugin_load_add", "simple_password_check")], ..MARIADB };
 
 #[tokio::test]
 async fn unarchived_binlogs_are_retained_past_expiry() {
-    support::binlog_retention::check(&PASSWORD_POLICY, "mariadb-retention").await;
+    support::binlog_retention::check(&WITH_PASSWORD_POLICY, "mariadb-retention").await;
 }
 
 #[tokio::test]
@@ -445,7 +447,7 @@ async fn accounts_have_separate_privileges_and_old_password_works_until_expiry()
 
 #[tokio::test]
 async fn lost_passwords_are_reset_and_servers_resume() {
-    support::password_reset::check(&PASSWORD_POLICY, "mariadb-reset-login").await;
+    support::password_reset::check(&WITH_PASSWORD_POLICY, "mariadb-reset-login").await;
 }
 
 const USER_SETTINGS: ServerSpec = ServerSpec { server_settings: &support::user_settings::SESSION_DEFAULTS, ..MARIADB };
@@ -457,11 +459,11 @@ async fn user_settings_and_policies_do_not_affect_agent_sessions_or_accounts() {
     support::user_settings::check(&USER_SETTINGS, "mariadb-settings", policy, ["DO 0", "DO 0"]).await;
 }
 
-const EVENTS: ServerSpec = ServerSpec { server_settings: &[("event-scheduler", "ON")], ..MARIADB };
+const WITH_EVENT_SCHEDULER: ServerSpec = ServerSpec { server_settings: &[("event-scheduler", "ON")], ..MARIADB };
 
 #[tokio::test]
 async fn writes_that_bypass_read_only_are_not_acknowledged_during_switchover() {
-    support::user_settings::read_only_bypass(&EVENTS, "mariadb-bypass").await;
+    support::user_settings::check_read_only_bypass(&WITH_EVENT_SCHEDULER, "mariadb-bypass").await;
 }
 
 #[tokio::test]
@@ -475,6 +477,6 @@ async fn replication_is_encrypted_and_rejects_an_impostor_primary() {
 }
 
 #[tokio::test]
-async fn the_released_interface_copies_a_table() {
+async fn deprecated_partial_restore_api_still_copies_a_table() {
     support::released::check_mysql_family(&MARIADB, "mariadb-released").await;
 }

@@ -30,7 +30,7 @@ const MAX_LATENCY: Duration = Duration::from_millis(900);
 
 const MYSQL: ServerSpec = ServerSpec {
     kind: EngineKind::Mysql,
-    engine: |config| Ok(Arc::new(Mysql::new(config)?)),
+    new_engine: |config| Ok(Arc::new(Mysql::new(config)?)),
     admin_password: r"it's a \ secret",
     replication_password: REPL_PASSWORD,
     ssl: MySqlSslMode::Required,
@@ -50,26 +50,27 @@ async fn switchover_keeps_every_write_and_is_refused_by_a_table_lock() {
     let (cluster, refused, write) = support::switchover::check(&MYSQL, "mysql-switchover").await;
     assert!(refused.detail.contains("blocked by"), "{refused}");
 
-    // A busy machine may be slow once. If writes wait for the former primary's one-second role change, all are slow.
+    // Retry, because a busy machine may be slow once. If writes waited for the former primary's one-second role change, every
+    // attempt would be slow.
     let (mut writes, mut old) = (vec![write], 1);
     while fastest(&writes) >= MAX_LATENCY && writes.len() < 4 {
         let new = 1 - old;
         let Demoted::Fenced(position) = cluster.engine(old).demote(TIMEOUT).await.expect("demote") else { panic!("not fenced") };
-        cluster.freeze(new, Some(&position)).await;
-        cluster.engine(new).promote(&cluster.rule(new), TIMEOUT).await.expect("promote");
-        writes.push(support::switchover::first_write(&cluster, old, new, 10 + writes.len() as u64).await.1);
+        cluster.freeze_receiver(new, Some(&position)).await;
+        cluster.engine(new).promote(&cluster.sync_rule(new), TIMEOUT).await.expect("promote");
+        writes.push(support::switchover::time_first_write(&cluster, old, new, 10 + writes.len() as u64).await.1);
         old = new;
     }
     assert_in_time!(fastest(&writes) < MAX_LATENCY, "first writes waited {writes:?} for the former primary");
 }
 
 #[tokio::test]
-async fn hung_primary_does_not_delay_a_freeze() {
+async fn hung_primary_does_not_delay_stopping_the_receiver() {
     let cluster = Cluster::serving(&MYSQL, "mysql-hung", 3).await;
-    cluster.semi_sync().await;
+    cluster.enable_semi_sync().await;
     let started = Instant::now();
     cluster.members[0].host.suspend();
-    let (_, took) = cluster.timed_freeze(1).await;
+    let (_, took) = cluster.timed_freeze_receiver(1).await;
     let receiver = cluster.status(2).await.receiver.expect("a receiver");
     assert!(receiver.connected, "the freeze took {took:?}: the other receiver has noticed by now: {receiver:?}");
     // After `replica_net_timeout` the receiver tries to reconnect to the unresponsive port.
@@ -77,9 +78,9 @@ async fn hung_primary_does_not_delay_a_freeze() {
     let noticed = started.elapsed();
     tokio::time::sleep(Duration::from_millis(1300)).await;
     let started = Instant::now();
-    cluster.freeze(2, None).await;
+    cluster.freeze_receiver(2, None).await;
     println!("freeze while connected {took:.1?}; noticed after {noticed:.1?}; freeze while connecting {:.1?}", started.elapsed());
-    // The server does not interrupt a thread that is connecting. A failover after the default stall tolerance comes first.
+    // MySQL cannot interrupt a reconnecting receiver, so with default settings a failover must begin before the receiver times out.
     assert!(noticed > 5 * SECOND, "{noticed:?}");
     cluster.members[0].host.resume();
 }
@@ -90,8 +91,8 @@ async fn init_scripts_and_root_account_work_as_in_the_official_image() {
 }
 
 #[tokio::test]
-async fn routine_locks_are_tolerated_and_events_survive_failover() {
-    support::routine::locks_and_events(&MYSQL, "mysql-routine").await;
+async fn backup_and_reader_locks_are_tolerated_and_scheduled_events_survive_failover() {
+    support::routine::check_locks_and_events(&MYSQL, "mysql-routine").await;
 }
 
 #[tokio::test]
@@ -110,18 +111,18 @@ async fn storage_engines_that_a_clone_skips_are_disabled() {
 
 #[tokio::test]
 async fn member_restored_from_an_old_snapshot_receives_its_own_writes_again() {
-    let (cluster, followed) = support::routine::old_snapshot(&MYSQL, "mysql-old-disk").await;
+    let (cluster, followed) = support::routine::follow_from_old_snapshot(&MYSQL, "mysql-old-disk").await;
     followed.expect("follow");
     wait_for(&mut cluster.admin(0).await, "SELECT SUM(id) FROM app_db.t", 3).await;
 }
 
 #[tokio::test]
 async fn stopped_applier_is_restarted_without_data_loss() {
-    support::routine::stopped_applier(&MYSQL, "mysql-stopped", "STOP REPLICA SQL_THREAD").await;
+    support::routine::check_stopped_applier(&MYSQL, "mysql-stopped", "STOP REPLICA SQL_THREAD").await;
 }
 
 #[tokio::test]
-async fn demotion_position_is_final() {
+async fn no_write_commits_after_the_position_returned_by_demotion() {
     support::switchover::check_final_position(&MYSQL, "mysql-final").await;
 }
 
@@ -196,6 +197,6 @@ async fn replication_is_encrypted_and_rejects_an_impostor_primary() {
 }
 
 #[tokio::test]
-async fn the_released_interface_copies_a_table() {
+async fn deprecated_partial_restore_api_still_copies_a_table() {
     support::released::check_mysql_family(&MYSQL, "mysql-released").await;
 }

@@ -1,4 +1,4 @@
-//! PostgreSQL 17, real servers: three members, crashes, switchovers, the sync set.
+//! Tests of the PostgreSQL 17 engine against real servers: crashes, switchovers and synchronous replication.
 
 mod cdc;
 mod client_auth;
@@ -26,7 +26,7 @@ mod wal_retention;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use cluster::{Cluster, Member, Writers, app, bulk_write, config, count};
+use cluster::{Cluster, Member, Writers, bulk_write, config, connect_app, count_rows};
 use regent_core::MemberId;
 use regent_engine::{Config, Demoted, Engine, Fault, Postgres, Secret, SyncRule};
 use sqlx::Connection as _;
@@ -42,17 +42,17 @@ async fn failover_under_load_loses_no_acknowledged_write() {
     for round in 0..4 {
         let old = cluster.primary;
         let bulk = tokio::spawn(bulk_write(cluster.members[old].port));
-        writers.progress(300, "before the kill").await;
+        writers.wait_for_writes(300, "before the kill").await;
         cluster.members[old].kill_tree();
         bulk.await.expect("the bulk writer");
         let ms = cluster.fail_over().await;
         writers.port.store(u64::from(cluster.members[cluster.primary].port), Ordering::Relaxed);
-        writers.progress(100, "after the failover").await;
+        writers.wait_for_writes(100, "after the failover").await;
         followed += u32::from(cluster.rejoin(old).await);
         cluster.wait_attached(0).await;
         println!("round {round}: writable after {ms:.0} ms, {} writes acknowledged so far", writers.count());
     }
-    let acknowledged = writers.verify().await;
+    let acknowledged = writers.stop_and_verify().await;
     println!("{acknowledged} acknowledged writes, none lost; {followed} of 4 former primaries could follow");
 }
 
@@ -76,8 +76,8 @@ async fn twenty_promotions_in_a_row_show_no_stall() {
         cluster.members[old].kill_tree();
         let started = Instant::now();
         let member = &cluster.members[new];
-        // Freeze and promote right after the primary dies, as every caller does. That is when a single promote request can be
-        // missed.
+        // Stop the receiver and promote right after the primary dies, as the agent does. That is when PostgreSQL can miss a
+        // single promote request.
         member.engine.freeze(&member.host, None, TIMEOUT).await.expect("freeze");
         if let Err(error) = member.engine.promote(&SyncRule::none(), TIMEOUT).await {
             panic!("promote: {error}; the server's log ends with:\n{}", member.host.log_tail());
@@ -99,7 +99,7 @@ async fn a_switchover_ends_at_the_final_position_and_the_old_primary_follows() {
     let mut cluster = Cluster::new("pg-switch", 3).await;
     let writers = Writers::new(cluster.members[0].port, 4);
     for round in 0..2 {
-        writers.progress(200, "before the switchover").await;
+        writers.wait_for_writes(200, "before the switchover").await;
         let (old, new) = (cluster.primary, cluster.replicas()[0]);
         let started = Instant::now();
         cluster.members[old].engine.prepare_stop(TIMEOUT).await.expect("checkpoint");
@@ -113,7 +113,7 @@ async fn a_switchover_ends_at_the_final_position_and_the_old_primary_follows() {
         let state = target.engine.freeze(&target.host, Some(&last), TIMEOUT).await.expect("freeze");
         assert!(state.position.contains(&last), "round {round}: the target holds {} and not {last}", state.position);
         let frozen = gap.elapsed();
-        target.engine.promote(&target.rule(1, 3), TIMEOUT).await.expect("promote");
+        target.engine.promote(&target.sync_rule(1, 3), TIMEOUT).await.expect("promote");
         println!(
             "switchover: stopped {stopped:?}, frozen {frozen:?}, writable {:?}, whole {:?}",
             gap.elapsed(),
@@ -126,23 +126,23 @@ async fn a_switchover_ends_at_the_final_position_and_the_old_primary_follows() {
         assert!(cluster.rejoin(old).await, "the stopped primary is on the new history");
         cluster.wait_attached(0).await;
     }
-    println!("{} acknowledged writes, none lost", writers.verify().await);
+    println!("{} acknowledged writes, none lost", writers.stop_and_verify().await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_former_primary_with_writes_beyond_the_fork_has_diverged() {
     let mut cluster = Cluster::new("pg-fork", 2).await;
     // The replica stops receiving, and the primary keeps writing.
-    cluster.members[1].freeze().await;
+    cluster.members[1].freeze_receiver().await;
     cluster.members[0].engine.set_rule(&SyncRule::none(), TIMEOUT).await.expect("release");
     let writers = Writers::new(cluster.members[0].port, 2);
-    writers.progress(50, "alone").await;
-    writers.verify().await;
+    writers.wait_for_writes(50, "alone").await;
+    writers.stop_and_verify().await;
     cluster.members[0].kill_tree();
     cluster.members[1].engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     cluster.primary = 1;
     cluster.members[0].host.start(&cluster.members[0].engine).await;
-    let state = cluster.members[0].freeze().await;
+    let state = cluster.members[0].freeze_receiver().await;
     let promoted = cluster.members[1].engine.status(TIMEOUT).await.expect("status").position;
     assert!(!promoted.contains(&state.position), "{promoted} does not contain {}", state.position);
     let mut upstream = cluster.upstream(true);
@@ -161,10 +161,10 @@ async fn a_former_primary_with_writes_beyond_the_fork_has_diverged() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_sync_set_is_degraded_restored_and_narrowed() {
+async fn primary_falls_back_to_async_returns_to_sync_and_excludes_a_replica() {
     let mut cluster = Cluster::new("pg-sync", 3).await;
     let writers = Writers::new(cluster.members[0].port, 3);
-    writers.progress(50, "in sync").await;
+    writers.wait_for_writes(50, "in sync").await;
     let primary = &cluster.members[0];
     let min_lsn = primary.engine.confirm_rule(TIMEOUT).await.expect("the rule is in force");
     assert!(primary.engine.status(TIMEOUT).await.expect("status").position.contains(&min_lsn));
@@ -187,20 +187,21 @@ async fn the_sync_set_is_degraded_restored_and_narrowed() {
     let refused = primary.engine.confirm_rule(Duration::from_millis(300)).await.expect_err("no replica acknowledges");
     assert_eq!(refused.fault, Fault::Timeout, "{refused}");
     primary.engine.set_rule(&SyncRule::none(), TIMEOUT).await.expect("release");
-    writers.progress(50, "degraded").await;
+    writers.wait_for_writes(50, "degraded").await;
     assert!(primary.engine.attached(TIMEOUT).await.expect("attached").iter().all(|replica| !replica.acknowledges));
-    // Return to sync mode: enable acknowledgements, set the rule, confirm it, and check the minimum promotion position.
+    // Return to sync mode: enable acknowledgements, set and confirm the sync rule, and check that both replicas have the
+    // confirmed LSN.
     cluster.follow(1, true).await;
     cluster.follow(2, true).await;
     cluster.wait_attached(0).await;
-    primary.engine.set_rule(&primary.rule(2, 3), TIMEOUT).await.expect("set the rule");
+    primary.engine.set_rule(&primary.sync_rule(2, 3), TIMEOUT).await.expect("set the rule");
     let min_lsn = primary.engine.confirm_rule(TIMEOUT).await.expect("the rule is in force");
     for index in [1, 2] {
         let received = cluster.members[index].engine.status(TIMEOUT).await.expect("status").position;
         assert!(received.contains(&min_lsn), "with two acks, both replicas need {min_lsn}, not {received}");
     }
     // An excluded replica cannot reattach by itself.
-    primary.engine.set_rule(&primary.rule(1, 3), TIMEOUT).await.expect("set the rule");
+    primary.engine.set_rule(&primary.sync_rule(1, 3), TIMEOUT).await.expect("set the rule");
     let mut rewind = tls::plain_login(primary.port).await.expect("a session like pg_rewind's");
     primary.engine.exclude(MemberId(2), TIMEOUT).await.expect("exclude");
     sqlx::raw_sql("SELECT 1").execute(&mut rewind).await.expect("a session that cannot acknowledge survives");
@@ -208,63 +209,63 @@ async fn the_sync_set_is_degraded_restored_and_narrowed() {
     tokio::time::sleep(Duration::from_millis(500)).await;
     let attached = primary.engine.attached(TIMEOUT).await.expect("attached");
     assert!(attached.iter().all(|replica| replica.member != MemberId(2)), "{attached:?}");
-    writers.progress(50, "with one replica").await;
+    writers.wait_for_writes(50, "with one replica").await;
     primary.engine.include(MemberId(2), TIMEOUT).await.expect("include");
     primary.engine.include(MemberId(9), TIMEOUT).await.expect("include a new member");
     cluster.wait_attached(0).await;
-    // Whichever replica is promoted has the minimum promotion position.
+    // Whichever replica is promoted must have the LSN at which the sync rule was confirmed.
     let min_lsn = cluster.members[0].engine.confirm_rule(TIMEOUT).await.expect("the rule is in force");
     cluster.members[0].kill_tree();
     cluster.fail_over().await;
     let position = cluster.members[cluster.primary].engine.status(TIMEOUT).await.expect("status").position;
     assert!(position.contains(&min_lsn), "{position} lacks the minimum position {min_lsn}");
     writers.port.store(u64::from(cluster.members[cluster.primary].port), Ordering::Relaxed);
-    println!("{} acknowledged writes, none lost", writers.verify().await);
+    println!("{} acknowledged writes, none lost", writers.stop_and_verify().await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_frozen_replica_receives_nothing_after_a_restart() {
+async fn receiver_stopped_for_failover_stays_stopped_after_a_restart() {
     let cluster = Cluster::new("pg-frozen", 2).await;
     let (primary, replica) = (&cluster.members[0], &cluster.members[1]);
-    let frozen = replica.freeze().await.position;
-    assert_eq!(replica.freeze().await.position, frozen, "freezing is safe to repeat");
+    let frozen = replica.freeze_receiver().await.position;
+    assert_eq!(replica.freeze_receiver().await.position, frozen, "freezing is safe to repeat");
     primary.engine.set_rule(&SyncRule::none(), TIMEOUT).await.expect("release");
     let writers = Writers::new(primary.port, 2);
-    writers.progress(50, "without the replica").await;
+    writers.wait_for_writes(50, "without the replica").await;
     replica.kill_tree();
     replica.host.start(&replica.engine).await;
     tokio::time::sleep(Duration::from_millis(500)).await;
-    let again = replica.freeze().await.position;
+    let again = replica.freeze_receiver().await.position;
     assert_eq!(again, frozen, "the frozen position is unchanged");
     let status = replica.engine.status(TIMEOUT).await.expect("status");
     assert!(!status.writable && !status.open && status.receiver.is_none(), "{status:?}");
-    assert!(app(replica.port).await.is_err(), "a started server is closed to clients");
+    assert!(connect_app(replica.port).await.is_err(), "a started server is closed to clients");
     replica.engine.admit_clients(true, TIMEOUT).await.expect("open");
-    let reader = app(replica.port).await.expect("an admitted client");
+    let reader = connect_app(replica.port).await.expect("an admitted client");
     replica.engine.admit_clients(false, TIMEOUT).await.expect("close");
-    assert!(app(replica.port).await.is_err(), "closed again");
+    assert!(connect_app(replica.port).await.is_err(), "closed again");
     drop(reader);
     cluster.follow(1, true).await;
     cluster.wait_attached(0).await;
-    // The former primary, restarted in place: replays, stays closed, is promoted to a new timeline.
-    let before = count(primary.port).await;
-    writers.verify().await;
+    // A restarted primary replays its WAL, stays closed to clients, and can be promoted to a new timeline.
+    let before = count_rows(primary.port).await;
+    writers.stop_and_verify().await;
     primary.kill_tree();
     primary.host.start(&primary.engine).await;
-    let replayed = primary.freeze().await.position;
-    assert!(app(primary.port).await.is_err(), "closed until promotion");
+    let replayed = primary.freeze_receiver().await.position;
+    assert!(connect_app(primary.port).await.is_err(), "closed until promotion");
     let started = Instant::now();
-    primary.engine.promote(&primary.rule(1, 2), TIMEOUT).await.expect("promote in place");
+    primary.engine.promote(&primary.sync_rule(1, 2), TIMEOUT).await.expect("promote in place");
     println!("restart in place: promoted in {:?}", started.elapsed());
     let after = primary.engine.status(TIMEOUT).await.expect("status");
     assert!(after.writable && after.open && after.position.contains(&replayed), "{after:?}");
-    assert!(count(primary.port).await >= before);
-    primary.engine.promote(&primary.rule(1, 2), TIMEOUT).await.expect("promoting again changes nothing");
+    assert!(count_rows(primary.port).await >= before);
+    primary.engine.promote(&primary.sync_rule(1, 2), TIMEOUT).await.expect("promoting again changes nothing");
     cluster.wait_attached(0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn faults_are_classified() {
+async fn server_errors_map_to_the_right_fault_kind() {
     let cluster = Cluster::new("pg-faults", 1).await;
     let primary = &cluster.members[0];
     primary.engine.probe_connect(TIMEOUT).await.expect("a connection");
@@ -274,7 +275,7 @@ async fn faults_are_classified() {
     // Clients take all their connection slots. The agent uses reserved ones.
     let mut clients = Vec::new();
     loop {
-        match app(primary.port).await {
+        match connect_app(primary.port).await {
             Ok(client) => clients.push(client),
             Err(sqlx::Error::Database(error)) if error.code().as_deref() == Some("53300") => break,
             Err(error) => panic!("after {} connections: {error}", clients.len()),
@@ -307,7 +308,8 @@ async fn faults_are_classified() {
     assert_eq!(gone.fault, Fault::Unreachable, "{gone}");
 }
 
-/// A standby's limits must be at least those that its primary had. Otherwise, lowering one would keep every restarted server down.
+/// A standby needs limits such as `max_connections` at least as high as its primary had. The engine raises them, or lowering a
+/// limit would keep every restarted server down.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn server_with_lowered_settings_starts_with_the_required_values() {
     let cluster = Cluster::new("pg-lowered", 2).await;
@@ -322,7 +324,7 @@ async fn server_with_lowered_settings_starts_with_the_required_values() {
     replica.host.start(&engine).await;
 }
 
-/// The member with the higher settings is promoted. The other one keeps receiving, but pauses replay.
+/// The member with the higher `max_connections` is promoted. Its replica keeps receiving WAL, but pauses replay.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_with_lower_settings_than_its_primary_reports_it_and_recovers_on_restart() {
     let mut cluster = Cluster::new("pg-raised", 2).await;
@@ -354,17 +356,18 @@ async fn replica_with_lower_settings_than_its_primary_reports_it_and_recovers_on
     replica.host.start(&replica.engine).await;
     cluster.follow(0, true).await;
     cluster.wait_attached(0).await;
-    replica.freeze().await;
+    replica.freeze_receiver().await;
 }
 
 #[tokio::test]
-async fn the_released_interface_copies_a_table() {
+async fn deprecated_partial_restore_api_still_copies_a_table() {
     let cluster = Cluster::new("pg-released", 2).await;
     let primary = &cluster.members[0];
-    let mut client = cluster::app(primary.port).await.expect("connect");
+    let mut client = cluster::connect_app(primary.port).await.expect("connect");
     sqlx::raw_sql("CREATE TABLE one AS SELECT 7 AS id").execute(&mut client).await.expect("a table");
     let table: String = sqlx::query_scalar("SELECT current_database() || '.one'").fetch_one(&mut client).await.expect("its name");
-    // The dump moves the table on its source, which here is the target too.
+    // The dump moves the table into the schema `copied` on the source. Here that server is also the target, so drop the schema
+    // before the load.
     let clear = async { sqlx::raw_sql("DROP SCHEMA copied CASCADE").execute(&mut client).await.expect("drop") };
     support::released::copy_table(&primary.engine, &primary.host, &table, clear).await;
     assert_eq!(sqlx::query_scalar::<_, i32>("SELECT id FROM copied.one").fetch_one(&mut client).await.expect("read"), 7);

@@ -6,7 +6,7 @@
 //!           /regent/<test>-<pid>/m1/{data,run}                  what the server, and so `Config`, sees
 //! ```
 //!
-//! No test is skipped: it fails if its root file system is unavailable.
+//! If its root file system is unavailable, a test fails instead of being skipped.
 
 pub(crate) mod binlog_retention;
 pub(crate) mod checksums;
@@ -55,7 +55,7 @@ pub(crate) struct TestHost {
     name: String,
     server: Mutex<Option<Child>>,
     job_pid: Mutex<Option<u32>>,
-    runs: Mutex<u64>,
+    start_count: Mutex<u64>,
     log_offset: Mutex<usize>,
     progress: Mutex<Vec<(f64, String)>>,
 }
@@ -68,7 +68,7 @@ impl TestHost {
             name: name.to_owned(),
             server: Mutex::default(),
             job_pid: Mutex::default(),
-            runs: Mutex::default(),
+            start_count: Mutex::default(),
             log_offset: Mutex::default(),
             progress: Mutex::default(),
         };
@@ -102,7 +102,7 @@ impl TestHost {
     }
 
     /// Expands a setting such as `{volume}/redo` to a directory next to the data directory, and creates it.
-    pub(crate) fn expand(&self, value: &str) -> String {
+    pub(crate) fn expand_dir_setting(&self, value: &str) -> String {
         let Some(name) = value.strip_prefix("{volume}/") else { return value.to_owned() };
         let dir = self.member_dir().join(name);
         create_dir(&self.real_path(&dir));
@@ -142,9 +142,9 @@ impl TestHost {
         Authority::open(&self.real_path(&self.member_dir()).join("server-ca.pem")).expect("a CA")
     }
 
-    /// Puts `<data>.new` in place, as the supervisor's job does.
+    /// Replaces the data directory with `<data>.new`, as the supervisor does.
     pub(crate) async fn swap_in(&self) {
-        self.ask(Rpc::Run(Job::SwapIn), wait::TIMEOUT).await.expect("swap in the copy");
+        self.call_supervisor(Rpc::Run(Job::SwapIn), wait::TIMEOUT).await.expect("swap in the copy");
     }
 
     /// Takes a snapshot of the stopped server's data directory, or restores the last one.
@@ -171,7 +171,7 @@ impl TestHost {
 
 #[async_trait]
 impl Host for TestHost {
-    async fn ask(&self, request: Rpc, deadline: Duration) -> Result<RpcReply, EngineError> {
+    async fn call_supervisor(&self, request: Rpc, deadline: Duration) -> Result<RpcReply, EngineError> {
         let work = async {
             match request {
                 Rpc::Start(start) => self.start_server(&start),
@@ -209,7 +209,7 @@ impl Host for TestHost {
                     build: None,
                     server_replaced: false,
                     nonce: 1,
-                    running: self.pid().map(|pid| (*self.runs.lock().expect("lock"), pid)),
+                    running: self.pid().map(|pid| (*self.start_count.lock().expect("lock"), pid)),
                     armed: None,
                     newest_epoch: 0,
                     last_exit: None,
@@ -232,7 +232,7 @@ impl Host for TestHost {
         }
     }
 
-    fn progress(&self, fraction: f64, step: &str) {
+    fn report_progress(&self, fraction: f64, step: &str) {
         self.progress.lock().expect("lock").push((fraction, step.to_owned()));
     }
 }
@@ -246,7 +246,7 @@ impl Drop for TestHost {
     }
 }
 
-/// Simulates a kill during the write of an event, which leaves 40 of its 5000 bytes.
+/// Simulates a kill during a relay log write, by appending only 40 bytes of a 5000-byte event.
 pub(crate) fn tear_last_relay_log(data: &Path) {
     use std::io::Write as _;
     const EVENT: [u8; 19] = [0, 0, 0, 0, 23, 1, 0, 0, 0, 0x88, 0x13, 0, 0, 0, 0, 0, 0, 0, 0];

@@ -9,7 +9,7 @@ use crate::export::{duration, time};
 
 const FREE_PERCENT_MIN: u64 = 10;
 const CERTIFICATE_NOTICE_MS: u64 = 30 * 86_400_000;
-/// How long a report may be overdue. One round of the archiver can take minutes on a slow repository.
+/// How late the archiver's report may be. One upload cycle can take minutes on a slow repository.
 const ARCHIVER_GRACE_MS: u64 = 300_000;
 
 pub(super) fn evaluate(status: Status<'_>, was_synchronous: bool) -> [(Condition, Finding); 7] {
@@ -22,18 +22,18 @@ pub(super) fn evaluate(status: Status<'_>, was_synchronous: bool) -> [(Condition
     let has_served = status.history.iter().any(|entry| entry.outcome == Outcome::Served);
     let is_down = !status.writable && cluster.sync.mode != SyncMode::Outside && has_served;
     [
-        (Condition::NoQuorum, quorum(status)),
+        (Condition::NoQuorum, check_quorum(status)),
         (Condition::NotWritable, on_leader(is_down.then(|| "`regentctl list` shows what each member waits for".to_owned()))),
-        (Condition::ReplicationDegraded, replication(status, was_synchronous)),
+        (Condition::ReplicationDegraded, check_replication(status, was_synchronous)),
         (Condition::ReplicaUnhealthy, on_leader(unhealthy_replicas(status))),
-        (Condition::BackupFailing, backups(status)),
-        (Condition::VolumeFull, volume(status)),
-        (Condition::CertificateExpiring, certificate(status)),
+        (Condition::BackupFailing, check_backups(status)),
+        (Condition::VolumeFull, check_volume(status)),
+        (Condition::CertificateExpiring, check_certificate(status)),
     ]
 }
 
-/// Planned downtime starts no alert about availability.
-pub(super) fn during_downtime(condition: Condition, finding: Finding) -> Finding {
+/// Suppresses new availability alerts during planned downtime.
+pub(super) fn mute_availability_alerts(condition: Condition, finding: Finding) -> Finding {
     match condition {
         Condition::NoQuorum | Condition::NotWritable | Condition::ReplicationDegraded | Condition::ReplicaUnhealthy => {
             Finding::Unknown
@@ -46,7 +46,7 @@ fn finding(problem: Option<String>) -> Finding {
     problem.map_or(Finding::Absent, Finding::Present)
 }
 
-fn quorum(status: Status<'_>) -> Finding {
+fn check_quorum(status: Status<'_>) -> Finding {
     match (status.cut_off, status.cluster.leader.and(status.member.age_ms)) {
         (true, _) => {
             Finding::Present(format!("{} reaches no majority. Check the other agents and the network", status.member.name))
@@ -56,7 +56,7 @@ fn quorum(status: Status<'_>) -> Finding {
     }
 }
 
-fn replication(status: Status<'_>, was_synchronous: bool) -> Finding {
+fn check_replication(status: Status<'_>, was_synchronous: bool) -> Finding {
     match status.cluster.sync.mode {
         SyncMode::Degraded if was_synchronous && status.cluster.primary == Some(status.member.id) => {
             Finding::Present("commits wait for no replica, so new writes have one copy".to_owned())
@@ -76,7 +76,7 @@ fn unhealthy_replicas(status: Status<'_>) -> Option<String> {
     Some(problems.collect::<Vec<_>>().join("; ")).filter(|problems| !problems.is_empty())
 }
 
-fn backups(status: Status<'_>) -> Finding {
+fn check_backups(status: Status<'_>) -> Finding {
     let Some(backups) = status.backups else { return Finding::Absent };
     match status.now_ms.saturating_sub(backups.at_ms) {
         age_ms if age_ms > status.archive_interval_ms + ARCHIVER_GRACE_MS => {
@@ -86,13 +86,13 @@ fn backups(status: Status<'_>) -> Finding {
     }
 }
 
-fn volume(status: Status<'_>) -> Finding {
+fn check_volume(status: Status<'_>) -> Finding {
     let Some(volume) = status.member.volume else { return Finding::Unknown };
     let is_full = volume.free_bytes < volume.size_bytes / 100 * FREE_PERCENT_MIN;
     finding(is_full.then(|| format!("{} of {} MiB are free", volume.free_bytes >> 20, volume.size_bytes >> 20)))
 }
 
-fn certificate(status: Status<'_>) -> Finding {
+fn check_certificate(status: Status<'_>) -> Finding {
     let Some(certificate) = &status.member.certificate else { return Finding::Unknown };
     let expiry_ms = certificate.ends.saturating_mul(1000);
     let is_soon = expiry_ms.saturating_sub(status.now_ms) < CERTIFICATE_NOTICE_MS;

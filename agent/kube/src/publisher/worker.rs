@@ -1,4 +1,4 @@
-//! The reconciliation task of one object: reads it, decides, writes it, and rechecks it periodically.
+//! The task that keeps one EndpointSlice or Service pointing to the primary: reads, decides, writes and rechecks it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,8 +22,8 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from
 const REFUSAL_DELAY: Duration = Duration::from_secs(2);
 /// An up-to-date object is rechecked, because it may have been emptied or recreated.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// The event loop withdraws the right to publish within this time after the lease expires.
-const TICK: Duration = Duration::from_millis(20);
+/// The retry delay without a valid lease. The event loop withdraws the right to publish within this time of the expiry.
+const LEASE_RECHECK_DELAY: Duration = Duration::from_millis(20);
 /// The same problem is reported again after this time.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -35,16 +35,16 @@ pub(super) struct Worker {
     path: String,
     state: watch::Receiver<PublishState>,
     /// The prefetched object. The next attempt consumes it, because a write makes it stale.
-    cached: Option<Value>,
+    prefetched_object: Option<Value>,
     /// The name and UID of the former primary's pod, until its role label is changed.
-    former: Option<(String, String)>,
+    former_primary_pod: Option<(String, String)>,
     last_warning: Option<(String, Instant)>,
 }
 
 impl Worker {
     pub(super) fn new(shared: Arc<Shared>, index: usize, target: Target, state: watch::Receiver<PublishState>) -> Self {
         let path = target.path(&shared.options.pod.namespace);
-        Self { shared, index, target, path, state, cached: None, former: None, last_warning: None }
+        Self { shared, index, target, path, state, prefetched_object: None, former_primary_pod: None, last_warning: None }
     }
 
     /// Runs until the agent exits.
@@ -55,7 +55,7 @@ impl Worker {
             let epoch_change = epoch_changed(self.state.clone(), state.epoch());
             let wait = match state {
                 PublishState::Other => {
-                    self.cached = None;
+                    self.prefetched_object = None;
                     self.shared.mark_not_primary(self.index);
                     None
                 }
@@ -84,7 +84,7 @@ impl Worker {
     /// Reads the object before the server is writable, so that only one write remains afterwards.
     async fn prefetch(&mut self) {
         match self.shared.client.get(&self.path).await {
-            Ok(object) => self.cached = Some(object),
+            Ok(object) => self.prefetched_object = Some(object),
             Err(error) => tracing::debug!(object = self.target.name(), %error, "Not fetched ahead"),
         }
     }
@@ -94,9 +94,9 @@ impl Worker {
         let shared = Arc::clone(&self.shared);
         let pod = &shared.options.pod;
         if self.state.borrow().leased_epoch(shared.now()) != Some(epoch) {
-            return Ok(TICK);
+            return Ok(LEASE_RECHECK_DELAY);
         }
-        let object = match self.cached.take() {
+        let object = match self.prefetched_object.take() {
             Some(object) => object,
             None => shared.client.get(&self.path).await?,
         };
@@ -130,15 +130,15 @@ impl Worker {
         let shared = Arc::clone(&self.shared);
         let pod = &shared.options.pod;
         if let Some(former) = Target::endpoint_pod(&object).filter(|(_, uid)| *uid != pod.uid) {
-            self.former = Some(former);
+            self.former_primary_pod = Some(former);
         }
-        let desired = self.target.desired(object, claim, pod);
+        let desired = self.target.desired_object(object, claim, pod);
         // Check the lease as late as possible: the process may have been frozen since it decided to write.
         let now = shared.now();
         let state = *self.state.borrow();
         let lease_left = match state {
             PublishState::Primary { until, .. } if state.leased_epoch(now) == Some(claim.epoch) => until.left_for_holder(now),
-            _ => return Ok(TICK),
+            _ => return Ok(LEASE_RECHECK_DELAY),
         };
         shared.client.put(&self.path, &desired, lease_left).await?;
         tracing::info!(object = self.target.describe(), epoch = %claim.epoch, "The Service points to this pod");
@@ -154,10 +154,10 @@ impl Worker {
         if shared.options.repoint != Repoint::PodLabel || self.index != 0 {
             return Ok(());
         }
-        if let Some((name, uid)) = &self.former {
+        if let Some((name, uid)) = &self.former_primary_pod {
             match shared.client.patch(&pod_path(&pod.namespace, name), &role_patch(uid, "replica")).await {
-                // That pod is gone, or another one has its name.
-                Ok(_) | Err(ApiError::NotFound | ApiError::Conflict) => self.former = None,
+                // `NotFound` and `Conflict` mean that the pod is gone or was recreated, so there is nothing to relabel.
+                Ok(_) | Err(ApiError::NotFound | ApiError::Conflict) => self.former_primary_pod = None,
                 Err(error) => return Err(error),
             }
         }
@@ -195,7 +195,7 @@ impl Worker {
     }
 }
 
-/// Waits for another variant or epoch, and ignores lease renewals. Returns false when the agent exits.
+/// Waits until the state's variant or epoch changes, ignoring lease renewals. Returns false when the agent exits.
 async fn state_changed(state: &mut watch::Receiver<PublishState>, previous: PublishState) -> bool {
     loop {
         if state.changed().await.is_err() {

@@ -1,4 +1,4 @@
-//! A member's publisher, driven by the test.
+//! Runs a member's publisher, which points the primary Service to its pod, under the test's control.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +35,7 @@ pub(crate) fn pod(namespace: &str, number: u8) -> Pod {
     }
 }
 
-/// Reads the two clocks that measure the lease.
+/// Reads `CLOCK_BOOTTIME` and `CLOCK_MONOTONIC_RAW`, which time the lease.
 pub(crate) fn now() -> Clocks {
     let read = |clock| {
         let time = clock_gettime(clock);

@@ -119,7 +119,7 @@ impl Server {
     }
 
     /// Creates a service account with these rules, and returns a configuration that authenticates as it.
-    pub(crate) async fn account(&self, name: &str, rules: Value) -> kube::Config {
+    pub(crate) async fn create_account(&self, name: &str, rules: Value) -> kube::Config {
         self.create(&self.core_path("serviceaccounts"), json!({ "metadata": { "name": name } })).await;
         let rbac = format!("/apis/rbac.authorization.k8s.io/v1/namespaces/{}", self.namespace);
         self.create(&format!("{rbac}/roles"), json!({ "metadata": { "name": name }, "rules": rules })).await;

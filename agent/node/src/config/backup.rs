@@ -27,7 +27,7 @@ pub struct Backup {
     pub key_file: Option<PathBuf>,
     /// Seconds between WAL or binlog uploads, from 1 to 3600. This is the recovery point objective (RPO) if all members are lost
     /// at once. Uploads start 10% early, so the RPO holds while each takes less than 10% of the interval. Default: `5`.
-    #[serde(default = "default_interval")]
+    #[serde(default = "default_interval_s")]
     pub interval_s: u64,
     /// Base backup schedule: a time (`"02:30 Europe/Berlin"`) or a cron expression (`"30 2 * * 1-5"`). Times without a zone are
     /// UTC. If the expression has both days of the month and weekdays, both must match. Default: between 00:00 and 05:00 UTC,
@@ -93,7 +93,7 @@ pub enum Method {
     Stream,
 }
 
-fn default_interval() -> u64 {
+fn default_interval_s() -> u64 {
     5
 }
 
@@ -103,7 +103,7 @@ impl Backup {
         StoreSettings { store, options_file, key_file }
     }
 
-    /// The backup host, if it takes the base backups too.
+    /// The name of the backup host, if it takes the base backups as well as running the restore drills.
     pub fn remote_copier(&self) -> Option<&str> {
         self.member.as_deref().filter(|_| self.method == Method::Copy)
     }
@@ -139,7 +139,7 @@ impl Backup {
         if let Some(days) = self.dispose_after_days {
             let keep = [self.keep.days, self.keep.weeks, self.keep.months].map(u64::from);
             check_deadline(days, keep).map_err(|error| format!("backup.dispose_after_days: {error}"))?;
-            // The oldest backup of the window needs a full backup that may be this much older.
+            // Add `full_every_days`: the oldest retained incremental backup needs a full backup that may be that much older.
             check_deadline(days, [keep[0] + u64::from(self.full_every_days.unwrap_or(0)), 0, 0])
                 .map_err(|_| "backup.dispose_after_days: must be more than keep.days plus full_every_days".to_owned())?;
         }
@@ -196,7 +196,7 @@ impl Config {
         Limits::new(self.backup.as_ref().and_then(|backup| backup.threads), None)
     }
 
-    /// The options of this member's next backup in repository format 2.
+    /// The upload options for this member's next backup in repository format 2, which supports incremental backups.
     pub fn upload_options(&self) -> UploadOptions {
         let scratch = self.backup.as_ref().and_then(|backup| backup.scratch.as_deref()).filter(|scratch| scratch.is_dir());
         let directory = scratch.or_else(|| self.database.as_ref()?.data_dir.parent());

@@ -62,7 +62,7 @@ pub struct Database {
     pub root_password_file: Option<PathBuf>,
     /// MySQL and MariaDB: host pattern from which `root` may connect, in addition to the socket. `%` allows any host. `localhost`
     /// is [safer](../security/threat-model.md). Default: `%`.
-    #[serde(default = "any_host")]
+    #[serde(default = "default_root_host")]
     pub root_host: String,
     /// Database to create at bootstrap if `application` is not set. Default: none.
     #[serde(default)]
@@ -76,7 +76,7 @@ pub struct Database {
     pub(crate) init_scripts: Option<PathBuf>,
     /// Size of the InnoDB buffer pool or PostgreSQL's shared buffers, in MiB. `innodb_buffer_pool_size` or `shared_buffers` in
     /// `server_settings` overrides it. Default: `64`.
-    #[serde(default = "default_cache")]
+    #[serde(default = "default_cache_mb")]
     pub cache_mb: u64,
     /// [Database parameters](../operate/database-parameters.md) as `name: value`. Parameters that Regent manages for high
     /// availability are rejected. Default: none.
@@ -148,11 +148,11 @@ pub struct Supervisor {
     pub root: Option<PathBuf>,
 }
 
-fn any_host() -> String {
+fn default_root_host() -> String {
     "%".to_owned()
 }
 
-fn default_cache() -> u64 {
+fn default_cache_mb() -> u64 {
     64
 }
 

@@ -13,7 +13,7 @@ impl Config {
         self.members.iter().find(|member| Some(member.id) == self.member.id)
     }
 
-    /// With `join`, the ID stored in the agent's directory takes precedence over this one.
+    /// The ID in the configuration file. With `join`, the ID stored in the agent's directory takes precedence.
     pub fn configured_id(&self) -> Option<MemberId> {
         self.member.id.map(MemberId)
     }

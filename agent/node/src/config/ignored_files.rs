@@ -22,7 +22,7 @@ const MYSQL_PATTERNS: [&str; 6] = [
 const POSTGRES_PATTERNS: [&str; 2] = ["etc/postgresql/*/*/postgresql.conf", "etc/postgresql/*/*/conf.d/*.conf"];
 
 /// Parameters that only name package directories or include other files.
-const IRRELEVANT: [&str; 8] = [
+const IGNORED_PARAMETERS: [&str; 8] = [
     "basedir",
     "character_sets_dir",
     "include",
@@ -33,20 +33,23 @@ const IRRELEVANT: [&str; 8] = [
     "stats_temp_directory",
 ];
 
-/// Lists the parameters that these files set and the agent's configuration lacks, except those that Regent manages.
+/// Warns about parameters that the host's files set and the agent's configuration lacks, except those that Regent manages.
 pub fn warning(config: &Config) -> Option<String> {
     let database = config.database.as_ref()?;
     let root = config.supervisor.as_ref().and_then(|supervisor| supervisor.root.clone()).unwrap_or_else(|| "/".into());
     let mut given: BTreeSet<String> = database.server_settings.keys().map(|name| canonical_name(name)).collect();
-    // An adoption has moved most of PostgreSQL's parameters there.
-    given.extend(names(config.engine, &fs::read_to_string(database.data_dir.join("postgresql.conf")).unwrap_or_default()));
+    // Count the data directory's `postgresql.conf` as configured, because an adoption moves most parameters there.
+    given.extend(parameter_names(
+        config.engine,
+        &fs::read_to_string(database.data_dir.join("postgresql.conf")).unwrap_or_default(),
+    ));
     let patterns: &[&str] = if config.engine == EngineKind::Postgres { &POSTGRES_PATTERNS } else { &MYSQL_PATTERNS };
     let found: Vec<String> = patterns
         .iter()
         .flat_map(|pattern| glob(&root, pattern))
         .filter_map(|file| {
             let text = fs::read_to_string(&file).ok()?;
-            let mut names = names(config.engine, &text);
+            let mut names = parameter_names(config.engine, &text);
             names.retain(|name| !given.contains(name));
             let names: Vec<String> = names.into_iter().collect();
             (!names.is_empty()).then(|| format!("{} ({})", file.display(), names.join(", ")))
@@ -59,11 +62,11 @@ pub fn warning(config: &Config) -> Option<String> {
 fn glob(root: &Path, pattern: &str) -> Vec<PathBuf> {
     pattern.split('/').fold(vec![root.to_owned()], |found, part| match part.strip_prefix('*') {
         None => found.iter().map(|path| path.join(part)).filter(|path| path.exists()).collect(),
-        Some(suffix) => found.iter().flat_map(|dir| entries(dir, suffix)).collect(),
+        Some(suffix) => found.iter().flat_map(|dir| entries_with_suffix(dir, suffix)).collect(),
     })
 }
 
-fn entries(dir: &Path, suffix: &str) -> Vec<PathBuf> {
+fn entries_with_suffix(dir: &Path, suffix: &str) -> Vec<PathBuf> {
     let all = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut all: Vec<PathBuf> = all.filter(|path| path.to_string_lossy().ends_with(suffix)).collect();
     all.sort();
@@ -71,7 +74,7 @@ fn entries(dir: &Path, suffix: &str) -> Vec<PathBuf> {
 }
 
 /// The server parameters in a file that users are allowed to set.
-fn names(engine: EngineKind, text: &str) -> BTreeSet<String> {
+fn parameter_names(engine: EngineKind, text: &str) -> BTreeSet<String> {
     let mut applies = engine == EngineKind::Postgres;
     let mut names = BTreeSet::new();
     for line in text.lines().map(str::trim) {
@@ -83,8 +86,8 @@ fn names(engine: EngineKind, text: &str) -> BTreeSet<String> {
         }
         let name = line.split(|letter: char| letter == '=' || letter == '#' || letter.is_whitespace()).next().unwrap_or_default();
         let name = canonical_name(name);
-        // Comments and `!include` lines fail the name check.
-        if applies && !IRRELEVANT.contains(&name.as_str()) && check(engine, &name).is_ok() {
+        // Comments and `!include` lines need no handling, because they are not valid parameter names.
+        if applies && !IGNORED_PARAMETERS.contains(&name.as_str()) && check(engine, &name).is_ok() {
             names.insert(name);
         }
     }
@@ -106,10 +109,10 @@ mod tests {
     fn user_parameters_in_server_sections_are_listed() {
         let text = "[client]\nport=3306\n[mysqld]\n# old=1\nport = 3306\nmax-connections= 500\nskip-name-resolve\n\
                     !includedir /etc/mysql/conf.d/\n[mysqldump]\nquick\n[mariadb-11.8]\nsql_mode=ANSI # as ever\n";
-        let found = |engine| names(engine, text).into_iter().collect::<Vec<_>>().join(" ");
+        let found = |engine| parameter_names(engine, text).into_iter().collect::<Vec<_>>().join(" ");
         assert_eq!(found(EngineKind::Mysql), "max_connections skip_name_resolve sql_mode");
         let text = "#fsync = off\nwork_mem 8MB\nport = 5432\ninclude_dir 'conf.d'\n";
-        assert_eq!(names(EngineKind::Postgres, text).into_iter().collect::<Vec<_>>(), ["work_mem"]);
+        assert_eq!(parameter_names(EngineKind::Postgres, text).into_iter().collect::<Vec<_>>(), ["work_mem"]);
     }
 
     #[test]

@@ -55,7 +55,7 @@ impl MoveIn {
     /// The source's address and login. Reads the password file.
     pub fn endpoint(&self) -> Result<regent_engine::SourceEndpoint, String> {
         let address = self.from.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
-        // A site has no fixed address: its current primary is looked up later.
+        // A source cluster (`site`) has no fixed address, so use a placeholder. Its current primary is looked up later.
         let address = address.or_else(|| self.site.is_some().then_some(("", 0)));
         let (host, port) = address.ok_or_else(|| format!("source.from: '{}' is not host:port", self.from))?;
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();

@@ -9,7 +9,7 @@ use reqwest::Url;
 use serde::{Deserialize, Serialize};
 
 /// The shortest key that Standard Webhooks allows, in bytes.
-const KEY_MIN: usize = 24;
+const MIN_KEY_BYTES: usize = 24;
 
 /// A receiver of notifications.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -40,10 +40,10 @@ pub enum NotificationFormat {
 }
 
 impl NotificationTarget {
-    /// Reads the URL. An error never quotes it.
+    /// Reads the URL. Errors never quote it, because it is a secret.
     pub fn url(&self) -> Result<Url, String> {
         let text = read(&self.url_file)?;
-        // The parser would join two lines into one URL.
+        // Reject whitespace, because the URL parser would join two lines into one URL.
         let url =
             Url::parse(&text).ok().filter(|url| matches!(url.scheme(), "http" | "https") && !text.contains(char::is_whitespace));
         url.ok_or_else(|| format!("{} must hold one http:// or https:// URL", self.url_file.display()))
@@ -53,7 +53,7 @@ impl NotificationTarget {
     pub fn key(&self) -> Result<Option<Vec<u8>>, String> {
         let Some(file) = &self.secret_file else { return Ok(None) };
         let encoded: String = read(file)?.trim_start_matches("whsec_").split_whitespace().collect();
-        let key = STANDARD.decode(encoded).ok().filter(|key| key.len() >= KEY_MIN);
+        let key = STANDARD.decode(encoded).ok().filter(|key| key.len() >= MIN_KEY_BYTES);
         key.map(Some)
             .ok_or_else(|| format!("{} must hold a key in base64: create one with `openssl rand -base64 32`", file.display()))
     }
@@ -64,7 +64,7 @@ fn read(file: &Path) -> Result<String, String> {
     Ok(text.trim_start_matches('\u{feff}').trim().to_owned())
 }
 
-/// Reads no file, because a missing one must not keep the database from starting.
+/// Validates the targets without reading their files, because a missing file must not keep the database from starting.
 pub(super) fn check(targets: &[NotificationTarget]) -> Result<(), String> {
     let mut names = BTreeSet::new();
     for NotificationTarget { name, format, secret_file, .. } in targets {

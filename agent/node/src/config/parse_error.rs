@@ -1,14 +1,14 @@
 //! Rewrites YAML parser errors for operators.
 
 /// Invisible or space-like characters that come from word processors and web pages.
-const LOOKALIKES: [char; 7] = ['\u{a0}', '\u{2007}', '\u{202f}', '\u{200b}', '\u{200c}', '\u{200d}', '\u{feff}'];
+const SPACE_LOOKALIKES: [char; 7] = ['\u{a0}', '\u{2007}', '\u{202f}', '\u{200b}', '\u{200c}', '\u{200d}', '\u{feff}'];
 
 /// A message for the parser's `error` at `line` (1-based) of `text`.
 pub(crate) fn explain(text: &str, line: Option<usize>, error: &str) -> String {
-    // The parser fails on the faulty line or on the next one.
+    // The parser reports either the faulty line or the line after it, so check both.
     let near = |number: usize| line.is_none_or(|line| number <= line && line <= number + 1);
     let lookalike = text.lines().enumerate().find_map(|(index, content)| {
-        let found = content.chars().find(|letter| LOOKALIKES.contains(letter))?;
+        let found = content.chars().find(|letter| SPACE_LOOKALIKES.contains(letter))?;
         near(index + 1).then_some((index + 1, found))
     });
     if let Some((line, found)) = lookalike {

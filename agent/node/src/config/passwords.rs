@@ -16,7 +16,7 @@ pub fn read_user_password(path: &Path) -> Result<Secret, String> {
     let text = read_password(path)?;
     let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
     let text = text.strip_suffix('\n').map_or(text, |line| line.strip_suffix('\r').unwrap_or(line));
-    // The file may change while the agent runs.
+    // Remember the path, because the file may change while the agent runs.
     Ok(Secret::in_file(text, path))
 }
 

@@ -32,7 +32,7 @@ impl ConfigSource {
         self.config.as_ref().map_or_else(pod::settings, |path| Ok(Config::load_for_backups(path)?))
     }
 
-    /// The same without `server_settings_file`, which may not exist yet.
+    /// Like [`Self::load`], without `server_settings_file`, which may not exist yet.
     pub fn load_unmerged(&self) -> anyhow::Result<Config> {
         match &self.config {
             Some(path) => Ok(Config::load_unmerged(path)?),
@@ -53,7 +53,7 @@ impl ConfigSource {
     }
 }
 
-/// Formats it as command-line arguments.
+/// Formats the source as command-line arguments.
 impl fmt::Display for ConfigSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.config {

@@ -5,7 +5,7 @@ use regent_engine::client_rules::TextSource;
 
 use super::*;
 
-const VALID: &str = r#"
+const VALID_CONFIG: &str = r#"
 cluster: demo
 engine: mysql
 member: { id: 1, name: m1 }
@@ -26,13 +26,13 @@ fn load(text: &str) -> Result<Config, ConfigError> {
     Config::load(&path)
 }
 
-fn message(text: &str) -> String {
+fn load_error(text: &str) -> String {
     load(text).expect_err("refused").to_string()
 }
 
 #[test]
 fn top_level_tags_override_those_in_members() {
-    let listed = VALID.replacen("\"127.0.0.1:4\" }", "\"127.0.0.1:4\", tags: { nofailover: true } }", 1);
+    let listed = VALID_CONFIG.replacen("\"127.0.0.1:4\" }", "\"127.0.0.1:4\", tags: { nofailover: true } }", 1);
     assert!(load(&listed).expect("good").own_info().tags.nofailover);
     let both = format!("{listed}tags: {{ priority: 3 }}\n");
     assert_eq!(load(&both).expect("good").own_info().tags, Tags { priority: 3, ..Tags::default() });
@@ -40,37 +40,37 @@ fn top_level_tags_override_those_in_members() {
 
 #[test]
 fn valid_file_is_loaded() {
-    let config = load(VALID).expect("good");
+    let config = load(VALID_CONFIG).expect("good");
     assert_eq!((config.configured_id(), config.settings.lease_ms), (Some(MemberId(1)), 3000));
     assert!(config.is_bootstrap_member());
 }
 
 #[test]
-fn a_backup_host_is_a_witness_whose_agent_sees_no_server() {
-    let named = format!("{VALID}backup: {{ store: \"file:///b\", member: m1 }}\n");
-    assert!(message(&named).contains("name a witness"));
+fn backup_host_must_be_a_witness_and_its_agent_ignores_the_database_section() {
+    let named = format!("{VALID_CONFIG}backup: {{ store: \"file:///b\", member: m1 }}\n");
+    assert!(load_error(&named).contains("name a witness"));
     let witness = named.replace("database: \"127.0.0.1:4\"", "witness: true") + "witness: true\n";
-    assert!(message(&witness).contains("supervisor.command"));
-    assert!(message(&witness.replace("mysql", "mariadb")).contains("method: stream"));
+    assert!(load_error(&witness).contains("supervisor.command"));
+    assert!(load_error(&witness.replace("mysql", "mariadb")).contains("method: stream"));
     let host = load(&witness.replace("socket: /s", "socket: /s, command: [mysqld]")).expect("good");
     assert!(host.is_backup_host() && host.database.is_none() && host.base_backup_refusal().is_none());
 }
 
 #[test]
 fn unknown_key_is_reported() {
-    assert!(message(&VALID.replace("cluster:", "clutser: x\ncluster:")).contains("clutser"));
+    assert!(load_error(&VALID_CONFIG.replace("cluster:", "clutser: x\ncluster:")).contains("clutser"));
 }
 
 #[test]
 fn parse_errors_name_the_key_or_line() {
-    assert!(message(&VALID.replace("cluster: demo", "cluster:")).contains("line 2: `cluster` has no value"));
-    assert!(message(&VALID.replace("member: {", "member:\u{a0}{")).contains("only looks like a space (U+00A0)"));
+    assert!(load_error(&VALID_CONFIG.replace("cluster: demo", "cluster:")).contains("line 2: `cluster` has no value"));
+    assert!(load_error(&VALID_CONFIG.replace("member: {", "member:\u{a0}{")).contains("only looks like a space (U+00A0)"));
 }
 
 #[test]
 fn proxy_protocol_requires_mariadb() {
-    let text = format!("{VALID}proxy_protocol: true\n");
-    assert!(message(&text).contains("proxy_protocol: mysql does not support the PROXY protocol"));
+    let text = format!("{VALID_CONFIG}proxy_protocol: true\n");
+    assert!(load_error(&text).contains("proxy_protocol: mysql does not support the PROXY protocol"));
     assert!(load(&text.replace("engine: mysql", "engine: mariadb")).is_ok_and(|config| config.tell_client_addresses));
 }
 
@@ -83,14 +83,16 @@ fn password_file_bom_and_crlf_are_stripped() {
 
 #[test]
 fn duplicate_member_id_is_reported() {
-    assert!(message(&VALID.replace("id: 2", "id: 1")).contains("id 1 is listed twice"));
+    assert!(load_error(&VALID_CONFIG.replace("id: 2", "id: 1")).contains("id 1 is listed twice"));
 }
 
 #[test]
 fn joining_member_needs_addresses_but_no_id() {
     let joining = |member: &str| {
-        let (head, tail) =
-            (VALID.split("members:").next().unwrap_or_default(), VALID.split("database: {").nth(1).unwrap_or_default());
+        let (head, tail) = (
+            VALID_CONFIG.split("members:").next().unwrap_or_default(),
+            VALID_CONFIG.split("database: {").nth(1).unwrap_or_default(),
+        );
         let head = head.replace("member: { id: 1, name: m1 }", member);
         format!("{head}join: [\"db:7001\"]\ndatabase: {{{tail}")
     };
@@ -98,26 +100,26 @@ fn joining_member_needs_addresses_but_no_id() {
     let config = load(&joining(own)).expect("good");
     assert_eq!((config.configured_id(), config.is_bootstrap_member()), (None, false));
     assert_eq!(config.own_info().database_address, "127.0.0.4:3");
-    assert!(message(&joining(r#"member: { name: m4, api: "h:2", database: "h:3" }"#)).contains("peer: host:port"));
-    assert!(message(&joining(own).replace("db:7001", "db")).contains("join: each entry is host:port"));
-    assert!(message(&joining(own).replace("join: [\"db:7001\"]\n", "")).contains("in `join`"));
+    assert!(load_error(&joining(r#"member: { name: m4, api: "h:2", database: "h:3" }"#)).contains("peer: host:port"));
+    assert!(load_error(&joining(own).replace("db:7001", "db")).contains("join: each entry is host:port"));
+    assert!(load_error(&joining(own).replace("join: [\"db:7001\"]\n", "")).contains("in `join`"));
 }
 
 #[test]
 fn invalid_backup_section_is_rejected() {
-    let with = |backup: &str| format!("{VALID}backup: {{ store: \"file:///b\", {backup} }}\n");
+    let with = |backup: &str| format!("{VALID_CONFIG}backup: {{ store: \"file:///b\", {backup} }}\n");
     let good = load(&with("at: \"02:30 Europe/Berlin\", keep: { days: 3 }")).expect("good").backup.expect("backups");
     assert_eq!((good.interval_s, good.keep.days, good.keep.weeks), (5, 3, 4));
-    assert!(message(&with("at: \"2 o'clock\"")).contains("backup.at"));
-    assert!(message(&with("interval_s: 0")).contains("from 1 to 3600"));
-    assert!(message(&with("keep: { day: 3 }")).contains("day"));
-    assert!(message(&with("scratch: copies")).contains("not an absolute path"));
+    assert!(load_error(&with("at: \"2 o'clock\"")).contains("backup.at"));
+    assert!(load_error(&with("interval_s: 0")).contains("from 1 to 3600"));
+    assert!(load_error(&with("keep: { day: 3 }")).contains("day"));
+    assert!(load_error(&with("scratch: copies")).contains("not an absolute path"));
 }
 
 #[test]
 fn client_rules_come_from_exactly_one_source() {
     let with = |more: &str| {
-        let text = VALID.replace("engine: mysql", "engine: postgres").replace("replication_password_file: /b", more);
+        let text = VALID_CONFIG.replace("engine: mysql", "engine: postgres").replace("replication_password_file: /b", more);
         load(&text).expect("read").database.expect("a database").rules_source()
     };
     let file = |path: &str| TextSource::File(path.into());
@@ -135,7 +137,7 @@ fn renamed_keys_accept_both_names() {
         ["move_in", "closed_by_hand", "tell_client_addresses", "hand_over_delay_ms"],
     ] {
         let section = format!("{source}: {{ from: \"old:3306\", login: root, password_file: /p, {fencing}: true }}");
-        let text = format!("{VALID}{section}\n{proxy}: true\n{delay}: 7\n");
+        let text = format!("{VALID_CONFIG}{section}\n{proxy}: true\n{delay}: 7\n");
         let config = load(&text.replace("engine: mysql", "engine: mariadb")).expect("valid");
         assert_eq!((config.tell_client_addresses, config.hand_over_delay_ms), (true, 7));
         assert!(config.move_in.expect("a source").closed_by_hand);
@@ -144,23 +146,23 @@ fn renamed_keys_accept_both_names() {
 
 #[test]
 fn migration_source_must_not_be_a_member() {
-    let with = |from: &str| format!("{VALID}source: {{ from: \"{from}\", login: root, password_file: /p }}\n");
+    let with = |from: &str| format!("{VALID_CONFIG}source: {{ from: \"{from}\", login: root, password_file: /p }}\n");
     assert!(load(&with("old:3306")).expect("good").move_in.is_some());
-    assert!(message(&with("old")).contains("is not host:port"));
-    assert!(message(&with("127.0.0.1:14")).contains("is the server of m2"));
+    assert!(load_error(&with("old")).contains("is not host:port"));
+    assert!(load_error(&with("127.0.0.1:14")).contains("is the server of m2"));
 }
 
 #[test]
 fn source_site_is_configured_by_its_api_addresses() {
-    let with = |source: &str| format!("{VALID}source: {{ {source}, login: root, password_file: /p }}\n");
+    let with = |source: &str| format!("{VALID_CONFIG}source: {{ {source}, login: root, password_file: /p }}\n");
     let site = |api: &str| with(&format!("site: {{ api: [{api}], token_file: /t, ca_file: /c }}"));
     let good = site("\"a1:8008\", \"a2:8008\"");
     assert!(load(&good).expect("good").move_in.is_some());
-    assert!(message(&good.replace(", ca_file: /c", "")).contains("clear text"));
+    assert!(load_error(&good.replace(", ca_file: /c", "")).contains("clear text"));
     assert!(load(&good.replace("engine: mysql", "engine: mariadb")).expect("good").move_in.is_some());
-    assert!(message(&site("a1")).contains("'a1' is not host:port"));
-    assert!(message(&site("")).contains("list the API"));
-    assert!(message(&with("from: \"old:3306\", site: { api: [\"a1:8008\"], token_file: /t }")).contains("set either"));
+    assert!(load_error(&site("a1")).contains("'a1' is not host:port"));
+    assert!(load_error(&site("")).contains("list the API"));
+    assert!(load_error(&with("from: \"old:3306\", site: { api: [\"a1:8008\"], token_file: /t }")).contains("set either"));
     let advice = |text: &str| load(text).expect("good").move_in.expect("a site").advice();
     let tunnel = site("\"127.0.0.1:8008\"");
     assert_eq!(advice(&tunnel), None);
@@ -169,12 +171,12 @@ fn source_site_is_configured_by_its_api_addresses() {
 
 #[test]
 fn ca_with_key_selects_self_issued_certificates() {
-    let config = load(&VALID.replace("{ development: /tls }", "{ ca: /ca.pem, ca_key: /ca.key }")).expect("good");
+    let config = load(&VALID_CONFIG.replace("{ development: /tls }", "{ ca: /ca.pem, ca_key: /ca.key }")).expect("good");
     assert!(matches!(config.tls, TlsFiles::Authority { .. }));
 }
 
 #[test]
 fn inconsistent_timeouts_are_rejected_with_the_violated_bound() {
-    let text = format!("{VALID}settings: {{ lease_ms: 1000, stop_budget_ms: 900 }}\n");
-    assert!(message(&text).contains("must be less than lease 1000"));
+    let text = format!("{VALID_CONFIG}settings: {{ lease_ms: 1000, stop_budget_ms: 900 }}\n");
+    assert!(load_error(&text).contains("must be less than lease 1000"));
 }

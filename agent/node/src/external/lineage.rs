@@ -1,5 +1,6 @@
-//! The data lineage of a server that follows another site ([`regent_core::lineage`]), stored as `site.json` in the agent's
-//! directory. If the file is lost, only positions can reveal divergence.
+//! Stores the lineage of the data that a standby cluster's member has replicated: which history of the source cluster it belongs
+//! to ([`regent_core::lineage`]). If this file, `site.json` in the agent's directory, is lost, only positions can reveal
+//! divergence.
 
 use std::path::{Path, PathBuf};
 use std::sync::{PoisonError, RwLock};
@@ -31,7 +32,7 @@ impl LineageFile {
             return;
         }
         let (path, text) = (self.path.clone(), serde_json::to_vec(&lineage).unwrap_or_default());
-        // A hung disk blocks only this task.
+        // Write on a blocking thread, so that a hung disk stalls only this task.
         match tokio::task::spawn_blocking(move || write_private(&path, &text)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!(%error, path = %self.path.display(), "Cannot write the data lineage"),

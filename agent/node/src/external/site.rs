@@ -6,8 +6,8 @@
 //!   POST /hand-over ──► it stops writes and follows this cluster        POST /take-back ──► it resumes writes
 //! ```
 //!
-//! Members replicate from a replica, because its data survive the loss of its primary. A primary also sends unacknowledged
-//! transactions, and a member that received them would need a reclone after a failover there.
+//! Local members replicate from a remote replica, whose data survive the loss of the remote primary. That primary also sends
+//! unacknowledged transactions, and a member that received them would need a reclone after a remote failover.
 
 #[cfg(test)]
 mod tests;
@@ -44,16 +44,16 @@ use crate::config::SiteConfig;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// For the other site to commit a change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same for PostgreSQL, whose primary must shut down for it.
+/// Replaces `CHANGE_TIMEOUT` when a PostgreSQL site is demoted, because its primary must shut down.
 const PG_STOP_TIMEOUT: Duration = Duration::from_secs(12);
 const TOKEN_TIMEOUT: Duration = Duration::from_millis(200);
 const POLL_INTERVAL: Duration = Duration::from_millis(30);
-/// After this long without a reply from its leader, this agent may have missed one of the other site's primaries.
+/// After this long without a reply from the other site's Raft leader, this agent may have missed a primary change there.
 const MAX_CONTACT_GAP: Duration = Duration::from_secs(10);
 
 /// An API client for the other site, with its last observed state.
 pub struct Site {
-    api: Vec<String>,
+    api_addresses: Vec<String>,
     token_file: PathBuf,
     tls: Option<Arc<ClientConfig>>,
     state: RwLock<ObservedState>,
@@ -66,19 +66,19 @@ struct ObservedState {
     clock_offset_ms: i64,
     upstream: SiteUpstream,
     /// The upstream that the last poll chose.
-    candidate: Option<String>,
+    candidate_upstream: Option<String>,
     /// The upstream that the local server was last configured with.
-    followed: Option<SiteUpstream>,
-    /// When its Raft leader last replied.
+    configured_upstream: Option<SiteUpstream>,
+    /// When the other site's Raft leader last replied.
     last_contact: Option<Clocks>,
     /// Contact was lost for too long, and the local server has not been reconfigured since.
-    had_gap: bool,
-    /// Since when its primary has lacked transactions that the local server has.
+    had_contact_gap: bool,
+    /// Since when the other site's primary has lacked transactions that the local server has.
     behind_since: Option<Instant>,
-    servers: SiteTrust,
+    server_trust: SiteTrust,
 }
 
-/// The server and lineage that members replicate from.
+/// The server that members replicate from, and its lineage: the identity of its data history.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SiteUpstream {
     /// `host:port`.
@@ -88,10 +88,10 @@ pub struct SiteUpstream {
 }
 
 impl ObservedState {
-    /// Set `from_leader` first.
+    /// Updates the contact time and detects gaps. The caller must set `from_leader` first.
     fn record_reply(&mut self, now: Clocks) {
-        self.had_gap |= self.last_contact.is_some_and(|at| now.at_most_since(at) > MAX_CONTACT_GAP);
-        // Replies of other members may be stale.
+        self.had_contact_gap |= self.last_contact.is_some_and(|at| now.at_most_since(at) > MAX_CONTACT_GAP);
+        // Only the Raft leader's replies count as contact, because those of other members may be stale.
         if self.from_leader || self.last_contact.is_none() {
             self.last_contact = Some(now);
         }
@@ -113,14 +113,14 @@ impl Site {
                 roots.add(certificate).with_context(|| format!("trust {}", file.display()))?;
             }
             let provider = Arc::new(rustls::crypto::ring::default_provider());
-            // Its members may be reached under any host name, so only the CA is checked.
+            // The other site's members may be reached under any host name, so only the CA is checked.
             let verifier = SignedBy::new(Arc::new(roots), &provider, |_| true);
             let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
             let config = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth();
             anyhow::Ok(Arc::new(config))
         });
         Ok(Self {
-            api: config.api.clone(),
+            api_addresses: config.api.clone(),
             token_file: config.token_file.clone(),
             tls: tls.transpose()?,
             state: RwLock::default(),
@@ -132,9 +132,10 @@ impl Site {
     /// # Errors
     /// No agent replies. Lists each failure.
     pub async fn poll(&self) -> anyhow::Result<ClusterView> {
-        let requests = self.api.iter().map(|api| async move {
+        let requests = self.api_addresses.iter().map(|api| async move {
             let result = async {
-                // Ask each agent whether it leads, because its address here may differ from the one in its own cluster.
+                // Ask each agent whether it is the Raft leader. Comparing addresses would fail, because its own cluster may use
+                // other ones.
                 let health: Value = self.send(api, Request::get("/patroni")).await?.json()?;
                 let reply = self.read_status(api, "/cluster").await?;
                 let remote_ms = reply.date.and_then(|date| u64::try_from(date.as_millisecond()).ok());
@@ -175,14 +176,14 @@ impl Site {
     pub async fn select_upstream(&self, local_amount: u64, has_ca: bool) {
         let Ok(view) = self.poll().await else { return };
         let mut state = self.write();
-        let trusts = |address: &str| has_ca || state.servers.can_be_upstream(address, view.engine);
+        let trusts = |address: &str| has_ca || state.server_trust.can_be_upstream(address, view.engine);
         // If no server can be verified, pick one anyway, so that the connection attempt reports the reason.
         let trusts_none = !view.members.iter().any(|member| trusts(&member.database_address));
         let chosen = standby::choose_upstream(&view, state.upstream.source.as_deref(), local_amount, |address| {
             trusts_none || trusts(address)
         });
         // Switching interrupts replication, so two consecutive polls must agree.
-        let is_stable = std::mem::replace(&mut state.candidate, chosen.clone()) == chosen;
+        let is_stable = std::mem::replace(&mut state.candidate_upstream, chosen.clone()) == chosen;
         if chosen.is_some() && chosen != state.upstream.source && (is_stable || state.upstream.source.is_none()) {
             tracing::info!(source = chosen, "Replicating from this server of the other site");
             state.upstream.source = chosen;
@@ -211,7 +212,7 @@ impl Site {
         OtherSite { view, is_from_leader: state.from_leader, clock_offset_ms: state.clock_offset_ms, replicated }
     }
 
-    /// Called when this cluster accepts writes. By the time it follows again, the other site may have another primary.
+    /// Forgets all observations when this cluster starts to accept writes. They would be stale by the time it is a standby again.
     pub fn reset(&self) {
         *self.write() = ObservedState::default();
     }
@@ -220,7 +221,7 @@ impl Site {
         self.read().upstream.source.clone()
     }
 
-    /// `None` until this agent has observed a serving primary there.
+    /// `None` until this agent has observed a serving primary at the other site.
     pub fn lineage(&self) -> Option<Lineage> {
         self.read().upstream.lineage.clone()
     }
@@ -232,29 +233,29 @@ impl Site {
     /// Whether the local server replicates from the current upstream.
     pub fn is_followed(&self) -> bool {
         let state = self.read();
-        state.followed.as_ref() == Some(&state.upstream)
+        state.configured_upstream.as_ref() == Some(&state.upstream)
     }
 
-    /// Whether this agent has configured the local server's upstream, and has observed every primary there since.
+    /// Whether this agent has configured the local server's upstream, and has observed every primary of the other site since.
     pub fn is_continuous(&self) -> bool {
         let state = self.read();
-        state.followed.is_some() && !state.had_gap
+        state.configured_upstream.is_some() && !state.had_contact_gap
     }
 
     /// Whether the upstream server or its lineage has changed since the local server was configured.
     pub fn upstream_changed(&self) -> bool {
         let state = self.read();
-        state.followed.as_ref().is_some_and(|followed| *followed != state.upstream)
+        state.configured_upstream.as_ref().is_some_and(|followed| *followed != state.upstream)
     }
 
     pub fn set_followed(&self, upstream: SiteUpstream) {
         let mut state = self.write();
-        // A change that was observed meanwhile has not been compared yet.
-        state.had_gap &= upstream != state.upstream;
-        state.followed = Some(upstream);
+        // Keep the gap flag if the upstream has changed meanwhile, because the local data was not compared with the new upstream.
+        state.had_contact_gap &= upstream != state.upstream;
+        state.configured_upstream = Some(upstream);
     }
 
-    /// Records whether its primary lacks transactions that the local server has. Returns for how long it has.
+    /// Records whether the other site's primary lacks transactions of the local server. Returns how long that has lasted.
     pub fn track_behind(&self, is_behind: bool) -> Duration {
         let mut state = self.write();
         if !is_behind {
@@ -264,11 +265,11 @@ impl Site {
         state.behind_since.get_or_insert_with(Instant::now).elapsed()
     }
 
-    /// Whether any of its agents or servers accepts a TCP connection, healthy or not.
+    /// Whether any agent or server of the other site accepts a TCP connection, healthy or not.
     pub async fn is_reachable(&self) -> bool {
         let members = self.read().view.as_ref().map(|view| view.members.clone()).unwrap_or_default();
         let databases = members.into_iter().map(|member| member.database_address).filter(|address| !address.is_empty());
-        let all: Vec<String> = databases.chain(self.api.iter().cloned()).collect();
+        let all: Vec<String> = databases.chain(self.api_addresses.iter().cloned()).collect();
         let probes = all.iter().map(|address| timeout(REPLY_TIMEOUT, TcpStream::connect(address)));
         futures_util::future::join_all(probes).await.into_iter().any(|connected| matches!(connected, Ok(Ok(_))))
     }
@@ -279,11 +280,11 @@ impl Site {
     /// The site may have stopped anyway: see [`Site::undo_demote`].
     pub async fn demote(&self, successor: &str, permit: &dyn Permit) -> anyhow::Result<HandedOver> {
         let before = self.poll().await?;
-        ensure!(permit.holds().await, "this agent is no longer the coordinator");
+        ensure!(permit.is_still_valid().await, "this agent is no longer the coordinator");
         let max_wait = if before.engine == Some(EngineKind::Postgres) { PG_STOP_TIMEOUT } else { CHANGE_TIMEOUT };
         let deadline = Instant::now() + max_wait;
         let reply = self.send_change("/hand-over", &json!(HandOver { to: successor.to_owned(), dry_run: false })).await?;
-        // A lagging member may still report an earlier demotion.
+        // Match on the epoch, because a lagging member may still report an earlier demotion.
         let last_epoch: Epoch = serde_json::from_value(reply["epoch"].clone()).context("the other site's last epoch")?;
         loop {
             let view = self.poll().await?;
@@ -311,14 +312,14 @@ impl Site {
     /// The site may remain stopped.
     pub async fn undo_demote(&self, successor: &str, permit: &dyn Permit) -> anyhow::Result<()> {
         let Some(epoch) = standby::stopped_for(&self.poll().await?, successor) else { return Ok(()) };
-        ensure!(permit.holds().await, "this agent is no longer the coordinator");
+        ensure!(permit.is_still_valid().await, "this agent is no longer the coordinator");
         self.send_change("/take-back", &json!(TakeBack { epoch })).await.map(drop)
     }
 
     /// Tries each agent in turn until one accepts. Each change carries the epoch that it applies to.
     async fn send_change(&self, path: &str, body: &Value) -> anyhow::Result<Value> {
         let mut failures = Vec::new();
-        for api in &self.api {
+        for api in &self.api_addresses {
             match timeout(CHANGE_TIMEOUT, self.post(api, path, body)).await {
                 Ok(Ok(value)) => return Ok(value),
                 Ok(Err(error)) => failures.push(format!("{api}: {error:#}")),
@@ -332,7 +333,8 @@ impl Site {
         self.read_status(api, path).await?.json().context("cannot parse the reply")
     }
 
-    /// The token only adds the messages, so an unreadable file must not make the other site look unreachable.
+    /// Sends the request without a token if its file is unreadable. The token only adds messages to the reply, and the site must
+    /// not look unreachable.
     async fn read_status(&self, api: &str, path: &str) -> anyhow::Result<Reply> {
         let token = timeout(TOKEN_TIMEOUT, self.token()).await.ok().and_then(Result::ok);
         self.send(api, Request { token: token.as_deref(), ..Request::get(path) }).await

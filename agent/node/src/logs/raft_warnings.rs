@@ -11,7 +11,7 @@ use tracing_subscriber::layer::Context;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// Lets each warning in openraft's source through once per [`INTERVAL`].
+/// Lets each of openraft's warning call sites log once per [`INTERVAL`].
 #[derive(Default)]
 pub(super) struct RaftWarningLimit {
     last_logged: Mutex<HashMap<Identifier, Instant>>,
@@ -38,13 +38,14 @@ mod tests {
     use tracing_subscriber::fmt;
     use tracing_subscriber::layer::SubscriberExt;
 
-    use super::super::{Recent, recent};
+    use super::super::{RecentOutputWriter, recent};
     use super::*;
 
     #[test]
     fn only_repeated_warnings_of_openraft_are_dropped() {
-        let subscriber =
-            tracing_subscriber::registry().with(RaftWarningLimit::default()).with(fmt::layer().with_writer(|| Recent));
+        let subscriber = tracing_subscriber::registry()
+            .with(RaftWarningLimit::default())
+            .with(fmt::layer().with_writer(|| RecentOutputWriter));
         tracing::subscriber::with_default(subscriber, || {
             for _ in 0..3 {
                 warn!(target: "openraft::core", "no heartbeat");

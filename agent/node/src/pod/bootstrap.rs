@@ -1,4 +1,5 @@
-//! Selects the bootstrap member: the first pod, if its directory is empty and the bootstrap record is unclaimed.
+//! Selects the bootstrap member: the first pod, if its agent directory is empty and it can claim the bootstrap record, an entry
+//! in the cluster's ConfigMap.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,33 +15,34 @@ use tokio::time::sleep;
 use super::environment::Environment;
 pub use crate::compat::pod_bootstrap::*;
 
-/// This member's nonce for the claim. It exists from before the claim until bootstrap ends, so a crash is recoverable.
+/// Holds the nonce that identifies this member's claim. It exists from before the claim until bootstrap ends, so a crash is
+/// recoverable.
 const NONCE_FILE: &str = "founding";
 const RAFT_DIR: &str = "raft";
 /// Between attempts to reach the API server, without which no member may bootstrap.
-const RETRY: Duration = Duration::from_secs(1);
-/// The same for a member that does not wait for the result.
-const BACKGROUND_RETRY: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Retry interval for restoring the bootstrap record in the background.
+const BACKGROUND_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// One in this many failed attempts is logged.
 const LOG_EVERY: u32 = 10;
 
 /// Waits for the API server only if this member might be the bootstrap member.
-pub(super) async fn should_bootstrap(environment: &Environment, access: &KubeClient) -> anyhow::Result<bool> {
+pub(super) async fn should_bootstrap(environment: &Environment, client: &KubeClient) -> anyhow::Result<bool> {
     let directory = &environment.state_dir;
     if environment.ordinal != 0 {
         return Ok(false);
     }
     if is_member(directory)? {
-        // A remaining nonce means an interrupted bootstrap. Only a Raft log without voters is bootstrapped again.
+        // A remaining nonce means that bootstrap was interrupted, so resume it. It has no effect on a Raft log that has voters.
         return Ok(directory.join(NONCE_FILE).exists());
     }
-    let nonce = nonce(directory)?;
+    let nonce = load_or_create_nonce(directory)?;
     let (namespace, cluster) = (&environment.pod.namespace, &environment.cluster);
     let targets = environment.repoint.targets(cluster, &environment.pod, environment.slice_port);
     let target_paths: Vec<String> = targets.iter().map(|target| target.path(namespace)).collect();
     let mut attempts = 0;
     loop {
-        let error = match claim(access, (namespace, cluster), &nonce, &target_paths, super::API_TIMEOUT).await {
+        let error = match claim(client, (namespace, cluster), &nonce, &target_paths, super::API_TIMEOUT).await {
             Ok(BootstrapClaim::Ours) => {
                 tracing::info!(cluster, "This member bootstraps the cluster");
                 return Ok(true);
@@ -61,21 +63,22 @@ pub(super) async fn should_bootstrap(environment: &Environment, access: &KubeCli
             tracing::warn!(%error, remedy, "Cannot claim the bootstrap record in ConfigMap {cluster}-regent");
         }
         attempts += 1;
-        sleep(RETRY).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
-/// Reclaims a deleted and recreated record, which would let a pod with an empty volume bootstrap a second cluster.
-pub(super) fn keep_claimed(environment: &Environment, access: &Arc<KubeClient>) -> anyhow::Result<()> {
+/// Claims the bootstrap record again if it was recreated. Left unclaimed, it would let a pod with an empty volume bootstrap a
+/// second cluster.
+pub(super) fn keep_claimed(environment: &Environment, client: &Arc<KubeClient>) -> anyhow::Result<()> {
     let directory = &environment.state_dir;
     if !is_member(directory)? || directory.join(NONCE_FILE).exists() {
         return Ok(());
     }
-    let (access, nonce) = (Arc::clone(access), crate::random::uuid());
+    let (client, nonce) = (Arc::clone(client), crate::random::uuid());
     let (namespace, cluster) = (environment.pod.namespace.clone(), environment.cluster.clone());
     tokio::spawn(async move {
         loop {
-            match claim(&access, (&namespace, &cluster), &nonce, &[], super::API_TIMEOUT).await {
+            match claim(&client, (&namespace, &cluster), &nonce, &[], super::API_TIMEOUT).await {
                 Ok(BootstrapClaim::Taken) => return,
                 Ok(BootstrapClaim::Ours) => {
                     tracing::warn!("Restored the missing bootstrap record in ConfigMap {cluster}-regent");
@@ -83,7 +86,7 @@ pub(super) fn keep_claimed(environment: &Environment, access: &Arc<KubeClient>) 
                 }
                 Err(error) => tracing::debug!(%error, "Cannot read the bootstrap record"),
             }
-            sleep(BACKGROUND_RETRY).await;
+            sleep(BACKGROUND_RETRY_INTERVAL).await;
         }
     });
     Ok(())
@@ -100,7 +103,7 @@ pub fn remove_nonce(state_dir: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// Whether the Raft directory holds more than a joining member's file. That overrides the bootstrap record.
+/// Whether the Raft directory holds more than a joining member's nonce. If so, the bootstrap record is not consulted.
 pub(super) fn is_member(state_dir: &Path) -> anyhow::Result<bool> {
     let raft = state_dir.join(RAFT_DIR);
     match fs::read_dir(&raft) {
@@ -112,7 +115,7 @@ pub(super) fn is_member(state_dir: &Path) -> anyhow::Result<bool> {
     }
 }
 
-fn nonce(state_dir: &Path) -> anyhow::Result<String> {
+fn load_or_create_nonce(state_dir: &Path) -> anyhow::Result<String> {
     let path = state_dir.join(NONCE_FILE);
     match fs::read_to_string(&path) {
         Ok(nonce) if !nonce.trim().is_empty() => return Ok(nonce.trim().to_owned()),
@@ -132,8 +135,8 @@ mod tests {
     #[test]
     fn nonce_survives_a_crash_before_bootstrap() {
         let dir = tempfile::tempdir().unwrap();
-        let first = nonce(dir.path()).unwrap();
-        assert_eq!(nonce(dir.path()).unwrap(), first);
+        let first = load_or_create_nonce(dir.path()).unwrap();
+        assert_eq!(load_or_create_nonce(dir.path()).unwrap(), first);
         assert!(!first.is_empty());
     }
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use accounts::Accounts;
 use anyhow::Context as _;
-use reader::Reader;
+use reader::EnvReader;
 use regent_core::settings::InitialSettings;
 use regent_core::{EngineKind, pod_env};
 use regent_journal::watch::BackupPlan;
@@ -29,26 +29,27 @@ const ADMIN_PORT: u16 = 33_062;
 pub(super) const STATE_DIR: &str = "/var/lib/regent";
 
 /// Set to `true` in the pod of a witness.
-const WITNESS: &str = "REGENT_WITNESS";
+const WITNESS_VARIABLE: &str = "REGENT_WITNESS";
 
 #[derive(Clone, Debug)]
 pub(super) struct Environment {
     pub(super) cluster: String,
     pub(super) pod: Pod,
+    /// How the primary Service is pointed at a new primary.
     pub(super) repoint: Repoint,
     /// The port in the primary Service's EndpointSlice.
     pub(super) slice_port: u16,
     pub(super) state_dir: PathBuf,
-    /// See [`crate::state::exchange`]. A pod of an older controller has none.
-    exchange: Option<PathBuf>,
+    /// The directory that the agent shares with the archiver. `None` in a pod that an older controller configured.
+    exchange_dir: Option<PathBuf>,
     /// The pod's index in its StatefulSet.
     pub(super) ordinal: u64,
     pub(super) witness: bool,
     engine: EngineKind,
     data_dir: PathBuf,
     run_dir: PathBuf,
-    socket: PathBuf,
-    secrets: PathBuf,
+    supervisor_socket: PathBuf,
+    secrets_dir: PathBuf,
     pub(super) port: u16,
     pub(super) admin_port: u16,
     subdomain: String,
@@ -59,25 +60,25 @@ pub(super) struct Environment {
     initdb_args: String,
     init_scripts: Option<PathBuf>,
     /// The mounted Secret that describes the source server of an online migration.
-    move_in: Option<PathBuf>,
+    migration_secret_dir: Option<PathBuf>,
     /// The bootstrap member's ID.
-    first_id: u64,
+    first_member_id: u64,
     /// The mounted Secret with the user's client authentication rules.
-    client_rules: Option<PathBuf>,
+    client_rules_dir: Option<PathBuf>,
     /// Whether the API refuses its token over plain HTTP from other machines.
     token_needs_tls: bool,
     /// The time from the pod's deletion to SIGKILL.
     grace_seconds: u64,
     /// kube-proxy's sync period.
-    proxies_sync_seconds: u16,
+    kube_proxy_sync_seconds: u16,
     /// See [`crate::config::Config::verify_percent`].
     verify_percent: f64,
     notifications: Vec<NotificationTarget>,
-    performance: bool,
+    performance_sampling: bool,
     /// The server binary's path in its container image.
-    command: Vec<String>,
-    /// Arguments of the server being adopted that its parameters do not cover.
-    pub(super) old_arguments: Vec<String>,
+    server_command: Vec<String>,
+    /// Command-line arguments of the server being adopted, other than its database parameters.
+    pub(super) original_server_args: Vec<String>,
     /// See [`crate::config::Config::backup`]. Set only for the archiver.
     backup: Option<Backup>,
     sidecar_backups: Option<BackupPlan>,
@@ -95,10 +96,10 @@ pub(super) struct EnvironmentError(Vec<String>);
 impl Environment {
     /// `get` looks up a variable.
     pub(super) fn read(get: &dyn Fn(&str) -> Option<String>) -> Result<Self, EnvironmentError> {
-        let mut reader = Reader { get, problems: Vec::new() };
+        let mut reader = EnvReader { lookup: get, problems: Vec::new() };
         let pod = reader.pod();
         let engine = reader.parsed(pod_env::ENGINE, None, EngineKind::Mysql);
-        let witness: bool = reader.json(WITNESS);
+        let witness: bool = reader.json(WITNESS_VARIABLE);
         let port = reader.parsed(pod_env::DB_PORT, witness.then_some("0"), 0);
         let environment = Self {
             cluster: reader.required(pod_env::CLUSTER),
@@ -107,13 +108,13 @@ impl Environment {
             repoint: reader.parsed(pod_env::REPOINT, Some("endpointSlice"), Repoint::default()),
             slice_port: reader.slice_port(port),
             state_dir: reader.path(pod_env::STATE_DIR, STATE_DIR),
-            exchange: reader.optional(pod_env::EXCHANGE_DIR).map(PathBuf::from),
+            exchange_dir: reader.optional(pod_env::EXCHANGE_DIR).map(PathBuf::from),
             engine,
             witness,
             data_dir: if witness { PathBuf::new() } else { reader.required(pod_env::DATA_DIR).into() },
             run_dir: reader.path(pod_env::RUN_DIR, "/run/regent/db"),
-            socket: reader.path(pod_env::SUPERVISOR_SOCKET, "/run/regent/supervisor.sock"),
-            secrets: reader.path(pod_env::SECRET_DIR, "/etc/regent/secret"),
+            supervisor_socket: reader.path(pod_env::SUPERVISOR_SOCKET, "/run/regent/supervisor.sock"),
+            secrets_dir: reader.path(pod_env::SECRET_DIR, "/etc/regent/secret"),
             port,
             admin_port: reader.parsed(pod_env::ADMIN_PORT, Some(&ADMIN_PORT.to_string()), 0),
             subdomain: reader.required(pod_env::SUBDOMAIN),
@@ -123,31 +124,31 @@ impl Environment {
             root_host: reader.optional(pod_env::ROOT_HOST).unwrap_or_else(|| "%".to_owned()),
             initdb_args: reader.optional(pod_env::INITDB_ARGS).unwrap_or_default(),
             init_scripts: reader.optional(pod_env::INIT_SCRIPTS).map(PathBuf::from),
-            move_in: reader.optional(pod_env::MOVE_IN).map(PathBuf::from),
-            first_id: reader.parsed(pod_env::FIRST_ID, Some("1"), 1),
-            client_rules: reader.optional(pod_env::CLIENT_RULES).map(PathBuf::from),
-            // An older controller does not set it, and does not support TLS.
+            migration_secret_dir: reader.optional(pod_env::MOVE_IN).map(PathBuf::from),
+            first_member_id: reader.parsed(pod_env::FIRST_ID, Some("1"), 1),
+            client_rules_dir: reader.optional(pod_env::CLIENT_RULES).map(PathBuf::from),
+            // Off by default, because an older controller neither sets this variable nor supports TLS.
             token_needs_tls: reader.parsed(pod_env::TOKEN_NEEDS_TLS, Some("false"), false),
             grace_seconds: reader.parsed(pod_env::GRACE_SECONDS, Some("30"), 30),
-            proxies_sync_seconds: reader.parsed(pod_env::PROXIES_SYNC_SECONDS, Some("1"), 1),
+            kube_proxy_sync_seconds: reader.parsed(pod_env::PROXIES_SYNC_SECONDS, Some("1"), 1),
             verify_percent: reader.parsed(pod_env::VERIFY_PERCENT, Some("2"), default_verify_percent()),
             notifications: reader.json(pod_env::NOTIFICATIONS),
-            performance: reader.json(pod_env::PERFORMANCE),
-            command: reader.json(pod_env::SERVER_COMMAND),
-            old_arguments: reader.json(pod_env::OLD_ARGUMENTS),
+            performance_sampling: reader.json(pod_env::PERFORMANCE),
+            server_command: reader.json(pod_env::SERVER_COMMAND),
+            original_server_args: reader.json(pod_env::OLD_ARGUMENTS),
             backup: reader.json(pod_env::BACKUP),
             sidecar_backups: reader.json(BackupPlan::VARIABLE),
         };
         if reader.problems.is_empty() { Ok(environment) } else { Err(EnvironmentError(reader.problems)) }
     }
 
-    /// The source server of an online migration, if any. Only the bootstrap member requires the Secret, because it would
-    /// otherwise create an empty database.
+    /// The source server of an online migration, if any. Only the bootstrap member requires the Secret: without it, that member
+    /// would create an empty database.
     ///
     /// # Errors
     /// This member bootstraps, and the Secret is missing or incomplete.
-    pub(super) fn move_in(&self, bootstraps: bool) -> anyhow::Result<Option<MoveIn>> {
-        let Some(dir) = &self.move_in else { return Ok(None) };
+    pub(super) fn migration_source(&self, bootstraps: bool) -> anyhow::Result<Option<MoveIn>> {
+        let Some(dir) = &self.migration_secret_dir else { return Ok(None) };
         let read = |name: &str| {
             let text = fs::read_to_string(dir.join(name)).map(|text| text.trim().to_owned());
             text.with_context(|| format!("the Secret named in regent.dev/move-in-secret is missing, or lacks the key `{name}`"))
@@ -179,13 +180,13 @@ impl Environment {
         &self.data_dir
     }
 
-    /// Adapts the paths for another container of the pod, which gets its own run directory. It mounts only its part of the
-    /// agent's directory, or all of it with the exchange directory at a separate path.
+    /// Adapts the paths for another container of the pod, which gets its own run directory. Such a container mounts either only
+    /// the shared directory in place of the agent's directory, or both at separate paths.
     pub(super) fn for_sidecar(mut self) -> std::io::Result<Self> {
-        self.exchange = self.exchange.take().filter(|dir| !dir.starts_with(&self.state_dir));
-        let dir = self.socket.with_file_name("beside");
+        self.exchange_dir = self.exchange_dir.take().filter(|dir| !dir.starts_with(&self.state_dir));
+        let dir = self.supervisor_socket.with_file_name("beside");
         fs::create_dir_all(&dir)?;
-        self.socket = dir.join("supervisor.sock");
+        self.supervisor_socket = dir.join("supervisor.sock");
         Ok(self)
     }
 }
@@ -194,7 +195,7 @@ impl Environment {
 mod tests {
     use super::*;
 
-    const VALID: [(&str, &str); 9] = [
+    const VALID_ENV: [(&str, &str); 9] = [
         ("REGENT_CLUSTER", "db"),
         ("REGENT_ENGINE", "postgres"),
         ("REGENT_DATA_DIR", "/var/lib/postgresql/data/regent/data"),
@@ -208,19 +209,19 @@ mod tests {
 
     /// Reads the valid environment with `changes`. An empty value unsets the variable.
     pub(super) fn read(changes: &[(&str, &str)]) -> Result<Environment, EnvironmentError> {
-        let mut all: BTreeMap<&str, &str> = VALID.into_iter().collect();
+        let mut all: BTreeMap<&str, &str> = VALID_ENV.into_iter().collect();
         all.extend(changes.iter().copied());
         Environment::read(&|name| all.get(name).filter(|value| !value.is_empty()).map(|value| (*value).to_owned()))
     }
 
-    fn message(changes: &[(&str, &str)]) -> String {
+    fn read_error(changes: &[(&str, &str)]) -> String {
         read(changes).expect_err("refused").to_string()
     }
 
     #[test]
     fn all_missing_variables_are_reported_at_once_with_the_remedy() {
-        let message = message(&VALID.map(|(name, _)| (name, "")));
-        for (name, _) in VALID {
+        let message = read_error(&VALID_ENV.map(|(name, _)| (name, "")));
+        for (name, _) in VALID_ENV {
             assert!(message.contains(&format!("{name} is not set")), "{name}: {message}");
         }
         assert!(message.contains("regent.dev/inject=enabled"), "{message}");
@@ -238,7 +239,7 @@ mod tests {
             ("POD_IP", "db-2", "not an IP address"),
             ("POD_NAME", "db-abcde", "StatefulSet"),
         ] {
-            let message = message(&[(name, value)]);
+            let message = read_error(&[(name, value)]);
             assert!(message.contains(name) && message.contains(expected), "{message}");
         }
     }
@@ -247,18 +248,18 @@ mod tests {
     fn bootstrap_fails_while_the_migration_secret_is_missing() {
         let dir = tempfile::tempdir().unwrap();
         let environment = read(&[("REGENT_MOVE_IN", dir.path().to_str().unwrap()), ("REGENT_FIRST_ID", "101")]).unwrap();
-        assert!(environment.move_in(true).unwrap_err().to_string().contains("`from`"));
-        assert!(environment.move_in(false).unwrap().is_none(), "it serves, and the Secret is gone");
+        assert!(environment.migration_source(true).unwrap_err().to_string().contains("`from`"));
+        assert!(environment.migration_source(false).unwrap().is_none(), "it serves, and the Secret is gone");
         for (name, text) in [("from", "old:3306\n"), ("login", "mover"), ("password", "x")] {
             std::fs::write(dir.path().join(name), text).unwrap();
         }
-        let source = environment.move_in(true).unwrap().unwrap();
+        let source = environment.migration_source(true).unwrap().unwrap();
         assert_eq!((&*source.from, source.ca_file, source.closed_by_hand), ("old:3306", None, false));
-        assert_eq!(environment.first_id, 101);
+        assert_eq!(environment.first_member_id, 101);
     }
 
     #[test]
-    fn slice_targets_the_database_port_unless_the_router_is_requested() {
+    fn endpoint_slice_targets_the_database_port_unless_the_router_is_requested() {
         let port = |value| read(&[("REGENT_SLICE_PORT", value)]).unwrap().slice_port;
         assert_eq!((port(""), port("database"), port("router")), (5432, 5432, 6001));
     }

@@ -1,5 +1,5 @@
 //! Database parameters and client authentication rules inherited from an adopted server. The adopting member keeps them in files,
-//! and new members read them from the bootstrap record.
+//! and new members read them from the cluster's ConfigMap.
 
 use std::path::Path;
 use std::time::Duration;
@@ -17,20 +17,20 @@ use super::environment::Environment;
 use crate::config::Config;
 
 /// In the agent's directory.
-const SETTINGS: &str = "server-settings.yaml";
+const SETTINGS_FILE: &str = "server-settings.yaml";
 /// The `pg_hba.conf` and `pg_ident.conf` lines, in the same directory.
-const RULES: &str = "client-rules.conf";
-const MAPS: &str = "client-maps.conf";
-const RETRY: Duration = Duration::from_secs(2);
+const RULES_FILE: &str = "client-rules.conf";
+const MAPS_FILE: &str = "client-maps.conf";
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Downloads them for a joining member, whose server might not start on cloned data without the parameters.
-pub(super) async fn fetch(environment: &Environment, access: &KubeClient) -> anyhow::Result<()> {
+/// Downloads the parameters and rules for a joining member, whose server might not start on cloned data without the parameters.
+pub(super) async fn fetch(environment: &Environment, client: &KubeClient) -> anyhow::Result<()> {
     let directory = &environment.state_dir;
-    if directory.join(SETTINGS).exists() {
+    if directory.join(SETTINGS_FILE).exists() {
         return Ok(());
     }
     loop {
-        match bootstrap::read_adopted(access, &environment.pod.namespace, &environment.cluster).await {
+        match bootstrap::read_adopted(client, &environment.pod.namespace, &environment.cluster).await {
             Ok(Some(inherited)) => return write(directory, &inherited),
             Ok(None) => return Ok(()),
             Err(error) if error.is_permanent() => {
@@ -39,47 +39,47 @@ pub(super) async fn fetch(environment: &Environment, access: &KubeClient) -> any
             }
             Err(error) => tracing::warn!(%error, "Cannot read the inherited database parameters from the API server; retrying"),
         }
-        sleep(RETRY).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
-/// Writes the parameters last, because that file marks the set as complete.
+/// Writes the parameters file last, because its presence shows that all files are complete.
 fn write(directory: &Path, inherited: &AdoptedConfig) -> anyhow::Result<()> {
-    let rules = [(RULES, &inherited.rules), (MAPS, &inherited.maps)].into_iter().filter(|(_, text)| !text.is_empty());
-    for (name, text) in rules.chain([(SETTINGS, &inherited.settings)]) {
+    let rules = [(RULES_FILE, &inherited.rules), (MAPS_FILE, &inherited.maps)].into_iter().filter(|(_, text)| !text.is_empty());
+    for (name, text) in rules.chain([(SETTINGS_FILE, &inherited.settings)]) {
         let path = directory.join(name);
         write_private(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
     }
     Ok(())
 }
 
-/// Stores them in the bootstrap record, with the adopted server's position.
+/// Stores the parameters, the rules and the adopted server's position in the cluster's ConfigMap.
 pub(super) async fn publish(
     environment: &Environment,
-    access: &KubeClient,
-    contents: &ServerPosition,
+    client: &KubeClient,
+    position: &ServerPosition,
     timeout: Duration,
 ) -> anyhow::Result<()> {
     let read = |name: &str| fs::read_to_string(environment.state_dir.join(name));
     let inherited = AdoptedConfig {
-        settings: read(SETTINGS).context("cannot read the adopted server's settings")?,
-        held: serde_json::to_string(contents)?,
-        rules: read(RULES).unwrap_or_default(),
-        maps: read(MAPS).unwrap_or_default(),
+        settings: read(SETTINGS_FILE).context("cannot read the adopted server's settings")?,
+        held: serde_json::to_string(position)?,
+        rules: read(RULES_FILE).unwrap_or_default(),
+        maps: read(MAPS_FILE).unwrap_or_default(),
     };
     while let Err(error) =
-        bootstrap::store_adopted(access, (&environment.pod.namespace, &environment.cluster), &inherited, timeout).await
+        bootstrap::store_adopted(client, (&environment.pod.namespace, &environment.cluster), &inherited, timeout).await
     {
         tracing::warn!(%error, "Cannot publish the adopted server's parameters in ConfigMap {}-regent yet", environment.cluster);
-        sleep(RETRY).await;
+        sleep(RETRY_INTERVAL).await;
     }
     Ok(())
 }
 
 /// Copies the parameters for the archiver's container. Its temporary servers need no client authentication rules.
 pub(super) fn share_with_archiver(config: &Config) {
-    let shared = config.exchange().join(SETTINGS);
-    let result = match fs::read(config.directory.join(SETTINGS)) {
+    let shared = config.exchange().join(SETTINGS_FILE);
+    let result = match fs::read(config.directory.join(SETTINGS_FILE)) {
         Ok(text) => write_shared(&shared, &text),
         Err(_) if shared.exists() => fs::remove_file(&shared),
         Err(_) => Ok(()),
@@ -93,24 +93,25 @@ pub(super) fn share_with_archiver(config: &Config) {
 pub(super) fn set_paths(config: &mut Config) {
     let (directory, engine) = (config.directory.clone(), config.engine);
     let Some(database) = &mut config.database else { return };
-    database.server_settings_file = Some(directory.join(SETTINGS));
+    database.server_settings_file = Some(directory.join(SETTINGS_FILE));
     // The user's Secret takes precedence.
     if engine == EngineKind::Postgres && database.client_rules_file.is_none() {
-        database.client_rules_file = Some(directory.join(RULES));
-        database.client_maps_file = Some(directory.join(MAPS));
+        database.client_rules_file = Some(directory.join(RULES_FILE));
+        database.client_maps_file = Some(directory.join(MAPS_FILE));
     }
 }
 
 /// Merges the inherited files into `config`, if they exist.
 pub(super) fn apply(config: &mut Config) -> anyhow::Result<()> {
     let directory = config.directory.clone();
-    if !directory.join(SETTINGS).exists() {
+    if !directory.join(SETTINGS_FILE).exists() {
         return Ok(());
     }
     set_paths(config);
     if let Some(database) = &mut config.database {
-        // Without rules, any client with a password may connect. A missing rules file would lock out all clients.
-        for (file, own) in [(&mut database.client_rules_file, RULES), (&mut database.client_maps_file, MAPS)] {
+        // Unset the path of a file that was not inherited: a missing file locks out all clients, while no rules allow any
+        // password login.
+        for (file, own) in [(&mut database.client_rules_file, RULES_FILE), (&mut database.client_maps_file, MAPS_FILE)] {
             file.take_if(|path| *path == directory.join(own) && !path.exists());
         }
     }
@@ -127,7 +128,7 @@ mod tests {
         let inherited =
             AdoptedConfig { settings: "{}\n".to_owned(), rules: "host all all all md5\n".to_owned(), ..AdoptedConfig::default() };
         write(dir.path(), &inherited).unwrap();
-        let exists = [SETTINGS, RULES, MAPS].map(|name| dir.path().join(name).exists());
+        let exists = [SETTINGS_FILE, RULES_FILE, MAPS_FILE].map(|name| dir.path().join(name).exists());
         assert_eq!(exists, [true, true, false], "no maps are no file");
     }
 }

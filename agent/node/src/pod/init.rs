@@ -1,7 +1,7 @@
 //! The init process of the agent's container. It starts the agent, and restarts it immediately if it is killed.
 //!
-//! The primary's lease expires within seconds. The kubelet takes one or two seconds to restart a container, and backs off from
-//! the second restart on: 10 s, 20 s … 5 min.
+//! The kubelet is too slow for that, because the primary's lease expires within seconds. It takes one or two seconds to restart a
+//! container, and backs off from the second restart on: 10 s, 20 s … 5 min.
 
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Child, Command, ExitCode, ExitStatus};
@@ -17,7 +17,7 @@ const MIN_UPTIME: Duration = Duration::from_secs(10);
 /// This many consecutive early deaths end the container, so that the kubelet's backoff takes over.
 const MAX_EARLY_DEATHS: u32 = 3;
 
-/// The server runs as the same user. With a shared process namespace, it could read this process's memory and files.
+/// Hides this process's memory and files from the server, which runs as the same user and may share the process namespace.
 pub(super) fn set_undumpable() {
     if let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {
         tracing::warn!(%error, "The database user can inspect this agent if the containers share a process namespace");
@@ -41,7 +41,7 @@ pub fn supervise_agent(child_flag: &str) -> anyhow::Result<ExitCode> {
 pub fn restart() -> anyhow::Result<()> {
     let processes = fs::read_dir("/proc").context("cannot list processes")?.flatten();
     let mut pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
-    // With a shared process namespace, the init process is not PID 1.
+    // Search by command line, because with a shared process namespace the init process is not PID 1.
     let init = pids.find(|pid| fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| is_init(&line)));
     let init = init.and_then(Pid::from_raw).context("no agent runs here: run this in the regent-agent container of a pod")?;
     kill_process(init, Signal::TERM).context("stop the agent")
@@ -53,7 +53,7 @@ fn is_init(command_line: &[u8]) -> bool {
     has("agent") && has("--kubernetes") && !has("--kept")
 }
 
-/// The exit code of the last agent.
+/// Restarts the agent whenever it is killed. Returns the exit code of its last run.
 async fn run(start: impl Fn() -> std::io::Result<Child>, min_uptime: Duration) -> anyhow::Result<u8> {
     // Subscribe before the first start, so that no exit is missed.
     let mut ended = signal(SignalKind::child()).context("watch for the agent's exit")?;
@@ -77,14 +77,14 @@ async fn run(start: impl Fn() -> std::io::Result<Child>, min_uptime: Duration) -
         };
         early_deaths = if started.elapsed() < min_uptime { early_deaths + 1 } else { 0 };
         if is_stopping || status.code().is_some() || early_deaths == MAX_EARLY_DEATHS {
-            return Ok(code_of(status));
+            return Ok(exit_code(status));
         }
         tracing::warn!(%status, "The agent was killed; restarting it");
     }
 }
 
 /// As in a shell, a killed process gives 128 plus the signal number.
-fn code_of(status: ExitStatus) -> u8 {
+fn exit_code(status: ExitStatus) -> u8 {
     let code = status.code().or_else(|| Some(128 + status.signal()?));
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
 }
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     /// Runs `script` with a persistent directory in `$0`. Returns the exit code and the number of starts.
-    async fn supervised(script: &str, min_uptime: Duration) -> (u8, usize) {
+    async fn run_supervised(script: &str, min_uptime: Duration) -> (u8, usize) {
         let dir = tempfile::tempdir().expect("a folder");
         let script = format!("mktemp \"$0\"/start.XXXXXX >/dev/null; {script}");
         let start = || Command::new("sh").args(["-c", &script]).arg(dir.path()).spawn();
@@ -111,11 +111,11 @@ mod tests {
     #[tokio::test]
     async fn agent_is_restarted_after_a_kill_but_not_after_an_exit() {
         let killed_once = "[ $(ls \"$0\" | wc -l) -gt 1 ] || kill -9 $$; exit 7";
-        assert_eq!(supervised(killed_once, Duration::ZERO).await, (7, 2));
+        assert_eq!(run_supervised(killed_once, Duration::ZERO).await, (7, 2));
     }
 
     #[tokio::test]
     async fn third_consecutive_early_death_ends_the_container() {
-        assert_eq!(supervised("kill -9 $$", Duration::from_secs(600)).await, (137, 3));
+        assert_eq!(run_supervised("kill -9 $$", Duration::from_secs(600)).await, (137, 3));
     }
 }

@@ -23,12 +23,12 @@ pub struct OwnershipArgs {
 }
 
 /// The binary's name in a directory.
-const NAME: &str = "regent";
+const BINARY_NAME: &str = "regent";
 
 /// Atomically copies this binary to `target`, or into it if it is a directory.
 pub fn install(target: &Path) -> anyhow::Result<PathBuf> {
     let source = std::env::current_exe().context("cannot find this binary")?;
-    let target = if target.is_dir() { target.join(NAME) } else { target.to_owned() };
+    let target = if target.is_dir() { target.join(BINARY_NAME) } else { target.to_owned() };
     copy(&source, &target).with_context(|| format!("cannot install {}", target.display()))?;
     Ok(target)
 }
@@ -50,7 +50,8 @@ pub fn create_agent_dir(path: &Path, args: OwnershipArgs) -> anyhow::Result<()> 
         ownership::take(path, "own", false)?;
     }
     let is_denied = fs::read_dir(path).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied);
-    // If Kubernetes opens up a volume's permissions, a directory whose transfer was interrupted is readable too.
+    // Also check for an interrupted ownership transfer: Kubernetes may have made that directory readable when it mounted the
+    // volume.
     if is_denied || ownership::is_incomplete(path) {
         anyhow::ensure!(
             args.share,
@@ -72,7 +73,7 @@ pub fn create_agent_dir(path: &Path, args: OwnershipArgs) -> anyhow::Result<()> 
 fn copy(source: &Path, target: &Path) -> io::Result<()> {
     regent_sys::file::replace(target, 0o755, |file| {
         io::copy(&mut fs::open(source)?, file)?;
-        // The database's container may run as another user than this one.
+        // Make it executable by all, because the database's container may run as another user.
         file.set_permissions(Permissions::from_mode(0o755))
     })
 }

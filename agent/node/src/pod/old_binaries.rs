@@ -20,8 +20,8 @@ use anyhow::{Context as _, bail, ensure};
 use regent_core::versions::Version;
 use regent_sys::fs::{self, Permissions};
 
-/// Name prefixes of the C library's parts, which work only with parts of the same build.
-const C_LIBRARY: [&str; 12] = [
+/// Name prefixes of the C library's files. They are not copied, because they work only with files of the same build.
+const C_LIBRARY_PREFIXES: [&str; 12] = [
     "ld-",
     "libanl.",
     "libc.",
@@ -37,8 +37,8 @@ const C_LIBRARY: [&str; 12] = [
 ];
 /// Marks a directory that this command filled. No other directory is cleared.
 const OWNER_MARKER: &str = ".regent-carried";
-/// The JIT compiler, which is optional and larger than everything else.
-const EXCLUDED: [&str; 2] = ["bitcode", "llvmjit"];
+/// The JIT compiler's files are not copied, because they are optional and larger than everything else.
+const JIT_PREFIXES: [&str; 2] = ["bitcode", "llvmjit"];
 
 /// Copies the binaries to `target`, replacing an earlier copy, and returns their major version. They must later run under the
 /// same path.
@@ -56,12 +56,12 @@ pub fn export(binary: &Path, target: &Path) -> anyhow::Result<u32> {
     let version = Version::of(version).with_context(|| format!("{} reports no version: {version}", config.display()))?.0;
     clear(target)?;
     for dir in [bin, lib, share].map(Path::new) {
-        copy(dir, &rebase(target, dir)).with_context(|| format!("cannot copy {}", dir.display()))?;
+        copy(dir, &path_under(target, dir)).with_context(|| format!("cannot copy {}", dir.display()))?;
     }
     copy_libraries(&[bin, lib].map(Path::new), &target.join("lib"))?;
     let wrappers = target.join("bin");
     fs::create_dir_all(&wrappers)?;
-    for entry in fs::read_dir(rebase(target, Path::new(bin)))? {
+    for entry in fs::read_dir(path_under(target, Path::new(bin)))? {
         let binary = entry?.path();
         let wrapper = wrappers.join(binary.file_name().unwrap_or_default());
         fs::write(&wrapper, wrapper_script(target, &binary)).with_context(|| format!("cannot write {}", wrapper.display()))?;
@@ -96,7 +96,7 @@ fn clear(target: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn rebase(target: &Path, path: &Path) -> PathBuf {
+fn path_under(target: &Path, path: &Path) -> PathBuf {
     target.join(path.strip_prefix("/").unwrap_or(path))
 }
 
@@ -110,7 +110,7 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
     for entry in fs::read_dir(from)? {
         let (path, name) = entry.map(|entry| (entry.path(), entry.file_name()))?;
         let Ok(meta) = fs::metadata(&path) else { continue };
-        if has_prefix(&name, &EXCLUDED) {
+        if has_prefix(&name, &JIT_PREFIXES) {
             continue;
         }
         if meta.is_dir() {
@@ -129,7 +129,7 @@ fn copy_libraries(dirs: &[&Path], to: &Path) -> anyhow::Result<()> {
         for entry in fs::read_dir(dir)?.flatten() {
             let (path, name) = (entry.path(), entry.file_name());
             let is_module = path.extension().is_none_or(|end| end == "so");
-            if !path.is_file() || !is_module || has_prefix(&name, &EXCLUDED) {
+            if !path.is_file() || !is_module || has_prefix(&name, &JIT_PREFIXES) {
                 continue;
             }
             let output = Command::new("ldd").arg(&path).output().context("cannot run ldd to list the shared libraries")?;
@@ -145,10 +145,12 @@ fn copy_libraries(dirs: &[&Path], to: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// `libxml2.so.2 => /lib/x86_64-linux-gnu/libxml2.so.2 (0x00007f…)`
+/// Returns the paths in lines like `libxml2.so.2 => /lib/libxml2.so.2 (0x00007f…)`, except those of the C library.
 fn parse_ldd(output: &str) -> impl Iterator<Item = PathBuf> {
     let paths = output.lines().filter_map(|line| line.split_once(" => ")?.1.split_whitespace().next());
-    paths.map(PathBuf::from).filter(|path| path.is_absolute() && !has_prefix(path.file_name().unwrap_or_default(), &C_LIBRARY))
+    paths
+        .map(PathBuf::from)
+        .filter(|path| path.is_absolute() && !has_prefix(path.file_name().unwrap_or_default(), &C_LIBRARY_PREFIXES))
 }
 
 /// Sets the library path for this binary only, because the newer version has libraries with the same names.
@@ -180,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_earlier_export_is_cleared() {
+    fn clear_empties_an_earlier_export_but_refuses_other_directories() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("file");
         clear(dir.path()).unwrap();

@@ -6,8 +6,8 @@
 //! ```text
 //!                                         regent-agent             regent-agent.<random>
 //!   old owner: share ── group may write     old, full
-//!   new owner: take  ── create directory    old, full                new, with the name of this one
-//!                    ── swap the names      new, names the other     old, full      atomic: locks out the old owner's agent
+//!   new owner: take  ── create directory    old, full                new, marker holds this name
+//!                    ── swap the names      new, with the marker     old, full      atomic: locks out the old owner's agent
 //!                    ── move each entry     new, full                gone
 //! ```
 //!
@@ -41,7 +41,7 @@ pub const SNAPSHOT_ID_FILE: &str = "copied";
 
 /// Errors which prove that the swap did not happen. NFS, CephFS, CIFS and ZFS before 2.2 cannot swap directories. Other file
 /// systems may refuse this user, or be full.
-const SWAP_REFUSALS: [Errno; 7] =
+const SWAP_REFUSED_ERRORS: [Errno; 7] =
     [Errno::INVAL, Errno::NOSYS, Errno::OPNOTSUPP, Errno::PERM, Errno::ACCESS, Errno::NOSPC, Errno::DQUOT];
 
 const SHARED_WARNING: &str = "on this volume the database's user keeps access to the agent's directory";
@@ -86,19 +86,19 @@ pub fn take(dir: &Path, opt_out: &str, or_share: bool) -> anyhow::Result<()> {
             dir.display()
         )
     };
-    complete(dir).with_context(context)?;
+    finish_transfer(dir).with_context(context)?;
     if fs::metadata(dir).with_context(context)?.uid() == own_uid() {
         return Ok(());
     }
     check_access(dir).with_context(context)?;
-    if let Err(error) = replace(dir) {
-        if or_share && Errno::from_io_error(&error).is_some_and(|error| SWAP_REFUSALS.contains(&error)) {
+    if let Err(error) = swap_in_new_dir(dir) {
+        if or_share && Errno::from_io_error(&error).is_some_and(|error| SWAP_REFUSED_ERRORS.contains(&error)) {
             eprintln!("regent: {SHARED_WARNING}, and the agent shares {} with it ({error})", dir.display());
             return Ok(());
         }
         return Err(error).context("this volume cannot swap it for a new directory").with_context(context);
     }
-    complete(dir).with_context(context)
+    finish_transfer(dir).with_context(context)
 }
 
 /// The warning to show if [`take`] left the directory owned by the database user. The check runs only once.
@@ -111,8 +111,8 @@ pub fn warning(home: &Path) -> Option<String> {
     is_shared.then(|| format!("{SHARED_WARNING}; regent.dev/agent-user: database silences this warning"))
 }
 
-/// Swaps `dir` for a new directory that this user owns, and that names the old one.
-fn replace(dir: &Path) -> io::Result<()> {
+/// Atomically swaps `dir` for a new directory that this user owns. A marker file in it names the old directory.
+fn swap_in_new_dir(dir: &Path) -> io::Result<()> {
     let name = format!("regent-agent.{:016x}", crate::random::number());
     let new = dir.with_file_name(&name);
     let swap = || fs::rename_with(&new, dir, RenameFlags::EXCHANGE);
@@ -141,7 +141,7 @@ pub(crate) fn is_incomplete(dir: &Path) -> bool {
 }
 
 /// Moves any remaining entries into `dir`.
-fn complete(dir: &Path) -> io::Result<()> {
+fn finish_transfer(dir: &Path) -> io::Result<()> {
     let marker = dir.join(PENDING_FILE);
     let name = match exchange::read(&marker) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
@@ -161,12 +161,12 @@ fn complete(dir: &Path) -> io::Result<()> {
     fs::remove_file(marker)
 }
 
-/// Removes the source cluster's agent directory from a copied volume. This user owns it, so the process that recreated `dir`
-/// could not.
-pub fn remove_foreign(dir: &Path) {
+/// Removes the source cluster's agent directory from a copied volume. The process that recreated `dir` could not, because this
+/// user owns it.
+pub fn remove_source_dir(dir: &Path) {
     let Ok(id) = exchange::read(&dir.join(SNAPSHOT_ID_FILE)) else { return };
     let id = String::from_utf8_lossy(&id).into_owned();
-    // The ID is untrusted, because another user wrote it.
+    // Validate the ID before using it in a path, because another user wrote it.
     if id.is_empty() || !id.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '-') {
         return;
     }
@@ -178,7 +178,7 @@ pub fn remove_foreign(dir: &Path) {
     }
 }
 
-/// Makes `dir` private if this user owns it. Kubernetes opens all files when it assigns a volume to the pod's group.
+/// Makes `dir` private if this user owns it. Kubernetes grants the pod's group access to all files when it mounts the volume.
 pub fn make_private(dir: &Path) -> io::Result<()> {
     let metadata = fs::metadata(dir)?;
     if metadata.uid() == own_uid() && metadata.mode() & 0o077 != 0 {
@@ -198,7 +198,7 @@ fn check_access(path: &Path) -> io::Result<()> {
     access(path, required).map_err(|error| {
         io::Error::new(ErrorKind::PermissionDenied, format!("this user cannot access {}: {error}", path.display()))
     })?;
-    // The archiver already writes shared files to the exchange directory.
+    // Skip the contents of the directory shared with the archiver, which already writes its files with shared access.
     if metadata.is_dir() && !path.ends_with(exchange::FOLDER) {
         fs::read_dir(path)?.try_for_each(|entry| check_access(&entry?.path()))?;
     }
@@ -248,7 +248,7 @@ mod tests {
         }
         for (id, remaining) in [("/../data", 4), ("0a-1b", 3), ("0a-1b", 3)] {
             fs::write(at("regent-agent/copied"), id).unwrap();
-            remove_foreign(&at("regent-agent"));
+            remove_source_dir(&at("regent-agent"));
             assert_eq!(fs::read_dir(volume.path()).unwrap().count(), remaining, "{id}");
         }
     }

@@ -1,5 +1,5 @@
-//! Support for containers that run next to the agent with the server binaries. They share the agent's configuration, and check
-//! the bootstrap record before they bootstrap.
+//! Support for the pod's other containers that have the server binaries. They use the agent's configuration. Before they
+//! bootstrap a cluster, they check the bootstrap record in its ConfigMap.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -18,10 +18,10 @@ use super::{API_TIMEOUT, bootstrap, check_namespace, inherited, ownership};
 use crate::config::Config;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Runs from the bootstrap claim to the end of the adoption, which starts and stops a server.
+/// Maximum wait from the bootstrap claim to the end of the adoption, which starts and stops a server.
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(300);
 /// Suffix of the marker that an interrupted restore leaves next to the data directory.
-const UNFINISHED: &str = ".unfinished";
+const UNFINISHED_SUFFIX: &str = ".unfinished";
 
 /// The member's configuration, including the server binary and the backup repository.
 pub fn settings() -> anyhow::Result<Config> {
@@ -30,7 +30,8 @@ pub fn settings() -> anyhow::Result<Config> {
     Ok(config)
 }
 
-/// Like [`settings`], without loading the adopted server's parameters. An adoption writes them, or no longer needs them.
+/// Like [`settings`], without loading the adopted server's parameters. An adoption has yet to write them, and its rollback drops
+/// them.
 pub(crate) fn adoption_settings() -> anyhow::Result<Config> {
     let mut config = base_config()?;
     inherited::set_paths(&mut config);
@@ -40,13 +41,13 @@ pub(crate) fn adoption_settings() -> anyhow::Result<Config> {
 fn base_config() -> anyhow::Result<Config> {
     let environment = read_env()?.for_sidecar().context("cannot create a directory for passwords")?;
     let passwords = environment.password_files()?;
-    // Configured as the bootstrap member, because only that one restores. For a backup's server it makes no difference.
+    // Configure this as the bootstrap member, because only that member restores. Backups are unaffected.
     let namespace = environment.pod.namespace.clone();
-    let source = environment.move_in(false)?;
+    let source = environment.migration_source(false)?;
     let mut config = environment.config(true, passwords);
     config.move_in = source;
     if let Some(backup) = &mut config.backup {
-        // Clusters in different namespaces may have the same name.
+        // Append the namespace, because clusters in different namespaces may have the same name.
         backup.store = format!("{}/{namespace}", backup.store.trim_end_matches('/'));
         if let Some(directory) = backup.store.strip_prefix("file://") {
             fs::create_dir_all(directory).with_context(|| format!("backup.store: cannot create {directory}"))?;
@@ -78,8 +79,8 @@ pub async fn needs_bootstrap() -> anyhow::Result<bool> {
     if has_data(environment.data_dir())? {
         return Ok(false);
     }
-    let access = KubeClient::open(Source::InCluster, API_TIMEOUT)?;
-    bootstrap::should_bootstrap(&environment, &access).await
+    let client = KubeClient::open(Source::InCluster, API_TIMEOUT)?;
+    bootstrap::should_bootstrap(&environment, &client).await
 }
 
 /// Whether this pod's member belongs to a cluster, regardless of the state of its data.
@@ -94,7 +95,7 @@ pub fn is_first_pod() -> anyhow::Result<bool> {
 
 /// The server's arguments before the adoption, if its configuration files do not cover them.
 pub fn old_arguments() -> anyhow::Result<Vec<String>> {
-    Ok(read_env()?.old_arguments)
+    Ok(read_env()?.original_server_args)
 }
 
 /// Also false if the controller has not created the bootstrap record yet.
@@ -103,8 +104,8 @@ pub fn old_arguments() -> anyhow::Result<Vec<String>> {
 /// The API server does not answer.
 pub async fn is_bootstrapped() -> anyhow::Result<bool> {
     let environment = read_env()?;
-    let access = KubeClient::open(Source::InCluster, API_TIMEOUT)?;
-    match regent_kube::bootstrap::is_bootstrapped(&access, &environment.pod.namespace, &environment.cluster).await {
+    let client = KubeClient::open(Source::InCluster, API_TIMEOUT)?;
+    match regent_kube::bootstrap::is_bootstrapped(&client, &environment.pod.namespace, &environment.cluster).await {
         Ok(bootstrapped) => Ok(bootstrapped),
         Err(ApiError::NotFound) => Ok(false),
         Err(error) => Err(error).context("cannot determine whether the cluster is already bootstrapped"),
@@ -126,18 +127,18 @@ pub fn share_state_dir() -> anyhow::Result<()> {
 pub async fn claim_bootstrap() -> anyhow::Result<bool> {
     let environment = read_env()?;
     check_namespace(&environment.state_dir, &environment.pod.namespace)?;
-    let access = KubeClient::open(Source::InCluster, API_TIMEOUT)?;
-    bootstrap::should_bootstrap(&environment, &access).await
+    let client = KubeClient::open(Source::InCluster, API_TIMEOUT)?;
+    bootstrap::should_bootstrap(&environment, &client).await
 }
 
 /// Waits until the adopted server's parameters are published. A cluster bootstrapped without an adoption has none.
 pub async fn await_inherited() -> anyhow::Result<()> {
     let environment = read_env()?;
-    let access = KubeClient::open(Source::InCluster, API_TIMEOUT)?;
+    let client = KubeClient::open(Source::InCluster, API_TIMEOUT)?;
     let (namespace, cluster) = (&environment.pod.namespace, &environment.cluster);
     let mut bootstrapped_at: Option<Instant> = None;
     while bootstrapped_at.is_none_or(|since| since.elapsed() < ADOPTION_TIMEOUT) {
-        match regent_kube::bootstrap::read_adopted(&access, namespace, cluster).await {
+        match regent_kube::bootstrap::read_adopted(&client, namespace, cluster).await {
             Ok(Some(_)) => return Ok(()),
             Ok(None) if is_bootstrapped().await.unwrap_or(false) => _ = bootstrapped_at.get_or_insert_with(Instant::now),
             Ok(None) | Err(ApiError::NotFound) => {}
@@ -151,8 +152,8 @@ pub async fn await_inherited() -> anyhow::Result<()> {
 
 /// Publishes the adopted server's parameters and position for the members that join later.
 pub async fn share_inherited(position: &ServerPosition) -> anyhow::Result<()> {
-    let access = KubeClient::open(Source::InCluster, API_TIMEOUT)?;
-    inherited::publish(&read_env()?, &access, position, API_TIMEOUT).await
+    let client = KubeClient::open(Source::InCluster, API_TIMEOUT)?;
+    inherited::publish(&read_env()?, &client, position, API_TIMEOUT).await
 }
 
 /// The adopted server's position. Empty if there was no adoption, or an older agent ran it.
@@ -161,9 +162,9 @@ pub async fn share_inherited(position: &ServerPosition) -> anyhow::Result<()> {
 /// The API server does not answer.
 pub async fn adopted_position() -> anyhow::Result<ServerPosition> {
     let environment = read_env()?;
-    let access = KubeClient::open(Source::InCluster, API_TIMEOUT)?;
-    let legacy = regent_kube::bootstrap::read_adopted(&access, &environment.pod.namespace, &environment.cluster).await;
-    let json = legacy.context("the adopted server's position is unknown")?.unwrap_or_default().held;
+    let client = KubeClient::open(Source::InCluster, API_TIMEOUT)?;
+    let adopted = regent_kube::bootstrap::read_adopted(&client, &environment.pod.namespace, &environment.cluster).await;
+    let json = adopted.context("the adopted server's position is unknown")?.unwrap_or_default().held;
     if json.is_empty() {
         Ok(ServerPosition::default())
     } else {
@@ -176,7 +177,7 @@ pub async fn record_event(event: PodEvent) {
     let Ok(environment) = read_env() else { return };
     let pod: &Pod = &environment.pod;
     let result = match KubeClient::open(Source::InCluster, API_TIMEOUT) {
-        Ok(access) => send_event(&access, pod, &event).await.map_err(|error| error.to_string()),
+        Ok(client) => send_event(&client, pod, &event).await.map_err(|error| error.to_string()),
         Err(error) => Err(error.to_string()),
     };
     if let Err(error) = result {
@@ -190,7 +191,7 @@ fn read_env() -> anyhow::Result<Environment> {
 
 fn has_data(data: &Path) -> std::io::Result<bool> {
     let mut unfinished = data.as_os_str().to_owned();
-    unfinished.push(UNFINISHED);
+    unfinished.push(UNFINISHED_SUFFIX);
     match fs::read_dir(data) {
         Ok(mut entries) => Ok(entries.next().is_some() && !PathBuf::from(unfinished).exists()),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),

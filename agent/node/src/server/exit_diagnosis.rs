@@ -4,15 +4,15 @@ pub use crate::compat::server_exit_diagnosis::*;
 use regent_core::Reason;
 use regent_core::versions::DATA_TOO_NEW;
 
-/// PostgreSQL reports a port in use on a `LOG` line, before the `FATAL` one.
+/// Includes "could not bind", because PostgreSQL reports a port in use on a `LOG` line, before the `FATAL` one.
 const ERROR_MARKERS: [&str; 4] = ["[ERROR]", "FATAL: ", "PANIC: ", "could not bind"];
 
 /// Errors that give no cause: they only announce the abort, or were sent to a client.
-const NOISE: [&str; 2] = ["Aborting", "the database system is"];
+const UNINFORMATIVE_ERRORS: [&str; 2] = ["Aborting", "the database system is"];
 
-/// Messages for a data directory that was emptied but contains some files. Only files in the data directory itself count, because
-/// another volume may merely be unmounted.
-const MISSING_DATA: [&[&str]; 5] = [
+/// Messages about essential files missing from a non-empty data directory. Files elsewhere do not count: their volume may merely
+/// be unmounted.
+const MISSING_DATA_MESSAGES: [&[&str]; 5] = [
     &["is not a valid data directory", "PG_VERSION\" is missing"],
     &["could not find the database system", "global/pg_control"],
     &["File ./ibdata1: 'open' returned OS error 71"],
@@ -21,19 +21,20 @@ const MISSING_DATA: [&[&str]; 5] = [
 ];
 
 /// MySQL's messages for data written by a newer version. MariaDB starts on such data.
-const DOWNGRADE: [&str; 2] = ["Invalid MySQL server downgrade", "Cannot boot server version"];
+const DOWNGRADE_MESSAGES: [&str; 2] = ["Invalid MySQL server downgrade", "Cannot boot server version"];
 
 /// The cause to show to operators. If the server failed while `starting`, this is its first error. Otherwise it is the last line,
 /// because earlier errors may be unrelated to the exit.
 pub fn explain(tail: &str, starting: bool, ports: &str) -> String {
     let mut lines = tail.lines().map(str::trim).filter(|line| !line.is_empty());
     let has = |line: &str, markers: &[&str]| markers.iter().any(|marker| line.contains(marker));
-    let cause = starting.then(|| lines.clone().find(|line| has(line, &ERROR_MARKERS) && !has(line, &NOISE))).flatten();
+    let cause =
+        starting.then(|| lines.clone().find(|line| has(line, &ERROR_MARKERS) && !has(line, &UNINFORMATIVE_ERRORS))).flatten();
     match cause {
         Some(cause) if cause.contains("Address already in use") => {
             format!("{cause}; stop the process that listens on {ports}, or choose another `database.port`")
         }
-        // PostgreSQL lists the invalid configuration lines earlier, at `LOG` level.
+        // PostgreSQL lists the invalid configuration lines earlier, at `LOG` level, so append those lines.
         Some(cause) if cause.ends_with("contains errors") => {
             let details = lines.filter_map(|line| Some(line.split_once("LOG: ")?.1.trim()));
             [cause].into_iter().chain(details).collect::<Vec<_>>().join("; ")
@@ -50,10 +51,10 @@ pub fn unusable(tail: &str) -> Option<(String, bool)> {
     if has_all(&["prepared transactions!", "--tc-heuristic-recover"]) {
         return Some(("it has prepared transactions and no binlog to resolve them".to_owned(), false));
     }
-    if DOWNGRADE.iter().any(|markers| tail.contains(markers)) {
+    if DOWNGRADE_MESSAGES.iter().any(|markers| tail.contains(markers)) {
         return Some((Reason::DataTooNew.tag(DATA_TOO_NEW), true));
     }
-    let emptied = MISSING_DATA.iter().any(|markers| has_all(markers));
+    let emptied = MISSING_DATA_MESSAGES.iter().any(|markers| has_all(markers));
     emptied.then(|| ("files of the database are missing from the data directory".to_owned(), false))
 }
 

@@ -48,7 +48,7 @@ pub struct SupervisorLink {
 /// Supervisor events, delivered in order.
 #[derive(Clone, Debug, PartialEq)]
 pub enum LinkEvent {
-    /// Connected or reconnected. `running`, `last_exit` and `nonce` show what happened in between.
+    /// Connected or reconnected. `running`, `last_exit` and `nonce` show what happened while there was no connection.
     Connected(Hello),
     /// The connection broke. Pending requests have already failed with [`LinkError::OutcomeUnknown`].
     Lost,
@@ -92,7 +92,7 @@ struct QueuedRequest {
     reply_tx: oneshot::Sender<Result<RpcReply, LinkError>>,
 }
 
-struct Task {
+struct ConnectionTask {
     path: PathBuf,
     requests: mpsc::Receiver<QueuedRequest>,
     events: mpsc::Sender<LinkEvent>,
@@ -119,7 +119,7 @@ impl SupervisorLink {
     pub fn connect(path: &Path) -> (Self, mpsc::Receiver<LinkEvent>) {
         let (requests, incoming) = mpsc::channel(REQUEST_QUEUE_LEN);
         let (events, receiver) = mpsc::channel(EVENT_QUEUE_LEN);
-        let task = Task { path: path.to_path_buf(), requests: incoming, events, next_id: 1, exit_requested: false };
+        let task = ConnectionTask { path: path.to_path_buf(), requests: incoming, events, next_id: 1, exit_requested: false };
         tokio::spawn(task.run());
         (Self { requests, progress: watch::Sender::default() }, receiver)
     }
@@ -142,7 +142,7 @@ impl SupervisorLink {
         }
     }
 
-    /// Subscribes to what engines report through [`Host::progress`].
+    /// Subscribes to what engines report through [`Host::report_progress`].
     #[must_use]
     pub fn progress_of_jobs(&self) -> watch::Receiver<Progress> {
         self.progress.subscribe()
@@ -151,7 +151,7 @@ impl SupervisorLink {
 
 #[async_trait]
 impl Host for SupervisorLink {
-    async fn ask(&self, rpc: Rpc, deadline: Duration) -> Result<RpcReply, EngineError> {
+    async fn call_supervisor(&self, rpc: Rpc, deadline: Duration) -> Result<RpcReply, EngineError> {
         Self::request(self, rpc, deadline).await.map_err(|error| {
             let fault = match &error {
                 LinkError::Refused(refusal) => fault_of(refusal.kind),
@@ -162,7 +162,7 @@ impl Host for SupervisorLink {
         })
     }
 
-    fn progress(&self, fraction: f64, step: &str) {
+    fn report_progress(&self, fraction: f64, step: &str) {
         self.progress.send_replace(Progress { share: fraction.clamp(0.0, 1.0), what: step.to_owned() });
     }
 }
@@ -177,7 +177,7 @@ fn fault_of(kind: RefusalKind) -> Fault {
     }
 }
 
-impl Task {
+impl ConnectionTask {
     async fn run(mut self) {
         let mut pause = BACKOFF.0;
         loop {
@@ -185,7 +185,7 @@ impl Task {
                 Ok(opened) => opened,
                 Err(error) => {
                     debug!(path = %self.path.display(), %error, "no supervisor yet");
-                    if !self.refuse_for(pause).await {
+                    if !self.refuse_requests_for(pause).await {
                         return;
                     }
                     pause = (pause * 2).min(BACKOFF.1);
@@ -206,15 +206,15 @@ impl Task {
                 CloseReason::Broken(reason) => warn!(reason, "lost the connection to the supervisor"),
                 CloseReason::LinkDropped => return,
             }
-            // A supervisor that accepts and drops at once must not make us spin.
-            if self.events.send(LinkEvent::Lost).await.is_err() || !self.refuse_for(BACKOFF.0).await {
+            // Pause before reconnecting, to avoid a busy loop if the supervisor accepts and closes at once.
+            if self.events.send(LinkEvent::Lost).await.is_err() || !self.refuse_requests_for(BACKOFF.0).await {
                 return;
             }
         }
     }
 
     /// Refuses requests for `pause`. Returns `false` if the link was dropped.
-    async fn refuse_for(&mut self, pause: Duration) -> bool {
+    async fn refuse_requests_for(&mut self, pause: Duration) -> bool {
         let until = sleep(pause);
         tokio::pin!(until);
         loop {
@@ -259,7 +259,7 @@ impl Task {
     async fn dispatch(&self, event: Event, connection: &mut Connection) -> Result<(), mpsc::error::SendError<LinkEvent>> {
         match event {
             Event::Reply { id, result } => {
-                // The caller may have timed out.
+                // Drop the reply if the caller has already timed out.
                 if let Some(reply_tx) = connection.pending.remove(&id) {
                     let _ = reply_tx.send(result.map_err(LinkError::Refused));
                 }
@@ -271,7 +271,8 @@ impl Task {
             }
             Event::Dying { .. } => self.events.send(LinkEvent::Dying).await,
             Event::Exited(exited) => self.events.send(LinkEvent::Exited(exited)).await,
-            // The supervisor repeats it after each `Hello`, which the console's reads send too.
+            // Report a shutdown request only once. The supervisor repeats it after each `Hello`, which the console's status reads
+            // also send.
             Event::ShutdownRequested if std::mem::replace(&mut connection.is_shutting_down, true) => Ok(()),
             Event::ShutdownRequested => self.events.send(LinkEvent::ShutdownRequested).await,
         }

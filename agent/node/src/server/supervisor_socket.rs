@@ -41,7 +41,7 @@ pub(crate) fn token(path: &Path) -> String {
 async fn open(path: &Path) -> std::io::Result<UnixStream> {
     if let Some(name) = abstract_name(path) {
         match UnixStream::connect(&name).await {
-            // An older supervisor, or one outside a container.
+            // Fall back to the socket file: an older supervisor, or one outside a container, has no abstract socket.
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => {}
             connected => return connected,
         }

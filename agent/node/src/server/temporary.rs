@@ -40,7 +40,7 @@ use crate::config::{Config, Database};
 use crate::ports::Port;
 use crate::setup::engine_of;
 
-/// The supervisor may have to wait for its predecessor to exit.
+/// Allows for a new supervisor waiting until the previous supervisor of the data directory has exited.
 const SUPERVISOR_TIMEOUT: Duration = Duration::from_secs(30);
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 /// Includes crash recovery.
@@ -60,7 +60,7 @@ pub struct TemporaryServer {
     host: IsolatedHost,
     link_status: watch::Receiver<SupervisorStatus>,
     /// The supervisor's run number of the current server process.
-    run: AtomicU64,
+    run_number: AtomicU64,
     supervisor: Supervisor,
     _ports: [Port; 2],
 }
@@ -69,7 +69,7 @@ pub struct TemporaryServer {
 struct Supervisor {
     child: Child,
     run_dir: PathBuf,
-    tail: Arc<Mutex<VecDeque<String>>>,
+    output_tail: Arc<Mutex<VecDeque<String>>>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -94,13 +94,14 @@ impl TemporaryServer {
         );
         let run_dir = run_dir(database, name);
         let mut settings = config.engine_config(me).map_err(|message| anyhow!(message))?.context("no database server")?;
-        // Files outside the data directory belong to the member's live server.
+        // Drop parameters that point outside the data directory, unless this is the member's own data. Those files belong to its
+        // live server.
         let is_own = |name: &str| {
             data_dir == database.data_dir && (regent_engine::relocates_data(name) || canonical_name(name) == "innodb_directories")
         };
         settings.server_settings.retain(|(name, _)| is_own(name) || !regent_engine::is_external_path(config.engine, name));
         settings.data_dir = data_dir.to_owned();
-        // Only this process connects.
+        // No client authentication rules are needed, because only this process connects.
         settings.client_rules = None;
         settings.run_dir.clone_from(&run_dir);
         "127.0.0.1".clone_into(&mut settings.listen);
@@ -135,13 +136,13 @@ impl TemporaryServer {
             engine,
             host: IsolatedHost { link, isolation },
             link_status: status,
-            run: AtomicU64::new(0),
+            run_number: AtomicU64::new(0),
             supervisor,
             _ports: ports,
         })
     }
 
-    /// Disables the isolation, which is only meant for copies.
+    /// Disables the sandbox that confines a temporary server, which is only meant for copies of the data.
     pub fn on_original_data(mut self) -> Self {
         self.host.isolation = None;
         self
@@ -172,12 +173,12 @@ impl TemporaryServer {
     /// The server exited, or refuses the agent's account.
     pub async fn start(&self) -> Result<Status, EngineError> {
         self.engine.prepare_start(&self.host).await?;
-        let first = self.engine.start();
+        let first = self.engine.start_request();
         match self.start_with(first.clone()).await {
             Ok(status) => Ok(status),
             Err(error) => {
-                // The output of the failed start may have changed the start options.
-                let next = self.engine.start();
+                // Retry once if the engine has changed the start options in response to the failed start's output.
+                let next = self.engine.start_request();
                 if next == first { Err(error) } else { self.start_with(next).await }
             }
         }
@@ -189,7 +190,7 @@ impl TemporaryServer {
     /// As [`TemporaryServer::start`].
     pub async fn start_with_all_settings(&self) -> Result<Status, EngineError> {
         self.engine.prepare_start(&self.host).await?;
-        self.start_with(self.engine.start()).await
+        self.start_with(self.engine.start_request()).await
     }
 
     /// Starts the server and resets its passwords to the configured ones. See [`Engine::renew`].
@@ -199,7 +200,7 @@ impl TemporaryServer {
     pub async fn start_renewed(&self, renewal: PasswordReset) -> Result<Status, EngineError> {
         let status = self.start_with(renewal.start).await?;
         if !renewal.after.is_empty() {
-            self.host().ask(Rpc::Write { files: renewal.after }, RPC_TIMEOUT).await?;
+            self.host().call_supervisor(Rpc::Write { files: renewal.after }, RPC_TIMEOUT).await?;
         }
         Ok(status)
     }
@@ -226,9 +227,9 @@ impl TemporaryServer {
 
     /// Starts the server without waiting for it.
     pub(crate) async fn launch(&self, start: Start) -> Result<(), EngineError> {
-        let started = self.host().ask(Rpc::Start(start), SUPERVISOR_TIMEOUT).await?;
+        let started = self.host().call_supervisor(Rpc::Start(start), SUPERVISOR_TIMEOUT).await?;
         if let RpcReply::Started { run, .. } = started {
-            self.run.store(run, Ordering::Relaxed);
+            self.run_number.store(run, Ordering::Relaxed);
         }
         Ok(())
     }
@@ -236,10 +237,10 @@ impl TemporaryServer {
     /// Fails with the cause if the server has exited.
     pub fn check_running(&self) -> Result<(), EngineError> {
         let status = self.link_status.borrow().clone();
-        match status.last_exit.filter(|exited| exited.run == self.run.load(Ordering::Relaxed)) {
+        match status.last_exit.filter(|exited| exited.run == self.run_number.load(Ordering::Relaxed)) {
             Some(exited) => {
                 if let Some(recovery) = self.engine.wal_recovery() {
-                    recovery.heed(&exited.tail);
+                    recovery.record_start_failure(&exited.tail);
                 }
                 let exit = match (exited.code, exited.signal) {
                     (_, Some(signal)) => format!("the server was killed by signal {signal}"),
@@ -260,11 +261,12 @@ impl TemporaryServer {
     pub async fn stop(&self) -> Result<(), EngineError> {
         let mode = self.engine.stop_mode();
         let kill_after_ms = u64::try_from(STOP_TIMEOUT.as_millis()).unwrap_or(u64::MAX);
-        let mut stopped = pin!(self.host().ask(Rpc::Stop { how: mode, kill_after_ms }, STOP_TIMEOUT + SUPERVISOR_TIMEOUT));
+        let mut stopped =
+            pin!(self.host().call_supervisor(Rpc::Stop { how: mode, kill_after_ms }, STOP_TIMEOUT + SUPERVISOR_TIMEOUT));
         let reply = loop {
             match timeout(DISCONNECT_INTERVAL, &mut stopped).await {
                 Ok(reply) => break reply,
-                // A server that shuts down waits for its clients, the agent included.
+                // Close this process's connections, because a server that shuts down waits for all its clients.
                 Err(_) => self.engine.disconnect(),
             }
         };
@@ -282,7 +284,7 @@ impl TemporaryServer {
     /// As [`TemporaryServer::stop`].
     pub async fn close(mut self) -> Result<(), EngineError> {
         self.stop().await?;
-        let _reply = self.host.ask(Rpc::Exit, RPC_TIMEOUT).await;
+        let _reply = self.host.call_supervisor(Rpc::Exit, RPC_TIMEOUT).await;
         let deadline = Instant::now() + RPC_TIMEOUT;
         while matches!(self.supervisor.child.try_wait(), Ok(None)) && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
@@ -300,14 +302,14 @@ impl Supervisor {
             let tail = Arc::clone(&tail);
             std::thread::Builder::new().name("private".to_owned()).spawn(move || collect_output(output, &tail))?;
         }
-        Ok(Self { child, run_dir, tail })
+        Ok(Self { child, run_dir, output_tail: tail })
     }
 
     async fn await_connected(&mut self, mut link_status: watch::Receiver<SupervisorStatus>) -> anyhow::Result<()> {
         let deadline = Instant::now() + SUPERVISOR_TIMEOUT;
         while !link_status.borrow_and_update().connected {
             if let Some(status) = self.child.try_wait()? {
-                // Its last output may not have been read yet.
+                // Give the reader thread time to collect the supervisor's last output.
                 sleep(POLL_INTERVAL).await;
                 bail!("the supervisor exited ({status}): {}", self.last_line());
             }
@@ -318,7 +320,7 @@ impl Supervisor {
     }
 
     fn last_line(&self) -> String {
-        let tail = self.tail.lock().unwrap_or_else(PoisonError::into_inner);
+        let tail = self.output_tail.lock().unwrap_or_else(PoisonError::into_inner);
         tail.back().map(|line| line.trim_start_matches("regent-supervisor: ").to_owned()).unwrap_or_default()
     }
 }

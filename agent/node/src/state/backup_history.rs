@@ -1,4 +1,5 @@
-//! The backup history that this member writes to. It follows from the cluster's ID, unless the history has forked.
+//! The backup history that this member writes to. Its ID derives from the cluster ID, unless the history has forked because a
+//! copy of the cluster wrote to it too.
 
 use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
@@ -10,17 +11,17 @@ use regent_sys::fs::Permissions;
 
 use super::exchange;
 
-/// In the exchange directory: one fork ID on each line, the newest last. An undone restore returns to an earlier one.
+/// In the directory shared with the archiver: one fork ID per line, the newest last. A rolled-back restore needs the earlier IDs.
 const FILE: &str = "backup-forks";
 
-/// The ID of the history of this data incarnation. Blocks.
+/// The current history ID. `incarnation` numbers the cluster's data, and changes with each in-place restore. Blocking I/O.
 pub fn current(directory: &Path, cluster_id: &str, incarnation: u64) -> String {
     let root = history_id(cluster_id, incarnation);
     read(directory).lines().rfind(|id| fork::is_fork_of(id, &root)).map_or_else(|| root.clone(), str::to_owned)
 }
 
 /// Makes a fork the current history. Blocks.
-pub fn enter(directory: &Path, fork: &str) -> io::Result<()> {
+pub fn switch_to_fork(directory: &Path, fork: &str) -> io::Result<()> {
     let all = format!("{}{fork}\n", read(directory));
     replace(&directory.join(FILE), 0o640, |file| {
         file.set_permissions(Permissions::from_mode(0o644))?;

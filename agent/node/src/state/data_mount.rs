@@ -38,9 +38,9 @@ impl DataMount {
         Some(Reason::VolumeNotMounted.tag(format!("{cause}: mount it and restart the supervisor. {hint}")))
     }
 
-    /// Records the present mount point, unless one is known.
-    pub fn remember(&self) {
-        if let (Ok(None), Ok(current)) = (self.read(), self.current()) {
+    /// Records the current mount point, unless one is already recorded.
+    pub fn record_if_missing(&self) {
+        if let (Ok(None), Ok(current)) = (self.read(), self.current_mount_point()) {
             self.write(current, None);
         }
     }
@@ -48,11 +48,11 @@ impl DataMount {
     fn check(&self, supervisor: Option<u64>) -> io::Result<Option<String>> {
         let Some(stored) = self.read()? else {
             if supervisor.is_some() {
-                self.remember();
+                self.record_if_missing();
             }
             return Ok(None);
         };
-        let current = self.current()?;
+        let current = self.current_mount_point()?;
         let was_refused = supervisor.is_some() && supervisor == stored.refused_supervisor;
         let cause = match current.starts_with(&stored.mount_point) {
             false => Some("is not mounted"),
@@ -66,14 +66,14 @@ impl DataMount {
         Ok(cause.map(|cause| format!("the data volume {} {cause}", stored.mount_point.display())))
     }
 
-    fn current(&self) -> io::Result<PathBuf> {
+    fn current_mount_point(&self) -> io::Result<PathBuf> {
         // The directory may be missing, or inaccessible to the agent's user. Symbolic links are resolved as far as possible.
         let resolve = |ancestor: &Path| Some(fs::canonicalize(ancestor).ok()?.join(self.data_dir.strip_prefix(ancestor).ok()?));
         let path = self.data_dir.ancestors().find_map(resolve).unwrap_or_else(|| self.data_dir.clone());
         Ok(mounts::mount_point(&String::from_utf8_lossy(&fs::read("/proc/self/mountinfo")?), &path))
     }
 
-    /// Another `data_dir` in the configuration is a deliberate move.
+    /// Ignores a record for a different `data_dir`, because a changed configuration means that the data were moved deliberately.
     fn read(&self) -> io::Result<Option<MountRecord>> {
         match fs::read(&self.file) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

@@ -1,4 +1,5 @@
-//! The file by which the archiver passes the repository's newest disposal records to the agent's journal.
+//! The file by which the archiver passes its newest disposal records (deletions of backups past the maximum age) to the agent's
+//! journal.
 
 use std::io;
 use std::path::Path;

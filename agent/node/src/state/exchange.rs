@@ -18,11 +18,11 @@ const LEGACY_FILES: [&str; 3] = ["backup.json", "restore-wish.json", "restore-to
 pub const PROGRESS_FILE: &str = "restore-step.json";
 const MAX_FILE_BYTES: u64 = 16 << 20;
 
-/// Creates the exchange directory in `home`, the agent directory, and copies the legacy files into it.
-pub fn create(home: &Path) -> io::Result<()> {
-    let (dir, temp) = (home.join(FOLDER), home.join("exchange.part"));
+/// Creates the exchange directory in `agent_dir`, and copies the legacy files into it.
+pub fn create(agent_dir: &Path) -> io::Result<()> {
+    let (dir, temp) = (agent_dir.join(FOLDER), agent_dir.join("exchange.part"));
     match fs::symlink_metadata(&dir) {
-        Ok(_) => return drop_stale_request(home, &dir),
+        Ok(_) => return drop_stale_request(agent_dir, &dir),
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
         Err(_) => {}
     }
@@ -31,25 +31,25 @@ pub fn create(home: &Path) -> io::Result<()> {
         _ => {}
     }
     fs::create_dir(&temp)?;
-    // Two users with a common group write here.
+    // Group-writable and setgid, because the agent and the archiver may run as two users with a common group.
     fs::set_permissions(&temp, Permissions::from_mode(0o2770))?;
     for name in LEGACY_FILES {
-        if let Ok(content) = read(&home.join(name)) {
+        if let Ok(content) = read(&agent_dir.join(name)) {
             write_shared(&temp.join(name), &content)?;
         }
     }
     fs::rename(temp, dir)
 }
 
-/// Removes a restore request that an older agent has superseded by using the files in `home`. It would otherwise run again. A
-/// request that the agent still waits for is kept.
-fn drop_stale_request(home: &Path, dir: &Path) -> io::Result<()> {
-    let (request_file, legacy_status) = (dir.join(LEGACY_FILES[1]), home.join(LEGACY_FILES[0]));
-    // An older agent replaces the link with a regular file.
+/// Removes a restore request that became stale while an older agent, which ignores the exchange directory, was running. The
+/// restore would otherwise run again. A request that the agent still waits for is kept.
+fn drop_stale_request(agent_dir: &Path, dir: &Path) -> io::Result<()> {
+    let (request_file, legacy_status) = (dir.join(LEGACY_FILES[1]), agent_dir.join(LEGACY_FILES[0]));
+    // A regular file shows that an older agent has run, because the current agent keeps a symlink here.
     let older_ran = fs::symlink_metadata(legacy_status).is_ok_and(|metadata| metadata.is_file());
     let (true, Ok(request)) = (older_ran, read(&request_file)) else { return Ok(()) };
-    let progress = match read(&home.join(PROGRESS_FILE)) {
-        // Only the agent's dedicated user can read the file, so the decision is left to it.
+    let progress = match read(&agent_dir.join(PROGRESS_FILE)) {
+        // Keep the request: only the agent's dedicated user can read the progress file, so that user decides.
         Err(error) if error.kind() != ErrorKind::NotFound => return Ok(()),
         progress => progress.unwrap_or_default(),
     };
@@ -60,8 +60,8 @@ fn drop_stale_request(home: &Path, dir: &Path) -> io::Result<()> {
 
 /// Copies the legacy backup status to an existing exchange directory elsewhere, so that the server keeps retaining unarchived WAL
 /// or binlog.
-pub fn migrate_status(home: &Path, dir: &Path) {
-    let (from, to) = (home.join(LEGACY_FILES[0]), dir.join(LEGACY_FILES[0]));
+pub fn migrate_status(agent_dir: &Path, dir: &Path) {
+    let (from, to) = (agent_dir.join(LEGACY_FILES[0]), dir.join(LEGACY_FILES[0]));
     let copied = match fs::symlink_metadata(&to) {
         Err(error) if error.kind() == ErrorKind::NotFound => read(&from).and_then(|content| write_shared(&to, &content)),
         _ => Ok(()),
@@ -71,12 +71,12 @@ pub fn migrate_status(home: &Path, dir: &Path) {
     }
 }
 
-/// Links the backup status into `home`, so that after a downgrade the server still retains unarchived WAL or binlog.
-pub(crate) fn link_legacy_status(home: &Path) {
-    let temp = home.join("backup.link");
+/// Links the backup status into `agent_dir`, so that after a downgrade the server still retains unarchived WAL or binlog.
+pub(crate) fn link_legacy_status(agent_dir: &Path) {
+    let temp = agent_dir.join("backup.link");
     let _stale = fs::remove_file(&temp);
-    let linked =
-        fs::symlink(Path::new(FOLDER).join(LEGACY_FILES[0]), &temp).and_then(|()| fs::rename(&temp, home.join(LEGACY_FILES[0])));
+    let linked = fs::symlink(Path::new(FOLDER).join(LEGACY_FILES[0]), &temp)
+        .and_then(|()| fs::rename(&temp, agent_dir.join(LEGACY_FILES[0])));
     if let Err(error) = linked {
         tracing::debug!(%error, "Cannot publish the backup status for older agents");
     }
@@ -107,29 +107,29 @@ mod tests {
 
     #[test]
     fn legacy_files_are_copied_only_once() {
-        let home = tempfile::tempdir().unwrap();
-        fs::write(home.path().join("backup.json"), "stored").unwrap();
-        fs::create_dir(home.path().join("exchange.part")).unwrap();
-        create(home.path()).unwrap();
-        let status = home.path().join("exchange/backup.json");
+        let agent_dir = tempfile::tempdir().unwrap();
+        fs::write(agent_dir.path().join("backup.json"), "stored").unwrap();
+        fs::create_dir(agent_dir.path().join("exchange.part")).unwrap();
+        create(agent_dir.path()).unwrap();
+        let status = agent_dir.path().join("exchange/backup.json");
         assert_eq!(read(&status).unwrap(), b"stored");
         fs::remove_file(&status).unwrap();
-        create(home.path()).unwrap();
+        create(agent_dir.path()).unwrap();
         assert!(read(&status).is_err(), "it is over and done with");
         fs::write(&status, "more").unwrap();
-        link_legacy_status(home.path());
-        assert_eq!(fs::read(home.path().join("backup.json")).unwrap(), b"more");
+        link_legacy_status(agent_dir.path());
+        assert_eq!(fs::read(agent_dir.path().join("backup.json")).unwrap(), b"more");
     }
 
     #[test]
-    fn only_an_awaited_restore_request_survives_an_older_agent() {
-        let home = tempfile::tempdir().unwrap();
-        let write = |name: &str, content: &str| fs::write(home.path().join(name), content).unwrap();
+    fn restore_request_is_removed_after_a_downgrade_unless_the_agent_still_awaits_it() {
+        let agent_dir = tempfile::tempdir().unwrap();
+        let write = |name: &str, content: &str| fs::write(agent_dir.path().join(name), content).unwrap();
         let has_request = || {
-            create(home.path()).unwrap();
-            home.path().join("exchange/restore-wish.json").exists()
+            create(agent_dir.path()).unwrap();
+            agent_dir.path().join("exchange/restore-wish.json").exists()
         };
-        create(home.path()).unwrap();
+        create(agent_dir.path()).unwrap();
         write("exchange/restore-wish.json", r#"{"id":7}"#);
         assert!(has_request(), "no older one was there");
         write("backup.json", "an older agent's");

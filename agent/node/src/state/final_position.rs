@@ -16,6 +16,7 @@ const FILE: &str = "final-position.json";
 #[derive(Debug, Serialize, Deserialize)]
 pub struct FinalPosition {
     pub cluster_id: String,
+    /// The number of the cluster's data, which changes with each in-place restore.
     #[serde(rename = "life")]
     pub incarnation: u64,
     pub epoch: Epoch,
@@ -24,17 +25,17 @@ pub struct FinalPosition {
     pub at_ms: u64,
 }
 
-/// Blocks.
+/// Blocking I/O.
 pub fn write(directory: &Path, end: &FinalPosition) -> io::Result<()> {
     regent_sys::file::write_shared(&directory.join(FILE), serde_json::to_vec(end)?)
 }
 
-/// Blocks.
+/// Blocking I/O.
 pub fn read(directory: &Path) -> Option<FinalPosition> {
     serde_json::from_slice(&exchange::read(&directory.join(FILE)).ok()?).ok()
 }
 
-/// Blocks.
+/// Blocking I/O.
 pub fn remove(directory: &Path) -> io::Result<()> {
     fs::remove_file(directory.join(FILE))
 }

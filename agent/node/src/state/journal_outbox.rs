@@ -10,12 +10,12 @@ use regent_sys::fs::Permissions;
 
 use super::exchange;
 
-const OUTBOX: &str = "journal-outbox.json";
-const ARCHIVED: &str = "journal-archived";
+const OUTBOX_FILE: &str = "journal-outbox.json";
+const ARCHIVED_SEQ_FILE: &str = "journal-archived";
 
 /// Replaces the entries that wait for the archiver.
 pub fn offer(directory: &Path, entries: &[Entry]) -> io::Result<()> {
-    replace(&directory.join(OUTBOX), PRIVATE, |file| {
+    replace(&directory.join(OUTBOX_FILE), PRIVATE, |file| {
         file.set_permissions(Permissions::from_mode(0o660))?;
         file.write_all(&serde_json::to_vec(entries)?)
     })
@@ -23,7 +23,7 @@ pub fn offer(directory: &Path, entries: &[Entry]) -> io::Result<()> {
 
 /// The offered entries that are not archived yet.
 pub fn pending(directory: &Path) -> io::Result<Vec<Entry>> {
-    let mut entries: Vec<Entry> = match exchange::read(&directory.join(OUTBOX)) {
+    let mut entries: Vec<Entry> = match exchange::read(&directory.join(OUTBOX_FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         text => serde_json::from_slice(&text?)?,
     };
@@ -34,10 +34,10 @@ pub fn pending(directory: &Path) -> io::Result<Vec<Entry>> {
 
 /// Notes that everything up to `seq` is in the repository.
 pub fn confirm(directory: &Path, seq: u64) -> io::Result<()> {
-    write_shared(&directory.join(ARCHIVED), seq.to_string())
+    write_shared(&directory.join(ARCHIVED_SEQ_FILE), seq.to_string())
 }
 
 /// The last confirmed `seq`. If the file is lost, entries are archived twice.
 pub fn archived(directory: &Path) -> u64 {
-    exchange::read(&directory.join(ARCHIVED)).ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or(0)
+    exchange::read(&directory.join(ARCHIVED_SEQ_FILE)).ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or(0)
 }

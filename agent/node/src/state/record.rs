@@ -1,4 +1,4 @@
-//! The member's durable record, `record.json` in the agent's directory. It is replaced by rename, and synced before use.
+//! The member's durable failover state, `record.json` in the agent's directory. It is replaced by rename, and synced before use.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -73,14 +73,14 @@ impl RecordFile {
         Ok(envelope.record)
     }
 
-    /// A marker next to the Raft log that shows that a record exists. A member that has lost its record must not participate,
-    /// because it could break its earlier promises.
+    /// A marker next to the Raft log that shows that a record was written. A member that has lost its record must not
+    /// participate, because it could contradict what it promised in earlier failovers.
     fn marker_path(&self) -> PathBuf {
         self.path.with_file_name("raft").join("promised")
     }
 
-    /// Does nothing before the Raft log exists, because an empty directory identifies a joining member. After a failure, the next
-    /// start retries.
+    /// Does nothing before the Raft log exists, because an empty Raft directory identifies a joining member. After a failure, the
+    /// next start retries.
     fn create_marker(&self) {
         let marker = self.marker_path();
         if !marker.exists() && marker.with_file_name("identity.json").exists() {
@@ -91,7 +91,7 @@ impl RecordFile {
     /// Takes over the record that member `from` left in this directory. Any other member's record is left unchanged.
     pub fn inherit(&self, from: u64) -> Result<(), String> {
         let old = Self { member: from, ..self.clone() };
-        // The agent already took it over before it crashed.
+        // Nothing to do if the agent had already taken the record over before a crash.
         if self.read().is_ok() {
             return Ok(());
         }

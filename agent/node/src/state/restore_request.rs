@@ -63,7 +63,7 @@ impl RestoreRequest {
 
     /// Submits the request to the archiver. Blocks.
     pub fn submit(&self, dir: &Path) -> std::io::Result<()> {
-        // Until this one begins, the status would show the output of the last one, such as a dry run.
+        // Remove the previous run's output, such as a dry run's, which the status would otherwise show until this restore starts.
         let _removed = fs::remove_file(dir.join(OUTPUT_FILE));
         write_shared(&dir.join(REQUEST_FILE), &serde_json::to_vec(self)?)
     }

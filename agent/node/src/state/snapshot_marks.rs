@@ -5,8 +5,8 @@
 //!   regent.cut      1   2   3 …        the first always equals the second, or is one ahead
 //! ```
 //!
-//! A file-by-file copy reaches the second marker long after the first, because the server's files lie between them. Otherwise the
-//! server's files are newer than both markers.
+//! A file-by-file copy is detected in one of two ways. If it copies the server's files between the two markers, the counters
+//! disagree. Otherwise the server's files are newer than both markers.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -23,7 +23,7 @@ pub const FILES: [&str; 2] = [".regent-cut", "regent.cut"];
 
 /// How long a busy disk may delay the next marker.
 const MAX_DELAY: Duration = Duration::from_secs(10);
-/// The server's logs are in the data directory or one level below.
+/// Enough to find the newest write, because the server's logs are in the data directory or one level below.
 const SCAN_DEPTH: u32 = 1;
 
 const NOT_ATOMIC: &str = "the storage did not copy the volume atomically: no snapshot of this class can be trusted; choose another \
@@ -36,7 +36,7 @@ const STALE_MARKERS: &str = "the snapshot is newer than its markers: the agent r
 pub struct Mark {
     /// The snapshot ID.
     pub id: String,
-    /// Counted from 1.
+    /// The sequence number of this write, from 1.
     pub count: u64,
     /// Unix time of the write, by the primary's clock.
     pub at_ms: u64,

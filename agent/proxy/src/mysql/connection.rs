@@ -52,8 +52,8 @@ impl<'a> Connection<'a> {
         let (mut response, mut bytes_left) = (Response::default(), STATE_MAX);
         while !reply.is_complete() {
             let payload = packets.read_up_to(MAX_PAYLOAD_LEN).await?;
-            bytes_left = bytes_left.checked_sub(wire::HEADER + payload.len()).ok_or(Cause::UnknownState)?;
-            wire::check(&payload)?;
+            bytes_left = bytes_left.checked_sub(wire::HEADER_LEN + payload.len()).ok_or(Cause::UnknownState)?;
+            wire::check_error(&payload)?;
             match reply.step(&payload, payload.len()).ok_or(Cause::Protocol)? {
                 Packet::Column => response.columns.push(parse_column(&payload)?),
                 Packet::Row => response.rows.push(parse_row(&payload).ok_or(Cause::Protocol)?),
@@ -90,7 +90,7 @@ pub(super) fn quote(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }
 
-/// A value that the server has as UTF-8. NULL becomes empty.
+/// Decodes a value that the server stores as UTF-8. NULL becomes empty.
 pub(super) fn text(value: &Option<Vec<u8>>) -> Result<&str, Cause> {
     str::from_utf8(value.as_deref().unwrap_or_default()).map_err(|_| Cause::UnknownState)
 }

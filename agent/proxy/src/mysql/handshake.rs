@@ -1,4 +1,4 @@
-//! The server's greeting and the client's response. Both are relayed without the capabilities that the tracker cannot follow.
+//! The server's greeting and the client's response. Both are relayed without the capabilities that the proxy cannot parse.
 
 use bytes::BufMut as _;
 use mysql_common::constants::{CapabilityFlags as Flags, MariadbCapabilities};
@@ -11,7 +11,7 @@ use super::wire;
 use crate::agents::Secret;
 use crate::error::{Cause, Result, malformed};
 
-const UNSUPPORTED: Flags = Flags::CLIENT_COMPRESS
+const UNSUPPORTED_FLAGS: Flags = Flags::CLIENT_COMPRESS
     .union(Flags::CLIENT_ZSTD_COMPRESSION_ALGORITHM)
     .union(Flags::CLIENT_OPTIONAL_RESULTSET_METADATA)
     .union(Flags::CLIENT_QUERY_ATTRIBUTES)
@@ -41,7 +41,7 @@ pub struct HandshakeResponse {
 
 impl Greeting {
     pub(super) fn parse(payload: &[u8]) -> Result<Self> {
-        wire::check(payload)?;
+        wire::check_error(payload)?;
         Ok(Self(ParseBuf(payload).parse::<HandshakePacket<'_>>(()).map_err(malformed)?.into_owned()))
     }
 
@@ -64,7 +64,7 @@ impl Greeting {
     }
 
     pub(super) fn flags(&self) -> Flags {
-        self.0.capabilities() - UNSUPPORTED
+        self.0.capabilities() - UNSUPPORTED_FLAGS
     }
 
     pub(super) fn connection_id(&self) -> u32 {
@@ -80,7 +80,7 @@ impl Greeting {
         !self.flags().contains(Flags::CLIENT_LONG_PASSWORD)
     }
 
-    /// Drivers choose their SQL by the version that they saw at login.
+    /// A session may move only within a major version, because drivers choose their SQL by the version they saw at login.
     pub(super) fn is_same_major(&self, other: &Self) -> bool {
         let [own, other] = [self, other].map(|greeting| greeting.0.server_version_str());
         let [own, other] = [&own, &other].map(|version| version.trim_start_matches("5.5.5-").split('.').take(2));
@@ -92,7 +92,7 @@ impl HandshakeResponse {
     /// `None` if it is malformed, or of a protocol before 4.1.
     pub fn parse(payload: &[u8]) -> Option<Self> {
         let mut input = ParseBuf(payload);
-        let flags = Flags::from_bits_retain(input.checked_eat_u32_le()?) - UNSUPPORTED;
+        let flags = Flags::from_bits_retain(input.checked_eat_u32_le()?) - UNSUPPORTED_FLAGS;
         let options = input.checked_eat(24).filter(|_| flags.contains(Flags::CLIENT_PROTOCOL_41))?.to_vec();
         let mariadb_flags = input.checked_eat_u32_le()? & SUPPORTED_ON_MARIADB.bits();
         let user = input.eat_null_str().to_vec();

@@ -9,11 +9,11 @@ use std::sync::{Arc, Mutex};
 use crate::shared::{Shared, lock};
 use crate::topology::Token;
 
-/// Some drivers read the ID as a signed number, so IDs stay below twice this.
+/// The lowest ID that the proxy assigns. IDs stay below 2^31, because some drivers read them as signed.
 pub(super) const FIRST_ID: u32 = 1 << 30;
 
 pub(super) type ConnectionIds = Mutex<HashMap<u32, Option<(Token, u32)>>>;
-/// Returns the server's ID for a client's, if that session is on the caller's server.
+/// Maps a proxy-assigned connection ID to the server's ID, if that session is on the caller's server.
 pub(super) type Resolver = Box<dyn Fn(u32) -> Option<u32> + Send + Sync>;
 
 /// Reserves an ID until it is dropped.
@@ -34,7 +34,7 @@ impl Registration {
         Self { shared: Arc::clone(shared), client_id }
     }
 
-    pub(super) fn point_to(&self, token: Token, server_id: u32) -> Resolver {
+    pub(super) fn map_to_server(&self, token: Token, server_id: u32) -> Resolver {
         let shared = Arc::clone(&self.shared);
         lock(&shared.mysql.connection_ids).insert(self.client_id, Some((token, server_id)));
         Box::new(move |id| lock(&shared.mysql.connection_ids).get(&id)?.filter(|(other, _)| *other == token).map(|(_, id)| id))

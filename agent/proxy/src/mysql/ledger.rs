@@ -1,4 +1,4 @@
-//! What a session's statements have left behind on the server. Where an outcome is uncertain, the session counts as holding state.
+//! Tracks the state, such as locks, that a session's statements leave on the server. If in doubt, the state counts as held.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,14 +9,14 @@ use regent_proxyapi::programs::{
 
 use super::effects::{DynamicSql, Effect, Effects, Resource};
 use super::programs::{History, Programs};
-use super::statements::{Context, Source, Statements};
+use super::statements::{PrepareContext, Source, Statements};
 use crate::error::Cause;
 
 const ENTRIES_MAX: usize = 256;
 const NAME_MAX: usize = 256;
-pub(super) const PREPARES: &str = "Com_prepare_sql";
-pub(super) const DEALLOCATIONS: &str = "Com_dealloc_sql";
-/// The table exists, is forbidden, is missing or is locked. The server counts such a statement, unlike one that its parser rejects.
+pub(super) const PREPARE_COUNTER: &str = "Com_prepare_sql";
+pub(super) const DEALLOCATE_COUNTER: &str = "Com_dealloc_sql";
+/// Errors for an existing, forbidden, missing or locked table. Unlike a syntax error, they still increment the `Com_*` counter.
 const EXECUTION_ERRORS: [u16; 4] = [1050, 1142, 1146, 1205];
 
 /// How a request ended.
@@ -31,49 +31,49 @@ pub(super) struct Outcome {
 #[derive(Default)]
 pub(super) struct Ledger {
     pub(super) is_mariadb: bool,
-    pub(super) context: Context,
+    pub(super) context: PrepareContext,
     pub(super) statements: Statements,
     resources: BTreeSet<Resource>,
     user_locks: usize,
-    /// The statements that the tracker has seen. The server counts those of stored programs too.
-    counted: BTreeMap<&'static str, u64>,
+    /// The statements that the proxy has seen, by `Com_*` counter. The server also counts those in stored programs.
+    statement_counts: BTreeMap<&'static str, u64>,
     /// The variables that the session has set.
-    pub(super) assigned: BTreeSet<Vec<u8>>,
+    pub(super) assigned_variables: BTreeSet<Vec<u8>>,
     /// Why the session cannot move. It stays set until the connection is reset.
     pub(super) unmovable: Option<Cause>,
     /// The last statement was `SET TRANSACTION`.
     pub(super) transaction_follows: bool,
-    /// The results of earlier statements that the server no longer has.
-    lost: u16,
+    /// A bit mask of earlier results, such as `ROW_COUNT()`, that the server no longer has.
+    lost_results: u16,
     has_warnings: bool,
     reads_results: bool,
-    /// The stored programs as of the last drain.
+    /// The stored programs as listed at the last switchover attempt.
     pub(super) programs: Programs,
     history: History,
-    /// No `SET TRANSACTION` of this request or an earlier one is pending.
-    last_transaction: u64,
+    /// The number of the last request that ran in a transaction, which consumed any earlier `SET TRANSACTION`.
+    last_transaction_request: u64,
 }
 
 impl Ledger {
     pub(super) fn new(is_mariadb: bool, database: Option<Vec<u8>>) -> Self {
-        Self { is_mariadb, context: Context { database, ..Context::default() }, ..Self::default() }
+        Self { is_mariadb, context: PrepareContext { database, ..PrepareContext::default() }, ..Self::default() }
     }
 
-    /// Status variables of the server, the value that each should have, and what another value reveals.
+    /// The status variables to check, each with its expected value and the hidden state that a mismatch implies.
     pub(super) fn expected_counters(&self) -> Vec<(&'static str, u64, Cause)> {
         // MySQL has no counter for temporary tables alone.
         let creates = if self.is_mariadb { "Com_create_temporary_table" } else { "Com_create_table" };
-        let prepares = [PREPARES, DEALLOCATIONS].map(|name| (name, Cause::PreparedStatement));
+        let prepares = [PREPARE_COUNTER, DEALLOCATE_COUNTER].map(|name| (name, Cause::PreparedStatement));
         let counters = [(creates, Cause::TemporaryTable), ("Com_lock_tables", Cause::Lock), ("Com_ha_open", Cause::Cursor)];
         counters
             .into_iter()
             .chain(prepares)
-            .map(|(name, cause)| (name, self.counted.get(name).map_or(0, |count| *count), cause))
+            .map(|(name, cause)| (name, self.statement_counts.get(name).map_or(0, |count| *count), cause))
             .collect()
     }
 
     /// Why the session cannot move to another server now.
-    pub(super) fn obstacle(&self) -> Option<Cause> {
+    pub(super) fn move_blocker(&self) -> Option<Cause> {
         let resource_cause = self.resources.first().map(|resource| match resource {
             Resource::TableLocks | Resource::BackupLock(_) => Cause::Lock,
             Resource::TemporaryTable(..) => Cause::TemporaryTable,
@@ -81,7 +81,7 @@ impl Ledger {
             Resource::Variable(_) | Resource::NextTransaction => Cause::Setting,
         });
         let lock = (self.user_locks > 0).then_some(Cause::Lock);
-        self.unmovable.or(lock).or(resource_cause).or_else(|| self.statements.obstacle(&self.context))
+        self.unmovable.or(lock).or(resource_cause).or_else(|| self.statements.move_blocker(&self.context))
     }
 
     pub(super) fn expects_follow_up(&self) -> bool {
@@ -92,11 +92,11 @@ impl Ledger {
     pub(super) fn check_programs(&self) -> Result<(), Cause> {
         let changed_since_prepare = |effect, is_affected: fn(&&Source) -> bool| {
             let sources = self.statements.sources().filter_map(|(_, source)| source).filter(is_affected);
-            sources.map(|source| source.context.requests).min().is_some_and(|oldest| self.may_have(effect, oldest))
+            sources.map(|source| source.context.request_count).min().is_some_and(|oldest| self.may_have_effect(effect, oldest))
         };
-        if self.may_have(KEEPS_STATE, 0) {
+        if self.may_have_effect(KEEPS_STATE, 0) {
             Err(Cause::UnknownState)
-        } else if self.may_have(SETS_TRANSACTION, self.last_transaction) {
+        } else if self.may_have_effect(SETS_TRANSACTION, self.last_transaction_request) {
             Err(Cause::Setting)
         } else if changed_since_prepare(SETS_PREPARE_VARIABLE, |_| true)
             || changed_since_prepare(SETS_TIME_ZONE, |source| source.has_time_literal)
@@ -107,12 +107,12 @@ impl Ledger {
         }
     }
 
-    fn may_have(&self, effect: u16, after_request: u64) -> bool {
+    fn may_have_effect(&self, effect: u16, after_request: u64) -> bool {
         self.programs.effects(&self.history.names_after(after_request)) & effect != 0
     }
 
-    /// Adds what the request runs by `EXECUTE`.
-    pub(super) fn resolve(&self, effects: &mut Effects) {
+    /// Adds to `effects` those of the prepared statements that the request runs with `EXECUTE`.
+    pub(super) fn include_executed(&self, effects: &mut Effects) {
         let (list, unknown) = (std::mem::take(&mut effects.list), DynamicSql::unknown());
         let mut prepared = BTreeMap::new();
         for effect in &list {
@@ -127,45 +127,48 @@ impl Ledger {
         effects.list = list;
     }
 
-    /// Fails for a statement that could get a wrong answer.
-    pub(super) fn check(&self, effects: &Effects) -> Result<(), Cause> {
-        let is_safe = self.lost == 0 || (effects.reads | self.programs.effects(&effects.names)) & self.lost == 0;
+    /// Fails if the statement may read an earlier result that the server no longer has.
+    pub(super) fn check_lost_results(&self, effects: &Effects) -> Result<(), Cause> {
+        let is_safe =
+            self.lost_results == 0 || (effects.results_read | self.programs.effects(&effects.names)) & self.lost_results == 0;
         if is_safe { Ok(()) } else { Err(Cause::PreviousResult) }
     }
 
     /// Call it when the proxy runs its own statements in the session, which overwrite the previous results.
     pub(super) fn lose_previous_result(&mut self, has_warnings: bool) {
-        self.lost |= ROW_COUNT | FOUND_ROWS | if has_warnings || self.has_warnings { WARNINGS } else { 0 };
+        self.lost_results |= ROW_COUNT | FOUND_ROWS | if has_warnings || self.has_warnings { WARNINGS } else { 0 };
     }
 
-    /// The session continues on a connection with fresh counters.
+    /// Resets the expected counters after the session has moved to a new server connection.
     pub(super) fn on_moved(&mut self) {
-        self.counted = [(PREPARES, self.statements.named_count() as u64)].into();
-        // No statement clears this, because the proxy cannot tell which sequences it advances.
-        self.lost |= if self.is_mariadb && self.may_have(USES_SEQUENCE, 0) { SEQUENCE_VALUE } else { 0 };
+        self.statement_counts = [(PREPARE_COUNTER, self.statements.named_count() as u64)].into();
+        // Sequence values stay marked as lost, because the proxy cannot tell which sequences a later statement advances.
+        self.lost_results |= if self.is_mariadb && self.may_have_effect(USES_SEQUENCE, 0) { SEQUENCE_VALUE } else { 0 };
     }
 
     pub(super) fn on_transaction_start(&mut self) {
         self.resources.remove(&Resource::NextTransaction);
-        self.last_transaction = self.context.requests;
+        self.last_transaction_request = self.context.request_count;
     }
 
-    /// `request` is the whole command, where it may be needed again.
+    /// Applies the effects of a finished request. `request` is the whole command, if it may have to be prepared again.
     pub(super) fn apply(&mut self, effects: Effects, outcome: Outcome, request: Option<&[u8]>) {
-        self.note_results(&effects, outcome);
+        self.record_results(&effects, outcome);
         self.transaction_follows =
             outcome.error.is_none() && effects.list.last() == Some(&Effect::Acquire(Resource::NextTransaction));
         let is_single = effects.statements == 1;
         for effect in effects.list {
             match (effect, outcome.error) {
-                // The server is asked for these, which covers the statements that did run.
-                (Effect::Count(_) | Effect::Acquire(Resource::TemporaryTable(..)), _) if effects.is_compound => {}
+                // Skip these effects: the server's counters later reveal which statements of the compound actually ran.
+                (Effect::IncrementCounter(_) | Effect::Acquire(Resource::TemporaryTable(..)), _) if effects.is_compound => {}
                 (Effect::Use(_), _) if effects.is_compound => self.context.database = None,
-                (effect @ (Effect::Context(..) | Effect::Acquire(_)), _) if effects.is_compound => self.apply_uncertain(effect),
+                (effect @ (Effect::SetPrepareVariable(..) | Effect::Acquire(_)), _) if effects.is_compound => {
+                    self.apply_uncertain(effect)
+                }
                 _ if effects.is_compound => {}
                 (Effect::GetLock | Effect::ReleaseLock, None) if is_single && outcome.returned_zero => {}
                 (effect, None) => self.apply_effect(effect, request.filter(|_| is_single)),
-                (effect @ Effect::Count(_), Some(code)) if is_single && EXECUTION_ERRORS.contains(&code) => {
+                (effect @ Effect::IncrementCounter(_), Some(code)) if is_single && EXECUTION_ERRORS.contains(&code) => {
                     self.apply_effect(effect, None)
                 }
                 (Effect::Prepare { name, .. }, Some(_)) if is_single => self.statements.deallocate(&name),
@@ -175,25 +178,29 @@ impl Ledger {
         }
     }
 
-    fn note_results(&mut self, effects: &Effects, outcome: Outcome) {
-        self.context.requests += 1;
-        self.history.record(&effects.names, self.context.requests);
+    fn record_results(&mut self, effects: &Effects, outcome: Outcome) {
+        self.context.request_count += 1;
+        self.history.record(&effects.names, self.context.request_count);
         self.has_warnings = outcome.error.is_some() || outcome.warnings > 0;
-        self.reads_results |= effects.reads != 0 || effects.counts_rows;
-        self.lost &= !if outcome.error.is_none() { effects.writes } else { ROW_COUNT };
+        self.reads_results |= effects.results_read != 0 || effects.calcs_found_rows;
+        self.lost_results &= !if outcome.error.is_none() { effects.results_overwritten } else { ROW_COUNT };
         if self.has_warnings || !self.is_mariadb {
-            self.lost &= !WARNINGS;
+            self.lost_results &= !WARNINGS;
         }
         if effects.changes_rows && outcome.error.is_none() && !effects.is_compound {
-            self.last_transaction = self.context.requests;
+            self.last_transaction_request = self.context.request_count;
         }
     }
 
     fn apply_uncertain(&mut self, effect: Effect) {
         match effect {
-            Effect::Release(_) | Effect::ReleaseLock | Effect::ReleaseAllLocks | Effect::Count(_) | Effect::Deallocate(_) => {}
+            Effect::Release(_)
+            | Effect::ReleaseLock
+            | Effect::ReleaseAllLocks
+            | Effect::IncrementCounter(_)
+            | Effect::Deallocate(_) => {}
             Effect::Use(_) => self.context.database = None,
-            Effect::Context(name, _) => self.apply_effect(Effect::Context(name, None), None),
+            Effect::SetPrepareVariable(name, _) => self.apply_effect(Effect::SetPrepareVariable(name, None), None),
             effect => self.apply_effect(effect, None),
         }
     }
@@ -208,21 +215,25 @@ impl Ledger {
             Effect::GetLock => self.user_locks += 1,
             Effect::ReleaseLock => self.user_locks = self.user_locks.saturating_sub(1),
             Effect::ReleaseAllLocks => self.user_locks = 0,
-            Effect::Count(counter) => *self.counted.entry(counter).or_default() += 1,
+            Effect::IncrementCounter(counter) => *self.statement_counts.entry(counter).or_default() += 1,
             Effect::Rename if self.resources.iter().any(|resource| matches!(resource, Resource::TemporaryTable(..))) => {
                 self.unmovable = Some(Cause::TemporaryTable);
             }
             Effect::Use(database) => self.context.database = Some(database),
-            Effect::Assign(name) if self.assigned.len() < ENTRIES_MAX && name.len() <= NAME_MAX => self.assigned.extend([name]),
-            Effect::Context(name, value) => drop(self.context.variables.insert(name, value.unwrap_or(self.context.requests))),
+            Effect::Assign(name) if self.assigned_variables.len() < ENTRIES_MAX && name.len() <= NAME_MAX => {
+                self.assigned_variables.extend([name])
+            }
+            Effect::SetPrepareVariable(name, value) => {
+                self.context.variables.insert(name, value.unwrap_or(self.context.request_count));
+            }
             Effect::Prepare { name, is_repeatable, inner }
                 if self.statements.named_count() < ENTRIES_MAX && name.len() <= NAME_MAX =>
             {
-                *self.counted.entry(PREPARES).or_default() += 1;
+                *self.statement_counts.entry(PREPARE_COUNTER).or_default() += 1;
                 self.statements.prepare_named(name, request.filter(|_| is_repeatable), *inner, &self.context);
             }
             Effect::Deallocate(name) => {
-                *self.counted.entry(DEALLOCATIONS).or_default() += 1;
+                *self.statement_counts.entry(DEALLOCATE_COUNTER).or_default() += 1;
                 self.statements.deallocate(&name);
             }
             Effect::Assign(_) | Effect::Prepare { .. } => self.unmovable = Some(Cause::UnknownState),
@@ -276,7 +287,7 @@ mod tests {
             ("INSERT INTO t VALUES (1); PREPARE s FROM 'DO 1'", Cause::PreparedStatement),
             ("PREPARE s FROM 'DO 1'|SET sql_mode = 'ANSI'", Cause::PreparedStatement),
         ] {
-            assert_eq!(run_script(script).obstacle(), Some(cause), "{script}");
+            assert_eq!(run_script(script).move_blocker(), Some(cause), "{script}");
         }
     }
 
@@ -292,16 +303,16 @@ mod tests {
             "SET NAMES latin1|PREPARE s FROM 'DO 1'|SET NAMES latin1",
             "PREPARE s FROM @text|DEALLOCATE PREPARE S",
         ] {
-            assert_eq!(run_script(script).obstacle(), None, "{script}");
+            assert_eq!(run_script(script).move_blocker(), None, "{script}");
         }
     }
 
     #[test]
-    fn a_result_that_the_proxy_has_overwritten_is_not_served() {
+    fn reading_a_result_overwritten_by_proxy_queries_is_refused() {
         let mut ledger = run_script("UPDATE t SET a = 1");
         ledger.lose_previous_result(false);
         ledger.programs = Programs::Listed(Default::default());
-        let is_served = |sql: &str| ledger.check(&Effects::of(sql.as_bytes(), true)).is_ok();
+        let is_served = |sql: &str| ledger.check_lost_results(&Effects::of(sql.as_bytes(), true)).is_ok();
         assert!(!is_served("SELECT ROW_COUNT()") && !is_served("DO 1; SELECT FOUND_ROWS()"));
         assert!(is_served("SHOW WARNINGS") && is_served("DELETE FROM t; SELECT ROW_COUNT()"));
     }

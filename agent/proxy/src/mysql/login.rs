@@ -15,14 +15,14 @@ use crate::tls;
 use crate::topology::Target;
 
 const CACHING_SHA2: &[u8] = b"caching_sha2_password";
-/// With TLS, these two send the password itself.
+/// Over TLS, this plugin and `mysql_clear_password` send the plaintext password.
 const SHA256_PASSWORD: &[u8] = b"sha256_password";
 const CLEAR_PASSWORD: &[u8] = b"mysql_clear_password";
 /// `caching_sha2_password` asks for the password itself.
 const FULL_AUTH: &[u8] = &[1, 4];
 
 pub(super) enum Credential {
-    /// Unless it is empty, the session has TLS.
+    /// The plaintext password. A non-empty one is known only if the session uses TLS.
     Password(Secret),
     Key(Method, Secret),
 }
@@ -42,9 +42,9 @@ impl Credential {
 pub(super) async fn read_handshake(shared: &Shared, client: &mut Packets<'_>) -> Result<HandshakeResponse> {
     let mut payload = client.read_unbuffered().await?;
     if payload.len() == SSL_REQUEST_LEN {
-        // A driver that leaves Nagle's algorithm on waits for this acknowledgement before it starts TLS.
+        // ACK at once: a driver that leaves Nagle's algorithm on waits for the ACK before it starts TLS.
         let _best_effort = client.peer.plain_socket().map(|socket| SockRef::from(socket).set_tcp_quickack(true));
-        shared.identity().await.accept(client.peer).await?;
+        shared.tls_identity().await.accept(client.peer).await?;
         payload = client.read().await?;
     }
     Ok(HandshakeResponse::parse(&payload).ok_or(Cause::Protocol)?.with_tls(client.peer.is_tls())?)
@@ -77,7 +77,7 @@ pub(super) async fn authenticate_client(
     let (is_tls, mut response, mut password) = (client.peer.is_tls(), std::mem::take(&mut handshake.auth), None);
     let ok = loop {
         let request = server.read().await?;
-        wire::check(&request).inspect_err(|_| client.write(&request))?;
+        wire::check_error(&request).inspect_err(|_| client.write(&request))?;
         match &request[..] {
             [OK, ..] => break request,
             // The next server's cache may lack the account, so the proxy asks for the password anyway.
@@ -110,7 +110,7 @@ pub(super) async fn authenticate_client(
 pub(super) async fn authenticate_again(server: &mut Packets<'_>, credential: &Credential) -> Result<()> {
     loop {
         let request = server.read().await?;
-        wire::check(&request)?;
+        wire::check_error(&request)?;
         match &request[..] {
             [OK, ..] => return Ok(()),
             FAST_AUTH_OK => {}
@@ -124,7 +124,7 @@ pub(super) async fn authenticate_again(server: &mut Packets<'_>, credential: &Cr
     }
 }
 
-/// The server has accepted the client, so a failure only keeps the session from moving.
+/// Derives a reusable key from the client's proof. The login has succeeded, so a failure only makes the session unmovable.
 async fn recover_key(shared: &Shared, user: &str, proof: Proof) -> Option<Credential> {
     let method = proof.method;
     let recovered = shared.agents.recover_key(&shared.route(), user, proof).await;

@@ -1,9 +1,9 @@
-//! Relates the names in a session's statements to what the agents know about stored programs.
+//! Finds the session state that stored programs may have changed, by matching the names in statements to the agents' list.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use regent_proxyapi::programs::{DYNAMIC, NameKey, StoredPrograms, USES_SEQUENCE};
+use regent_proxyapi::programs::{DYNAMIC_SQL_EFFECTS, NameKey, StoredPrograms, USES_SEQUENCE};
 use regent_proxyapi::{STORED_PROGRAMS, STORED_PROGRAMS_TIMEOUT};
 use tokio::sync::OnceCell;
 
@@ -23,11 +23,11 @@ pub(super) enum Programs {
     Unknown,
 }
 
-/// One lookup for all sessions of a drain.
+/// One lookup of the stored programs, shared by all sessions that are drained for a switchover.
 #[derive(Clone, Default)]
 pub(super) struct Lookup(Arc<OnceCell<Programs>>);
 
-/// The names in one request.
+/// The identifiers in one request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Names {
     keys: Vec<NameKey>,
@@ -76,14 +76,14 @@ impl Programs {
     }
 
     pub(super) fn effects(&self, names: &Names) -> u16 {
-        let direct = if names.is_dynamic { DYNAMIC } else { 0 };
+        let direct = if names.is_dynamic { DYNAMIC_SQL_EFFECTS } else { 0 };
         match self {
             Self::Listed(listed) if names.is_dynamic => direct | listed.effects_of_any(|_| true),
             Self::Listed(listed) => {
                 let unseen = if names.is_incomplete { listed.effects_of_any(|key| !key.is_procedure()) } else { 0 };
                 names.keys.iter().fold(unseen, |all, key| all | listed.effects_of(*key))
             }
-            Self::Unsupported if names.keys.iter().any(|key| key.is_procedure()) => DYNAMIC | USES_SEQUENCE,
+            Self::Unsupported if names.keys.iter().any(|key| key.is_procedure()) => DYNAMIC_SQL_EFFECTS | USES_SEQUENCE,
             Self::Unsupported => direct | USES_SEQUENCE,
             Self::Unknown if names.keys.is_empty() => direct,
             Self::Unknown => u16::MAX,
@@ -94,7 +94,7 @@ impl Programs {
 impl Names {
     pub(super) fn add(&mut self, key: NameKey) {
         if self.keys.len() == NAMES_MAX && !self.is_incomplete {
-            // A bulk insert repeats a few words.
+            // Remove duplicates before giving up, because a bulk insert only repeats a few words.
             self.keys.sort_unstable();
             self.keys.dedup();
             self.is_incomplete = self.keys.len() > NAMES_MAX / 2;

@@ -5,18 +5,19 @@ use std::collections::BTreeSet;
 use tokio::time::Instant;
 
 use super::connection::{Connection, Row, quote, text};
-use super::ledger::{DEALLOCATIONS, Ledger, PREPARES};
+use super::ledger::{DEALLOCATE_COUNTER, Ledger, PREPARE_COUNTER};
 use super::statements::Statements;
 use super::variables::{self, Assignment};
 use super::wire::command::COM_INIT_DB;
 use super::{Mysql, MysqlTracker};
 use crate::error::{Cause, Error, Result, malformed};
 
-/// Reading from a table makes MariaDB clear the warnings of the restore.
+/// Selects from a derived table, which makes MariaDB clear the warnings left by restoring the session.
 const IDENTITY_SQL: &str = "SELECT CAST(CURRENT_USER() AS BINARY), CAST(CURRENT_ROLE() AS BINARY), CAST(DATABASE() AS BINARY), \
     CAST(@@collation_database AS BINARY) FROM (SELECT 1) one LIMIT 1";
-/// Error codes for a privileged, global or read-only variable. It differed only because the global value changed after login.
-const NOT_SETTABLE: [u16; 4] = [1227, 1229, 1238, 1621];
+/// Errors for setting a privileged, global or read-only variable. They are ignored unless the session set it, because it then
+/// differs only through a global change after login.
+const NOT_SETTABLE_ERRORS: [u16; 4] = [1227, 1229, 1238, 1621];
 
 pub(crate) struct State {
     identity: Identity,
@@ -36,7 +37,7 @@ struct Identity {
 impl Identity {
     async fn read(connection: &mut Connection<'_>) -> Result<Self> {
         let response = connection.query(IDENTITY_SQL).await?;
-        // A procedure can begin a transaction and then fail, which the tracker cannot see.
+        // Check the server's flag: a procedure can begin a transaction and then fail, which the tracker cannot see.
         if response.in_transaction {
             return Err(Error::Unmovable(Cause::Transaction));
         }
@@ -59,16 +60,17 @@ impl Mysql {
         check_stored_programs(connection, ledger).await?;
         let cached = self.shared.mysql.system_variables.entry(round, &self.user, &[]);
         let catalog = cached.get_or_try_init(|| variables::Catalog::read(connection)).await?;
-        let names = catalog.names_to_move(connection, &ledger.assigned).await?;
+        let names = catalog.names_to_move(connection, &ledger.assigned_variables).await?;
         let system_variables = variables::read(connection, names).await?;
         let names = variables::user_variable_names(&self.shared, connection, self.greeting.connection_id(), idle_since).await?;
-        // In another character set, the name would mean another variable.
+        // Non-ASCII names are UTF-8 and would mean other variables in another client character set, so refuse to move.
         let is_utf8 = "SELECT @@character_set_client LIKE 'utf8%' LIMIT 1";
         if !names.concat().is_ascii() && connection.query_number(is_utf8).await? != Some(1) {
             return Err(Error::Unmovable(Cause::Setting));
         }
         let user_variables = variables::read(connection, names).await?;
-        // Without privileges, only this detects locks taken by stored programs. It releases them, so such a session must be closed.
+        // Without privileges, only `RELEASE_ALL_LOCKS()` detects locks taken by stored programs. If it released any, close the
+        // session.
         if connection.query_number("SELECT CAST(RELEASE_ALL_LOCKS() AS BINARY) FROM (SELECT 1) one LIMIT 1").await? != Some(0) {
             return Err(Error::Close(Cause::Lock));
         }
@@ -91,14 +93,14 @@ async fn check_stored_programs(connection: &mut Connection<'_>, ledger: &Ledger)
     let open = opened.zip(closed).and_then(|(opened, closed)| opened.checked_sub(closed));
     let has_no_named = ledger.statements.named_count() == 0 && open == Some(ledger.statements.sources().count() as u64);
     for (name, count, cause) in expected {
-        if counter(name) != Some(count) && !(has_no_named && [PREPARES, DEALLOCATIONS].contains(&name)) {
+        if counter(name) != Some(count) && !(has_no_named && [PREPARE_COUNTER, DEALLOCATE_COUNTER].contains(&name)) {
             return Err(Error::Unmovable(cause));
         }
     }
-    // On MariaDB, `id IS NULL` finds the inserted row only once, and the server does not report whether that has happened.
+    // On MariaDB, `id IS NULL` finds the last inserted row only once. The server does not say if it has, so block the move.
     let auto_is_null = if connection.is_mariadb { "OR (@@sql_auto_is_null AND @@last_insert_id > 0)" } else { "" };
     let is_pending = connection.query_number(&format!("SELECT @@insert_id > 0 {auto_is_null} LIMIT 1")).await? != Some(0);
-    // `SET timestamp` freezes the session's clock.
+    // If `@@timestamp` has not advanced, `SET timestamp` has frozen the session's clock, which blocks the move.
     if is_pending || connection.query(CLOCK_SQL).await?.rows == clock { Err(Error::Unmovable(Cause::Setting)) } else { Ok(()) }
 }
 
@@ -119,17 +121,17 @@ async fn read_counters(connection: &mut Connection<'_>, names: &[&str]) -> Resul
 
 impl State {
     pub(super) async fn restore(&self, connection: &mut Connection<'_>, tracker: &mut MysqlTracker) -> Result<()> {
-        if let Some(option) = &tracker.option {
+        if let Some(option) = &tracker.last_set_option {
             connection.command(option).await?;
         }
-        // A variable may need the privileges of the default role or of the session's role, and setting one may change another.
+        // Set the variables before and after the role: they may need either role's privileges, and setting one may change another.
         let has_changes = self.set_system_variables(connection, &BTreeSet::new()).await?;
         let Identity { role, database, .. } = Identity::read(connection).await?;
         if role != self.identity.role {
             connection.query(&self.set_role_sql(connection.is_mariadb)).await?;
         }
         if has_changes {
-            self.set_system_variables(connection, &tracker.ledger.assigned).await?;
+            self.set_system_variables(connection, &tracker.ledger.assigned_variables).await?;
         }
         if !self.user_variables.is_empty() {
             let assignments: Vec<_> = self.user_variables.iter().map(|(name, value)| format!("{name} = {value}")).collect();
@@ -138,7 +140,7 @@ impl State {
         let mut database = database.into_bytes();
         reprepare(connection, &mut tracker.ledger.statements, &mut database).await?;
         change_database(connection, &mut database, self.identity.database.as_bytes()).await?;
-        // Preparing can run functions, and those can assign variables.
+        // Verify the user variables, because preparing can run functions that assign them.
         let names = self.user_variables.iter().map(|(name, _)| name.clone()).collect();
         if variables::read(connection, names).await? != self.user_variables {
             return Err(Cause::Setting.into());
@@ -163,7 +165,8 @@ impl State {
         for (name, value) in &differing {
             let name = name.trim_start_matches('@');
             match connection.query(&format!("SET SESSION {name} = {value}")).await {
-                Err(Error::Rejected { code, .. }) if NOT_SETTABLE.contains(&code) && !required.contains(name.as_bytes()) => {}
+                Err(Error::Rejected { code, .. })
+                    if NOT_SETTABLE_ERRORS.contains(&code) && !required.contains(name.as_bytes()) => {}
                 result => drop(result?),
             }
         }
@@ -180,10 +183,10 @@ impl State {
     }
 }
 
-/// A statement stays bound to the database that was current when it was prepared.
+/// Prepares each statement again in the database that was current originally, because it stays bound to that database.
 async fn reprepare(connection: &mut Connection<'_>, statements: &mut Statements, database: &mut Vec<u8>) -> Result<()> {
     let mut sources: Vec<_> = statements.sources().filter_map(|(id, source)| Some((id, source?))).collect();
-    // Those without a database come first, because a session cannot return to having none.
+    // Statements prepared without a database come first, because a session cannot deselect its database.
     sources.sort_by_key(|(_, source)| &source.context.database);
     let mut ids = Vec::new();
     for (id, source) in sources {

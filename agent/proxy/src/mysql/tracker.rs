@@ -15,14 +15,14 @@ use super::kill::Resolver;
 use super::ledger::{Ledger, Outcome};
 use super::reply::{PEEK_LEN, Packet, Reply, Status};
 use super::wire::command::*;
-use super::wire::{self, HEADER};
+use super::wire::{self, HEADER_LEN};
 use crate::error::Cause;
 use crate::tracker::{Gate, HEAD_MAX, Phase, Tracker, Window, forward};
 
 /// The byte range of the ID in a command, or in the reply to a prepare.
 const ID_RANGE: std::ops::Range<usize> = 1..5;
 
-/// A further statement with effects, in a query that is too long for the lexer.
+/// Matches an additional statement that may change session state, in a query that is too long for the lexer.
 static FURTHER_STATEMENT: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(r"(?i-u);\s*(?:/\*|--\s|#|(?:lock|flush|backup|handler|prepare|execute|call|use|set|rename|alter)\s)")
         .expect("a valid pattern")
@@ -34,7 +34,7 @@ pub struct MysqlTracker {
     pub(super) resolve_id: Option<Resolver>,
     pub(super) ledger: Ledger,
     /// The last `COM_SET_OPTION`.
-    pub(super) option: Option<Vec<u8>>,
+    pub(super) last_set_option: Option<Vec<u8>>,
     multi_statements: bool,
     user: Vec<u8>,
     has_changed_user: bool,
@@ -47,6 +47,7 @@ pub struct MysqlTracker {
     status: StatusFlags,
     /// Permanently overrides the phase. Bytes are then forwarded without parsing.
     final_phase: Option<Phase>,
+    /// Counts requests admitted during a drain because they read the previous statement's result.
     follow_ups: u8,
 }
 
@@ -80,7 +81,7 @@ struct Command {
 
 impl Frames {
     fn begin(&mut self, length: usize) {
-        (self.remaining, self.continues) = (HEADER + length, length == MAX_PAYLOAD_LEN);
+        (self.remaining, self.continues) = (HEADER_LEN + length, length == MAX_PAYLOAD_LEN);
     }
 
     fn is_between_messages(&self) -> bool {
@@ -100,8 +101,8 @@ impl MysqlTracker {
         })
     }
 
-    pub(super) fn obstacle(&self) -> Option<Cause> {
-        if self.has_changed_user { Some(Cause::Login) } else { self.ledger.obstacle() }
+    pub(super) fn move_blocker(&self) -> Option<Cause> {
+        if self.has_changed_user { Some(Cause::Login) } else { self.ledger.move_blocker() }
     }
 
     /// Starts the command at the front of `input`. Returns false if it has to wait.
@@ -109,28 +110,28 @@ impl MysqlTracker {
         if !self.reply.is_complete() || !self.replies.is_between_messages() {
             return Ok(false);
         }
-        if input[HEADER - 1] != 0 {
+        if input[HEADER_LEN - 1] != 0 {
             return Err(Cause::Protocol);
         }
-        let Some(head) = input.get_mut(HEADER..HEAD_MAX.min(HEADER + length)) else { return Ok(false) };
+        let Some(head) = input.get_mut(HEADER_LEN..HEAD_MAX.min(HEADER_LEN + length)) else { return Ok(false) };
         let command = self.read_command(head, head.len() == length).ok_or(Cause::Protocol)?;
         let needs_no_reply = matches!(command.code, COM_QUIT | COM_STMT_CLOSE);
-        if !needs_no_reply && !gate.admits(self.phase(), &mut self.follow_ups, || command.effects.reads != 0) {
+        if !needs_no_reply && !gate.admits(self.phase(), &mut self.follow_ups, || command.effects.results_read != 0) {
             return Ok(false);
         }
         if command.code != COM_STMT_PREPARE {
-            self.ledger.check(&command.effects)?;
+            self.ledger.check_lost_results(&command.effects)?;
         }
         let (reply, head_length) = (Reply::for_request(head, self.deprecate_eof), head.len());
-        if let Some(rewritten) = self.translate(&command, head) {
+        if let Some(rewritten) = self.translate_ids(&command, head) {
             let rest = length - head_length;
-            // Splitting it again would renumber the packets of the reply.
+            // Refuse a command that needs several packets: splitting it anew would change the reply's sequence numbers.
             if length.max(rewritten.len() + rest) >= MAX_PAYLOAD_LEN {
                 return Err(Cause::PreparedStatement);
             }
             wire::write_header(0, rewritten.len() + rest, output);
             output.extend_from_slice(&rewritten);
-            input.advance(HEADER + head_length);
+            input.advance(HEADER_LEN + head_length);
             self.requests.remaining = rest;
         } else {
             self.requests.begin(length);
@@ -153,7 +154,7 @@ impl MysqlTracker {
             COM_QUERY | COM_STMT_PREPARE => {
                 command.effects = Effects::of(body, !self.status.contains(StatusFlags::SERVER_STATUS_NO_BACKSLASH_ESCAPES));
                 command.effects.names.is_incomplete |= !is_whole;
-                self.ledger.resolve(&mut command.effects);
+                self.ledger.include_executed(&mut command.effects);
             }
             COM_STMT_EXECUTE
             | COM_STMT_BULK_EXECUTE
@@ -161,7 +162,7 @@ impl MysqlTracker {
             | COM_STMT_RESET
             | COM_STMT_CLOSE
             | COM_STMT_SEND_LONG_DATA => {
-                let id = *command.statement.insert(self.ledger.statements.resolve(head.get(ID_RANGE)?.get_u32_le()));
+                let id = *command.statement.insert(self.ledger.statements.resolve_id(head.get(ID_RANGE)?.get_u32_le()));
                 if let (COM_STMT_EXECUTE | COM_STMT_BULK_EXECUTE, Some(statement)) = (code, self.ledger.statements.get(id)) {
                     command.effects = statement.effects.clone();
                 }
@@ -177,11 +178,11 @@ impl MysqlTracker {
     }
 
     /// Replaces the client's IDs in `head`. Returns a new head where its length changes.
-    fn translate(&mut self, command: &Command, head: &mut [u8]) -> Option<Vec<u8>> {
+    fn translate_ids(&mut self, command: &Command, head: &mut [u8]) -> Option<Vec<u8>> {
         match (command.code, command.statement, &command.effects.list[..]) {
             (code, Some(id), _) => {
                 let statement = self.ledger.statements.get(id);
-                // No statement has the ID 0, so the server reports an unknown one.
+                // Send 0 for an unknown ID. No statement has that ID, so the server returns the error.
                 head[ID_RANGE].copy_from_slice(&statement.as_ref().map_or(0, |statement| statement.server_id).to_le_bytes());
                 let statement = statement?;
                 statement.has_long_data = code == COM_STMT_SEND_LONG_DATA || (statement.has_long_data && code == COM_STMT_FETCH);
@@ -211,7 +212,7 @@ impl MysqlTracker {
             Packet::Status(status) => (self.status, command.outcome.warnings) = (status.flags, status.warnings),
             Packet::Error(code) => {
                 command.outcome.error = Some(code);
-                // An error has no status. Without autocommit, the failed statement may have begun a transaction.
+                // An error has no status flags. Without autocommit the statement may have begun a transaction, so assume it did.
                 if !self.status.contains(StatusFlags::SERVER_STATUS_AUTOCOMMIT) {
                     self.status |= StatusFlags::SERVER_STATUS_IN_TRANS;
                 }
@@ -249,7 +250,7 @@ impl MysqlTracker {
         match code {
             COM_QUERY | COM_STMT_EXECUTE | COM_STMT_BULK_EXECUTE => self.ledger.apply(effects, outcome, request.as_deref()),
             COM_INIT_DB if succeeded => self.ledger.context.database = request.map(|request| request[1..].to_vec()),
-            COM_SET_OPTION if succeeded => (self.option, self.multi_statements) = (request, true),
+            COM_SET_OPTION if succeeded => (self.last_set_option, self.multi_statements) = (request, true),
             COM_RESET_CONNECTION if succeeded => self.reset(self.ledger.context.database.clone()),
             COM_CHANGE_USER => {
                 let mut fields = ParseBuf(request.as_ref().map_or(&[], |request| &request[1..]));
@@ -271,12 +272,12 @@ impl MysqlTracker {
 }
 
 impl Tracker for MysqlTracker {
-    fn client_data(&mut self, input: &mut BytesMut, output: &mut BytesMut, gate: Gate) -> Result<(), Cause> {
+    fn forward_client_data(&mut self, input: &mut BytesMut, output: &mut BytesMut, gate: Gate) -> Result<(), Cause> {
         while !input.is_empty() {
             if self.final_phase.is_some() {
                 self.requests.remaining = input.len();
             } else if self.requests.remaining == 0 {
-                let Some(length) = wire::length(input) else { break };
+                let Some(length) = wire::payload_length(input) else { break };
                 if self.requests.continues {
                     self.requests.begin(length);
                 } else if self.next_input != NextInput::Command {
@@ -299,14 +300,14 @@ impl Tracker for MysqlTracker {
         Ok(())
     }
 
-    fn server_data(&mut self, input: &mut BytesMut, output: &mut BytesMut) -> Result<(), Cause> {
+    fn forward_server_data(&mut self, input: &mut BytesMut, output: &mut BytesMut) -> Result<(), Cause> {
         while !input.is_empty() {
             if self.final_phase.is_some() {
                 self.replies.remaining = input.len();
             } else if self.replies.remaining == 0 {
-                let Some(length) = wire::length(input) else { break };
+                let Some(length) = wire::payload_length(input) else { break };
                 if !self.replies.continues {
-                    let Some(head) = input.get_mut(HEADER..HEADER + length.min(PEEK_LEN)) else { break };
+                    let Some(head) = input.get_mut(HEADER_LEN..HEADER_LEN + length.min(PEEK_LEN)) else { break };
                     self.read_reply(head, length)?;
                 }
                 self.replies.begin(length);

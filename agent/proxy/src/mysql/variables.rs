@@ -38,7 +38,7 @@ pub(super) type Assignment = (String, String);
 /// The agent's last list of user variables, and when it was requested. Sessions that wait together share one request.
 pub(super) type NameCache = Mutex<Option<(Instant, UserVariables)>>;
 
-/// A server's system variables. Listing them for each session would exhaust the drain's time budget.
+/// A server's system variables, listed once for many sessions. A list per session would take too long in a switchover.
 #[derive(Default)]
 pub(super) struct Catalog {
     names: BTreeSet<String>,
@@ -63,7 +63,7 @@ impl Catalog {
         Ok(Self { differing_sql: format!("SELECT CONCAT_WS(_binary' ', {}) a LIMIT 1", tests.join(", ")), names })
     }
 
-    /// In alphabetical order, which puts a character set before its collation.
+    /// The system variables to copy to the new primary, sorted so that a character set comes before its collation.
     pub(super) async fn names_to_move(
         &self,
         connection: &mut Connection<'_>,
@@ -109,7 +109,7 @@ pub(super) async fn user_variable_names(
     Ok(names.iter().map(|name| format!("@{}", quote(name))).collect())
 }
 
-/// MySQL lists user variables only for privileged accounts.
+/// Asks the agent for the session's user variable names, because MySQL lists them only for privileged accounts.
 async fn fetch_from_agent(shared: &Shared, id: u32, idle_since: Instant) -> Option<Vec<String>> {
     let mut cached = shared.mysql.user_variables.lock().await;
     if cached.as_ref().is_none_or(|(requested, _)| *requested <= idle_since) {
@@ -167,7 +167,7 @@ fn user_literal((kind, flags): (ColumnType, ColumnFlags), value: &[u8], collatio
     })
 }
 
-/// A variable that is NULL still has a type. On MySQL, its sign and collation are those of its last value, so it gets one first.
+/// The SQL that assigns a typed NULL. MySQL keeps the previous value's signedness and collation, so assign a dummy value first.
 fn typed_null(name: &str, (kind, flags): (ColumnType, ColumnFlags), collation: &str) -> Option<String> {
     let numeric = match kind {
         ColumnType::MYSQL_TYPE_DOUBLE => "DOUBLE",

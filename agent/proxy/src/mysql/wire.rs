@@ -6,8 +6,8 @@ use mysql_common::constants::MAX_PAYLOAD_LEN;
 use crate::error::{Cause, Error, Result};
 use crate::peer::{LOGIN_MAX, Peer};
 
-/// The length and the sequence number.
-pub(super) const HEADER: usize = 4;
+/// The size of a packet header: the payload length and the sequence number.
+pub(super) const HEADER_LEN: usize = 4;
 // The first byte of a reply.
 pub(super) const OK: u8 = 0x00;
 pub(super) const EOF: u8 = 0xfe;
@@ -37,8 +37,8 @@ pub(super) struct Packets<'a> {
 }
 
 /// The payload length of the first packet.
-pub(super) fn length(input: &[u8]) -> Option<usize> {
-    Some(input.get(..HEADER)?.get_uint_le(3) as usize)
+pub(super) fn payload_length(input: &[u8]) -> Option<usize> {
+    Some(input.get(..HEADER_LEN)?.get_uint_le(3) as usize)
 }
 
 pub(super) fn write_header(sequence: u8, length: usize, output: &mut BytesMut) {
@@ -58,7 +58,7 @@ pub(super) fn write_error(sequence: u8, message: &str, output: &mut BytesMut) {
 }
 
 /// Fails if the payload is an error packet.
-pub(super) fn check(payload: &[u8]) -> Result<()> {
+pub(super) fn check_error(payload: &[u8]) -> Result<()> {
     let [ERR, low, high, text @ ..] = payload else { return Ok(()) };
     let text = text.strip_prefix(b"#").and_then(|text| text.get(5..)).unwrap_or(text);
     Err(Error::Rejected { code: u16::from_le_bytes([*low, *high]), message: String::from_utf8_lossy(text).into_owned() })
@@ -90,11 +90,11 @@ impl<'a> Packets<'a> {
     }
 
     pub(super) async fn read_up_to(&mut self, limit: usize) -> Result<Vec<u8>> {
-        self.peer.fill(HEADER).await?;
-        let size = HEADER + length(&self.peer.input).filter(|length| *length <= limit).ok_or(Cause::Protocol)?;
+        self.peer.fill(HEADER_LEN).await?;
+        let size = HEADER_LEN + payload_length(&self.peer.input).filter(|length| *length <= limit).ok_or(Cause::Protocol)?;
         self.peer.fill(size).await?;
-        self.sequence = self.peer.input[HEADER - 1].wrapping_add(1);
-        let payload = self.peer.input[HEADER..size].to_vec();
+        self.sequence = self.peer.input[HEADER_LEN - 1].wrapping_add(1);
+        let payload = self.peer.input[HEADER_LEN..size].to_vec();
         self.peer.input.advance(size);
         Ok(payload)
     }
@@ -104,8 +104,12 @@ impl<'a> Packets<'a> {
         if !self.peer.input.is_empty() {
             return Err(Cause::Protocol.into());
         }
-        let header = self.peer.read_unbuffered(HEADER).await?;
+        let header = self.peer.read_unbuffered(HEADER_LEN).await?;
         self.sequence = self.sequence.wrapping_add(1);
-        Ok(self.peer.read_unbuffered(length(&header).filter(|length| *length <= LOGIN_MAX).ok_or(Cause::Protocol)?).await?.into())
+        Ok(self
+            .peer
+            .read_unbuffered(payload_length(&header).filter(|length| *length <= LOGIN_MAX).ok_or(Cause::Protocol)?)
+            .await?
+            .into())
     }
 }

@@ -34,7 +34,7 @@ pub(super) struct Replies {
     /// The rows of each `SELECT`.
     pub(super) results: Vec<Vec<Row>>,
     /// A hash of the replies to [`Batch::describe`].
-    pub(super) descriptions: u64,
+    pub(super) descriptions_hash: u64,
 }
 
 impl Batch {
@@ -63,7 +63,7 @@ impl Batch {
         frontend::close(b'S', OWN_STATEMENT, &mut self.requests).expect("the name has no NUL");
     }
 
-    /// The extended protocol rejects text with more than one statement.
+    /// Queues one statement. The extended protocol rejects text that contains more.
     pub(super) fn query(&mut self, sql: impl AsRef<[u8]>, values: &[&[u8]]) -> Result<(), Cause> {
         self.prepare(OWN_STATEMENT.as_bytes(), sql.as_ref(), &[]);
         let write = |value: &&[u8], output: &mut BytesMut| {
@@ -90,14 +90,14 @@ impl Batch {
         self.requests.extend_from_slice(message);
     }
 
-    /// Leaves the session idle, even after an error of the server.
+    /// Sends the batch and reads its replies. Leaves the session idle, even after a server error.
     pub(super) async fn run(
         mut self,
         server: &mut Peer,
         parameters: &mut Parameters,
         to_client: &mut BytesMut,
     ) -> Result<Replies> {
-        // After an error the server skips to the next `Sync`, so the last `Close` needs its own.
+        // After an error the server skips to the next `Sync`, so put the cleanup after a first `Sync`.
         frontend::sync(&mut self.requests);
         self.close_statement();
         if self.rolls_back {
@@ -117,7 +117,7 @@ impl Batch {
                 Ok(Message::NotificationResponse(_)) => to_client.extend_from_slice(&frame.0),
                 Ok(Message::NoticeResponse(_)) => {}
                 Ok(Message::CloseComplete) => has_started = true,
-                // A reply to the client was still outstanding.
+                // A reply before the batch's first `CloseComplete` belongs to a client request, so the connection is unusable.
                 Ok(_) if !has_started => return Err(Error::ServerGone(std::io::ErrorKind::InvalidData.into())),
                 Ok(Message::DataRow(row)) => {
                     rows.push(
@@ -134,7 +134,7 @@ impl Batch {
                 Ok(_) => return Err(Cause::UnknownState.into()),
             }
         }
-        rejected.map_or_else(|| Ok(Replies { results, descriptions: descriptions.finish() }), Err)
+        rejected.map_or_else(|| Ok(Replies { results, descriptions_hash: descriptions.finish() }), Err)
     }
 }
 

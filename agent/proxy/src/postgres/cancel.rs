@@ -68,7 +68,7 @@ pub(super) async fn forward(shared: &Shared, client_key: &[u8], use_tls: bool) {
 
 async fn resolve(shared: &Shared, client_key: &[u8]) -> Option<(Arc<Target>, Vec<u8>)> {
     let known = lock(&shared.postgres.cancel_keys).get(client_key).cloned();
-    // A session of another proxy that has not moved still has its first key.
+    // Forward an unknown key unchanged: it may be valid for another proxy's session that is still on its first backend.
     let Some(mut backend) = known else { return Some((shared.route().target?, client_key.to_vec())) };
     if backend.borrow().held {
         backend.wait_for(|backend| !backend.held).await.ok()?;

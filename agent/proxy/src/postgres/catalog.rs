@@ -1,20 +1,20 @@
 //! Finds how a database's functions and expressions can affect session state.
 
 use super::batch::{Batch, Row, TRUE, columns};
-use super::custom_settings::Names;
+use super::custom_settings::SettingNames;
 use super::scan::Findings;
 use crate::error::Cause;
 
 /// Columns: name, body, owned by an extension, in a procedural language other than PL/pgSQL. OIDs below 16384 are built in.
-const FUNCTIONS: &str = "SELECT convert_to(proname, 'UTF8'), convert_to(body, 'UTF8'), \
+const FUNCTIONS_SQL: &str = "SELECT convert_to(proname, 'UTF8'), convert_to(body, 'UTF8'), \
         EXISTS (SELECT FROM pg_depend WHERE classid = p.tableoid AND objid = p.oid AND deptype = 'e'), is_foreign \
     FROM pg_proc p JOIN (SELECT oid, lanispl AND lanname <> 'plpgsql' AS is_foreign FROM pg_language) l ON l.oid = prolang, \
         concat(COALESCE(pg_get_function_sqlbody(p.oid), prosrc), ';', pg_get_expr(proargdefaults, 0)) body \
     WHERE p.oid >= 16384 AND (is_foreign OR body ~* $1)";
 /// A pre-filter for function bodies. It covers every keyword that the scan looks for.
 const KEYWORDS: &[u8] = b"set|show|execute|lastval|currval|query_to_xml|ts_stat|ts_rewrite|u&";
-/// Every other place that can name a setting.
-const EXPRESSIONS: &str = "SELECT convert_to(body, 'UTF8') FROM ( \
+/// Selects everything besides function bodies that can name a setting, such as policies, defaults, triggers and rules.
+const EXPRESSIONS_SQL: &str = "SELECT convert_to(body, 'UTF8') FROM ( \
     SELECT format('current_setting(%L)', split_part(item, '=', 1)) FROM ( \
         SELECT unnest(setconfig) FROM pg_db_role_setting UNION SELECT unnest(proconfig) FROM pg_proc WHERE oid >= 16384) s (item) \
     UNION SELECT pg_get_expr(tree, relation) FROM ( \
@@ -27,12 +27,12 @@ const EXPRESSIONS: &str = "SELECT convert_to(body, 'UTF8') FROM ( \
         UNION ALL SELECT aggfinalfn FROM pg_aggregate) a (code) WHERE code::oid IN (2077, 2078, 3294)) found (body)";
 /// A call of `current_setting` or `set_config` in a parsed expression.
 const SETTING_CALL: &[u8] = b":funcid (2077|2078|3294) ";
-const DOMAINS: &str = "SELECT FROM pg_type WHERE oid >= 16384 AND typtype = 'd' LIMIT 1";
+const DOMAINS_SQL: &str = "SELECT FROM pg_type WHERE oid >= 16384 AND typtype = 'd' LIMIT 1";
 
 #[derive(Default)]
 pub(super) struct Catalog {
-    pub(super) names: Names,
-    pub(super) changes: u8,
+    pub(super) names: SettingNames,
+    pub(super) changed_setting_groups: u8,
     pub(super) catches_sequence_error: bool,
     pub(super) has_domains: bool,
     /// The functions that compute a setting's name.
@@ -43,13 +43,13 @@ impl Catalog {
     pub(super) fn request() -> Result<Batch, Cause> {
         let mut batch = Batch::read_only()?;
         batch.pin_search_path()?;
-        // Printing a policy locks its table.
+        // Deparsing a policy locks its table, so limit the wait for locks.
         batch.command("SET LOCAL lock_timeout = 500")?;
         batch.command("SET LOCAL quote_all_identifiers = off")?;
         batch.command("SET LOCAL jit = off")?;
-        batch.query(FUNCTIONS, &[KEYWORDS])?;
-        batch.query(EXPRESSIONS, &[SETTING_CALL])?;
-        batch.query(DOMAINS, &[])?;
+        batch.query(FUNCTIONS_SQL, &[KEYWORDS])?;
+        batch.query(EXPRESSIONS_SQL, &[SETTING_CALL])?;
+        batch.query(DOMAINS_SQL, &[])?;
         Ok(batch)
     }
 
@@ -58,7 +58,7 @@ impl Catalog {
         let mut catalog = Self { has_domains: !domains.is_empty(), ..Self::default() };
         for function in functions {
             let [name, body, in_extension, is_foreign] = columns(function)?.map(Option::unwrap_or_default);
-            let mut findings = Findings::of(&body, true).unbound();
+            let mut findings = Findings::of(&body, true).with_unknown_parameters();
             findings.names.has_hidden_writes |= is_foreign == TRUE;
             if in_extension == TRUE {
                 findings.names.trust_as_extension();
@@ -66,13 +66,13 @@ impl Catalog {
             catalog.dynamic_functions.extend(findings.names.has_computed().then(|| String::from_utf8_lossy(&name).into_owned()));
             catalog.add(&findings);
         }
-        expressions.iter().flatten().flatten().for_each(|text| catalog.add(&Findings::of(text, false).unbound()));
+        expressions.iter().flatten().flatten().for_each(|text| catalog.add(&Findings::of(text, false).with_unknown_parameters()));
         Ok(catalog)
     }
 
     fn add(&mut self, findings: &Findings) {
         self.names.merge(&findings.names);
-        self.changes |= findings.changes;
+        self.changed_setting_groups |= findings.changed_setting_groups;
         self.catches_sequence_error |= findings.catches_sequence_error;
     }
 }

@@ -1,4 +1,4 @@
-//! Decides whether a session's custom settings, such as `app.tenant`, can move. The server cannot list them.
+//! Decides whether a session's custom settings, such as `app.tenant`, can move to a new primary. The server cannot list them.
 //!
 //! Settings with known names are copied. A setting with an unknown name is lost, which is harmless only if nothing reads it.
 
@@ -20,9 +20,9 @@ pub(super) enum Access {
 }
 
 #[derive(Clone, Default)]
-pub(super) struct Names {
+pub(super) struct SettingNames {
     pub(super) known: Set,
-    read: Set,
+    known_reads: Set,
     /// The prefixes, such as `app.`, of names computed at run time. A prefix is empty if it is computed too.
     computed_reads: Set,
     computed_writes: Set,
@@ -34,7 +34,7 @@ pub(super) struct Names {
 
 /// The settings that a session may still read after a move that may have lost others.
 #[derive(Clone)]
-pub(super) struct Readable {
+pub(super) struct ReadableSettings {
     moved: Set,
     declared_prefixes: Set,
 }
@@ -57,11 +57,11 @@ fn insert(set: &mut Set, name: &[u8]) -> bool {
     set.contains(name) || set.len() < NAMES_MAX && name.len() <= NAME_LENGTH_MAX && set.insert(name.to_vec())
 }
 
-impl Names {
+impl SettingNames {
     pub(super) fn add(&mut self, access: Access, name: &[u8]) {
         if is_custom_setting(name) {
             let name = name.to_ascii_lowercase();
-            self.overflowed |= !insert(&mut self.known, &name) || access == Access::Read && !insert(&mut self.read, &name);
+            self.overflowed |= !insert(&mut self.known, &name) || access == Access::Read && !insert(&mut self.known_reads, &name);
         }
     }
 
@@ -86,7 +86,7 @@ impl Names {
         !self.computed_reads.is_empty() || !self.computed_writes.is_empty()
     }
 
-    /// Extensions compute the names of their own settings, which the server lists.
+    /// Drops an extension's computed names: they are assumed to be its own settings, which the server lists.
     pub(super) fn trust_as_extension(&mut self) {
         self.has_hidden_writes |= !std::mem::take(&mut self.computed_writes).is_empty();
         self.computed_reads.clear();
@@ -96,8 +96,9 @@ impl Names {
         self.has_hidden_writes || self.computed_writes.contains(&b""[..])
     }
 
-    /// Returns `None` if no setting can be lost. `declared` (`--custom-setting`) covers only the prefixes that occur in it.
-    pub(super) fn check(&self, declared: &[String]) -> Result<Option<Readable>, Cause> {
+    /// Fails if a move could lose a setting that is read. Returns what stays readable, or `None` if nothing can be lost.
+    /// `declared` (`--custom-setting`) covers only computed names with one of its prefixes.
+    pub(super) fn check(&self, declared: &[String]) -> Result<Option<ReadableSettings>, Cause> {
         if self.overflowed {
             return Err(Cause::Setting);
         }
@@ -108,17 +109,19 @@ impl Names {
             return Err(Cause::ComputedSetting);
         }
         let may_lose = self.has_hidden_writes || !self.computed_writes.is_empty();
-        Ok(may_lose.then(|| Readable { moved: self.known.clone(), declared_prefixes }))
+        Ok(may_lose.then(|| ReadableSettings { moved: self.known.clone(), declared_prefixes }))
     }
 }
 
-impl Readable {
-    pub(super) fn allows(&self, request: &Names) -> bool {
-        !request.overflowed && request.read.is_subset(&self.moved) && request.computed_reads.is_subset(&self.declared_prefixes)
+impl ReadableSettings {
+    pub(super) fn allows(&self, request: &SettingNames) -> bool {
+        !request.overflowed
+            && request.known_reads.is_subset(&self.moved)
+            && request.computed_reads.is_subset(&self.declared_prefixes)
     }
 
-    /// A setting is intact only if every move has copied it.
-    pub(super) fn narrow(&mut self, later: &Self) {
+    /// Keeps only the settings that the `later` move copied too, because a setting must survive every move.
+    pub(super) fn intersect(&mut self, later: &Self) {
         self.moved.retain(|name| later.moved.contains(name));
     }
 }

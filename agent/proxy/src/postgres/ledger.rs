@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Buf as _;
 
-use super::custom_settings::{Access, Names, Readable};
+use super::custom_settings::{Access, ReadableSettings, SettingNames};
 use super::parse_context::ParseContext;
 use super::scan::Findings;
 use crate::error::Cause;
@@ -13,13 +13,13 @@ const STATEMENTS_MAX: usize = 256;
 
 #[derive(Default)]
 pub(super) struct Ledger {
-    pub(super) names: Names,
-    pub(super) context: ParseContext,
+    pub(super) names: SettingNames,
+    pub(super) parse_context: ParseContext,
     pub(super) seeds_random: bool,
     pub(super) reads_sequence: bool,
     pub(super) catches_sequence_error: bool,
     pub(super) has_moved: bool,
-    readable: Option<Readable>,
+    readable_settings: Option<ReadableSettings>,
     /// Only the statements that access a setting each time they are bound.
     statements: BTreeMap<Vec<u8>, Statement>,
 }
@@ -27,63 +27,63 @@ pub(super) struct Ledger {
 #[derive(Default)]
 struct Statement {
     parameters: BTreeSet<(u16, Access)>,
-    changes: u8,
+    changed_setting_groups: u8,
 }
 
-/// Each request method fails if state lost in a move could give the request a wrong result.
+/// Each request method fails if state lost in a move to a new primary could give the request a wrong result.
 impl Ledger {
-    pub(super) fn on_moved(&mut self, readable: Option<&Readable>) {
+    pub(super) fn on_moved(&mut self, readable: Option<&ReadableSettings>) {
         self.has_moved = true;
         if let Some(later) = readable {
-            self.readable.get_or_insert_with(|| later.clone()).narrow(later);
+            self.readable_settings.get_or_insert_with(|| later.clone()).intersect(later);
         }
     }
 
     pub(super) fn query(&mut self, sql: &[u8], is_whole: bool) -> Result<(), Cause> {
-        let findings = self.scan(sql, is_whole).unbound();
-        self.context.executed(findings.changes);
+        let findings = self.scan(sql, is_whole).with_unknown_parameters();
+        self.parse_context.on_execute(findings.changed_setting_groups);
         self.record(&findings)
     }
 
     pub(super) fn parse(&mut self, name: &[u8], sql: &[u8], is_whole: bool) -> Result<(), Cause> {
         if name.is_empty() {
             self.close(name);
-            self.context.parsed_unnamed();
+            self.parse_context.on_unnamed_parse();
         } else {
-            self.context.parsed_named(sql, is_whole);
+            self.parse_context.on_named_parse(sql, is_whole);
         }
         let mut findings = self.scan(sql, is_whole);
         if self.statements.len() >= STATEMENTS_MAX {
-            findings = findings.unbound();
-            self.context.prepared(b"", findings.changes);
-        } else if findings.changes != 0 || !findings.parameters.is_empty() {
-            // The server keeps the older statement if the name is taken.
+            findings = findings.with_unknown_parameters();
+            self.parse_context.on_prepare(b"", findings.changed_setting_groups);
+        } else if findings.changed_setting_groups != 0 || !findings.parameters.is_empty() {
+            // Merge with any existing entry, because the server keeps the older statement if the name is taken.
             let statement = self.statements.entry(name.to_vec()).or_default();
             statement.parameters.append(&mut findings.parameters);
-            statement.changes |= findings.changes;
+            statement.changed_setting_groups |= findings.changed_setting_groups;
         }
         self.record(&findings)
     }
 
     pub(super) fn bind(&mut self, statement: &[u8], rest: &[u8]) -> Result<(), Cause> {
-        if let Some(readable) = &self.readable {
-            // A function may run a value as SQL.
-            if !values(rest).all(|value| readable.allows(&Findings::of(value, false).unbound().names)) {
+        if let Some(readable) = &self.readable_settings {
+            // Scan the parameter values too, because a function may run one as SQL.
+            if !bind_values(rest).all(|value| readable.allows(&Findings::of(value, false).with_unknown_parameters().names)) {
                 return Err(Cause::ComputedSetting);
             }
         }
-        let Some(Statement { parameters, changes }) = self.statements.get(statement) else {
-            self.context.executed(0);
+        let Some(Statement { parameters, changed_setting_groups: changes }) = self.statements.get(statement) else {
+            self.parse_context.on_execute(0);
             return Ok(());
         };
-        let (mut findings, values): (_, Vec<_>) = (Findings::default(), values(rest).collect());
+        let (mut findings, values): (_, Vec<_>) = (Findings::default(), bind_values(rest).collect());
         for (number, access) in parameters {
             match usize::from(*number).checked_sub(1).and_then(|index| values.get(index)) {
                 Some(name) => findings.add(*access, name),
                 None => findings.names.add_computed(*access, b""),
             }
         }
-        self.context.executed(changes | findings.changes);
+        self.parse_context.on_execute(changes | findings.changed_setting_groups);
         self.record(&findings)
     }
 
@@ -103,15 +103,15 @@ impl Ledger {
 
     fn scan(&mut self, sql: &[u8], is_whole: bool) -> Findings {
         let mut findings = Findings::of(sql, false);
-        findings.names.has_hidden_writes |= findings.is_program && !is_whole;
-        if findings.prepares {
-            self.context.prepared(sql, findings.changes);
+        findings.names.has_hidden_writes |= findings.has_procedural_code && !is_whole;
+        if findings.has_prepare {
+            self.parse_context.on_prepare(sql, findings.changed_setting_groups);
         }
         findings
     }
 
     fn record(&mut self, findings: &Findings) -> Result<(), Cause> {
-        if self.readable.as_ref().is_some_and(|readable| !readable.allows(&findings.names)) {
+        if self.readable_settings.as_ref().is_some_and(|readable| !readable.allows(&findings.names)) {
             return Err(Cause::ComputedSetting);
         }
         if self.has_moved && findings.catches_sequence_error {
@@ -126,7 +126,7 @@ impl Ledger {
 }
 
 /// The parameter values of a `Bind`, up to the first truncated one.
-fn values(mut bind: &[u8]) -> impl Iterator<Item = &[u8]> {
+fn bind_values(mut bind: &[u8]) -> impl Iterator<Item = &[u8]> {
     let formats = usize::from(bind.try_get_u16().unwrap_or_default());
     let count = bind.split_off(..2 * formats).and_then(|_| bind.try_get_u16().ok()).unwrap_or_default();
     (0..count).map_while(move |_| {

@@ -53,7 +53,7 @@ pub(super) async fn authenticate_client(
             }
             Message::AuthenticationCleartextPassword => {
                 let password = relay_password(client, server, CLEARTEXT, &[]).await?;
-                // Without TLS, the next server could not be verified.
+                // Keep the password only with TLS. Without it, the password could go to an unverified server later.
                 client.is_tls().then_some(Credential::Password(password))
             }
             Message::AuthenticationMd5Password(body) => {
@@ -105,7 +105,7 @@ pub(super) async fn read_startup_reply(server: &mut Peer, to_client: &mut BytesM
     }
 }
 
-/// Runs one exchange with each side. The client gets the server's salt, so an unknown account looks as it does on the server.
+/// Runs separate SCRAM exchanges with the client and the server. Passes on the server's salt, so unknown accounts are not revealed.
 async fn bridge_scram(
     shared: &Shared,
     client: &mut Peer,

@@ -11,7 +11,7 @@ use regex::bytes::Regex;
 
 use super::scan::pattern;
 
-// Groups of settings, as bits.
+// Groups of settings that affect parsing, as bits.
 const DATE_FORMAT: u8 = 1;
 const ENCODING: u8 = 1 << 1;
 const OTHER: u8 = 1 << 2;
@@ -19,18 +19,20 @@ const ROLE: u8 = 1 << 3;
 const SEARCH_PATH: u8 = 1 << 4;
 /// The time itself, for a literal such as `'now'`.
 const CLOCK: u8 = 1 << 5;
-/// `RESET ALL`.
-const ASSIGNED: u8 = 1 << 6;
+/// Stands for every group assigned so far, which `RESET ALL` changes.
+const RESET_ALL: u8 = 1 << 6;
+/// The groups whose changes the server does not report.
 const UNREPORTED: u8 = OTHER | ROLE | SEARCH_PATH;
 /// These settings decide which code runs, and with whose privileges.
 pub(super) const PRIVILEGES: u8 = ROLE | SEARCH_PATH;
 
-const QUERIES_MAX: usize = 4096;
+const PREPARE_HASHES_MAX: usize = 4096;
 
 /// Statements that the server does not analyze until they run.
 static UTILITY: LazyLock<Regex> = LazyLock::new(|| pattern(r"\A \s* (?:set|reset|show|begin|commit|rollback)\b"));
 static QUOTED: LazyLock<Regex> = LazyLock::new(|| pattern(r#"'[^']*' | "[^"]*" | --[^\n\r]* | /\*.*?\*/"#));
-/// With escapes, dollar quotes or nested comments, [`QUOTED`] may be wrong. A JSON function can return a domain.
+/// Matches SQL for which the worst is assumed: escapes, dollar quotes and nested comments, which can mislead [`QUOTED`], and JSON
+/// functions, which can return a domain.
 static AMBIGUOUS: LazyLock<Regex> = LazyLock::new(|| {
     pattern(r"\\ | u&' | \$(?:[a-z_\x80-\xff][\w\x80-\xff]*)?\$ | /\*(?:[^*]|\*+[^*/])*/\* | \bjson_(?:value|query|table)\b")
 });
@@ -40,26 +42,26 @@ static RELATIVE_TIME: LazyLock<Regex> =
 /// All fields but the last two are bit sets of setting groups.
 #[derive(Default)]
 pub(super) struct ParseContext {
-    /// The groups that named statements depend on. `changed` has those that changed after parsing.
-    needed: u8,
-    changed: u8,
+    /// The groups that named statements depend on. `changed_groups` has those that changed after parsing.
+    needed_groups: u8,
+    changed_groups: u8,
     changed_since_unnamed: u8,
     /// A round lasts until the server has replied to every request. The server does not report a change undone within a round.
     needed_in_round: u8,
     assigned_in_round: u8,
     /// Needed by statements that were parsed after another one had executed in the same round.
     needed_in_pipeline: u8,
-    /// The end of the transaction may undo these.
+    /// The groups assigned in this transaction, whose end may undo the assignments.
     assigned_in_transaction: u8,
     assigned_ever: u8,
-    /// `EXECUTE` may assign these at any time.
+    /// The groups that prepared statements assign, which `EXECUTE` may do at any time.
     assigned_by_prepared: u8,
     has_executed_in_round: bool,
-    /// Hashes of the client's `PREPARE` queries. A `PREPARE` inside a function ran with unknown settings and privileges.
-    queries: BTreeSet<u64>,
+    /// Hashes of the client's `PREPARE` queries. Any other `PREPARE` ran in a function, with unknown settings and privileges.
+    prepare_hashes: BTreeSet<u64>,
 }
 
-/// `name` may be the first word of a special form, such as `SET TIME ZONE`.
+/// The group of a setting, or 0. `name` may be the first word of a special form, such as `SET TIME ZONE`.
 pub(super) fn group_of(name: &[u8]) -> u8 {
     match &name.to_ascii_lowercase()[..] {
         b"timezone" | b"time" | b"datestyle" | b"intervalstyle" => DATE_FORMAT,
@@ -67,7 +69,7 @@ pub(super) fn group_of(name: &[u8]) -> u8 {
         b"array_nulls" | b"transform_null_equals" | b"lc_monetary" | b"timezone_abbreviations" | b"xmloption" | b"xml" => OTHER,
         b"role" | b"session_authorization" | b"authorization" | b"is_superuser" => ROLE,
         b"search_path" | b"schema" => SEARCH_PATH,
-        b"all" => ASSIGNED,
+        b"all" => RESET_ALL,
         _ => 0,
     }
 }
@@ -95,65 +97,66 @@ fn hash(sql: &[u8]) -> u64 {
 }
 
 impl ParseContext {
-    pub(super) fn parsed_named(&mut self, sql: &[u8], is_whole: bool) {
+    pub(super) fn on_named_parse(&mut self, sql: &[u8], is_whole: bool) {
         let groups = if is_whole { needed_groups(sql) } else { u8::MAX };
-        self.needed |= groups;
+        self.needed_groups |= groups;
         self.needed_in_round |= groups;
         self.needed_in_pipeline |= if self.has_executed_in_round { groups } else { 0 };
     }
 
-    pub(super) fn parsed_unnamed(&mut self) {
+    pub(super) fn on_unnamed_parse(&mut self) {
         self.changed_since_unnamed = if self.has_executed_in_round { DATE_FORMAT | ENCODING } else { 0 };
     }
 
-    /// The query may be a `PREPARE` whose statement assigns `groups`.
-    pub(super) fn prepared(&mut self, sql: &[u8], groups: u8) {
-        self.parsed_named(sql, true);
+    /// Records a query that may be a `PREPARE` whose statement assigns `groups`.
+    pub(super) fn on_prepare(&mut self, sql: &[u8], groups: u8) {
+        self.on_named_parse(sql, true);
         self.assigned_by_prepared |= groups;
-        if self.queries.len() < QUERIES_MAX {
-            self.queries.insert(hash(sql));
+        if self.prepare_hashes.len() < PREPARE_HASHES_MAX {
+            self.prepare_hashes.insert(hash(sql));
         }
     }
 
-    pub(super) fn executed(&mut self, assigned: u8) {
-        let groups = assigned | if assigned & ASSIGNED == 0 { 0 } else { self.assigned_ever & !ROLE };
+    pub(super) fn on_execute(&mut self, assigned: u8) {
+        let groups = assigned | if assigned & RESET_ALL == 0 { 0 } else { self.assigned_ever & !ROLE };
         self.assigned_in_round |= groups;
         self.assigned_in_transaction |= groups;
         self.assigned_ever |= groups;
         self.has_executed_in_round = true;
     }
 
-    pub(super) fn change(&mut self, groups: u8) {
-        self.changed |= groups & self.needed;
+    pub(super) fn mark_changed(&mut self, groups: u8) {
+        self.changed_groups |= groups & self.needed_groups;
         self.changed_since_unnamed |= groups;
     }
 
-    pub(super) fn deallocated_all(&mut self) {
-        self.needed = self.needed_in_round;
-        self.changed &= self.needed;
+    pub(super) fn on_deallocate_all(&mut self) {
+        self.needed_groups = self.needed_in_round;
+        self.changed_groups &= self.needed_groups;
     }
 
     pub(super) fn end_round(&mut self, in_transaction: bool) {
-        self.changed |= self.assigned_in_round & self.needed_in_round;
-        self.change((self.assigned_in_transaction | self.assigned_by_prepared) & UNREPORTED);
+        self.changed_groups |= self.assigned_in_round & self.needed_in_round;
+        self.mark_changed((self.assigned_in_transaction | self.assigned_by_prepared) & UNREPORTED);
         (self.assigned_in_round, self.needed_in_round, self.has_executed_in_round) = (0, 0, false);
         if !in_transaction {
             self.assigned_in_transaction = 0;
         }
     }
 
-    /// Whether the server has a session value for `name` whose assignment the proxy has not seen.
-    pub(super) fn has_missed(&self, name: &[u8]) -> bool {
+    /// Given that the session has set `name`: whether it affects parsing and the proxy did not see the assignment.
+    pub(super) fn has_missed_assignment(&self, name: &[u8]) -> bool {
         group_of(name) & OTHER & !self.assigned_ever != 0
     }
 
-    pub(super) fn has_seen(&self, prepare: &[u8]) -> bool {
-        self.queries.contains(&hash(prepare))
+    pub(super) fn has_seen_prepare(&self, prepare: &[u8]) -> bool {
+        self.prepare_hashes.contains(&hash(prepare))
     }
 
-    /// Functions may have assigned the groups in `by_functions` at any time. Without domains, parsing runs no user code.
+    /// Whether `sql` would parse the same now. Functions may have assigned `by_functions` at any time. Without domains, parsing
+    /// runs no user code.
     pub(super) fn is_unchanged(&self, sql: &[u8], is_named: bool, by_functions: u8, has_domains: bool) -> bool {
-        let changed = if is_named { self.changed } else { self.changed_since_unnamed };
+        let changed = if is_named { self.changed_groups } else { self.changed_since_unnamed };
         let suspected = changed | (by_functions | self.assigned_by_prepared) & (UNREPORTED | self.needed_in_pipeline);
         let harmless = if has_domains { 0 } else { PRIVILEGES };
         // A known change of role always counts, because a domain could still be created.

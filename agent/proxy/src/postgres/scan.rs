@@ -8,13 +8,14 @@ use std::sync::LazyLock;
 
 use regex::bytes::Regex;
 
-use super::custom_settings::{Access, Names, is_name_byte};
+use super::custom_settings::{Access, SettingNames, is_name_byte};
 use super::parse_context;
 
-/// Bytes examined after a keyword. The limit keeps the search linear, and fits the overlap of a long statement's chunks.
+/// Bytes examined after a keyword, to keep the search linear. Long statements are scanned in overlapping chunks; this must not
+/// exceed the overlap.
 const LOOKAHEAD: usize = 1000;
 
-/// `~` stands for white space and comments that are not nested.
+/// Compiles a regex in which `~` stands for white space and unnested comments, and `WORD` for an identifier.
 pub(super) fn pattern(text: &str) -> Regex {
     let text =
         text.replace('~', r"(?:\s|/\*(?:[^*/]|/[^*/]|\*+[^*/])*\*+/|--[^\n\r]*[\n\r])*").replace("WORD", r"[\w$\x80-\xff]+");
@@ -28,7 +29,7 @@ static KEYWORD: LazyLock<Regex> = LazyLock::new(|| {
     )
 });
 /// A first argument that is a literal or a parameter.
-static ARGUMENT: LazyLock<Regex> = LazyLock::new(|| {
+static NAME_ARGUMENT: LazyLock<Regex> = LazyLock::new(|| {
     pattern(
         r#"\A "? ~ \( ~ (?:NAME | (?:cast\s*)? \(\s* NAME \s*\) CAST) ~ [,)]"#
             .replace("NAME", r"(?:(?:e?'+|\$\w*\$) (WORD (?:\. WORD)*) (?:'+|\$\w*\$) | \$(\d{1,4})) CAST")
@@ -37,9 +38,9 @@ static ARGUMENT: LazyLock<Regex> = LazyLock::new(|| {
     )
 });
 /// The fixed start of a first argument that is computed.
-static PREFIX: LazyLock<Regex> = LazyLock::new(|| pattern(r#"\A "? [\s(]+ (?:(?:format|concat)\s*\(\s*)? '+ (WORD\.)"#));
+static NAME_PREFIX: LazyLock<Regex> = LazyLock::new(|| pattern(r#"\A "? [\s(]+ (?:(?:format|concat)\s*\(\s*)? '+ (WORD\.)"#));
 /// The arguments of a `set_config` whose effect ends with the transaction.
-static LOCAL: LazyLock<Regex> = LazyLock::new(|| {
+static LOCAL_SET_CONFIG: LazyLock<Regex> = LazyLock::new(|| {
     pattern(r"\A \s*\( (?:[^()']|'[^']*'|\((?:[^()']|'[^']*'|\([^()]*\))*\))* , \s* (?:is_local\s*=>\s*)? true \s* \)")
 });
 /// What follows an `EXECUTE` that cannot become a `SET`: one statement with a fixed verb, and only quoted text inserted.
@@ -53,36 +54,36 @@ static FIXED_STATEMENT: LazyLock<Regex> = LazyLock::new(|| {
 });
 /// What follows `DO` in a block that has no escapes.
 static PLAIN_BLOCK: LazyLock<Regex> = LazyLock::new(|| pattern(r"\A ~ (?:language\s+plpgsql ~)? \$"));
-static BLOCK: LazyLock<Regex> = LazyLock::new(|| pattern(r"\A ~ (?:language\b|\$|e?'|u&|/\*)"));
+static DO_BLOCK: LazyLock<Regex> = LazyLock::new(|| pattern(r"\A ~ (?:language\b|\$|e?'|u&|/\*)"));
 static OTHER_LANGUAGE: LazyLock<Regex> = LazyLock::new(|| pattern(r#"\blanguage ~ ["']? pl(?:[^p]|p[^g])"#));
-static DEFINITION: LazyLock<Regex> = LazyLock::new(|| pattern(r"\b(?:create|replace) ~ (?:function|procedure)\b"));
+static ROUTINE_DEFINITION: LazyLock<Regex> = LazyLock::new(|| pattern(r"\b(?:create|replace) ~ (?:function|procedure)\b"));
 /// A handler for the error of `currval` without a value.
 static CATCHES_ERROR: LazyLock<Regex> =
     LazyLock::new(|| pattern(r"\b(?:when|or) ~ (?:others|object_not_in_prerequisite_state|sqlstate ~ '+55000)\b"));
 /// Matches if the preceding statement has advanced a sequence.
 static ADVANCES_SEQUENCE: LazyLock<Regex> = LazyLock::new(|| pattern(r"\b(?:insert\s+into|nextval)\b [^;]* (?:;[^;]*)? \z"));
-static UPDATES: LazyLock<Regex> = LazyLock::new(|| pattern(r#"\bupdate ~ [\w."]* \z"#));
+static UPDATE_TARGET: LazyLock<Regex> = LazyLock::new(|| pattern(r#"\bupdate ~ [\w."]* \z"#));
 static DOTTED_NAME: LazyLock<Regex> = LazyLock::new(|| pattern(r"WORD (?:\. WORD)+"));
 
 #[derive(Clone, Default)]
 pub(super) struct Findings {
-    pub(super) names: Names,
-    /// The numbers of the parameters that hold names.
+    pub(super) names: SettingNames,
+    /// The numbers of the bind parameters that hold setting names.
     pub(super) parameters: BTreeSet<(u16, Access)>,
-    /// The [`parse_context`] groups that the SQL assigns.
-    pub(super) changes: u8,
-    pub(super) prepares: bool,
+    /// A bit mask of the groups of parser-affecting settings ([`parse_context`]) that the SQL changes.
+    pub(super) changed_setting_groups: u8,
+    pub(super) has_prepare: bool,
     pub(super) seeds_random: bool,
     pub(super) reads_sequence: bool,
     /// An exception handler would hide that `currval` has lost its value.
     pub(super) catches_sequence_error: bool,
     /// The text has procedural code, in which `EXECUTE` runs a string.
-    pub(super) is_program: bool,
+    pub(super) has_procedural_code: bool,
 }
 
 impl Findings {
-    pub(super) fn of(sql: &[u8], is_program: bool) -> Self {
-        let mut findings = Self { is_program, ..Self::default() };
+    pub(super) fn of(sql: &[u8], has_procedural_code: bool) -> Self {
+        let mut findings = Self { has_procedural_code, ..Self::default() };
         let (mut executes, mut needs_sequence) = (false, false);
         for keyword in KEYWORD.find_iter(sql) {
             let before = &sql[keyword.start().saturating_sub(LOOKAHEAD)..keyword.start()];
@@ -96,14 +97,14 @@ impl Findings {
                 keyword => findings.scan_keyword(keyword, before, rest),
             }
         }
-        findings.names.has_hidden_writes |= executes && (findings.is_program || DEFINITION.is_match(sql));
-        findings.names.has_hidden_writes |= findings.is_program && OTHER_LANGUAGE.is_match(sql);
+        findings.names.has_hidden_writes |= executes && (findings.has_procedural_code || ROUTINE_DEFINITION.is_match(sql));
+        findings.names.has_hidden_writes |= findings.has_procedural_code && OTHER_LANGUAGE.is_match(sql);
         findings.catches_sequence_error = needs_sequence && CATCHES_ERROR.is_match(sql);
         findings
     }
 
-    /// Treats names in parameters as computed. For SQL whose parameter values the proxy will not see.
-    pub(super) fn unbound(mut self) -> Self {
+    /// Treats setting names passed as bind parameters as unknown. For SQL whose parameter values the proxy will not see.
+    pub(super) fn with_unknown_parameters(mut self) -> Self {
         std::mem::take(&mut self.parameters).into_iter().for_each(|(_, access)| self.names.add_computed(access, b""));
         self
     }
@@ -111,7 +112,7 @@ impl Findings {
     pub(super) fn add(&mut self, access: Access, name: &[u8]) {
         self.names.add(access, name);
         if access != Access::Read {
-            self.changes |= parse_context::group_of(name);
+            self.changed_setting_groups |= parse_context::group_of(name);
         }
     }
 
@@ -119,39 +120,43 @@ impl Findings {
         let previous = before.iter().rfind(|byte| !matches!(byte, b' ' | b'\t'));
         let is_first = previous.is_none_or(|byte| !byte.is_ascii_alphanumeric());
         match keyword {
-            // In `UPDATE users SET role`, `role` is a column. In `CREATE FUNCTION`, a custom setting can follow.
+            // After a name, record only custom settings: `UPDATE users SET role` names a column, but `CREATE FUNCTION` can set one.
             b"set" if follows_a_name(before) => self.names.add(Access::Write, &take_name(&mut &*rest)),
             b"set" | b"reset" => self.scan_statement(Access::Write, rest),
-            b"show" if is_first || self.is_program => self.scan_statement(Access::Read, rest),
+            b"show" if is_first || self.has_procedural_code => self.scan_statement(Access::Read, rest),
             // Without arguments, this is a column named after the function. But `name.current_setting` can be a call.
             b"set_config" if !may_have_arguments(rest) => {}
             b"current_setting" if !may_have_arguments(rest) && previous != Some(&b'.') => {}
-            b"set_config" => self.scan_call(if LOCAL.is_match(rest) { Access::LocalWrite } else { Access::Write }, rest),
+            b"set_config" => {
+                self.scan_call(if LOCAL_SET_CONFIG.is_match(rest) { Access::LocalWrite } else { Access::Write }, rest)
+            }
             b"current_setting" => self.scan_call(Access::Read, rest),
-            b"prepare" => self.prepares |= is_first,
+            b"prepare" => self.has_prepare |= is_first,
             b"setseed" => self.seeds_random = true,
-            b"do" if is_first && previous != Some(&b'\'') && BLOCK.is_match(rest) => {
-                self.is_program = true;
+            b"do" if is_first && previous != Some(&b'\'') && DO_BLOCK.is_match(rest) => {
+                self.has_procedural_code = true;
                 self.names.has_hidden_writes |= !PLAIN_BLOCK.is_match(rest);
             }
-            b"pg_settings" if UPDATES.is_match(before) => self.changes = u8::MAX,
+            b"pg_settings" if UPDATE_TARGET.is_match(before) => self.changed_setting_groups = u8::MAX,
             b"do" | b"show" | b"pg_settings" => {}
-            // A name with escapes may be that of any function or setting.
+            // A Unicode-escaped identifier may name any function or setting, so assume that any setting is accessed.
             b"u&\"" => [Access::LocalWrite, Access::Read].into_iter().for_each(|access| self.names.add_computed(access, b"")),
             _runs_a_query => self.names.has_hidden_writes = true,
         }
     }
 
     fn scan_call(&mut self, access: Access, rest: &[u8]) {
-        let argument = ARGUMENT.captures(rest);
+        let argument = NAME_ARGUMENT.captures(rest);
         let group = |first: usize| argument.as_ref().and_then(|found| found.get(first).or_else(|| found.get(first + 2)));
         if let Some(name) = group(1) {
             self.add(access, name.as_bytes());
         } else if let Some(number) = group(2).and_then(|number| str::from_utf8(number.as_bytes()).ok()?.parse().ok()) {
             self.parameters.insert((number, access));
         } else {
-            self.names
-                .add_computed(access, PREFIX.captures(rest).and_then(|found| found.get(1)).map_or(&[], |start| start.as_bytes()));
+            self.names.add_computed(
+                access,
+                NAME_PREFIX.captures(rest).and_then(|found| found.get(1)).map_or(&[], |start| start.as_bytes()),
+            );
         }
     }
 
@@ -168,7 +173,9 @@ impl Findings {
         let is_truncated = rest.is_empty() && text.len() == LOOKAHEAD;
         let is_continued =
             matches!(rest, [b'%', ..]) || rest.strip_prefix(b"'").is_some_and(|rest| rest.trim_ascii_start().starts_with(b"||"));
-        if access == Access::Read && (is_truncated || is_continued) || self.is_program && is_continued && name.contains(&b'.') {
+        if access == Access::Read && (is_truncated || is_continued)
+            || self.has_procedural_code && is_continued && name.contains(&b'.')
+        {
             self.names.add_computed(access, &name);
         }
         self.names.has_hidden_writes |= is_truncated;
@@ -183,7 +190,7 @@ pub(super) fn dotted_names(text: &[u8]) -> impl Iterator<Item = &[u8]> {
 fn may_have_arguments(text: &[u8]) -> bool {
     let mut rest = text.strip_prefix(b"\"").unwrap_or(text);
     skip_space(&mut rest);
-    // A quote may end one piece of a dynamic statement.
+    // Accept a quote too: it may end one fragment of dynamic SQL, with the arguments in the next.
     rest.first().map_or(text.len() == LOOKAHEAD, |next| matches!(next, b'(' | b'\''))
 }
 
@@ -239,13 +246,13 @@ mod tests {
 
     /// The setting names in a function's body, and whether it may assign other settings.
     fn scan(sql: &str) -> (Vec<String>, bool) {
-        let names = Findings::of(sql.as_bytes(), true).unbound().names;
+        let names = Findings::of(sql.as_bytes(), true).with_unknown_parameters().names;
         let has_others = !matches!(names.check(&[]), Ok(None));
         (names.known.into_iter().map(|name| String::from_utf8(name).unwrap()).collect(), has_others)
     }
 
     #[test]
-    fn declared_name_covers_only_its_prefix() {
+    fn computed_setting_name_needs_a_configured_setting_with_the_same_prefix() {
         for setter in ["set_config('app.' || key, value, false)", "set_config(key, value, false)", "EXECUTE statement"] {
             let names = Findings::of(format!("{setter}; current_setting('app.' || key)").as_bytes(), true).names;
             assert!(names.check(&["app.tenant".to_owned()]).is_ok(), "{setter}");
@@ -255,13 +262,13 @@ mod tests {
 
     #[test]
     fn column_is_not_mistaken_for_a_setting() {
-        let changes = |sql: &str| Findings::of(sql.as_bytes(), false).changes != 0;
+        let changes = |sql: &str| Findings::of(sql.as_bytes(), false).changed_setting_groups != 0;
         assert!(!changes("UPDATE \"users\"\nSET role = 1"));
         assert!(changes("-- update users\nSET role = a") && changes("DO $$BEGIN SET ROLE a; END$$"));
     }
 
     #[test]
-    fn literal_names_are_found() {
+    fn literal_setting_names_are_found() {
         for sql in [
             "SET app.tenant = 1",
             "set /* why */ session \"App\" . tenant to 'x'",
@@ -279,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn computed_names_are_detected() {
+    fn computed_setting_names_are_detected() {
         for sql in [
             "SELECT set_config('app.' || key, value, false)",
             "SELECT set_config('app.a' || key, ', true)', false)",

@@ -12,7 +12,7 @@ use super::wire::split_string;
 /// The exchange with a client.
 pub struct ScramServer {
     /// How the client's final message must begin: with the channel binding and the nonce.
-    expected: String,
+    expected_prefix: String,
     client_first: String,
     /// The challenge.
     pub server_first: String,
@@ -43,7 +43,7 @@ impl ScramServer {
     pub fn new(initial: &[u8], binding: Option<&[u8]>, own_nonce: &str, salt: &str) -> Option<Self> {
         let (mechanism, rest) = split_string(initial);
         let (flag, client_first) = str::from_utf8(rest.get(4..)?).ok()?.split_once(",,")?;
-        // `y` means that the client saw no offer of channel binding. If the proxy made one, it was stripped in transit.
+        // `y` means that the client saw no offer of channel binding. If the proxy made one, it was stripped, so refuse.
         let binding_data = match (str::from_utf8(mechanism).ok()?, flag, binding) {
             (SCRAM_SHA_256_PLUS, "p=tls-server-end-point", Some(binding)) => binding,
             (SCRAM_SHA_256, "n", _) | (SCRAM_SHA_256, "y", None) => &[],
@@ -51,7 +51,7 @@ impl ScramServer {
         };
         let nonce = format!("r={}{own_nonce}", client_first.split(',').nth(1)?.strip_prefix("r=")?);
         Some(Self {
-            expected: format!("c={},{nonce}", STANDARD.encode([flag.as_bytes(), b",,", binding_data].concat())),
+            expected_prefix: format!("c={},{nonce}", STANDARD.encode([flag.as_bytes(), b",,", binding_data].concat())),
             client_first: client_first.to_owned(),
             server_first: format!("{nonce},{salt}"),
         })
@@ -59,8 +59,8 @@ impl ScramServer {
 
     /// `None` if the message belongs to another exchange or TLS connection.
     pub fn proof(&self, client_final: &[u8]) -> Option<Proof> {
-        let proof = str::from_utf8(client_final).ok()?.strip_prefix(&self.expected)?.strip_prefix(",p=")?;
-        let challenge = format!("{},{},{}", self.client_first, self.server_first, self.expected).into_bytes();
+        let proof = str::from_utf8(client_final).ok()?.strip_prefix(&self.expected_prefix)?.strip_prefix(",p=")?;
+        let challenge = format!("{},{},{}", self.client_first, self.server_first, self.expected_prefix).into_bytes();
         Some(Proof { method: Method::Scram, challenge, response: STANDARD.decode(proof).ok()? })
     }
 }
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_right_password_on_the_right_channel_logs_in() {
+    fn login_needs_the_right_password_and_channel_binding() {
         let bound = |to: &str| ChannelBinding::tls_server_end_point(to.into());
         assert!(log_in("right", SCRAM_SHA_256_PLUS, bound("proxy")).is_some());
         assert!(log_in("right", SCRAM_SHA_256, ChannelBinding::unsupported()).is_some());

@@ -10,7 +10,7 @@ use crate::shared::Shared;
 use crate::tls;
 use crate::topology::Target;
 
-/// The server's own limit.
+/// PostgreSQL's own size limit for a startup packet, in bytes.
 const PACKET_MAX: usize = 10_004;
 const SSL_REQUEST: [u8; 4] = 80_877_103_u32.to_be_bytes();
 const GSS_REQUEST: [u8; 4] = 80_877_104_u32.to_be_bytes();
@@ -19,7 +19,7 @@ const TLS_HANDSHAKE: u8 = 0x16;
 /// A client's startup packet. Every server gets it unchanged.
 #[derive(Default)]
 pub struct Startup {
-    /// Without the length.
+    /// The packet without its length prefix.
     pub(super) packet: Bytes,
     pub(super) user: String,
     pub(super) database: Vec<u8>,
@@ -66,7 +66,7 @@ pub(super) async fn negotiate(shared: &Shared, client: &mut Peer) -> Result<(Byt
         }
         client.output.put_u8(b'S');
     }
-    let identity = shared.identity().await;
+    let identity = shared.tls_identity().await;
     identity.accept(client).await?;
     Ok((read(client).await?, identity.channel_binding.clone()))
 }

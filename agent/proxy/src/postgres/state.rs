@@ -4,28 +4,29 @@ use bytes::BytesMut;
 
 use super::batch::{Batch, OWN_STATEMENT, Replies, Row, TRUE, columns};
 use super::catalog::Catalog;
-use super::custom_settings::{Access, Readable};
+use super::custom_settings::{Access, ReadableSettings};
 use super::parse_context::PRIVILEGES;
-use super::wire::{HEADER, NOT_YET_DEFINED, Parameters, split_string};
+use super::wire::{HEADER_LEN, Parameters, SEQUENCE_VALUE_UNDEFINED, split_string};
 use super::{Postgres, PostgresTracker};
 use crate::error::{Cause, Error, Result, malformed};
 use crate::peer::Peer;
 use crate::relay::Relay;
 
-/// One column for each of [`OBSTACLE_CAUSES`]. For `PREPARE`, the server keeps the whole query, whose other statements must not
-/// run again.
-const OBSTACLES: &str = "SELECT \
+/// Finds state that blocks a move, one column for each of [`MOVE_BLOCKER_CAUSES`]. A `PREPARE` in a multi-statement query blocks
+/// it, because the server keeps the whole query, whose other statements must not run again.
+const MOVE_BLOCKERS_SQL: &str = "SELECT \
     EXISTS (SELECT FROM pg_catalog.pg_lock_status() WHERE locktype = 'advisory' AND pid = pg_catalog.pg_backend_pid()), \
     EXISTS (SELECT FROM pg_catalog.pg_depend WHERE refclassid = 'pg_catalog.pg_namespace'::pg_catalog.regclass \
         AND refobjid = pg_catalog.pg_my_temp_schema()), \
     EXISTS (SELECT FROM pg_catalog.pg_listening_channels()), \
     EXISTS (SELECT FROM pg_catalog.pg_cursor() WHERE is_holdable), \
     EXISTS (SELECT FROM pg_catalog.pg_prepared_statement() WHERE from_sql AND statement ~ ';[[:space:]]*[^[:space:]]')";
-const OBSTACLE_CAUSES: [Cause; 5] = [Cause::Lock, Cause::TemporaryTable, Cause::Listen, Cause::Cursor, Cause::PreparedStatement];
+const MOVE_BLOCKER_CAUSES: [Cause; 5] =
+    [Cause::Lock, Cause::TemporaryTable, Cause::Listen, Cause::Cursor, Cause::PreparedStatement];
 
 /// Name, value, and whether the session has set it. Rows are in restore order: the encoding applies to later values, and a role
 /// may lack the privilege to assign a setting. The role's defaults are included, since they may have changed.
-const SETTINGS: &str = "WITH listed AS (SELECT name, source, context FROM pg_catalog.pg_show_all_settings()) \
+const SETTINGS_SQL: &str = "WITH listed AS (SELECT name, source, context FROM pg_catalog.pg_show_all_settings()) \
     SELECT name, pg_catalog.current_setting(name, true), explicit FROM ( \
         SELECT name, source OPERATOR(pg_catalog.=) 'session' AS explicit FROM listed \
         WHERE name OPERATOR(pg_catalog.<>) ALL ('{transaction_isolation, transaction_read_only, transaction_deferrable}') \
@@ -36,26 +37,26 @@ const SETTINGS: &str = "WITH listed AS (SELECT name, source, context FROM pg_cat
         WHERE name OPERATOR(pg_catalog.<>) ALL (SELECT name FROM listed) \
     ) settings ORDER BY name OPERATOR(pg_catalog.<>) 'client_encoding', name OPERATOR(pg_catalog.=) 'role', \
         name OPERATOR(pg_catalog.=) 'session_authorization'";
-const STATEMENTS: &str = "SELECT name, statement, from_sql, pg_catalog.array_to_string(parameter_types::pg_catalog.oid[], ' ') \
+const STATEMENTS_SQL: &str = "SELECT name, statement, from_sql, pg_catalog.array_to_string(parameter_types::pg_catalog.oid[], ' ') \
     FROM pg_catalog.pg_prepared_statement() WHERE name <> $1 ORDER BY prepare_time";
 
 const SET: &str = "SELECT pg_catalog.set_config($1, $2, false)";
 const SET_IF_DIFFERENT: &str = "SELECT pg_catalog.set_config($1, $2, false) WHERE (pg_catalog.current_setting($1, true) OPERATOR(pg_catalog.=) $2) IS NOT TRUE";
-const READ_BACK: &str = "SELECT pg_catalog.current_setting(name, true) FROM pg_catalog.string_to_table($1, ',') name";
+const READ_SETTINGS_SQL: &str = "SELECT pg_catalog.current_setting(name, true) FROM pg_catalog.string_to_table($1, ',') name";
 
 /// What to copy to the new server for a movable session.
 pub(super) struct Plan {
     custom_settings: Vec<Vec<u8>>,
-    readable: Option<Readable>,
+    readable_settings: Option<ReadableSettings>,
     statements: Vec<Statement>,
-    keeps_unnamed: bool,
+    keeps_unnamed_statement: bool,
 }
 
 pub(crate) struct State {
     plan: Plan,
     settings: Vec<Setting>,
-    /// Clients cache a statement's columns, so they must be the same on the new server.
-    descriptions: u64,
+    /// A hash of the statements' parameters and columns. Clients cache those, so they must match on the new server.
+    descriptions_hash: u64,
 }
 
 struct Setting {
@@ -85,11 +86,11 @@ impl Postgres {
         }
         let mut batch = Batch::read_only()?;
         batch.pin_search_path()?;
-        batch.query(OBSTACLES, &[])?;
-        batch.query(STATEMENTS, &[OWN_STATEMENT.as_bytes()])?;
+        batch.query(MOVE_BLOCKERS_SQL, &[])?;
+        batch.query(STATEMENTS_SQL, &[OWN_STATEMENT.as_bytes()])?;
         let [obstacles, statements] = columns(self.run(relay, batch).await?.results)?;
         let [found] = columns(obstacles)?;
-        if let Some((_, cause)) = found.iter().zip(OBSTACLE_CAUSES).find(|(value, _)| value.as_deref() == Some(TRUE)) {
+        if let Some((_, cause)) = found.iter().zip(MOVE_BLOCKER_CAUSES).find(|(value, _)| value.as_deref() == Some(TRUE)) {
             return Err(Error::Unmovable(cause));
         }
         let statements = statements.into_iter().map(Statement::parse).collect::<Result<_, _>>()?;
@@ -116,7 +117,7 @@ impl Postgres {
         batch.command("SELECT pg_catalog.lastval()")?;
         match self.run(relay, batch).await {
             Ok(_) => Ok(true),
-            Err(Error::Rejected { code, .. }) => Ok(code != NOT_YET_DEFINED),
+            Err(Error::Rejected { code, .. }) => Ok(code != SEQUENCE_VALUE_UNDEFINED),
             Err(error) => Err(error),
         }
     }
@@ -124,14 +125,15 @@ impl Postgres {
     pub(super) async fn read_state(&mut self, relay: &mut Relay, mut plan: Plan) -> Result<State> {
         let unlisted = [&plan.custom_settings[..], &[b"session_authorization".to_vec(), b"role".to_vec()]].concat().join(&b',');
         let mut batch = Batch::read_only()?;
-        batch.query(SETTINGS, &[&unlisted])?;
+        batch.query(SETTINGS_SQL, &[&unlisted])?;
         let [settings] = columns(self.run(relay, batch).await?.results)?;
         let settings: Vec<_> = settings.into_iter().map(Setting::parse).collect::<Result<_, _>>()?;
-        let has_missed =
-            settings.iter().any(|setting| setting.is_explicit && self.tracker.ledger.context.has_missed(&setting.name));
-        plan.keeps_unnamed &= !has_missed;
+        let has_missed = settings
+            .iter()
+            .any(|setting| setting.is_explicit && self.tracker.ledger.parse_context.has_missed_assignment(&setting.name));
+        plan.keeps_unnamed_statement &= !has_missed;
         if plan.statements.is_empty() {
-            return Ok(State { plan, settings, descriptions: 0 });
+            return Ok(State { plan, settings, descriptions_hash: 0 });
         }
         if has_missed {
             return Err(Error::Unmovable(Cause::PreparedStatement));
@@ -139,7 +141,7 @@ impl Postgres {
         let mut batch = Batch::read_only()?;
         plan.statements.iter().for_each(|statement| batch.describe(&statement.name));
         match self.run(relay, batch).await {
-            Ok(Replies { descriptions, .. }) => Ok(State { plan, settings, descriptions }),
+            Ok(Replies { descriptions_hash: descriptions, .. }) => Ok(State { plan, settings, descriptions_hash: descriptions }),
             Err(Error::Rejected { .. }) => Err(Error::Unmovable(Cause::PreparedStatement)),
             Err(error) => Err(error),
         }
@@ -156,16 +158,22 @@ impl Plan {
             return Err(Cause::Setting);
         }
         let readable = names.check(declared)?;
-        let by_functions = catalog.changes | if names.may_write_any() { PRIVILEGES } else { 0 };
-        let is_unchanged = |sql: &[u8], is_named| ledger.context.is_unchanged(sql, is_named, by_functions, catalog.has_domains);
+        let by_functions = catalog.changed_setting_groups | if names.may_write_any() { PRIVILEGES } else { 0 };
+        let is_unchanged =
+            |sql: &[u8], is_named| ledger.parse_context.is_unchanged(sql, is_named, by_functions, catalog.has_domains);
         for Statement { sql, from_sql, .. } in &statements {
-            if !is_unchanged(sql, true) || *from_sql && !ledger.context.has_seen(sql) {
+            if !is_unchanged(sql, true) || *from_sql && !ledger.parse_context.has_seen_prepare(sql) {
                 return Err(Cause::PreparedStatement);
             }
         }
-        let unnamed = tracker.unnamed_statement().get(HEADER + 1..);
+        let unnamed = tracker.unnamed_statement().get(HEADER_LEN + 1..);
         let keeps_unnamed = unnamed.is_some_and(|rest| is_unchanged(split_string(rest).0, false));
-        Ok(Self { custom_settings: names.known.into_iter().collect(), readable, statements, keeps_unnamed })
+        Ok(Self {
+            custom_settings: names.known.into_iter().collect(),
+            readable_settings: readable,
+            statements,
+            keeps_unnamed_statement: keeps_unnamed,
+        })
     }
 }
 
@@ -182,11 +190,11 @@ impl State {
             return Err(Cause::Setting.into());
         }
         if !self.plan.statements.is_empty()
-            && self.statements_batch()?.run(server, parameters, discarded).await?.descriptions != self.descriptions
+            && self.statements_batch()?.run(server, parameters, discarded).await?.descriptions_hash != self.descriptions_hash
         {
             return Err(Cause::PreparedStatement.into());
         }
-        let mut has_unnamed = self.plan.keeps_unnamed;
+        let mut has_unnamed = self.plan.keeps_unnamed_statement;
         if has_unnamed {
             let mut batch = Batch::read_only()?;
             batch.push(tracker.unnamed_statement());
@@ -196,7 +204,7 @@ impl State {
                 result => drop(result?),
             }
         }
-        tracker.on_moved(has_unnamed, self.plan.readable.as_ref());
+        tracker.on_moved(has_unnamed, self.plan.readable_settings.as_ref());
         Ok(())
     }
 
@@ -207,7 +215,10 @@ impl State {
                 batch.query(if *is_explicit { SET } else { SET_IF_DIFFERENT }, &[name, value])?;
             }
         }
-        batch.query(READ_BACK, &[&self.settings.iter().map(|setting| &setting.name[..]).collect::<Vec<_>>().join(&b',')])?;
+        batch.query(
+            READ_SETTINGS_SQL,
+            &[&self.settings.iter().map(|setting| &setting.name[..]).collect::<Vec<_>>().join(&b',')],
+        )?;
         Ok(batch)
     }
 

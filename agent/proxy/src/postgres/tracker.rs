@@ -1,23 +1,23 @@
 //! Tracks a PostgreSQL session without modifying its messages.
 //!
-//! The server answers each `Query`, `FunctionCall` and `Sync` with one `ReadyForQuery`. The session is at a boundary when all
-//! have been answered. Counting one too many only keeps a session from moving.
+//! The server answers each `Query`, `FunctionCall` and `Sync` with one `ReadyForQuery`. A session can move to a new primary only
+//! when all are answered, so overcounting is safe: it only prevents the move.
 
 use bytes::BytesMut;
 use postgres_protocol::message::backend as reply;
 
-use super::custom_settings::{Access, Readable};
+use super::custom_settings::{Access, ReadableSettings};
 use super::ledger::Ledger;
 use super::parse_context::group_of;
 use super::scan::{Findings, dotted_names};
 use super::startup::Startup;
-use super::wire::{HEADER, NOT_YET_DEFINED, Parameters, error_field, header, request, split_string, sqlstate};
+use super::wire::{HEADER_LEN, Parameters, SEQUENCE_VALUE_UNDEFINED, error_field, header, request, split_string, sqlstate};
 use crate::error::Cause;
 use crate::tracker::{Gate, HEAD_MAX, Phase, Tracker, Window, forward};
 
 /// A longer unnamed statement is discarded once it has been bound. Drivers parse it again for each use.
 const UNNAMED_KEPT_MAX: usize = 8 << 10;
-/// The server ignores the rest of a statement's name.
+/// The server truncates statement names to this many bytes.
 const NAME_MAX: usize = 63;
 
 #[derive(Default)]
@@ -26,18 +26,19 @@ pub struct PostgresTracker {
     request_left: usize,
     reply_left: usize,
     long_statement: Option<Window>,
-    unanswered: usize,
+    unanswered_requests: usize,
     /// Messages of the extended protocol have been sent since the last `Sync`.
-    unsynced: bool,
+    has_unsynced_messages: bool,
     /// One of the unsynced messages is an `Execute`.
     has_executed: bool,
     in_transaction: bool,
     copy: CopyIn,
     /// Permanently overrides the phase.
     final_phase: Option<Phase>,
+    /// Counts requests admitted during a drain because they read a sequence's last value.
     follow_ups: u8,
     /// The last `Parse` of the unnamed statement, which the server does not list.
-    unnamed: Vec<u8>,
+    unnamed_parse: Vec<u8>,
     /// The client may still rely on an unnamed statement that was not restored on the new server.
     lost_unnamed: bool,
     unconfirmed_parses: usize,
@@ -48,7 +49,7 @@ pub struct PostgresTracker {
     pub(super) unmovable: Option<Cause>,
 }
 
-/// The server ignores a `Sync` during `COPY FROM STDIN`, and libpq sends one before it knows that a statement is a `COPY`.
+/// Tracks `COPY FROM STDIN` to discount the `Sync`s that the server ignores in it. libpq sends one before it knows of the `COPY`.
 #[derive(Default)]
 struct CopyIn {
     active: bool,
@@ -66,12 +67,12 @@ impl PostgresTracker {
 
     /// The whole `Parse` message, or an empty slice.
     pub(super) fn unnamed_statement(&self) -> &[u8] {
-        &self.unnamed
+        &self.unnamed_parse
     }
 
-    pub(super) fn on_moved(&mut self, has_unnamed: bool, readable: Option<&Readable>) {
+    pub(super) fn on_moved(&mut self, has_unnamed: bool, readable: Option<&ReadableSettings>) {
         if !has_unnamed {
-            (self.lost_unnamed, self.unnamed) = (true, Vec::new());
+            (self.lost_unnamed, self.unnamed_parse) = (true, Vec::new());
         }
         self.ledger.on_moved(readable);
     }
@@ -80,23 +81,27 @@ impl PostgresTracker {
         let needs_no_reply =
             matches!(tag, request::COPY_DATA | request::COPY_DONE | request::COPY_FAIL | request::FLUSH | request::TERMINATE);
         let is_follow_up = || Findings::of(body, false).reads_sequence;
-        needs_no_reply || self.unsynced || self.copy.active || gate.admits(self.phase(), &mut self.follow_ups, is_follow_up)
+        needs_no_reply
+            || self.has_unsynced_messages
+            || self.copy.active
+            || gate.admits(self.phase(), &mut self.follow_ups, is_follow_up)
     }
 
     fn count_request(&mut self, tag: u8) -> Result<(), Cause> {
         match tag {
             request::SYNC if self.copy.active => {}
             request::SYNC => {
-                (self.unanswered, self.unsynced) = (self.unanswered + 1, false);
+                (self.unanswered_requests, self.has_unsynced_messages) = (self.unanswered_requests + 1, false);
                 self.copy.syncs_since_execute += 1;
             }
             request::QUERY | request::FUNCTION_CALL => {
-                (self.unanswered, self.unsynced, self.copy.syncs_since_execute) = (self.unanswered + 1, false, 0);
+                (self.unanswered_requests, self.has_unsynced_messages, self.copy.syncs_since_execute) =
+                    (self.unanswered_requests + 1, false, 0);
             }
-            request::EXECUTE => (self.unsynced, self.copy.syncs_since_execute) = (true, 0),
-            request::PARSE | request::BIND | request::DESCRIBE | request::CLOSE => self.unsynced = true,
+            request::EXECUTE => (self.has_unsynced_messages, self.copy.syncs_since_execute) = (true, 0),
+            request::PARSE | request::BIND | request::DESCRIBE | request::CLOSE => self.has_unsynced_messages = true,
             request::COPY_DATA | request::COPY_DONE | request::COPY_FAIL => {
-                self.copy.sent_early |= !self.copy.active && (self.unanswered > 0 || self.unsynced);
+                self.copy.sent_early |= !self.copy.active && (self.unanswered_requests > 0 || self.has_unsynced_messages);
                 self.copy.active &= tag == request::COPY_DATA;
             }
             request::FLUSH => {}
@@ -108,20 +113,20 @@ impl PostgresTracker {
 
     /// Records state that cannot be queried from the server. `message` may be truncated.
     fn inspect_request(&mut self, tag: u8, message: &[u8], is_whole: bool) -> Result<(), Cause> {
-        let body = &message[HEADER..];
+        let body = &message[HEADER_LEN..];
         if !is_whole && matches!(tag, request::QUERY | request::PARSE) {
             self.long_statement = Some(Window::default());
         }
         match tag {
             request::QUERY => {
-                self.unnamed = Vec::new();
+                self.unnamed_parse = Vec::new();
                 self.ledger.query(body.strip_suffix(b"\0").unwrap_or(body), is_whole)?;
             }
             request::PARSE => self.inspect_parse(message, is_whole)?,
             request::BIND => self.inspect_bind(body)?,
             request::DESCRIBE if self.lost_unnamed && body == b"S\0" => return Err(Cause::PreparedStatement),
             request::CLOSE => match body.strip_prefix(b"S") {
-                Some(b"\0") => self.unnamed = Vec::new(),
+                Some(b"\0") => self.unnamed_parse = Vec::new(),
                 Some(name) => self.ledger.close(statement_name(name).0),
                 None => {}
             },
@@ -132,11 +137,11 @@ impl PostgresTracker {
     }
 
     fn inspect_parse(&mut self, message: &[u8], is_whole: bool) -> Result<(), Cause> {
-        let (name, rest) = statement_name(&message[HEADER..]);
+        let (name, rest) = statement_name(&message[HEADER_LEN..]);
         self.unconfirmed_parses += 1;
         if name.is_empty() {
             self.lost_unnamed = false;
-            self.unnamed = if is_whole { message.to_vec() } else { Vec::new() };
+            self.unnamed_parse = if is_whole { message.to_vec() } else { Vec::new() };
         }
         self.ledger.parse(name, split_string(rest).0, is_whole)
     }
@@ -146,23 +151,23 @@ impl PostgresTracker {
         if statement.is_empty() && self.lost_unnamed {
             return Err(Cause::PreparedStatement);
         }
-        if statement.is_empty() && self.unnamed.len() > UNNAMED_KEPT_MAX {
-            self.unnamed = Vec::new();
+        if statement.is_empty() && self.unnamed_parse.len() > UNNAMED_KEPT_MAX {
+            self.unnamed_parse = Vec::new();
         }
         self.ledger.bind(statement, values)
     }
 
-    /// `Parse` and `Bind` commit nothing, so the client may be told that its request did not run.
+    /// Called when the proxy refuses a request. Pending `Parse` and `Bind` commit nothing, so the client may get a retryable error.
     fn on_refused(&mut self) {
-        if self.unanswered == 0 && self.reply_left == 0 && !self.has_executed {
-            self.unsynced = false;
+        if self.unanswered_requests == 0 && self.reply_left == 0 && !self.has_executed {
+            self.has_unsynced_messages = false;
         }
     }
 
     /// Handles a failed `currval` or `lastval`, whose value may have been lost in a move. The client gets a retryable error
     /// instead, unless something may have been committed by a later request, an earlier statement, or the failed procedure.
     fn on_lost_sequence(&mut self, error: &[u8]) -> Cause {
-        let is_only_request = self.unanswered + usize::from(self.unsynced) == 1 && !self.may_have_committed;
+        let is_only_request = self.unanswered_requests + usize::from(self.has_unsynced_messages) == 1 && !self.may_have_committed;
         if is_only_request && (self.in_transaction || error_field(error, b'W').is_empty()) {
             self.final_phase = Some(Phase::InTransaction);
         }
@@ -175,8 +180,8 @@ impl PostgresTracker {
             reply::PARSE_COMPLETE_TAG => self.unconfirmed_parses = self.unconfirmed_parses.saturating_sub(1),
             reply::COPY_IN_RESPONSE_TAG if !self.copy.sent_early => {
                 let ignored = std::mem::take(&mut self.copy.syncs_since_execute);
-                self.unanswered = self.unanswered.saturating_sub(ignored);
-                self.unsynced |= ignored > 0;
+                self.unanswered_requests = self.unanswered_requests.saturating_sub(ignored);
+                self.has_unsynced_messages |= ignored > 0;
                 self.copy.active = true;
             }
             reply::ERROR_RESPONSE_TAG if self.ledger.has_moved && lacks_sequence_value(body) => {
@@ -185,11 +190,11 @@ impl PostgresTracker {
             reply::ERROR_RESPONSE_TAG => self.copy.active = false,
             reply::PARAMETER_STATUS_TAG => {
                 self.parameters.record(body)?;
-                self.ledger.context.change(group_of(split_string(body).0));
+                self.ledger.parse_context.mark_changed(group_of(split_string(body).0));
             }
             reply::COMMAND_COMPLETE_TAG => match body {
                 b"LOAD\0" => self.unmovable = Some(Cause::Setting),
-                b"DISCARD ALL\0" | b"DEALLOCATE ALL\0" => self.ledger.context.deallocated_all(),
+                b"DISCARD ALL\0" | b"DEALLOCATE ALL\0" => self.ledger.parse_context.on_deallocate_all(),
                 b"COMMIT\0" | b"CALL\0" | b"DO\0" | b"PREPARE TRANSACTION\0" => self.may_have_committed = true,
                 _ => {}
             },
@@ -199,33 +204,35 @@ impl PostgresTracker {
     }
 
     fn on_ready(&mut self, in_transaction: bool) {
-        match self.unanswered.checked_sub(1) {
-            Some(left) => self.unanswered = left,
+        match self.unanswered_requests.checked_sub(1) {
+            Some(left) => self.unanswered_requests = left,
             None => self.unmovable = Some(Cause::UnknownState),
         }
         (self.in_transaction, self.may_have_committed) = (in_transaction, false);
-        if self.unanswered == 0 && !self.unsynced {
+        if self.unanswered_requests == 0 && !self.has_unsynced_messages {
             self.copy = CopyIn::default();
-            self.ledger.context.end_round(in_transaction);
+            self.ledger.parse_context.end_round(in_transaction);
             if std::mem::take(&mut self.unconfirmed_parses) > 0 {
-                self.unnamed = Vec::new();
+                self.unnamed_parse = Vec::new();
             }
         }
     }
 }
 
 impl Tracker for PostgresTracker {
-    fn client_data(&mut self, input: &mut BytesMut, output: &mut BytesMut, gate: Gate) -> Result<(), Cause> {
+    fn forward_client_data(&mut self, input: &mut BytesMut, output: &mut BytesMut, gate: Gate) -> Result<(), Cause> {
         while !input.is_empty() {
             if self.request_left == 0 {
                 let Some((tag, size)) = header(input)? else { break };
-                let Some(head) = input.get(..if tag == request::COPY_DATA { HEADER } else { size.min(HEAD_MAX) }) else { break };
-                if !self.admits(tag, &head[HEADER..], gate) {
+                let Some(head) = input.get(..if tag == request::COPY_DATA { HEADER_LEN } else { size.min(HEAD_MAX) }) else {
+                    break;
+                };
+                if !self.admits(tag, &head[HEADER_LEN..], gate) {
                     break;
                 }
                 self.inspect_request(tag, head, head.len() == size).inspect_err(|_| self.on_refused())?;
                 self.count_request(tag)?;
-                self.has_executed = self.unsynced && (self.has_executed || tag == request::EXECUTE);
+                self.has_executed = self.has_unsynced_messages && (self.has_executed || tag == request::EXECUTE);
                 self.request_left = size;
             }
             let piece = forward(&mut self.request_left, input, output);
@@ -237,7 +244,7 @@ impl Tracker for PostgresTracker {
         Ok(())
     }
 
-    fn server_data(&mut self, input: &mut BytesMut, output: &mut BytesMut) -> Result<(), Cause> {
+    fn forward_server_data(&mut self, input: &mut BytesMut, output: &mut BytesMut) -> Result<(), Cause> {
         while !input.is_empty() {
             if self.reply_left == 0 {
                 let Some((tag, size)) = header(input)? else { break };
@@ -248,7 +255,7 @@ impl Tracker for PostgresTracker {
                         | reply::COMMAND_COMPLETE_TAG
                         | reply::ERROR_RESPONSE_TAG
                 );
-                let Some(body) = input.get(HEADER..if needs_body { size.min(HEAD_MAX) } else { HEADER }) else { break };
+                let Some(body) = input.get(HEADER_LEN..if needs_body { size.min(HEAD_MAX) } else { HEADER_LEN }) else { break };
                 self.inspect_reply(tag, body)?;
                 self.reply_left = size;
             }
@@ -260,7 +267,13 @@ impl Tracker for PostgresTracker {
     fn phase(&self) -> Phase {
         match self.final_phase {
             Some(phase) => phase,
-            None if self.unanswered > 0 || self.unsynced || self.request_left > 0 || self.reply_left > 0 => Phase::Busy,
+            None if self.unanswered_requests > 0
+                || self.has_unsynced_messages
+                || self.request_left > 0
+                || self.reply_left > 0 =>
+            {
+                Phase::Busy
+            }
             None if self.in_transaction => Phase::InTransaction,
             None => Phase::Idle,
         }
@@ -277,7 +290,7 @@ fn statement_name(bytes: &[u8]) -> (&[u8], &[u8]) {
 }
 
 fn lacks_sequence_value(error: &[u8]) -> bool {
-    sqlstate(error) == NOT_YET_DEFINED && matches!(error_field(error, b'R'), b"currval_oid" | b"lastval")
+    sqlstate(error) == SEQUENCE_VALUE_UNDEFINED && matches!(error_field(error, b'R'), b"currval_oid" | b"lastval")
 }
 
 #[cfg(test)]

@@ -9,13 +9,13 @@ use postgres_protocol::message::backend::{Header, Message, PARAMETER_STATUS_TAG}
 use crate::error::{Cause, Error, Result, malformed};
 use crate::peer::Peer;
 
-/// The tag and the length.
-pub(super) const HEADER: usize = 5;
-/// The server's own limit.
+/// The size of a message header: the tag and the length.
+pub(super) const HEADER_LEN: usize = 5;
+/// PostgreSQL's own size limit for a message, in bytes.
 const MESSAGE_MAX: usize = 1 << 30;
 const PARAMETERS_MAX: usize = 256;
 /// The SQLSTATE of `currval` and `lastval` without a value.
-pub(super) const NOT_YET_DEFINED: u16 = 55000;
+pub(super) const SEQUENCE_VALUE_UNDEFINED: u16 = 55000;
 
 /// The tags of a client's messages.
 pub(super) mod request {
@@ -75,7 +75,7 @@ pub(super) fn write_fatal(sqlstate: &str, message: &str, output: &mut BytesMut) 
 
 impl Frame {
     pub(super) async fn read(peer: &mut Peer, limit: usize) -> Result<Self> {
-        peer.fill(HEADER).await?;
+        peer.fill(HEADER_LEN).await?;
         let (_, size) = header(&peer.input)?.filter(|(_, size)| *size <= limit).ok_or(Cause::Protocol)?;
         peer.fill(size).await?;
         let frame = Self(peer.input[..size].to_vec());
@@ -88,7 +88,7 @@ impl Frame {
     }
 
     pub(super) fn body(&self) -> &[u8] {
-        &self.0[HEADER..]
+        &self.0[HEADER_LEN..]
     }
 
     /// Decodes a server's message. An `ErrorResponse` becomes an error.

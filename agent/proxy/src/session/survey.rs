@@ -1,4 +1,4 @@
-//! Reports whether a session could move, for `regentctl switchover --dry-run`.
+//! Reports whether a session could move to a new primary, for `regentctl switchover --dry-run` (a survey).
 
 use std::time::Duration;
 
@@ -11,15 +11,15 @@ use crate::protocol::Protocol;
 use crate::shared::Survey;
 use crate::tracker::{Gate, Phase};
 
-/// A client that keeps its pipeline full looks like one long transaction until the gate closes.
+/// Wait at least this long: a client with a full pipeline looks like one long transaction until new requests are held.
 const MIN_WAIT: Duration = Duration::from_millis(200);
 
 impl<P: Protocol> Session<'_, P> {
     pub(super) async fn answer_survey(&mut self, survey: Survey) -> Result<()> {
         if let Err(cause) = self.could_move(survey.id).await? {
-            let (user, id) = self.protocol.identity();
+            let (user, id) = self.protocol.user_and_id();
             let (reason, detail) = (cause.label().to_owned(), cause.detail().to_owned());
-            let finding = UnmovableSession { id, user: user.to_owned(), client: self.from.to_string(), reason, detail };
+            let finding = UnmovableSession { id, user: user.to_owned(), client: self.client_address.to_string(), reason, detail };
             let _survey_may_have_ended = survey.findings.send(finding).await;
         }
         Ok(())
@@ -35,8 +35,8 @@ impl<P: Protocol> Session<'_, P> {
             Err(_) => return Ok(Err(Cause::Transaction)),
         }
         self.protocol.set_held(true);
-        let inspected = timeout(self.shared.args.hold_timeout, self.protocol.inspect(&mut self.relay, round)).await;
+        let inspected = timeout(self.shared.args.hold_timeout, self.protocol.ensure_movable(&mut self.relay, round)).await;
         self.protocol.set_held(false);
-        self.classify(inspected.map_err(|_| Cause::UnknownState)?)
+        self.split_unmovable(inspected.map_err(|_| Cause::UnknownState)?)
     }
 }

@@ -17,17 +17,17 @@ use crate::shared::RECONNECT_PAUSE;
 use crate::topology::Drain;
 use crate::tracker::{Gate, Phase, Tracker as _};
 
-/// How long to wait for a request that belongs with the previous one.
+/// How long to wait for a request that depends on the previous one, such as `SELECT lastval()`.
 const FOLLOW_UP_WAIT: Duration = Duration::from_millis(50);
 /// Long transactions are held this long before the demotion, so that it interrupts no request.
 const HOLD_MARGIN: Duration = Duration::from_millis(100);
-/// Idle sessions log in at random times in this range, after the busy ones.
+/// Idle sessions reconnect after a random delay in this range, so that busy ones go first.
 const IDLE_DELAY_MS: std::ops::Range<u64> = 1000..4000;
 
 impl<P: Protocol> Session<'_, P> {
     /// Returns when the session can run again.
     pub(super) async fn switch_over(&mut self, drain: Drain) -> Result<()> {
-        let (shared, token) = (self.shared, self.token);
+        let (shared, token) = (self.shared, self.epoch_token);
         let state = match shared.within_epoch(token, self.stop_at_boundary(drain)).await {
             Ok(Some(state)) => state,
             Ok(None) => return Ok(()),
@@ -51,7 +51,7 @@ impl<P: Protocol> Session<'_, P> {
         Ok(())
     }
 
-    /// The session's state, or why it cannot move. `None` if the drain has ended first.
+    /// Lets the transaction finish, then returns the session's state or why it cannot move. `None` if the drain ends first.
     async fn stop_at_boundary(&mut self, drain: Drain) -> Result<Option<Result<P::State, Cause>>> {
         let shared = self.shared;
         loop {
@@ -72,7 +72,11 @@ impl<P: Protocol> Session<'_, P> {
             }
             Box::pin(self.protocol.resume()).await;
             self.protocol.set_held(false);
-            self.protocol.tracker().client_data(&mut self.relay.client.input, &mut self.relay.server.output, Gate::Open)?;
+            self.protocol.tracker().forward_client_data(
+                &mut self.relay.client.input,
+                &mut self.relay.server.output,
+                Gate::Open,
+            )?;
         }
     }
 
@@ -80,11 +84,11 @@ impl<P: Protocol> Session<'_, P> {
         let shared = self.shared;
         let captured = timeout(shared.args.hold_timeout, async {
             // The concurrency limit ends with the drain, so that blocked queries cannot keep other sessions waiting.
-            let _permit = timeout_at(drain.started + drain.budget, shared.captures.acquire()).await;
+            let _permit = timeout_at(drain.started + drain.budget, shared.capture_permits.acquire()).await;
             Box::pin(self.protocol.capture(&mut self.relay, drain.id)).await
         })
         .await;
-        self.classify(captured.map_err(|_| Cause::UnknownState)?)
+        self.split_unmovable(captured.map_err(|_| Cause::UnknownState)?)
     }
 
     async fn finish_transaction(&mut self, drain: Drain) -> Result<()> {
@@ -115,15 +119,15 @@ impl<P: Protocol> Session<'_, P> {
     /// Waits for a primary. The session is reattached only if its server is still the primary of the same epoch.
     async fn hold(&mut self, unmovable: Option<Cause>, deadline: Instant) -> Result<()> {
         let shared = self.shared;
-        let _counted = Gauged::new(&shared.metrics.held);
+        let _counted = Gauged::new(&shared.metrics.held_sessions);
         self.attachment = None;
         tokio::select! {
             biased;
             error = self.relay.client.closed() => return Err(error),
             _ = self.relay.server.closed() => {}
-            () = shared.superseded(self.token) => {}
-            attached = shared.attach(Some(self.token), deadline) => {
-                self.attachment = Some(attached?).filter(|attachment| attachment.target.token == self.token);
+            () = shared.wait_until_superseded(self.epoch_token) => {}
+            attached = shared.attach(Some(self.epoch_token), deadline) => {
+                self.attachment = Some(attached?).filter(|attachment| attachment.target.token == self.epoch_token);
             }
         }
         if self.attachment.is_some() {
@@ -135,7 +139,7 @@ impl<P: Protocol> Session<'_, P> {
         }
         tokio::select! {
             error = self.relay.client.closed() => Err(error),
-            attached = shared.attach(Some(self.token), deadline) => attached.map(drop),
+            attached = shared.attach(Some(self.epoch_token), deadline) => attached.map(drop),
         }
     }
 
@@ -151,15 +155,15 @@ impl<P: Protocol> Session<'_, P> {
                 biased;
                 // A client that has given up must not have its request run.
                 error = self.relay.client.closed() => return Err(error),
-                connected = shared.connect(Some(self.token), deadline) => connected?,
+                connected = shared.connect(Some(self.epoch_token), deadline) => connected?,
             };
             self.relay.server = server;
             let token = attachment.target.token;
             let restoring = Box::pin(self.protocol.restore(&mut self.relay, &attachment.target, state));
             match timeout_at(deadline, shared.within_epoch(token, restoring)).await.map_err(|_| Cause::NoPrimary)? {
                 Ok(()) => {
-                    (self.token, self.attachment) = (token, Some(attachment));
-                    shared.metrics.moved.inc();
+                    (self.epoch_token, self.attachment) = (token, Some(attachment));
+                    shared.metrics.moved_sessions.inc();
                     return Ok(());
                 }
                 // The server has seen none of the client's requests, so another attempt repeats nothing.
@@ -168,7 +172,7 @@ impl<P: Protocol> Session<'_, P> {
                 }
                 Err(error @ Error::Close(_)) => return Err(error),
                 Err(error) => {
-                    tracing::warn!(client = %self.from, %error, "Cannot restore the session");
+                    tracing::warn!(client = %self.client_address, %error, "Cannot restore the session");
                     return Err(Cause::RestoreFailed.into());
                 }
             }

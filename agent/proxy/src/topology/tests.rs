@@ -65,7 +65,7 @@ fn the_route_never_returns_to_an_older_epoch() {
 }
 
 #[test]
-fn sessions_continue_only_over_lossless_changes() {
+fn sessions_survive_a_primary_change_only_without_data_loss() {
     let route = |since: Option<u64>| Route { token: (1, Epoch(5)), lossless_since: since.map(Epoch), ..Route::default() };
     assert_eq!(
         [None, Some(3), Some(4)].map(|since| route(since).is_lossless_since((1, Epoch(3)))),

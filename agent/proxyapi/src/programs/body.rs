@@ -1,4 +1,4 @@
-//! Searches the body of one stored program.
+//! Scans the body of one stored program for effects on session state and for the names it references.
 //!
 //! MySQL's catalog drops the escapes in string literals, so their ends cannot be found. Words in strings therefore count too.
 
@@ -14,9 +14,9 @@ pub(super) struct Findings {
     pub(super) effects: u16,
     /// Each name, and which of its effects would reach the program's caller.
     pub(super) names: HashMap<NameKey, u16>,
-    pub(super) executes: bool,
+    pub(super) has_dynamic_sql: bool,
     /// The caller's results, such as `ROW_COUNT()`, that the program has overwritten on every path to this point.
-    replaced: u16,
+    overwritten_results: u16,
 }
 
 pub(super) fn scan(body: &str) -> Findings {
@@ -44,33 +44,33 @@ impl Findings {
             let next = tokens.get(index + 1).copied().unwrap_or_default();
             let is_first = matches!(previous, "" | "begin" | "then" | "else" | "do" | "loop" | "repeat");
             match token {
-                "end" | "else" | "elseif" | "elsif" | "when" | "until" | "goto" => self.replaced = 0,
-                "handler" if next == "for" => self.replaced = ROW_COUNT | WARNINGS,
+                "end" | "else" | "elseif" | "elsif" | "when" | "until" | "goto" => self.overwritten_results = 0,
+                "handler" if next == "for" => self.overwritten_results = ROW_COUNT | WARNINGS,
                 "insert" | "update" | "delete" | "replace" if is_first && next != "(" => replaces = ROW_COUNT | WARNINGS,
                 "select" if is_first => replaces = ROW_COUNT | FOUND_ROWS,
-                "row_count" if is_diagnostics => effects |= ROW_COUNT & !self.replaced,
+                "row_count" if is_diagnostics => effects |= ROW_COUNT & !self.overwritten_results,
                 "time_zone" | "role" if replaces & WARNINGS != 0 => {}
-                "execute" => self.executes = true,
+                "execute" => self.has_dynamic_sql = true,
                 "call" => calls = true,
-                _ => effects |= effect(previous, token, next) & !self.replaced,
+                _ => effects |= effect(previous, token, next) & !self.overwritten_results,
             }
             if token.bytes().all(is_word) {
                 let key = NameKey::new(token.as_bytes());
                 // In Oracle mode, a procedure is called by its bare name.
                 let may_call = calls || matches!(next, "(" | "") && (is_first || matches!(previous, "." | "/"));
                 for key in std::iter::once(key).chain(may_call.then(|| key.of_procedure())) {
-                    *self.names.entry(key).or_default() |= !self.replaced;
+                    *self.names.entry(key).or_default() |= !self.overwritten_results;
                 }
             }
             previous = token;
         }
         let ends_handler = tokens.iter().rfind(|token| matches!(**token, "handler" | "begin")) == Some(&"handler");
-        self.replaced = if ends_handler { 0 } else { self.replaced | replaces };
+        self.overwritten_results = if ends_handler { 0 } else { self.overwritten_results | replaces };
         effects
     }
 }
 
-/// `/`, `-` and `#` may be the edge of a comment, which hides the real neighbour.
+/// The effect of `token`. `/`, `-` and `#` also match, since they may be the edge of a comment that hides the real neighbour.
 fn effect(previous: &str, token: &str, next: &str) -> u16 {
     match (previous, token, next) {
         (_, "row_count", "(" | "/" | "-" | "#") | ("%", "rowcount", _) => ROW_COUNT,

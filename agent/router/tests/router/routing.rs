@@ -210,7 +210,7 @@ async fn switchover_resets_old_connections_and_holds_new_ones() {
 }
 
 #[tokio::test]
-async fn an_older_token_is_ignored() {
+async fn route_with_an_older_fencing_token_is_ignored() {
     let (router, handle, _) = start(options());
     let (a, b) = (server(b'A').await, server(b'B').await);
     assert!(handle.set(route(7, 2, &b, true)));
@@ -244,7 +244,7 @@ async fn without_a_quorum_old_held_and_new_connections_are_reset() {
 }
 
 #[tokio::test]
-async fn a_connection_is_not_held_for_longer_than_allowed() {
+async fn held_connection_is_reset_after_the_hold_timeout() {
     let (router, _handle, registry) = start(RouterOptions { hold: Duration::from_millis(200), ..options() });
     let started = Instant::now();
     assert!(is_reset(&mut connect(&router).await).await);
@@ -400,7 +400,7 @@ async fn client_proxy_header_is_refused_only_with_proxy_protocol_enabled() {
 }
 
 #[tokio::test]
-async fn a_primary_that_does_not_accept_yet_is_tried_again() {
+async fn connect_is_retried_until_the_primary_listens() {
     let (router, handle, registry) = start(options());
     let (socket, address) = closed_port();
     handle.set(route(1, 1, &address, true));
@@ -486,7 +486,7 @@ async fn hundreds_of_held_connections_are_released_together_and_shutdown_resets_
     let (router, handle, _) = start(options());
     let a = server(b'A').await;
     let mut clients = Vec::new();
-    // Each connection needs four file descriptors, and 1024 is a common limit.
+    // Use only 200 connections: each needs four file descriptors, and 1024 is a common limit.
     for _ in 0..200 {
         clients.push(connect(&router).await);
     }

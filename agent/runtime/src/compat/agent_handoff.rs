@@ -48,12 +48,12 @@ async fn prepare(shared: &Shared, engine: &dyn DatabaseEngine) -> Result<(), reg
     if replication_tls::can_require_tls(shared, engine) {
         // Older members' servers may connect without TLS, even after a later change of primary.
         shared.db_tls.allow_plaintext();
-        engine.demand_tls(shared.host(), false, CHANGE_TIMEOUT).await?;
+        engine.set_tls_required(shared.host(), false, CHANGE_TIMEOUT).await?;
     }
     if shared.server_up.load(Ordering::Relaxed)
         && let Some(binlog) = engine.binlog_replication()
     {
-        binlog.hand_on(true, CHANGE_TIMEOUT).await?;
+        binlog.prepare_agent_handover(true, CHANGE_TIMEOUT).await?;
     }
     tracing::info!("Handing the server over to the next agent, which may be an older version");
     Ok(())

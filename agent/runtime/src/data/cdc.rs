@@ -37,7 +37,7 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The CDC state reported to other members and to operators.
 #[derive(Default)]
 pub(crate) struct CdcStatus {
-    server: RwLock<CdcHealth>,
+    server_health: RwLock<CdcHealth>,
     /// What the rolling restart waits for.
     blocker: RwLock<Option<String>>,
 }
@@ -47,7 +47,7 @@ struct CdcManager {
     engine: Arc<dyn DatabaseEngine>,
     state: watch::Receiver<Arc<ClusterState>>,
     /// The step that the previous poll chose.
-    next: Step,
+    previous_step: Step,
     last_attempt: Option<Instant>,
     attempts: u32,
 }
@@ -55,9 +55,9 @@ struct CdcManager {
 /// Must be called before the server's first start.
 pub(crate) fn start(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, state: watch::Receiver<Arc<ClusterState>>) {
     let Some(wal) = engine.wal_retention() else { return };
-    wal.want_changes(state.borrow().settings.change_data_capture);
+    wal.set_cdc_enabled(state.borrow().settings.change_data_capture);
     let (shared, engine) = (Arc::clone(shared), Arc::clone(engine));
-    let mut manager = CdcManager { shared, engine, state, next: Step::Done, last_attempt: None, attempts: 0 };
+    let mut manager = CdcManager { shared, engine, state, previous_step: Step::Done, last_attempt: None, attempts: 0 };
     tokio::spawn(async move {
         loop {
             tick::sleep(POLL_INTERVAL).await;
@@ -68,11 +68,11 @@ pub(crate) fn start(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, stat
 
 impl CdcStatus {
     pub(crate) fn view(&self) -> Option<Box<ServerCdc>> {
-        Some(Box::new(self.server.read().unwrap_or_else(PoisonError::into_inner).capture.clone()))
+        Some(Box::new(self.server_health.read().unwrap_or_else(PoisonError::into_inner).capture.clone()))
     }
 
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let mut warnings = self.server.read().unwrap_or_else(PoisonError::into_inner).warnings.clone();
+        let mut warnings = self.server_health.read().unwrap_or_else(PoisonError::into_inner).warnings.clone();
         warnings.extend(self.blocker.read().unwrap_or_else(PoisonError::into_inner).clone());
         warnings
     }
@@ -87,14 +87,14 @@ impl CdcManager {
     async fn poll(&mut self) {
         let enabled = self.state.borrow().settings.change_data_capture;
         let Some(wal) = self.engine.wal_retention() else { return };
-        wal.want_changes(enabled);
+        wal.set_cdc_enabled(enabled);
         if !self.shared.server_up.load(Relaxed) {
             return;
         }
-        match wal.changes(SQL_TIMEOUT).await {
+        match wal.check_cdc_consumers(SQL_TIMEOUT).await {
             Ok(Some(changes)) => {
-                self.shared.conditions.record(Source::Readers, changes.trouble.as_ref());
-                *self.shared.cdc.server.write().unwrap_or_else(PoisonError::into_inner) = changes;
+                self.shared.conditions.record(Source::CdcConsumers, changes.trouble.as_ref());
+                *self.shared.cdc.server_health.write().unwrap_or_else(PoisonError::into_inner) = changes;
             }
             Ok(None) => return,
             Err(error) => {
@@ -107,7 +107,7 @@ impl CdcManager {
         } else {
             self.shared.cdc.set_blocker(None);
             self.attempts = 0;
-            wal.note_replicas_room(None);
+            wal.set_replica_free_space(None);
         }
     }
 
@@ -120,7 +120,7 @@ impl CdcManager {
         let replicas =
             views.iter().flatten().filter(|_| primary == Some(self.shared.me)).filter(|view| view.role == Role::Replica);
         if let Some(wal) = self.engine.wal_retention() {
-            wal.note_replicas_room(replicas.filter_map(|view| Some(view.volume?.free_bytes)).min());
+            wal.set_replica_free_space(replicas.filter_map(|view| Some(view.volume?.free_bytes)).min());
         }
         let all: Vec<RolloutState> =
             members.iter().zip(&views).map(|(member, view)| member_state(*member, primary, view.as_ref())).collect();
@@ -145,10 +145,10 @@ impl CdcManager {
             return;
         }
         // Reports may be stale, so two consecutive polls must choose the same step.
-        if std::mem::replace(&mut self.next, next.clone()) != next {
+        if std::mem::replace(&mut self.previous_step, next.clone()) != next {
             return;
         }
-        self.shared.cdc.set_blocker(obstacle(&next, self.last_attempt.and_then(|_| state.history.back())));
+        self.shared.cdc.set_blocker(describe_blocker(&next, self.last_attempt.and_then(|_| state.history.back())));
         self.execute(next, &state).await;
     }
 
@@ -159,7 +159,7 @@ impl CdcManager {
                 tracing::info!("Restarting the server to enable change data capture");
                 let kill_after_ms = u64::try_from(STOP_TIMEOUT.as_millis()).unwrap_or(u64::MAX);
                 let stop = Rpc::Stop { how: self.engine.stop_mode(), kill_after_ms };
-                if let Err(error) = self.shared.host().ask(stop, STOP_TIMEOUT + SQL_TIMEOUT).await {
+                if let Err(error) = self.shared.host().call_supervisor(stop, STOP_TIMEOUT + SQL_TIMEOUT).await {
                     tracing::warn!(%error, "Cannot restart the server for change data capture yet");
                 }
             }
@@ -194,7 +194,7 @@ impl CdcManager {
     }
 }
 
-/// Health covers only what makes restarting another server unsafe, not an absent consumer or an invalid file.
+/// A member counts as unhealthy only if restarting another server is unsafe. An absent consumer or an invalid file does not count.
 fn member_state(member: MemberId, primary: Option<MemberId>, view: Option<&MemberView>) -> RolloutState {
     let capture = view.and_then(|view| view.capture.as_ref());
     let is_up = |view: &MemberView| matches!(view.role, Role::Primary | Role::Replica) && view.server == ServerStatus::Running;
@@ -207,7 +207,7 @@ fn member_state(member: MemberId, primary: Option<MemberId>, view: Option<&Membe
 }
 
 /// Describes what `next` waits for. `last` is the most recent promotion or promotion attempt.
-fn obstacle(next: &Step, last: Option<&HistoryEntry>) -> Option<String> {
+fn describe_blocker(next: &Step, last: Option<&HistoryEntry>) -> Option<String> {
     match next {
         Step::Wait(members) => Some(members.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")),
         Step::HandOver => {
@@ -241,8 +241,8 @@ mod tests {
     }
 
     #[test]
-    fn obstacle_lists_the_awaited_members() {
-        assert_eq!(obstacle(&Step::Wait(vec![MemberId(2), MemberId(3)]), None).as_deref(), Some("m2, m3"));
-        assert_eq!(obstacle(&Step::HandOver, None), None);
+    fn blocker_message_lists_the_awaited_members() {
+        assert_eq!(describe_blocker(&Step::Wait(vec![MemberId(2), MemberId(3)]), None).as_deref(), Some("m2, m3"));
+        assert_eq!(describe_blocker(&Step::HandOver, None), None);
     }
 }

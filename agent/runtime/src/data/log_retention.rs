@@ -1,5 +1,5 @@
-//! Maintains the server's WAL or binlog retention and archive in the background. A gap would otherwise show only in a restore,
-//! when it is too late.
+//! Makes the server retain unarchived WAL or binlog, and monitors archiving. A gap would otherwise show only in a restore, when
+//! it is too late.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::server::probes::Prober;
 use crate::shared::Shared;
 use crate::tick;
 
-const PERIOD: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(5);
 const RETENTION_INTERVAL: Duration = Duration::from_secs(10);
 /// An archiver that has not reported for this long is considered gone.
@@ -25,14 +25,14 @@ impl Prober {
     pub(crate) async fn maintain_logs(self) {
         let (mut last_check, mut is_retaining): (Option<Instant>, _) = (None, true);
         loop {
-            tick::sleep(PERIOD).await;
+            tick::sleep(POLL_INTERVAL).await;
             if !self.shared.server_up.load(Ordering::Relaxed) {
-                self.shared.conditions.archive(0, None);
+                self.shared.conditions.record_archive(0, None);
                 continue;
             }
             if let Some(wal) = self.engine.wal_retention() {
-                match wal.tend_archive(self.shared.host(), TIMEOUT).await {
-                    Ok(archiving) => self.shared.conditions.archive(archiving.left_out, archiving.trouble.as_ref()),
+                match wal.maintain_wal_archive(self.shared.host(), TIMEOUT).await {
+                    Ok(archiving) => self.shared.conditions.record_archive(archiving.left_out, archiving.trouble.as_ref()),
                     Err(error) => tracing::debug!(%error, "Cannot read the WAL archive status"),
                 }
             }
@@ -43,13 +43,14 @@ impl Prober {
         }
     }
 
-    /// Returns whether the server may be retaining logs for the archiver. Without backups, it is no longer queried.
+    /// Returns whether the server may be retaining logs for the archiver. Once it retains none and backups are off, the query is
+    /// skipped.
     async fn update_retention(&self, is_retaining: bool) -> bool {
-        let progress = archived(&self.shared).await;
+        let progress = read_archive_progress(&self.shared).await;
         if progress.is_none() && !is_retaining {
             return false;
         }
-        match self.engine.keep_log(progress.as_ref(), TIMEOUT).await {
+        match self.engine.retain_unarchived_log(progress.as_ref(), TIMEOUT).await {
             Ok(()) => progress.is_some(),
             Err(error) => {
                 tracing::debug!(%error, "Postponed the check of WAL or binlog retention");
@@ -60,8 +61,8 @@ impl Prober {
 }
 
 /// How far the archive reaches, as this member's archiver has last reported it.
-pub(crate) async fn archived(shared: &Shared) -> Option<ArchivedLog> {
-    let exchange = shared.exchange.clone();
+pub(crate) async fn read_archive_progress(shared: &Shared) -> Option<ArchivedLog> {
+    let exchange = shared.exchange_dir.clone();
     let status = tokio::task::spawn_blocking(move || backup_status::read(&exchange)).await.ok().flatten();
     let free_space = shared.volume.borrow().map(|volume| volume.free_bytes);
     archive_progress(status?, clock::wall_ms(), free_space)
@@ -70,7 +71,7 @@ pub(crate) async fn archived(shared: &Shared) -> Option<ArchivedLog> {
 /// `None` if no archiver is active, or nothing is archived yet.
 fn archive_progress(status: BackupStatus, now: u64, free_space: Option<u64>) -> Option<ArchivedLog> {
     let BackupStatus { stored, stored_ms, at_ms, log_room, .. } = status;
-    // The WAL or binlog may be on a separate volume.
+    // Use the smaller free space, because the WAL or binlog may be on a separate volume.
     let free_space = free_space.into_iter().chain(log_room).min();
     let age = Duration::from_millis(now.saturating_sub(stored_ms?));
     (now.saturating_sub(at_ms) < ARCHIVER_EXPIRY_MS).then_some(ArchivedLog { position: stored?, age, room: free_space })
@@ -83,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_retained_for_an_expired_archiver() {
+    fn no_log_is_retained_for_an_archiver_that_stopped_reporting() {
         let status = |at_ms| BackupStatus {
             at_ms,
             stored: Some(Position::empty(EngineKind::Postgres)),

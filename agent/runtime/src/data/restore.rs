@@ -43,7 +43,7 @@ const ARCHIVER_STALE_MS: u64 = 60_000;
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long this member tries to become primary once the restored data are ready. An operator can cancel earlier.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(3600);
-/// Each change of primary moves the Raft leadership. Within this time, all live members have reported to the new leader.
+/// Time for all live members to report to a new Raft leader. Each change of primary moves the leadership.
 const REPORT_GRACE: Duration = Duration::from_secs(10);
 /// The data swap is cancelled after this.
 const SWAP_TIMEOUT: Duration = Duration::from_secs(1800);
@@ -66,7 +66,7 @@ struct RestoreJob {
     /// How many data swaps the cluster had committed when this one was proposed. `None` until then.
     #[serde(rename = "since")]
     prior_swaps: Option<u64>,
-    /// The data incarnation after a successful restore.
+    /// The number that identifies the cluster's data after a successful restore.
     #[serde(rename = "life")]
     incarnation: u64,
     /// An upgrade of a copy only, which leaves the cluster unchanged.
@@ -78,8 +78,9 @@ struct RestoreJob {
     /// Unix time of the data swap.
     #[serde(rename = "exchanged_ms")]
     swapped_ms: Option<u64>,
-    /// The switchovers requested so far. A restarted agent keeps to the limit.
-    switchovers: u32,
+    /// The switchovers requested so far. Stored, so that the retry limit holds across agent restarts.
+    #[serde(rename = "switchovers")]
+    switchover_attempts: u32,
     /// Why the next switchover is not requested yet.
     blocker: String,
     #[serde(rename = "over")]
@@ -90,8 +91,8 @@ struct RestoreJob {
 }
 
 /// The status of the last restore, or `None` if none was ever requested. Blocks.
-pub(crate) fn status(home: &Path, exchange: &Path) -> Option<RestoreStatus> {
-    let job = RestoreJob::read(home)?;
+pub(crate) fn status(agent_dir: &Path, exchange: &Path) -> Option<RestoreStatus> {
+    let job = RestoreJob::read(agent_dir)?;
     let waiting = format!("waiting to switch over to this member: {}", job.blocker);
     let doing = match (job.finished, job.prior_swaps) {
         (true, _) => "",
@@ -105,7 +106,7 @@ pub(crate) fn status(home: &Path, exchange: &Path) -> Option<RestoreStatus> {
         (false, Some(_)) if job.upgrade_limit_s.is_some() => "upgrading the data",
         (false, Some(_)) => "swapping the data directories",
     };
-    // A backup status from before the swap cannot show whether pre-restore data exist.
+    // A backup status from before the swap cannot show whether pre-restore data exist, so assume that they do.
     let is_stale = |at_ms: u64| job.swapped_ms.is_some_and(|swapped| at_ms <= swapped);
     let kept = backup_status::read(exchange).is_some_and(|backup| backup.kept || is_stale(backup.at_ms));
     let upgrade = match (job.is_rehearsal, job.upgrade_limit_s) {
@@ -144,9 +145,9 @@ pub(crate) async fn start(
         Some(_) => return Err(ActError::Conflict("a restore is under way: GET /restore shows its progress".to_owned())),
         None => validate(shared, cluster, target)?,
     }
-    // An archiver of an earlier release names no member, and would ignore the options.
+    // Refuse options that an older archiver would ignore. Such an archiver is recognized by a status without a member name.
     if options != RestoreOptions::default()
-        && backup_status::read(&shared.exchange).is_some_and(|status| status.member.is_empty())
+        && backup_status::read(&shared.exchange_dir).is_some_and(|status| status.member.is_empty())
     {
         return Err(ActError::Conflict("this `regent archive` is too old for --backup and --hold-events: restart it".to_owned()));
     }
@@ -156,8 +157,8 @@ pub(crate) async fn start(
         options: options.clone(),
         ..new_request(shared, Some(target.clone()), !is_done_or_undo)
     };
-    let output = match run(shared, &precheck).await {
-        // The deletion continues in the background, and the data are already inaccessible.
+    let output = match run_in_archiver(shared, &precheck).await {
+        // A timeout counts as success: the deletion continues in the background, and the data are already inaccessible.
         Err(ActError::Unavailable(_)) if *target == RestoreAction::Done => "deleting the pre-restore data".to_owned(),
         output => output?,
     };
@@ -166,7 +167,8 @@ pub(crate) async fn start(
     }
     let request = RestoreRequest { founding: history_id, options, ..new_request(shared, Some(target.clone()), false) };
     let is_undo = *target == RestoreAction::Undo;
-    let (limit_s, is_rehearsal) = (upgrade::limit_s(shared, target), *target == RestoreAction::Upgrade(UpgradeStep::Rehearse));
+    let (limit_s, is_rehearsal) =
+        (upgrade::time_limit_s(shared, target), *target == RestoreAction::Upgrade(UpgradeStep::Rehearse));
     let job = RestoreJob {
         id: request.id,
         target: describe(target),
@@ -178,7 +180,7 @@ pub(crate) async fn start(
     job.write(shared).map_err(ActError::Conflict)?;
     if !is_undo {
         request
-            .submit(&shared.exchange)
+            .submit(&shared.exchange_dir)
             .map_err(|error| ActError::Conflict(format!("cannot send the request to `regent archive`: {error}")))?;
     }
     let id = job.id.to_string();
@@ -223,21 +225,22 @@ fn validate(shared: &Shared, cluster: &ClusterView, target: &RestoreAction) -> R
     if shared.host.get().is_none() {
         return refuse("a witness has no database: restore on another member");
     }
-    let backup = backup_status::read(&shared.exchange);
+    let backup = backup_status::read(&shared.exchange_dir);
     if backup.is_none_or(|backup| clock::wall_ms().saturating_sub(backup.at_ms) > ARCHIVER_STALE_MS) {
         return refuse("`regent archive` is not running on this member: it holds the keys of the backup repository");
     }
-    if !shared.can_swap.load(Ordering::Relaxed) {
+    if !shared.can_swap_data.load(Ordering::Relaxed) {
         return refuse("the supervisor of this member is older than its agent: restart it first (on Kubernetes: delete the pod)");
     }
-    // A lost host must not block a restore. `become_primary` checks again, and first waits for those that are merely late.
+    // Check only reporting members, so that a lost host cannot block a restore. `become_primary` waits for late ones and checks
+    // again.
     let reporting: Vec<_> = cluster.members.iter().filter(|member| member.age_ms.is_some()).cloned().collect();
     upgrade::check_agents(&reporting, false)?;
     restore::obstacle(&shared.state(), shared.me, target).map_or(Ok(()), refuse)
 }
 
 /// Has the archiver run `regent restore`, and returns the output.
-async fn run(shared: &Shared, request: &RestoreRequest) -> Result<String, ActError> {
+async fn run_in_archiver(shared: &Shared, request: &RestoreRequest) -> Result<String, ActError> {
     let deadline = Instant::now() + REPLY_TIMEOUT;
     let output = run_while(shared, request, || Instant::now() < deadline).await.map_err(ActError::Conflict)?;
     output.ok_or_else(|| {
@@ -245,17 +248,17 @@ async fn run(shared: &Shared, request: &RestoreRequest) -> Result<String, ActErr
     })
 }
 
-/// Like [`run`], but waits as long as `keep_waiting` holds. Returns `None` if the command is still running.
+/// Like [`run_in_archiver`], but waits as long as `keep_waiting` holds. Returns `None` if the command is still running.
 pub(crate) async fn run_while(
     shared: &Shared,
     request: &RestoreRequest,
     keep_waiting: impl Fn() -> bool,
 ) -> Result<Option<String>, String> {
-    request.submit(&shared.exchange).map_err(|error| format!("cannot send the request to `regent archive`: {error}"))?;
+    request.submit(&shared.exchange_dir).map_err(|error| format!("cannot send the request to `regent archive`: {error}"))?;
     while keep_waiting() {
-        match RestoreResult::outcome(&shared.exchange, request.id) {
-            Some(true) => return Ok(Some(RestoreResult::output(&shared.exchange))),
-            Some(false) => return Err(last_line(&RestoreResult::output(&shared.exchange))),
+        match RestoreResult::outcome(&shared.exchange_dir, request.id) {
+            Some(true) => return Ok(Some(RestoreResult::output(&shared.exchange_dir))),
+            Some(false) => return Err(last_line(&RestoreResult::output(&shared.exchange_dir))),
             None => sleep(FAST_POLL).await,
         }
     }
@@ -280,7 +283,7 @@ async fn cancel(shared: &Arc<Shared>) -> Result<Value, ActError> {
 
 /// Has the archiver remove the restored copy.
 fn discard_copy(shared: &Shared) {
-    if let Err(error) = new_request(shared, None, false).submit(&shared.exchange) {
+    if let Err(error) = new_request(shared, None, false).submit(&shared.exchange_dir) {
         tracing::warn!(%error, "Cannot remove the restored copy; it remains until the next restore");
     }
 }
@@ -289,7 +292,7 @@ fn spawn(preflight: Preflight, job: RestoreJob) {
     let shared = Arc::clone(&preflight.shared);
     tokio::spawn(async move {
         let id = job.id;
-        let result = drive(&preflight, job).await;
+        let result = run_job(&preflight, job).await;
         let Some(job) = RestoreJob::read(&shared.agent_dir).filter(|job| job.id == id && !job.finished) else { return };
         let error = result.err().unwrap_or_default();
         tracing::info!(wish = job.target, error, "Restore ended");
@@ -304,12 +307,12 @@ fn spawn(preflight: Preflight, job: RestoreJob) {
     });
 }
 
-async fn drive(preflight: &Preflight, mut job: RestoreJob) -> Result<(), String> {
+async fn run_job(preflight: &Preflight, mut job: RestoreJob) -> Result<(), String> {
     let shared = &*preflight.shared;
     while !job.is_undo && job.prior_swaps.is_none() {
-        match RestoreResult::outcome(&shared.exchange, job.id) {
+        match RestoreResult::outcome(&shared.exchange_dir, job.id) {
             Some(true) => break,
-            Some(false) => return Err(last_line(&RestoreResult::output(&shared.exchange))),
+            Some(false) => return Err(last_line(&RestoreResult::output(&shared.exchange_dir))),
             None => sleep(SLOW_POLL).await,
         }
         if !job.is_active(shared) {
@@ -351,7 +354,7 @@ async fn become_primary(preflight: &Preflight, job: &mut RestoreJob) -> Result<(
             return Ok(());
         }
         if is_ready {
-            // Restoring may have taken hours, and an older agent may have started meanwhile.
+            // Check the agents' versions again: restoring may have taken hours, and an older agent may have started meanwhile.
             let grace_over = ready_since.get_or_insert_with(Instant::now).elapsed() > REPORT_GRACE;
             match upgrade::recheck_agents(shared, job.upgrade_limit_s.is_some(), grace_over).await {
                 Ok(()) => return Ok(()),
@@ -359,7 +362,7 @@ async fn become_primary(preflight: &Preflight, job: &mut RestoreJob) -> Result<(
                 Err(error) => reason = error.to_string(),
             }
         } else if let (Next::Propose(command), Some(Phase::Serving)) = (next, cluster.phase_of(cluster.epoch)) {
-            let blocker = switchover_blocker(preflight, &cluster, job.switchovers, requested.elapsed()).await?;
+            let blocker = switchover_blocker(preflight, &cluster, job.switchover_attempts, requested.elapsed()).await?;
             let _guard = CANCEL_LOCK.lock().await;
             if !job.is_active(shared) {
                 return Ok(());
@@ -384,7 +387,8 @@ async fn become_primary(preflight: &Preflight, job: &mut RestoreJob) -> Result<(
     Err(format!("this member could not switch to the new data within an hour: {reason}"))
 }
 
-/// Why no switchover is requested now, `elapsed` after the last of `attempts`. Fails at the limit.
+/// Why the next switchover must wait. `elapsed` is the time since the last attempt. Fails if `attempts` has reached the retry
+/// limit.
 async fn switchover_blocker(
     preflight: &Preflight,
     state: &ClusterState,
@@ -416,7 +420,7 @@ async fn swap_data(shared: &Shared, job: &RestoreJob) -> Result<(), String> {
             Next::Done => return Ok(()),
             Next::Refused(reason) => return Err(reason),
             Next::Cancelled => {
-                let current = status(&shared.agent_dir, &shared.exchange);
+                let current = status(&shared.agent_dir, &shared.exchange_dir);
                 let output =
                     current.map(|current| current.said).filter(|output| job.upgrade_limit_s.is_some() && !output.is_empty());
                 let reason = output.map_or_else(|| "see the agent log".to_owned(), |output| last_line(&output));
@@ -441,12 +445,12 @@ impl RestoreJob {
         Swap { member: shared.me, undo: self.is_undo, upgrade_limit_s: self.upgrade_limit_s, description: self.target.clone() }
     }
 
-    /// Records why the switchover waits, or counts it before it is requested.
+    /// Records why the switchover waits. Without a `blocker`, counts the attempt that is about to be made.
     fn note_switchover(&mut self, shared: &Shared, blocker: Option<&str>) -> Result<(), String> {
         if blocker == Some(&self.blocker) {
             return Ok(());
         }
-        self.switchovers += u32::from(blocker.is_none());
+        self.switchover_attempts += u32::from(blocker.is_none());
         blocker.unwrap_or_default().clone_into(&mut self.blocker);
         self.write(shared)
     }
@@ -456,8 +460,8 @@ impl RestoreJob {
         Self::read(&shared.agent_dir).is_some_and(|saved| saved.id == self.id && !saved.finished)
     }
 
-    fn read(home: &Path) -> Option<Self> {
-        serde_json::from_slice(&fs::read(home.join(PROGRESS_FILE)).ok()?).ok()
+    fn read(agent_dir: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(agent_dir.join(PROGRESS_FILE)).ok()?).ok()
     }
 
     fn write(&self, shared: &Shared) -> Result<(), String> {

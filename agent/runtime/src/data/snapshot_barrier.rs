@@ -21,11 +21,11 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::shared::Shared;
 
-/// A checkpoint shortens the copy's crash recovery. After this time it continues in the background.
+/// How long to wait for the checkpoint that shortens the snapshot's crash recovery. It then continues in the background.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time for a replica to apply what the primary has acknowledged.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
-const TIMEOUT: Duration = Duration::from_secs(2);
+const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The supervisor runs one job at a time, so marker writes must leave time for others.
 const MARKER_INTERVAL: Duration = Duration::from_secs(1);
@@ -41,7 +41,7 @@ pub(crate) struct SnapshotBarrier {
 /// The request for which markers are being written.
 #[derive(Default)]
 struct MarkerOwner {
-    /// Increases with each request, which ends the writers of older ones.
+    /// Increases with each request, which stops the marker writers of older requests.
     seq: u64,
     /// The snapshot ID.
     id: String,
@@ -50,12 +50,12 @@ struct MarkerOwner {
 struct MarkerWriter {
     mark: Mark,
     /// The primary's Unix time in ms, and the local instant at which it was read.
-    clock: (u64, Instant),
+    primary_clock: (u64, Instant),
 }
 
 /// Not called on a witness.
 pub(crate) fn init(shared: &Shared, engine: &Arc<dyn DatabaseEngine>) {
-    let _once = shared.barrier.engine.set(Arc::clone(engine));
+    let _once = shared.snapshot_barrier.engine.set(Arc::clone(engine));
 }
 
 /// Starts or stops marking the volume.
@@ -65,7 +65,7 @@ pub(crate) async fn handle(shared: &Arc<Shared>, cluster: &ClusterView, request:
         return Err(ActError::Invalid("id: use at most 64 letters, digits and '-'".to_owned()));
     }
     if request.over {
-        let mut owner = shared.barrier.owner.lock().await;
+        let mut owner = shared.snapshot_barrier.owner.lock().await;
         // Ignores a late confirmation if the next snapshot has started. After an agent restart, the ID is empty.
         if !owner.id.is_empty() && owner.id != request.id {
             return Ok(json!({ "result": "the volume is marked for another snapshot" }));
@@ -74,10 +74,10 @@ pub(crate) async fn handle(shared: &Arc<Shared>, cluster: &ClusterView, request:
         write_markers(shared, String::new()).await.map_err(ActError::Unavailable)?;
         return Ok(json!({ "result": "the volume is no longer marked" }));
     }
-    let Some(engine) = shared.barrier.engine.get().filter(|_| shared.server_up.load(Relaxed)) else {
+    let Some(engine) = shared.snapshot_barrier.engine.get().filter(|_| shared.server_up.load(Relaxed)) else {
         return Err(ActError::Conflict("no database server runs on this member: use another member".to_owned()));
     };
-    // A checkpoint that takes longer, or fails, costs the copy's first start some seconds.
+    // Ignore a slow or failed checkpoint, which only adds some seconds to the first start from the snapshot.
     let _best_effort = engine.prepare_stop(CHECKPOINT_TIMEOUT).await;
     let caught_up = timeout(CATCH_UP_TIMEOUT, catch_up(shared, engine.as_ref())).await;
     let (position, clock) = caught_up.map_err(|_| {
@@ -90,12 +90,12 @@ pub(crate) async fn handle(shared: &Arc<Shared>, cluster: &ClusterView, request:
         count: 0,
         at_ms: 0,
         cluster: cluster.name.clone(),
-        founding: backup_history::current(&shared.exchange, &cluster.cluster_id, cluster.life),
+        founding: backup_history::current(&shared.exchange_dir, &cluster.cluster_id, cluster.life),
         version: me.map(|me| me.version.clone()).unwrap_or_default(),
         held: position,
     };
-    let mut writer = MarkerWriter { mark, clock };
-    let mut owner = shared.barrier.owner.lock().await;
+    let mut writer = MarkerWriter { mark, primary_clock: clock };
+    let mut owner = shared.snapshot_barrier.owner.lock().await;
     *owner = MarkerOwner { seq: owner.seq + 1, id: request.id.clone() };
     writer.write(shared).await.map_err(ActError::Unavailable)?;
     tokio::spawn(writer.run(Arc::clone(shared), owner.seq));
@@ -105,13 +105,14 @@ pub(crate) async fn handle(shared: &Arc<Shared>, cluster: &ClusterView, request:
 /// Waits until this server has applied all writes acknowledged before the call. Returns its position and the primary's clock.
 async fn catch_up(shared: &Shared, engine: &dyn DatabaseEngine) -> (Option<Position>, (u64, Instant)) {
     let is_primary = shared.serving.load(Relaxed);
-    let (target, clock) = if is_primary { (None, (clock::wall_ms(), Instant::now())) } else { acknowledged(shared).await };
+    let (target, clock) =
+        if is_primary { (None, (clock::wall_ms(), Instant::now())) } else { fetch_primary_position(shared).await };
     loop {
-        let applied = match engine.alone() {
-            Some(server) => server.replayed(shared.host(), TIMEOUT).await.ok().map(|state| state.position),
+        let applied = match engine.temporary_server_ops() {
+            Some(server) => server.replay_progress(shared.host(), RPC_TIMEOUT).await.ok().map(|state| state.position),
             None => None,
         };
-        // Amounts are comparable within one history. A primary's acknowledged writes are already on its disk.
+        // Within one history, comparing LSNs or transaction counts is enough. A primary need not wait: its writes are on its disk.
         let reached = |position: &Position| target.as_ref().is_none_or(|target| position.amount() >= target.amount());
         if is_primary || applied.as_ref().is_some_and(reached) {
             return (applied, clock);
@@ -121,15 +122,15 @@ async fn catch_up(shared: &Shared, engine: &dyn DatabaseEngine) -> (Option<Posit
 }
 
 /// The primary's position and clock, from a status query that started after this call.
-async fn acknowledged(shared: &Shared) -> (Option<Position>, (u64, Instant)) {
+async fn fetch_primary_position(shared: &Shared) -> (Option<Position>, (u64, Instant)) {
     let (mut last, mut updates) = (None, 0);
     loop {
         let primary = shared.consensus().state().borrow().state.primary.as_ref().map(|primary| primary.member);
         if let Some(primary) = primary
-            && let Ok(PeerReply::Member(view)) = shared.consensus().call(primary, PeerRequest::MemberStatus, TIMEOUT).await
+            && let Ok(PeerReply::Member(view)) = shared.consensus().call(primary, PeerRequest::MemberStatus, RPC_TIMEOUT).await
             && let (true, Some(position), Some(queried_ms)) = (view.writable, view.held, view.held_ms)
         {
-            // The first update may come from a query that started before the call.
+            // Wait for the second update, because the first may come from a query that started before this call.
             updates += u32::from(last.is_some_and(|last| last != queried_ms));
             last = Some(queried_ms);
             if updates == 2 {
@@ -142,12 +143,12 @@ async fn acknowledged(shared: &Shared) -> (Option<Position>, (u64, Instant)) {
 
 /// Has the supervisor write the markers in order. An empty `text` clears them, so that a later snapshot has none.
 async fn write_markers(shared: &Shared, text: String) -> Result<(), String> {
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + RPC_TIMEOUT;
     loop {
         let files = FILES.map(|name| FileContent { path: name.into(), text: text.clone() }).to_vec();
-        match shared.host().ask(Rpc::Write { files }, TIMEOUT).await {
+        match shared.host().call_supervisor(Rpc::Write { files }, RPC_TIMEOUT).await {
             Ok(_) => return Ok(()),
-            // The supervisor is busy with the disk probe.
+            // Retry, because the supervisor may be busy with the disk probe.
             Err(error) if error.fault == Fault::Tool && Instant::now() < deadline => sleep(POLL_INTERVAL).await,
             Err(error) => return Err(format!("cannot mark the volume: {error}")),
         }
@@ -156,7 +157,7 @@ async fn write_markers(shared: &Shared, text: String) -> Result<(), String> {
 
 impl MarkerWriter {
     async fn write(&mut self, shared: &Shared) -> Result<(), String> {
-        let (ms, since) = self.clock;
+        let (ms, since) = self.primary_clock;
         self.mark.at_ms = ms.saturating_add(u64::try_from(since.elapsed().as_millis()).unwrap_or(0));
         self.mark.count += 1;
         let text = serde_json::to_string(&self.mark).map_err(|error| error.to_string())?;
@@ -168,7 +169,7 @@ impl MarkerWriter {
         let deadline = Instant::now() + CONFIRM_TIMEOUT;
         loop {
             sleep(MARKER_INTERVAL).await;
-            let owner = shared.barrier.owner.lock().await;
+            let owner = shared.snapshot_barrier.owner.lock().await;
             if owner.seq != seq {
                 return;
             }

@@ -28,8 +28,8 @@ use crate::shared::Shared;
 
 /// Added to the rehearsal's duration, for copying the files written since.
 const COPY_ALLOWANCE_S: u64 = 300;
-const TIMEOUT: Duration = Duration::from_secs(5);
-/// One attempt per second. The supervisor runs one job at a time, and may be probing the volume.
+const RPC_TIMEOUT: Duration = Duration::from_secs(5);
+/// Attempts to empty the PID file, one per second. The supervisor runs one job at a time, and may be probing the volume.
 const WRITE_ATTEMPTS: u32 = 10;
 
 /// Checks the preconditions that an upgrade has in addition to those of a restore.
@@ -75,9 +75,9 @@ async fn leader_view(shared: &Shared) -> Option<ClusterView> {
             shared.send(Event::GetCluster(sender)).await;
             receiver.await.ok()
         };
-        timeout(TIMEOUT, request).await.ok()??
+        timeout(RPC_TIMEOUT, request).await.ok()??
     } else {
-        match shared.consensus().call(leader, PeerRequest::ClusterStatus, TIMEOUT).await {
+        match shared.consensus().call(leader, PeerRequest::ClusterStatus, RPC_TIMEOUT).await {
             Ok(PeerReply::Cluster(view)) => *view,
             _ => return None,
         }
@@ -86,19 +86,20 @@ async fn leader_view(shared: &Shared) -> Option<ClusterView> {
 }
 
 /// The time limit of the requested upgrade, or `None` for any other target. Blocks.
-pub(crate) fn limit_s(shared: &Shared, target: &RestoreAction) -> Option<u32> {
+pub(crate) fn time_limit_s(shared: &Shared, target: &RestoreAction) -> Option<u32> {
     let RestoreAction::Upgrade(UpgradeStep::Begin) = target else { return None };
-    let status = restore::status(&shared.agent_dir, &shared.exchange);
+    let status = restore::status(&shared.agent_dir, &shared.exchange_dir);
     let seconds = status.and_then(|status| status.rehearsal).map_or(0, |rehearsal| rehearsal.seconds);
     Some(u32::try_from(seconds.saturating_mul(3).saturating_add(COPY_ALLOWANCE_S)).unwrap_or(u32::MAX).max(UPGRADE_MIN_TIMEOUT_S))
 }
 
-/// Has the archiver build the upgraded data from the stopped server's. It does not swap them in.
+/// Has the archiver upgrade a copy of the stopped server's data. Does not swap the result in.
 pub(crate) async fn finish(shared: &Shared, state: &watch::Receiver<Arc<ClusterState>>) -> Result<(), String> {
-    // A killed server leaves its PID in the file. The copy then replays the WAL. Each start removes the file.
+    // An empty PID file tells the archiver that the server has stopped; each start removes it. A killed server leaves its PID
+    // there, and its copy then replays the WAL.
     let stop = Rpc::Write { files: vec![FileContent { path: "postmaster.pid".into(), text: String::new() }] };
     let mut attempts = 1..WRITE_ATTEMPTS;
-    while let Err(error) = shared.host().ask(stop.clone(), TIMEOUT).await {
+    while let Err(error) = shared.host().call_supervisor(stop.clone(), RPC_TIMEOUT).await {
         if attempts.next().is_none() {
             return Err(format!("cannot record that the server has stopped: {error}"));
         }
@@ -117,7 +118,7 @@ pub(crate) async fn finish(shared: &Shared, state: &watch::Receiver<Arc<ClusterS
 /// The upgrade has already ended, or Raft cannot commit.
 pub(crate) async fn cancel(shared: &Shared) -> Result<Value, ActError> {
     let number = shared.state().restoring.as_ref().map_or(0, |restoring| restoring.number);
-    match shared.consensus().propose(Command::EndRestore { number }, TIMEOUT).await {
+    match shared.consensus().propose(Command::EndRestore { number }, RPC_TIMEOUT).await {
         Ok(Applied::Changed) => Ok(json!({ "message": "the upgrade is cancelled: the cluster's data are unchanged" })),
         Ok(_) => Err(ActError::Conflict("the upgrade has just ended: GET /restore shows the result".to_owned())),
         Err(error) => Err(ActError::Unknown(format!("cannot confirm that the upgrade was cancelled: {error}"))),

@@ -1,4 +1,4 @@
-//! Dispatches each event.
+//! Dispatches the event loop's events to the member state machine, the coordinator and the router.
 
 use std::sync::Arc;
 
@@ -45,10 +45,10 @@ impl Runtime {
                 let _sent = reply.send(view);
             }
             Event::LeaderView(view) => self.leader_view = Some(*view),
-            Event::Quorum(age_ms) => self.routing.on_quorum(clock::now(), age_ms),
-            Event::Progress(fraction) => self.reclone_progress = Some(fraction),
+            Event::QuorumAge(age_ms) => self.routing.on_quorum(clock::now(), age_ms),
+            Event::RecloneProgress(fraction) => self.reclone_progress = Some(fraction),
             Event::ProbeResult(name, ms, error) => self.record_probe(name, ms, error),
-            Event::Published(epoch, elapsed) => self.on_published(epoch, elapsed),
+            Event::ServicePublished(epoch, elapsed) => self.on_published(epoch, elapsed),
             Event::Reclone => self.member_step(member::Input::Reinit),
             Event::CheckSwitchover(to, reply) => {
                 let now = clock::now();
@@ -58,21 +58,21 @@ impl Runtime {
                 };
                 let _sent = reply.send(obstacle);
             }
-            Event::Stop => self.leave(),
+            Event::Stop => self.begin_shutdown(),
         }
     }
 
-    fn leave(&mut self) {
-        // The agent and its supervisor may both get the signal.
-        if !self.member.expects_leave() {
-            self.member.expect_leave();
+    fn begin_shutdown(&mut self) {
+        // Start the shutdown only once, because the agent and its supervisor may both get the signal.
+        if !self.member.expects_shutdown() {
+            self.member.expect_shutdown();
             let preflight = Preflight { shared: Arc::clone(&self.shared), engine: self.engine.clone() };
             tokio::spawn(crate::shutdown::leave(preflight, self.config.switchover_timeout()));
         }
     }
 
     fn record_probe(&mut self, name: &'static str, ms: f64, error: Option<(&'static str, String)>) {
-        self.metrics.probed(name, ms, error.as_ref().map(|(reason, _)| *reason));
+        self.metrics.record_probe(name, ms, error.as_ref().map(|(reason, _)| *reason));
         let view = ProbeView { ok: error.is_none(), ms, error: error.map(|(_, text)| text).unwrap_or_default() };
         self.probes.insert(name.to_owned(), view);
     }

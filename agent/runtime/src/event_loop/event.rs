@@ -28,17 +28,17 @@ pub(crate) enum Event {
     GetMember(oneshot::Sender<MemberView>),
     /// Requests the cluster status as this agent knows it.
     GetCluster(oneshot::Sender<ClusterView>),
-    /// The same, with only the newest history entries.
+    /// Like `GetCluster`, with only the newest history entries.
     GetClusterBrief(oneshot::Sender<ClusterView>),
     LeaderView(Box<ClusterView>),
     /// Milliseconds since a quorum last confirmed the leader.
-    Quorum(u64),
+    QuorumAge(u64),
     /// Reclone progress, 0..=1.
-    Progress(f64),
+    RecloneProgress(f64),
     /// A probe's name, its duration in ms and, if it failed, the fault and the message.
     ProbeResult(&'static str, f64, Option<(&'static str, String)>),
-    /// The primary Service points here for this epoch. The duration counts from when the server became writable.
-    Published(Epoch, Duration),
+    /// The primary Service now points to this member for this epoch. The duration counts from when the server became writable.
+    ServicePublished(Epoch, Duration),
     /// An operator requested a reclone.
     Reclone,
     /// Asks what would block a switchover now.

@@ -1,19 +1,19 @@
 //! Executes the outputs of the state machines.
 
 mod coordinate;
+mod dead_man_switch;
 mod renew;
-mod switch;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+pub(crate) use dead_man_switch::{SwitchRequest, drive_switch};
 use regent_consensus::ProposeError;
 use regent_core::message::{Answer, Notice, PeerReply, PeerRequest};
 use regent_core::state::{Applied, Command};
 use regent_core::{MemberId, coordinator, member};
 use regent_node::clock;
-pub(crate) use switch::{SwitchRequest, drive_switch};
 use tokio::time::sleep;
 use tracing::Instrument;
 
@@ -32,10 +32,10 @@ impl Runtime {
     pub(crate) fn execute(&mut self, output: member::Output) {
         match output {
             member::Output::Persist { seq, record } => {
-                self.records.send_replace((seq, record));
+                self.record_tx.send_replace((seq, record));
             }
             member::Output::Op { id, op } => self.run_op(id, op),
-            member::Output::Supersede => std::mem::take(&mut self.superseded).cancel(),
+            member::Output::Supersede => std::mem::take(&mut self.op_superseded).cancel(),
             member::Output::SyncOp { id, op } => self.run_sync_op(id, op),
             member::Output::Arm { epoch, deadline } => self.arm(epoch, deadline),
             member::Output::Suspend { epoch } => self.send_to_switch(SwitchRequest::Suspend(epoch)),
@@ -53,7 +53,7 @@ impl Runtime {
                     let shared = Arc::clone(&self.shared);
                     let request = PeerRequest::Announce(announce.clone());
                     spawn(async move {
-                        // Routers also learn it from the state, later: one attempt is enough.
+                        // One attempt is enough, because routers also learn the primary from the replicated state, a little later.
                         let _best_effort = shared.consensus().call(peer, request, RPC_TIMEOUT).await;
                     });
                 }
@@ -65,7 +65,8 @@ impl Runtime {
     fn executor(&self) -> Option<Executor> {
         let engine = Arc::clone(self.engine.as_ref()?);
         let (shared, state) = (Arc::clone(&self.shared), self.state_tx.subscribe());
-        let min = if self.member.state().stopped && !self.member.expects_leave() { CLUSTER_STOP_TIMEOUT } else { Duration::ZERO };
+        let min =
+            if self.member.state().stopped && !self.member.expects_shutdown() { CLUSTER_STOP_TIMEOUT } else { Duration::ZERO };
         let ending_epoch = self.member.writable_epoch().filter(|_| self.member.is_ending_writes());
         Some(Executor { shared, engine, state, stop_timeout: self.config.stop_timeout().max(min), ending_epoch })
     }
@@ -74,15 +75,15 @@ impl Runtime {
         let Some(executor) = self.executor() else { return };
         let name = format!("{op:?}");
         tracing::debug!(op = name, "Operation begins");
-        self.shared.generation.fetch_add(1, Ordering::Relaxed);
+        self.shared.operation_counter.fetch_add(1, Ordering::Relaxed);
         if matches!(op, member::Op::Reclone { .. }) {
             self.reclone_progress = Some(0.0);
         }
         if matches!(op, member::Op::Promote { .. }) {
-            self.shared.forget_rejoin();
+            self.shared.clear_rejoin_method();
         }
         let shared = Arc::clone(&self.shared);
-        let (exited, superseded) = (self.exited.clone(), self.superseded.clone());
+        let (exited, superseded) = (self.server_exited.clone(), self.op_superseded.clone());
         let started = clock::now();
         let metrics = Arc::clone(&self.metrics);
         let metric_op = op.clone();
@@ -92,15 +93,17 @@ impl Runtime {
             let ok = !matches!(outcome, member::OpOutcome::Failed { .. });
             let refused = matches!(outcome, member::OpOutcome::Failed { refused: true, .. });
             match metric_op {
-                member::Op::Follow { primary_holds: Some(_), .. } => metrics.rejoined("follow", ok, elapsed),
-                member::Op::Reclone { rewind, .. } => metrics.rejoined(if rewind { "rewind" } else { "reclone" }, ok, elapsed),
-                member::Op::SoftFence => metrics.fenced("soft", ok),
+                member::Op::Follow { primary_holds: Some(_), .. } => metrics.record_rejoin("follow", ok, elapsed),
+                member::Op::Reclone { rewind, .. } => {
+                    metrics.record_rejoin(if rewind { "rewind" } else { "reclone" }, ok, elapsed)
+                }
+                member::Op::SoftFence => metrics.record_fence("soft", ok),
                 // A refused demotion changed nothing, so it does not count as a failed fence.
-                member::Op::Demote if !refused => metrics.fenced("stop", ok),
+                member::Op::Demote if !refused => metrics.record_fence("stop", ok),
                 _ => {}
             }
             tracing::info!(op = name, ms = elapsed.as_secs_f64() * 1000.0, ok, "Operation done");
-            shared.generation.fetch_add(1, Ordering::Relaxed);
+            shared.operation_counter.fetch_add(1, Ordering::Relaxed);
             shared.send(Event::Member(Box::new(member::Input::OpDone { id, outcome }))).await;
             shared.probe_now.notify_waiters();
         });
@@ -109,7 +112,7 @@ impl Runtime {
     fn run_sync_op(&mut self, id: u64, op: member::SyncOp) {
         let Some(executor) = self.executor() else { return };
         let shared = Arc::clone(&self.shared);
-        let exited = self.exited.clone();
+        let exited = self.server_exited.clone();
         spawn(async move {
             let outcome = tokio::select! {
                 outcome = executor.run_sync(op) => outcome,
@@ -125,7 +128,7 @@ impl Runtime {
         let metrics = Arc::clone(&self.metrics);
         spawn(async move {
             let killed = ops::kill(&shared).await;
-            metrics.fenced("kill", killed.is_some());
+            metrics.record_fence("kill", killed.is_some());
             if killed == Some(false) {
                 let reason = format!("had already stopped before the kill: {reason}");
                 shared.send(Event::Member(Box::new(member::Input::NotRunning { reason }))).await;
@@ -175,7 +178,7 @@ impl Runtime {
         if let Answer::Frozen(frozen) = &mut answer
             && let Some(error) = self.shared.conditions.disk_error()
         {
-            // With a disk fault, this member could not accept writes as primary.
+            // Report this member as ineligible for promotion, because with a disk fault it could not accept writes.
             frozen.unfit.get_or_insert_with(|| error.to_string().into());
         }
         match self.pending_orders.remove(&token) {

@@ -20,8 +20,8 @@ use crate::shared::Shared;
 pub(crate) struct Handler {
     pub(crate) shared: Arc<Shared>,
     pub(crate) engine: Option<Arc<dyn DatabaseEngine>>,
-    /// Cluster views are large, and all members request them at once. They are built one at a time, so that an order waits for at
-    /// most one.
+    /// Cluster views are large, and all members request them at once. This lock serializes them, so that a coordinator command
+    /// waits for at most one view.
     pub(crate) status_lock: tokio::sync::Mutex<()>,
 }
 
@@ -78,8 +78,10 @@ impl PeerHandler for Handler {
                 PeerReply::Preflight(preflight::check_local(&self.shared, self.engine.as_deref(), check).await)
             }
             PeerRequest::ProbeServer(member) => PeerReply::Obstacle(reachability::probe(&self.shared, member).await),
-            PeerRequest::CoverErrant(gtids) => errant::cover(self.engine.as_deref(), &gtids).await,
-            PeerRequest::Retire { member, force, dry_run } => members::retire(&self.shared, member, force, dry_run).await,
+            PeerRequest::CoverErrant(gtids) => errant::commit_empty_transactions(self.engine.as_deref(), &gtids).await,
+            PeerRequest::Retire { member, force, dry_run } => {
+                members::mark_for_removal(&self.shared, member, force, dry_run).await
+            }
             PeerRequest::Reinit => {
                 self.shared.request_reclone().await;
                 PeerReply::Done
@@ -92,12 +94,14 @@ impl PeerHandler for Handler {
             PeerRequest::ClusterStatus => self.cluster_status(Event::GetCluster).await,
             PeerRequest::PresentStatus => self.cluster_status(Event::GetClusterBrief).await,
             PeerRequest::Verify(query) => PeerReply::Verify(Box::new(self.shared.verify.handle(&self.shared, *query).await)),
-            PeerRequest::Passwords { nonce, proof } => passwords::answer(&self.shared, self.engine.as_ref(), nonce, &proof).await,
-            PeerRequest::DatabaseCa => database_ca::answer(&self.shared, from).await,
+            PeerRequest::Passwords { nonce, proof } => {
+                passwords::handle_request(&self.shared, self.engine.as_ref(), nonce, &proof).await
+            }
+            PeerRequest::DatabaseCa => database_ca::handle_request(&self.shared, from).await,
             PeerRequest::Propose(_) => PeerReply::Failed("proposals are handled by the Raft layer".to_owned()),
         };
         let is_removed = || self.shared.consensus().state().borrow().state.is_removed(from);
-        // These are the only replies, besides the refusal to join, that the peer port gives a removed member.
+        // Strip the details for a removed member. Status replies and the refusal to join are all that the peer port gives it.
         if matches!(reply, PeerReply::Member(_) | PeerReply::Cluster(_)) && is_removed() {
             regent_api::without_details(reply)
         } else {
@@ -105,8 +109,8 @@ impl PeerHandler for Handler {
         }
     }
 
-    async fn donate(&self, from: MemberId) -> Result<mpsc::Receiver<std::io::Result<Bytes>>, String> {
+    async fn serve_clone(&self, from: MemberId) -> Result<mpsc::Receiver<std::io::Result<Bytes>>, String> {
         let Some(engine) = &self.engine else { return Err("a witness has no data".to_owned()) };
-        clone_stream::donate(Arc::clone(&self.shared), Arc::clone(engine), from).await
+        clone_stream::serve_clone(Arc::clone(&self.shared), Arc::clone(engine), from).await
     }
 }

@@ -19,13 +19,13 @@ impl Runtime {
                 tracing::info!(term = leadership.term, "Coordinator started on this agent");
                 let state = Arc::clone(&self.state.borrow().state);
                 let coordinator = Coordinator::new(self.shared.me, leadership.term, state, clock::now());
-                self.renewals.clear();
+                self.pending_renewals.clear();
                 self.coordinator = Some((leadership.term, coordinator));
             }
             (false, Some(term)) => {
                 tracing::info!(term, leader = ?leadership.leader, "Coordinator stopped on this agent");
                 self.coordinator = None;
-                self.renewals.clear();
+                self.pending_renewals.clear();
             }
             (false, None) => {}
         }
@@ -38,7 +38,7 @@ impl Runtime {
             self.early_renewals.clear();
         } else if leadership.is_leader {
             for (renew, reply) in std::mem::take(&mut self.early_renewals) {
-                // A caller that stopped waiting has sent a newer renewal.
+                // Skip a caller that stopped waiting, because it has sent a newer renewal.
                 if !matches!(&reply, RenewCaller::Peer(caller) if caller.is_closed()) {
                     self.on_renewal(renew, reply);
                 }
@@ -48,9 +48,10 @@ impl Runtime {
         let leader = leadership.leader.filter(is_ready).map(|leader| (leader, leadership.term));
         if leader != self.leader {
             self.leader = leader;
-            // A member that has moved may be elected. Until its address is committed, no renewal reaches it.
-            self.info_proposed = None;
-            self.propose_info();
+            // A member whose address changed may be elected. Propose the address now: no lease renewal reaches it until that is
+            // committed.
+            self.info_proposed_at = None;
+            self.propose_member_info();
             self.member_step(member::Input::Leader);
         }
     }

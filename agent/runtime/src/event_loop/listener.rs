@@ -29,10 +29,10 @@ struct Listener {
     shared: Arc<Shared>,
     engine: Option<Arc<dyn DatabaseEngine>>,
     departure: Option<Arc<Departure>>,
-    /// The time between a shutdown request and the member's departure.
+    /// The delay between the supervisor's shutdown request and the start of this member's shutdown.
     stop_delay: Duration,
     server_ports: [u16; 2],
-    mount: MountGuard,
+    mount_guard: MountGuard,
 }
 
 /// Maintains the supervisor link and forwards its events.
@@ -49,7 +49,7 @@ pub(crate) fn connect(
         while progress.changed().await.is_ok() {
             let update = progress.borrow_and_update().clone();
             tracing::info!(percent = update.share * 100.0, what = update.what, "Copying");
-            reporter.send(Event::Progress(update.share)).await;
+            reporter.send(Event::RecloneProgress(update.share)).await;
         }
     });
     let link = Arc::new(link);
@@ -62,15 +62,15 @@ pub(crate) fn connect(
         departure,
         stop_delay: Duration::from_millis(config.hand_over_delay_ms),
         server_ports: config.server_ports(),
-        mount: MountGuard::new(config, shared),
+        mount_guard: MountGuard::new(config, shared),
     };
     tokio::spawn(async move {
         let mut is_connected = false;
         loop {
-            // The check never delays a supervisor's greeting: a lease may be running out.
+            // Check the mount concurrently, so that it never delays the supervisor's handshake while a lease may be running out.
             let event = tokio::select! {
                 event = events.recv() => event,
-                () = listener.mount.explain_absence(), if !is_connected => events.recv().await,
+                () = listener.mount_guard.diagnose_missing_supervisor(), if !is_connected => events.recv().await,
             };
             let Some(event) = event else { return };
             is_connected = event != LinkEvent::Lost;
@@ -82,10 +82,10 @@ pub(crate) fn connect(
 
 impl Listener {
     async fn handle(&self, event: LinkEvent) {
-        // A server that was started before this agent may have released the ports.
+        // Retry the port reservation: a server that was started before this agent may have exited and released the ports.
         regent_node::ports::reserve(self.server_ports);
         match event {
-            LinkEvent::Connected(hello) if !self.mount.admits(&hello).await => {
+            LinkEvent::Connected(hello) if !self.mount_guard.accepts_supervisor(&hello).await => {
                 self.send(Input::NotRunning { reason: "the data volume is not mounted".to_owned() }).await;
             }
             LinkEvent::Connected(hello) => on_hello(&self.shared, hello).await,
@@ -109,7 +109,7 @@ impl Listener {
     async fn on_exit(&self, exited: &Exited) {
         let starting = !self.shared.server_up.load(Ordering::Relaxed);
         if let Some(recovery) = self.engine.as_ref().filter(|_| starting).and_then(|engine| engine.wal_recovery()) {
-            recovery.heed(&exited.tail);
+            recovery.record_start_failure(&exited.tail);
         }
         let verdict = self.engine.as_ref().filter(|_| starting).map(|engine| versions::check_log(engine.kind(), &exited.tail));
         let reason = match (exited.code, exited.signal) {
@@ -145,14 +145,14 @@ async fn on_hello(shared: &Arc<Shared>, hello: Hello) {
     for refused in &hello.refused {
         tracing::info!(refused, "The operating system denied a request of the supervisor");
     }
-    shared.can_swap.store(hello.takes_in, Ordering::Relaxed);
-    shared.clears_marker.store(hello.disowns, Ordering::Relaxed);
-    let empty = match inspect(shared).await {
+    shared.can_swap_data.store(hello.takes_in, Ordering::Relaxed);
+    shared.clears_cluster_marker.store(hello.disowns, Ordering::Relaxed);
+    let empty = match inspect_data_dir(shared).await {
         // Finishes an interrupted swap first, because the new copy is complete.
         Ok(RpcReply::Inspected { has_new: true, .. }) if hello.running.is_none() => {
-            let swapped = shared.host().ask(Rpc::Run(Job::SwapIn), crate::server::ops::SWAP_TIMEOUT).await;
+            let swapped = shared.host().call_supervisor(Rpc::Run(Job::SwapIn), crate::server::ops::SWAP_TIMEOUT).await;
             tracing::info!(?swapped, "Finished an interrupted swap of the data directory");
-            matches!(inspect(shared).await, Ok(RpcReply::Inspected { empty: true, .. }))
+            matches!(inspect_data_dir(shared).await, Ok(RpcReply::Inspected { empty: true, .. }))
         }
         Ok(RpcReply::Inspected { empty, .. }) => empty,
         other => {
@@ -164,21 +164,24 @@ async fn on_hello(shared: &Arc<Shared>, hello: Hello) {
         let clocks = Clocks { boot: Duration::from_nanos(boot_ns), raw: Duration::from_nanos(raw_ns) };
         (Epoch(epoch), Deadline(clocks))
     });
-    let switch =
-        Input::Switch { can_suspend: hello.can_suspend, suspended: hello.suspended, exempt: hello.expiry == Expiry::Ignore };
+    let switch = Input::DeadManSwitch {
+        can_suspend: hello.can_suspend,
+        suspended: hello.suspended,
+        ignores_deadline: hello.expiry == Expiry::Ignore,
+    };
     shared.send(Event::Member(Box::new(switch))).await;
     let input = Input::SupervisorUp { nonce: Nonce(hello.nonce), running: hello.running.is_some(), armed, empty };
     shared.send(Event::Member(Box::new(input))).await;
 }
 
-/// Inspects the data directory. Cancels any job of a previous agent, whose outcome the inspection then shows.
-async fn inspect(shared: &Shared) -> Result<RpcReply, regent_engine::EngineError> {
+/// Inspects the data directory. Cancels any job that a previous agent left running; the inspection shows how far it got.
+async fn inspect_data_dir(shared: &Shared) -> Result<RpcReply, regent_engine::EngineError> {
     let deadline = tokio::time::Instant::now() + INSPECT_TIMEOUT;
     loop {
-        match shared.host().ask(Rpc::Run(Job::Inspect), INSPECT_TIMEOUT).await {
+        match shared.host().call_supervisor(Rpc::Run(Job::Inspect), INSPECT_TIMEOUT).await {
             Err(error) if error.fault == Fault::Tool && tokio::time::Instant::now() < deadline => {
                 tracing::debug!(%error, "The data directory cannot be inspected yet");
-                let _cancelled = shared.host().ask(Rpc::CancelJob, INSPECT_TIMEOUT).await;
+                let _cancelled = shared.host().call_supervisor(Rpc::CancelJob, INSPECT_TIMEOUT).await;
                 sleep(RETRY_DELAY).await;
             }
             result => return result,

@@ -1,6 +1,6 @@
-//! Keeps the last writable moment across agent restarts, and counts write stalls.
+//! Persists the time at which the cluster last accepted writes across agent restarts, and adds write stalls to the metrics.
 //!
-//! The moment is the modification time of an empty file. Setting it needs no free space and cannot be torn. It is not synced, so
+//! That time is stored as the mtime of an empty file. Setting it needs no free space and cannot be torn. It is not synced, so
 //! after a power loss an outage may look longer than it was.
 
 use std::path::{Path, PathBuf};
@@ -14,48 +14,49 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use crate::frontend::metrics::Metrics;
 
 const FILE: &str = "last-writable";
-/// The error of the measurement when all agents restart at once.
-const SAVE_EVERY: Duration = Duration::from_secs(2);
+/// If all agents restart at once, an outage is measured with an error of up to this interval.
+const SAVE_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(crate) struct OutageLog {
     path: PathBuf,
-    saving: Option<(Instant, JoinHandle<()>)>,
+    last_save: Option<(Instant, JoinHandle<()>)>,
     /// How much of [`Member::stalled`] is in the metrics.
-    counted: Duration,
+    reported_stall_time: Duration,
 }
 
 impl OutageLog {
     /// Restores the last writable moment of `member` from the file.
     pub(crate) fn open(directory: &Path, member: &mut Member) -> Self {
         let path = directory.join(FILE);
-        if let Some(ago_ms) = load(&path) {
+        if let Some(ago_ms) = load_age_ms(&path) {
             member.learn_last_writable(clock::now(), ago_ms);
         }
-        Self { path, saving: None, counted: Duration::ZERO }
+        Self { path, last_save: None, reported_stall_time: Duration::ZERO }
     }
 
     pub(crate) fn update(&mut self, member: &Member, metrics: &Metrics) {
-        let counted = std::mem::replace(&mut self.counted, member.stalled());
-        metrics.exported.failover.outage(self.counted.saturating_sub(counted));
-        // A hung disk must not collect threads.
-        let is_due = self.saving.as_ref().is_none_or(|(at, task)| at.elapsed() >= SAVE_EVERY && task.is_finished());
+        let counted = std::mem::replace(&mut self.reported_stall_time, member.stalled());
+        metrics.exported.failover.outage(self.reported_stall_time.saturating_sub(counted));
+        // Wait for the previous save to finish, so that blocked threads do not pile up on a hung disk.
+        let is_due = self.last_save.as_ref().is_none_or(|(at, task)| at.elapsed() >= SAVE_INTERVAL && task.is_finished());
         let last = member.last_writable(clock::now()).filter(|_| is_due);
         if let Some(moment) = last.and_then(|last| SystemTime::now().checked_sub(Duration::from_millis(last.ago_ms))) {
             let path = self.path.clone();
-            self.saving = Some((Instant::now(), spawn_blocking(move || save(&path, moment))));
+            self.last_save = Some((Instant::now(), spawn_blocking(move || save(&path, moment))));
         }
     }
 }
 
 /// The age of the saved moment, ms.
-fn load(path: &Path) -> Option<u64> {
+fn load_age_ms(path: &Path) -> Option<u64> {
     fs::metadata(path).ok()?.modified().ok()?.elapsed().ok()?.as_millis().try_into().ok()
 }
 
 fn save(path: &Path, moment: SystemTime) {
     if let Err(error) = fs::OpenOptions::new().create(true).append(true).open(path).and_then(|file| file.set_modified(moment)) {
         tracing::debug!(%error, "Cannot save when the cluster last took writes");
-        // Only its owner may set the time, and the agent's user can change. The next attempt creates the file again.
+        // Only the file's owner may set its mtime, and the agent's user can change. Remove the file, so that the next save
+        // recreates it.
         let _absent = fs::remove_file(path);
     }
 }
@@ -68,8 +69,8 @@ mod tests {
     fn last_writable_moment_survives_a_restart() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join(FILE);
-        assert_eq!(load(&path), None);
+        assert_eq!(load_age_ms(&path), None);
         save(&path, SystemTime::now() - Duration::from_secs(42));
-        assert!((42_000..100_000).contains(&load(&path).unwrap()));
+        assert!((42_000..100_000).contains(&load_age_ms(&path).unwrap()));
     }
 }

@@ -7,13 +7,15 @@ use regent_proxyapi::Primary;
 use regent_router::Route;
 
 use super::Runtime;
-use crate::proxies::lossless::Lossless;
+use crate::proxies::lossless::LosslessTracker;
 
-/// What the view needs besides the route.
+/// The state that is published to proxies in addition to the route.
 #[derive(Debug, Default)]
 pub(super) struct ProxyView {
-    lossless: Lossless,
-    /// A demotion or its preparation is running. One step of the member ends the preparation and starts the demotion.
+    /// Tracks which changes of primary lost no writes.
+    lossless: LosslessTracker,
+    /// A demotion or its preparation is running. The flag stays set in between, because a single state machine step makes the
+    /// transition.
     demoting: bool,
     state_changed: bool,
 }
@@ -23,11 +25,11 @@ impl ProxyView {
     pub(super) fn note_input(&mut self, state: &ClusterState, input: &Input) {
         match input {
             Input::State(next) => {
-                self.lossless.advance(state, next);
+                self.lossless.on_state_change(state, next);
                 self.state_changed = true;
             }
             Input::Order { order: Order::Freeze { epoch, reach: Some(position), .. }, .. } => {
-                self.lossless.demoted(*epoch, position)
+                self.lossless.record_demotion(*epoch, position)
             }
             Input::OpDone { .. } => self.demoting = false,
             _ => {}
@@ -38,7 +40,7 @@ impl ProxyView {
         match output {
             Output::Op { op: Op::PrepareStop | Op::Demote, .. } => self.demoting = true,
             Output::Notice(Notice { epoch, what: NoticeKind::Vacated { position: Some(position), .. }, .. }) => {
-                self.lossless.demoted(*epoch, position);
+                self.lossless.record_demotion(*epoch, position);
             }
             _ => {}
         }
@@ -54,8 +56,12 @@ impl Runtime {
             return;
         }
         let primary = route.primary.clone().filter(|(member, _)| !member.is_source());
-        let primary =
-            primary.map(|(member, address)| Primary { member, address, writable: route.writable, trust: shared.trust(member) });
+        let primary = primary.map(|(member, address)| Primary {
+            member,
+            address,
+            writable: route.writable,
+            trust: shared.server_trust(member),
+        });
         shared.proxies.publish(|view| {
             if resumed || view.epoch != route.token.epoch {
                 view.drain = None;
@@ -65,8 +71,8 @@ impl Runtime {
             view.epoch = route.token.epoch;
             view.primary = primary;
             view.cut_off = route.refuse;
-            // The primary's announcement can arrive before the state.
-            view.lossless_since = self.proxy_view.lossless.since(state, shared.me).filter(|_| state.epoch == view.epoch);
+            // Omit this while the replicated state is at another epoch, because the primary's announcement can arrive first.
+            view.lossless_since = self.proxy_view.lossless.lossless_since(state, shared.me).filter(|_| state.epoch == view.epoch);
         });
     }
 }

@@ -13,7 +13,8 @@ use super::Runtime;
 use crate::compat::older_agents;
 
 const INFO_RETRY_DELAY: Duration = Duration::from_secs(5);
-/// New Raft timings cause an election. Before it, all members should have the new settings, and the primary the new lease.
+/// Applying new Raft timings causes an election, so wait until all members should have the new settings and the primary a new
+/// lease.
 const RAFT_RESTART_DELAY: Duration = Duration::from_secs(2);
 
 impl Runtime {
@@ -32,11 +33,11 @@ impl Runtime {
         self.metrics.count_history(&state);
         match &mut self.kube {
             Some(kube) => kube.on_state(&state),
-            None => self.time_publication(&state),
+            None => self.record_publish_latency(&state),
         }
         self.member_step(member::Input::State(Arc::clone(&state)));
         if leader_moved {
-            // The last renewal may have gone to its old address.
+            // Renew again, because the last lease renewal may have gone to the leader's old address.
             self.member_step(member::Input::Leader);
         }
         if self.coordinator.is_some() {
@@ -44,13 +45,13 @@ impl Runtime {
         }
     }
 
-    /// Applies the cluster's timing settings to Raft. The configuration file applies only until those are known.
+    /// Applies the cluster's timing settings to Raft. The configuration file's timings apply only until the cluster's are known.
     pub(super) fn update_raft_timings(&mut self) {
         let (state, consensus, now) = (self.member.state(), self.shared.consensus(), clock::now());
         let desired = Timings::of(&state.settings);
         if state.created.is_none() || desired == consensus.timings() {
-            self.raft_timings_differ = None;
-        } else if now.at_least_since(*self.raft_timings_differ.get_or_insert(now)) >= RAFT_RESTART_DELAY
+            self.timings_differ_since = None;
+        } else if now.at_least_since(*self.timings_differ_since.get_or_insert(now)) >= RAFT_RESTART_DELAY
             && let Err(error) = consensus.set_timings(desired)
         {
             tracing::error!(%error, "Cannot change the Raft timings");
@@ -58,40 +59,42 @@ impl Runtime {
     }
 
     /// Records the time from the first write to the Raft commit that publishes this member as primary.
-    fn time_publication(&mut self, state: &regent_core::ClusterState) {
+    fn record_publish_latency(&mut self, state: &regent_core::ClusterState) {
         let serving = state
             .primary
             .as_ref()
             .filter(|primary| primary.member == self.shared.me && primary.phase == regent_core::state::Phase::Serving);
-        let Some(epoch) = serving.map(|primary| primary.epoch).filter(|epoch| Some(*epoch) != self.published) else { return };
-        self.published = Some(epoch);
-        // Routers and load balancers follow the commit.
+        let Some(epoch) = serving.map(|primary| primary.epoch).filter(|epoch| Some(*epoch) != self.published_epoch) else {
+            return;
+        };
+        self.published_epoch = Some(epoch);
+        // The commit counts as publication, because routers and load balancers switch when they see it.
         if let Some(since) = self.member.serving_since() {
-            self.metrics.published(clock::now().at_least_since(since));
+            self.metrics.record_service_update(clock::now().at_least_since(since));
         }
     }
 
     /// Records in the metrics and the cluster history that the primary Service now points to this member.
     pub(crate) fn on_published(&mut self, epoch: Epoch, elapsed: Duration) {
-        self.metrics.published(elapsed);
+        self.metrics.record_service_update(elapsed);
         let phases_ms = BTreeMap::from([("publish".to_owned(), elapsed.as_secs_f64() * 1000.0)]);
         let proposal = regent_core::state::Command::Serving { member: self.shared.me, epoch, phases_ms };
         self.execute(member::Output::Propose { id: 0, proposal: Box::new(proposal) });
     }
 
     /// Proposes this member's configured addresses and tags, and its directory ID, if the replicated state differs.
-    pub(crate) fn propose_info(&mut self) {
+    pub(crate) fn propose_member_info(&mut self) {
         let info = self.config.own_info();
         let directory = Some(self.shared.directory_id);
         let now = clock::now();
-        let is_pending = self.info_proposed.is_some_and(|at| now.at_least_since(at) < INFO_RETRY_DELAY);
+        let is_pending = self.info_proposed_at.is_some_and(|at| now.at_least_since(at) < INFO_RETRY_DELAY);
         let state = self.member.state();
         let is_bound = state.directories.get(&self.shared.me) == directory.as_ref();
         let is_current = state.members.get(&self.shared.me).is_none_or(|known| *known == info && is_bound);
         if is_pending || is_current || !self.shared.consensus().is_admitted() {
             return;
         }
-        self.info_proposed = Some(now);
+        self.info_proposed_at = Some(now);
         self.execute(member::Output::Propose {
             id: 0,
             proposal: Box::new(regent_core::state::Command::AddMember { id: self.shared.me, info, directory }),

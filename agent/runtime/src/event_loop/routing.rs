@@ -14,10 +14,10 @@ use super::Runtime;
 /// How long a "not writable" announcement is trusted. It exceeds the longest demotion. It must expire, because the announcement
 /// that writes have resumed may be lost.
 const ANNOUNCE_TTL: Duration = Duration::from_secs(10);
-/// The longest that clients are held back for a new primary's first replica. It may never connect, and readers do not need it.
+/// The longest that clients wait for a new primary's first replica to connect. None may ever connect, and reads do not need one.
 const REPLICA_WAIT_MAX: Duration = Duration::from_millis(500);
 
-/// A former primary needs a moment after its drain period to admit clients.
+/// Extra time before reads are routed to a former primary, which needs a moment after its drain period to admit clients.
 const READMISSION_DELAY: Duration = Duration::from_secs(1);
 
 /// This agent's knowledge of the primary.
@@ -27,16 +27,16 @@ pub(crate) struct Routing {
     epoch: Epoch,
     primary: Option<(MemberId, String)>,
     /// The time of the primary's last announcement in this epoch, and whether it was writable.
-    announced: Option<(Clocks, bool)>,
-    /// From that announcement: the primary waits for its first replica.
+    last_announcement: Option<(Clocks, bool)>,
+    /// From the last announcement: the primary waits for its first replica.
     awaits_replica: bool,
-    /// From that announcement: writes are stopped for a planned demotion.
+    /// From the last announcement: writes are stopped for a planned demotion.
     demoting: bool,
-    /// From the replicated state.
+    /// The replicated state shows that the primary is serving.
     serving: bool,
     /// When a quorum last confirmed a leader.
     quorum_at: Clocks,
-    /// When each recent primary was last the target. Readers avoid it during its drain period.
+    /// When each recent primary was last routed to as primary. No reads are routed to it during its drain period.
     recent_primaries: BTreeMap<MemberId, Clocks>,
     last_route: Option<Route>,
 }
@@ -47,19 +47,19 @@ impl Routing {
         Self { quorum_at: now, ..Self::default() }
     }
 
-    /// An announcement is the fastest source, but may be lost.
+    /// Applies the primary's announcement, which arrives before the replicated state but may be lost.
     pub(crate) fn on_announce(&mut self, now: Clocks, announce: &Announce) {
         if (announce.generation, announce.epoch) < (self.generation, self.epoch) {
             return;
         }
         self.enter_epoch(announce.generation, announce.epoch);
         self.primary = Some((announce.primary, announce.database_address.clone()));
-        self.announced = Some((now, announce.writable));
+        self.last_announcement = Some((now, announce.writable));
         self.awaits_replica = announce.awaits_replica;
         self.demoting = announce.demoting;
     }
 
-    /// The replicated state is slower, but never lost.
+    /// Applies the replicated state, which is slower than an announcement but never lost.
     pub(crate) fn on_state(&mut self, state: &ClusterState, source: &str) {
         let (Some(primary), Some(created)) = (&state.primary, &state.created) else { return };
         if (created.generation, primary.epoch) < (self.generation, self.epoch) {
@@ -67,18 +67,18 @@ impl Routing {
         }
         self.enter_epoch(created.generation, primary.epoch);
         let address = state.members.get(&primary.member).map(|info| info.database_address.clone()).unwrap_or_default();
-        // Clients may connect before the cutover. Their writes then still go to the source.
+        // Before a migration's cutover, route clients to the external source server, which still takes the writes.
         let address = if primary.member.is_source() { source.to_owned() } else { address };
         self.serving = primary.phase == Phase::Serving && !address.is_empty();
         self.primary = Some((primary.member, address));
         if matches!(primary.phase, Phase::Vacated { .. }) {
-            self.announced = None;
+            self.last_announcement = None;
         }
     }
 
     fn enter_epoch(&mut self, generation: u64, epoch: Epoch) {
         if (generation, epoch) > (self.generation, self.epoch) {
-            (self.generation, self.epoch, self.announced, self.serving) = (generation, epoch, None, false);
+            (self.generation, self.epoch, self.last_announcement, self.serving) = (generation, epoch, None, false);
         }
     }
 
@@ -90,24 +90,25 @@ impl Routing {
 
     /// Whether the primary takes writes, as far as this agent knows.
     fn writable(&self, now: Clocks) -> bool {
-        match self.announced {
+        match self.last_announcement {
             Some((at, false)) if now.at_least_since(at) < ANNOUNCE_TTL => false,
             Some((_, true)) => true,
             _ => self.serving,
         }
     }
 
-    /// See [`Route::demoting`].
+    /// Whether an unexpired announcement says that writes are stopped for a planned demotion.
     fn demoting(&self, now: Clocks) -> bool {
-        self.demoting && self.announced.is_some_and(|(at, _)| now.at_least_since(at) < ANNOUNCE_TTL)
+        self.demoting && self.last_announcement.is_some_and(|(at, _)| now.at_least_since(at) < ANNOUNCE_TTL)
     }
 
-    /// See [`Route::awaits_replica`].
+    /// Whether clients are still held back until the new primary's first replica connects.
     fn awaits_replica(&self, now: Clocks) -> bool {
-        self.awaits_replica && self.announced.is_some_and(|(at, _)| now.at_most_since(at) < REPLICA_WAIT_MAX)
+        self.awaits_replica && self.last_announcement.is_some_and(|(at, _)| now.at_most_since(at) < REPLICA_WAIT_MAX)
     }
 
-    /// Whether the last route holds clients back for the first replica. That can expire without any event.
+    /// Whether the last route holds clients back for the first replica. The hold can expire without an event, so the loop must
+    /// tick.
     pub(crate) fn is_holding_clients(&self) -> bool {
         self.last_route.as_ref().is_some_and(|route| route.awaits_replica)
     }
@@ -122,7 +123,7 @@ impl Routing {
     }
 
     /// Whether no quorum was confirmed for a whole lease, so that this agent's knowledge may be stale.
-    pub(crate) fn is_cut_off(&self, now: Clocks, lease: Duration) -> bool {
+    pub(crate) fn has_lost_quorum(&self, now: Clocks, lease: Duration) -> bool {
         now.at_most_since(self.quorum_at) > lease
     }
 }
@@ -141,9 +142,9 @@ impl Runtime {
             .map(|(_, info)| info.database_address.clone())
             .collect();
         let timeout = state.settings.quorum_timeout();
-        let refuse = routing.is_cut_off(now, timeout);
+        let refuse = routing.has_lost_quorum(now, timeout);
         let is_expected_back =
-            if is_local { self.member.is_serving() } else { refuse && !routing.is_cut_off(now, timeout + SUSPENSION_LIMIT) };
+            if is_local { self.member.is_serving() } else { refuse && !routing.has_lost_quorum(now, timeout + SUSPENSION_LIMIT) };
         let may_resume = is_expected_back && routing.writable(now);
         let route = Route {
             token: Token { generation: routing.generation, epoch: routing.epoch },
@@ -158,14 +159,14 @@ impl Runtime {
         };
         let changed = self.routing.last_route.as_ref() != Some(&route);
         if changed {
-            self.shared.cut_off.store(route.refuse, std::sync::atomic::Ordering::Relaxed);
+            self.shared.quorum_lost.store(route.refuse, std::sync::atomic::Ordering::Relaxed);
             self.router.set(route.clone());
             self.routing.last_route = Some(route.clone());
         }
         self.publish_view(now, &route, changed);
     }
 
-    /// Whether clients may read from a replica, as far as this agent knows. Reads continue while a failover freezes it.
+    /// Whether clients may read from a replica, as far as this agent knows. Reads continue while a failover pauses its replication.
     fn is_readable(&self, now: Clocks, id: MemberId) -> bool {
         let can_read = |role| matches!(role, Role::Replica | Role::Frozen);
         if id == self.shared.me {
@@ -181,7 +182,7 @@ impl Runtime {
                 coordinator.last_role(now, id).is_none_or(can_read) && !draining
             }
             (None, Some(view)) => view.members.iter().any(|member| member.id == id && can_read(member.role) && !member.draining),
-            // Without information, assume so. An unreadable replica refuses clients itself.
+            // Without information, assume that the replica is readable. If not, it refuses clients itself.
             (None, None) => true,
         }
     }
@@ -191,7 +192,7 @@ impl Runtime {
 mod tests {
     use super::*;
 
-    fn at(ms: u64) -> Clocks {
+    fn clocks_at(ms: u64) -> Clocks {
         Clocks { boot: Duration::from_millis(ms), raw: Duration::from_millis(ms) }
     }
 
@@ -210,7 +211,7 @@ mod tests {
 
     /// In epoch 2 member 1 serves.
     fn serving() -> Routing {
-        let mut routing = Routing::new(at(0));
+        let mut routing = Routing::new(clocks_at(0));
         routing.enter_epoch(1, Epoch(2));
         routing.serving = true;
         routing
@@ -219,37 +220,37 @@ mod tests {
     #[test]
     fn route_follows_the_primarys_announcements() {
         let mut routing = serving();
-        assert!(routing.writable(at(0)));
-        routing.on_announce(at(0), &announce(false));
-        assert!(!routing.writable(at(1)));
-        routing.on_announce(at(1), &announce(true));
-        assert!(routing.writable(at(1)));
+        assert!(routing.writable(clocks_at(0)));
+        routing.on_announce(clocks_at(0), &announce(false));
+        assert!(!routing.writable(clocks_at(1)));
+        routing.on_announce(clocks_at(1), &announce(true));
+        assert!(routing.writable(clocks_at(1)));
     }
 
     #[test]
     fn not_writable_announcement_expires() {
         let mut routing = serving();
-        routing.on_announce(at(0), &announce(false));
-        assert!(!routing.writable(at(9_000)));
-        assert!(routing.writable(at(11_000)));
+        routing.on_announce(clocks_at(0), &announce(false));
+        assert!(!routing.writable(clocks_at(9_000)));
+        assert!(routing.writable(clocks_at(11_000)));
     }
 
     #[test]
-    fn agent_is_cut_off_one_lease_after_start_or_last_quorum() {
-        let (mut routing, lease) = (Routing::new(at(5_000)), Duration::from_secs(3));
-        assert!(!routing.is_cut_off(at(7_000), lease));
-        assert!(routing.is_cut_off(at(8_001), lease));
-        routing.on_quorum(at(9_000), 1_000);
-        assert!(!routing.is_cut_off(at(10_500), lease));
-        assert!(routing.is_cut_off(at(11_001), lease));
+    fn quorum_counts_as_lost_one_lease_after_start_or_the_last_confirmation() {
+        let (mut routing, lease) = (Routing::new(clocks_at(5_000)), Duration::from_secs(3));
+        assert!(!routing.has_lost_quorum(clocks_at(7_000), lease));
+        assert!(routing.has_lost_quorum(clocks_at(8_001), lease));
+        routing.on_quorum(clocks_at(9_000), 1_000);
+        assert!(!routing.has_lost_quorum(clocks_at(10_500), lease));
+        assert!(routing.has_lost_quorum(clocks_at(11_001), lease));
     }
 
     #[test]
     fn wait_for_first_replica_ends_on_announcement_or_timeout() {
         let mut routing = serving();
-        routing.on_announce(at(0), &Announce { awaits_replica: true, ..announce(true) });
-        assert!(routing.awaits_replica(at(400)) && !routing.awaits_replica(at(600)));
-        routing.on_announce(at(100), &announce(true));
-        assert!(!routing.awaits_replica(at(100)));
+        routing.on_announce(clocks_at(0), &Announce { awaits_replica: true, ..announce(true) });
+        assert!(routing.awaits_replica(clocks_at(400)) && !routing.awaits_replica(clocks_at(600)));
+        routing.on_announce(clocks_at(100), &announce(true));
+        assert!(!routing.awaits_replica(clocks_at(100)));
     }
 }

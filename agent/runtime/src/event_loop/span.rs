@@ -11,15 +11,15 @@ impl FailoverSpan {
     /// The span of the failover that starts `epoch`. Without an epoch, the span is disabled.
     pub(crate) fn for_epoch(&mut self, epoch: Option<Epoch>) -> Span {
         let Some(epoch) = epoch else { return Span::none() };
-        let (current, span) = self.0.get_or_insert_with(|| (epoch, new(epoch)));
+        let (current, span) = self.0.get_or_insert_with(|| (epoch, new_span(epoch)));
         if *current != epoch {
-            (*current, *span) = (epoch, new(epoch));
+            (*current, *span) = (epoch, new_span(epoch));
         }
         span.clone()
     }
 }
 
 /// Uses the error level, so that the span is enabled at every log level.
-fn new(epoch: Epoch) -> Span {
+fn new_span(epoch: Epoch) -> Span {
     tracing::error_span!("failover", epoch = epoch.0)
 }

@@ -73,7 +73,7 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<PodContext>, t
     }
     let registry = ApiMetrics::registry(&config.cluster, &config.member.name)?;
     let api_metrics = Arc::new(ApiMetrics::register(&registry)?);
-    let membership = joining::resolve(&config, &api_metrics, &logs).await?;
+    let membership = joining::resolve_identity(&config, &api_metrics, &logs).await?;
     let me = membership.id;
     if let Some(exchange) = &config.exchange {
         exchange::migrate_status(&config.directory, exchange);
@@ -82,10 +82,10 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<PodContext>, t
     leaving::inherit_record(&config.directory, &records)?;
     let record = records.read().map_err(|message| anyhow!(message))?;
     let engine = make_engine(&config, me)?;
-    // Before anything starts the server.
+    // Set up the replication certificate before anything starts the server.
     let certifier = engine.as_ref().map(|engine| replication_tls::CertIssuer::new(&config, me, engine.as_ref())).transpose()?;
     if let Some(engine) = &engine {
-        engine.wire().set_runtime(traffic.clone());
+        engine.replication_tls().set_runtime(traffic.clone());
     }
     let metrics = Arc::new(Metrics::new(Arc::clone(&api_metrics), me));
     let dns = crate::dns_file::open(&config.directory);
@@ -95,20 +95,20 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<PodContext>, t
     let consensus = start_consensus(&config, &membership, &shared, engine.clone(), dns).await?;
     let raft = api_metrics.raft.clone();
     consensus.on_write(move |elapsed| raft.fsync(elapsed));
-    // A witness has no server that outlives it. It shuts down as on a host, and hands over the Raft leadership.
+    // Not for a witness, which has no server that outlives its agent. It shuts down as on a host, handing over the Raft leadership.
     let departure = in_pod
         .as_ref()
         .filter(|_| !config.witness)
         .map(|in_pod| Departure::new(&shared, &config, &membership, in_pod.scale_down_check()));
     // On Kubernetes, the StatefulSet determines the membership.
-    joining::maintain(&config, &membership, &shared, in_pod.is_some());
+    joining::maintain_membership(&config, &membership, &shared, in_pod.is_some());
     members::start(&shared);
     tokio::spawn(crate::builds::watch(Arc::clone(&shared)));
     if !config.witness {
         listener::connect(&config, &shared, engine.clone(), departure.clone())?;
     }
     let standby = engine.as_ref().and_then(|engine| standby::Standby::start(&shared, engine));
-    let records = write_records(records, &shared, record.clone());
+    let records = spawn_record_writer(records, &shared, record.clone());
     let (state_tx, state_rx) = watch::channel(Arc::clone(&consensus.state().borrow().state));
     if let Some(engine) = &engine {
         crate::server::verify::start(&shared, engine.as_ref(), state_rx.clone());
@@ -146,7 +146,7 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<PodContext>, t
     if let Some(engine) = &engine {
         agent_handoff::on_signal(&shared, engine);
     }
-    tracing::info!(member = %shared.me, cluster = config.cluster, record = status::summarize(&record), "Agent runs");
+    tracing::info!(member = %shared.me, cluster = config.cluster, record = status::summarize_record(&record), "Agent runs");
     let mut member = Member::new(
         MemberConfig {
             id: me,
@@ -173,16 +173,16 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<PodContext>, t
         state: consensus.state(),
         state_tx,
         leadership: consensus.leadership(),
-        records,
-        switch,
+        record_tx: records,
+        dead_man_tx: switch,
         local_events: std::collections::VecDeque::new(),
         next_token: 0,
         pending_orders: BTreeMap::new(),
-        renewals: BTreeMap::new(),
+        pending_renewals: BTreeMap::new(),
         early_renewals: Vec::new(),
         leader: None,
-        exited: CancellationToken::new(),
-        superseded: CancellationToken::new(),
+        server_exited: CancellationToken::new(),
+        op_superseded: CancellationToken::new(),
         routing: Routing::new(regent_node::clock::now()),
         proxy_view: ProxyView::default(),
         router: router.handle(),
@@ -190,11 +190,11 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<PodContext>, t
         position_at_ms: None,
         reclone_progress: None,
         leader_view: None,
-        create_proposed: None,
-        info_proposed: None,
-        raft_timings_differ: None,
-        last_step: regent_node::clock::now(),
-        published: None,
+        bootstrap_proposed_at: None,
+        info_proposed_at: None,
+        timings_differ_since: None,
+        last_step_at: regent_node::clock::now(),
+        published_epoch: None,
         departure,
         kube,
         metrics,
@@ -225,9 +225,9 @@ fn new_shared(
         me: membership.id,
         directory_id: membership.directory_id,
         agent_dir: config.directory.clone(),
-        exchange: config.exchange().to_owned(),
+        exchange_dir: config.exchange().to_owned(),
         run_dir: config.database.as_ref().map_or(&config.directory, |database| &database.run_dir).clone(),
-        stateful_set: in_pod.map(|in_pod| members::database_set(&in_pod.stateful_set(), config.witness).to_owned()),
+        stateful_set: in_pod.map(|in_pod| members::database_stateful_set(&in_pod.stateful_set(), config.witness).to_owned()),
         events,
         server_up: AtomicBool::new(false),
         suspended: AtomicBool::new(false),
@@ -235,50 +235,50 @@ fn new_shared(
         serving: AtomicBool::new(false),
         wrote_last: AtomicBool::new(false),
         may_add_voter: AtomicBool::new(false),
-        unattached: AtomicUsize::new(0),
+        unattached_replicas: AtomicUsize::new(0),
         commit_delay: watch::Sender::default(),
         draining: watch::Sender::default(),
         scraped_ms: AtomicU64::new(0),
         disk_responds: AtomicBool::new(true),
         volume: watch::Sender::default(),
-        generation: AtomicU64::new(0),
+        operation_counter: AtomicU64::new(0),
         probe_now: Notify::new(),
         saturation: crate::server::cpu_saturation::CpuSaturation::default(),
         poll_interval: watch::Sender::new(regent_core::pace::STATUS_POLL),
         crash_reason: watch::Sender::default(),
         downgrade_warning: watch::Sender::default(),
-        unreachable: watch::Sender::default(),
-        unmounted: watch::Sender::default(),
-        errant: watch::Sender::default(),
+        unreachable_reason: watch::Sender::default(),
+        mount_error: watch::Sender::default(),
+        errant_suspects: watch::Sender::default(),
         binlog_reset_at: AtomicU64::new(0),
         startup_aid: watch::Sender::default(),
-        cut_off: AtomicBool::new(false),
-        watched_ms: AtomicU64::new(0),
+        quorum_lost: AtomicBool::new(false),
+        status_requested_ms: AtomicU64::new(0),
         last_loop_ms: AtomicU64::new(0),
         snapshot: RwLock::new(Arc::default()),
         consensus: OnceLock::new(),
         host: OnceLock::new(),
-        rejoin: RwLock::default(),
-        builds: watch::Sender::new(crate::builds::at_start()),
-        // A previous agent may have left a replaced data directory.
+        rejoin_method: RwLock::default(),
+        builds: watch::Sender::new(crate::builds::initial_builds()),
+        // Start with `true`, because a previous agent may have left a replaced data directory.
         has_old_data: AtomicBool::new(true),
-        donating: AtomicBool::new(false),
-        membership: RwLock::default(),
+        serving_clone: AtomicBool::new(false),
+        membership_status: RwLock::default(),
         conditions: Conditions::new(Arc::clone(metrics)),
         tls: membership.tls.clone(),
-        rotation: RotationStatus::default(),
-        passwords: in_pod.map(|_| PasswordRecovery::in_pod(config)).unwrap_or_default(),
+        password_rotation: RotationStatus::default(),
+        password_recovery: in_pod.map(|_| PasswordRecovery::in_pod(config)).unwrap_or_default(),
         accounts: crate::security::user_accounts::UserAccounts::default(),
-        barrier: crate::data::snapshot_barrier::SnapshotBarrier::default(),
+        snapshot_barrier: crate::data::snapshot_barrier::SnapshotBarrier::default(),
         verify: crate::server::verify::VerifyState::new(config.verify_percent),
-        can_swap: AtomicBool::new(false),
-        clears_marker: AtomicBool::new(false),
+        can_swap_data: AtomicBool::new(false),
+        clears_cluster_marker: AtomicBool::new(false),
         db_tls: replication_tls::TlsStatus::default(),
         client_rules: crate::security::client_rules::RulesStatus::default(),
         cdc: crate::data::cdc::CdcStatus::default(),
         external: external.and_then(|source| regent_node::external::ExternalPrimary::new(source, &config.directory)),
         proxies: Proxies::new(membership.id, config.engine),
-        prepare_time: watch::Sender::default(),
+        demotion_prepare_time: watch::Sender::default(),
         migration: crate::standby::logical::MigrationHandle::default(),
     }
 }
@@ -308,7 +308,7 @@ fn start_router(
     Ok(Router::start_for_clients(options, registry, dns, config.router_allow.clone())?)
 }
 
-/// A forwarded client takes two open files; the usual limit is 1024 until a process asks for more.
+/// Raises the soft limit on open files, usually 1024, to the hard limit, because each routed client takes two.
 fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
@@ -341,12 +341,12 @@ async fn start_consensus(
     if shared.consensus.set(consensus.clone()).is_err() {
         bail!("the consensus was set twice");
     }
-    watch_failure(&consensus, shared);
+    watch_raft_failure(&consensus, shared);
     Ok(consensus)
 }
 
 /// Kills the server and exits if Raft fails permanently, because this member then has no right to write.
-fn watch_failure(consensus: &Consensus, shared: &Arc<Shared>) {
+fn watch_raft_failure(consensus: &Consensus, shared: &Arc<Shared>) {
     let mut failure = consensus.failure();
     let shared = Arc::clone(shared);
     tokio::spawn(async move {
@@ -368,8 +368,8 @@ pub(crate) async fn fence_and_exit(shared: &Shared, reason: &str) -> ! {
     std::process::exit(70)
 }
 
-/// Spawns a task that always writes the newest record. A failed write ends the agent.
-fn write_records(file: RecordFile, shared: &Arc<Shared>, record: Record) -> watch::Sender<(u64, Record)> {
+/// Spawns a task that persists the member's newest durable state. A failed write ends the agent.
+fn spawn_record_writer(file: RecordFile, shared: &Arc<Shared>, record: Record) -> watch::Sender<(u64, Record)> {
     let (sender, mut receiver) = watch::channel((0, record));
     let shared = Arc::clone(shared);
     tokio::spawn(async move {
@@ -386,8 +386,9 @@ fn write_records(file: RecordFile, shared: &Arc<Shared>, record: Record) -> watc
     sender
 }
 
-/// A pod's termination arrives through the supervisor, because sidecars are signalled only after the database container has
-/// exited. A signal to the agent alone means an upgrade: the server keeps running, and the next agent takes over the lease.
+/// Handles SIGTERM and SIGINT. In a pod, a signal to the agent alone means an upgrade: the server keeps running, and the next
+/// agent takes over the lease. The pod's termination arrives through the supervisor instead, because sidecars are signalled only
+/// after the database container has exited.
 fn watch_signals(shared: &Arc<Shared>, departure: Option<&Arc<Departure>>, engine: Option<&Arc<dyn DatabaseEngine>>) {
     use tokio::signal::unix::{SignalKind, signal};
     for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
@@ -438,7 +439,7 @@ tls: { development: /tls }
         let path = dir.path().join("regent.yaml");
         std::fs::write(&path, CONFIG).expect("written");
         let mut config = Config::load(&path).expect("good settings");
-        // The race does not occur in every round.
+        // Repeat, because the race does not occur every time.
         for round in 0..10 {
             config.tls = TlsFiles::Development { development: dir.path().join(format!("tls{round}")) };
             let barrier = Barrier::new(3);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use regent_core::compat::UNREACHABLE;
 use regent_core::member::Record;
 use regent_core::message::{Report, Role, ServerStatus};
-use regent_core::serving::WriteObstacle;
+use regent_core::serving::WriteBlocker;
 use regent_core::settings::DEFAULT_BACKLOG_MS;
 use regent_core::state::Phase;
 use regent_core::view::{ClusterView, MemberView, SyncView};
@@ -35,17 +35,17 @@ impl Runtime {
     /// Adds the state of the background tasks. Both the leader and this member's API get the same report.
     pub(crate) fn complete_report(&self, report: &mut Report) {
         report.trouble = self.shared.conditions.append_to(std::mem::take(&mut report.trouble));
-        // A full connection table does not stop the sessions that exist.
+        // Ignore a probe that only hit the connection limit, because existing sessions can still write.
         let failed =
             self.probes.get(WRITE_PROBE).is_some_and(|probe| !probe.ok && !Reason::TooManyConnections.is_in(&probe.error));
         if failed && self.member.is_serving() {
-            report.write_obstacle.get_or_insert(WriteObstacle::WriteProbe);
+            report.write_obstacle.get_or_insert(WriteBlocker::WriteProbe);
         }
         report.builds = Some(Box::new(self.shared.builds.borrow().clone()));
-        if let Some(problem) = self.shared.unreachable.borrow().as_ref() {
+        if let Some(problem) = self.shared.unreachable_reason.borrow().as_ref() {
             report.trouble = if report.trouble.is_empty() { problem.clone() } else { format!("{problem}; {}", report.trouble) };
         }
-        if let Some(problem) = self.shared.unmounted.borrow().as_ref() {
+        if let Some(problem) = self.shared.mount_error.borrow().as_ref() {
             report.trouble.clone_from(problem);
         }
         report.verify = self.shared.verify.view(report.role);
@@ -54,7 +54,7 @@ impl Runtime {
         report.service_pending =
             self.member.is_serving() && self.kube.as_ref().is_some_and(|kube| !kube.has_published(report.epoch));
         report.warnings.extend(self.shared.conditions.warnings());
-        report.warnings.extend(self.shared.rotation.warning());
+        report.warnings.extend(self.shared.password_rotation.warning());
         report.warnings.extend(self.shared.db_tls.warnings());
         report.warnings.extend(self.shared.downgrade_warning.borrow().clone());
         report.warnings.extend(self.shared.cdc.warnings());
@@ -68,37 +68,37 @@ impl Runtime {
         let state = self.member.state();
         let mut report = self.member.report(now);
         self.complete_report(&mut report);
-        let mut view = view_of(self.shared.me, &report, state, self.primary_position(now));
+        let mut view = view_from_report(self.shared.me, &report, state, self.primary_position(now));
         view.name.clone_from(&self.config.member.name);
         view.lease_ms = self.member.lease_left_ms(now);
-        // Requires both a lease and the server's last reported state.
+        // Writable means that the member holds the lease, and that the server did not last report itself read-only.
         let writable = self.member.may_write(now) && self.member.facts().is_none_or(|facts| facts.writable);
-        // A load balancer closes all sessions when `/primary` fails, and a demotion may still be refused.
+        // Stay writable during a demotion, which may still be refused: a load balancer closes all sessions when `/primary` fails.
         view.writable = writable || self.member.is_demoting();
         view.commit_delay_us = self.member.commit_delay().and_then(|delay| u64::try_from(delay.as_micros()).ok());
         view.says_writable = self.member.reports_writable();
         view.held = report.position;
         view.held_ms = self.position_at_ms.filter(|_| view.held.is_some());
-        view.leaving = self.member.expects_leave();
+        view.leaving = self.member.expects_shutdown();
         view.server_tls = self.shared.db_tls.view();
-        view.client_rules = self.shared.client_rules.own();
+        view.client_rules = self.shared.client_rules.own_fingerprint();
         view.line = self.shared.external.as_ref().and_then(regent_node::external::ExternalPrimary::lineage).map(Box::new);
         view.leader = self.coordinator.is_some();
         view.age_ms = self.member.reply_age_ms(now);
         view.reclone_progress = self.reclone_progress.filter(|_| report.server == ServerStatus::Recloning);
-        view.rejoin = self.shared.rejoin();
+        view.rejoin = self.shared.rejoin_method();
         view.election_max_ms = self.shared.consensus().timings().election_max_ms;
         view.probes = self.probes.clone();
-        // An older supervisor does not report the size.
+        // Omit the volume if its size is unknown, as with an older supervisor.
         view.volume = self.shared.volume.borrow().filter(|volume| volume.size_bytes > 0);
         view
     }
 
-    /// Prefers the coordinator's value, because it receives another member's position first.
+    /// The primary's position. Prefers the coordinator's value, because a remote primary's reports reach the coordinator first.
     fn primary_position(&self, now: Clocks) -> Option<&Position> {
         let primary = self.member.state().primary.as_ref()?.member;
         let coordinator = self.coordinator.as_ref().filter(|_| primary != self.shared.me);
-        // A new leader has no reports yet, so it falls back to its member's value.
+        // A new leader has no reports yet, so fall back to the position that the member state machine knows.
         let reported = coordinator.and_then(|(_, coordinator)| coordinator.primary_position());
         reported.or_else(|| self.member.primary_position(now))
     }
@@ -109,7 +109,7 @@ impl Runtime {
         let primary_pos = self.primary_position(now);
         let mut members: BTreeMap<MemberId, MemberView> = BTreeMap::new();
         for (id, info) in &state.members {
-            let mut view = view_of(*id, &Report::default(), state, None);
+            let mut view = view_from_report(*id, &Report::default(), state, None);
             view.server = if info.witness { ServerStatus::Witness } else { ServerStatus::Unknown };
             members.insert(*id, view);
         }
@@ -124,19 +124,19 @@ impl Runtime {
         if let Some((_, coordinator)) = &self.coordinator {
             coordinator.status().clone_into(&mut status);
             for (id, age, report) in coordinator.reports(now) {
-                let mut view = view_of(id, report, state, primary_pos);
+                let mut view = view_from_report(id, report, state, primary_pos);
                 if let Some(source) = self.shared.external.as_ref().filter(|_| id.is_source()) {
                     view.name = source.address();
                 }
-                view.role = role_of(id, report, state);
+                view.role = effective_role(id, report, state);
                 view.writable =
                     view.role == Role::Primary && state.is_primary_in(id, state.epoch) && report.vacated < state.epoch;
-                view.writable &= !matches!(report.write_obstacle, Some(WriteObstacle::NoLease | WriteObstacle::ReadOnly));
+                view.writable &= !matches!(report.write_obstacle, Some(WriteBlocker::NoLease | WriteBlocker::ReadOnly));
                 let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
                 view.age_ms = Some(age_ms);
                 let granted = coordinator.lease_left(now).filter(|_| state.is_primary_in(id, state.epoch));
                 view.lease_ms = granted.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
-                if age > state.settings.suspect_after() * 2 {
+                if age > state.settings.suspicion_timeout() * 2 {
                     let reason = Reason::MemberUnreachable.tag(format!("{UNREACHABLE} for {age_ms} ms"));
                     view.why_not = if view.why_not.is_empty() { reason } else { format!("{reason}; {}", view.why_not) };
                     view.writable = false;
@@ -162,8 +162,8 @@ impl Runtime {
     /// The cluster view without the history, which is its largest part.
     pub(crate) fn brief_view(&self, now: Clocks) -> ClusterView {
         let state = self.member.state();
-        // Raft keeps reporting the last known leader.
-        let cut_off = self.routing.is_cut_off(now, state.settings.quorum_timeout());
+        // Show no leader without a quorum, because Raft keeps reporting the last known leader.
+        let cut_off = self.routing.has_lost_quorum(now, state.settings.quorum_timeout());
         let leader = self.leadership.borrow().leader.filter(|_| !cut_off);
         let (mut members, mut status) = self.reported_views(now, leader, cut_off);
         members.insert(self.shared.me, MemberView { server_tls: None, ..self.member_view(now) });
@@ -184,7 +184,7 @@ impl Runtime {
             }
             .to_owned();
         }
-        let membership = self.shared.membership.read().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
+        let membership = self.shared.membership_status.read().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
         if self.coordinator.is_some() && !membership.is_empty() {
             status = format!("{status}; {membership}");
         }
@@ -225,7 +225,7 @@ impl Runtime {
     /// Refreshes the status snapshot from which API requests are answered.
     pub(crate) fn refresh_snapshot(&mut self, now: Clocks) {
         if !self.member.is_serving() {
-            // Its result would say nothing about this member's next epoch as the primary.
+            // Drop the write probe's result, which would be stale when this member next becomes primary.
             self.probes.remove(WRITE_PROBE);
         }
         let changed = self.member.role() != self.shared.snapshot.read().map_or(Role::Detached, |views| views.0.role);
@@ -233,18 +233,18 @@ impl Runtime {
             return;
         }
         self.snapshot_at = Some(now);
-        // Certificates are for other agents.
+        // Omit the server's certificates, which only other agents need.
         let member = MemberView { server_tls: None, ..self.member_view(now) };
         let cluster = self.brief_view(now);
         let raft = self.shared.consensus().metrics();
-        self.metrics.raft(&raft, cluster.leader);
+        self.metrics.observe_raft(&raft, cluster.leader);
         let mut slot = self.shared.snapshot.write().unwrap_or_else(std::sync::PoisonError::into_inner);
         *slot = Arc::new((member, cluster));
     }
 
     /// Whether a client has recently requested the cluster status.
     pub(crate) fn is_watched(&self) -> bool {
-        is_recent(&self.shared.watched_ms)
+        is_recent(&self.shared.status_requested_ms)
     }
 
     /// Only the leader has the other members' reports, so a follower fetches its view while a client is watching. For health
@@ -270,13 +270,13 @@ impl Runtime {
     }
 }
 
-/// Whether `at`, Unix time in ms, was a moment ago.
+/// Whether `at`, Unix time in ms, is within the last `WATCH_WINDOW_MS`.
 fn is_recent(at: &AtomicU64) -> bool {
     clock::wall_ms().saturating_sub(at.load(Ordering::Relaxed)) < WATCH_WINDOW_MS
 }
 
 /// The reported role, corrected by the replicated state. Right after a change of primary, reports are stale.
-fn role_of(id: MemberId, report: &Report, state: &ClusterState) -> Role {
+fn effective_role(id: MemberId, report: &Report, state: &ClusterState) -> Role {
     let is_serving = state.is_primary_in(id, state.epoch) && state.phase_of(state.epoch) == Some(&Phase::Serving);
     match report.role {
         Role::Primary if report.epoch < state.epoch => Role::Detached,
@@ -286,7 +286,7 @@ fn role_of(id: MemberId, report: &Report, state: &ClusterState) -> Role {
 }
 
 /// How long a failover to this member would wait for its applier; `None` if it is no candidate.
-fn apply_ms(id: MemberId, report: &Report, state: &ClusterState) -> Option<u64> {
+fn candidate_apply_ms(id: MemberId, report: &Report, state: &ClusterState) -> Option<u64> {
     report.apply_ms.filter(|_| state.is_candidate(id) && matches!(report.role, Role::Replica | Role::Frozen))
 }
 
@@ -304,8 +304,8 @@ fn backlog_warning(apply_ms: u64, state: &ClusterState) -> Option<String> {
 /// Problems that an operator should fix although the member works.
 fn warnings(id: MemberId, report: &Report, state: &ClusterState) -> Vec<String> {
     let mut messages = report.warnings.clone();
-    messages.extend(apply_ms(id, report, state).and_then(|ms| backlog_warning(ms, state)));
-    // The source server is not a member, and may run an unsupported older version.
+    messages.extend(candidate_apply_ms(id, report, state).and_then(|ms| backlog_warning(ms, state)));
+    // Skip the version check for a migration's source server, which is no member and may run an unsupported older version.
     if let Some(engine) = state.engine().filter(|_| !id.is_source()) {
         messages.extend(Some(versions::check_version(engine, &report.version).message).filter(|message| !message.is_empty()));
     }
@@ -326,7 +326,7 @@ fn warnings(id: MemberId, report: &Report, state: &ClusterState) -> Vec<String> 
     messages
 }
 
-fn view_of(id: MemberId, report: &Report, state: &ClusterState, primary_pos: Option<&Position>) -> MemberView {
+fn view_from_report(id: MemberId, report: &Report, state: &ClusterState, primary_pos: Option<&Position>) -> MemberView {
     let info = state.members.get(&id);
     let primary = state.primary.as_ref().is_some_and(|primary| primary.member == id);
     MemberView {
@@ -347,7 +347,7 @@ fn view_of(id: MemberId, report: &Report, state: &ClusterState, primary_pos: Opt
             _ => None,
         },
         lag_ms: report.lag_ms.filter(|_| !primary),
-        estimated_failover_ms: apply_ms(id, report, state).map(|ms| ms.saturating_add(PROMOTION_MS)),
+        estimated_failover_ms: candidate_apply_ms(id, report, state).map(|ms| ms.saturating_add(PROMOTION_MS)),
         lease_ms: None,
         writable: report.role == Role::Primary && primary && report.epoch == state.epoch && report.vacated < state.epoch,
         says_writable: false,
@@ -395,8 +395,8 @@ fn unhealthy_reason(report: &Report) -> String {
     }
 }
 
-/// A record in one line, for logs.
-pub(crate) fn summarize(record: &Record) -> String {
+/// The member's durable failover state in one line, for logs.
+pub(crate) fn summarize_record(record: &Record) -> String {
     format!("ballot {} newest {} vacated {} frozen {:?}", record.ballot, record.newest, record.vacated, record.frozen)
 }
 

@@ -82,8 +82,8 @@ impl<B: Backend + 'static> Backend for ApiBridge<B> {
         self.run(|backend| async move { backend.restore().await }).await.unwrap_or_else(|| Err(shutting_down()))
     }
 
-    async fn act(&self, action: Action) -> Result<Value, ActError> {
-        self.run(|backend| async move { backend.act(action).await }).await.unwrap_or_else(|| Err(shutting_down()))
+    async fn run_action(&self, action: Action) -> Result<Value, ActError> {
+        self.run(|backend| async move { backend.run_action(action).await }).await.unwrap_or_else(|| Err(shutting_down()))
     }
 
     fn set_log_level(&self, filter: &str) -> Result<(), String> {

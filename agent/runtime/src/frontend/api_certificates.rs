@@ -38,14 +38,14 @@ impl Certificates for ApiCertificates {
     }
 
     /// Allows `client.pem` and this cluster's members. A joining member may only request admission, and a removed one nothing.
-    fn may_change(&self, verified: &[CertificateDer<'_>]) -> bool {
+    fn is_admin_certificate(&self, verified: &[CertificateDer<'_>]) -> bool {
         let is_removed = |member| self.state.as_ref().is_some_and(|state| state.borrow().state.is_removed(member));
         let is_allowed = self.tls.peer_name(Some(verified)).is_ok_and(|name| match name.holder {
             Holder::Client => true,
             Holder::Member(member) => !is_removed(member),
             Holder::Newcomer => false,
         });
-        // The certificate's CA may have been dropped since the handshake.
+        // Verify the certificate again, because its CA may have been dropped since the handshake.
         is_allowed && self.tls.check_peer(verified).is_ok()
     }
 }
@@ -84,20 +84,20 @@ mod tests {
         certs::begin_rotation(dir.path()).expect("a new CA");
         certs::renew(dir.path()).expect("new certificates");
         tls.reload().expect("both are believed");
-        assert!(api.may_change(&client));
+        assert!(api.is_admin_certificate(&client));
         certs::finish_rotation(dir.path()).expect("the old CA is dropped");
         tls.reload().expect("one is believed");
-        assert!(!api.may_change(&client));
+        assert!(!api.is_admin_certificate(&client));
     }
 
     #[test]
     fn only_client_and_member_certificates_of_the_cluster_may_change_it() {
         let (dir, other) = (create_certs("shop"), create_certs("bakery"));
         let api = load_api(dir.path());
-        assert!(api.may_change(&read(&dir.path().join("client.pem"))));
-        assert!(api.may_change(&read(&dir.path().join("m1.pem"))));
-        assert!(!api.may_change(&read(&other.path().join("client.pem"))), "another cluster's");
-        assert!(!api.may_change(&read(&dir.path().join("ca.pem"))), "no name");
-        assert!(!api.may_change(&[]));
+        assert!(api.is_admin_certificate(&read(&dir.path().join("client.pem"))));
+        assert!(api.is_admin_certificate(&read(&dir.path().join("m1.pem"))));
+        assert!(!api.is_admin_certificate(&read(&other.path().join("client.pem"))), "another cluster's");
+        assert!(!api.is_admin_certificate(&read(&dir.path().join("ca.pem"))), "no name");
+        assert!(!api.is_admin_certificate(&[]));
     }
 }

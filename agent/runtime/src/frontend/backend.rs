@@ -52,7 +52,7 @@ pub(crate) const LIVENESS_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct AgentBackend {
     shared: Arc<Shared>,
     preflight: Preflight,
-    logs: LogControl,
+    log_control: LogControl,
     base_backup_refusal: Option<String>,
 }
 
@@ -84,7 +84,7 @@ pub(crate) fn serve(
 fn merge_local(mut view: ClusterView, local: &ClusterView, me: MemberId) -> ClusterView {
     let own = local.members.iter().find(|member| member.id == me);
     if let (Some(entry), Some(own)) = (view.members.iter_mut().find(|member| member.id == me), own) {
-        // Keeps the leader's warnings, because it compares clocks and versions.
+        // Keep the leader's warnings, because the leader compares the members' clocks and versions.
         *entry = MemberView { warnings: std::mem::take(&mut entry.warnings), ..own.clone() };
     }
     view.sync.attached = local.sync.attached.or(view.sync.attached);
@@ -99,7 +99,7 @@ fn has_reports(view: &ClusterView, leader: MemberId) -> bool {
 impl AgentBackend {
     pub(crate) fn new(config: &Config, shared: Arc<Shared>, engine: Option<Arc<dyn DatabaseEngine>>, logs: LogControl) -> Self {
         let base_backup_refusal = config.base_backup_refusal();
-        Self { preflight: Preflight { shared: Arc::clone(&shared), engine }, shared, logs, base_backup_refusal }
+        Self { preflight: Preflight { shared: Arc::clone(&shared), engine }, shared, log_control: logs, base_backup_refusal }
     }
 
     /// A fresh view from the event loop, or the cached one if the loop does not reply in time.
@@ -112,7 +112,7 @@ impl AgentBackend {
         timeout(RPC_TIMEOUT, request).await.ok().flatten().unwrap_or_else(|| self.cluster())
     }
 
-    /// The leader's view. Most of it is the history, which this member has itself unless it is behind.
+    /// Fetches the leader's view with only recent history entries, and adds the rest from local state unless that is behind.
     async fn leader_view(&self, leader: MemberId) -> Option<ClusterView> {
         let with_history = |view: ClusterView| {
             let state = self.shared.state();
@@ -126,7 +126,7 @@ impl AgentBackend {
     }
 
     /// Waits briefly for a Raft leader. There is none while the leadership moves away from a new primary.
-    async fn leader(&self) -> Result<MemberId, ActError> {
+    async fn await_leader(&self) -> Result<MemberId, ActError> {
         let mut leadership = self.shared.consensus().leadership();
         let known = timeout(LEADER_WAIT, leadership.wait_for(|state| state.leader.is_some())).await;
         let leader = known.ok().and_then(|result| result.ok()?.leader);
@@ -151,7 +151,7 @@ impl Backend for AgentBackend {
     }
 
     fn cluster(&self) -> ClusterView {
-        self.shared.watched_ms.store(clock::wall_ms(), Ordering::Relaxed);
+        self.shared.status_requested_ms.store(clock::wall_ms(), Ordering::Relaxed);
         let state = self.shared.state();
         ClusterView { history: state.history.iter().cloned().collect(), ..self.snapshot().1.clone() }
     }
@@ -167,11 +167,11 @@ impl Backend for AgentBackend {
         let me = self.shared.me;
         loop {
             let view = self.local_view().await;
-            // A missing leader alone is no reason to give up, because an election ends soon.
-            let is_isolated = view.members.len() < 2 || self.shared.cut_off.load(Ordering::Relaxed);
+            // Give up early only without peers or a quorum. If just the leader is missing, wait, because an election ends soon.
+            let is_isolated = view.members.len() < 2 || self.shared.quorum_lost.load(Ordering::Relaxed);
             let is_leader = view.leader == Some(me);
             if is_isolated || (is_leader && has_reports(&view, me)) || Instant::now() >= deadline {
-                return recheck::primary(&self.shared, view).await;
+                return recheck::refresh_primary(&self.shared, view).await;
             }
             if let Some(leader) = view.leader.filter(|_| !is_leader)
                 && let Some(remote) = self.leader_view(leader).await
@@ -179,7 +179,7 @@ impl Backend for AgentBackend {
                 && !view.is_newer(&remote)
                 && has_reports(&remote, leader)
             {
-                return recheck::primary(&self.shared, merge_local(remote, &view, me)).await;
+                return recheck::refresh_primary(&self.shared, merge_local(remote, &view, me)).await;
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -232,20 +232,20 @@ impl Backend for AgentBackend {
     }
 
     async fn backups(&self) -> Option<BackupStatus> {
-        let directory = self.shared.exchange.clone();
-        // A hung disk delays only this request.
+        let directory = self.shared.exchange_dir.clone();
+        // Read on a blocking thread, so that a hung disk delays only this request.
         let status = tokio::task::spawn_blocking(move || backup_status::read(&directory));
         timeout(RPC_TIMEOUT, status).await.ok()?.ok()?
     }
 
     async fn restore(&self) -> Result<Option<RestoreStatus>, ActError> {
-        let (home, exchange) = (self.shared.agent_dir.clone(), self.shared.exchange.clone());
+        let (home, exchange) = (self.shared.agent_dir.clone(), self.shared.exchange_dir.clone());
         let status = tokio::task::spawn_blocking(move || restore::status(&home, &exchange));
         let status = timeout(RPC_TIMEOUT, status).await.ok().and_then(Result::ok);
         status.ok_or_else(|| ActError::Unavailable("disk I/O timed out on this member: try again".to_owned()))
     }
 
-    async fn act(&self, action: Action) -> Result<Value, ActError> {
+    async fn run_action(&self, action: Action) -> Result<Value, ActError> {
         tracing::info!(?action, "API action requested");
         self.check_not_stopped(&action)?;
         match action {
@@ -265,20 +265,20 @@ impl Backend for AgentBackend {
             Action::SetStopped { stopped, dry_run } => self.set_stopped(stopped, dry_run).await,
             Action::SetSettings(settings) => self.propose(Command::SetSettings { settings }).await,
             Action::Reinit { member, force } => self.reclone(member, force).await,
-            Action::Verify { member } => self.verify(member).await,
+            Action::Verify { member } => self.start_consistency_check(member).await,
             Action::Cut(request) => snapshot_barrier::handle(&self.shared, &self.local_view().await, &request).await,
-            Action::Backup => self.backup().await,
+            Action::Backup => self.request_backup().await,
             Action::Renew(request) => user_accounts::rotate(&self.shared, &request).await,
             Action::Restore { wish: request, founding: history_id, options, dry_run } => {
                 let cluster = self.told_cluster().await;
                 restore::start(&self.preflight, &cluster, (&request, history_id, options), dry_run).await
             }
-            Action::Recover { member, lost, dry_run } => self.recover(member, lost, dry_run).await,
-            Action::Remove { member, force, dry_run } => self.remove(member, force, dry_run).await,
+            Action::Recover { member, lost, dry_run } => self.recover_quorum(member, lost, dry_run).await,
+            Action::Remove { member, force, dry_run } => self.remove_member(member, force, dry_run).await,
         }
     }
 
     fn set_log_level(&self, filter: &str) -> Result<(), String> {
-        (self.logs)(filter)
+        (self.log_control)(filter)
     }
 }

@@ -1,6 +1,6 @@
 //! Persistent error conditions that need an administrator: a full disk, a wrong password, another cluster's data, a missing
-//! binary, or a lock that blocks all writes. Each appears in the member's reason and in `regent_errors`, and is logged when it
-//! begins and ends.
+//! binary, or a lock that blocks all writes. Each appears in the member's status message and in `regent_errors`, and is logged
+//! when it begins and ends.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,7 +10,7 @@ use regent_api::metrics::ARCHIVE_HISTORY;
 use regent_engine::{EngineError, Fault};
 
 /// Faults that do not clear by themselves.
-const PERSISTENT: [Fault; 13] = [
+const PERSISTENT_FAULTS: [Fault; 13] = [
     Fault::DiskFull,
     Fault::DiskFailed,
     Fault::Denied,
@@ -38,15 +38,14 @@ pub(crate) enum Source {
     /// A login of the agent's account, where a failure must not stop the server.
     Account,
     /// The periodic inspection of the databases.
-    Review,
+    DatabaseCheck,
     /// The last operation.
     Operation,
     /// The WAL archive.
     Archive,
     /// The user's client authentication rules.
-    Clients,
-    /// CDC consumers.
-    Readers,
+    ClientRules,
+    CdcConsumers,
 }
 
 pub(crate) struct Conditions {
@@ -67,12 +66,12 @@ impl Conditions {
 
     /// Records the latest result from `source`.
     pub(crate) fn record(&self, source: Source, error: Option<&EngineError>) {
-        let error = error.filter(|error| PERSISTENT.contains(&error.fault) || WARNING_ONLY.contains(&error.fault));
+        let error = error.filter(|error| PERSISTENT_FAULTS.contains(&error.fault) || WARNING_ONLY.contains(&error.fault));
         let mut active = self.lock();
         let before = active.get(&source).map(|error| error.fault);
         if before == error.map(|error| error.fault) {
-            // A review's message lists the remaining problems, so it is updated.
-            if let (Source::Review, Some(error)) = (source, error) {
+            // Update the message even if the fault is unchanged, because that of a database check lists the remaining problems.
+            if let (Source::DatabaseCheck, Some(error)) = (source, error) {
                 active.insert(source, error.clone());
             }
             return;
@@ -87,7 +86,7 @@ impl Conditions {
                 active.remove(&source);
             }
         }
-        for fault in PERSISTENT {
+        for fault in PERSISTENT_FAULTS {
             self.metrics.member.set_error(fault.as_str(), active.values().any(|error| error.fault == fault));
         }
     }
@@ -97,15 +96,15 @@ impl Conditions {
     }
 
     /// Records the result of an operation on the local server.
-    pub(crate) fn operation(&self, name: &'static str, error: Option<&EngineError>) {
+    pub(crate) fn record_operation(&self, name: &'static str, error: Option<&EngineError>) {
         if error.is_some() {
             self.metrics.operations.failed(name);
         }
         self.record(Source::Operation, error);
     }
 
-    /// Records the WAL archive's state. `skipped` counts the history files that it refused.
-    pub(crate) fn archive(&self, skipped: u32, error: Option<&EngineError>) {
+    /// Records the WAL archive's state. `skipped` counts the timeline history files that the archive refused.
+    pub(crate) fn record_archive(&self, skipped: u32, error: Option<&EngineError>) {
         (0..skipped).for_each(|_| self.metrics.operations.failed(ARCHIVE_HISTORY));
         self.record(Source::Archive, error);
     }

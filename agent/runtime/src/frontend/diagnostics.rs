@@ -56,7 +56,7 @@ impl AgentDiagnostics {
 
 #[async_trait]
 impl Diagnostics for AgentDiagnostics {
-    fn record(&self, request: Request, at_ms: Option<u64>) {
+    fn record_request(&self, request: Request, at_ms: Option<u64>) {
         self.journal.record_request(request, at_ms);
     }
 
@@ -72,7 +72,7 @@ impl Diagnostics for AgentDiagnostics {
                 None => Ok(json!({ "enabled": false })),
             },
             Topic::AgentLog => Ok(lines(regent_node::logs::recent())),
-            Topic::ServerLog => self.inspector.log().await.map(lines),
+            Topic::ServerLog => self.inspector.server_log().await.map(lines),
             Topic::Resources => self.inspector.resources().await,
             Topic::Endpoints => Ok(self.endpoints()),
             Topic::AddressRules => {
@@ -88,6 +88,6 @@ impl Diagnostics for AgentDiagnostics {
         if self.notifiers.is_empty() {
             return Err(ActError::Conflict("this member has no target: add `notifications` to its configuration".to_owned()));
         }
-        Ok(json!(join_all(self.notifiers.iter().map(|notifier| notifier.test(actor))).await))
+        Ok(json!(join_all(self.notifiers.iter().map(|notifier| notifier.send_test(actor))).await))
     }
 }

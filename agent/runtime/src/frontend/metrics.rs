@@ -1,4 +1,4 @@
-//! The agent's Prometheus metrics, recorded at their source.
+//! Records the agent's events in its Prometheus metrics as they happen.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -14,18 +14,18 @@ use regent_core::{ClusterState, Epoch, MemberId};
 pub(crate) struct Metrics {
     pub(crate) exported: Arc<ApiMetrics>,
     me: MemberId,
-    /// `None` before the first state.
+    /// `None` until the first cluster state has been seen.
     cursor: Mutex<Option<HistoryCursor>>,
 }
 
 /// How far the cluster history has been counted.
 struct HistoryCursor {
     /// The newest epoch whose promotion succeeded or failed.
-    newest: Epoch,
-    /// The switchover that was under way in the last state.
-    request: Option<Switchover>,
-    /// The last failover that was counted.
-    last: Option<Epoch>,
+    newest_epoch: Epoch,
+    /// The switchover that was under way in the previous cluster state.
+    switchover: Option<Switchover>,
+    /// The epoch of the last promotion that was counted.
+    last_counted: Option<Epoch>,
 }
 
 impl Metrics {
@@ -33,7 +33,7 @@ impl Metrics {
         Self { exported, me, cursor: Mutex::new(None) }
     }
 
-    pub(crate) fn probed(&self, name: &str, ms: f64, fault: Option<&str>) {
+    pub(crate) fn record_probe(&self, name: &str, ms: f64, fault: Option<&str>) {
         match fault {
             None => self.exported.probes.succeeded(name, millis(ms)),
             Some(reason) => self.exported.probes.failed(name, reason),
@@ -41,23 +41,23 @@ impl Metrics {
     }
 
     /// Records the leader's reply to a lease renewal or a plain report.
-    pub(crate) fn renewed(&self, reply: &RenewReply, elapsed: Duration) {
+    pub(crate) fn record_renewal(&self, reply: &RenewReply, elapsed: Duration) {
         match reply {
             RenewReply::Granted { .. } => self.exported.lease.renewed(elapsed),
-            RenewReply::Denied { .. } => self.renew_failed("denied"),
+            RenewReply::Denied { .. } => self.record_renewal_failure("denied"),
             RenewReply::Noted { .. } => {}
         }
     }
 
-    pub(crate) fn renew_failed(&self, reason: &str) {
+    pub(crate) fn record_renewal_failure(&self, reason: &str) {
         self.exported.lease.renew_failed(reason);
     }
 
-    pub(crate) fn fenced(&self, method: &str, ok: bool) {
+    pub(crate) fn record_fence(&self, method: &str, ok: bool) {
         self.exported.lease.fenced(method, ok);
     }
 
-    pub(crate) fn rejoined(&self, method: &str, ok: bool, elapsed: Duration) {
+    pub(crate) fn record_rejoin(&self, method: &str, ok: bool, elapsed: Duration) {
         self.exported.rejoin.ended(method, ok, elapsed);
     }
 
@@ -65,43 +65,43 @@ impl Metrics {
     /// the agent started.
     pub(crate) fn count_history(&self, state: &ClusterState) {
         let mut cursor = self.cursor.lock().unwrap_or_else(PoisonError::into_inner);
-        let newest = cursor.as_ref().map(|cursor| cursor.newest);
-        let (request, last) = cursor.take().map_or((None, None), |cursor| (cursor.request, cursor.last));
-        let Some(newest) = newest else {
-            let newest = state.history.back().map_or(Epoch(0), |entry| entry.epoch);
-            *cursor = Some(HistoryCursor { newest, request: state.switchover.clone(), last });
+        let newest_epoch = cursor.as_ref().map(|cursor| cursor.newest_epoch);
+        let (request, last_counted) = cursor.take().map_or((None, None), |cursor| (cursor.switchover, cursor.last_counted));
+        let Some(newest_epoch) = newest_epoch else {
+            let newest_epoch = state.history.back().map_or(Epoch(0), |entry| entry.epoch);
+            *cursor = Some(HistoryCursor { newest_epoch, switchover: state.switchover.clone(), last_counted });
             return;
         };
         let aborted = request.as_ref().filter(|request| request.epoch == state.epoch && state.switchover.is_none());
         if let Some(request) = aborted.filter(|request| state.is_primary_in(self.me, request.epoch)) {
             self.exported.failover.ended(reason_for(request), false);
         }
-        let mut next = HistoryCursor { newest, request: state.switchover.clone(), last };
+        let mut next = HistoryCursor { newest_epoch, switchover: state.switchover.clone(), last_counted };
         let ended = |entry: &&HistoryEntry| matches!(entry.outcome, Outcome::Served | Outcome::Failed);
-        for entry in state.history.iter().filter(ended).filter(|entry| entry.epoch > newest) {
-            next.newest = entry.epoch;
+        for entry in state.history.iter().filter(ended).filter(|entry| entry.epoch > newest_epoch) {
+            next.newest_epoch = entry.epoch;
             if entry.member == self.me && entry.reason != PromotionReason::Bootstrap {
-                self.count(state, entry, request.as_ref().filter(|request| request.epoch.next() == entry.epoch));
-                next.last = Some(entry.epoch);
+                self.count_promotion(state, entry, request.as_ref().filter(|request| request.epoch.next() == entry.epoch));
+                next.last_counted = Some(entry.epoch);
             }
         }
-        // The former primary may have reported its final position since, which changes the loss.
-        let last = state.last_promotion().filter(|entry| entry.lost > 0 && next.last == Some(entry.epoch));
-        if let (Some(entry), Some(engine)) = (last, state.engine()) {
-            self.exported.failover.set_lost(engine, entry.lost);
+        // Refresh the data loss: the former primary may have reported its final position after the failover.
+        let last_counted = state.last_promotion().filter(|entry| entry.lost > 0 && next.last_counted == Some(entry.epoch));
+        if let (Some(entry), Some(engine)) = (last_counted, state.engine()) {
+            self.exported.failover.set_data_loss(engine, entry.lost);
         }
         *cursor = Some(next);
     }
 
-    fn count(&self, state: &ClusterState, entry: &HistoryEntry, request: Option<&Switchover>) {
+    fn count_promotion(&self, state: &ClusterState, entry: &HistoryEntry, request: Option<&Switchover>) {
         let failover = &self.exported.failover;
-        // The publish phase ends later, and is recorded then.
+        // Skip the publish phase (the Kubernetes Service update), which is recorded when it ends.
         for phase in Phase::ALL.into_iter().filter(|phase| *phase != Phase::Publish) {
             if let Some(ms) = entry.phases_ms.get(phase.as_str()) {
                 failover.phase(phase, millis(*ms));
             }
         }
-        // The time of a failed promotion is part of the next entry.
+        // Record no outage for a failed promotion: the next history entry includes its duration.
         if entry.outcome == Outcome::Served {
             failover.outage(millis(entry.until_writable_ms()));
         }
@@ -117,16 +117,16 @@ impl Metrics {
         if let Some(engine) = state.engine().filter(|_| entry.reason != PromotionReason::Switchover) {
             let timestamp_seconds = Duration::from_millis(entry.at_ms).as_secs_f64();
             let duration = millis(entry.until_writable_ms());
-            failover.set_last(engine, LastFailover { timestamp_seconds, duration, lost: entry.lost });
+            failover.set_last_failover(engine, LastFailover { timestamp_seconds, duration, lost: entry.lost });
         }
     }
 
-    pub(crate) fn published(&self, elapsed: Duration) {
+    pub(crate) fn record_service_update(&self, elapsed: Duration) {
         self.exported.failover.phase(Phase::Publish, elapsed);
     }
 
-    /// `leader` is as in the status: `None` while this agent is cut off from the quorum.
-    pub(crate) fn raft(&self, view: &RaftView, leader: Option<MemberId>) {
+    /// `leader` is `None` while this agent is cut off from the quorum.
+    pub(crate) fn observe_raft(&self, view: &RaftView, leader: Option<MemberId>) {
         self.exported.raft.observe(&RaftState {
             is_leader: view.state == "leader",
             leader: leader.map(|leader| leader.0),

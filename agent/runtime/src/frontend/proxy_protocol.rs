@@ -21,7 +21,7 @@ use crate::tick;
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Keeps the router's list of these servers current.
+/// Spawns the task that tells the router which servers accept the PROXY protocol.
 pub(crate) fn start(
     config: &Config,
     engine: &Arc<dyn DatabaseEngine>,
@@ -35,7 +35,7 @@ pub(crate) fn start(
     tokio::spawn(async move {
         let mut known = BTreeSet::new();
         loop {
-            let servers = servers(&state.borrow());
+            let servers = server_addresses(&state.borrow());
             let accepting = probe_all(engine.as_ref(), servers, &known).await;
             if accepting != known {
                 tracing::info!(servers = ?accepting, "Sending client addresses to these servers by the PROXY protocol");
@@ -47,7 +47,7 @@ pub(crate) fn start(
     });
 }
 
-fn servers(state: &ClusterState) -> Vec<(MemberId, String)> {
+fn server_addresses(state: &ClusterState) -> Vec<(MemberId, String)> {
     state.databases().map(|(member, info)| (member, info.database_address.clone())).collect()
 }
 
@@ -57,7 +57,7 @@ async fn probe_all(engine: &dyn DatabaseEngine, servers: Vec<(MemberId, String)>
     for (member, address) in servers {
         let Ok((host, port)) = split_address(&address) else { continue };
         // An unreachable server keeps its previous result.
-        let result = proxy.takes_origins(member, (&host, port), PROBE_TIMEOUT).await;
+        let result = proxy.accepts_proxy_protocol(member, (&host, port), PROBE_TIMEOUT).await;
         if result.unwrap_or_else(|_| known.contains(&address)) {
             accepting.insert(address);
         }

@@ -23,17 +23,19 @@ use crate::shared::Shared;
 const TICK: Duration = Duration::from_secs(1);
 /// If all agents die at once, the SLA report overstates the outage by up to this many ticks.
 const CHECKPOINT_TICKS: u64 = 5;
-const DROPPED_TICKS: u64 = 60;
-const CHECKPOINT: &str = "checkpoint.json";
-/// A power loss can empty the checkpoint, which is not synced. This older copy is synced.
+const DROP_REPORT_TICKS: u64 = 60;
+const CHECKPOINT_FILE: &str = "checkpoint.json";
+/// A less frequent, fsynced copy of the checkpoint. The main file is not fsynced, so a power loss can empty it.
 const SYNCED_CHECKPOINT: &str = "checkpoint.synced.json";
-const SYNCED_TICKS: u64 = 12 * CHECKPOINT_TICKS;
+const FSYNC_TICKS: u64 = 12 * CHECKPOINT_TICKS;
 
 /// The state from which a restarted agent resumes.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Checkpoint {
+    /// Remembers what was already recorded, so that a restart repeats no event.
     watch: Watch,
+    /// The writable time span that was still ongoing.
     open: Option<Span>,
 }
 
@@ -41,11 +43,11 @@ pub(super) struct Recorder {
     journal: Arc<Journal>,
     config: Arc<Config>,
     shared: Arc<Shared>,
-    backups: Option<BackupPlan>,
+    backup_plan: Option<BackupPlan>,
     schedule: Option<Schedule>,
     checkpoint: Checkpoint,
-    /// The archived and the newest `seq` when the outbox was written.
-    offered: (u64, u64),
+    /// The last archived and the newest sequence number when entries were last passed to the archiver.
+    outbox_range: (u64, u64),
     is_failing: bool,
 }
 
@@ -56,10 +58,10 @@ impl Recorder {
             journal: Arc::clone(journal),
             config: Arc::clone(config),
             shared: Arc::clone(shared),
-            backups: config.backup_plan(),
+            backup_plan: config.backup_plan(),
             schedule: config.backup_plan().and_then(|backup| Schedule::parse(backup.at.as_deref(), &config.cluster).ok()),
-            checkpoint: read(CHECKPOINT).or_else(|| read(SYNCED_CHECKPOINT)).unwrap_or_default(),
-            offered: (0, 0),
+            checkpoint: read(CHECKPOINT_FILE).or_else(|| read(SYNCED_CHECKPOINT)).unwrap_or_default(),
+            outbox_range: (0, 0),
             is_failing: false,
         }
     }
@@ -70,7 +72,7 @@ impl Recorder {
         for tick in 1_u64.. {
             let until = Instant::now() + TICK;
             while let Some(event) = until.checked_duration_since(Instant::now()).and_then(|left| queue.recv_timeout(left).ok()) {
-                // Spans end during a failover. They wait for the tick, and leave the disk to the promotion.
+                // Flush only API requests at once. Writable spans end during a failover, when the promotion needs the disk.
                 let is_request = matches!(event.1, Event::Request(_));
                 self.append([event]);
                 if is_request {
@@ -85,12 +87,12 @@ impl Recorder {
     }
 
     fn tick(&mut self, tick: u64) -> io::Result<()> {
-        let mut events = self.observe();
-        if self.backups.is_some() && tick.is_multiple_of(CHECKPOINT_TICKS) {
-            events.extend(self.checkpoint.watch.disposals(disposals::read(&self.shared.exchange)));
+        let mut events = self.observe_cluster();
+        if self.backup_plan.is_some() && tick.is_multiple_of(CHECKPOINT_TICKS) {
+            events.extend(self.checkpoint.watch.disposals(disposals::read(&self.shared.exchange_dir)));
         }
-        if tick.is_multiple_of(DROPPED_TICKS) {
-            let count = self.journal.dropped.swap(0, Ordering::Relaxed) + lock(&self.journal.store).take_dropped();
+        if tick.is_multiple_of(DROP_REPORT_TICKS) {
+            let count = self.journal.dropped_events.swap(0, Ordering::Relaxed) + lock(&self.journal.store).take_dropped();
             events.extend((count > 0).then(|| (clock::wall_ms(), Event::Dropped { count })));
         }
         let is_due = !events.is_empty() || tick.is_multiple_of(CHECKPOINT_TICKS) || self.is_failing;
@@ -101,8 +103,8 @@ impl Recorder {
         }
         self.checkpoint.open = self.journal.open_span();
         let checkpoint = serde_json::to_vec(&self.checkpoint)?;
-        write_shared(&self.journal.directory.join(CHECKPOINT), &checkpoint)?;
-        if tick.is_multiple_of(SYNCED_TICKS) {
+        write_shared(&self.journal.directory.join(CHECKPOINT_FILE), &checkpoint)?;
+        if tick.is_multiple_of(FSYNC_TICKS) {
             write_private(&self.journal.directory.join(SYNCED_CHECKPOINT), &checkpoint)?;
         }
         self.update_outbox()
@@ -112,12 +114,12 @@ impl Recorder {
         for (at_ms, event) in events {
             let mut store = lock(&self.journal.store);
             store.append(clock::wall_ms(), at_ms, event);
-            self.journal.newest.send_replace(store.last_seq());
+            self.journal.newest_seq.send_replace(store.last_seq());
         }
     }
 
-    fn observe(&mut self) -> Vec<(u64, Event)> {
-        let (shared, now_ms, backup) = (&self.shared, clock::wall_ms(), self.backups.as_ref());
+    fn observe_cluster(&mut self) -> Vec<(u64, Event)> {
+        let (shared, now_ms, backup) = (&self.shared, clock::wall_ms(), self.backup_plan.as_ref());
         if self.checkpoint.watch.needs_leader_view() {
             shared.scraped_ms.store(now_ms, Ordering::Relaxed);
         }
@@ -131,24 +133,25 @@ impl Recorder {
             member: &snapshot.0,
             cluster: &snapshot.1,
             history: &state.history.iter().collect::<Vec<_>>(),
-            cut_off: shared.cut_off.load(Ordering::Relaxed),
+            cut_off: shared.quorum_lost.load(Ordering::Relaxed),
             writable,
-            backups: backup.and_then(|_| backup_status::read(&shared.exchange)).as_ref(),
+            backups: backup.and_then(|_| backup_status::read(&shared.exchange_dir)).as_ref(),
             archive_interval_ms: backup.map_or(0, |backup| backup.interval_s * 1000),
-            restore: restore::status(&shared.agent_dir, &shared.exchange).as_ref(),
+            restore: restore::status(&shared.agent_dir, &shared.exchange_dir).as_ref(),
             next_backup_ms: &|after_ms| schedule?.next(clock::from_unix_ms(after_ms)?)?.as_millisecond().try_into().ok(),
         })
     }
 
+    /// Passes entries that are not archived yet to the archiver, through the directory shared with it.
     fn update_outbox(&mut self) -> io::Result<()> {
-        if self.backups.is_none() || self.config.witness {
+        if self.backup_plan.is_none() || self.config.witness {
             return Ok(());
         }
-        let (archived, newest) = (journal_outbox::archived(&self.shared.exchange), *self.journal.newest.borrow());
-        if archived < newest && self.offered != (archived, newest) {
+        let (archived, newest) = (journal_outbox::archived(&self.shared.exchange_dir), *self.journal.newest_seq.borrow());
+        if archived < newest && self.outbox_range != (archived, newest) {
             let page = lock(&self.journal.store).read(archived)?;
-            journal_outbox::offer(&self.shared.exchange, &page.entries)?;
-            self.offered = (archived, newest);
+            journal_outbox::offer(&self.shared.exchange_dir, &page.entries)?;
+            self.outbox_range = (archived, newest);
         }
         Ok(())
     }

@@ -10,13 +10,13 @@ use regent_kube::PodEvent;
 pub(crate) struct ClusterEvents {
     me: MemberId,
     /// The epoch of the newest promotion whose outcome was reported. `None` before the first state.
-    reported: Option<Epoch>,
-    mode: Option<SyncMode>,
+    reported_epoch: Option<Epoch>,
+    last_sync_mode: Option<SyncMode>,
 }
 
 impl ClusterEvents {
     pub(crate) fn new(me: MemberId) -> Self {
-        Self { me, reported: None, mode: None }
+        Self { me, reported_epoch: None, last_sync_mode: None }
     }
 
     /// The Events for what is new in `state`. The first state is only the baseline, and yields none.
@@ -27,13 +27,13 @@ impl ClusterEvents {
         let mut events = Vec::new();
         let ended = |entry: &&HistoryEntry| matches!(entry.outcome, Outcome::Served | Outcome::Failed);
         let newest = state.history.iter().filter(ended).map(|entry| entry.epoch).max().unwrap_or_default();
-        if let Some(reported) = self.reported {
+        if let Some(reported) = self.reported_epoch {
             let entries = state.history.iter().filter(ended).filter(|entry| entry.epoch > reported && entry.member == self.me);
             events.extend(entries.map(|entry| promotion_event(state, entry)));
         }
-        self.reported = Some(newest.max(self.reported.unwrap_or_default()));
-        let before = self.mode.replace(state.sync.mode);
-        if before.is_some() && before != self.mode && is_primary(state, self.me) {
+        self.reported_epoch = Some(newest.max(self.reported_epoch.unwrap_or_default()));
+        let before = self.last_sync_mode.replace(state.sync.mode);
+        if before.is_some() && before != self.last_sync_mode && is_primary(state, self.me) {
             events.extend(sync_mode_event(before, state));
         }
         events
@@ -87,7 +87,7 @@ fn promotion_event(state: &ClusterState, entry: &HistoryEntry) -> PodEvent {
         | PromotionReason::Silent
         | PromotionReason::NotServing
         | PromotionReason::Forced => {
-            let cause = describe(entry.reason);
+            let cause = describe_reason(entry.reason);
             PodEvent::warning(
                 "FailedOver",
                 "Appoint",
@@ -97,7 +97,7 @@ fn promotion_event(state: &ClusterState, entry: &HistoryEntry) -> PodEvent {
     }
 }
 
-fn describe(reason: PromotionReason) -> &'static str {
+fn describe_reason(reason: PromotionReason) -> &'static str {
     match reason {
         PromotionReason::Crash => "The server exited",
         PromotionReason::Unhealthy => "The server's health checks failed",

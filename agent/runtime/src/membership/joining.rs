@@ -1,14 +1,14 @@
 //! Obtains the member's id, and checks that the member still belongs to the cluster.
 //!
 //! ```text
-//!   directory already admitted ─────────────────────────────────► its id, immediately
+//!   Raft directory already admitted ────────────────────────────► its id, immediately
 //!   empty, in the initial `members` ── ask ─┬─ bound to us ─────► its id
 //!                                           ├─ no cluster ──────► its id, with no vote until admission or bootstrap
 //!                                           └─ bound elsewhere ─► join, or refuse to start
 //!   empty, `join` ── ask until admitted ────────────────────────► a new id
 //! ```
 //!
-//! An emptied directory never votes under its old id, because the cluster has bound that id to the lost directory.
+//! A member whose Raft directory was emptied never votes under its old ID, which stays bound to the lost directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -36,7 +36,7 @@ use crate::frontend::backend;
 use crate::shared::Shared;
 use crate::tick;
 
-/// For one round of join requests.
+/// The timeout for one round of join requests to the peers.
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between rounds until the member is admitted.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -44,7 +44,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How often a joining member logs what it waits for.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// A restarted bootstrap member loads the voters from its Raft log within this.
+/// How long a restarted bootstrap member may take to load the voters from its Raft log.
 const LOG_LOAD_WAIT: Duration = Duration::from_secs(5);
 /// Time for a removed member's server to shut down cleanly. Then the process exits, which ends its lease.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -70,7 +70,7 @@ pub(crate) struct JoinRound {
     refused_by: Vec<String>,
     /// The refusal is because this ID was removed.
     pub(crate) removed: bool,
-    /// Peers that belong to no cluster.
+    /// Peers that replied that they belong to no cluster.
     unclustered: BTreeSet<MemberId>,
     /// Temporary refusals and unreachable peers.
     blockers: Vec<String>,
@@ -81,7 +81,11 @@ pub(crate) fn raft_dir(config: &Config) -> PathBuf {
 }
 
 /// Determines this member's identity. A joining member waits here for admission, and its API reports that.
-pub(crate) async fn resolve(config: &Arc<Config>, metrics: &Arc<Metrics>, logs: &LogControl) -> anyhow::Result<Membership> {
+pub(crate) async fn resolve_identity(
+    config: &Arc<Config>,
+    metrics: &Arc<Metrics>,
+    logs: &LogControl,
+) -> anyhow::Result<Membership> {
     let (dir, agent_dir) = (raft_dir(config), config.directory.clone());
     let stored = tokio::task::spawn_blocking(move || {
         let stored = DirStatus::of(&dir)?;
@@ -176,7 +180,7 @@ impl JoinClient<'_> {
         }))
     }
 
-    /// Whether a known leader confirms the membership. If not, a full round finds the reason.
+    /// Whether a known leader confirms the membership. If not, the caller queries all peers for the reason.
     async fn is_confirmed(&self, shared: &Shared) -> bool {
         let leader = shared.consensus().leadership().borrow().leader;
         let Some(leader) = leader else { return false };
@@ -211,7 +215,7 @@ impl JoinRound {
     fn add_reply(&mut self, own_id: Option<MemberId>, peer: Option<MemberId>, reply: Result<PeerReply, String>) {
         let name = peer.map_or_else(|| "somebody".to_owned(), |peer| peer.to_string());
         match reply {
-            // A DNS name for all agents also resolves to this one.
+            // Ignore this agent's own reply: a DNS name for all agents also resolves to it.
             _ if peer.is_some() && peer == own_id => {}
             Ok(PeerReply::Join(JoinReply::Taken { id, peers, .. })) => self.admitted = Some((id, peers)),
             Ok(PeerReply::Join(JoinReply::NoCluster)) => {
@@ -229,7 +233,8 @@ impl JoinRound {
         }
     }
 
-    /// After an offline restore, a member of the previous cluster would advise removing the member that has the restored data.
+    /// A hint that the refusing peers missed the `--follow` step of an offline restore. Their own advice would remove the member
+    /// that has the restored data.
     fn missed_follow_hint(&self, config: &Config) -> Option<String> {
         let reason = self.refusal.as_ref().filter(|_| self.admitted.is_none() && !self.refused_by.is_empty())?;
         with_suffix(&config.directory, ".before").exists().then(|| {
@@ -249,7 +254,7 @@ impl JoinRound {
 /// Spawns the task that bootstraps the cluster if this member must, and obtains admission. Whenever no leader confirms the
 /// membership, it asks the peers whether this member was moved or removed. With `rejoins`, a removed member joins as a new one at
 /// its next start.
-pub(crate) fn maintain(config: &Arc<Config>, membership: &Membership, shared: &Arc<Shared>, rejoins: bool) {
+pub(crate) fn maintain_membership(config: &Arc<Config>, membership: &Membership, shared: &Arc<Shared>, rejoins: bool) {
     let (config, shared) = (Arc::clone(config), Arc::clone(shared));
     let (tls, directory_id) = (membership.tls.clone(), membership.directory_id);
     tokio::spawn(async move {

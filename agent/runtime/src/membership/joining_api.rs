@@ -21,20 +21,20 @@ pub(crate) struct JoiningBackend {
 }
 
 struct JoinAttempt {
-    at: Clocks,
+    attempted_at: Clocks,
     /// Why the member was not admitted.
     reason: String,
 }
 
 impl JoiningBackend {
     pub(crate) fn new(config: &Arc<Config>, logs: &LogControl) -> Self {
-        let attempt = RwLock::new(JoinAttempt { at: clock::now(), reason: String::new() });
+        let attempt = RwLock::new(JoinAttempt { attempted_at: clock::now(), reason: String::new() });
         Self { config: Arc::clone(config), logs: Arc::clone(logs), attempt }
     }
 
     pub(crate) fn record_attempt(&self, reason: &str) {
         *self.attempt.write().unwrap_or_else(PoisonError::into_inner) =
-            JoinAttempt { at: clock::now(), reason: reason.to_owned() };
+            JoinAttempt { attempted_at: clock::now(), reason: reason.to_owned() };
     }
 
     fn status(&self) -> String {
@@ -75,10 +75,10 @@ impl Backend for JoiningBackend {
 
     fn alive(&self) -> bool {
         let attempt = self.attempt.read().unwrap_or_else(PoisonError::into_inner);
-        clock::now().at_most_since(attempt.at) < LIVENESS_TIMEOUT
+        clock::now().at_most_since(attempt.attempted_at) < LIVENESS_TIMEOUT
     }
 
-    async fn act(&self, _action: Action) -> Result<Value, ActError> {
+    async fn run_action(&self, _action: Action) -> Result<Value, ActError> {
         Err(ActError::Unavailable(format!("{} {}: ask another member", self.config.member.name, self.status())))
     }
 

@@ -30,43 +30,48 @@ use super::members;
 use crate::shared::Shared;
 
 /// A marker next to the Raft directory that holds the removed member ID.
-const MARKER: &str = "removed";
-/// For asking the API server whether the pod was scaled away. After a timeout, the pod is assumed to return.
+const REMOVED_MARKER: &str = "removed";
+/// The timeout for asking Kubernetes whether the pod was scaled away. If it expires, the pod is assumed to return.
 const KUBE_TIMEOUT: Duration = Duration::from_secs(5);
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Time for each node's Service proxy to apply a new primary. Before that they batch changes for a second or more, which
-/// `hand_over_delay_ms` reflects.
+/// Time for each node's kube-proxy to route to a new primary. `hand_over_delay_ms` covers its earlier batching delay of a second
+/// or more.
 const PROXY_SYNC_TIME: Duration = Duration::from_millis(400);
 /// How long to wait for a new primary after the local server has stopped.
 const SUCCESSOR_WAIT: Duration = Duration::from_secs(3);
-/// The longest that the departure alone delays the agent's exit.
+/// The longest that leaving the cluster may delay the exit of an agent that has otherwise shut down.
 const MAX_EXIT_DELAY: Duration = Duration::from_secs(60);
 
 /// What a member does when its pod terminates.
 pub(crate) struct Departure {
     shared: Arc<Shared>,
     config: Arc<Config>,
-    tenure: ScaleDownCheck,
+    scale_down_check: ScaleDownCheck,
     tls: Tls,
     directory_id: u64,
-    /// The pod is terminating.
-    started: AtomicBool,
-    /// Since when only the departure delays the exit. The preceding switchover may take longer than [`MAX_EXIT_DELAY`].
+    is_terminating: AtomicBool,
+    /// When the agent was first ready to exit. The timeout starts here, because a switchover may take longer than
+    /// [`MAX_EXIT_DELAY`].
     waiting_since: OnceLock<Instant>,
     done: OnceCell<()>,
 }
 
 impl Departure {
-    pub(crate) fn new(shared: &Arc<Shared>, config: &Arc<Config>, membership: &Membership, tenure: ScaleDownCheck) -> Arc<Self> {
+    pub(crate) fn new(
+        shared: &Arc<Shared>,
+        config: &Arc<Config>,
+        membership: &Membership,
+        scale_down_check: ScaleDownCheck,
+    ) -> Arc<Self> {
         Arc::new(Self {
             shared: Arc::clone(shared),
             config: Arc::clone(config),
-            tenure,
+            scale_down_check,
             tls: membership.tls.clone(),
             directory_id: membership.directory_id,
-            started: AtomicBool::new(false),
+            is_terminating: AtomicBool::new(false),
             waiting_since: OnceLock::new(),
             done: OnceCell::new(),
         })
@@ -74,11 +79,11 @@ impl Departure {
 
     /// Called when the pod terminates. If it will not return, the member leaves the cluster in parallel with the shutdown.
     pub(crate) fn begin(self: &Arc<Self>) {
-        self.started.store(true, Ordering::Relaxed);
+        self.is_terminating.store(true, Ordering::Relaxed);
         let departure = Arc::clone(self);
         tokio::spawn(async move {
             let done = departure.done.get_or_init(|| async {
-                tokio::join!(departure.leave(), departure.linger());
+                tokio::join!(departure.leave_if_scaled_down(), departure.wait_for_rerouting());
             });
             done.await;
         });
@@ -87,7 +92,7 @@ impl Departure {
     /// Whether the agent may exit: the departure has not started, has completed or has timed out. The first call starts the
     /// timeout.
     pub(crate) fn may_exit(&self) -> bool {
-        let started = self.started.load(Ordering::Relaxed);
+        let started = self.is_terminating.load(Ordering::Relaxed);
         !started || self.done.initialized() || self.waiting_since.get_or_init(Instant::now).elapsed() > MAX_EXIT_DELAY
     }
 
@@ -100,7 +105,7 @@ impl Departure {
 
     /// Keeps a former primary's pod network up until clients are routed to the new primary. Otherwise their connection attempts
     /// are dropped, and retried only after a second. Tearing down the network also takes CPU from the promotion.
-    async fn linger(&self) {
+    async fn wait_for_rerouting(&self) {
         let (me, mut state) = (self.shared.me, self.shared.consensus().state());
         let before = Arc::clone(&state.borrow_and_update().state);
         let was_primary = before.primary.as_ref().is_some_and(|primary| primary.member == me);
@@ -123,8 +128,8 @@ impl Departure {
     }
 
     /// Retries until the member is removed, or the pod's grace period ends the process.
-    async fn leave(&self) {
-        if !timeout(KUBE_TIMEOUT, self.tenure.is_scaled_away()).await.unwrap_or(false) {
+    async fn leave_if_scaled_down(&self) {
+        if !timeout(KUBE_TIMEOUT, self.scale_down_check.is_scaled_away()).await.unwrap_or(false) {
             return;
         }
         tracing::info!("The StatefulSet was scaled down and this pod will not be recreated; leaving the cluster");
@@ -132,7 +137,7 @@ impl Departure {
             JoinClient { config: &self.config, tls: self.tls.clone(), id: Some(self.shared.me), directory_id: self.directory_id };
         let mut logged = String::new();
         loop {
-            let blocker = self.retire().await.err().unwrap_or_default();
+            let blocker = self.request_removal().await.err().unwrap_or_default();
             if client.query_peers(&peer_addresses(&self.shared)).await.removed {
                 tracing::info!("This member has left the cluster");
                 mark_removed(&self.config.directory, self.shared.me);
@@ -147,12 +152,12 @@ impl Departure {
     }
 
     /// Asks the leader to remove this member. It is forced, because scaling down has already chosen the lower fault tolerance.
-    async fn retire(&self) -> Result<(), String> {
+    async fn request_removal(&self) -> Result<(), String> {
         let consensus = self.shared.consensus();
         let leader = consensus.leadership().borrow().leader.ok_or("there is no leader")?;
         let me = self.shared.me;
         let reply = if leader == me {
-            members::retire(&self.shared, me, true, false).await
+            members::mark_for_removal(&self.shared, me, true, false).await
         } else {
             let request = PeerRequest::Retire { member: me, force: true, dry_run: false };
             consensus.call(leader, request, RPC_TIMEOUT).await.map_err(|error| error.to_string())?
@@ -167,13 +172,13 @@ impl Departure {
 
 /// Records that `id` was removed. If that fails, the next start learns it from the peers again.
 pub(crate) fn mark_removed(directory: &Path, id: MemberId) {
-    if let Err(error) = fs::write(directory.join(MARKER), id.0.to_string()) {
+    if let Err(error) = fs::write(directory.join(REMOVED_MARKER), id.0.to_string()) {
         tracing::warn!(%error, "Cannot record that this member was removed");
     }
 }
 
 fn removed_id(directory: &Path) -> anyhow::Result<Option<MemberId>> {
-    let path = directory.join(MARKER);
+    let path = directory.join(REMOVED_MARKER);
     match fs::read_to_string(&path) {
         Ok(text) => Ok(text.trim().parse().ok().map(MemberId)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -191,12 +196,12 @@ pub(crate) fn reset_if_removed(directory: &Path, raft: &Path, id: Option<MemberI
     Ok(true)
 }
 
-/// Passes the removed member's record to the new member, because it describes the same data and epochs.
+/// Moves the removed member's on-disk state record to its new member ID, because the data and epochs are the same.
 pub(crate) fn inherit_record(directory: &Path, records: &RecordFile) -> anyhow::Result<()> {
     let Some(removed) = removed_id(directory)? else { return Ok(()) };
     records.inherit(removed.0).map_err(|message| anyhow!(message))?;
-    fs::remove_file(directory.join(MARKER))
-        .with_context(|| format!("cannot remove the marker file {MARKER} in {}", directory.display()))
+    fs::remove_file(directory.join(REMOVED_MARKER))
+        .with_context(|| format!("cannot remove the marker file {REMOVED_MARKER} in {}", directory.display()))
 }
 
 #[cfg(test)]

@@ -16,9 +16,9 @@ use tokio::time::{sleep, timeout};
 use crate::shared::Shared;
 use crate::tick;
 
-/// After this, the outcome of a proposal or Raft membership change is unknown.
+/// The timeout of a proposal or Raft membership change. If it expires, the outcome is unknown.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
-/// For the leader to handle a join request.
+/// How long the leader may take to handle a join request.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The poll interval while a change is blocked.
 const BLOCKED_POLL: Duration = Duration::from_millis(300);
@@ -26,7 +26,7 @@ const BLOCKED_POLL: Duration = Duration::from_millis(300);
 const IDLE_POLL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A Raft log that lacks at most this many entries counts as caught up, because they are in flight.
-const MAX_LAG: u64 = 16;
+const MAX_LAG_ENTRIES: u64 = 16;
 
 /// Handles a join request. Any member can refuse it permanently, and the leader decides all other cases.
 pub(crate) async fn handle_join(shared: &Arc<Shared>, from: MemberId, join: Join) -> JoinReply {
@@ -51,7 +51,7 @@ pub(crate) async fn handle_join(shared: &Arc<Shared>, from: MemberId, join: Join
     }
 }
 
-/// Used IDs and their bindings to Raft directories never change, so any member can give these refusals.
+/// Refuses a removed ID, or one bound to another Raft directory. Neither ever changes, so any member can decide this.
 fn permanent_refusal(state: &ClusterState, join: &Join) -> Option<JoinReply> {
     let id = join.id?;
     if state.is_removed(id) || state.is_declared_lost(id) {
@@ -119,15 +119,15 @@ async fn admit(shared: &Shared, state: &ClusterState, join: Join) -> JoinReply {
     JoinReply::Taken { id, cluster_id: created.cluster_id.clone(), peers }
 }
 
-/// The StatefulSet of the database members, given a pod's own. A witness's set has the suffix `-witness`.
-pub(crate) fn database_set(own: &str, witness: bool) -> &str {
+/// The database members' StatefulSet, derived from a pod's StatefulSet. That of a witness has the suffix `-witness`.
+pub(crate) fn database_stateful_set(own: &str, witness: bool) -> &str {
     own.strip_suffix("-witness").filter(|_| witness).unwrap_or(own)
 }
 
 /// Refuses a pod of another StatefulSet. Nothing would remove its member when that set is deleted, which could lose the quorum.
 fn foreign_set_error(set: &str, name: &str, witness: bool) -> Option<String> {
     let pod_set = name.rsplit_once('-').map_or(name, |(pod_set, _)| pod_set);
-    (database_set(pod_set, witness) != set).then(|| {
+    (database_stateful_set(pod_set, witness) != set).then(|| {
         format!(
             "this cluster belongs to StatefulSet {set}: give {pod_set} another cluster name in the pod label regent.dev/cluster"
         )
@@ -137,10 +137,10 @@ fn foreign_set_error(set: &str, name: &str, witness: bool) -> Option<String> {
 /// Refuses a joining member whose name or address belongs to a connected member.
 fn name_conflict(shared: &Shared, state: &ClusterState, join: &Join) -> Option<String> {
     let elected = shared.consensus().leadership().borrow().since;
-    if elected.elapsed() < state.settings.suspect_after() * 2 {
+    if elected.elapsed() < state.settings.suspicion_timeout() * 2 {
         return Some("the Raft leader was just elected and does not know yet which members are reachable".to_owned());
     }
-    let connected = connected(shared, state);
+    let connected = connected_members(shared, state);
     let other = state.members.iter().find(|(id, info)| connected.contains(id) && info.is_same_node(&join.info));
     other.map(|(id, info)| {
         format!("{id} ({}) has this name or address and is connected: stop it, or choose another name", info.name)
@@ -148,8 +148,8 @@ fn name_conflict(shared: &Shared, state: &ClusterState, join: &Join) -> Option<S
 }
 
 /// The members that have recently responded to this leader, including itself.
-fn connected(shared: &Shared, state: &ClusterState) -> std::collections::BTreeSet<MemberId> {
-    let max_age = state.settings.suspect_after() * 2;
+fn connected_members(shared: &Shared, state: &ClusterState) -> std::collections::BTreeSet<MemberId> {
+    let max_age = state.settings.suspicion_timeout() * 2;
     let fresh = |age: Option<u64>| age.is_some_and(|age| Duration::from_millis(age) < max_age);
     let raft = shared.consensus().metrics();
     let mut connected: std::collections::BTreeSet<MemberId> =
@@ -159,7 +159,7 @@ fn connected(shared: &Shared, state: &ClusterState) -> std::collections::BTreeSe
 }
 
 /// Marks a member for removal, on the leader. `Obstacle(None)` means that it will be removed, or in a dry run that it could be.
-pub(crate) async fn retire(shared: &Shared, member: MemberId, force: bool, dry_run: bool) -> PeerReply {
+pub(crate) async fn mark_for_removal(shared: &Shared, member: MemberId, force: bool, dry_run: bool) -> PeerReply {
     let consensus = shared.consensus();
     let leadership = *consensus.leadership().borrow();
     if !leadership.is_leader {
@@ -184,14 +184,14 @@ pub(crate) fn start(shared: &Arc<Shared>) {
     let shared = Arc::clone(shared);
     tokio::spawn(async move {
         let (mut state, mut leadership) = (shared.consensus().state(), shared.consensus().leadership());
-        let mut missing = InactiveVoters::default();
+        let mut inactive_voters = InactiveVoters::default();
         loop {
             let is_leader = leadership.borrow_and_update().is_leader;
             let current = Arc::clone(&state.borrow_and_update().state);
             if !is_leader {
-                missing = InactiveVoters::default();
+                inactive_voters = InactiveVoters::default();
             }
-            let pause = if is_leader { reconcile(&shared, &current, &mut missing).await } else { Duration::MAX };
+            let pause = if is_leader { reconcile(&shared, &current, &mut inactive_voters).await } else { Duration::MAX };
             tokio::select! {
                 changed = state.changed() => if changed.is_err() { return },
                 changed = leadership.changed() => if changed.is_err() { return },
@@ -202,9 +202,9 @@ pub(crate) fn start(shared: &Arc<Shared>) {
 }
 
 /// Makes at most one change. Returns the time until the next check.
-async fn reconcile(shared: &Shared, state: &ClusterState, missing: &mut InactiveVoters) -> Duration {
+async fn reconcile(shared: &Shared, state: &ClusterState, inactive_voters: &mut InactiveVoters) -> Duration {
     let roster = roster(shared, state);
-    let lost = missing.check(clock::now(), state, &roster);
+    let lost = inactive_voters.check(clock::now(), state, &roster);
     let next = membership::next(state, &roster);
     let (status, pause) = match next {
         Next::Settled => (String::new(), IDLE_POLL),
@@ -212,7 +212,7 @@ async fn reconcile(shared: &Shared, state: &ClusterState, missing: &mut Inactive
         Next::Do(Step::Promote(_)) if roster.voters.len() == 1 && !shared.may_add_voter.load(Ordering::Relaxed) => {
             ("waiting for the primary's supervisor to enforce the lease".to_owned(), BLOCKED_POLL)
         }
-        Next::Do(step) => match perform(shared, state, &step).await {
+        Next::Do(step) => match apply_step(shared, state, &step).await {
             Ok(()) => {
                 tracing::info!(?step, "Changed the membership");
                 (String::new(), Duration::from_millis(1))
@@ -229,7 +229,7 @@ async fn reconcile(shared: &Shared, state: &ClusterState, missing: &mut Inactive
         Some(lost) => format!("{status}; {lost}"),
         None => status,
     };
-    let mut slot = shared.membership.write().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let mut slot = shared.membership_status.write().unwrap_or_else(std::sync::PoisonError::into_inner);
     if *slot != status {
         if !status.is_empty() {
             tracing::info!(why = shared.with_names(&status), "The Raft membership differs from the desired membership");
@@ -242,22 +242,22 @@ async fn reconcile(shared: &Shared, state: &ClusterState, missing: &mut Inactive
 /// Raft's membership as this leader sees it.
 pub(crate) fn roster(shared: &Shared, state: &ClusterState) -> Roster {
     let raft = shared.consensus().metrics();
-    let caught_up = raft.peers.iter().filter(|(_, peer)| peer.matched + MAX_LAG >= raft.last_log).map(|(id, _)| *id);
+    let caught_up = raft.peers.iter().filter(|(_, peer)| peer.matched + MAX_LAG_ENTRIES >= raft.last_log).map(|(id, _)| *id);
     Roster {
         me: shared.me,
         caught_up: caught_up.collect(),
-        connected: connected(shared, state),
+        connected: connected_members(shared, state),
         voters: raft.voters.iter().copied().collect(),
         learners: raft.learners.iter().copied().collect(),
         joint: raft.joint,
     }
 }
 
-async fn perform(shared: &Shared, state: &ClusterState, step: &Step) -> Result<(), String> {
+async fn apply_step(shared: &Shared, state: &ClusterState, step: &Step) -> Result<(), String> {
     let consensus = shared.consensus();
     let text = |error: MembershipError| error.to_string();
     match step {
-        Step::Settle => consensus.finish_joint(CHANGE_TIMEOUT).await.map_err(text),
+        Step::Settle => consensus.finish_joint_consensus(CHANGE_TIMEOUT).await.map_err(text),
         Step::AddLearner(id) => {
             let address = state.members.get(id).map(|info| info.peer_address.clone()).unwrap_or_default();
             consensus.add_learner(*id, &address, CHANGE_TIMEOUT).await.map_err(text)

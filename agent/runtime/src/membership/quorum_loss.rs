@@ -26,9 +26,9 @@ use super::joining::{Membership, raft_dir};
 use crate::event_loop::start::fence_and_exit;
 use crate::shared::Shared;
 
-/// Stored next to the Raft directory.
-const MARKER: &str = "alone.json";
-/// A live member accepts a connection within this.
+/// The file that requests the recovery at the next start. It is stored next to the Raft directory.
+const RECOVERY_MARKER: &str = "alone.json";
+/// A member that accepts no connection within this time counts as unreachable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Lets the API send its reply before the agent exits.
 const EXIT_DELAY: Duration = Duration::from_millis(300);
@@ -50,7 +50,7 @@ impl LostMembers {
         lost.check_unreachable().await.map(|()| lost)
     }
 
-    /// A TCP connection is enough: a member whose certificate is refused is not lost.
+    /// Fails if a member accepts a TCP connection. TLS is not tried, because a member with a bad certificate is not lost.
     async fn check_unreachable(&self) -> Result<(), String> {
         let connects = self.addresses.values().map(|address| timeout(CONNECT_TIMEOUT, TcpStream::connect(address)));
         let is_up = join_all(connects).await.into_iter().map(|connected| matches!(connected, Ok(Ok(_))));
@@ -59,7 +59,7 @@ impl LostMembers {
 
     /// Writes the marker and exits. The next agent process starts as the only voter.
     pub(crate) fn start_recovery(&self, shared: &Arc<Shared>) -> anyhow::Result<()> {
-        let path = shared.agent_dir.join(MARKER);
+        let path = shared.agent_dir.join(RECOVERY_MARKER);
         if let Err(error) = serde_json::to_vec(self).map_err(io::Error::from).and_then(|text| write_private(&path, &text)) {
             let _ = fs::remove_file(&path);
             return Err(error).with_context(|| format!("cannot write {}", path.display()));
@@ -89,7 +89,7 @@ impl LostMembers {
 
 /// Completes a requested recovery before Raft starts, unless a lost member is reachable again.
 pub(crate) async fn finish_recovery(config: &Config, membership: &Membership) -> anyhow::Result<()> {
-    let path = config.directory.join(MARKER);
+    let path = config.directory.join(RECOVERY_MARKER);
     let Some(lost) = LostMembers::read(&path)? else { return Ok(()) };
     if let Err(reason) = lost.check_unreachable().await {
         tracing::warn!(reason, "Cancelled the recovery from quorum loss: a member declared lost is reachable again");

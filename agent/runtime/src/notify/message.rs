@@ -1,4 +1,4 @@
-//! The bodies of notifications, and their signature by <https://www.standardwebhooks.com>.
+//! Builds notification bodies, and signs them as specified by <https://www.standardwebhooks.com>.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -8,8 +8,8 @@ use regent_node::config::NotificationFormat;
 use ring::hmac;
 use serde_json::{Value, json};
 
-/// Chat services refuse long messages, and a refused one would hold up the next.
-const SUMMARY_MAX: usize = 1500;
+/// Summaries are truncated, because chat services reject long messages and a rejected one blocks the queue.
+const MAX_SUMMARY_CHARS: usize = 1500;
 
 #[derive(Clone)]
 pub(super) struct Message {
@@ -28,7 +28,7 @@ impl Message {
             Event::Restore(_) => "restore",
             _ => "test",
         };
-        let (summary, at): (String, _) = (entry.summary.chars().take(SUMMARY_MAX).collect(), time(entry.at_ms));
+        let (summary, at): (String, _) = (entry.summary.chars().take(MAX_SUMMARY_CHARS).collect(), time(entry.at_ms));
         Self {
             id: format!("msg_{}_{}", entry.seq, URL_SAFE_NO_PAD.encode(format!("{cluster}/{}", entry.member))),
             text: format!("[{cluster}] {summary}\nReported by {} at {at}", entry.member),
@@ -36,7 +36,7 @@ impl Message {
         }
     }
 
-    pub(super) fn test(cluster: &str, member: &str, actor: &str, at_ms: u64) -> Self {
+    pub(super) fn test_notification(cluster: &str, member: &str, actor: &str, at_ms: u64) -> Self {
         let summary = format!("Test notification, requested by {actor}");
         Self::from_entry(cluster, &Entry { member: member.to_owned(), seq: at_ms, at_ms, summary, event: Event::Other })
     }
@@ -62,8 +62,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_cannot_mention_a_slack_channel() {
-        let body = Message::test("shop", "<!channel> & co", "dba", 0).body(NotificationFormat::Slack);
+    fn slack_mention_in_a_member_name_is_escaped() {
+        let body = Message::test_notification("shop", "<!channel> & co", "dba", 0).body(NotificationFormat::Slack);
         assert!(body.contains("&lt;!channel&gt; &amp; co"), "{body}");
     }
 }

@@ -1,4 +1,4 @@
-//! Sums samples into rings of three resolutions. Pure. With statements of the maximum length, it stays below 5 MB.
+//! Aggregates samples in ring buffers of three resolutions, without I/O. Uses under 5 MB even with the longest statements.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -12,18 +12,18 @@ use serde_json::{Value, json};
 const WINDOWS: [u64; 3] = [300, 3600, 86_400];
 const BUCKETS: u64 = 60;
 /// The most statements in the bucket that is being filled, and in a finished one.
-const OPEN_MAX: usize = 200;
-const CLOSED_MAX: usize = 15;
-const SLOW_MAX: usize = 200;
+const OPEN_BUCKET_STATEMENTS: usize = 200;
+const CLOSED_BUCKET_STATEMENTS: usize = 15;
+const MAX_SLOW_QUERIES: usize = 200;
 /// Rows in each list of a report.
 const MAX_ROWS: usize = 25;
-/// After a longer gap, it is unknown when the counters rose.
+/// A counter increase across a longer gap between samples is ignored, because its timing is unknown.
 const MAX_GAP_MS: u64 = 10_000;
 
 /// A statement and its database.
-type Key = Arc<(Statement, String)>;
+type StatementKey = Arc<(Statement, String)>;
 
-/// How many sessions were seen in each wait.
+/// The number of sampled sessions for each wait class.
 #[derive(Default)]
 struct Load(BTreeMap<Wait, u32>);
 
@@ -31,8 +31,8 @@ struct Load(BTreeMap<Wait, u32>);
 pub(super) struct History {
     rings: [VecDeque<Bucket>; WINDOWS.len()],
     /// Ordered by when they were last sampled.
-    slow: VecDeque<SlowQuery>,
-    last: Option<Counters>,
+    slow_queries: VecDeque<SlowQuery>,
+    last_counters: Option<Counters>,
 }
 
 #[derive(Default)]
@@ -41,7 +41,7 @@ struct Bucket {
     samples: u32,
     load: Load,
     increase: Counters,
-    statements: BTreeMap<Key, Load>,
+    statements: BTreeMap<StatementKey, Load>,
 }
 
 /// A reading of the clock and the server's counters, or the difference of two.
@@ -63,45 +63,45 @@ struct SlowQuery {
 impl History {
     pub(super) fn add(&mut self, sample: &Sample, now_ms: u64) {
         let counters = Counters { ms: now_ms, operations: sample.operations, rollbacks: sample.rollbacks };
-        let increase = self.last.replace(counters).and_then(|last| counters.since(last)).unwrap_or_default();
+        let increase = self.last_counters.replace(counters).and_then(|last| counters.since(last)).unwrap_or_default();
         let keyed = |session: &Session| (Arc::new((session.statement.clone(), session.database.clone())), session.wait);
         let sessions: Vec<_> = sample.sessions.iter().map(keyed).collect();
         for (ring, window_s) in self.rings.iter_mut().zip(WINDOWS) {
-            let (first_ms, start_ms) = span(window_s, now_ms);
-            // The upper bound matters after the clock was set back.
+            let (first_ms, start_ms) = window_bounds(window_s, now_ms);
+            // Also drop buckets in the future, which exist after the clock was set back.
             ring.retain(|bucket| (first_ms..=start_ms).contains(&bucket.start_ms));
             let mut bucket = ring.pop_back().unwrap_or_else(|| Bucket::new(start_ms));
             if bucket.start_ms != start_ms {
-                bucket.keep_top(CLOSED_MAX);
+                bucket.keep_top(CLOSED_BUCKET_STATEMENTS);
                 ring.push_back(std::mem::replace(&mut bucket, Bucket::new(start_ms)));
             }
             bucket.add(&sessions, increase);
             ring.push_back(bucket);
         }
         for session in sample.sessions.iter().filter(|session| session.elapsed_ms >= SLOW_MS).take(MAX_ROWS) {
-            // If the session was seen after this execution began, that was the same execution.
-            self.slow.retain(|seen| seen.session.id != session.id || seen.at_ms + session.elapsed_ms < now_ms);
-            self.slow.push_back(SlowQuery { at_ms: now_ms, session: session.clone() });
+            // Replace any earlier sample of this execution: one of the same session taken after the execution began.
+            self.slow_queries.retain(|seen| seen.session.id != session.id || seen.at_ms + session.elapsed_ms < now_ms);
+            self.slow_queries.push_back(SlowQuery { at_ms: now_ms, session: session.clone() });
         }
-        self.slow.drain(..self.slow.len().saturating_sub(SLOW_MAX));
+        self.slow_queries.drain(..self.slow_queries.len().saturating_sub(MAX_SLOW_QUERIES));
     }
 
     pub(super) fn report(&self, window_s: u64, now_ms: u64) -> Result<Value, String> {
         let chosen = self.rings.iter().zip(WINDOWS).find(|(_, each)| window_s == 0 || window_s == *each);
         let (ring, window_s) = chosen.ok_or_else(|| format!("window_s must be one of {WINDOWS:?}"))?;
-        let (from_ms, last_ms) = span(window_s, now_ms);
+        let (from_ms, last_ms) = window_bounds(window_s, now_ms);
         let buckets = || ring.iter().filter(|bucket| (from_ms..=last_ms).contains(&bucket.start_ms));
         let mut total = Bucket::new(from_ms);
         buckets().for_each(|bucket| total.merge(bucket));
-        let statements: Vec<_> = top(std::mem::take(&mut total.statements), MAX_ROWS)
+        let statements: Vec<_> = top_statements(std::mem::take(&mut total.statements), MAX_ROWS)
             .map(|(key, load)| json!({ "statement": key.0, "database": key.1, "sessions": load.mean(total.samples) }))
             .collect();
-        let mut slow: Vec<_> = self.slow.iter().filter(|slow| slow.at_ms >= from_ms).collect();
+        let mut slow: Vec<_> = self.slow_queries.iter().filter(|slow| slow.at_ms >= from_ms).collect();
         slow.sort_by_key(|slow| Reverse(slow.session.elapsed_ms));
         slow.truncate(MAX_ROWS);
         Ok(json!({
             "from_ms": from_ms, "to_ms": last_ms + step_ms(window_s), "step_ms": step_ms(window_s),
-            "points": buckets().map(Bucket::point).collect::<Vec<_>>(), "mean": total.point(),
+            "points": buckets().map(Bucket::to_data_point).collect::<Vec<_>>(), "mean": total.to_data_point(),
             "top_statements": statements, "slow_statements": slow,
         }))
     }
@@ -112,16 +112,16 @@ impl Bucket {
         Self { start_ms, ..Self::default() }
     }
 
-    fn add(&mut self, sessions: &[(Key, Wait)], increase: Counters) {
+    fn add(&mut self, sessions: &[(StatementKey, Wait)], increase: Counters) {
         self.samples += 1;
         self.increase.add(increase);
         for (key, wait) in sessions {
             self.load.add(*wait, 1);
             self.statements.entry(Arc::clone(key)).or_default().add(*wait, 1);
         }
-        // Halving gives a new statement time to accumulate load before the next eviction.
-        if self.statements.len() > OPEN_MAX {
-            self.keep_top(OPEN_MAX / 2);
+        // Evict half at once, so that a new statement has time to accumulate load before the next eviction.
+        if self.statements.len() > OPEN_BUCKET_STATEMENTS {
+            self.keep_top(OPEN_BUCKET_STATEMENTS / 2);
         }
     }
 
@@ -135,10 +135,10 @@ impl Bucket {
     }
 
     fn keep_top(&mut self, count: usize) {
-        self.statements = top(std::mem::take(&mut self.statements), count).collect();
+        self.statements = top_statements(std::mem::take(&mut self.statements), count).collect();
     }
 
-    fn point(&self) -> Value {
+    fn to_data_point(&self) -> Value {
         let rate = |count: u64| (self.increase.ms > 0).then(|| count as f64 * 1000.0 / self.increase.ms as f64);
         let (throughput, active) = (rate(self.increase.operations), f64::from(self.load.total()) / f64::from(self.samples));
         // Little's law. If no sample caught a session, the latency is unknown, not zero.
@@ -190,12 +190,12 @@ fn step_ms(window_s: u64) -> u64 {
 }
 
 /// When the first and the last bucket of a window start.
-fn span(window_s: u64, now_ms: u64) -> (u64, u64) {
+fn window_bounds(window_s: u64, now_ms: u64) -> (u64, u64) {
     let last_ms = now_ms - now_ms % step_ms(window_s);
     (last_ms.saturating_sub((BUCKETS - 1) * step_ms(window_s)), last_ms)
 }
 
-fn top(statements: BTreeMap<Key, Load>, count: usize) -> impl Iterator<Item = (Key, Load)> {
+fn top_statements(statements: BTreeMap<StatementKey, Load>, count: usize) -> impl Iterator<Item = (StatementKey, Load)> {
     let mut all: Vec<_> = statements.into_iter().collect();
     all.sort_by_cached_key(|(_, load)| Reverse(load.total()));
     all.into_iter().take(count)
@@ -240,7 +240,7 @@ mod tests {
         for (second, elapsed_ms) in (10..).zip([500, 1500, 2500, 200, 1200]) {
             history.add(&Sample { sessions: vec![session(1, "COMMIT", elapsed_ms)], ..Sample::default() }, second * 1000);
         }
-        assert_eq!(history.slow.iter().map(|slow| slow.session.elapsed_ms).collect::<Vec<_>>(), [2500, 1200]);
+        assert_eq!(history.slow_queries.iter().map(|slow| slow.session.elapsed_ms).collect::<Vec<_>>(), [2500, 1200]);
     }
 
     #[test]
@@ -252,7 +252,7 @@ mod tests {
             history.add(&Sample { sessions, ..Sample::default() }, minute * 60_000);
         }
         let kept: usize = history.rings[2].iter().map(|bucket| bucket.statements.len()).sum();
-        assert!(kept <= 59 * CLOSED_MAX + OPEN_MAX && history.slow.len() == SLOW_MAX);
+        assert!(kept <= 59 * CLOSED_BUCKET_STATEMENTS + OPEN_BUCKET_STATEMENTS && history.slow_queries.len() == MAX_SLOW_QUERIES);
         let heaviest = &history.report(86_400, 2879 * 60_000).unwrap()["top_statements"][0];
         assert_eq!(*heaviest, json!({ "statement": "VACUUM", "database": "", "sessions": { "lock": 1.0 } }));
     }

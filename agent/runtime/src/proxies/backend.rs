@@ -19,9 +19,9 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::shared::Shared;
 
-/// Includes the wait for earlier lookups.
+/// The timeout of a query to the local server, including its wait behind earlier lookups.
 const LOOKUP_DEADLINE: Duration = Duration::from_secs(2);
-const LOOKUPS_MAX: usize = 1024;
+const MAX_PENDING_LOOKUPS: usize = 1024;
 const HOSTS_MAX: usize = 64;
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
 
@@ -33,7 +33,7 @@ pub(crate) struct AgentProxyBackend {
 
 impl AgentProxyBackend {
     pub(crate) fn new(shared: Arc<Shared>, engine: Option<Arc<dyn DatabaseEngine>>) -> Self {
-        Self { shared, engine, lookups: Semaphore::new(LOOKUPS_MAX) }
+        Self { shared, engine, lookups: Semaphore::new(MAX_PENDING_LOOKUPS) }
     }
 
     fn begin_lookup(&self) -> Result<(&dyn DatabaseEngine, SemaphorePermit<'_>), ActError> {
@@ -49,16 +49,16 @@ impl ProxyBackend for AgentProxyBackend {
         self.shared.proxies.watch(watch).await
     }
 
-    fn report(&self, report: Report) {
-        self.shared.proxies.report(report);
+    fn record_report(&self, report: Report) {
+        self.shared.proxies.record_report(report);
     }
 
-    async fn login(&self, login: Login) -> Result<Option<Verifier>, ActError> {
+    async fn verify_login(&self, login: Login) -> Result<Option<Verifier>, ActError> {
         if !is_user_account(&login.user) {
             return Ok(None);
         }
         let (engine, _permit) = self.begin_lookup()?;
-        let verifiers = engine.verifiers(&login.user, login.proof.method, LOOKUP_DEADLINE).await.map_err(unavailable)?;
+        let verifiers = engine.password_verifiers(&login.user, login.proof.method, LOOKUP_DEADLINE).await.map_err(unavailable)?;
         Ok(verifiers.into_iter().find(|verifier| verifier.recover_key(&login.proof).is_some()))
     }
 
@@ -76,20 +76,21 @@ impl ProxyBackend for AgentProxyBackend {
         tokio::task::spawn_blocking(move || StoredPrograms::summarize(&definitions)).await.map_err(unavailable)
     }
 
-    async fn certificate(&self, request: CertificateRequest) -> Result<Certificate, ActError> {
+    async fn issue_certificate(&self, request: CertificateRequest) -> Result<Certificate, ActError> {
         check_hosts(&request.hosts).map_err(ActError::Invalid)?;
         let failed = |error: io::Error| unavailable(format!("cannot issue a certificate: {error}"));
         let ca = database_ca::load(&self.shared.agent_dir).await.map_err(failed)?;
-        issue(&ca.ok_or_else(|| unavailable("this member does not have the database CA"))?, &request.hosts).map_err(failed)
+        issue_proxy_certificate(&ca.ok_or_else(|| unavailable("this member does not have the database CA"))?, &request.hosts)
+            .map_err(failed)
     }
 
-    async fn survey(&self) -> Vec<ProxySessions> {
-        self.shared.proxies.survey().await
+    async fn survey_sessions(&self) -> Vec<ProxySessions> {
+        self.shared.proxies.survey_sessions().await
     }
 }
 
-/// The member's own CA must not sign it, because replicas would then accept the proxy as this member.
-fn issue(ca: &DatabaseCa, hosts: &[String]) -> io::Result<Certificate> {
+/// Issues from an ephemeral CA. If the member's own CA signed it, replicas would accept the proxy as this member.
+fn issue_proxy_certificate(ca: &DatabaseCa, hosts: &[String]) -> io::Result<Certificate> {
     let issued = ca.endorse(Authority::ephemeral()?.issue(hosts, CERTIFICATE_LIFETIME)?)?;
     Ok(Certificate { key: issued.key.reveal().to_owned(), chain: issued.chain })
 }

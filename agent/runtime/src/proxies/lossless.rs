@@ -1,35 +1,35 @@
 //! Decides which changes of primary kept every acknowledged commit. A change without proof counts as lossy.
 //!
-//! The history is not enough. It lacks the sync mode, and says `switchover` even if the old primary crashed halfway. So each
-//! change is evaluated when it is applied, from the states before and after it and the old primary's final position.
+//! The promotion history cannot tell: it lacks the sync mode, and says `switchover` even if the old primary crashed halfway. So
+//! each change is evaluated when it is applied, from the states before and after it and the old primary's final position.
 
 use regent_core::state::{PromotionReason, SyncMode};
 use regent_core::{ClusterState, Epoch, MemberId, Position};
 
 #[derive(Debug, Default)]
-pub(crate) struct Lossless {
-    since: Epoch,
+pub(crate) struct LosslessTracker {
+    lossless_since: Epoch,
     final_position: Option<(Epoch, Position)>,
 }
 
-impl Lossless {
+impl LosslessTracker {
     /// The primary of `epoch` was demoted at `position`.
-    pub(crate) fn demoted(&mut self, epoch: Epoch, position: &Position) {
+    pub(crate) fn record_demotion(&mut self, epoch: Epoch, position: &Position) {
         if self.final_position.as_ref().is_none_or(|(known, _)| *known < epoch) {
             self.final_position = Some((epoch, position.clone()));
         }
     }
 
-    pub(crate) fn advance(&mut self, before: &ClusterState, after: &ClusterState) {
+    pub(crate) fn on_state_change(&mut self, before: &ClusterState, after: &ClusterState) {
         if after.epoch > before.epoch && !self.is_lossless(before, after) {
-            self.since = after.epoch;
+            self.lossless_since = after.epoch;
         }
     }
 
-    /// See [`regent_proxyapi::View::lossless_since`]. Only the primary's agent calls its epoch lossy. Another one may merely have
-    /// missed the proof.
-    pub(crate) fn since(&self, state: &ClusterState, me: MemberId) -> Option<Epoch> {
-        (self.since < state.epoch || state.is_primary_in(me, state.epoch)).then_some(self.since)
+    /// See [`regent_proxyapi::View::lossless_since`]. Only the primary's agent reports the latest change as lossy. Other agents
+    /// return `None`, because they may merely have missed the proof.
+    pub(crate) fn lossless_since(&self, state: &ClusterState, me: MemberId) -> Option<Epoch> {
+        (self.lossless_since < state.epoch || state.is_primary_in(me, state.epoch)).then_some(self.lossless_since)
     }
 
     fn is_lossless(&self, before: &ClusterState, after: &ClusterState) -> bool {
@@ -61,7 +61,7 @@ mod tests {
         Position::Mysql(format!("3e11fa47-71ca-11e1-9e33-c80aa9429562:1-{transactions}").parse().unwrap())
     }
 
-    /// The primary began with 10 transactions.
+    /// A cluster state whose primary had 10 transactions when it was promoted.
     fn state(epoch: u64, mode: SyncMode, reason: PromotionReason) -> ClusterState {
         let (epoch, member, phase, outcome, began_at) =
             (Epoch(epoch), PRIMARY, Phase::Serving, Outcome::Served, Some(position(10)));
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_lossless_only_with_proof() {
+    fn primary_change_is_lossless_only_if_synchronous_or_caught_up() {
         let cases = [
             (state(3, SyncMode::Sync, Crash), None, 1),
             (state(3, SyncMode::Async, Switchover), Some(10), 1),
@@ -98,10 +98,11 @@ mod tests {
             (ClusterState { life: 1, ..state(3, SyncMode::Async, Restart) }, Some(10), 3),
         ];
         for (case, (after, ended_at, since)) in cases.into_iter().enumerate() {
-            let mut lossless = Lossless { since: Epoch(1), final_position: ended_at.map(|at| (Epoch(2), position(at))) };
-            lossless.advance(&state(2, after.sync.mode, Switchover), &after);
-            assert_eq!(lossless.since(&after, PRIMARY), Some(Epoch(since)), "case {case}");
-            assert_eq!(lossless.since(&after, MemberId(2)), (since == 1).then_some(Epoch(1)), "case {case}");
+            let mut lossless =
+                LosslessTracker { lossless_since: Epoch(1), final_position: ended_at.map(|at| (Epoch(2), position(at))) };
+            lossless.on_state_change(&state(2, after.sync.mode, Switchover), &after);
+            assert_eq!(lossless.lossless_since(&after, PRIMARY), Some(Epoch(since)), "case {case}");
+            assert_eq!(lossless.lossless_since(&after, MemberId(2)), (since == 1).then_some(Epoch(1)), "case {case}");
         }
     }
 }

@@ -17,11 +17,11 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 pub(crate) fn watch(tls: Tls) {
     tokio::spawn(async move {
         let files = tls.files();
-        let (mut loaded, mut loaded_at) = (contents(&files).await, Instant::now());
+        let (mut loaded, mut loaded_at) = (read_files(&files).await, Instant::now());
         let mut last_error = String::new();
         loop {
             tick::sleep(POLL_INTERVAL).await;
-            let current = contents(&files).await;
+            let current = read_files(&files).await;
             if current == loaded && loaded_at.elapsed() < RENEW_INTERVAL {
                 continue;
             }
@@ -43,7 +43,7 @@ pub(crate) fn watch(tls: Tls) {
 }
 
 /// An unreadable file counts as changed, so that the reload reports the error.
-async fn contents(files: &[PathBuf]) -> Vec<Option<Vec<u8>>> {
+async fn read_files(files: &[PathBuf]) -> Vec<Option<Vec<u8>>> {
     let files = files.to_vec();
     #[allow(clippy::disallowed_methods, reason = "the administrator controls these files")]
     let read = move || files.iter().map(|file| std::fs::read(file).ok()).collect();

@@ -21,22 +21,22 @@ pub(crate) struct RulesStatus(Mutex<Fingerprints>);
 #[derive(Default)]
 struct Fingerprints {
     own: String,
-    others: BTreeMap<MemberId, String>,
+    peers: BTreeMap<MemberId, String>,
 }
 
 impl RulesStatus {
-    pub(crate) fn own(&self) -> String {
-        self.rules().own.clone()
+    pub(crate) fn own_fingerprint(&self) -> String {
+        self.fingerprints().own.clone()
     }
 
-    pub(crate) fn record(&self, member: MemberId, digest: String) {
-        self.rules().others.insert(member, digest);
+    pub(crate) fn record_peer(&self, member: MemberId, digest: String) {
+        self.fingerprints().peers.insert(member, digest);
     }
 
     /// On the primary, warns about members whose rules differ.
     pub(crate) fn warning(&self, state: &ClusterState, is_primary: bool) -> Option<String> {
-        let rules = self.rules();
-        let differ = rules.others.iter().filter(|(member, digest)| **digest != rules.own && state.members.contains_key(member));
+        let rules = self.fingerprints();
+        let differ = rules.peers.iter().filter(|(member, digest)| **digest != rules.own && state.members.contains_key(member));
         let names: Vec<String> = differ.map(|(member, _)| member.to_string()).collect();
         (is_primary && !names.is_empty()).then(|| {
             format!(
@@ -47,7 +47,7 @@ impl RulesStatus {
         })
     }
 
-    fn rules(&self) -> MutexGuard<'_, Fingerprints> {
+    fn fingerprints(&self) -> MutexGuard<'_, Fingerprints> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -61,10 +61,10 @@ impl Prober {
             if !self.shared.server_up.load(Ordering::Relaxed) {
                 continue;
             }
-            match clients.tend_clients(self.shared.host(), TIMEOUT).await {
+            match clients.apply_client_rules(self.shared.host(), TIMEOUT).await {
                 Ok(admission) => {
-                    self.shared.conditions.record(Source::Clients, admission.trouble.as_ref());
-                    self.shared.client_rules.rules().own = admission.print;
+                    self.shared.conditions.record(Source::ClientRules, admission.trouble.as_ref());
+                    self.shared.client_rules.fingerprints().own = admission.print;
                 }
                 Err(error) => tracing::debug!(%error, "Cannot determine the server's client authentication rules"),
             }
@@ -84,9 +84,9 @@ mod tests {
         let members = [1, 2, 3].map(|id| (MemberId(id), MemberInfo::default())).into();
         let state = ClusterState { members, ..ClusterState::default() };
         assert_eq!(status.warning(&state, true), None);
-        status.rules().own = "a".to_owned();
+        status.fingerprints().own = "a".to_owned();
         for (member, digest) in [(2, "a"), (3, ""), (9, "b")] {
-            status.record(MemberId(member), digest.to_owned());
+            status.record_peer(MemberId(member), digest.to_owned());
         }
         assert!(status.warning(&state, true).is_some_and(|text| text.contains("on m3:")));
         assert_eq!(status.warning(&state, false), None);

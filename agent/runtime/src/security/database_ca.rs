@@ -1,7 +1,7 @@
 //! Distributes the database CA among the members, over the agents' mutual TLS.
 //!
-//! It is not in the Raft log, which older agents must be able to read. To get exactly one CA, only the database member with the
-//! lowest id creates it, and only after every other one has answered that it has none.
+//! The CA is not stored in the Raft log, which older agents must be able to read. To get exactly one CA, only the database member
+//! with the lowest ID creates it, and only after all other database members have replied that they have none.
 
 use std::io;
 use std::time::Duration;
@@ -18,9 +18,9 @@ use crate::shared::Shared;
 
 const PEER_DEADLINE: Duration = Duration::from_millis(500);
 
-/// Answers another member's request. A witness has no use for the key.
-pub(crate) async fn answer(shared: &Shared, from: MemberId) -> PeerReply {
-    if !databases(shared).contains(&from) {
+/// Sends the CA and its key to another member. Refuses a witness, which has no use for the key.
+pub(crate) async fn handle_request(shared: &Shared, from: MemberId) -> PeerReply {
+    if !database_members(shared).contains(&from) {
         return PeerReply::Failed(format!("{from} is not a member with a database"));
     }
     match load(&shared.agent_dir).await {
@@ -34,15 +34,15 @@ pub(crate) async fn obtain(shared: &Shared) -> io::Result<Option<DatabaseCa>> {
     if let Some(ca) = load(&shared.agent_dir).await? {
         return Ok(Some(ca));
     }
-    let members = databases(shared);
+    let members = database_members(shared);
     let fetch = async |id: MemberId| shared.consensus().call(id, PeerRequest::DatabaseCa, PEER_DEADLINE).await.ok();
     let replies = join_all(members.iter().copied().filter(|id| *id != shared.me).map(fetch)).await;
-    let Some(ca) = choose(&replies, members.iter().min() == Some(&shared.me)).transpose()? else { return Ok(None) };
+    let Some(ca) = reuse_or_generate(&replies, members.iter().min() == Some(&shared.me)).transpose()? else { return Ok(None) };
     let directory = shared.agent_dir.clone();
     timeout(DISK_DEADLINE, spawn_blocking(move || ca.save(&directory).map(|()| Some(ca)))).await??
 }
 
-fn choose(replies: &[Option<PeerReply>], may_create: bool) -> Option<io::Result<DatabaseCa>> {
+fn reuse_or_generate(replies: &[Option<PeerReply>], may_create: bool) -> Option<io::Result<DatabaseCa>> {
     let existing = replies.iter().find_map(|reply| match reply {
         Some(PeerReply::DatabaseCa(Some(pem))) => Some(DatabaseCa::from_pem(pem)),
         _ => None,
@@ -51,7 +51,7 @@ fn choose(replies: &[Option<PeerReply>], may_create: bool) -> Option<io::Result<
     existing.or_else(|| (may_create && none_exists).then(DatabaseCa::generate))
 }
 
-fn databases(shared: &Shared) -> Vec<MemberId> {
+fn database_members(shared: &Shared) -> Vec<MemberId> {
     shared.consensus().state().borrow().state.databases().map(|(id, _)| id).collect()
 }
 
@@ -62,10 +62,10 @@ mod tests {
     #[test]
     fn no_second_ca_is_created_while_a_member_may_have_one() {
         let no_ca = || Some(PeerReply::DatabaseCa(None));
-        assert!(choose(&[no_ca(), None], true).is_none(), "one member is unreachable");
-        assert!(choose(&[no_ca(), no_ca()], false).is_none(), "another member creates it");
-        let first = choose(&[no_ca(), no_ca()], true).unwrap().unwrap();
+        assert!(reuse_or_generate(&[no_ca(), None], true).is_none(), "one member is unreachable");
+        assert!(reuse_or_generate(&[no_ca(), no_ca()], false).is_none(), "another member creates it");
+        let first = reuse_or_generate(&[no_ca(), no_ca()], true).unwrap().unwrap();
         let with_ca = Some(PeerReply::DatabaseCa(Some(first.pem().reveal().to_owned())));
-        assert_eq!(choose(&[None, with_ca], true).unwrap().unwrap().certificate(), first.certificate());
+        assert_eq!(reuse_or_generate(&[None, with_ca], true).unwrap().unwrap().certificate(), first.certificate());
     }
 }

@@ -1,7 +1,7 @@
 //! Password recovery for a pod whose volume outlived the cluster's Secret. The controller generates new passwords, which the
 //! server does not know. No other account could change them, so the server is started once to reset them.
 //!
-//! This applies only to pods. Elsewhere, a wrong password is a mistake in one member's file.
+//! This applies only to pods. Elsewhere, a rejected password means that one member's password file is wrong.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -37,6 +37,6 @@ impl PasswordRecovery {
     /// The start options that reset the passwords, if a reset was requested.
     pub(crate) fn take_reset(&self, engine: &dyn DatabaseEngine) -> Option<PasswordReset> {
         let password = self.password.as_ref().filter(|_| self.needs_reset.swap(false, Ordering::Relaxed))?;
-        Some(engine.renew(password))
+        Some(engine.password_reset_start(password))
     }
 }

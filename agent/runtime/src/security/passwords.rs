@@ -5,7 +5,8 @@
 //!   ─► members update their receivers, one at a time ─► the old passwords are discarded
 //! ```
 //!
-//! Rotation does not affect the choice of primary, and nothing waits for it. If one password is rejected, the others are tried.
+//! Rotation does not affect the choice of primary, and nothing waits for it. If a password is rejected, the other passwords in
+//! its file are tried.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -30,7 +31,7 @@ use crate::tick;
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const SQL_TIMEOUT: Duration = Duration::from_secs(10);
 const RPC_TIMEOUT: Duration = Duration::from_secs(1);
-/// Receivers restart one at a time, because commits may be waiting for one of them.
+/// Replicas restart their replication receivers this far apart, because commits may be waiting for one of them.
 const RESTART_STAGGER: Duration = Duration::from_secs(3);
 /// The minimum time between two restarts of a receiver.
 const RESTART_COOLDOWN: Duration = Duration::from_secs(20);
@@ -54,7 +55,7 @@ struct Rotation {
     restarted_at: Option<Instant>,
 }
 
-fn pending(reason: &str) -> String {
+fn pending_message(reason: &str) -> String {
     Reason::PasswordRotationPending.tag(format!("{NEW_PASSWORDS} {reason}"))
 }
 
@@ -66,17 +67,22 @@ pub(crate) fn start(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, stat
     tokio::spawn(async move {
         loop {
             tick::sleep(POLL_INTERVAL).await;
-            let text = rotation.poll().await.unwrap_or_else(|error| pending(&format!("are not in force yet: {error}")));
-            rotation.shared.rotation.set(text);
+            let text = rotation.poll().await.unwrap_or_else(|error| pending_message(&format!("are not in force yet: {error}")));
+            rotation.shared.password_rotation.set(text);
         }
     });
 }
 
-/// Tells a peer whether this member knows and uses the passwords whose proof is `expected`.
-pub(crate) async fn answer(shared: &Shared, engine: Option<&Arc<dyn DatabaseEngine>>, nonce: u64, expected: &str) -> PeerReply {
+/// Tells a peer whether this member knows and uses the passwords that hash to `expected` with `nonce`.
+pub(crate) async fn handle_request(
+    shared: &Shared,
+    engine: Option<&Arc<dyn DatabaseEngine>>,
+    nonce: u64,
+    expected: &str,
+) -> PeerReply {
     // A witness has no accounts.
     let Some(engine) = engine else { return PeerReply::Passwords(Passwords { knows: true, uses: true }) };
-    let current = engine.passwords().own().map(Clone::clone);
+    let current = engine.password_rotation().current_passwords().map(Clone::clone);
     let in_use = proof(nonce, [current[0].reveal(), current[1].reveal()]);
     // A primary has no receiver.
     let uses = in_use == expected && (shared.serving.load(Relaxed) || current[1].is_on_receiver());
@@ -113,7 +119,7 @@ impl RotationStatus {
 impl Rotation {
     /// Runs one step, and returns what the rotation waits for.
     async fn poll(&mut self) -> Result<String, EngineError> {
-        let current = self.engine.passwords().own().map(Clone::clone);
+        let current = self.engine.password_rotation().current_passwords().map(Clone::clone);
         let Some(desired) = read_desired(&current).await else { return Ok(String::new()) };
         let is_primary = self.shared.serving.load(Relaxed);
         if let Err(reason) = check_replication_password(self.engine.kind(), &desired[1]) {
@@ -122,7 +128,8 @@ impl Rotation {
         // The previous primary may have set the new passwords without discarding the old ones.
         self.needs_cleanup |= is_primary && !self.was_primary;
         self.was_primary = is_primary;
-        // After an agent start, the password in use is only assumed from the file. It was not tested against the member accounts.
+        // After an agent start, the password in use is only assumed from the file. If the file lists several, the primary sets it
+        // again.
         let is_verified = self.rotated || !is_primary || current[1].known().len() < 2;
         let in_use = is_verified && desired[0] == current[0].reveal() && desired[1] == current[1].reveal();
         match (is_primary, in_use) {
@@ -144,11 +151,11 @@ impl Rotation {
 
     /// On the primary: changes the passwords once all members know them, so that any of them could be promoted.
     async fn rotate(&mut self, current: &[Secret; 2], desired: &[String; 2]) -> Result<String, EngineError> {
-        let lagging = self.not_ready(desired, |peer| peer.knows, "has different passwords in its files").await;
+        let lagging = self.unready_members(desired, |peer| peer.knows, "has different passwords in its files").await;
         if !lagging.is_empty() {
-            return Ok(pending(&format!("wait for all members to have them: {}", lagging.join("; "))));
+            return Ok(pending_message(&format!("wait for all members to have them: {}", lagging.join("; "))));
         }
-        self.engine.passwords().change([&desired[0], &desired[1]], SQL_TIMEOUT).await?;
+        self.engine.password_rotation().change_passwords([&desired[0], &desired[1]], SQL_TIMEOUT).await?;
         current[0].prefer(&desired[0]);
         current[1].prefer(&desired[1]);
         (self.needs_cleanup, self.rotated) = (true, true);
@@ -159,10 +166,10 @@ impl Rotation {
     /// On the primary: discards the old passwords once no member uses them.
     async fn discard_old(&mut self, desired: &[String; 2]) -> Result<(), EngineError> {
         if self.needs_cleanup
-            && self.engine.passwords().keeps_old()
-            && self.not_ready(desired, |peer| peer.uses, "").await.is_empty()
+            && self.engine.password_rotation().keeps_old()
+            && self.unready_members(desired, |peer| peer.uses, "").await.is_empty()
         {
-            self.engine.passwords().forget(SQL_TIMEOUT).await?;
+            self.engine.password_rotation().forget(SQL_TIMEOUT).await?;
             tracing::debug!("Old passwords of Regent's accounts are no longer valid");
             self.needs_cleanup = false;
         }
@@ -171,12 +178,12 @@ impl Rotation {
 
     /// On a replica: switches to the new passwords, which the accounts get through replication.
     async fn update_replica(&mut self, current: &[Secret; 2], desired: &[String; 2]) -> Result<(), EngineError> {
-        let passwords = self.engine.passwords();
-        if desired[0] != current[0].reveal() && passwords.takes(&desired[0], SQL_TIMEOUT).await? {
+        let passwords = self.engine.password_rotation();
+        if desired[0] != current[0].reveal() && passwords.accepts_admin_password(&desired[0], SQL_TIMEOUT).await? {
             current[0].prefer(&desired[0]);
         }
-        // Only the primary knows the member accounts' password. It changes both passwords together.
-        if desired[1] != current[1].reveal() && self.primary_uses(desired).await {
+        // Only the primary knows the member accounts' current password, so ask it. It changes the admin password at the same time.
+        if desired[1] != current[1].reveal() && self.primary_uses_passwords(desired).await {
             current[1].prefer(&desired[1]);
         }
         if self.restarted_at.is_some_and(|at| at.elapsed() < RESTART_COOLDOWN) {
@@ -184,8 +191,8 @@ impl Rotation {
         }
         if current[1].is_on_receiver() {
             let Some(error) = self.login_error().await? else { return Ok(()) };
-            // After a crash during a rotation the receiver's password is unknown, or the primary may have changed. If the error
-            // does not blame the password, the engine has already tried all of them on the primary.
+            // On "access denied", try the next password: a crash during a rotation or a change of primary may have left the wrong
+            // one. For other errors, the engine has already tried all passwords on the primary.
             if let Some(other) = current[1].known().get(1).filter(|_| error.to_lowercase().contains(AUTH_ERRORS[0])) {
                 current[1].prefer(other);
             }
@@ -197,7 +204,7 @@ impl Rotation {
         Ok(())
     }
 
-    async fn primary_uses(&self, desired: &[String; 2]) -> bool {
+    async fn primary_uses_passwords(&self, desired: &[String; 2]) -> bool {
         let Some(primary) = self.state.borrow().primary.as_ref().map(|primary| primary.member) else { return false };
         let nonce = regent_node::random::number();
         let request = PeerRequest::Passwords { nonce, proof: proof(nonce, [&desired[0], &desired[1]]) };
@@ -209,7 +216,7 @@ impl Rotation {
     async fn login_error(&self) -> Result<Option<String>, EngineError> {
         let receiver = self.engine.status(SQL_TIMEOUT).await?.receiver;
         let error = receiver.filter(|receiver| !receiver.connected).map(|receiver| receiver.error);
-        // PostgreSQL does not report why a receiver is disconnected.
+        // PostgreSQL does not report why a receiver is disconnected, so any disconnection counts as a login error.
         Ok(error.filter(|error| {
             Reason::ReplicaDisconnected.is_in(error) || AUTH_ERRORS.iter().any(|text| error.to_lowercase().contains(text))
         }))
@@ -223,7 +230,7 @@ impl Rotation {
     }
 
     /// Describes each member that fails `is_ready` or does not reply.
-    async fn not_ready(&self, desired: &[String; 2], is_ready: fn(&Passwords) -> bool, problem: &str) -> Vec<String> {
+    async fn unready_members(&self, desired: &[String; 2], is_ready: fn(&Passwords) -> bool, problem: &str) -> Vec<String> {
         let nonce = regent_node::random::number();
         let proof = proof(nonce, [&desired[0], &desired[1]]);
         let state = Arc::clone(&self.state.borrow());

@@ -5,10 +5,10 @@
 //!   other agents ── MemberStatus ──► [ TlsManager ] ──► the local server's trust files, long before a change of primary needs them
 //! ```
 //!
-//! Agents authenticate each other, so the server certificates that they report are trusted. Once all agents report one, member
-//! accounts require TLS.
+//! Agents authenticate each other, so the server certificates that they report are trusted. Once every agent has reported a
+//! certificate, member accounts require TLS.
 
-mod for_clients;
+mod client_trust;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -39,7 +39,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The check interval after an operation on the server.
 const RECHECK_DELAY: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// If the checks still fail after this, peers are told that there is no certificate instead of being kept waiting.
+/// If the server's certificate cannot be read for this long, peers are told that there is none, so they stop waiting.
 const CERT_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How often peers are polled. The shorter interval applies while any peer's certificate is unknown.
 const PEER_POLL: Duration = Duration::from_secs(5);
@@ -47,7 +47,7 @@ const PEER_POLL_FAST: Duration = Duration::from_millis(500);
 const RPC_TIMEOUT: Duration = Duration::from_millis(500);
 const SERVER_TIMEOUT: Duration = Duration::from_secs(3);
 const DNS_TIMEOUT: Duration = Duration::from_millis(300);
-/// Replicas reconnect within this once they know their primary's certificate.
+/// Time for replicas to reconnect once they know their primary's certificate.
 const SETTLE_TIME: Duration = Duration::from_secs(30);
 const CERT_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 const RENEW_BEFORE: Duration = Duration::from_secs(90 * 24 * 3600);
@@ -58,10 +58,10 @@ const WARN_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
 #[derive(Default)]
 pub(crate) struct TlsStatus {
     own: RwLock<ServerTls>,
-    others: RwLock<BTreeMap<MemberId, ServerTls>>,
+    peers: RwLock<BTreeMap<MemberId, ServerTls>>,
     warnings: RwLock<Vec<String>>,
-    /// Set before a handoff to an older agent.
-    allow_plain: AtomicBool,
+    /// Set before an older agent replaces this one, to stop requiring TLS.
+    plaintext_allowed: AtomicBool,
     changed: AtomicBool,
 }
 
@@ -83,16 +83,17 @@ pub(crate) struct TlsManager {
     engine: Arc<dyn DatabaseEngine>,
     state: watch::Receiver<Arc<ClusterState>>,
     issuer: CertIssuer,
-    /// The operation generation and time of the last certificate check. The generation is `None` if the certificate has changed
-    /// since.
-    checked: Option<(Option<u64>, Instant)>,
+    /// The server operation counter and the time at the last certificate check. The counter is `None` if the certificate has
+    /// changed since.
+    last_check: Option<(Option<u64>, Instant)>,
     /// When the last check failed.
     failed_at: Option<Instant>,
     started: Instant,
-    polled_at: Option<Instant>,
+    peers_polled_at: Option<Instant>,
     /// Since when all other members verify certificates.
     verifying_since: Option<Instant>,
-    required: Option<(bool, Instant)>,
+    /// Whether TLS was last set as required for member accounts, and when.
+    last_requirement: Option<(bool, Instant)>,
     /// Since when DNS has been working again.
     dns_up_since: Option<Instant>,
 }
@@ -108,14 +109,14 @@ impl TlsStatus {
 
     fn set_peer(&self, member: MemberId, tls: Option<&ServerTls>) {
         if let Some(tls) = tls.filter(|tls| tls.known) {
-            self.others.write().unwrap_or_else(PoisonError::into_inner).insert(member, tls.clone());
+            self.peers.write().unwrap_or_else(PoisonError::into_inner).insert(member, tls.clone());
             self.changed.store(true, Ordering::Release);
         }
     }
 
     /// Accepts members without TLS until this agent exits.
     pub(crate) fn allow_plaintext(&self) {
-        self.allow_plain.store(true, Ordering::Relaxed);
+        self.plaintext_allowed.store(true, Ordering::Relaxed);
     }
 
     fn set_own(&self, own: ServerTls) {
@@ -147,10 +148,10 @@ pub(crate) async fn ensure_trust(shared: &Shared, engine: &dyn DatabaseEngine, m
     if let Some(source) = shared.external.as_ref().filter(|_| member.is_source()) {
         source.trust_upstream(engine)?;
     }
-    if !engine.wire().knows(member) {
+    if !engine.replication_tls().knows(member) {
         poll_peer(shared, engine, member).await;
     }
-    if !engine.wire().knows(member) {
+    if !engine.replication_tls().knows(member) {
         let detail = format!("{member} has not reported its server certificate yet");
         return Err(EngineError::new("trust another member's server", Fault::Refused, detail));
     }
@@ -158,7 +159,7 @@ pub(crate) async fn ensure_trust(shared: &Shared, engine: &dyn DatabaseEngine, m
         // The next server start writes the trust files.
         return Ok(());
     }
-    engine.wire().write_anchors(shared.host()).await
+    engine.replication_tls().write_anchors(shared.host()).await
 }
 
 /// Whether the TLS requirement for members can be changed on this server. Accounts can be altered only on a primary, and those of
@@ -170,13 +171,13 @@ pub(crate) fn can_require_tls(shared: &Shared, engine: &dyn DatabaseEngine) -> b
 
 async fn poll_peer(shared: &Shared, engine: &dyn DatabaseEngine, member: MemberId) {
     if let Ok(PeerReply::Member(view)) = shared.consensus().call(member, PeerRequest::MemberStatus, RPC_TIMEOUT).await {
-        shared.client_rules.record(member, view.client_rules);
+        shared.client_rules.record_peer(member, view.client_rules);
         shared.db_tls.set_peer(member, view.server_tls.as_deref());
-        engine.wire().set_peer(member, view.server_tls.map(|tls| *tls));
+        engine.replication_tls().set_peer(member, view.server_tls.map(|tls| *tls));
     }
 }
 
-/// A backup host has no server, but its archiver verifies the server that it copies.
+/// Polls the members' server certificates on a backup host, whose archiver must verify the server that it copies.
 pub(crate) async fn watch_peers(shared: Arc<Shared>) {
     loop {
         let members: Vec<MemberId> = shared.consensus().state().borrow().state.databases().map(|(id, _)| id).collect();
@@ -197,9 +198,9 @@ async fn resolve(host: &str) -> Option<Vec<String>> {
 }
 
 impl Shared {
-    /// How a proxy verifies the server of `member`. Not by the database CA, which also vouches for proxies.
-    pub(crate) fn trust(&self, member: MemberId) -> Option<Trust> {
-        let other = || self.db_tls.others.read().unwrap_or_else(PoisonError::into_inner).get(&member).cloned();
+    /// How a proxy verifies the server of `member`. The database CA is not used, because it also signs proxy certificates.
+    pub(crate) fn server_trust(&self, member: MemberId) -> Option<Trust> {
+        let other = || self.db_tls.peers.read().unwrap_or_else(PoisonError::into_inner).get(&member).cloned();
         let tls = if member == self.me { *self.db_tls.view().filter(|own| own.known)? } else { other()? };
         Some(match (tls.anchors.is_empty(), tls.pin.is_empty()) {
             (false, _) => Trust::Ca(tls.anchors),
@@ -210,7 +211,7 @@ impl Shared {
 
     /// The known trust material of all members' servers, by address. Another site requests it.
     pub(crate) fn server_tls(&self) -> BTreeMap<String, ServerTls> {
-        let mut known = self.db_tls.others.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut known = self.db_tls.peers.read().unwrap_or_else(PoisonError::into_inner).clone();
         known.extend(self.db_tls.view().filter(|own| own.known).map(|own| (self.me, *own)));
         let state = self.state();
         let databases = state.databases().map(|(id, info)| (id, info.database_address.clone()));
@@ -228,13 +229,13 @@ impl CertIssuer {
         let address = host(&info.database_address);
         let mut hosts = BTreeSet::from([address.clone(), host(&info.peer_address)]);
         if engine.kind() != EngineKind::Postgres {
-            // Its receiver may have to go through this agent, and verifies it by the same CA.
+            // The server's receiver may connect through this agent on localhost, and verifies it with the member's own CA.
             hosts.insert("127.0.0.1".to_owned());
             let own = ServerTls { known: true, anchors: authority.certificate().to_owned(), ..ServerTls::default() };
-            engine.wire().set_peer(me, Some(own));
+            engine.replication_tls().set_peer(me, Some(own));
         }
-        hosts.extend(for_clients::service_names(&config.cluster, &address));
-        // The `TlsManager` retries and reports the error.
+        hosts.extend(client_trust::service_names(&config.cluster, &address));
+        // Ignore a load error here: the `TlsManager` retries and reports it.
         let database_ca = DatabaseCa::load(&config.directory).unwrap_or_default();
         let is_ssl = |name: &String| canonical_name(name).contains("ssl_");
         let may_lack_address = engine.kind() == EngineKind::Mariadb
@@ -246,7 +247,7 @@ impl CertIssuer {
             address,
             hosts: hosts.into_iter().filter(|host| !host.is_empty()).collect(),
         };
-        engine.wire().set_certificate(issuer.issue()?);
+        engine.replication_tls().set_certificate(issuer.issue()?);
         Ok(issuer)
     }
 
@@ -260,7 +261,7 @@ impl CertIssuer {
 
     /// The trust material to report. It already includes the member's own CA, whose certificate the server presents after its
     /// next start.
-    fn describe(&self, chain: &ServerChain) -> ServerTls {
+    fn trust_material(&self, chain: &ServerChain) -> ServerTls {
         let mut tls = chain.identity(&self.address);
         let own = self.authority.certificate();
         if !tls.anchors.is_empty() && !tls.anchors.contains(own) {
@@ -289,12 +290,12 @@ impl TlsManager {
             engine,
             state,
             issuer,
-            checked: None,
+            last_check: None,
             failed_at: None,
             started,
-            polled_at: None,
+            peers_polled_at: None,
             verifying_since: None,
-            required: None,
+            last_requirement: None,
             dns_up_since: None,
         }
     }
@@ -306,7 +307,7 @@ impl TlsManager {
                 self.poll_peers().await;
                 if self.shared.server_up.load(Ordering::Relaxed) {
                     self.check_certificate().await;
-                    if let Err(error) = self.engine.wire().write_anchors(self.shared.host()).await {
+                    if let Err(error) = self.engine.replication_tls().write_anchors(self.shared.host()).await {
                         tracing::debug!(%error, "The certificates of other members' servers are not in place yet");
                     }
                     self.enforce_tls().await;
@@ -318,42 +319,42 @@ impl TlsManager {
 
     /// Whether no work is pending that other members wait for.
     fn is_settled(&self) -> bool {
-        let trust = self.engine.wire();
-        self.checked.is_some() && self.failed_at.is_none() && self.others().iter().all(|other| trust.knows(*other))
+        let trust = self.engine.replication_tls();
+        self.last_check.is_some() && self.failed_at.is_none() && self.other_members().iter().all(|other| trust.knows(*other))
     }
 
     async fn poll_peers(&mut self) {
-        let others = self.others();
-        let trust = self.engine.wire();
+        let others = self.other_members();
+        let trust = self.engine.replication_tls();
         let period = if others.iter().all(|other| trust.knows(*other)) { PEER_POLL } else { PEER_POLL_FAST };
-        if self.polled_at.is_some_and(|at| at.elapsed() < period) {
+        if self.peers_polled_at.is_some_and(|at| at.elapsed() < period) {
             return;
         }
-        self.polled_at = Some(Instant::now());
+        self.peers_polled_at = Some(Instant::now());
         self.end_ip_fallback().await;
         join_all(others.iter().map(|other| poll_peer(&self.shared, &*self.engine, *other))).await;
-        self.prepare_for_clients().await;
+        self.refresh_ca_and_hosts().await;
     }
 
-    fn others(&self) -> Vec<MemberId> {
+    fn other_members(&self) -> Vec<MemberId> {
         let state = self.state.borrow().clone();
         state.databases().map(|(id, _)| id).filter(|id| *id != self.shared.me).collect()
     }
 
-    /// Checks the server's certificate at first, periodically, and after operations, which may have restarted it. The delay keeps
-    /// the connection's handshake out of a change of primary.
+    /// Checks the server's certificate at startup, periodically, and after operations, which may have restarted the server. The
+    /// recheck is delayed, so that its TLS handshake does not slow a change of primary.
     async fn check_certificate(&mut self) {
-        let generation = self.shared.generation.load(Ordering::Relaxed);
+        let generation = self.shared.operation_counter.load(Ordering::Relaxed);
         let pause = |last| if last == Some(generation) { CHECK_INTERVAL } else { RECHECK_DELAY };
-        if self.checked.is_some_and(|(last, at)| at.elapsed() < pause(last))
+        if self.last_check.is_some_and(|(last, at)| at.elapsed() < pause(last))
             || self.failed_at.is_some_and(|at| at.elapsed() < RETRY_DELAY)
         {
             return;
         }
-        match self.engine.shown(self.shared.host(), SERVER_TIMEOUT).await {
+        match self.engine.served_certificate_chain(self.shared.host(), SERVER_TIMEOUT).await {
             Ok(chain) => {
-                (self.checked, self.failed_at) = (Some((Some(generation), Instant::now())), None);
-                let mut tls = self.issuer.describe(&chain);
+                (self.last_check, self.failed_at) = (Some((Some(generation), Instant::now())), None);
+                let mut tls = self.issuer.trust_material(&chain);
                 let is_ours = chain.is_issued_by(&self.issuer.authority);
                 if !is_ours && tls.trouble.is_empty() && chain.expires_within(WARN_BEFORE) {
                     "its server's certificate expires within 30 days: renew it".clone_into(&mut tls.trouble);
@@ -366,7 +367,9 @@ impl TlsManager {
                     self.shared.db_tls.set_own(tls);
                 }
                 let missing = missing.unwrap_or_default();
-                if is_ours && (chain.expires_within(RENEW_BEFORE) || !missing.is_empty() || !self.issuer.suits_clients(&chain)) {
+                if is_ours
+                    && (chain.expires_within(RENEW_BEFORE) || !missing.is_empty() || !self.issuer.is_client_verifiable(&chain))
+                {
                     self.issuer.hosts.extend(missing);
                     self.renew().await;
                 } else {
@@ -386,7 +389,7 @@ impl TlsManager {
 
     /// Schedules an early check after the certificate has changed.
     fn recheck_soon(&mut self) {
-        self.checked = Some((None, Instant::now()));
+        self.last_check = Some((None, Instant::now()));
     }
 
     /// The local IP addresses that the certificate lacks. During a DNS outage replicas connect by IP, and MariaDB requires that
@@ -401,7 +404,7 @@ impl TlsManager {
 
     /// Switches a receiver from its fallback IP address back to the host name once DNS is stable. This restarts the receiver.
     async fn end_ip_fallback(&mut self) {
-        let trust = self.engine.wire();
+        let trust = self.engine.replication_tls();
         let Some(member) = trust.ip_fallback() else { return };
         let address = self.state.borrow().members.get(&member).map(|info| info.database_address.clone());
         let Some(Ok((host, _))) = address.map(|address| split_address(&address)) else { return };
@@ -431,17 +434,17 @@ impl TlsManager {
 
     /// Whether member accounts should require TLS. `None` leaves them unchanged.
     fn should_require_tls(&mut self) -> Option<bool> {
-        if self.shared.db_tls.allow_plain.load(Ordering::Relaxed) {
+        if self.shared.db_tls.plaintext_allowed.load(Ordering::Relaxed) {
             return Some(false);
         }
-        let (trust, others) = (self.engine.wire(), self.others());
+        let (trust, others) = (self.engine.replication_tls(), self.other_members());
         let has_tls = self.shared.db_tls.view().is_some_and(|tls| tls.speaks);
         if has_tls && others.iter().all(|other| trust.is_verifying(*other)) {
             let since = *self.verifying_since.get_or_insert_with(Instant::now);
             return (since.elapsed() > SETTLE_TIME).then_some(true);
         }
         self.verifying_since = None;
-        // One member that cannot verify is enough. An unreachable one proves nothing, because its agent may be current.
+        // Drop the requirement if any member cannot verify certificates. An unreachable member does not count: it may be able to.
         let older = others.iter().any(|other| trust.knows(*other) && !trust.is_verifying(*other));
         (older || others.iter().all(|other| trust.knows(*other))).then_some(false)
     }
@@ -450,12 +453,12 @@ impl TlsManager {
     async fn enforce_tls(&mut self) {
         let Some(require) = self.should_require_tls() else { return };
         if !can_require_tls(&self.shared, &*self.engine)
-            || self.required.is_some_and(|(last, at)| last == require && at.elapsed() < SETTLE_TIME)
+            || self.last_requirement.is_some_and(|(last, at)| last == require && at.elapsed() < SETTLE_TIME)
         {
             return;
         }
-        match self.engine.demand_tls(self.shared.host(), require, SERVER_TIMEOUT).await {
-            Ok(()) => self.required = Some((require, Instant::now())),
+        match self.engine.set_tls_required(self.shared.host(), require, SERVER_TIMEOUT).await {
+            Ok(()) => self.last_requirement = Some((require, Instant::now())),
             Err(error) => {
                 tracing::debug!(%error, require, "The TLS requirement for member accounts was not changed");
                 sleep(RETRY_DELAY).await;
@@ -476,9 +479,9 @@ impl TlsManager {
             };
             warnings.push(format!("its server's certificate does not name {}, {advice}", self.issuer.address));
         }
-        let trust = self.engine.wire();
+        let trust = self.engine.replication_tls();
         let older: Vec<String> = self
-            .others()
+            .other_members()
             .iter()
             .filter(|other| trust.knows(**other) && !trust.is_verifying(**other))
             .map(ToString::to_string)

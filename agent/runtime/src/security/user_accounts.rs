@@ -21,7 +21,7 @@ use crate::tick;
 const SQL_TIMEOUT: Duration = Duration::from_secs(8);
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a primary rescans the accounts for expiring passwords. A restore or a user may have added some.
-const RESCAN_S: u64 = 3600;
+const RESCAN_INTERVAL_S: u64 = 3600;
 
 #[derive(Default)]
 pub(crate) struct UserAccounts {
@@ -40,7 +40,7 @@ pub(crate) fn start(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, conf
         // `next` is the next expiry, or 0 if it must be queried.
         let (mut next, mut warned) = (0, false);
         loop {
-            if timeout_at(tick::after(Instant::now(), POLL_INTERVAL), shared.accounts.changed.notified()).await.is_ok()
+            if timeout_at(tick::nearest_after(Instant::now(), POLL_INTERVAL), shared.accounts.changed.notified()).await.is_ok()
                 || !shared.serving.load(Relaxed)
             {
                 next = 0;
@@ -49,8 +49,8 @@ pub(crate) fn start(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, conf
             if !shared.serving.load(Relaxed) || now < next {
                 continue;
             }
-            match engine.people().end_old_passwords(now, SQL_TIMEOUT).await {
-                Ok(expiry) => (next, warned) = (expiry.unwrap_or(u64::MAX).min(now + RESCAN_S), false),
+            match engine.user_accounts().end_old_passwords(now, SQL_TIMEOUT).await {
+                Ok(expiry) => (next, warned) = (expiry.unwrap_or(u64::MAX).min(now + RESCAN_INTERVAL_S), false),
                 Err(error) => {
                     if !std::mem::replace(&mut warned, true) {
                         tracing::warn!(%error, "An expired password may still be valid; the agent keeps trying to revoke it");
@@ -88,7 +88,7 @@ pub(crate) async fn rotate(shared: &Shared, request: &NewPassword) -> Result<Val
         now,
     };
     change.check().map_err(ActError::Invalid)?;
-    match engine.people().renew_password(&change, SQL_TIMEOUT).await {
+    match engine.user_accounts().renew_password(&change, SQL_TIMEOUT).await {
         Ok(login) => {
             shared.accounts.changed.notify_one();
             tracing::info!(account = request.account, user = login.user, "Changed the password of an account");

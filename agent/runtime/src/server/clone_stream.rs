@@ -26,14 +26,14 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::shared::Shared;
 
 const CHUNK_BYTES: usize = 64 << 10;
-/// The longest pause in a stream. The donor's tool may wait for a DDL statement, and a slow volume may delay ours. A dead host or
+/// The longest pause in a stream. The donor's clone tool may wait for DDL, and the recipient's for a slow volume. A dead host or
 /// an exited tool is detected earlier, through the connection or the pipe.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1800);
-/// For a tool to open its pipe.
+/// How long the clone tool may take to open its FIFO.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
-/// A donor whose server does not respond within this refuses the clone.
+/// A donor refuses the clone if its server does not respond within this time.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
-/// For reconfiguring the donor's applier.
+/// The timeout for reconfiguring the donor's applier.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bounds a tool that never exits.
 const CLONE_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -41,13 +41,13 @@ const CLONE_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
 static FIFO_SEQ: AtomicU64 = AtomicU64::new(0);
 
 /// Copies a stream into a FIFO. Dropping it stops the copy and removes the FIFO.
-pub(crate) struct Pump {
+pub(crate) struct FifoWriter {
     /// The tool reads from it.
     pub(crate) fifo: PathBuf,
     task: JoinHandle<()>,
 }
 
-impl Drop for Pump {
+impl Drop for FifoWriter {
     fn drop(&mut self) {
         self.task.abort();
         // A FIFO that stays behind is harmless; the next one has another name.
@@ -60,9 +60,9 @@ pub(crate) async fn fetch(
     shared: &Arc<Shared>,
     engine: &dyn DatabaseEngine,
     donor: MemberId,
-) -> Result<Option<Pump>, EngineError> {
+) -> Result<Option<FifoWriter>, EngineError> {
     let fifo = fifo_path(&shared.run_dir, "fetch");
-    if engine.donation(&fifo).is_none() {
+    if engine.clone_donor_job(&fifo).is_none() {
         return Ok(None);
     }
     let error = |detail: String| EngineError::new("fetch a clone", Fault::Unreachable, detail);
@@ -78,7 +78,7 @@ pub(crate) async fn fetch(
                     Ok(Some(chunk)) => timeout(STALL_TIMEOUT, sender.write_all(&chunk)).await??,
                     Ok(None) => return Ok(()),
                     Err(error) => {
-                        // The donor may invalidate a complete stream. Invalid trailing bytes make the tool fail.
+                        // The donor may abort even after sending everything, so append invalid bytes to make the clone tool fail.
                         timeout(STALL_TIMEOUT, sender.write_all(b"the donor has aborted this stream")).await??;
                         return Err(error);
                     }
@@ -90,35 +90,35 @@ pub(crate) async fn fetch(
             tracing::warn!(%error, "The clone stream broke");
         }
     });
-    Ok(Some(Pump { fifo, task }))
+    Ok(Some(FifoWriter { fifo, task }))
 }
 
 /// Streams a clone of the local server.
-pub(crate) async fn donate(
+pub(crate) async fn serve_clone(
     shared: Arc<Shared>,
     engine: Arc<dyn DatabaseEngine>,
     to: MemberId,
 ) -> Result<mpsc::Receiver<io::Result<Bytes>>, String> {
     let fifo = fifo_path(&shared.run_dir, "donate");
-    let Some(job) = engine.donation(&fifo) else { return Err("this engine clones directly from the server".to_owned()) };
+    let Some(job) = engine.clone_donor_job(&fifo) else { return Err("this engine clones directly from the server".to_owned()) };
     // The supervisor runs one job at a time, so a second request is refused immediately instead of waiting.
     let guard = DonorGuard::acquire(&shared, &fifo).ok_or("the donor is serving another clone: try again later")?;
-    // The tool may wait for a server that is still starting, which would block the recipient.
+    // Refuse if the server is still starting: the clone tool would wait for it, and block the recipient.
     if let Err(error) = engine.status(STATUS_TIMEOUT).await {
         return Err(format!("the server does not answer, try again later: {error}"));
     }
     if let Err(error) = fs::create_fifo(&fifo) {
         return Err(format!("cannot create {}: {error}", fifo.display()));
     }
-    // The pipe and the socket buffer enough. Memory for a longer queue would stay allocated in the agent.
+    // Queue only one chunk. The pipe and the socket buffer enough, and a longer queue's memory would stay allocated.
     let (sender, chunks) = mpsc::channel(1);
-    if let Err(error) = engine.donates(true, PREPARE_TIMEOUT).await {
+    if let Err(error) = engine.set_serving_clone(true, PREPARE_TIMEOUT).await {
         return Err(format!("the server cannot serve a clone now, try again later: {error}"));
     }
     tracing::info!(%to, "Streaming a clone to a member");
     tokio::spawn(async move {
         let reader = read_fifo(&fifo, sender.clone());
-        let job = async { shared.host().ask(Rpc::Run(job), CLONE_TIMEOUT).await };
+        let job = async { shared.host().call_supervisor(Rpc::Run(job), CLONE_TIMEOUT).await };
         let (read, done) = tokio::join!(reader, job);
         let failure = match (&read, &done) {
             (Err(error), _) => Some(format!("the stream broke: {error}")),
@@ -129,7 +129,7 @@ pub(crate) async fn donate(
             (_, Ok(other)) => Some(format!("unexpected reply {other:?}")),
             (_, Err(error)) => Some(error.to_string()),
         };
-        if let Err(error) = engine.donates(false, PREPARE_TIMEOUT).await {
+        if let Err(error) = engine.set_serving_clone(false, PREPARE_TIMEOUT).await {
             tracing::warn!(%error, "This replica may apply more slowly until replication is reconfigured");
         }
         if let Some(failure) = failure {
@@ -149,14 +149,14 @@ struct DonorGuard {
 
 impl DonorGuard {
     fn acquire(shared: &Arc<Shared>, fifo: &Path) -> Option<Self> {
-        let was_free = !shared.donating.swap(true, Ordering::Relaxed);
+        let was_free = !shared.serving_clone.swap(true, Ordering::Relaxed);
         was_free.then(|| Self { shared: Arc::clone(shared), fifo: fifo.to_owned() })
     }
 }
 
 impl Drop for DonorGuard {
     fn drop(&mut self) {
-        self.shared.donating.store(false, Ordering::Relaxed);
+        self.shared.serving_clone.store(false, Ordering::Relaxed);
         let _removed = fs::remove_file(&self.fifo);
     }
 }

@@ -1,4 +1,4 @@
-//! Applies the commit delay ([`regent_core::on_member::Member::commit_delay`]) to the server.
+//! Applies the commit delay ([`regent_core::update_role::Member::commit_delay`]) to the server.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,7 +10,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl Prober {
     /// Runs until the agent exits. It always clears the delay first, because the previous agent may have left one.
-    pub(crate) async fn throttle(self) {
+    pub(crate) async fn throttle_commits(self) {
         let mut desired = self.shared.commit_delay.subscribe();
         let mut was_zero = true;
         loop {

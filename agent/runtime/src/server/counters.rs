@@ -10,7 +10,7 @@ use super::probes::Prober;
 const PERIOD: Duration = Duration::from_secs(30);
 const DEADLINE: Duration = Duration::from_secs(5);
 /// Every nth poll also reads the database sizes.
-const SIZES_EVERY: u32 = 10;
+const SIZE_POLL_EVERY: u32 = 10;
 /// Avoids extra load on a server that has just started.
 const INITIAL_DELAY: Duration = Duration::from_secs(5);
 
@@ -25,7 +25,7 @@ impl Prober {
                 (polls, pause) = (0, INITIAL_DELAY);
                 continue;
             }
-            let counts = self.engine.counts(polls.is_multiple_of(SIZES_EVERY), DEADLINE).await;
+            let counts = self.engine.server_counters(polls.is_multiple_of(SIZE_POLL_EVERY), DEADLINE).await;
             if let Err(error) = &counts {
                 tracing::debug!(%error, "Cannot read the server's counters");
             }

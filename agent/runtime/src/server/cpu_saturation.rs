@@ -22,9 +22,9 @@ use crate::event_loop::Event;
 
 /// Probes of a saturated server wait this many times longer.
 const TIMEOUT_FACTOR: u32 = 8;
-/// Saturation has ended after this many samples without it.
-const CALM_SAMPLES: u32 = 6;
-/// A disk that takes longer to sync one small write has a queue.
+/// Saturation counts as ended after this many consecutive unsaturated samples.
+const RECOVERY_SAMPLES: u32 = 6;
+/// A disk that takes longer than this to sync one small write counts as slow.
 const SLOW_SYNC_US: u64 = 250_000;
 
 #[derive(Debug, Default)]
@@ -32,7 +32,7 @@ pub(crate) struct CpuSaturation {
     timed_out: Notify,
     saturated: AtomicBool,
     disk_is_slow: AtomicBool,
-    last_write_was_short: AtomicBool,
+    used_short_deadline: AtomicBool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -40,37 +40,38 @@ struct Sample {
     /// The supervisor answered late. It shares the server's CPU limit, and waits for nothing else.
     supervisor_starved: bool,
     waits_for_cpu: bool,
-    idle_mark: Option<u64>,
+    /// The context switch count, set only while no server thread runs. The same value twice means no progress.
+    idle_context_switches: Option<u64>,
     disk_writes: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Disk {
-    works: bool,
+    is_healthy: bool,
     is_slow: bool,
 }
 
 impl Sample {
     fn is_saturated(self, before: Self, disk: Disk) -> bool {
         let disk_advances = before.disk_writes.zip(self.disk_writes).is_some_and(|(before, now)| now > before);
-        // Readers can saturate the CPUs while writers wait for a stuck disk.
-        self.supervisor_starved || (self.waits_for_cpu && disk.works) || (disk.is_slow && disk_advances)
+        // CPU waits count only with a healthy disk: readers can saturate the CPUs while writers wait for a stuck disk.
+        self.supervisor_starved || (self.waits_for_cpu && disk.is_healthy) || (disk.is_slow && disk_advances)
     }
 
     fn is_idle_since(self, before: Self) -> bool {
-        self.idle_mark.is_some() && self.idle_mark == before.idle_mark
+        self.idle_context_switches.is_some() && self.idle_context_switches == before.idle_context_switches
     }
 }
 
 impl CpuSaturation {
     /// Records a probe's result. A timeout starts the sampling.
-    pub(crate) fn note_probe(&self, error: Option<&EngineError>) {
+    pub(crate) fn record_probe(&self, error: Option<&EngineError>) {
         if error.is_some_and(|error| error.fault == Fault::Timeout) {
             self.timed_out.notify_one();
         }
     }
 
-    pub(crate) fn note_disk(&self, probed: &Result<RpcReply, EngineError>, timed_out: bool) {
+    pub(crate) fn record_disk_probe(&self, probed: &Result<RpcReply, EngineError>, timed_out: bool) {
         let is_slow = timed_out || matches!(probed, Ok(RpcReply::Probed { us, .. }) if *us > SLOW_SYNC_US);
         self.disk_is_slow.store(is_slow, Ordering::Relaxed);
     }
@@ -85,10 +86,9 @@ impl CpuSaturation {
         if self.saturated.load(Ordering::Relaxed) { base * TIMEOUT_FACTOR } else { base }
     }
 
-    /// The same for the write probe. Every second one stays short, because a backup's lock is visible only while a probe waits
-    /// for it.
+    /// Extends only every second write probe's deadline, because a backup's lock is visible only while a probe waits for it.
     pub(crate) fn write_deadline(&self, base: Duration) -> Duration {
-        if self.last_write_was_short.fetch_not(Ordering::Relaxed) { self.deadline(base) } else { base }
+        if self.used_short_deadline.fetch_not(Ordering::Relaxed) { self.deadline(base) } else { base }
     }
 }
 
@@ -98,10 +98,10 @@ impl Prober {
         loop {
             load.timed_out.notified().await;
             let (mut calm, mut before) = (0, Sample::default());
-            while calm < CALM_SAMPLES {
+            while calm < RECOVERY_SAMPLES {
                 calm += 1;
                 let sample = self.sample().await;
-                let disk = Disk { works: self.disk_works(), is_slow: load.disk_is_slow.load(Ordering::Relaxed) };
+                let disk = Disk { is_healthy: self.disk_works(), is_slow: load.disk_is_slow.load(Ordering::Relaxed) };
                 if sample.is_idle_since(before) {
                     self.shared.send(Event::Member(Box::new(Input::Stalled))).await;
                 } else if sample.is_saturated(before, disk) {
@@ -124,14 +124,17 @@ impl Prober {
 
     async fn sample(&self) -> Sample {
         let started = Instant::now();
-        let call = async |rpc| self.shared.host().ask(rpc, self.base_deadline() * TIMEOUT_FACTOR).await;
+        let call = async |rpc| self.shared.host().call_supervisor(rpc, self.base_deadline() * TIMEOUT_FACTOR).await;
         if !matches!(call(Rpc::hello()).await, Ok(RpcReply::Hello(hello)) if hello.sees_crowds) {
             return Sample::default();
         }
         match call(Rpc::Crowd).await {
-            Ok(RpcReply::Crowd { is_there: waits_for_cpu, idle_mark, disk_writes }) => {
-                Sample { supervisor_starved: started.elapsed() > self.base_deadline(), waits_for_cpu, idle_mark, disk_writes }
-            }
+            Ok(RpcReply::Crowd { is_there: waits_for_cpu, idle_mark, disk_writes }) => Sample {
+                supervisor_starved: started.elapsed() > self.base_deadline(),
+                waits_for_cpu,
+                idle_context_switches: idle_mark,
+                disk_writes,
+            },
             _ => Sample::default(),
         }
     }
@@ -141,7 +144,7 @@ impl Prober {
 mod tests {
     use super::*;
 
-    const SLOW_DISK: Disk = Disk { works: false, is_slow: true };
+    const SLOW_DISK: Disk = Disk { is_healthy: false, is_slow: true };
 
     fn after_writes(count: u64) -> Sample {
         Sample { disk_writes: Some(count), ..Sample::default() }
@@ -151,7 +154,7 @@ mod tests {
     fn slow_disk_counts_as_saturation_only_while_it_completes_writes() {
         assert!(after_writes(9).is_saturated(after_writes(5), SLOW_DISK));
         assert!(!Sample { waits_for_cpu: true, ..after_writes(5) }.is_saturated(after_writes(5), SLOW_DISK));
-        assert!(!after_writes(9).is_saturated(after_writes(5), Disk { works: true, is_slow: false }));
+        assert!(!after_writes(9).is_saturated(after_writes(5), Disk { is_healthy: true, is_slow: false }));
     }
 
     #[test]

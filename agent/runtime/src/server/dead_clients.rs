@@ -10,7 +10,7 @@ const PERIOD: Duration = Duration::from_secs(5);
 const DEADLINE: Duration = Duration::from_secs(5);
 
 impl Prober {
-    pub(crate) async fn dead_clients(self) {
+    pub(crate) async fn reap_dead_clients(self) {
         let Some(clients) = self.engine.client_control() else { return };
         loop {
             tick::sleep(PERIOD).await;

@@ -1,4 +1,4 @@
-//! Closes client sessions during the drain period of a former primary ([`regent_core::on_member::Member::is_draining`]).
+//! Closes client sessions during the drain period of a former primary ([`regent_core::update_role::Member::is_draining`]).
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! Notices errant transactions on a replica, and starts their repair ([`regent_core::errant`]).
 //!
 //! ```text
-//!   status ─► suspects ─┬─ MySQL:   inspect the binlog ─► the primary commits empty transactions
-//!                       └─ MariaDB: follow again, which inspects and resets the binlog (`ops::errant`)
+//!   status ─► suspects ─┬─ MySQL:   inspect the binlog ─► the primary "covers" the GTIDs with empty transactions
+//!                       └─ MariaDB: set up replication again, which inspects and resets the binlog (`ops::errant`)
 //! ```
 
 use std::sync::atomic::Ordering;
@@ -36,19 +36,19 @@ pub(crate) struct Suspects {
     blocks_applier: bool,
 }
 
-pub(crate) fn support(engine: &dyn DatabaseEngine) -> Option<&dyn ErrantTransactions> {
-    engine.binlog_replication()?.errant()
+pub(crate) fn errant_handler(engine: &dyn DatabaseEngine) -> Option<&dyn ErrantTransactions> {
+    engine.binlog_replication()?.errant_transactions()
 }
 
-/// The primary, if that is another member. An outdated state does not count: this member may have been primary since.
-pub(crate) fn primary(shared: &Shared) -> Option<Primary> {
+/// The primary, if it is another member. `None` if the cluster state is outdated, because this member may have been primary since.
+pub(crate) fn remote_primary(shared: &Shared) -> Option<Primary> {
     let newest = shared.snapshot.read().unwrap_or_else(PoisonError::into_inner).0.epoch;
     let primary = shared.consensus().state().borrow().state.primary.clone()?;
     let is_current = newest != Epoch::default() && primary.epoch >= newest;
     (is_current && primary.member != shared.me && !primary.member.is_source()).then_some(primary)
 }
 
-/// Records the suspects in `status`. An applier that they block does not count as diverged before they are inspected.
+/// Records possibly errant transactions. If they block the applier, clears `diverged` in `status` until they are inspected.
 pub(crate) fn observe(shared: &Shared, mut status: Status) -> Status {
     if status.position.timeline().is_some() {
         return status;
@@ -56,12 +56,12 @@ pub(crate) fn observe(shared: &Shared, mut status: Status) -> Status {
     let is_standby = shared.consensus().state().borrow().state.is_standby();
     let blocked = status.receiver.as_mut().filter(|receiver| !is_standby && receiver.error.ends_with(OUT_OF_ORDER));
     let blocks_applier = blocked.is_some_and(|receiver| std::mem::take(&mut receiver.diverged));
-    let suspects = primary(shared).and_then(|primary| {
-        let gtids = errant::suspects(shared.me, &status.position, &primary);
+    let suspects = remote_primary(shared).and_then(|primary| {
+        let gtids = errant::suspected_transactions(shared.me, &status.position, &primary);
         (blocks_applier || gtids.is_some()).then_some(Suspects { epoch: primary.epoch, gtids, blocks_applier })
     });
-    if *shared.errant.borrow() != suspects {
-        shared.errant.send_replace(suspects);
+    if *shared.errant_suspects.borrow() != suspects {
+        shared.errant_suspects.send_replace(suspects);
     }
     status
 }
@@ -72,16 +72,17 @@ pub(crate) async fn would_break_archive(shared: &Shared, position: &Position) ->
     if !matches!(position, Position::Mariadb(_)) {
         return false;
     }
-    let Some(archived) = log_retention::archived(shared).await else { return false };
-    let needs_reset = primary(shared).is_some_and(|primary| errant::suspects(shared.me, position, &primary).is_some());
+    let Some(archived) = log_retention::read_archive_progress(shared).await else { return false };
+    let needs_reset =
+        remote_primary(shared).is_some_and(|primary| errant::suspected_transactions(shared.me, position, &primary).is_some());
     let reset_at = shared.binlog_reset_at.load(Ordering::Relaxed);
-    // A restore may have taken the server back to before the reset.
+    // Ignore a reset beyond the current position: a restore has taken the server back to before it.
     needs_reset || (archived.position.amount() < reset_at && reset_at <= position.amount())
 }
 
-/// Sleeps until there are suspects.
+/// Waits for possibly errant transactions, and tries to repair them.
 pub(crate) async fn watch(shared: Arc<Shared>, engine: Arc<dyn DatabaseEngine>) {
-    let (mut suspects, mut attempts) = (shared.errant.subscribe(), 0);
+    let (mut suspects, mut attempts) = (shared.errant_suspects.subscribe(), 0);
     loop {
         let has_suspects = suspects.borrow_and_update().is_some();
         let is_settled = !has_suspects || try_repair(&shared, &*engine).await;
@@ -96,16 +97,16 @@ pub(crate) async fn watch(shared: Arc<Shared>, engine: Arc<dyn DatabaseEngine>) 
 /// Returns whether no retry is needed.
 async fn try_repair(shared: &Shared, engine: &dyn DatabaseEngine) -> bool {
     if engine.kind() == EngineKind::Mariadb {
-        // The repair changes this member's position, so it must not run concurrently with a freeze or a promotion.
+        // Queue the repair as a member operation: it changes the position, so it must not overlap with a change of primary.
         shared.send(Event::Member(Box::new(Input::FollowAnew))).await;
         return false;
     }
-    let Some((errant, primary)) = support(engine).zip(primary(shared)) else { return false };
-    let covered = request_cover(shared, errant, &primary).await;
+    let Some((errant, primary)) = errant_handler(engine).zip(remote_primary(shared)) else { return false };
+    let covered = request_empty_commits(shared, errant, &primary).await;
     covered.inspect_err(|error| tracing::info!(%error, "Errant transactions are not covered yet")).is_ok()
 }
 
-async fn request_cover(shared: &Shared, errant: &dyn ErrantTransactions, primary: &Primary) -> anyhow::Result<()> {
+async fn request_empty_commits(shared: &Shared, errant: &dyn ErrantTransactions, primary: &Primary) -> anyhow::Result<()> {
     let position = match shared.consensus().call(primary.member, PeerRequest::MemberStatus, REPAIR_TIMEOUT).await? {
         PeerReply::Member(view) if view.writable => view.held,
         _ => None,
@@ -125,9 +126,9 @@ async fn request_cover(shared: &Shared, errant: &dyn ErrantTransactions, primary
     }
 }
 
-/// On a MySQL primary: answers [`PeerRequest::CoverErrant`].
-pub(crate) async fn cover(engine: Option<&dyn DatabaseEngine>, gtids: &Position) -> PeerReply {
-    let Some(errant) = engine.filter(|engine| engine.kind() == EngineKind::Mysql).and_then(support) else {
+/// On a MySQL primary: commits empty transactions for a replica's errant GTIDs ([`PeerRequest::CoverErrant`]).
+pub(crate) async fn commit_empty_transactions(engine: Option<&dyn DatabaseEngine>, gtids: &Position) -> PeerReply {
+    let Some(errant) = engine.filter(|engine| engine.kind() == EngineKind::Mysql).and_then(errant_handler) else {
         return PeerReply::Failed("this member has no MySQL server".to_owned());
     };
     match errant.repair(gtids, &Position::empty(EngineKind::Mysql), REPAIR_TIMEOUT).await {

@@ -12,9 +12,9 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::shared::Shared;
 
 const DEADLINE: Duration = Duration::from_millis(2500);
-/// Lease renewals use the same connection, so reads are serialized and pause first.
-const PAUSE: Duration = Duration::from_millis(50);
-/// CPU use is the mean since the previous reading, which must be within these ages.
+/// Requests run one at a time after this delay, so that they do not hold up lease renewals on the same connection.
+const REQUEST_DELAY: Duration = Duration::from_millis(50);
+/// CPU use is averaged since the previous reading, whose age must be between these two limits.
 const MIN_WINDOW: Duration = Duration::from_millis(500);
 const MAX_WINDOW: Duration = Duration::from_secs(15);
 
@@ -24,7 +24,7 @@ pub(crate) struct Inspector {
 }
 
 struct Reading {
-    at: Instant,
+    taken_at: Instant,
     usage: Usage,
     report: Value,
 }
@@ -34,16 +34,16 @@ impl Inspector {
         Self { shared: Arc::clone(shared), last_reading: Mutex::default() }
     }
 
-    pub(crate) async fn log(&self) -> Result<String, ActError> {
+    pub(crate) async fn server_log(&self) -> Result<String, ActError> {
         with_timeout(async {
             let _guard = self.last_reading.lock().await;
-            // An older supervisor keeps only 2 KiB of one run.
+            // An older supervisor keeps only the last 2 KiB of one server run's log.
             let rpc = match self.hello().await? {
                 Hello { has_diagnostics: true, .. } => Rpc::Log,
                 Hello { running: Some(_), .. } => Rpc::Listen,
                 Hello { last_exit, .. } => return Ok(last_exit.map(|exit| exit.tail).unwrap_or_default()),
             };
-            if let RpcReply::Said { words: text } = self.call(rpc).await? { Ok(text) } else { Err(unexpected()) }
+            if let RpcReply::Said { words: text } = self.call(rpc).await? { Ok(text) } else { Err(unexpected_reply()) }
         })
         .await
     }
@@ -52,8 +52,8 @@ impl Inspector {
         with_timeout(async {
             let mut last = self.last_reading.lock().await;
             let before = match &*last {
-                Some(last) if last.at.elapsed() < MIN_WINDOW => return Ok(last.report.clone()),
-                Some(last) if last.at.elapsed() < MAX_WINDOW => last.usage,
+                Some(last) if last.taken_at.elapsed() < MIN_WINDOW => return Ok(last.report.clone()),
+                Some(last) if last.taken_at.elapsed() < MAX_WINDOW => last.usage,
                 _ => {
                     let first = self.usage().await?;
                     sleep(MIN_WINDOW).await;
@@ -61,8 +61,8 @@ impl Inspector {
                 }
             };
             let usage = self.usage().await?;
-            let report = describe(before, usage);
-            *last = Some(Reading { at: Instant::now(), usage, report: report.clone() });
+            let report = usage_report(before, usage);
+            *last = Some(Reading { taken_at: Instant::now(), usage, report: report.clone() });
             Ok(report)
         })
         .await
@@ -72,22 +72,22 @@ impl Inspector {
         if !self.hello().await?.has_diagnostics {
             return Err(ActError::Conflict("the supervisor is too old to report resource use: restart this member".to_owned()));
         }
-        if let RpcReply::Usage(usage) = self.call(Rpc::Usage).await? { Ok(usage) } else { Err(unexpected()) }
+        if let RpcReply::Usage(usage) = self.call(Rpc::Usage).await? { Ok(usage) } else { Err(unexpected_reply()) }
     }
 
     async fn hello(&self) -> Result<Hello, ActError> {
-        sleep(PAUSE).await;
-        if let RpcReply::Hello(hello) = self.call(Rpc::hello()).await? { Ok(hello) } else { Err(unexpected()) }
+        sleep(REQUEST_DELAY).await;
+        if let RpcReply::Hello(hello) = self.call(Rpc::hello()).await? { Ok(hello) } else { Err(unexpected_reply()) }
     }
 
     async fn call(&self, rpc: Rpc) -> Result<RpcReply, ActError> {
         let host = self.shared.host.get().ok_or_else(|| ActError::Conflict("a witness has no database server".to_owned()))?;
-        host.ask(rpc, DEADLINE).await.map_err(|error| ActError::Unavailable(error.detail))
+        host.call_supervisor(rpc, DEADLINE).await.map_err(|error| ActError::Unavailable(error.detail))
     }
 }
 
-fn describe(before: Usage, now: Usage) -> Value {
-    // CPU time starts at zero with a new supervisor.
+fn usage_report(before: Usage, now: Usage) -> Value {
+    // A restarted supervisor counts CPU time from zero, so a decrease means that the usage is unknown.
     let cores = now.cpu_ms.checked_sub(before.cpu_ms).map(|ms| ms as f64 / now.at_ms.saturating_sub(before.at_ms).max(1) as f64);
     json!({
         "cpu_cores": { "used": cores, "limit": now.cpu_limit, "host": now.host_cpus },
@@ -99,6 +99,6 @@ async fn with_timeout<T>(work: impl Future<Output = Result<T, ActError>>) -> Res
     timeout(DEADLINE, work).await.map_err(|_| ActError::Unavailable("the supervisor did not answer in time".to_owned()))?
 }
 
-fn unexpected() -> ActError {
+fn unexpected_reply() -> ActError {
     ActError::Unavailable("the supervisor sent an unexpected reply".to_owned())
 }

@@ -1,4 +1,4 @@
-//! Hides a supervisor that lacks the data volume from the member, which then neither starts, initialises nor clones anything.
+//! Treats a supervisor as absent if the data volume is not mounted for it, so that nothing is started, initialised or cloned.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,20 +28,20 @@ impl MountGuard {
     }
 
     /// Whether the member may use this supervisor.
-    pub(crate) async fn admits(&self, hello: &Hello) -> bool {
+    pub(crate) async fn accepts_supervisor(&self, hello: &Hello) -> bool {
         if hello.running.is_none() {
             return self.check(Some(hello.nonce)).await;
         }
-        // A running server has its data, and its lease must not wait for a disk.
-        self.shared.unmounted.send_replace(None);
+        // Skip the check: a running server has its data, and its lease must not wait for a disk.
+        self.shared.mount_error.send_replace(None);
         if let Some(mount) = self.mount.clone() {
-            spawn_blocking(move || mount.remember());
+            spawn_blocking(move || mount.record_if_missing());
         }
         true
     }
 
-    /// systemd does not start the supervisor if the mount fails. The status should name that cause.
-    pub(crate) async fn explain_absence(&self) {
+    /// Checks the mount while no supervisor runs, so that the status names the cause: systemd starts none if the mount fails.
+    pub(crate) async fn diagnose_missing_supervisor(&self) {
         self.check(None).await;
     }
 
@@ -51,7 +51,7 @@ impl MountGuard {
         let checked = match timeout(SLOW_CHECK, &mut check).await {
             Ok(checked) => checked,
             Err(_) => {
-                self.shared.unmounted.send_replace(Some("the data volume does not respond".to_owned()));
+                self.shared.mount_error.send_replace(Some("the data volume does not respond".to_owned()));
                 check.await
             }
         };
@@ -60,7 +60,7 @@ impl MountGuard {
             tracing::error!(problem, "The server stays stopped");
         }
         let is_mounted = problem.is_none();
-        self.shared.unmounted.send_replace(problem);
+        self.shared.mount_error.send_replace(problem);
         is_mounted
     }
 }

@@ -1,4 +1,5 @@
-//! Runs the core's operations on the local server through the engine and the supervisor, each within its deadline.
+//! Runs the operations that `regent-core` requests on the local server, through the engine and the supervisor, each within its
+//! deadline.
 
 mod address;
 mod errant;
@@ -31,15 +32,15 @@ use crate::shared::Shared;
 /// The pause after the server has rejected the agent's account.
 const LOGIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Attempts to mark the data directory with the cluster ID.
-const CLAIM_ATTEMPTS: u32 = 5;
-/// For short operations such as freeze, follow, pause and admit.
+const MARK_DIR_ATTEMPTS: u32 = 5;
+/// The timeout for short operations, such as starting or stopping replication and admitting clients.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// For a status request to the primary's agent.
+/// The timeout for a status request to the primary's agent.
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 /// The minimum deadline of a promotion. The lease bounds it as well.
 const PROMOTE_TIMEOUT: Duration = Duration::from_secs(10);
 const DEMOTE_TIMEOUT: Duration = Duration::from_secs(4);
-/// Includes syncing a copy that is still in the page cache.
+/// The timeout for swapping in a new data directory, including the sync of data that are still in the page cache.
 pub(crate) const SWAP_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Runs operations. Each running operation has its own instance.
@@ -50,13 +51,13 @@ pub(crate) struct Executor {
     pub(crate) state: watch::Receiver<Arc<ClusterState>>,
     /// Time for a clean shutdown of the server, before SIGKILL.
     pub(crate) stop_timeout: Duration,
-    /// The epoch that [`Op::Demote`] ends, if it belongs to a shutdown.
+    /// The epoch that [`Op::Demote`] ends. Set only if the demotion is part of a shutdown.
     pub(crate) ending_epoch: Option<regent_core::Epoch>,
 }
 
 impl Executor {
     /// Runs one operation, and ends early if the server exits. Once `superseded` is cancelled, it stops waiting for the primary,
-    /// because a freeze must not queue behind a request to a dead one.
+    /// because a failover must not queue behind a request to a dead primary.
     pub(crate) async fn run(self, op: Op, exited: CancellationToken, superseded: CancellationToken) -> OpOutcome {
         let (label, name) = (format!("{op:?}"), op.name());
         let needs_server =
@@ -70,8 +71,8 @@ impl Executor {
         } else {
             work.await
         };
-        self.shared.conditions.operation(name, result.as_ref().err());
-        let outcome = result.unwrap_or_else(failed);
+        self.shared.conditions.record_operation(name, result.as_ref().err());
+        let outcome = result.unwrap_or_else(failed_outcome);
         if let OpOutcome::Failed { reason, .. } = &outcome {
             tracing::warn!(op = label, reason, "Operation failed");
         }
@@ -83,10 +84,10 @@ impl Executor {
             Op::Initialise => self.initialise().await,
             Op::Start => self.start().await,
             Op::EndRecovery => self.wal_recovery()?.end_recovery(self.shared.host()).await.map(|()| OpOutcome::Done),
-            Op::Freeze { reach } => self.freeze(reach.as_ref()).await,
+            Op::Freeze { reach } => self.stop_replication(reach.as_ref()).await,
             Op::Follow { primary, acknowledges, unsynced, primary_holds: primary_pos, mine: local } => {
                 let followed = self.follow(primary, (acknowledges, unsynced), primary_pos, local, superseded).await;
-                followed.map_err(|error| self.protect_writes(primary, error))
+                followed.map_err(|error| self.protect_unreplicated_writes(primary, error))
             }
             Op::PauseReceiver => self.engine.pause_receiver(TIMEOUT).await.map(|()| OpOutcome::Done),
             Op::Promote { required_acks, timeline } => self.promote(required_acks, timeline).await,
@@ -104,25 +105,25 @@ impl Executor {
     }
 
     async fn promote(&self, required_acks: u32, timeline: Option<u32>) -> Result<OpOutcome, EngineError> {
-        // The coordinator decides when to give up. Its timeout can be one doubling ahead of the state that this member has applied.
+        // Allow twice the timeout: the Raft leader decides when to give up, and may have doubled it since the state applied here.
         let deadline = PROMOTE_TIMEOUT.max(self.state.borrow().promotion_timeout() * 2);
         if let Some((next, recovery)) = timeline.zip(self.engine.wal_recovery()) {
-            recovery.pass_timelines(self.shared.host(), next, deadline).await?;
+            recovery.skip_timeline_ids(self.shared.host(), next, deadline).await?;
         }
         self.engine.promote(&self.sync_rule(required_acks), deadline).await?;
-        self.claim();
+        self.mark_data_dir();
         Ok(OpOutcome::Done)
     }
 
-    /// Only `Absent` proves that nothing changed. After any other failure, the swap is repeated.
+    /// Swaps in restored data. Only an `Absent` reply proves that nothing changed, so any other failure is retried.
     async fn swap_data(&self, job: Job) -> OpOutcome {
         let mut swapped = match self.stop().await {
-            Ok(()) => self.shared.host().ask(Rpc::Run(job.clone()), SWAP_TIMEOUT).await,
+            Ok(()) => self.shared.host().call_supervisor(Rpc::Run(job.clone()), SWAP_TIMEOUT).await,
             Err(error) => Err(error),
         };
         if matches!(swapped, Ok(RpcReply::Absent)) && is_upgrade_due(&self.state.borrow().clone(), self.shared.me) {
             swapped = match upgrade::finish(&self.shared, &self.state).await {
-                Ok(()) => self.shared.host().ask(Rpc::Run(job), SWAP_TIMEOUT).await,
+                Ok(()) => self.shared.host().call_supervisor(Rpc::Run(job), SWAP_TIMEOUT).await,
                 Err(reason) => return OpOutcome::Failed { reason, refused: true, diverged: false, unknown: false },
             };
         }
@@ -140,21 +141,21 @@ impl Executor {
             .ok_or_else(|| EngineError::new("recover", regent_engine::Fault::Server, "this engine has no WAL"))
     }
 
-    fn others(&self) -> Vec<MemberId> {
+    fn other_members(&self) -> Vec<MemberId> {
         let state = self.state.borrow().clone();
         state.databases().map(|(id, _)| id).filter(|id| *id != self.shared.me).collect()
     }
 
     fn sync_rule(&self, required_acks: u32) -> SyncRule {
-        SyncRule { required_acks, others: self.others() }
+        SyncRule { required_acks, others: self.other_members() }
     }
 
-    fn databases(&self) -> Vec<MemberId> {
+    fn database_members(&self) -> Vec<MemberId> {
         self.state.borrow().databases().map(|(id, _)| id).collect()
     }
 
     async fn initialise(&self) -> Result<OpOutcome, EngineError> {
-        let members = self.databases();
+        let members = self.database_members();
         let mut crash = self.shared.crash_reason.subscribe();
         let host = self.shared.host();
         tokio::select! {
@@ -162,28 +163,28 @@ impl Executor {
             // The engine does not expect its server to crash, and would keep waiting for it.
             Ok(()) = crash.changed() => {
                 let reason = crash.borrow().clone();
-                let _cancelled = host.ask(Rpc::CancelJob, TIMEOUT).await;
+                let _cancelled = host.call_supervisor(Rpc::CancelJob, TIMEOUT).await;
                 Err(EngineError::new("initialise", Fault::Server, reason))
             }
         }
     }
 
     /// The cluster ID, once the cluster has had a primary. Until then, any member with data may bootstrap it.
-    fn established_id(&self) -> Option<String> {
+    fn established_cluster_id(&self) -> Option<String> {
         let state = self.state.borrow();
         state.primary.as_ref().and(state.created.as_ref()).map(|created| created.cluster_id.clone())
     }
 
     /// Marks the data directory with the cluster ID. A server that replicates or serves is known to be on the cluster's history.
-    fn claim(&self) {
-        let Some(cluster) = self.established_id() else { return };
+    fn mark_data_dir(&self) {
+        let Some(cluster) = self.established_cluster_id() else { return };
         let shared = Arc::clone(&self.shared);
         tokio::spawn(async move {
-            for _ in 0..CLAIM_ATTEMPTS {
+            for _ in 0..MARK_DIR_ATTEMPTS {
                 let rpc = Rpc::Claim { cluster: cluster.clone(), proven: true };
-                match shared.host().ask(rpc, TIMEOUT).await {
+                match shared.host().call_supervisor(rpc, TIMEOUT).await {
                     Ok(_) => return,
-                    // The data volume's probe may be under way.
+                    // Retry, because the supervisor may be busy probing the data volume.
                     Err(error) => tracing::debug!(%error, "The data directory is not marked yet"),
                 }
                 sleep(TIMEOUT).await;
@@ -191,25 +192,24 @@ impl Executor {
         });
     }
 
-    /// The external primary.
-    fn source(&self) -> Result<Box<dyn regent_engine::ExternalServer>, EngineError> {
+    fn external_primary(&self) -> Result<Box<dyn regent_engine::ExternalServer>, EngineError> {
         let refused = || EngineError::new("find the source server", Fault::Refused, "this member cannot replicate from one");
         let endpoint = self.shared.external.as_ref().ok_or_else(refused)?.trusted_endpoint(&*self.engine)?;
-        self.engine.outside(&endpoint).ok_or_else(refused)
+        self.engine.external_server(&endpoint).ok_or_else(refused)
     }
 
-    /// Runs one operation of the sync set.
+    /// Runs one operation on the sync set, the replicas that may acknowledge commits.
     pub(crate) async fn run_sync(self, op: SyncOp) -> Result<Option<Position>, String> {
         let timeout = self.state.borrow().settings.sync_change_timeout();
         let result = match &op {
             SyncOp::SetRule { required_acks } => {
-                self.engine.set_rule(&self.sync_rule(*required_acks), timeout).await.map(|()| None)
+                self.engine.set_sync_rule(&self.sync_rule(*required_acks), timeout).await.map(|()| None)
             }
-            SyncOp::Confirm => self.engine.confirm_rule(timeout).await.map(Some),
-            SyncOp::Exclude(member) => self.engine.exclude(*member, timeout).await.map(|()| None),
-            SyncOp::Include(member) => self.engine.include(*member, timeout).await.map(|()| None),
+            SyncOp::Confirm => self.engine.confirm_sync_rule(timeout).await.map(Some),
+            SyncOp::Exclude(member) => self.engine.exclude_replica(*member, timeout).await.map(|()| None),
+            SyncOp::Include(member) => self.engine.include_replica(*member, timeout).await.map(|()| None),
         };
-        self.shared.conditions.operation(op.name(), result.as_ref().err());
+        self.shared.conditions.record_operation(op.name(), result.as_ref().err());
         match result {
             Ok(position) => {
                 tracing::info!(?op, "Sync set operation done");
@@ -223,7 +223,7 @@ impl Executor {
     }
 }
 
-fn failed(error: EngineError) -> OpOutcome {
+fn failed_outcome(error: EngineError) -> OpOutcome {
     OpOutcome::Failed {
         refused: error.fault.is_refusal(),
         diverged: error.fault == Fault::Diverged,

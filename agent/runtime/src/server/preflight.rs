@@ -1,4 +1,4 @@
-//! Runs the checks before a switchover ([`regent_core::preflight`]), and answers those of other agents.
+//! Runs the checks before a switchover ([`regent_core::preflight`]), and answers other agents' check requests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,14 +24,14 @@ use crate::shared::Shared;
 
 const POLL: Duration = Duration::from_millis(25);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
-/// Pause between two attempts of a primary that is shutting down.
+/// The delay between repeated checks while the primary is shutting down.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
-const MAX_LISTED: usize = 3;
+const MAX_LISTED_WRITERS: usize = 3;
 const ARCHIVE_BEHIND: &str =
     "the repair of an errant transaction resets its binlog, and the archive has not reached that point yet";
 
-/// A witness has no engine.
+/// Runs the switchover checks. `engine` is `None` on a witness.
 #[derive(Clone)]
 pub(crate) struct Preflight {
     pub(crate) shared: Arc<Shared>,
@@ -39,8 +39,8 @@ pub(crate) struct Preflight {
 }
 
 impl Preflight {
-    /// What would stall a switchover to `to`, or to the best candidate. The coordinator decides whether one is allowed at all.
-    pub(crate) async fn blocker(&self, to: Option<MemberId>) -> Option<String> {
+    /// What would stall a switchover to `to`, or to the best candidate. The Raft leader decides whether it is allowed at all.
+    pub(crate) async fn stall_reason(&self, to: Option<MemberId>) -> Option<String> {
         let state = self.shared.state();
         let replicas = preflight::replicas(&state, to);
         let primary = state.primary.as_ref().filter(|primary| primary.phase == Phase::Serving && !replicas.is_empty())?.member;
@@ -66,21 +66,21 @@ impl Preflight {
     pub(crate) async fn check_all(&self, to: Option<MemberId>) -> Option<String> {
         let leader = self.shared.consensus().leadership().borrow().leader;
         let Some(leader) = leader else { return Some("there is no Raft leader".to_owned()) };
-        match self.obstacle(leader, to).await {
-            Ok(None) => self.blocker(to).await,
+        match self.refusal_reason(leader, to).await {
+            Ok(None) => self.stall_reason(to).await,
             Ok(obstacle) => obstacle,
             Err(error) => Some(error.to_string()),
         }
     }
 
-    /// Why a switchover would fail. Unlike a blocker, `--force` does not override it.
-    pub(crate) async fn obstacle(&self, leader: MemberId, to: Option<MemberId>) -> Result<Option<String>, ActError> {
+    /// Why a switchover would fail. `--force` overrides a mere stall, but not this.
+    pub(crate) async fn refusal_reason(&self, leader: MemberId, to: Option<MemberId>) -> Result<Option<String>, ActError> {
         if let Some(obstacle) = self.query_leader(leader, to).await? {
             return Ok(Some(obstacle));
         }
         let state = self.shared.state();
-        let targets: Vec<MemberId> = preflight::targets(&state, to).collect();
-        let problems = join_all(targets.iter().map(|id| reachability::problem(&self.shared, *id))).await;
+        let targets: Vec<MemberId> = preflight::promotion_targets(&state, to).collect();
+        let problems = join_all(targets.iter().map(|id| reachability::probe_from_peers(&self.shared, *id))).await;
         // One reachable target is enough.
         let problems: Option<Vec<String>> =
             targets.iter().zip(problems).map(|(id, problem)| Some(preflight::describe(&state, *id, &problem?))).collect();
@@ -100,11 +100,11 @@ impl Preflight {
         }
     }
 
-    /// A primary that must stop within `budget` waits up to half of it for a switchover without a stall.
-    pub(crate) async fn leave(self, budget: Duration) {
+    /// Requests the primary's shutdown within `budget`, after waiting up to half of it until a switchover would not stall.
+    pub(crate) async fn leave_when_ready(self, budget: Duration) {
         let started = Instant::now();
         let ready = async {
-            while self.blocker(None).await.is_some() {
+            while self.stall_reason(None).await.is_some() {
                 sleep(RETRY_DELAY).await;
             }
         };
@@ -140,16 +140,20 @@ pub(crate) async fn check_local(shared: &Shared, engine: Option<&dyn DatabaseEng
 /// Waits for the writes that are running now, as a demotion would, but without holding up new ones.
 async fn check_primary(engine: &dyn DatabaseEngine) -> Result<Readiness, EngineError> {
     let deadline = Instant::now() + CHECK_TIMEOUT;
-    // A maintenance script may have disabled an event just now.
-    super::scheduled_events::record(engine).await;
-    let mut writers = engine.writers(QUERY_TIMEOUT).await?;
+    // Record the disabled scheduled events first: a maintenance script may have just disabled one.
+    super::scheduled_events::record_disabled(engine).await;
+    let mut writers = engine.demotion_blockers(QUERY_TIMEOUT).await?;
     while !writers.is_empty() && Instant::now() < deadline {
         sleep(POLL).await;
-        let before = std::mem::replace(&mut writers, engine.writers(QUERY_TIMEOUT).await?);
+        let before = std::mem::replace(&mut writers, engine.demotion_blockers(QUERY_TIMEOUT).await?);
         writers.retain(|writer| before.iter().any(|earlier| earlier.key == writer.key));
     }
-    let blocking: Vec<_> =
-        writers.into_iter().filter(|writer| writer.is_lasting).map(|writer| writer.description).take(MAX_LISTED).collect();
+    let blocking: Vec<_> = writers
+        .into_iter()
+        .filter(|writer| writer.is_lasting)
+        .map(|writer| writer.description)
+        .take(MAX_LISTED_WRITERS)
+        .collect();
     if blocking.is_empty() {
         return Ok(Readiness::Ready(engine.status(QUERY_TIMEOUT).await?.position));
     }

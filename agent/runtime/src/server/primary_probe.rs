@@ -18,10 +18,10 @@ use crate::shared::Shared;
 
 /// The kernel repeats a lost SYN only after a second, so the probe opens several connections.
 const ATTEMPTS: u32 = 4;
-const STAGGER: Duration = Duration::from_millis(200);
+const ATTEMPT_INTERVAL: Duration = Duration::from_millis(200);
 const DEADLINE: Duration = Duration::from_millis(800);
 
-/// Takes [`DEADLINE`] unless the server answers.
+/// Returns whether the primary's server, only its agent, or neither responds. Takes [`DEADLINE`] unless the server responds.
 pub(crate) async fn probe(shared: &Shared, primary: MemberId, address: &str) -> Responder {
     let Ok((host, port)) = split_address(address) else { return Responder::Server };
     let (host, _) = host_for_replication(shared, primary, host).await;
@@ -40,12 +40,12 @@ pub(crate) async fn probe(shared: &Shared, primary: MemberId, address: &str) -> 
 }
 
 async fn server_answers(host: &str, port: u16) -> bool {
-    let attempts: FuturesUnordered<_> = (0..ATTEMPTS).map(|index| await_greeting(host, port, STAGGER * index)).collect();
+    let attempts: FuturesUnordered<_> = (0..ATTEMPTS).map(|index| await_greeting(host, port, ATTEMPT_INTERVAL * index)).collect();
     timeout(DEADLINE, attempts.into_future()).await.is_ok()
 }
 
-/// The kernel accepts connections for a suspended server too, so only the greeting counts. The servers run with
-/// `skip_name_resolve`, and therefore block no host for a missing login.
+/// Waits for the server's greeting, because the kernel accepts connections even for a suspended server. Not logging in is safe:
+/// with `skip_name_resolve`, the server blocks no host for it.
 async fn await_greeting(host: &str, port: u16, delay: Duration) {
     sleep(delay).await;
     match TcpStream::connect((host, port)).await {
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_greeting_or_a_refusal_is_an_answer_and_an_open_port_is_not() {
+    async fn server_responds_if_it_greets_or_refuses_but_not_if_it_only_accepts() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let port = listener.local_addr().expect("an address").port();
         let greet = async {

@@ -38,11 +38,11 @@ use crate::tick;
 const SLOW_PERIOD: Duration = Duration::from_secs(1);
 /// Connection probes without a login between two full logins.
 const PINGS_PER_LOGIN: u32 = 4;
-/// A review checks the databases for non-urgent problems that an operator should fix.
-const REVIEW_PERIOD: Duration = Duration::from_secs(30);
-const REVIEW_TIMEOUT: Duration = Duration::from_secs(5);
-/// The faults that a review can find. Any other means that the review itself failed.
-const REVIEW_FAULTS: [Fault; 4] = [Fault::Collation, Fault::SettingsFile, Fault::CrashUnsafe, Fault::SystemTables];
+/// How often the databases are checked for non-urgent problems that an operator should fix.
+const DB_CHECK_PERIOD: Duration = Duration::from_secs(30);
+const DB_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+/// The faults that the database check can find. Any other fault means that the check itself failed.
+const DB_CHECK_FAULTS: [Fault; 4] = [Fault::Collation, Fault::SettingsFile, Fault::CrashUnsafe, Fault::SystemTables];
 /// While the server is down, its volume is probed only in every nth round.
 const DOWN_PROBE_EVERY: u32 = 10;
 /// Short, because a persistent failure must be detected within the health budget.
@@ -50,7 +50,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const FAST_POLL: Duration = Duration::from_millis(25);
 /// With fewer free bytes the disk counts as full. This is a page or two for each of the server's files.
 const PRIMARY_MIN_FREE: u64 = 256 << 10;
-/// PostgreSQL receives WAL in segments of 16 MiB.
+/// A replica needs space for one more WAL segment of 16 MiB.
 const REPLICA_MIN_FREE: u64 = 16 << 20;
 /// How long after a promotion the attached replicas are polled at the fast rate.
 const FAST_POLL_WINDOW: Duration = Duration::from_secs(2);
@@ -69,14 +69,14 @@ impl Prober {
         tokio::spawn(self.clone().probe_slow(ProbeKind::Connect));
         tokio::spawn(self.clone().probe_slow(ProbeKind::Write));
         tokio::spawn(self.clone().probe_disk());
-        tokio::spawn(self.clone().review());
+        tokio::spawn(self.clone().check_databases());
         tokio::spawn(self.clone().maintain_logs());
         tokio::spawn(self.clone().apply_client_rules());
         tokio::spawn(self.clone().poll_counters());
-        tokio::spawn(self.clone().dead_clients());
-        tokio::spawn(self.clone().scheduled_events());
+        tokio::spawn(self.clone().reap_dead_clients());
+        tokio::spawn(self.clone().watch_scheduled_events());
         tokio::spawn(self.clone().watch_saturation());
-        tokio::spawn(self.clone().throttle());
+        tokio::spawn(self.clone().throttle_commits());
         tokio::spawn(self.clone().drain());
         tokio::spawn(self.poll_replicas());
     }
@@ -96,15 +96,15 @@ impl Prober {
     }
 
     /// Waits until the next poll is due or a server event occurs, but at most for `max`.
-    async fn pause(&self, max: Duration) {
+    async fn wait_for_poll(&self, max: Duration) {
         let (started, mut interval) = (Instant::now(), self.shared.poll_interval.subscribe());
         let mut wakeup = pin!(self.shared.probe_now.notified());
         loop {
             let period = max.min(*interval.borrow_and_update());
             tokio::select! {
                 () = &mut wakeup => return,
-                () = sleep_until(tick::after(started, period)) => return,
-                // The result of the last poll usually causes this change.
+                () = sleep_until(tick::nearest_after(started, period)) => return,
+                // Recompute the wakeup time: the last poll's result often changes the interval.
                 Ok(()) = interval.changed() => {}
             }
         }
@@ -112,24 +112,24 @@ impl Prober {
 
     async fn probe_status(self) {
         loop {
-            self.pause(IDLE_TICK).await;
+            self.wait_for_poll(IDLE_TICK).await;
             if !self.shared.server_up.load(Ordering::Relaxed) || self.is_suspended() {
                 self.shared.conditions.record(Source::Probe("kept"), None);
                 continue;
             }
-            let generation = self.shared.generation.load(Ordering::Relaxed);
+            let generation = self.shared.operation_counter.load(Ordering::Relaxed);
             let (started, polled_ms) = (Instant::now(), clock::wall_ms());
             let result = self.engine.status(self.deadline()).await;
-            self.report("kept", started, result.as_ref().err()).await;
-            // An operation ran meanwhile, so the result may be stale.
-            if generation != self.shared.generation.load(Ordering::Relaxed) {
+            self.record_result("kept", started, result.as_ref().err()).await;
+            // Discard the result, which may be stale because an operation ran meanwhile.
+            if generation != self.shared.operation_counter.load(Ordering::Relaxed) {
                 continue;
             }
             if let Some(version) = result.as_ref().ok().and_then(|status| version_number(&status.version)) {
                 self.shared.server_version.store(version, Ordering::Relaxed);
             }
             let input = match result.map(|status| super::errant::observe(&self.shared, status)) {
-                Ok(status) => Input::Status(Box::new(facts(status, self.disk_works(), self.is_outdated()))),
+                Ok(status) => Input::Status(Box::new(server_facts(status, self.disk_works(), self.is_replication_outdated()))),
                 Err(error) if self.is_report_only(&error) => continue,
                 Err(error) => Input::Probed { kind: ProbeKind::Kept, took: started.elapsed(), error: Some(error.to_string()) },
             };
@@ -154,20 +154,20 @@ impl Prober {
                 self.shared.conditions.record(Source::Probe(kind.as_str()), None);
                 continue;
             }
-            let generation = self.shared.generation.load(Ordering::Relaxed);
+            let generation = self.shared.operation_counter.load(Ordering::Relaxed);
             let started = Instant::now();
             let result = match kind {
-                // On a full disk, a server may block commits while writes to its own tables still succeed.
+                // Report a disk error even if the probe succeeds: a full disk may block commits but not the probe's write.
                 ProbeKind::Write => {
                     let written = self.engine.probe_write(self.shared.saturation.write_deadline(self.base_deadline())).await;
                     self.shared.conditions.disk_error().map_or(written, Err)
                 }
-                _ if pings > 0 => self.engine.knock(self.deadline()).await,
+                _ if pings > 0 => self.engine.probe_liveness(self.deadline()).await,
                 _ => self.engine.probe_connect(self.deadline()).await,
             };
             pings = if result.is_ok() { pings.checked_sub(1).unwrap_or(PINGS_PER_LOGIN) } else { 0 };
-            self.report(kind.as_str(), started, result.as_ref().err()).await;
-            if generation == self.shared.generation.load(Ordering::Relaxed) {
+            self.record_result(kind.as_str(), started, result.as_ref().err()).await;
+            if generation == self.shared.operation_counter.load(Ordering::Relaxed) {
                 let error = result.err().filter(|error| self.is_unhealthy(kind, error)).map(|error| error.to_string());
                 if error.is_some() {
                     period = RETRY_DELAY;
@@ -182,7 +182,7 @@ impl Prober {
         match error.fault {
             // Existing clients are still served, and any new primary would be equally close to wraparound.
             Fault::TooManyConnections | Fault::Wraparound => false,
-            // A backup's lock ends with the backup, unless that waits for commits on a stuck disk.
+            // A backup's lock is temporary, unless the backup waits for commits on a stuck disk.
             Fault::Locked => !self.disk_works(),
             // A user changed the agent's password in the database, which affects every replica too.
             Fault::Denied if kind == ProbeKind::Connect => false,
@@ -191,8 +191,8 @@ impl Prober {
     }
 
     /// Whether replication must be reconfigured.
-    fn is_outdated(&self) -> bool {
-        self.engine.wire().is_outdated()
+    fn is_replication_outdated(&self) -> bool {
+        self.engine.replication_tls().is_outdated()
             || self.shared.external.as_ref().is_some_and(regent_node::external::ExternalPrimary::upstream_changed)
     }
 
@@ -206,7 +206,7 @@ impl Prober {
     }
 
     /// A primary's disk is full only when no write can succeed. A replica's is full when the next segment would not fit.
-    fn too_full(&self, free_bytes: u64) -> Option<EngineError> {
+    fn disk_full_error(&self, free_bytes: u64) -> Option<EngineError> {
         let min = if self.shared.serving.load(Ordering::Relaxed) { PRIMARY_MIN_FREE } else { REPLICA_MIN_FREE };
         let detail = || format!("No space left on device: {} KiB are free on the data volume", free_bytes >> 10);
         (free_bytes < min).then(|| EngineError::new("probe the disk", Fault::DiskFull, detail()))
@@ -218,7 +218,7 @@ impl Prober {
         loop {
             tick::sleep(SLOW_PERIOD).await;
             if !self.shared.server_up.load(Ordering::Relaxed) {
-                // If a full disk prevents the server's start, space is freed only once that is measured.
+                // Keep measuring: if a full disk prevents the server's start, space is freed only after a measurement shows that.
                 if down_rounds.is_multiple_of(DOWN_PROBE_EVERY) {
                     self.measure_volume().await;
                 }
@@ -226,25 +226,25 @@ impl Prober {
                 continue;
             }
             down_rounds = 0;
-            let mut probed = self.shared.host().ask(Rpc::ProbeDisk, self.base_deadline()).await;
+            let mut probed = self.shared.host().call_supervisor(Rpc::ProbeDisk, self.base_deadline()).await;
             if matches!(&probed, Err(error) if error.fault == Fault::Tool) {
                 // The supervisor may be writing a small file, such as a snapshot marker. A hung disk also fails the retry.
                 sleep(RETRY_DELAY).await;
-                probed = self.shared.host().ask(Rpc::ProbeDisk, self.base_deadline()).await;
+                probed = self.shared.host().call_supervisor(Rpc::ProbeDisk, self.base_deadline()).await;
             }
-            // `Tool`: the probe before this one has not returned.
+            // `Fault::Tool` means that the previous probe has not returned.
             let late = matches!(&probed, Err(error) if matches!(error.fault, Fault::Timeout | Fault::Tool));
             if self.shared.disk_responds.swap(!late, Ordering::Relaxed) == late {
                 self.shared.send(Event::Member(Box::new(Input::DiskProbed { stalled: late }))).await;
             }
-            self.shared.saturation.note_disk(&probed, late);
+            self.shared.saturation.record_disk_probe(&probed, late);
             match probed {
                 Ok(RpcReply::Probed { free_bytes, size_bytes, .. }) => {
                     if let Some(wal) = self.engine.wal_retention() {
-                        wal.note_room(free_bytes);
+                        wal.set_free_space(free_bytes);
                     }
                     self.shared.volume.send_replace(Some(VolumeView { size_bytes, free_bytes }));
-                    self.shared.conditions.record(Source::Disk, self.too_full(free_bytes).as_ref());
+                    self.shared.conditions.record(Source::Disk, self.disk_full_error(free_bytes).as_ref());
                 }
                 Ok(other) => tracing::debug!(?other, "The data volume's probe has no result"),
                 Err(error) if matches!(error.fault, Fault::DiskFull | Fault::DiskFailed) => {
@@ -256,7 +256,7 @@ impl Prober {
         }
     }
 
-    /// The write probe reports it too, but may hang for longer than the primary waits before it degrades.
+    /// Reports a primary's disk fault at once. The write probe would too, but may hang until replication has degraded.
     async fn report_disk_fault(&self) {
         if let Some(fault) = self.shared.conditions.disk_error().filter(|_| self.shared.serving.load(Ordering::Relaxed)) {
             let failed = Input::Probed { kind: ProbeKind::Write, took: Duration::ZERO, error: Some(fault.to_string()) };
@@ -266,23 +266,23 @@ impl Prober {
 
     async fn measure_volume(&self) {
         let Some(host) = self.shared.host.get() else { return };
-        if let Ok(RpcReply::Probed { free_bytes, size_bytes, .. }) = host.ask(Rpc::ProbeDisk, SLOW_PERIOD).await {
+        if let Ok(RpcReply::Probed { free_bytes, size_bytes, .. }) = host.call_supervisor(Rpc::ProbeDisk, SLOW_PERIOD).await {
             self.shared.volume.send_replace(Some(VolumeView { size_bytes, free_bytes }));
         }
     }
 
-    async fn review(self) {
+    async fn check_databases(self) {
         loop {
-            sleep(REVIEW_PERIOD).await;
+            sleep(DB_CHECK_PERIOD).await;
             if !self.shared.server_up.load(Ordering::Relaxed) {
                 continue;
             }
-            match self.engine.review(REVIEW_TIMEOUT).await {
+            match self.engine.check_latent_faults(DB_CHECK_TIMEOUT).await {
                 Err(error) if error.fault == Fault::Diverged => self.on_downgrade(&error).await,
-                Err(error) if !REVIEW_FAULTS.contains(&error.fault) => tracing::debug!(%error, "Cannot inspect the databases"),
+                Err(error) if !DB_CHECK_FAULTS.contains(&error.fault) => tracing::debug!(%error, "Cannot inspect the databases"),
                 result => {
                     self.shared.downgrade_warning.send_replace(None);
-                    self.shared.conditions.record(Source::Review, result.as_ref().err());
+                    self.shared.conditions.record(Source::DatabaseCheck, result.as_ref().err());
                 }
             }
         }
@@ -293,8 +293,8 @@ impl Prober {
     async fn on_downgrade(&self, error: &EngineError) {
         let (state, me) = (self.state.borrow().clone(), self.shared.me);
         let peer = state.sync.members.iter().copied().find(|other| *other != me);
-        // If a fresh clone has the same problem, the primary's data have it too.
-        let helps = self.shared.rejoin() != "reclone";
+        // Do not reclone twice: if a fresh clone has the same problem, the primary's data have it too.
+        let helps = self.shared.rejoin_method() != "reclone";
         let reclone = helps && !state.paused && peer.is_some_and(|other| can_reclone(&state, me, other));
         let reclone = reclone && !self.shared.serving.load(Ordering::Relaxed);
         tracing::warn!(%error, reclone, "The server version is older than its data; a replica is recloned if that is safe");
@@ -313,17 +313,17 @@ impl Prober {
         let mut serving_since: Option<Instant> = None;
         loop {
             let is_new = serving_since.is_some_and(|since| since.elapsed() < FAST_POLL_WINDOW);
-            self.pause(if is_new { FAST_POLL } else { IDLE_TICK }).await;
+            self.wait_for_poll(if is_new { FAST_POLL } else { IDLE_TICK }).await;
             if self.is_suspended() {
                 continue;
             }
-            self.reserve_slots().await;
+            self.reserve_connections().await;
             if !self.shared.serving.load(Ordering::Relaxed) {
                 serving_since = None;
                 continue;
             }
             serving_since.get_or_insert_with(Instant::now);
-            match self.engine.attached(self.deadline()).await {
+            match self.engine.connected_replicas(self.deadline()).await {
                 Ok(replicas) => {
                     let replica = |replica: regent_engine::Attached| AttachedReplica {
                         member: replica.member,
@@ -339,19 +339,20 @@ impl Prober {
         }
     }
 
-    /// Clients may use up all connections, which would lock out a reconnecting replica.
-    async fn reserve_slots(&self) {
+    /// Reserves connections for replicas, so that clients cannot lock out a reconnecting one by using them all.
+    async fn reserve_connections(&self) {
         if self.shared.server_up.load(Ordering::Relaxed)
             && let Some(binlog) = self.engine.binlog_replication()
-            && let Err(error) = binlog.keep_places(self.shared.unattached.load(Ordering::Relaxed), self.deadline()).await
+            && let Err(error) =
+                binlog.reserve_replica_connections(self.shared.unattached_replicas.load(Ordering::Relaxed), self.deadline()).await
         {
             tracing::debug!(%error, "Cannot reserve connection slots for replicas");
         }
     }
 
-    async fn report(&self, name: &'static str, started: Instant, error: Option<&EngineError>) {
+    async fn record_result(&self, name: &'static str, started: Instant, error: Option<&EngineError>) {
         let ms = started.elapsed().as_secs_f64() * 1000.0;
-        self.shared.saturation.note_probe(error);
+        self.shared.saturation.record_probe(error);
         self.shared.conditions.record(Source::Probe(name), error);
         self.shared.conditions.record(Source::Account, error.filter(|error| self.is_report_only(error)));
         let error = error.map(|error| (error.fault.as_str(), error.to_string()));
@@ -359,10 +360,10 @@ impl Prober {
     }
 }
 
-fn facts(status: Status, disk_works: bool, outdated: bool) -> ServerFacts {
+fn server_facts(status: Status, disk_works: bool, outdated: bool) -> ServerFacts {
     let receiver = status.receiver.as_ref();
     let waits_at = (status.waiting_commits > 0).then(|| match &*status.acknowledged {
-        // The position advances only on an acknowledgement.
+        // Fall back to the server's position, which advances only on an acknowledgement.
         "" => status.position.to_string(),
         acknowledged => acknowledged.to_owned(),
     });
@@ -375,7 +376,7 @@ fn facts(status: Status, disk_works: bool, outdated: bool) -> ServerFacts {
         receiver: receiver.filter(|receiver| !receiver.stopped).map(|receiver| Receiver {
             connected: receiver.connected,
             silent_ms: receiver.silent_ms,
-            // A server that waits for disk space keeps its partly received transaction.
+            // Without a working disk, a partly received transaction does not show progress: the server may be waiting for space.
             receives: receiver.receives && disk_works,
         }),
         acknowledges: receiver.is_some_and(|receiver| receiver.acknowledges),

@@ -24,28 +24,29 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(1800);
 const PERIOD: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Keeps [`Shared::unreachable`] current.
+/// Keeps [`Shared::unreachable_reason`] current.
 pub(crate) async fn watch(shared: Arc<Shared>) {
     let mut failed_before = false;
     loop {
         tick::sleep(if failed_before { RETRY_DELAY } else { PERIOD }).await;
-        // A server that shuts down closes its port first.
+        // Skip the probe in a stopped cluster: a server closes its port before it has shut down.
         let is_up = || shared.server_up.load(Relaxed) && !shared.state().stopped;
-        let problem = if is_up() { problem(&shared, shared.me).await.filter(|_| is_up()) } else { None };
-        // One failure may be a restart of the server.
+        let problem = if is_up() { probe_from_peers(&shared, shared.me).await.filter(|_| is_up()) } else { None };
+        // Report only two failures in a row, because a single one may be a server restart.
         let is_confirmed = std::mem::replace(&mut failed_before, problem.is_some());
         let problem = problem.filter(|_| is_confirmed);
-        if let (None, Some(problem)) = (shared.unreachable.send_replace(problem.clone()), problem) {
+        if let (None, Some(problem)) = (shared.unreachable_reason.send_replace(problem.clone()), problem) {
             tracing::warn!(problem, "Needs attention");
         }
     }
 }
 
-/// Has the other members probe the server of `member` now.
-pub(crate) async fn problem(shared: &Shared, member: MemberId) -> Option<String> {
+/// Asks the other members to probe the server of `member`, and returns why it is unreachable.
+pub(crate) async fn probe_from_peers(shared: &Shared, member: MemberId) -> Option<String> {
     let state = shared.state();
     let results =
-        join_all(preflight::observers(&state, member).into_iter().map(|observer| probe_from(shared, observer, member))).await;
+        join_all(preflight::required_followers(&state, member).into_iter().map(|observer| probe_from(shared, observer, member)))
+            .await;
     // If only some replicas cannot reach the primary, the fault is theirs.
     if state.is_primary_in(member, state.epoch) && results.contains(&None) {
         return None;

@@ -12,20 +12,20 @@ const PERIOD: Duration = Duration::from_secs(2);
 /// Short, because the health probes share the connection.
 const DEADLINE: Duration = Duration::from_millis(500);
 
-pub(crate) async fn record(engine: &dyn DatabaseEngine) {
+pub(crate) async fn record_disabled(engine: &dyn DatabaseEngine) {
     if let Some(binlog) = engine.binlog_replication()
-        && let Err(error) = binlog.record_events(DEADLINE).await
+        && let Err(error) = binlog.record_disabled_events(DEADLINE).await
     {
         tracing::debug!(%error, "The disabled events are recorded later");
     }
 }
 
 impl Prober {
-    pub(crate) async fn scheduled_events(self) {
+    pub(crate) async fn watch_scheduled_events(self) {
         loop {
             tick::sleep(PERIOD).await;
             if self.shared.serving.load(Ordering::Relaxed) {
-                record(&*self.engine).await;
+                record_disabled(&*self.engine).await;
             }
         }
     }

@@ -5,7 +5,7 @@
 //!                └── request ─── mTLS ──► [ responder ] ──► the primary's server, other replicas' servers
 //! ```
 //!
-//! On each member, its own checks and those that it answers are limited to a share of one CPU.
+//! Each member limits both its own checks and its replies to other members to a configured share of one CPU.
 
 mod driver;
 mod file;
@@ -22,30 +22,30 @@ use tokio::sync::Notify;
 
 /// State shared by the driver and the responder.
 pub(crate) struct VerifyState {
-    /// The share of one CPU.
-    percent: f64,
-    contents: OnceLock<Arc<dyn Contents>>,
+    /// The share of one CPU that the checks may use.
+    cpu_percent: f64,
+    verifier: OnceLock<Arc<dyn Contents>>,
     /// Limits the load from other members' requests.
     budget: Mutex<Budget>,
     /// Only one request at a time reaches the server.
     query_lock: tokio::sync::Mutex<()>,
     view: RwLock<VerifyView>,
-    /// An immediate pass was requested.
-    requested: AtomicBool,
+    /// An immediate pass (a comparison of all tables) was requested.
+    pass_requested: AtomicBool,
     /// The data were recloned or rewound, so earlier results are invalid.
     invalidated: AtomicBool,
     wake: Notify,
 }
 
 impl VerifyState {
-    pub(crate) fn new(percent: f64) -> Self {
+    pub(crate) fn new(cpu_percent: f64) -> Self {
         Self {
-            percent,
-            contents: OnceLock::new(),
-            budget: Mutex::new(Budget::new(percent)),
+            cpu_percent,
+            verifier: OnceLock::new(),
+            budget: Mutex::new(Budget::new(cpu_percent)),
             query_lock: tokio::sync::Mutex::default(),
             view: RwLock::default(),
-            requested: AtomicBool::new(false),
+            pass_requested: AtomicBool::new(false),
             invalidated: AtomicBool::new(false),
             wake: Notify::new(),
         }
@@ -53,7 +53,7 @@ impl VerifyState {
 
     /// The check status. `None` without data, and on a primary, which is the reference.
     pub(crate) fn view(&self, role: Role) -> Option<Box<VerifyView>> {
-        self.contents.get().filter(|_| role != Role::Primary)?;
+        self.verifier.get().filter(|_| role != Role::Primary)?;
         Some(Box::new(self.view.read().unwrap_or_else(PoisonError::into_inner).clone()))
     }
 
@@ -64,14 +64,14 @@ impl VerifyState {
     }
 
     pub(crate) fn request_pass(&self) {
-        self.requested.store(true, Ordering::Relaxed);
+        self.pass_requested.store(true, Ordering::Relaxed);
         self.wake.notify_one();
     }
 
     /// Closes the idle connection, which a stopping server would wait for.
     pub(crate) fn disconnect(&self) {
-        if let Some(contents) = self.contents.get() {
-            contents.disconnect();
+        if let Some(verifier) = self.verifier.get() {
+            verifier.disconnect();
         }
     }
 

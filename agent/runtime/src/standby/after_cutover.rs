@@ -13,20 +13,20 @@ use super::{PROBE_TIMEOUT, PROPOSE_TIMEOUT, Standby};
 impl Standby {
     async fn is_source_writable(&self) -> bool {
         match self.source() {
-            Ok(source) => source.look(PROBE_TIMEOUT).await.is_ok_and(|status| status.writable),
+            Ok(source) => source.source_status(PROBE_TIMEOUT).await.is_ok_and(|status| status.writable),
             Err(_) => false,
         }
     }
 
-    /// Carries out the [`Verdict`] on the other site. Returns the warning to show.
-    async fn watch_site(&self, state: &ClusterState, site: &Site) -> Option<String> {
+    /// Polls the other site, and resolves any conflict over which site accepts writes. Returns the warning to show.
+    async fn check_other_site(&self, state: &ClusterState, site: &Site) -> Option<String> {
         site.poll().await.ok()?;
         let other = site.observed(self.site().and_then(|(external, _)| external.lineage()));
         let address = Site::primary_in(&other.view).unwrap_or_default();
         match other.verdict(state, self.started_ms, wall_ms()) {
             Verdict::Idle => None,
             Verdict::Settle => {
-                self.settle(state.epoch).await;
+                self.confirm_site_roles(state.epoch).await;
                 None
             }
             Verdict::Superseded => Some(Reason::SiteSuperseded.tag(format!(
@@ -49,7 +49,7 @@ impl Standby {
             return false;
         }
         tracing::warn!(address, "Fenced the other site, which was declared lost and is reachable again");
-        self.settle(state.epoch).await;
+        self.confirm_site_roles(state.epoch).await;
         true
     }
 
@@ -69,12 +69,12 @@ impl Standby {
         )
     }
 
-    /// Writes of clients that still use the former source would never reach this cluster.
+    /// Warns if the former source accepts writes, because they would never reach this cluster.
     pub(super) async fn check_fenced(&self, state: &ClusterState) {
         if let Some((external, site)) = self.site() {
-            return external.warn(self.watch_site(state, site).await);
+            return external.warn(self.check_other_site(state, site).await);
         }
-        // The former source has since become a member.
+        // Skip the check if the former source has since become a member.
         let address = self.address();
         if state.members.values().any(|info| info.database_address == address) {
             return;
@@ -91,7 +91,7 @@ impl Standby {
             }
         } else if !writable
             && let Ok(source) = self.source()
-            && let Err(error) = source.keep_out(PROBE_TIMEOUT).await
+            && let Err(error) = source.enforce_write_block(PROBE_TIMEOUT).await
         {
             tracing::trace!(%error, "The former source server is unreachable");
         }

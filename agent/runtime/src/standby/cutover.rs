@@ -14,9 +14,9 @@ use super::permit::EpochPermit;
 use super::{PROPOSE_TIMEOUT, QUORUM_TIMEOUT, Standby};
 use crate::event_loop::Event;
 
-/// Also applies to unfencing. The coordinator waits a little longer.
+/// The timeout for fencing or unfencing. The coordinator on the Raft leader waits a little longer.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
-/// For preparing the other site's primary for a quick shutdown, while clients still write.
+/// The timeout for preparing the other site's primary for a quick shutdown, while clients still write.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Standby {
@@ -24,13 +24,14 @@ impl Standby {
     pub(crate) async fn handle_order(&self, order: Order) -> Option<Answer> {
         match order {
             Order::Demote { epoch, .. } => self.demote(epoch).await,
-            // Unfencing follows the committed state, not an order.
+            // Nothing to do: unfencing is triggered by the committed cluster state, not by this command.
             Order::Promote { .. } => Some(Answer::Accepted),
             _ => Some(Answer::Refused { reason: "the source server does not support this command".to_owned() }),
         }
     }
 
-    /// Honours `closed_by_hand`, which applies only to a cutover. An abandoned primary that returns is always fenced.
+    /// Fences the source for a cutover, unless the operator does that (`closed_by_hand`). An abandoned primary that returns is
+    /// always fenced.
     async fn stop_writes(&self, permit: &dyn Permit) -> Result<Position, EngineError> {
         match self.shared.external.as_ref().and_then(ExternalPrimary::endpoint) {
             Some(source) if source.closed_by_hand => self.source()?.closed(FENCE_TIMEOUT).await,
@@ -39,14 +40,14 @@ impl Standby {
     }
 
     pub(super) async fn fence(&self, permit: &dyn Permit) -> Result<Position, EngineError> {
-        let Some((_, site)) = self.site() else { return self.source()?.close(permit, FENCE_TIMEOUT).await };
+        let Some((_, site)) = self.site() else { return self.source()?.block_source_writes(permit, FENCE_TIMEOUT).await };
         let handed_over = site.demote(&self.cluster_id(), permit).await;
-        handed_over.map(|to| to.held).map_err(|error| refused("fence the other site", &error))
+        handed_over.map(|to| to.held).map_err(|error| refusal_error("fence the other site", &error))
     }
 
     pub(super) async fn unfence(&self, permit: &dyn Permit) -> Result<(), EngineError> {
-        let Some((_, site)) = self.site() else { return self.source()?.open(permit, FENCE_TIMEOUT).await };
-        site.undo_demote(&self.cluster_id(), permit).await.map_err(|error| refused("unfence the other site", &error))
+        let Some((_, site)) = self.site() else { return self.source()?.unblock_source_writes(permit, FENCE_TIMEOUT).await };
+        site.undo_demote(&self.cluster_id(), permit).await.map_err(|error| refusal_error("unfence the other site", &error))
     }
 
     async fn demote(&self, epoch: Epoch) -> Option<Answer> {
@@ -55,7 +56,8 @@ impl Standby {
             return None;
         }
         let state = self.shared.state();
-        // If this attempt failed, its fence could not be distinguished from this cluster's own pending hand-over.
+        // Refuse while this cluster's own hand-over to the other site is unconfirmed: a failed attempt would leave an identical
+        // fence.
         if standby::unconfirmed_hand_over(&state).is_some() {
             let reason =
                 "the Raft leader of the other site has not reported a writable primary yet: try again shortly".to_owned();
@@ -94,7 +96,7 @@ impl Standby {
         }
     }
 
-    /// Lets routers queue new clients while the primary is fenced, so that they are not refused.
+    /// Tells all routers whether the external primary is writable, so that they queue new clients while it is fenced.
     async fn announce(&self, epoch: Epoch, writable: bool) {
         let state = self.shared.state();
         let announce = self.announcement(&state, epoch, writable);
@@ -108,6 +110,6 @@ impl Standby {
     }
 }
 
-fn refused(operation: &'static str, error: &anyhow::Error) -> EngineError {
+fn refusal_error(operation: &'static str, error: &anyhow::Error) -> EngineError {
     EngineError::new(operation, Fault::Refused, format!("{error:#}"))
 }

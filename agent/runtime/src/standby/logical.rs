@@ -35,7 +35,8 @@ pub(crate) struct MigrationHandle {
     cutover_pending: watch::Sender<bool>,
 }
 
-/// A missing file is only a warning: it may be removed long after the cutover, and that must not stop the database.
+/// Starts the migration task. A missing `move_in` file only causes a warning: it may be removed long after the cutover, and that
+/// must not stop the database.
 pub(crate) fn spawn(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, move_in: &MoveIn) {
     let source = match move_in.trust_anchors().and_then(|_| move_in.endpoint()) {
         Ok(source) => source,
@@ -56,8 +57,8 @@ pub(crate) fn spawn(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, move
             if let Some(migration) = shared.migration.migration.get()
                 && std::mem::take(&mut migration.lock().await.is_copying)
             {
-                // The copy job would block all other supervisor jobs that the member needs now.
-                let _ended = shared.host().ask(Rpc::CancelJob, RETRY_DELAY).await;
+                // Cancel the copy job, which would block all other supervisor jobs that the member needs now.
+                let _ended = shared.host().call_supervisor(Rpc::CancelJob, RETRY_DELAY).await;
             }
         }
     });

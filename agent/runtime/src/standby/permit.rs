@@ -21,7 +21,7 @@ pub(super) struct PrimaryPermit<'a>(pub(super) &'a Shared, pub(super) Epoch);
 
 #[async_trait]
 impl Permit for EpochPermit<'_> {
-    async fn holds(&self) -> bool {
+    async fn is_still_valid(&self) -> bool {
         let consensus = self.shared.consensus();
         if consensus.read_index(QUORUM_TIMEOUT).await.is_err() {
             return false;
@@ -33,9 +33,9 @@ impl Permit for EpochPermit<'_> {
 
 #[async_trait]
 impl Permit for PrimaryPermit<'_> {
-    async fn holds(&self) -> bool {
+    async fn is_still_valid(&self) -> bool {
         let consensus = self.0.consensus();
-        // A no-op, because this member already serves. It succeeds only while this member is the primary.
+        // Propose a no-op as the check: this member already serves, and the command succeeds only while it is the primary.
         let command = Command::Serving { member: self.0.me, epoch: self.1, phases_ms: Default::default() };
         let proposed = consensus.propose(command, PROPOSE_TIMEOUT).await;
         proposed.is_ok_and(|applied| applied.is_done()) && consensus.state().borrow().state.is_source_lost()

@@ -30,7 +30,7 @@ fn is_cloned(view: &ClusterView) -> bool {
     view.members.iter().any(|member| !member.id.is_source() && has_data(member))
 }
 
-/// A member ID that both sites use. A MariaDB replica skips events with its own server ID, yet advances its position.
+/// Finds a member ID that both sites use. That loses data: MariaDB skips events with its own server ID, yet advances its position.
 fn duplicate_id(state: &ClusterState, remote: &ClusterView) -> Option<MemberId> {
     let is_remote = |id: MemberId| remote.members.iter().any(|other| other.id == id && other.role != Role::Witness);
     let mut local_ids = state.databases().map(|(id, _)| id).filter(|_| remote.engine == Some(EngineKind::Mariadb));
@@ -45,13 +45,13 @@ impl Standby {
         if let Some((_, site)) = self.site() {
             match site.poll().await {
                 Ok(view) => {
-                    // During an unconfirmed hand-over, the other site's fence may still be needed.
+                    // Do not unfence the other site while this cluster's hand-over to it is unconfirmed.
                     let is_handing_over = standby::unconfirmed_hand_over(state).is_some();
                     let is_fenced = standby::stopped_for(&view, &self.cluster_id()).is_some();
                     self.ensure_unfenced(state, is_fenced && !is_handing_over).await;
                     let is_serving = Site::primary_in(&view).is_some();
                     if is_handing_over && is_serving && site.is_from_leader() {
-                        self.settle(state.epoch).await;
+                        self.confirm_site_roles(state.epoch).await;
                     }
                     if !is_serving {
                         report.server = ServerStatus::Unhealthy;
@@ -76,7 +76,7 @@ impl Standby {
             }
         }
         let polled = match self.source() {
-            Ok(source) => source.look(PROBE_TIMEOUT).await,
+            Ok(source) => source.source_status(PROBE_TIMEOUT).await,
             Err(error) => Err(error),
         };
         let status = match polled {
@@ -84,7 +84,8 @@ impl Standby {
             Err(error) => {
                 // Drops the cached client, because the server's TLS trust anchors may have changed.
                 self.disconnect();
-                // Only a stopped server may be abandoned. For another site, its agents have just reported that it serves.
+                // Report `Stopped` only if the server is down, since it may then be abandoned. Another site has just reported
+                // that it serves.
                 let is_up = self.site().is_some() || self.is_listening().await;
                 report.server = if is_up { ServerStatus::Unhealthy } else { ServerStatus::Stopped };
                 report.trouble = error.to_string();
@@ -94,7 +95,7 @@ impl Standby {
         if self.site().is_none() {
             self.ensure_unfenced(state, status.closed).await;
         }
-        // A fenced server would fail the checks for being read-only, and it was checked before.
+        // Skip the access checks on a fenced server: it would fail them for being read-only, and was checked before.
         let fenced_manually = !status.closed && !status.writable && status.trouble.is_empty();
         let is_read_only = status.closed || fenced_manually;
         if !is_read_only && let Err(problem) = self.grant_access(state, setup).await {
@@ -119,7 +120,7 @@ impl Standby {
         connected.is_ok_and(|connected| connected.is_ok())
     }
 
-    /// Creates nothing on the source until all checks have passed.
+    /// Checks the source, and creates the members' accounts there only if all checks pass.
     async fn grant_access(&self, state: &ClusterState, setup: &mut SourceSetup) -> Result<(), String> {
         let members: BTreeSet<MemberId> = state.databases().map(|(id, _)| id).collect();
         let lineage = self.site().and_then(|(external, _)| external.remote_lineage(state));
@@ -129,22 +130,22 @@ impl Standby {
             .zip(lineage.as_ref())
             .is_some_and(|(old, lineage)| old.relation_to(lineage) != LineageRelation::Near)
         {
-            setup.admitted.clear();
+            setup.granted_members.clear();
         }
         if lineage.is_some() {
             setup.lineage = lineage;
         }
-        if setup.admitted == members {
+        if setup.granted_members == members {
             return Ok(());
         }
-        if let Some((at, reason)) = setup.refused.as_ref().filter(|(at, _)| at.elapsed() < RETRY_DELAY) {
+        if let Some((at, reason)) = setup.last_failure.as_ref().filter(|(at, _)| at.elapsed() < RETRY_DELAY) {
             tracing::trace!(?at, "Cannot query the source server; retrying shortly");
             return Err(reason.clone());
         }
         let ids: Vec<MemberId> = members.iter().copied().collect();
         let admitted = async {
             let source = self.source().map_err(|error| error.to_string())?;
-            let examined = source.examine(&ids).await.map_err(|error| error.to_string())?;
+            let examined = source.run_preflight(&ids).await.map_err(|error| error.to_string())?;
             let refusals: Vec<String> =
                 examined.findings.iter().filter(|finding| finding.refuses).map(Finding::to_string).collect();
             // Members that already have the other site's data keep replicating, whatever users have created there since.
@@ -154,17 +155,17 @@ impl Standby {
             } else if !refusals.is_empty() {
                 return Err(refusals.join(". "));
             }
-            source.admit(&ids).await.map_err(|error| error.to_string())
+            source.create_member_accounts(&ids).await.map_err(|error| error.to_string())
         };
         match admitted.await {
             Ok(()) => {
                 tracing::info!(address = self.address(), "Granted the members access to the external primary");
-                (setup.admitted, setup.refused) = (members, None);
+                (setup.granted_members, setup.last_failure) = (members, None);
                 Ok(())
             }
             Err(reason) => {
                 tracing::warn!(address = self.address(), reason, "The source server does not accept connections from members");
-                setup.refused = Some((Instant::now(), reason.clone()));
+                setup.last_failure = Some((Instant::now(), reason.clone()));
                 Err(reason)
             }
         }
@@ -176,11 +177,11 @@ impl Standby {
             return;
         };
         let Ok(in_doubt) = self.fence_lock.try_lock() else { return };
-        // The end of this epoch may still be committed. The coordinator rolls back in a new epoch.
+        // Keep the fence while the proposal to end this epoch may still commit. The coordinator rolls back in a new epoch.
         if *in_doubt == self.with_term(primary.epoch) {
             return;
         }
-        // A cutover may have progressed since the poll.
+        // Recheck the state, because a cutover may have progressed since the poll.
         if !self.shared.consensus().state().borrow().state.is_primary_in(MemberId::SOURCE, primary.epoch) {
             return;
         }

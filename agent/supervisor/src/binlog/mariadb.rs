@@ -1,6 +1,6 @@
-//! Binlog truncation for MariaDB. Only the binlog records its history, so rows that an engine has committed (after a killed
-//! session or a forced failover) would remain undetected. Therefore only InnoDB transactions are removed, and only if InnoDB
-//! reports an earlier last commit.
+//! Binlog truncation for MariaDB. Only the binlog records the GTID history, so removing a transaction that an engine has
+//! committed (after a killed session or a forced failover) would leave its rows undetected. Therefore only InnoDB transactions
+//! are removed, and only if they follow InnoDB's last commit.
 
 use std::path::Path;
 
@@ -26,61 +26,62 @@ const TRANSACTIONAL: u8 = 4;
 const IRREVERSIBLE: u8 = 1 | 32 | 64 | 128;
 
 /// Classifies the events of a binlog in order.
-struct Reader<'a> {
+struct EventClassifier<'a> {
     data_dir: &'a Path,
-    replaced: &'a FormerPrimary,
+    former_primary: &'a FormerPrimary,
     /// The highest sequence number that the successor has, or that is marked for removal. The next removal must follow without a
     /// gap.
-    last: u64,
+    last_sequence: u64,
 }
 
 /// Removes the transactions that the successor lacks and InnoDB has only prepared, and returns their number. `None`: there are
 /// candidates, but [`FormerPrimary::committed`] is needed to decide.
-pub fn truncate_prepared(data_dir: &Path, replaced: &FormerPrimary) -> Result<Option<u64>, Error> {
+pub fn truncate_prepared(data_dir: &Path, former_primary: &FormerPrimary) -> Result<Option<u64>, Error> {
     if read(&data_dir.join(START_MARKER))? == newest_binlog(data_dir)? {
         return Ok(Some(0));
     }
-    let mut reader = Reader { data_dir, replaced, last: replaced.successor_holds };
+    let mut reader = EventClassifier { data_dir, former_primary, last_sequence: former_primary.successor_holds };
     let Some(mut tail) = UnackedTail::find(data_dir, |event| reader.classify(event))? else { return Ok(Some(0)) };
-    let Some((name, end)) = &replaced.committed else { return Ok(None) };
+    let Some((name, end)) = &former_primary.committed else { return Ok(None) };
     // Binlog names sort in numeric order only if they have the same length.
-    if name.len() != tail.name.len() || (name, *end) > (&tail.name, tail.cut.at) {
+    if name.len() != tail.name.len() || (name, *end) > (&tail.name, tail.truncation.offset) {
         return Ok(Some(0));
     }
     tail.save(data_dir)?;
     tail.truncate(data_dir).map(Some)
 }
 
-/// Call this before each start. Crash recovery commits the newest binlog's transactions without advancing InnoDB's last commit
-/// position. If the server then dies before opening another binlog, this one must not be truncated.
+/// Records the newest binlog's name, so that it is never truncated later. Call this before each start: crash recovery commits
+/// that binlog's transactions without advancing InnoDB's last commit position, and the server may die before it opens another
+/// binlog.
 pub fn record_start(data_dir: &Path) -> Result<(), Error> {
     let Some(name) = newest_binlog(data_dir)? else { return Ok(()) };
     let meta = fs::metadata(data_dir).map_err(Error::path("inspect", data_dir))?;
     write_durably(&data_dir.join(START_MARKER), &name, Some(&Account::owner_of(&meta)))
 }
 
-impl Reader<'_> {
+impl EventClassifier<'_> {
     fn classify(&mut self, event: &Event<'_>) -> Action {
-        let removing = self.last > self.replaced.successor_holds;
+        let removing = self.last_sequence > self.former_primary.successor_holds;
         match (event.kind, event.body.get(..13)) {
-            (GTID, Some(body)) => self.classify_gtid(event.server, (number(&body[8..12]), number(&body[..8])), body[12]),
+            (GTID, Some(body)) => self.classify_gtid(event.server_id, (number(&body[8..12]), number(&body[..8])), body[12]),
             (GTID | ENCRYPTED, _) => Action::Abort,
             (TABLE_MAP, _) if removing && self.is_innodb(event.body).is_some() => Action::Neutral,
             // XID, row events, row annotations and compressed row events.
             (16 | 23..=25 | 30..=32 | 160 | 166..=171, _) => Action::Neutral,
-            // A statement may have changed anything, and crash recovery needs the binlog's own marker events.
+            // Keep all other events: a statement may have changed anything, and crash recovery needs the binlog's marker events.
             _ => Action::Keep,
         }
     }
 
     fn classify_gtid(&mut self, server: u32, (domain, sequence): (u64, u64), flags: u8) -> Action {
-        if server != self.replaced.server || domain != 0 || sequence <= self.last {
+        if server != self.former_primary.server || domain != 0 || sequence <= self.last_sequence {
             return Action::Keep;
         }
-        if sequence - self.last > 1 || flags & (TRANSACTIONAL | IRREVERSIBLE) != TRANSACTIONAL {
+        if sequence - self.last_sequence > 1 || flags & (TRANSACTIONAL | IRREVERSIBLE) != TRANSACTIONAL {
             return Action::Abort;
         }
-        self.last = sequence;
+        self.last_sequence = sequence;
         Action::Remove
     }
 
@@ -107,7 +108,7 @@ fn plain_name(bytes: &[u8]) -> Option<(&str, &[u8])> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::binlog::fixtures::{self, NEWEST, event};
+    use crate::binlog::fixtures::{self, NEWEST_BINLOG, event};
 
     /// A row in a table of the database `d`.
     fn transaction(server: u8, number: u64, flags: u8, table: u8) -> Vec<u8> {
@@ -118,19 +119,19 @@ mod tests {
             .concat()
     }
 
-    fn own(number: u64) -> Vec<u8> {
+    fn own_transaction(number: u64) -> Vec<u8> {
         transaction(1, number, 12, b'i')
     }
 
     /// Returns how many transactions are removed. The tables are `i` (InnoDB), `p` (partitioned) and `a` (Aria).
-    fn cut(log: &[Vec<u8>], successor_holds: u64, committed: Option<(&str, u64)>, setup: fn(&Path)) -> Option<u64> {
-        let replaced =
+    fn removed_count(log: &[Vec<u8>], successor_holds: u64, committed: Option<(&str, u64)>, setup: fn(&Path)) -> Option<u64> {
+        let former_primary =
             FormerPrimary { server: 1, successor_holds, committed: committed.map(|(name, end)| (name.to_owned(), end)) };
-        let (cut, left) = fixtures::run_cut(1, log, |dir| {
+        let (cut, left) = fixtures::run_truncation(1, log, |dir| {
             fs::create_dir(dir.join("d")).unwrap();
             ["i.ibd", "p#P#p0.ibd", "a.MAD"].iter().for_each(|file| fs::write(dir.join("d").join(file), "").unwrap());
             setup(dir);
-            truncate_prepared(dir, &replaced).unwrap()
+            truncate_prepared(dir, &former_primary).unwrap()
         });
         assert_eq!(left, log[..log.len() - usize::try_from(cut.unwrap_or(0)).unwrap()].concat().len());
         cut
@@ -138,26 +139,30 @@ mod tests {
 
     #[test]
     fn nothing_is_truncated_until_innodb_reports_it_uncommitted() {
-        let log = [own(6), own(7), transaction(1, 8, 12, b'p')];
-        let removed = |holds, committed| cut(&log, holds, committed, |_| ());
-        let end_of = |count: usize| Some((NEWEST.0, NEWEST.1 + log[..count].concat().len() as u64));
+        let log = [own_transaction(6), own_transaction(7), transaction(1, 8, 12, b'p')];
+        let removed = |holds, committed| removed_count(&log, holds, committed, |_| ());
+        let end_of = |count: usize| Some((NEWEST_BINLOG.0, NEWEST_BINLOG.1 + log[..count].concat().len() as u64));
         assert_eq!((removed(6, None), removed(8, None)), (None, Some(0)), "it is asked where there is something to cut");
         assert_eq!(removed(6, end_of(1)), Some(2));
         assert_eq!(removed(6, Some(("./binlog.000001", 1 << 30))), Some(2), "what the successor holds stays");
         assert_eq!(removed(6, end_of(2)), Some(0), "the seventh is committed");
         assert_eq!(removed(6, Some(("./binlog.000003", 4))), Some(0), "a place in the log of a donor");
         assert_eq!(removed(6, Some(("./bin.000001", 4))), Some(0), "a place in another kind of log");
-        assert_eq!(cut(&log, 6, end_of(1), |dir| record_start(dir).unwrap()), Some(0), "a recovery may have committed them");
+        assert_eq!(
+            removed_count(&log, 6, end_of(1), |dir| record_start(dir).unwrap()),
+            Some(0),
+            "a recovery may have committed them"
+        );
     }
 
     #[test]
     fn irreversible_or_non_contiguous_transactions_are_never_truncated() {
         let flagged = [8, 4 | 32, 4 | 64].map(|flags| transaction(1, 8, flags, b'i'));
-        let others = [own(9), transaction(2, 8, 12, b'i'), transaction(1, 8, 12, b'a')];
+        let others = [own_transaction(9), transaction(2, 8, 12, b'i'), transaction(1, 8, 12, b'a')];
         let events = [2, 161, ENCRYPTED].map(|kind| event(kind, 1, 0, &[0; 20]));
         for end in [flagged, others, events].concat() {
-            assert_eq!(cut(&[own(6), own(7), end], 6, Some(NEWEST), |_| ()), Some(0));
+            assert_eq!(removed_count(&[own_transaction(6), own_transaction(7), end], 6, Some(NEWEST_BINLOG), |_| ()), Some(0));
         }
-        assert_eq!(cut(&[own(7)], 0, Some(NEWEST), |_| ()), Some(0), "not its successor");
+        assert_eq!(removed_count(&[own_transaction(7)], 0, Some(NEWEST_BINLOG), |_| ()), Some(0), "not its successor");
     }
 }

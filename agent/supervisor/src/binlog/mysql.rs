@@ -1,4 +1,5 @@
-//! Binlog truncation for MySQL. Transactions that the engine has committed reappear anyway, and show as a diverged history.
+//! Binlog truncation for MySQL. If the engine has already committed a removed transaction, it reappears after the start and the
+//! server is detected as diverged.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -23,7 +24,7 @@ pub fn truncate(data_dir: &Path, gtids: &str) -> Result<u64, Error> {
     let Some(own) = server_uuid(data_dir)?.filter(|own| gtids.0.contains_key(own)) else { return Ok(0) };
     let Some(mut tail) = UnackedTail::find(data_dir, |event| classify(event, &own, &gtids))? else { return Ok(0) };
     tail.save(data_dir)?;
-    // An offline replica may have the removed GTIDs, so they must not be reused. Without this file the server takes a new UUID.
+    // An offline replica may have the removed GTIDs, so they must not be reused. Remove `auto.cnf` to get a new server UUID.
     remove(&data_dir.join("auto.cnf"))?;
     tail.truncate(data_dir)
 }
@@ -68,7 +69,7 @@ mod tests {
     use super::*;
     use crate::binlog::fixtures::{self, event};
 
-    const OWN: &str = "01020304-0506-0708-090a-0b0c0d0e0f10";
+    const OWN_UUID: &str = "01020304-0506-0708-090a-0b0c0d0e0f10";
 
     fn transaction(server: u8, number: u64) -> Vec<u8> {
         let mut body = vec![0];
@@ -80,8 +81,8 @@ mod tests {
 
     /// Returns the number of removed transactions and the remaining bytes.
     fn run(flags: u8, log: &[Vec<u8>], gtids: &str) -> (u64, usize) {
-        fixtures::run_cut(flags, log, |dir| {
-            std::fs::write(dir.join("auto.cnf"), format!("[auto]\nserver-uuid={OWN}\n")).unwrap();
+        fixtures::run_truncation(flags, log, |dir| {
+            std::fs::write(dir.join("auto.cnf"), format!("[auto]\nserver-uuid={OWN_UUID}\n")).unwrap();
             let cut = truncate(dir, gtids).unwrap();
             assert_eq!(dir.join("auto.cnf").exists(), cut == 0, "numbers that went are not given again");
             cut
@@ -92,9 +93,9 @@ mod tests {
     fn binlog_is_truncated_at_the_first_transaction_the_successor_lacks() {
         let log = [transaction(1, 6), transaction(1, 7), transaction(1, 8)];
         let one = log[0].len();
-        assert_eq!(run(1, &log, &format!("{OWN}:1-6,{}:1", uuid(&[9; 16]))), (2, one));
-        assert_eq!(run(1, &log, &format!("{OWN}:1-8")), (0, 3 * one), "it has them all");
-        assert_eq!(run(0, &log, &format!("{OWN}:1-6")), (0, 3 * one), "closed in order: they are committed");
+        assert_eq!(run(1, &log, &format!("{OWN_UUID}:1-6,{}:1", uuid(&[9; 16]))), (2, one));
+        assert_eq!(run(1, &log, &format!("{OWN_UUID}:1-8")), (0, 3 * one), "it has them all");
+        assert_eq!(run(0, &log, &format!("{OWN_UUID}:1-6")), (0, 3 * one), "closed in order: they are committed");
         assert_eq!(run(1, &log, &format!("{}:1-9", uuid(&[9; 16]))), (0, 3 * one), "not its successor");
     }
 
@@ -102,7 +103,7 @@ mod tests {
     fn transactions_of_other_servers_are_never_truncated() {
         let log = [transaction(1, 6), transaction(3, 9), transaction(1, 7)];
         let all = 3 * log[0].len();
-        assert_eq!(run(1, &log, &format!("{OWN}:1-7")), (0, all), "a replica may hold more than its primary told last");
-        assert_eq!(run(1, &log, &format!("{OWN}:1-5")), (0, all), "something received stands behind");
+        assert_eq!(run(1, &log, &format!("{OWN_UUID}:1-7")), (0, all), "a replica may hold more than its primary told last");
+        assert_eq!(run(1, &log, &format!("{OWN_UUID}:1-5")), (0, all), "something received stands behind");
     }
 }

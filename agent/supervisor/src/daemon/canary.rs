@@ -15,9 +15,9 @@ use rustix::process::{Pid, PidfdFlags};
 use crate::proc_fs;
 
 /// `PIDFD_THREAD` of `pidfd_open(2)`, Linux 6.9: the id refers to a thread.
-const THREAD: PidfdFlags = PidfdFlags::from_bits_retain(0o200);
+const PIDFD_THREAD: PidfdFlags = PidfdFlags::from_bits_retain(0o200);
 /// `PF_EXITING` among the flags in `/proc/PID/stat`.
-const EXITING: u64 = 0x4;
+const PF_EXITING: u64 = 0x4;
 /// SIGKILL in the signal masks of `/proc/PID/status`.
 const KILL_PENDING: u64 = 1 << 8;
 
@@ -40,7 +40,7 @@ impl Canary {
     }
 
     fn on_threads(one: i32, other: i32) -> Option<Self> {
-        let watch = |thread: i32| rustix::process::pidfd_open(Pid::from_raw(thread)?, THREAD).ok();
+        let watch = |thread: i32| rustix::process::pidfd_open(Pid::from_raw(thread)?, PIDFD_THREAD).ok();
         Some(Self([watch(one)?, watch(other)?]))
     }
 
@@ -53,8 +53,8 @@ impl Canary {
     }
 }
 
-/// Whether the process is certain to exit. Between dequeuing SIGKILL and acting on it, it shows neither sign, so the exit state
-/// is checked twice.
+/// Whether the process is certain to exit. Between dequeuing SIGKILL and acting on it, a process shows neither the pending signal
+/// nor the exiting flag, so the flag is checked twice.
 pub(super) fn is_dying(process: Pid) -> bool {
     is_exiting(process) || is_kill_pending(process) || is_exiting(process)
 }
@@ -65,7 +65,7 @@ fn is_exiting(process: Pid) -> bool {
     let mut fields = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_ascii_whitespace();
     let ended = fields.next().is_none_or(|state| matches!(state, "Z" | "X"));
     let flags = fields.nth(5).and_then(|flags| flags.parse::<u64>().ok()).unwrap_or(0);
-    ended || flags & EXITING != 0
+    ended || flags & PF_EXITING != 0
 }
 
 fn is_kill_pending(process: Pid) -> bool {

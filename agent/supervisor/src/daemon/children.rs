@@ -11,10 +11,10 @@ use rustix::process::{Pid, PidfdFlags, WaitStatus};
 use super::Daemon;
 use super::canary::{self, Canary};
 use crate::error::Error;
-use crate::launch::{self, Spec};
+use crate::launch::{self, LaunchSpec};
+use crate::process_tree::Reaped;
 use crate::protocol::{Event, Exited, RpcReply, Start};
 use crate::tail::Tail;
-use crate::tree::Reaped;
 use crate::{leftover, old_binaries};
 
 /// Bytes of the server's output to retain.
@@ -23,26 +23,25 @@ const TAIL_MAX: usize = 2 << 10;
 /// Bytes of output to read per loop iteration.
 const READ_MAX: usize = 64 << 10;
 
-/// Attempts per server run to find threads to watch.
+/// Attempts per server run to find two threads whose exit gives early notice of a crash (the canary).
 const CANARY_TRIES: u32 = 10;
 
-/// A running server, or one whose tree is not empty yet.
+/// A running server, or an exited server whose child processes remain.
 #[derive(Debug)]
 pub(super) struct Server {
-    pub(super) run: u64,
+    pub(super) run_number: u64,
     pub(super) pid: Pid,
     pub(super) pidfd: OwnedFd,
     pub(super) output: Option<PipeReader>,
-    pub(super) tail: Tail,
+    pub(super) output_tail: Tail,
     pub(super) canary: Option<Canary>,
     canary_tries: u32,
     /// The exit status of the main process.
     pub(super) exit: Option<WaitStatus>,
     /// Killed by the dead-man's switch.
-    by_switch: bool,
-    dying_sent: bool,
-    /// Kill now.
-    pub(super) kill: bool,
+    killed_by_switch: bool,
+    dying_reported: bool,
+    pub(super) kill_requested: bool,
     pub(super) kill_at: Option<Instant>,
 }
 
@@ -77,7 +76,7 @@ const CLIENT_VARS: [&str; 18] = [
 
 impl Server {
     pub(super) fn next_timeout(&self, now: Instant, kill_interval: Duration) -> Option<Duration> {
-        if self.kill || self.exit.is_some() {
+        if self.kill_requested || self.exit.is_some() {
             Some(kill_interval)
         } else {
             self.kill_at.map(|at| at.saturating_duration_since(now))
@@ -94,12 +93,12 @@ impl Daemon {
         let program =
             old_binaries::bin_dir(&self.setup.options).map_or_else(|| PathBuf::from(program), |older| older.join("postgres"));
         let data_dir = &self.setup.options.data_dir;
-        let cwd = if data_dir.is_dir() { data_dir.as_path() } else { self.setup.options.parent() };
-        let spec = Spec {
+        let cwd = if data_dir.is_dir() { data_dir.as_path() } else { self.setup.options.data_parent() };
+        let spec = LaunchSpec {
             cwd: cwd.to_path_buf(),
             args: first.iter().chain(&start.args).cloned().collect(),
             owned: start.owned.clone(),
-            ..self.spec(program.clone())
+            ..self.base_launch_spec(program.clone())
         };
         let started = self.launch(&spec, &start.env)?;
         self.switch.set_group(Some(started.pid));
@@ -108,33 +107,33 @@ impl Daemon {
         let pidfd = pidfd.inspect_err(|_| {
             self.switch.kill_pass();
         })?;
-        self.runs += 1;
+        self.start_count += 1;
         self.server = Some(Server {
-            run: self.runs,
+            run_number: self.start_count,
             pid: started.pid,
             pidfd,
             output: Some(started.output),
-            tail: Tail::new(TAIL_MAX),
+            output_tail: Tail::new(TAIL_MAX),
             canary: None,
             canary_tries: 0,
             exit: None,
-            by_switch: false,
-            dying_sent: false,
-            kill: false,
+            killed_by_switch: false,
+            dying_reported: false,
+            kill_requested: false,
             kill_at: None,
         });
-        self.log.info(&format!("started run {} of {}", self.runs, program.display()));
-        Ok(RpcReply::Started { run: self.runs, pid: started.pid.as_raw_nonzero().get().unsigned_abs() })
+        self.log.info(&format!("started run {} of {}", self.start_count, program.display()));
+        Ok(RpcReply::Started { run: self.start_count, pid: started.pid.as_raw_nonzero().get().unsigned_abs() })
     }
 
-    /// The common part of all launches.
-    pub(super) fn spec(&self, program: PathBuf) -> Spec {
-        Spec {
+    /// The launch parameters that the server and all tools share.
+    pub(super) fn base_launch_spec(&self, program: PathBuf) -> LaunchSpec {
+        LaunchSpec {
             root: self.setup.options.root.clone(),
             account: self.setup.account.clone(),
             parent: std::process::id(),
             oom_score_adj: self.setup.oom_score_adj,
-            cwd: self.setup.options.parent().to_path_buf(),
+            cwd: self.setup.options.data_parent().to_path_buf(),
             stdin: None,
             stdout: None,
             program,
@@ -144,15 +143,15 @@ impl Daemon {
     }
 
     /// Spawns a child. Only the main thread may call this, because the parent-death signal is tied to the spawning thread.
-    pub(super) fn launch(&self, spec: &Spec, env: &[(String, String)]) -> Result<Spawned, Error> {
+    pub(super) fn launch(&self, spec: &LaunchSpec, env: &[(String, String)]) -> Result<Spawned, Error> {
         let text =
             serde_json::to_string(spec).map_err(|error| Error::Refused(format!("cannot serialize the program: {error}")))?;
         let (output, writer) = std::io::pipe().map_err(Error::system("create a pipe"))?;
         rustix::io::ioctl_fionbio(&output, true).map_err(Error::system("make a pipe non-blocking"))?;
         let copy = writer.try_clone().map_err(Error::system("copy a descriptor"))?;
         let mut command = Command::new("/proc/self/exe");
-        command.arg(launch::COMMAND).arg(text).env(leftover::MARKER_VAR, leftover::marker(&self.setup.options));
-        // The pod sets these for its own clients. They would give the tools a wrong host or password.
+        command.arg(launch::SUBCOMMAND).arg(text).env(leftover::MARKER_VAR, leftover::marker(&self.setup.options));
+        // The pod sets these variables for its own clients. Remove them, or the tools would get a wrong host or password.
         for name in CLIENT_VARS {
             command.env_remove(name);
         }
@@ -181,8 +180,8 @@ impl Daemon {
         self.report_dying();
     }
 
-    /// Reports a server whose main process has exited while others are still being killed. PostgreSQL's take time to release its
-    /// shared memory.
+    /// Reports a server whose main process has exited while its children are still being killed. PostgreSQL's backends take time
+    /// to release the shared memory.
     fn report_main_exit(&mut self) {
         if self.server.as_ref().is_some_and(|server| server.exit.is_some()) {
             self.report_dying();
@@ -190,16 +189,16 @@ impl Daemon {
     }
 
     fn report_dying(&mut self) {
-        let Some(server) = self.server.as_mut().filter(|server| !server.dying_sent) else { return };
-        server.dying_sent = true;
-        let run = server.run;
+        let Some(server) = self.server.as_mut().filter(|server| !server.dying_reported) else { return };
+        server.dying_reported = true;
+        let run = server.run_number;
         self.notify(&Event::Dying { run });
     }
 
     /// Sends SIGKILL to all processes, and keeps doing so until they are gone.
     pub(super) fn kill_all(&mut self) {
         if let Some(server) = &mut self.server {
-            server.kill = true;
+            server.kill_requested = true;
         }
         if let Some(job) = &mut self.job {
             job.cancel();
@@ -213,36 +212,36 @@ impl Daemon {
     pub(super) fn watch_children(&mut self) {
         let is_empty = loop {
             let reaped = self.switch.reap();
-            // Report before the cleanup, which with many sessions takes longer than a failover.
+            // Report the exit before all children are reaped, which with many sessions takes longer than a failover.
             if !matches!(reaped, Reaped::Empty) {
                 self.report_main_exit();
             }
             match reaped {
                 Reaped::Child(pid, status) => self.record_exit(pid, status),
-                // Service managers send SIGCONT when they stop a unit.
+                // Service managers send SIGCONT when they stop a unit. A suspended server must not run without a lease, so kill it.
                 Reaped::Continued => self.switch.kill_if_suspended(),
                 Reaped::Alive => break false,
                 Reaped::Empty => break true,
             }
         };
-        // The switch sets this flag before its victims can be reaped, so it is seen before the exit is reported.
+        // The dead-man's switch sets this flag before the killed processes can be reaped, so the exit report has the cause.
         if self.switch.take_fired() {
             self.on_switch_fired();
         }
         self.read_server_output();
         self.read_job_output();
         if let Some(server) = &mut self.server {
-            server.kill |= server.kill_at.is_some_and(|at| Instant::now() >= at);
+            server.kill_requested |= server.kill_at.is_some_and(|at| Instant::now() >= at);
             let has_exited = server.exit.is_some();
             if is_empty && has_exited {
                 self.finish_server();
-            } else if !is_empty && (server.kill || has_exited) {
+            } else if !is_empty && (server.kill_requested || has_exited) {
                 self.switch.kill_pass();
             }
         }
         self.watch_job(is_empty);
         if self.is_idle() {
-            for ticket in std::mem::take(&mut self.waiters) {
+            for ticket in std::mem::take(&mut self.exit_waiters) {
                 self.reply(ticket, Ok(RpcReply::Stopped(None)));
             }
         }
@@ -258,11 +257,11 @@ impl Daemon {
     }
 
     fn on_switch_fired(&mut self) {
-        let epoch = self.switch.state().fired.unwrap_or_default();
+        let epoch = self.switch.state().fired_epoch.unwrap_or_default();
         self.log.info(&format!("the lease of epoch {epoch} expired: killed all server processes"));
         if let Some(server) = &mut self.server {
-            server.by_switch = true;
-            server.kill = true;
+            server.killed_by_switch = true;
+            server.kill_requested = true;
         }
         if let Some(job) = self.job.as_mut().filter(|job| job.has_process()) {
             job.cancel();
@@ -275,17 +274,17 @@ impl Daemon {
         let Some(server) = self.server.take() else { return };
         let state = self.switch.state();
         let exited = Exited {
-            run: server.run,
+            run: server.run_number,
             code: server.exit.and_then(WaitStatus::exit_status),
             signal: server.exit.and_then(WaitStatus::terminating_signal),
-            by_switch: server.by_switch,
-            epoch: if server.by_switch { state.fired } else { state.armed.map(|arm| arm.epoch) },
-            tail: server.tail.text(),
+            by_switch: server.killed_by_switch,
+            epoch: if server.killed_by_switch { state.fired_epoch } else { state.armed.map(|arm| arm.epoch) },
+            tail: server.output_tail.text(),
         };
         self.log.info(&format!("run {} exited (code {:?}, signal {:?})", exited.run, exited.code, exited.signal));
         self.last_exit = Some(exited.clone());
         self.notify(&Event::Exited(exited.clone()));
-        for ticket in std::mem::take(&mut self.waiters) {
+        for ticket in std::mem::take(&mut self.exit_waiters) {
             self.reply(ticket, Ok(RpcReply::Stopped(Some(exited.clone()))));
         }
     }
@@ -297,7 +296,7 @@ impl Daemon {
         if !is_open {
             server.output = None;
         }
-        server.tail.push(&chunk);
+        server.output_tail.push(&chunk);
         let more = !chunk.is_empty() && is_open;
         if !chunk.is_empty() {
             self.log.forward(chunk);

@@ -13,13 +13,13 @@ use rustix::process::{Pid, WaitStatus};
 
 use super::Daemon;
 use super::children::read_some;
+use crate::agent_link::Ticket;
 use crate::error::Error;
-use crate::launch::Spec;
-use crate::link::Ticket;
+use crate::launch::LaunchSpec;
 use crate::protocol::{Event, FileContent, RpcReply, Start, StartRepair, Tool};
 use crate::tail::Tail;
 use crate::worker::Task;
-use crate::{protocol, tools, tree};
+use crate::{process_tree, protocol, tools};
 
 /// The environment variable that identifies a tool's processes, even outside its process group.
 const MARKER_VAR: &str = "REGENT_JOB";
@@ -61,11 +61,11 @@ pub(super) struct ToolCall {
 pub(super) struct ToolRun {
     ticket: Ticket,
     pid: Pid,
-    /// Unique among the tools of this supervisor.
+    /// The value of [`MARKER_VAR`], unique among the tools of this supervisor.
     marker: String,
     output: Option<PipeReader>,
-    tail: Tail,
-    line: Vec<u8>,
+    output_tail: Tail,
+    partial_line: Vec<u8>,
     deadline: Instant,
     exit: Option<WaitStatus>,
     is_killed: bool,
@@ -110,7 +110,7 @@ impl Job {
 }
 
 impl Daemon {
-    /// `Rpc::Run`.
+    /// Handles `Rpc::Run`: starts the job, unless another job is running.
     pub(super) fn run_job(&mut self, ticket: Ticket, job: protocol::Job) -> Result<(), Error> {
         if self.job.is_some() {
             return Err(Error::Refused("another job is running, or the server is starting".to_owned()));
@@ -136,10 +136,10 @@ impl Daemon {
             protocol::Job::EndData => Task::MarkFinished,
             protocol::Job::PrepareNew => Task::PrepareNew,
             protocol::Job::RemoveNew => Task::RemoveNew,
-            protocol::Job::Place { homes, only_look } => Task::PlaceExternal { dirs: homes, dry_run: only_look },
+            protocol::Job::Place { homes, only_look } => Task::StageExternalFiles { dirs: homes, dry_run: only_look },
             protocol::Job::ExpectSpaces { dirs } => Task::PrepareTablespaces { dirs },
             protocol::Job::SwapIn => Task::SwapIn,
-            protocol::Job::TakeIn { now, life, new } => Task::SwapIncarnation { from: now, to: life, new },
+            protocol::Job::TakeIn { now, life, new } => Task::SwapRestoredData { from: now, to: life, use_restored: new },
             protocol::Job::RemoveOld => Task::RemoveOld,
             protocol::Job::RemoveScratch => Task::RemoveScratch,
             protocol::Job::FindScripts { folder } => Task::FindScripts { dir: folder },
@@ -162,7 +162,7 @@ impl Daemon {
     }
 
     /// Handles the result of the worker's task.
-    pub(super) fn on_files_done(&mut self, result: Result<RpcReply, Error>) {
+    pub(super) fn on_worker_done(&mut self, result: Result<RpcReply, Error>) {
         let cancelled = || Err(Error::Refused("cancelled before it began".to_owned()));
         match self.job.take() {
             Some(Job::Starting { ticket, is_cancelled: true, .. }) => self.reply(ticket, cancelled()),
@@ -203,11 +203,12 @@ impl Daemon {
     fn start_tool(&self, ticket: Ticket, call: &ToolCall) -> Result<ToolRun, Error> {
         let program = tools::find(&self.setup.options, call.tool)?;
         let args = tools::arguments(call.tool, &call.args);
-        let mut spec = Spec { args, stdin: call.stdin.clone(), stdout: call.stdout.clone(), ..self.spec(program) };
+        let mut spec =
+            LaunchSpec { args, stdin: call.stdin.clone(), stdout: call.stdout.clone(), ..self.base_launch_spec(program) };
         if call.tool == Tool::PgUpgrade {
             spec.cwd.clone_from(&self.setup.options.run_dir);
         }
-        let marker = format!("{}-{}-{}", self.nonce, ticket.link, ticket.id);
+        let marker = format!("{}-{}-{}", self.nonce, ticket.link_number, ticket.request_id);
         let extra = [(MARKER_VAR.to_owned(), marker.clone()), ("PATH".to_owned(), tools::path(&self.setup.options, call.tool))];
         let env: Vec<_> = call.env.iter().cloned().chain(extra).collect();
         let started = self.launch(&spec, &env)?;
@@ -216,16 +217,17 @@ impl Daemon {
             ticket,
             pid: started.pid,
             output: Some(started.output),
-            tail: Tail::new(TAIL_MAX),
-            line: Vec::new(),
+            output_tail: Tail::new(TAIL_MAX),
+            partial_line: Vec::new(),
             deadline: Instant::now() + call.timeout,
             exit: None,
             is_killed: false,
         })
     }
 
-    /// While the server runs, a tool consists of its process group. Otherwise it is the whole process tree.
-    pub(super) fn watch_job(&mut self, is_empty: bool) {
+    /// Kills the processes of a tool that has exited, timed out or was cancelled, then finishes the job. While the server runs,
+    /// only the tool's own processes are killed, otherwise the whole process tree.
+    pub(super) fn watch_job(&mut self, tree_is_empty: bool) {
         let Some(Job::Running(run)) = &mut self.job else { return };
         if Instant::now() >= run.deadline && run.exit.is_none() {
             run.is_killed = true;
@@ -234,13 +236,13 @@ impl Daemon {
             return;
         }
         let is_gone = if self.server.is_some() {
-            // The group's id is not reused while any of its processes remains, even unreaped.
-            !tree::kill_marked(run.pid, &format!("{MARKER_VAR}={}", run.marker)) && run.exit.is_some()
+            // Killing by group id is safe: the id is not reused while any of the group's processes remains, even unreaped.
+            !process_tree::kill_marked(run.pid, &format!("{MARKER_VAR}={}", run.marker)) && run.exit.is_some()
         } else {
-            if !is_empty {
+            if !tree_is_empty {
                 self.switch.kill_pass();
             }
-            run.exit.is_some() && is_empty
+            run.exit.is_some() && tree_is_empty
         };
         if is_gone {
             self.finish_tool();
@@ -251,7 +253,7 @@ impl Daemon {
         while self.read_job_output() {}
         let Some(Job::Running(run)) = self.job.take() else { return };
         let code = run.exit.filter(|_| !run.is_killed).and_then(WaitStatus::exit_status).unwrap_or(-1);
-        self.clean_up(run.ticket, Ok(RpcReply::JobDone { code, tail: run.tail.text() }));
+        self.clean_up(run.ticket, Ok(RpcReply::JobDone { code, tail: run.output_tail.text() }));
     }
 
     fn clean_up(&mut self, ticket: Ticket, result: Result<RpcReply, Error>) {
@@ -266,16 +268,16 @@ impl Daemon {
         if !is_open {
             run.output = None;
         }
-        run.tail.push(&chunk);
+        run.output_tail.push(&chunk);
         let mut lines = Vec::new();
         for byte in &chunk {
             // Progress bars end their lines with a carriage return.
             let is_end = matches!(byte, b'\n' | b'\r');
-            if !is_end && run.line.len() < LINE_MAX {
-                run.line.push(*byte);
+            if !is_end && run.partial_line.len() < LINE_MAX {
+                run.partial_line.push(*byte);
             }
-            if is_end && !run.line.is_empty() {
-                lines.push(String::from_utf8_lossy(&std::mem::take(&mut run.line)).into_owned());
+            if is_end && !run.partial_line.is_empty() {
+                lines.push(String::from_utf8_lossy(&std::mem::take(&mut run.partial_line)).into_owned());
             }
         }
         for line in lines {

@@ -8,21 +8,21 @@ use rustix::process::Signal;
 use super::children::Server;
 use super::jobs::Job;
 use super::{Daemon, WAITERS_MAX};
+use crate::agent_link::{AgentLink, Ticket};
 use crate::block_device::BlockDevice;
 use crate::clock::Clocks;
 use crate::error::Error;
-use crate::link::{Link, Ticket};
 use crate::probe::ProbeTask;
 use crate::protocol::{Event, Expiry, Hello, PROTOCOL_VERSION, Request, Rpc, RpcReply, Start, StopMode};
-use crate::switch::Arm;
+use crate::switch::ArmRequest;
 use crate::worker::Task;
 
 impl Daemon {
     /// Handles one request. A slow request gets its reply when it completes.
     pub(super) fn handle(&mut self, request: Request) {
-        let Some(link) = &self.link else { return };
-        let ticket = Ticket { link: link.number, id: request.id };
-        if !link.greeted && !matches!(request.what, Rpc::Hello { .. }) {
+        let Some(link) = &self.agent_link else { return };
+        let ticket = Ticket { link_number: link.number, request_id: request.id };
+        if !link.hello_received && !matches!(request.what, Rpc::Hello { .. }) {
             let error = Error::Refused("the first request of a connection must be hello".to_owned());
             self.reply(ticket, Err(error));
             return;
@@ -31,8 +31,8 @@ impl Daemon {
             Ok(Some(reply)) => {
                 let greeted = matches!(reply, RpcReply::Hello(_));
                 self.reply(ticket, Ok(reply));
-                // An agent that restarted during the shutdown switchover must not miss the request.
-                if greeted && self.shutdown.is_some() {
+                // Repeat the shutdown request for an agent that restarted during the switchover.
+                if greeted && self.shutdown_requested_at.is_some() {
                     self.notify(&Event::ShutdownRequested);
                 }
             }
@@ -57,7 +57,7 @@ impl Daemon {
                     return Err(Error::Refused("the nonce belongs to another supervisor: send hello again".to_owned()));
                 }
                 let kill_budget = Duration::from_millis(kill_budget_ms);
-                self.arm(Arm { epoch, deadline: Clocks { boot_ns, raw_ns }, kill_budget, expiry }).map(Some)
+                self.arm(ArmRequest { epoch, deadline: Clocks { boot_ns, raw_ns }, kill_budget, expiry }).map(Some)
             }
             Rpc::Suspend { epoch } => self.switch.suspend(epoch).map(|()| Some(RpcReply::Ok)),
             Rpc::Disarm { epoch } => self.switch.disarm(epoch).map(|()| Some(RpcReply::Ok)),
@@ -69,37 +69,37 @@ impl Daemon {
                 Ok(Some(RpcReply::Ok))
             }
             Rpc::ProbeDisk => self.submit_probe(ticket, ProbeTask::Disk),
-            Rpc::Claim { cluster, proven } => self.submit_probe(ticket, ProbeTask::Claim { cluster, proven }),
-            Rpc::MendWal => self.submit_probe(ticket, ProbeTask::Wal),
+            Rpc::Claim { cluster, proven } => self.submit_probe(ticket, ProbeTask::ClusterMarker { cluster, proven }),
+            Rpc::MendWal => self.submit_probe(ticket, ProbeTask::RepairWal),
             Rpc::PassTimelines { next, archive, withdraw } => {
-                self.submit_probe(ticket, ProbeTask::Timelines { next, archive, withdraw })
+                self.submit_probe(ticket, ProbeTask::SkipTimelines { next, archive, skip_archiving: withdraw })
             }
-            Rpc::Write { files } => self.submit_probe(ticket, ProbeTask::Files(files)),
+            Rpc::Write { files } => self.submit_probe(ticket, ProbeTask::WriteFiles(files)),
             Rpc::Reload => {
-                let server = self.running()?;
+                let server = self.running_server()?;
                 rustix::process::pidfd_send_signal(&server.pidfd, Signal::HUP)
                     .map_err(Error::system("reload the configuration"))?;
                 Ok(Some(RpcReply::Ok))
             }
-            Rpc::Listen => self.running().map(|server| Some(RpcReply::Said { words: server.tail.text() })),
-            Rpc::Crowd => self.running().map(|server| {
+            Rpc::Listen => self.running_server().map(|server| Some(RpcReply::Said { words: server.output_tail.text() })),
+            Rpc::Crowd => self.running_server().map(|server| {
                 Some(RpcReply::Crowd {
                     is_there: crate::cpu_saturation::is_saturated(server.pid),
-                    idle_mark: crate::cpu_saturation::idle_mark(server.pid),
+                    idle_mark: crate::cpu_saturation::idle_context_switches(server.pid),
                     disk_writes: self.device.as_ref().and_then(BlockDevice::completed_writes),
                 })
             }),
-            // A backlog of large replies would end the connection that renews the lease.
-            Rpc::Log if self.link.as_ref().is_some_and(Link::has_output) => {
+            // Refuse while output is queued: a backlog of large replies would end the connection that renews the lease.
+            Rpc::Log if self.agent_link.as_ref().is_some_and(AgentLink::has_output) => {
                 Err(Error::Refused("the supervisor is busy".to_owned()))
             }
             Rpc::Log => Ok(Some(RpcReply::Said { words: self.log.recent() })),
-            Rpc::Usage => self.meter.request(ticket).map(|()| None),
+            Rpc::Usage => self.usage_meter.request(ticket).map(|()| None),
             Rpc::Exit => self.exit(ticket),
         }
     }
 
-    fn arm(&mut self, mut arm: Arm) -> Result<RpcReply, Error> {
+    fn arm(&mut self, mut arm: ArmRequest) -> Result<RpcReply, Error> {
         if matches!(arm.expiry, Expiry::Suspend { .. }) && !self.can_suspend() {
             arm.expiry = Expiry::Kill;
         }
@@ -112,7 +112,7 @@ impl Daemon {
         Ok(RpcReply::Ok)
     }
 
-    fn running(&self) -> Result<&Server, Error> {
+    fn running_server(&self) -> Result<&Server, Error> {
         let running = self.server.as_ref().filter(|server| server.exit.is_none());
         running.ok_or_else(|| Error::Refused("no server is running".to_owned()))
     }
@@ -128,20 +128,20 @@ impl Daemon {
         if version != PROTOCOL_VERSION {
             return Err(Error::Refused(format!("the supervisor speaks version {PROTOCOL_VERSION}, the agent version {version}")));
         }
-        if let Some(link) = &mut self.link {
-            link.greeted = true;
+        if let Some(link) = &mut self.agent_link {
+            link.hello_received = true;
         }
         let state = self.switch.state();
-        let running = self.server.as_ref().map(|server| (server.run, server.pid.as_raw_nonzero().get().unsigned_abs()));
+        let running = self.server.as_ref().map(|server| (server.run_number, server.pid.as_raw_nonzero().get().unsigned_abs()));
         Ok(RpcReply::Hello(Hello {
             nonce: self.nonce,
             build: Some(Box::new((build::VERSION.to_owned(), build::commit().to_owned()))),
             server_replaced: running.is_some_and(|(_, pid)| build::is_replaced(pid)),
             running,
             armed: state.armed.map(|arm| (arm.epoch, arm.deadline.boot_ns, arm.deadline.raw_ns)),
-            newest_epoch: state.newest,
+            newest_epoch: state.newest_epoch,
             last_exit: self.last_exit.clone(),
-            refused: self.setup.refused.clone(),
+            refused: self.setup.denied_features.clone(),
             takes_in: true,
             disowns: true,
             expects_spaces: true,
@@ -195,10 +195,10 @@ impl Daemon {
 
     /// Defers the reply until the process tree is empty.
     fn reply_after_exit(&mut self, ticket: Ticket) -> Result<(), Error> {
-        if self.waiters.len() >= WAITERS_MAX {
+        if self.exit_waiters.len() >= WAITERS_MAX {
             return Err(Error::Refused(format!("{WAITERS_MAX} requests are already waiting for the server to exit")));
         }
-        self.waiters.push(ticket);
+        self.exit_waiters.push(ticket);
         Ok(())
     }
 

@@ -1,16 +1,16 @@
-//! Verifies that a suspended server has really stopped. The switch kills it otherwise.
+//! Verifies that a suspended server has really stopped. Otherwise the dead-man's switch kills it.
 
 use regent_sys::fs;
 use rustix::process::{Pid, getpid};
 
 use super::Daemon;
 use crate::proc_fs;
-use crate::tree::KillScope;
+use crate::process_tree::KillScope;
 
 impl Daemon {
     /// Only PID 1 can stop all processes atomically, and the verification reads `/proc`.
     pub(super) fn can_suspend(&self) -> bool {
-        self.setup.scope == KillScope::Namespace && proc_fs::is_own_namespace()
+        self.setup.kill_scope == KillScope::Namespace && proc_fs::is_own_namespace()
     }
 
     pub(super) fn is_suspending(&self) -> bool {
@@ -27,8 +27,9 @@ impl Daemon {
 
 /// Whether a process that was sent SIGSTOP can run no more user code.
 ///
-/// The kernel gives the signal to one thread, which then stops the others. They keep running while that thread waits for a disk.
-/// A process with a single thread stops as soon as its wait ends.
+/// The kernel gives the signal to one thread, which then stops the other threads. They keep running while that thread waits for a
+/// disk, so the process must show the stopped state. A single-threaded process needs no such check, because it stops as soon as
+/// its wait ends.
 fn has_stopped(pid: Pid) -> bool {
     let Ok(status) = fs::read_to_string(proc_fs::path(pid, "status")) else { return false };
     let field = |name| proc_fs::field(&status, name);

@@ -1,4 +1,4 @@
-//! Which groups may use the directories.
+//! Permissions of the data directory and the run directory.
 
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 
@@ -10,23 +10,25 @@ use crate::error::Error;
 use crate::options::Options;
 
 /// Write access for the group, or any access for others.
-const TOO_OPEN: u32 = 0o027;
+const FORBIDDEN_MODE_BITS: u32 = 0o027;
 
-/// PostgreSQL refuses to start if its directory is group-writable or readable by others. A volume's `fsGroup` causes that.
+/// Removes group write access and all access for others, with which PostgreSQL refuses to start. A volume's `fsGroup` causes such
+/// modes.
 pub(crate) fn restrict_mode(options: &Options) -> Result<(), Error> {
     let data = &options.data_dir;
     if !exists(data)? {
         return Ok(());
     }
     let mode = fs::metadata(data).map_err(Error::path("inspect", data))?.permissions().mode();
-    if mode & TOO_OPEN == 0 {
+    if mode & FORBIDDEN_MODE_BITS == 0 {
         return Ok(());
     }
-    fs::set_permissions(data, Permissions::from_mode(mode & !TOO_OPEN)).map_err(Error::path("remove group access from", data))
+    fs::set_permissions(data, Permissions::from_mode(mode & !FORBIDDEN_MODE_BITS))
+        .map_err(Error::path("remove group access from", data))
 }
 
-/// Lets the agent's user create FIFOs beside the server's sockets. The server's user owns the directory, so it is changed through
-/// an open descriptor.
+/// Lets the agent's user create FIFOs beside the server's sockets. The server's user owns the directory, so its mode is changed
+/// through a descriptor opened without following links.
 pub(crate) fn share_run_dir(options: &Options, agent: &Account) -> Result<(), Error> {
     let path = &options.run_dir;
     let mut opener = OpenOptions::new();
@@ -45,7 +47,7 @@ mod tests {
     use super::*;
     use crate::data_dir::fixtures::data_dirs;
 
-    /// A volume's `fsGroup` produces such modes.
+    /// A volume's `fsGroup` makes the directory group-writable.
     #[test]
     fn group_write_access_is_removed_from_the_data_directory() {
         let (_dir, options) = data_dirs(&[("", "data")], false);

@@ -17,17 +17,17 @@ pub(crate) fn inspect(options: &Options) -> Result<RpcReply, Error> {
     let empty = is_empty(data)? || exists(&options.sibling(UNFINISHED))?;
     let half_done = !exists(data)? && exists(&options.sibling(OLD))?;
     let has_new = exists(&options.sibling(NEW))? && (half_done || exists(&options.sibling(SWAP))?);
-    let volume = if exists(data)? { data } else { options.parent() };
+    let volume = if exists(data)? { data } else { options.data_parent() };
     let stat = rustix::fs::statvfs(volume).map_err(Error::path("read the free space of", volume))?;
     let free_bytes = stat.f_bavail.saturating_mul(stat.f_frsize);
     Ok(RpcReply::Inspected { empty, has_new, free_bytes, used_bytes: used_bytes(data)? })
 }
 
-/// The disk probe's file. It is beside the data directory, or inside if that is a separate volume.
+/// The disk probe's file: beside the data directory, or inside it if the data directory is a separate volume.
 pub(crate) fn probe_file(options: &Options) -> PathBuf {
     let dev = |path: &Path| fs::metadata(path).ok().map(|meta| meta.dev());
-    let own_volume = dev(&options.data_dir).is_some_and(|data| dev(options.parent()) != Some(data));
-    let dir = if own_volume { &options.data_dir } else { options.parent() };
+    let own_volume = dev(&options.data_dir).is_some_and(|data| dev(options.data_parent()) != Some(data));
+    let dir = if own_volume { &options.data_dir } else { options.data_parent() };
     dir.join(format!(".{}.regent-probe", options.data_dir.file_name().unwrap_or_default().to_string_lossy()))
 }
 

@@ -24,11 +24,11 @@ pub(crate) fn check_owner(options: &Options, start: &Start) -> Result<(), Error>
             )));
         }
     }
-    start.cluster.as_deref().map_or(Ok(()), |cluster| claim(options, None, cluster, false))
+    start.cluster.as_deref().map_or(Ok(()), |cluster| check_or_mark(options, None, cluster, false))
 }
 
 /// Writes the cluster marker if ownership is `proven`. Otherwise refuses data that are marked as another cluster's.
-pub(crate) fn claim(options: &Options, account: Option<&Account>, cluster: &str, proven: bool) -> Result<(), Error> {
+pub(crate) fn check_or_mark(options: &Options, account: Option<&Account>, cluster: &str, proven: bool) -> Result<(), Error> {
     let (data, file) = (&options.data_dir, options.data_dir.join(FILE));
     let marker = match cluster_marker::read(data) {
         Err(error) if error.kind() != ErrorKind::InvalidData => return Err(Error::path("read", &file)(error)),
@@ -38,7 +38,7 @@ pub(crate) fn claim(options: &Options, account: Option<&Account>, cluster: &str,
         Ok(Some(owner)) if owner == cluster => Ok(()),
         _ if proven && exists(data)? => write_durably(&file, &format!("{cluster}\n"), account),
         Ok(None) => Ok(()),
-        // Half-rewound data belong to no cluster.
+        // Half-rewound data belong to no cluster, so ignore their marker.
         _ if exists(&options.sibling(UNFINISHED))? => Ok(()),
         Ok(Some(_)) => Err(Error::Foreign(format!(
             "the data directory {} holds the database of another cluster (this is {cluster}): nothing was changed; \
@@ -62,14 +62,14 @@ mod tests {
     use crate::data_dir::fixtures::{content, data_dirs};
     use crate::data_dir::{mark_finished, mark_unfinished, swap_in};
 
-    const ONE: &str = "11111111-1111-4111-8111-111111111111";
-    const TWO: &str = "22222222-2222-4222-8222-222222222222";
+    const CLUSTER_ONE: &str = "11111111-1111-4111-8111-111111111111";
+    const CLUSTER_TWO: &str = "22222222-2222-4222-8222-222222222222";
 
     #[test]
-    fn a_marker_without_an_id_is_refused_and_not_quoted() {
+    fn invalid_cluster_marker_is_refused_without_quoting_its_content() {
         let (_dir, options) = data_dirs(&[("", "data")], false);
         fs::write(options.data_dir.join(FILE), "a password").unwrap();
-        let refused = claim(&options, None, ONE, false).unwrap_err().to_string();
+        let refused = check_or_mark(&options, None, CLUSTER_ONE, false).unwrap_err().to_string();
         assert!(refused.contains("holds no cluster ID") && !refused.contains("password"), "{refused}");
     }
 
@@ -78,16 +78,16 @@ mod tests {
         let (_dir, options) = data_dirs(&[("", "data")], false);
         let start =
             |cluster: &str| Start { foreign: vec!["mysql.ibd".into()], cluster: Some(cluster.into()), ..Start::default() };
-        check_owner(&options, &start(ONE)).unwrap();
+        check_owner(&options, &start(CLUSTER_ONE)).unwrap();
         assert_eq!(fs::read_dir(&options.data_dir).unwrap().count(), 1, "looking leaves no trace");
-        claim(&options, None, ONE, true).unwrap();
-        check_owner(&options, &start(ONE)).unwrap();
-        let refused = check_owner(&options, &start(TWO)).unwrap_err().to_string();
-        assert!(refused.contains("database of another cluster") && !refused.contains(ONE), "{refused}");
-        claim(&options, None, TWO, true).unwrap();
-        check_owner(&options, &start(TWO)).unwrap();
+        check_or_mark(&options, None, CLUSTER_ONE, true).unwrap();
+        check_owner(&options, &start(CLUSTER_ONE)).unwrap();
+        let refused = check_owner(&options, &start(CLUSTER_TWO)).unwrap_err().to_string();
+        assert!(refused.contains("database of another cluster") && !refused.contains(CLUSTER_ONE), "{refused}");
+        check_or_mark(&options, None, CLUSTER_TWO, true).unwrap();
+        check_owner(&options, &start(CLUSTER_TWO)).unwrap();
         fs::write(options.data_dir.join("mysql.ibd"), "").unwrap();
-        let refused = check_owner(&options, &start(TWO)).unwrap_err().to_string();
+        let refused = check_owner(&options, &start(CLUSTER_TWO)).unwrap_err().to_string();
         assert!(refused.contains("another engine's database (it has mysql.ibd)"), "{refused}");
         assert_eq!(content(&options.data_dir), "data");
     }
@@ -96,13 +96,13 @@ mod tests {
     #[test]
     fn marker_of_another_cluster_is_removed_from_copied_or_rewound_data() {
         let (_dir, options) = data_dirs(&[("", "old"), (".new", "copy")], false);
-        fs::write(options.sibling(".new").join(FILE), ONE).unwrap();
+        fs::write(options.sibling(".new").join(FILE), CLUSTER_ONE).unwrap();
         swap_in(&options).unwrap();
-        claim(&options, None, TWO, false).unwrap();
+        check_or_mark(&options, None, CLUSTER_TWO, false).unwrap();
         mark_unfinished(&options).unwrap();
-        fs::write(options.data_dir.join(FILE), ONE).unwrap();
+        fs::write(options.data_dir.join(FILE), CLUSTER_ONE).unwrap();
         mark_finished(&options).unwrap();
-        claim(&options, None, TWO, false).unwrap();
+        check_or_mark(&options, None, CLUSTER_TWO, false).unwrap();
     }
 
     /// The full clone that follows an interrupted `pg_rewind` must not be refused.
@@ -110,10 +110,10 @@ mod tests {
     fn empty_marker_and_half_rewound_data_belong_to_no_cluster() {
         let (_dir, options) = data_dirs(&[("", "half")], false);
         fs::write(options.data_dir.join(FILE), "").unwrap();
-        claim(&options, None, ONE, false).unwrap();
-        fs::write(options.data_dir.join(FILE), TWO).unwrap();
-        assert!(claim(&options, None, ONE, false).is_err());
+        check_or_mark(&options, None, CLUSTER_ONE, false).unwrap();
+        fs::write(options.data_dir.join(FILE), CLUSTER_TWO).unwrap();
+        assert!(check_or_mark(&options, None, CLUSTER_ONE, false).is_err());
         mark_unfinished(&options).unwrap();
-        claim(&options, None, ONE, false).unwrap();
+        check_or_mark(&options, None, CLUSTER_ONE, false).unwrap();
     }
 }

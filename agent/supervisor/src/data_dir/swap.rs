@@ -30,7 +30,7 @@ pub(crate) fn prepare_new(options: &Options, account: Option<&Account>) -> Resul
     let new = options.sibling(NEW);
     fs::create_dir_with_mode(&new, 0o700).map_err(Error::path("create", &new))?;
     set_owner(&new, account)?;
-    sync_dir(options.parent())?;
+    sync_dir(options.data_parent())?;
     Ok(RpcReply::Ok)
 }
 
@@ -42,12 +42,12 @@ pub(crate) fn remove_new(options: &Options) -> Result<RpcReply, Error> {
     remove(&options.sibling(SWAP))?;
     external_dirs::discard_staged(&options.data_dir)?;
     remove_tree(&options.sibling(NEW))?;
-    sync_dir(options.parent())?;
+    sync_dir(options.data_parent())?;
     Ok(RpcReply::Ok)
 }
 
-/// Stages the new data's files that the server's parameters put in external directories.
-pub(crate) fn place_external(
+/// Stages those files of the new data directory that are configured to be outside it, such as redo logs.
+pub(crate) fn stage_external_files(
     options: &Options,
     account: Option<&Account>,
     dirs: &[ExternalDir],
@@ -62,7 +62,7 @@ pub(crate) fn place_external(
     } else if exists(&new)? {
         external_dirs::stage_all(server, &new, dirs)?;
     } else if initializing {
-        // There are no old data to preserve, and an interrupted initialization starts over.
+        // Install at once: there are no old data to preserve, and an interrupted initialization starts over.
         external_dirs::stage_all(server, data, dirs)?;
         external_dirs::install(data)?;
     } else {
@@ -91,7 +91,7 @@ pub(crate) fn swap_in(options: &Options) -> Result<RpcReply, Error> {
         if !exists(data)? {
             return Err(Error::Refused(format!("there is nothing to swap in: {} does not exist", new.display())));
         }
-        sync_dir(options.parent())?;
+        sync_dir(options.data_parent())?;
         if exists(&options.sibling(SWAP))? {
             remove(&options.sibling(UNFINISHED))?;
             remove(&options.sibling(SWAP))?;
@@ -107,14 +107,14 @@ pub(crate) fn swap_in(options: &Options) -> Result<RpcReply, Error> {
         external_dirs::remove_old(data)?;
         remove_tree(&old)?;
         rename(data, &old)?;
-        sync_dir(options.parent())?;
+        sync_dir(options.data_parent())?;
     }
     external_dirs::install(data)?;
     rename(&new, data)?;
-    sync_dir(options.parent())?;
+    sync_dir(options.data_parent())?;
     remove(&options.sibling(UNFINISHED))?;
     remove(&options.sibling(SWAP))?;
-    sync_dir(options.parent())?;
+    sync_dir(options.data_parent())?;
     Ok(RpcReply::Ok)
 }
 
@@ -125,7 +125,7 @@ pub(crate) fn remove_old(options: &Options) -> Result<RpcReply, Error> {
     }
     external_dirs::remove_old(&options.data_dir)?;
     remove_tree(&options.sibling(OLD))?;
-    sync_dir(options.parent())?;
+    sync_dir(options.data_parent())?;
     Ok(RpcReply::Ok)
 }
 

@@ -38,16 +38,16 @@ pub(crate) fn begin_init(options: &Options, account: Option<&Account>) -> Result
 /// Makes the data count as empty until [`mark_finished`], or until a copy replaces them.
 pub(crate) fn mark_unfinished(options: &Options) -> Result<RpcReply, Error> {
     write_durably(&options.sibling(UNFINISHED), "the data are being rewound\n", None)?;
-    sync_dir(options.parent())?;
+    sync_dir(options.data_parent())?;
     timelines::unshare_placeholders(&options.data_dir.join("pg_wal"))?;
     Ok(RpcReply::Ok)
 }
 
 pub(crate) fn mark_finished(options: &Options) -> Result<RpcReply, Error> {
     remove_marker(&options.data_dir)?;
-    sync_volume(options.parent())?;
+    sync_volume(options.data_parent())?;
     remove(&options.sibling(UNFINISHED))?;
-    sync_dir(options.parent())?;
+    sync_dir(options.data_parent())?;
     Ok(RpcReply::Ok)
 }
 
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn history_written_by_a_rewind_does_not_change_linked_placeholders() {
+    fn pg_rewind_overwriting_one_history_file_leaves_hard_linked_placeholders_intact() {
         let (_dir, options) = data_dirs(&[("", "")], false);
         let wal_dir = options.data_dir.join("pg_wal");
         let path = |timeline: u32| wal_dir.join(format!("{timeline:08X}.history"));
@@ -99,7 +99,7 @@ mod tests {
         timelines::skip_to(&wal_dir, 4, false).unwrap();
         fs::write(path(4), local).unwrap();
         mark_unfinished(&options).unwrap();
-        // In place, as pg_rewind writes.
+        // Overwrite the file in place, as pg_rewind does.
         fs::write(path(2), source).unwrap();
         assert_eq!(fs::read_to_string(path(3)).unwrap(), timelines::placeholder());
         assert_eq!(fs::read_to_string(path(4)).unwrap(), local, "pg_rewind finds the fork by it");

@@ -5,8 +5,8 @@
 //!   data.new/pg_tblspc/16400 ─► <dir>/.regent-new  <dir>/.regent-new/PG_17_…    the copy's: the swap relinks it and moves it up
 //! ```
 //!
-//! A standby would share a directory in which another server on its machine already has a tablespace. So before a tablespace is
-//! copied, the caller checks whether the donor sees the new directory.
+//! A standby on the same machine as its donor would share the donor's tablespace directory. So before a tablespace is copied, the
+//! caller checks whether the donor sees the new directory.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use regent_sys::fs;
 
-use super::{MOVING, NEW, OLD, Server, account, check, create_dir, outside_data, remove_any, write_list};
+use super::{MOVING_DIR, NEW, REPLACED_DIR, Server, account, check, create_dir, dirs_outside_data, remove_any, write_list};
 use crate::account::Account;
 use crate::error::Error;
 use crate::files::sync_dir;
@@ -22,7 +22,7 @@ use crate::protocol::ExternalDir;
 
 const LINKS_DIR: &str = "pg_tblspc";
 /// The pattern of a server's subdirectory in a tablespace.
-const FILES: &str = "PG_*";
+const VERSION_DIR_PATTERN: &str = "PG_*";
 
 /// In a restored data directory: a JSON object with the original location of each relocated tablespace, by OID.
 pub const ORIGINAL_LOCATIONS: &str = "regent_tablespaces.json";
@@ -46,13 +46,15 @@ pub fn original_locations(data: &Path) -> Result<BTreeMap<u32, PathBuf>, Error> 
 /// A directory is missing, is not the server's, or holds another server's tablespace.
 pub fn prepare_tablespaces(server: Server<'_>, dirs: &[PathBuf]) -> Result<(), Error> {
     let mut own = link_targets(server.data)?;
-    // After a restore is undone, a replica finds its own files from before that restore there.
+    // The original locations are this server's too: after a restore is undone, they hold a replica's pre-restore files.
     own.extend(original_locations(server.data)?.into_values());
     let mut list = Vec::new();
     for dir in dirs {
         // Only the directories that the old data refer to are known to be this server's.
         let server = Server { known: own.contains(dir), ..server };
-        for external in outside_data(server, &[ExternalDir { dir: dir.clone(), files: vec![FILES.to_owned()] }]) {
+        for external in
+            dirs_outside_data(server, &[ExternalDir { dir: dir.clone(), files: vec![VERSION_DIR_PATTERN.to_owned()] }])
+        {
             check(server, &external)?;
             list.push(external);
         }
@@ -60,7 +62,7 @@ pub fn prepare_tablespaces(server: Server<'_>, dirs: &[PathBuf]) -> Result<(), E
     write_list(server.data, &list)?;
     for external in &list {
         remove_any(&external.dir.join(NEW))?;
-        remove_any(&external.dir.join(MOVING))?;
+        remove_any(&external.dir.join(MOVING_DIR))?;
         create_dir(&external.dir.join(NEW), &account(server.owner))?;
     }
     Ok(())
@@ -72,7 +74,7 @@ pub fn relink(new: &Path) -> Result<(), Error> {
     let mut changed = false;
     for (link, to) in read_links(&links_dir)? {
         let Some(dir) = to.parent().filter(|_| to.ends_with(NEW)) else { continue };
-        // The server only reads links that are named by OID, so it ignores this one.
+        // The server only reads links that are named by OID, so it ignores the temporary link.
         let temporary = links_dir.join(NEW);
         remove_any(&temporary)?;
         fs::symlink(dir, &temporary).map_err(Error::path("link", &temporary))?;
@@ -83,12 +85,12 @@ pub fn relink(new: &Path) -> Result<(), Error> {
 }
 
 pub(super) fn is_tablespace(external: &ExternalDir) -> bool {
-    external.files == [FILES]
+    external.files == [VERSION_DIR_PATTERN]
 }
 
 /// Moves one of the old server's entries to `.regent-old`.
 pub(super) fn move_to_old(dir: &Path, name: &str, owner: &Account) -> Result<(), Error> {
-    let (from, old) = (dir.join(name), dir.join(OLD));
+    let (from, old) = (dir.join(name), dir.join(REPLACED_DIR));
     create_dir(&old, owner)?;
     remove_any(&old.join(name))?;
     fs::rename(&from, old.join(name)).map_err(Error::path("move", &from))?;
@@ -108,7 +110,7 @@ fn read_links(links_dir: &Path) -> Result<Vec<(PathBuf, PathBuf)>, Error> {
     let mut all = Vec::new();
     for entry in entries {
         let path = entry.map_err(Error::path("read", links_dir))?.path();
-        // An in-place tablespace is a directory, not a link.
+        // An in-place tablespace is a directory, not a link, and is skipped.
         if let Ok(to) = fs::read_link(&path) {
             all.push((path, to));
         }
@@ -157,11 +159,15 @@ mod tests {
             assert_eq!(fs::read_link(new.join(LINKS_DIR).join("16400")).unwrap(), space);
             assert_eq!(fs::read_to_string(space.join("PG_17_1/rows")).unwrap(), "new");
         }
-        assert!(!space.join(NEW).exists() && !space.join(MOVING).exists());
-        assert_eq!(fs::read_to_string(space.join(OLD).join("PG_17_1/rows")).unwrap(), "old", "the old data directory needs it");
+        assert!(!space.join(NEW).exists() && !space.join(MOVING_DIR).exists());
+        assert_eq!(
+            fs::read_to_string(space.join(REPLACED_DIR).join("PG_17_1/rows")).unwrap(),
+            "old",
+            "the old data directory needs it"
+        );
         remove_old(&data).unwrap();
-        assert!(!space.join(OLD).exists());
-        // The marker identifies the owner even if the data directory is lost.
+        assert!(!space.join(REPLACED_DIR).exists());
+        // The marker file in the tablespace identifies its owner even if the data directory is lost.
         fs::remove_dir_all(&data).unwrap();
         fs::create_dir(&data).unwrap();
         prepare_in(&data, &space).unwrap();

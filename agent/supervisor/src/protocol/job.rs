@@ -8,19 +8,19 @@ use super::FileContent;
 
 /// A job on the data directory that needs the database image's own tools. Never a shell string.
 ///
-/// The job's program is found beside the server's program, or on PATH. `password`s travel in files or pipes that only
-/// the job's user can read, never in arguments.
+/// The job's program is found beside the server's program, or on PATH. Passwords are passed in files or pipes that only the job's
+/// user can read, never in arguments.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Job {
-    /// Runs a tool with these arguments: one of [`Tool`], in the data directory's parent.
+    /// Runs a [`Tool`] in the data directory's parent.
     Tool {
         tool: Tool,
         args: Vec<String>,
         /// Added to its environment (`PGPASSFILE`).
         env: Vec<(String, String)>,
-        /// Files written for it (mode 0600, its user) before it starts and removed when it has ended; absolute paths in the
-        /// run directory (`PGPASSFILE`, `--defaults-extra-file`, `--init-file`).
+        /// Temporary files for the tool (`PGPASSFILE`, `--defaults-extra-file`, `--init-file`), removed when it has ended. They
+        /// have mode 0600, the tool's user as owner, and absolute paths in the run directory.
         secrets: Vec<FileContent>,
         /// Its standard output goes to this file or FIFO; absolute, in the run directory.
         stdout: Option<PathBuf>,
@@ -44,6 +44,7 @@ pub enum Job {
     /// Moves files of the new data to the external directories that the server's parameters name ([`crate::homes`]). For
     /// `<data>.new` this takes effect at [`Job::SwapIn`], and after [`Job::BeginData`] at once.
     Place {
+        /// The external directories.
         homes: Vec<ExternalDir>,
         /// A dry run, to fail before a clone that takes hours.
         only_look: bool,
@@ -57,11 +58,11 @@ pub enum Job {
     /// Puts `<data>.new` in place of `<data>`, which becomes `<data>.old` (an older one is removed first). Refused while the
     /// server runs. Durable when done; safe to repeat.
     SwapIn,
-    /// Swaps in another data incarnation from `<data>.life-<life>` or `<data>.restored`. `<data>` becomes `<data>.life-<now>`. If
-    /// there is none, replies [`super::RpcReply::Absent`] and changes nothing. Refused while the server runs. Durable and
-    /// idempotent.
+    /// Swaps in restored or pre-restore data from `<data>.life-<life>` or `<data>.restored`. `<data>` becomes
+    /// `<data>.life-<now>`. If neither source exists, replies [`super::RpcReply::Absent`] and changes nothing. Refused while the
+    /// server runs. Durable and idempotent.
     TakeIn {
-        /// The current data incarnation.
+        /// The current data incarnation: a number that changes with each in-place restore.
         now: u64,
         /// The target data incarnation.
         life: u64,

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusal {
-    /// What the agent acts on.
+    /// The error category, which determines the agent's reaction.
     pub kind: RefusalKind,
     /// The error message.
     pub words: String,
@@ -57,7 +57,7 @@ pub enum RpcReply {
     JobDone {
         /// Exit code; -1 when killed.
         code: i32,
-        /// The last 8 KiB of its standard error (standard output too where it was not redirected).
+        /// The last 8 KiB of the tool's standard error, and of its standard output unless that was redirected.
         tail: String,
     },
     /// To `Run(Inspect)`.
@@ -68,7 +68,7 @@ pub enum RpcReply {
         has_new: bool,
         /// Free space of its volume, bytes.
         free_bytes: u64,
-        /// Space that it uses, bytes.
+        /// The size of the data directory, bytes.
         used_bytes: u64,
     },
     /// To `Run(FindScripts)`.
@@ -113,23 +113,24 @@ pub enum RpcReply {
 pub struct Hello {
     /// Random, and new for each supervisor process.
     pub nonce: u64,
-    /// Its version and commit. An older supervisor does not report them.
+    /// The supervisor's version and commit. An older supervisor does not report them.
     #[serde(default)]
     pub build: Option<Box<(String, String)>>,
     /// Whether the running server's binary was replaced or removed on disk.
     #[serde(default)]
     pub server_replaced: bool,
-    /// The running server: (run, pid).
+    /// The run number and pid of the running server.
     pub running: Option<(u64, u32)>,
-    /// The deadline of the dead-man's switch: (epoch, boot ns, raw ns).
+    /// The lease deadline at which the dead-man's switch fences the server: (epoch, `CLOCK_BOOTTIME` ns, `CLOCK_MONOTONIC_RAW` ns).
     pub armed: Option<(u64, u64, u64)>,
-    /// The newest epoch that it was ever armed for.
+    /// The newest epoch that the dead-man's switch was ever armed for.
     pub newest_epoch: u64,
     /// How the last server ended, if one did.
     pub last_exit: Option<Exited>,
     /// Optional features that the operating system denied (`oom_score_adj`, PID namespace).
     pub refused: Vec<String>,
-    /// Whether it supports the restore swap, [`super::Job::TakeIn`]. An older supervisor closes the connection on that request.
+    /// Whether the supervisor can swap in restored data, [`super::Job::TakeIn`]. An older supervisor closes the connection on
+    /// that request.
     #[serde(default)]
     pub takes_in: bool,
     /// Whether it supports tablespaces, [`super::Job::ExpectSpaces`].
@@ -138,7 +139,7 @@ pub struct Hello {
     /// Whether it supports the CPU saturation check, [`super::Rpc::Crowd`].
     #[serde(default)]
     pub sees_crowds: bool,
-    /// Whether it removes another cluster's marker ([`super::Rpc::Claim`]) from cloned or rewound data.
+    /// Whether it removes the file that names another cluster ([`super::Rpc::Claim`]) from cloned or rewound data.
     #[serde(default)]
     pub disowns: bool,
     /// Whether it supports [`super::Rpc::Log`] and [`super::Rpc::Usage`].
@@ -150,7 +151,7 @@ pub struct Hello {
     /// Whether the server is suspended.
     #[serde(default)]
     pub suspended: bool,
-    /// What the switch does at its deadline.
+    /// What the dead-man's switch does at its deadline.
     #[serde(default)]
     pub expiry: super::Expiry,
 }
@@ -185,7 +186,7 @@ pub struct Exited {
     pub signal: Option<i32>,
     /// Whether the dead-man's switch killed it.
     pub by_switch: bool,
-    /// The epoch that the switch was armed for when it ended.
+    /// The epoch that the dead-man's switch was armed for when the server exited.
     pub epoch: Option<u64>,
     /// The last 2 KiB of its standard error.
     pub tail: String,

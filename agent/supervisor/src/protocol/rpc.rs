@@ -16,7 +16,7 @@ pub enum Rpc {
         #[serde(default, skip_serializing_if = "String::is_empty")]
         pass: String,
     },
-    /// Starts the server. Refused while one runs or a job that needs the data directory runs.
+    /// Starts the server. Refused while a server, or a job that needs the data directory, is running.
     Start(Start),
     /// Sends the signal for a clean stop and kills when `kill_after_ms` is over. Replies when the process tree is empty.
     Stop {
@@ -26,17 +26,18 @@ pub enum Rpc {
     },
     /// Sends SIGKILL to the whole process tree, and replies when it is verified empty. Also succeeds if nothing runs.
     Kill,
-    /// Arms the dead-man's switch. Refused if it was already armed for a newer epoch, if the nonce is not this supervisor's, or
-    /// if the deadline has passed on either clock. An earlier deadline for the same epoch is ignored.
+    /// Arms the dead-man's switch, which fences the server at the lease deadline. Refused if it was already armed for a newer
+    /// epoch, if the nonce is not this supervisor's, or if the deadline has passed on either clock. An earlier deadline for the
+    /// same epoch is ignored.
     Arm {
         /// The nonce of the supervisor process that the agent expects.
         nonce: u64,
         epoch: u64,
-        /// `CLOCK_BOOTTIME`, nanoseconds.
+        /// The deadline on `CLOCK_BOOTTIME`, nanoseconds.
         boot_ns: u64,
-        /// `CLOCK_MONOTONIC_RAW`, nanoseconds.
+        /// The deadline on `CLOCK_MONOTONIC_RAW`, nanoseconds.
         raw_ns: u64,
-        /// The kill starts this much before the deadline, so that the tree is empty at the deadline, ms.
+        /// The kill starts this long before the deadline, so that all server processes are gone by then.
         kill_budget_ms: u64,
         /// What happens at the deadline. Older supervisors ignore this and kill.
         #[serde(default)]
@@ -47,7 +48,7 @@ pub enum Rpc {
         /// The epoch that the switch is armed for.
         epoch: u64,
     },
-    /// Disarms for this epoch. Only after the server was fenced (read-only) or stopped.
+    /// Disarms the dead-man's switch for this epoch. Send it only after the server was made read-only or stopped.
     Disarm { epoch: u64 },
     /// Runs one job. Replies when it has ended; progress comes as [`super::Event::Progress`].
     Run(Job),
@@ -55,14 +56,15 @@ pub enum Rpc {
     CancelJob,
     /// Writes and syncs a probe file on the data volume; the reply tells how long it took.
     ProbeDisk,
-    /// Checks or writes the cluster marker. Refused if the data are marked as another cluster's. A no-op for an empty directory.
+    /// Checks or writes the marker file that names the data's cluster. Refused if it names another cluster. A no-op for an empty
+    /// directory.
     Claim {
         /// The cluster's random identity.
         cluster: String,
         /// The server follows or serves this cluster, so the marker is written regardless of its previous content.
         proven: bool,
     },
-    /// PostgreSQL: repairs partly received WAL segments ([`crate::wal`]). The server may run, but must not receive.
+    /// PostgreSQL: repairs partly received WAL segments ([`crate::wal`]). The server may run, but must not be receiving WAL.
     MendWal,
     /// PostgreSQL: skips timeline IDs, so that the next promotion creates timeline `next` ([`crate::timelines`]).
     PassTimelines {
@@ -113,7 +115,7 @@ pub enum Expiry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum StopMode {
-    /// SIGTERM. Never for a MySQL-family server with waiting commits: it would release them.
+    /// SIGTERM. Never use it on MySQL or MariaDB while commits await a semi-sync ACK: they would return without one.
     Term,
     /// SIGINT: PostgreSQL's fast stop.
     Fast,

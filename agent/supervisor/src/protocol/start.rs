@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub struct Start {
     /// Appended to the supervisor's command line.
     pub args: Vec<String>,
-    /// Added to its environment.
+    /// Added to the server's environment.
     pub env: Vec<(String, String)>,
     /// Files that must hold this text before the server starts, relative to the data directory (`standby.signal`,
     /// `pg_hba.conf`), written durably with mode 0600.
@@ -31,7 +31,7 @@ pub struct Start {
     /// MySQL: truncate a torn relay log, see [`crate::torn_relay`].
     #[serde(default)]
     pub cut_relay_log: bool,
-    /// MySQL: the successor's GTID set, for truncating the binlog. See [`crate::binlog`].
+    /// MySQL: the new primary's GTID set, for truncating this former primary's binlog. See [`crate::binlog`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub successor: Option<String>,
     /// The MariaDB equivalent of `successor`. The reply may be [`super::RpcReply::Undecided`]. An older supervisor ignores it.
@@ -44,7 +44,7 @@ pub struct Start {
 pub struct FormerPrimary {
     /// Its `server_id`.
     pub server: u32,
-    /// The highest sequence number of this server that the successor has, in domain 0.
+    /// The highest GTID sequence number of this server that the new primary has, in domain 0.
     pub successor_holds: u64,
     /// The binlog file and end offset of the last commit, as InnoDB reports it.
     pub committed: Option<(String, u64)>,
@@ -54,9 +54,9 @@ pub struct FormerPrimary {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StartRepair {
-    /// PostgreSQL: see [`super::Rpc::MendWal`].
+    /// PostgreSQL: partly received WAL segments. See [`super::Rpc::MendWal`].
     Wal,
-    /// MariaDB: see [`crate::relay`].
+    /// MariaDB: the relay log index after an interrupted purge. See [`crate::relay`].
     RelayLogs,
 }
 

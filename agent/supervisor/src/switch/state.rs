@@ -8,12 +8,12 @@ use crate::clock::Clocks;
 use crate::error::Error;
 use crate::protocol::Expiry;
 
-/// A deadline further ahead than this was not read from this machine's clocks.
-const AHEAD_MAX: Duration = Duration::from_secs(3600);
+/// A deadline further ahead than this is refused, because it cannot come from this machine's clocks.
+const MAX_DEADLINE_AHEAD: Duration = Duration::from_secs(3600);
 
 /// The parameters of a request to arm the switch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Arm {
+pub(crate) struct ArmRequest {
     pub(crate) epoch: u64,
     pub(crate) deadline: Clocks,
     pub(crate) kill_budget: Duration,
@@ -23,56 +23,56 @@ pub(crate) struct Arm {
 /// The server's processes were sent SIGSTOP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Suspension {
-    pub(super) since: Clocks,
-    /// The main loop has seen that they stopped.
+    pub(super) started_at: Clocks,
+    /// The main loop has verified that the processes stopped.
     pub(crate) confirmed: bool,
 }
 
 /// The switch's state, shared with the main loop.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct State {
-    pub(crate) armed: Option<Arm>,
+    pub(crate) armed: Option<ArmRequest>,
     pub(crate) suspension: Option<Suspension>,
-    /// The newest epoch that it was ever armed for.
-    pub(crate) newest: u64,
-    /// The newest epoch that it fired for.
-    pub(crate) fired: Option<u64>,
+    /// The newest epoch that the switch was ever armed for.
+    pub(crate) newest_epoch: u64,
+    /// The newest epoch that the switch fired for.
+    pub(crate) fired_epoch: Option<u64>,
     /// The switch has fired, and the main loop has not handled that yet.
     pub(crate) newly_fired: bool,
     /// The server's process group.
     pub(super) group: Option<Pid>,
 }
 
-impl Arm {
-    /// How long before the deadline fencing starts. A suspension leaves time for a kill in case it fails.
+impl ArmRequest {
+    /// How long before the deadline fencing starts. A suspension starts earlier, to leave time for a kill if it fails.
     fn lead_time(self) -> Duration {
         if matches!(self.expiry, Expiry::Suspend { .. }) { self.kill_budget * 2 } else { self.kill_budget }
     }
 }
 
 impl State {
-    /// The rules of [`crate::protocol::Rpc::Arm`].
-    pub(super) fn arm(&mut self, new: Arm, now: Clocks) -> Result<(), Error> {
+    /// Accepts or refuses a new deadline, as documented at [`crate::protocol::Rpc::Arm`].
+    pub(super) fn arm(&mut self, new: ArmRequest, now: Clocks) -> Result<(), Error> {
         let refuse = |reason: String| Err(Error::Refused(reason));
-        if new.epoch < self.newest {
-            return refuse(format!("epoch {} is older than {}, the newest known here", new.epoch, self.newest));
+        if new.epoch < self.newest_epoch {
+            return refuse(format!("epoch {} is older than {}, the newest known here", new.epoch, self.newest_epoch));
         }
-        if self.fired.is_some_and(|fired| new.epoch <= fired) {
+        if self.fired_epoch.is_some_and(|fired| new.epoch <= fired) {
             return refuse(format!("epoch {} is fenced: the dead-man's switch has fired for it", new.epoch));
         }
-        if self.suspension.is_some() && new.epoch != self.newest {
-            return refuse(format!("the server is suspended in epoch {}", self.newest));
+        if self.suspension.is_some() && new.epoch != self.newest_epoch {
+            return refuse(format!("the server is suspended in epoch {}", self.newest_epoch));
         }
-        let left = new.deadline.left(now);
+        let left = new.deadline.time_left(now);
         if left <= new.lead_time() {
             return refuse(format!("{left:?} is left until the deadline, fencing alone may take {:?}", new.lead_time()));
         }
-        if left > AHEAD_MAX {
+        if left > MAX_DEADLINE_AHEAD {
             return refuse(format!("the deadline is {left:?} ahead: it cannot come from this machine's clocks"));
         }
-        self.newest = new.epoch;
+        self.newest_epoch = new.epoch;
         let later = self.armed.filter(|old| old.epoch == new.epoch && new.deadline.is_before(old.deadline));
-        self.armed = Some(Arm { expiry: new.expiry, ..later.unwrap_or(new) });
+        self.armed = Some(ArmRequest { expiry: new.expiry, ..later.unwrap_or(new) });
         self.suspension = None;
         Ok(())
     }
@@ -84,21 +84,23 @@ impl State {
     }
 
     /// When the switch acts next.
-    pub(super) fn due(&self) -> Option<Clocks> {
+    pub(super) fn next_action_at(&self) -> Option<Clocks> {
         let arm = self.armed.filter(|arm| arm.expiry != Expiry::Ignore)?;
         Some(match (self.suspension, arm.expiry) {
-            (Some(Suspension { since, confirmed: true }), Expiry::Suspend { limit_ms }) => {
+            (Some(Suspension { started_at: since, confirmed: true }), Expiry::Suspend { limit_ms }) => {
                 since.later_by(Duration::from_millis(limit_ms))
             }
-            // After a pause of the whole host the deadline has passed, and the signal still needs a moment.
-            (Some(Suspension { since, .. }), _) if arm.deadline.left(since) <= arm.kill_budget => since.later_by(arm.kill_budget),
+            // After a pause of the whole host, SIGSTOP is sent late. Give it one kill budget to take effect before killing.
+            (Some(Suspension { started_at: since, .. }), _) if arm.deadline.time_left(since) <= arm.kill_budget => {
+                since.later_by(arm.kill_budget)
+            }
             (Some(_), _) => arm.deadline.earlier_by(arm.kill_budget),
             (None, _) => arm.deadline.earlier_by(arm.lead_time()),
         })
     }
 
-    pub(super) fn left(&self, now: Clocks) -> Option<Duration> {
-        self.due().map(|due| due.left(now))
+    pub(super) fn time_left(&self, now: Clocks) -> Option<Duration> {
+        self.next_action_at().map(|due| due.time_left(now))
     }
 }
 
@@ -108,9 +110,9 @@ mod tests {
 
     const NOW: Clocks = Clocks { boot_ns: 5_000_000_000, raw_ns: 9_000_000_000 };
 
-    fn arm(epoch: u64, ms: u64) -> Arm {
+    fn arm(epoch: u64, ms: u64) -> ArmRequest {
         let deadline = Clocks { boot_ns: NOW.boot_ns + ms * 1_000_000, raw_ns: NOW.raw_ns + ms * 1_000_000 };
-        Arm { epoch, deadline, kill_budget: Duration::from_millis(100), expiry: Expiry::Kill }
+        ArmRequest { epoch, deadline, kill_budget: Duration::from_millis(100), expiry: Expiry::Kill }
     }
 
     #[test]
@@ -142,7 +144,7 @@ mod tests {
 
     #[test]
     fn fenced_epoch_is_never_armed_again() {
-        let mut state = State { newest: 5, fired: Some(5), ..State::default() };
+        let mut state = State { newest_epoch: 5, fired_epoch: Some(5), ..State::default() };
         assert!(state.arm(arm(5, 1000), NOW).is_err());
         assert!(state.arm(arm(6, 1000), NOW).is_ok());
     }
@@ -153,24 +155,24 @@ mod tests {
         assert!(state.arm(arm(1, 0), NOW).is_err());
         assert!(state.arm(arm(1, 100), NOW).is_err(), "the kill budget alone takes all the time that is left");
         assert!(state.arm(arm(1, 2 * 3600 * 1000), NOW).is_err());
-        let raw_is_over = Arm { deadline: Clocks { raw_ns: NOW.raw_ns, ..arm(1, 1000).deadline }, ..arm(1, 1000) };
+        let raw_is_over = ArmRequest { deadline: Clocks { raw_ns: NOW.raw_ns, ..arm(1, 1000).deadline }, ..arm(1, 1000) };
         assert!(state.arm(raw_is_over, NOW).is_err());
         assert_eq!(state, State::default());
     }
 
     fn suspended() -> State {
         let mut state = State::default();
-        state.arm(Arm { expiry: Expiry::Suspend { limit_ms: 9000 }, ..arm(5, 1000) }, NOW).unwrap();
-        assert_eq!(state.left(NOW), Some(Duration::from_millis(800)), "a kill must still fit after a failed suspension");
-        State { suspension: Some(Suspension { since: NOW, confirmed: false }), ..state }
+        state.arm(ArmRequest { expiry: Expiry::Suspend { limit_ms: 9000 }, ..arm(5, 1000) }, NOW).unwrap();
+        assert_eq!(state.time_left(NOW), Some(Duration::from_millis(800)), "a kill must still fit after a failed suspension");
+        State { suspension: Some(Suspension { started_at: NOW, confirmed: false }), ..state }
     }
 
     #[test]
     fn only_a_confirmed_suspension_delays_the_kill() {
         let mut state = suspended();
-        assert_eq!(state.left(NOW), Some(Duration::from_millis(900)));
-        state.suspension = Some(Suspension { since: NOW, confirmed: true });
-        assert_eq!(state.left(NOW), Some(Duration::from_secs(9)));
+        assert_eq!(state.time_left(NOW), Some(Duration::from_millis(900)));
+        state.suspension = Some(Suspension { started_at: NOW, confirmed: true });
+        assert_eq!(state.time_left(NOW), Some(Duration::from_secs(9)));
     }
 
     #[test]
@@ -184,10 +186,10 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_deadline_still_ends_the_exemption_of_a_sole_voter() {
+    fn arming_with_an_earlier_deadline_still_changes_expiry_from_ignore_to_kill() {
         let mut state = State::default();
-        state.arm(Arm { expiry: Expiry::Ignore, ..arm(5, 2000) }, NOW).unwrap();
-        assert_eq!(state.left(NOW), None);
+        state.arm(ArmRequest { expiry: Expiry::Ignore, ..arm(5, 2000) }, NOW).unwrap();
+        assert_eq!(state.time_left(NOW), None);
         state.arm(arm(5, 1000), NOW).unwrap();
         assert_eq!(state.armed, Some(arm(5, 2000)));
     }

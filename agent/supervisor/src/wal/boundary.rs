@@ -10,7 +10,7 @@
 //!   …0A  ██████████▒▒▒▒│ …0B  ▓········      with a header it finds the record torn, and asks for …0A
 //! ```
 //!
-//! The header is the one that the primary would have sent, so a concurrent receiver writes the same bytes.
+//! The repair writes the next segment's header as the primary would have sent it, so a concurrent receiver writes the same bytes.
 
 use std::io::{self, Read as _};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _, fchown};
@@ -26,20 +26,20 @@ use crate::error::Error;
 /// of a continued record.
 const SHORT_HEADER: usize = 24;
 /// Page flags: `XLP_FIRST_IS_CONTRECORD`, and `XLP_LONG_HEADER` for a segment's first page.
-const CONTINUES: u16 = 1;
-const FIRST: u16 = 2;
+const FLAG_CONTRECORD: u16 = 1;
+const FLAG_LONG_HEADER: u16 = 2;
 /// `XLP_BKP_REMOVABLE`, which is copied from the previous page.
-const REMOVABLE: u16 = 4;
+const FLAG_BKP_REMOVABLE: u16 = 4;
 /// Records begin at multiples of this.
 const ALIGN: usize = 8;
 /// The server cleans up files with the `xlogtemp.` prefix.
 const TEMP_FILE: &str = "xlogtemp.regent";
-/// The server rereads a torn record each time it polls for more WAL. With a larger record, it would never be observed at the end
-/// of its WAL.
+/// Larger torn records are not repaired. The server rereads a torn record each time it polls for more WAL, so with a larger
+/// record it would never be observed at the end of its WAL.
 const MAX_TORN_BYTES: u64 = 16 << 20;
 
-/// Writes the header of the segment after the last written one, if a record continues there. Returns whether it did. `segments`
-/// are those of one timeline that starts at `fork`, oldest first.
+/// Writes the header of the segment after the last written segment, if a record continues there. Returns whether it wrote one.
+/// `segments` belong to one timeline that starts at `fork`, oldest first.
 pub(super) fn repair(pg_wal: &Path, segments: impl DoubleEndedIterator<Item = SegmentName>, fork: u64) -> Result<bool, Error> {
     let (mut next, mut torn) = (None, 0);
     for name in segments.rev() {
@@ -49,7 +49,7 @@ pub(super) fn repair(pg_wal: &Path, segments: impl DoubleEndedIterator<Item = Se
         let first = segment.read(0, LONG_HEADER)?;
         // Skip recycled files: they have the names of future segments, and those of an abandoned timeline even have matching
         // addresses.
-        let is_own = segment.begin < fork || first[4..8] == name.timeline.to_ne_bytes();
+        let is_own = segment.start_lsn < fork || first[4..8] == name.timeline.to_ne_bytes();
         if !is_own || !layout.is_written(&segment, 0, &first) {
             continue;
         }
@@ -57,7 +57,7 @@ pub(super) fn repair(pg_wal: &Path, segments: impl DoubleEndedIterator<Item = Se
             let Some(header) = next_header(&segment, layout, name.timeline)? else { return Ok(false) };
             next = Some((name, header));
         }
-        if flags(&first) & CONTINUES == 0 || read_u32(&first, 16).is_none_or(|rest| (rest as u64) < segment.size) {
+        if flags(&first) & FLAG_CONTRECORD == 0 || read_u32(&first, 16).is_none_or(|rest| (rest as u64) < segment.size) {
             break;
         }
         torn += segment.size;
@@ -68,21 +68,21 @@ pub(super) fn repair(pg_wal: &Path, segments: impl DoubleEndedIterator<Item = Se
     next.map_or(Ok(false), |(last, header)| start_next_segment(pg_wal, last, &header))
 }
 
-/// `None` if no record continues beyond `last`.
+/// The header of the segment after `last`. `None` if no record continues there.
 fn next_header(last: &Segment<'_>, layout: Layout, timeline: u32) -> Result<Option<Vec<u8>>, Error> {
-    let page = last.read(last.size - layout.page, layout.page)?;
-    let is_full = layout.is_written(last, last.size / layout.page - 1, &page);
+    let page = last.read(last.size - layout.page_size, layout.page_size)?;
+    let is_full = layout.is_written(last, last.size / layout.page_size - 1, &page);
     let Some(rest) = overflow_len(&page).filter(|_| is_full) else { return Ok(None) };
     let mut header = last.read(0, LONG_HEADER)?;
-    header[2..4].copy_from_slice(&(flags(&page) & REMOVABLE | CONTINUES | FIRST).to_ne_bytes());
+    header[2..4].copy_from_slice(&(flags(&page) & FLAG_BKP_REMOVABLE | FLAG_CONTRECORD | FLAG_LONG_HEADER).to_ne_bytes());
     header[4..8].copy_from_slice(&timeline.to_ne_bytes());
-    header[8..16].copy_from_slice(&(last.begin + last.size).to_ne_bytes());
+    header[8..16].copy_from_slice(&(last.start_lsn + last.size).to_ne_bytes());
     header[16..20].copy_from_slice(&rest.to_ne_bytes());
     Ok(Some(header))
 }
 
-fn read_u32(page: &[u8], at: usize) -> Option<usize> {
-    usize::try_from(u32::from_ne_bytes(page.get(at..at + 4)?.try_into().ok()?)).ok()
+fn read_u32(page: &[u8], offset: usize) -> Option<usize> {
+    usize::try_from(u32::from_ne_bytes(page.get(offset..offset + 4)?.try_into().ok()?)).ok()
 }
 
 fn flags(page: &[u8]) -> u16 {
@@ -91,7 +91,7 @@ fn flags(page: &[u8]) -> u16 {
 
 /// How many bytes of a page's last record are on later pages. A record starts with its length.
 fn overflow_len(page: &[u8]) -> Option<u32> {
-    let mut end = SHORT_HEADER + if flags(page) & CONTINUES == 0 { 0 } else { read_u32(page, 16)? };
+    let mut end = SHORT_HEADER + if flags(page) & FLAG_CONTRECORD == 0 { 0 } else { read_u32(page, 16)? };
     while end <= page.len() {
         let next = end.next_multiple_of(ALIGN);
         end = next + read_u32(page, next).filter(|length| *length > 0)?;
@@ -103,7 +103,7 @@ fn overflow_len(page: &[u8]) -> Option<u32> {
 fn start_next_segment(pg_wal: &Path, last: SegmentName, header: &[u8]) -> Result<bool, Error> {
     let previous = pg_wal.join(last.to_string());
     let Some(previous) = Segment::open(&previous, last, false)? else { return Ok(false) };
-    let name = SegmentName::at(last.timeline, previous.begin + previous.size, previous.size);
+    let name = SegmentName::containing(last.timeline, previous.start_lsn + previous.size, previous.size);
     let (path, temporary) = (pg_wal.join(name.to_string()), pg_wal.join(TEMP_FILE));
     if !path.exists() {
         let created = create_segment(&temporary, &previous).and_then(|()| link_if_absent(&temporary, &path));
@@ -126,7 +126,8 @@ fn create_segment(path: &Path, template: &Segment<'_>) -> io::Result<()> {
     file.sync_all()
 }
 
-/// A receiver may have created the segment first. Some file systems lack hard links, and others lack `RENAME_NOREPLACE`.
+/// Gives the file its name, unless a receiver has created the segment first. Tries a hard link, then `RENAME_NOREPLACE`, because
+/// file systems may lack either.
 fn link_if_absent(from: &Path, to: &Path) -> io::Result<()> {
     let renamed = || fs::rename_with(from, to, RenameFlags::NOREPLACE);
     match fs::hard_link(from, to).or_else(|_| renamed()) {
@@ -165,9 +166,9 @@ mod tests {
 
     const SIZE: u64 = 1 << 20;
 
-    /// Writes a segment's first and last page. `origin` is the timeline in its headers and its number. It starts with `rest`
-    /// bytes of a record. If that is 0, a record starts at its end.
-    fn segment(pg_wal: &Path, timeline: u32, origin: (u32, u64), rest: u32) {
+    /// Writes a segment's first and last page. `origin` is (timeline in the page headers, segment number). The segment starts
+    /// with a continued record of `rest` bytes. If `rest` is 0, a new record starts at the segment's end.
+    fn write_segment(pg_wal: &Path, timeline: u32, origin: (u32, u64), rest: u32) {
         let mut bytes = vec![0; usize::try_from(SIZE).unwrap()];
         let last = bytes.len() - 1024;
         let tail = rest.checked_sub(u32::try_from(last).unwrap()).map_or_else(|| page(0, &[992, 34]), |rest| page(rest, &[]));
@@ -178,29 +179,32 @@ mod tests {
             bytes[at + 8..at + 16].copy_from_slice(&(origin.1 * SIZE + at as u64).to_ne_bytes());
         }
         bytes[32..40].copy_from_slice(&[u32::try_from(SIZE).unwrap().to_ne_bytes(), 1024_u32.to_ne_bytes()].concat());
-        fs::write(pg_wal.join(SegmentName::at(timeline, origin.1 * SIZE, SIZE).to_string()), bytes).unwrap();
+        fs::write(pg_wal.join(SegmentName::containing(timeline, origin.1 * SIZE, SIZE).to_string()), bytes).unwrap();
     }
 
-    fn repaired(pg_wal: &Path, fork: u64) -> bool {
+    fn run_repair(pg_wal: &Path, fork: u64) -> bool {
         repair(pg_wal, super::super::list(pg_wal).unwrap().0.into_iter(), fork).unwrap()
     }
 
     #[test]
     fn recycled_segment_of_an_abandoned_timeline_is_not_taken_as_the_last() {
         let dir = tempfile::tempdir().unwrap();
-        segment(dir.path(), 2, (1, 10), 0);
-        segment(dir.path(), 2, (1, 11), 0);
-        assert!(repaired(dir.path(), 10 * SIZE + 100));
-        let next = fs::read(dir.path().join(SegmentName::at(2, 11 * SIZE, SIZE).to_string())).unwrap();
-        assert_eq!((flags(&next), read_u32(&next, 4), read_u32(&next, 16)), (CONTINUES | FIRST, Some(2), Some(26)));
+        write_segment(dir.path(), 2, (1, 10), 0);
+        write_segment(dir.path(), 2, (1, 11), 0);
+        assert!(run_repair(dir.path(), 10 * SIZE + 100));
+        let next = fs::read(dir.path().join(SegmentName::containing(2, 11 * SIZE, SIZE).to_string())).unwrap();
+        assert_eq!(
+            (flags(&next), read_u32(&next, 4), read_u32(&next, 16)),
+            (FLAG_CONTRECORD | FLAG_LONG_HEADER, Some(2), Some(26))
+        );
     }
 
     #[test]
     fn huge_torn_record_is_not_repaired() {
         for (segments, expected) in [(3, true), (20, false)] {
             let dir = tempfile::tempdir().unwrap();
-            (0..segments).for_each(|number| segment(dir.path(), 1, (1, number), 1 << 30));
-            assert_eq!(repaired(dir.path(), 0), expected);
+            (0..segments).for_each(|number| write_segment(dir.path(), 1, (1, number), 1 << 30));
+            assert_eq!(run_repair(dir.path(), 0), expected);
         }
     }
 }

@@ -12,7 +12,7 @@ use regent_supervisor::protocol::{Rpc, RpcReply};
 use regent_supervisor::{abstract_name, token_file};
 
 use crate::support;
-use crate::support::{Agent, TestEnv, in_both_modes, wait_for};
+use crate::support::{Agent, TestEnv, each_namespace_mode, wait_for};
 
 /// A server that sends a hello like an agent, and records the length of the reply.
 const ROGUE_SERVER: &str = r#"cd "$(dirname "$0")"
@@ -24,7 +24,7 @@ while :; do sleep 3009.$1; done
 
 #[test]
 fn server_processes_cannot_send_requests_to_the_supervisor() {
-    in_both_modes(|namespace| {
+    each_namespace_mode(|namespace| {
         let env = TestEnv::new(namespace, ROGUE_SERVER);
         let mut agent = env.agent();
         agent.start();
@@ -44,7 +44,7 @@ fn gets_reply(socket: &Path, user: u32) -> bool {
     command.arg(socket).status().expect("runs").success()
 }
 
-/// As in a pod in which the agent has its own user, and no process is root.
+/// Models a pod in which the agent has its own user, and no process is root.
 #[test]
 fn only_the_agents_user_can_connect_through_the_shared_group() {
     assert!(rustix::process::geteuid().is_root(), "this test needs root: it is about several users");
@@ -99,7 +99,7 @@ fn abstract_socket_reaches_the_supervisor_after_the_file_is_replaced() {
     let address = SocketAddr::from_abstract_name(&name.as_os_str().as_bytes()[1..]).unwrap();
     let connect = || {
         let token = fs::read_to_string(token_file(&socket)).unwrap_or_default();
-        Agent::greet_with(UnixStream::connect_addr(&address).ok()?, token)
+        Agent::handshake_with_token(UnixStream::connect_addr(&address).ok()?, token)
     };
     let mut agent = None;
     wait_for("the supervisor", || {
@@ -109,7 +109,7 @@ fn abstract_socket_reaches_the_supervisor_after_the_file_is_replaced() {
     let mut agent = agent.unwrap();
     // Another container of the pod with the same user sees the abstract socket, but not the token file.
     assert!(
-        UnixStream::connect_addr(&address).ok().and_then(Agent::greet).is_none(),
+        UnixStream::connect_addr(&address).ok().and_then(Agent::handshake).is_none(),
         "anybody of that user is taken for the agent"
     );
     agent.start();

@@ -1,4 +1,5 @@
-//! The dead-man's switch and the process tree, with real processes.
+//! Tests, with real processes, that the supervisor kills the server's whole process tree on request and at lease expiry (the
+//! dead-man's switch).
 
 use std::io::Write;
 use std::net::Shutdown;
@@ -9,13 +10,13 @@ use regent_supervisor::protocol::{Event, Expiry, FileContent, Rpc, RpcReply, Sta
 use regent_testkit::assert_in_time;
 
 use crate::support;
-use crate::support::{Agent, BUDGET_MS, DEADLINE, EVASIVE_SERVER, TestEnv, in_both_modes, wait_for};
+use crate::support::{Agent, EVASIVE_SERVER, KILL_BUDGET_MS, LEASE_DURATION, TestEnv, each_namespace_mode, wait_for};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 
 #[test]
 fn kill_ends_a_tree_that_forks_daemonizes_and_ignores_signals() {
-    in_both_modes(|namespace| {
+    each_namespace_mode(|namespace| {
         let env = TestEnv::new(namespace, EVASIVE_SERVER);
         let mut agent = env.agent();
         let run = agent.start();
@@ -25,7 +26,7 @@ fn kill_ends_a_tree_that_forks_daemonizes_and_ignores_signals() {
             Ok(RpcReply::Stopped(Some(exited))) => exited,
             other => panic!("{other:?}"),
         };
-        assert_eq!(env.alive(), Vec::<String>::new(), "{namespace}");
+        assert_eq!(env.live_processes(), Vec::<String>::new(), "{namespace}");
         assert_eq!((exited.run, exited.signal, exited.by_switch), (run, Some(9), false));
         assert!(exited.tail.contains("ready"), "{exited:?}");
         assert_eq!(agent.call(Rpc::Kill), Ok(RpcReply::Stopped(None)));
@@ -35,7 +36,7 @@ fn kill_ends_a_tree_that_forks_daemonizes_and_ignores_signals() {
 
 #[test]
 fn a_stop_that_is_ignored_becomes_a_kill() {
-    in_both_modes(|namespace| {
+    each_namespace_mode(|namespace| {
         let env = TestEnv::new(namespace, EVASIVE_SERVER);
         let mut agent = env.agent();
         agent.start();
@@ -44,13 +45,13 @@ fn a_stop_that_is_ignored_becomes_a_kill() {
         let stopped = agent.call(Rpc::Stop { how: StopMode::Term, kill_after_ms: 200 });
         assert!(matches!(stopped, Ok(RpcReply::Stopped(Some(_)))), "{stopped:?}");
         assert!(started.elapsed() >= MS(200));
-        assert_eq!(env.alive(), Vec::<String>::new());
+        assert_eq!(env.live_processes(), Vec::<String>::new());
     });
 }
 
 #[test]
 fn exit_is_reported_promptly_and_only_after_orphans_are_killed() {
-    in_both_modes(|namespace| {
+    each_namespace_mode(|namespace| {
         let script = "sleep 3001.$1 &\n(setsid sleep 3002.$1 &)\nread line < ../go\necho last words >&2\nexit 7\n";
         let env = TestEnv::new(namespace, script);
         let fifo = env.home().join("go");
@@ -60,9 +61,9 @@ fn exit_is_reported_promptly_and_only_after_orphans_are_killed() {
         env.wait_until_alive(3);
         std::fs::write(&fifo, "go\n").unwrap();
         let ended = Instant::now();
-        let exited = agent.exited();
+        let exited = agent.wait_for_exit();
         let took = ended.elapsed();
-        assert_eq!(env.alive(), Vec::<String>::new());
+        assert_eq!(env.live_processes(), Vec::<String>::new());
         assert_eq!((exited.code, exited.signal), (Some(7), None));
         assert!(exited.tail.contains("last words"));
         assert_in_time!(took < MS(5000), "{took:?}");
@@ -71,20 +72,20 @@ fn exit_is_reported_promptly_and_only_after_orphans_are_killed() {
 }
 
 #[test]
-fn the_switch_kills_before_the_deadline_while_the_agent_is_frozen_or_gone() {
-    in_both_modes(|namespace| {
+fn server_is_killed_before_the_lease_deadline_while_the_agent_is_hung_or_gone() {
+    each_namespace_mode(|namespace| {
         for is_gone in [false, true] {
             let env = TestEnv::new(namespace, EVASIVE_SERVER);
             let mut agent = env.agent();
             agent.start();
             env.wait_until_alive(6);
-            let deadline = Instant::now() + DEADLINE;
-            agent.arm(3, DEADLINE, BUDGET_MS).unwrap();
+            let deadline = Instant::now() + LEASE_DURATION;
+            agent.arm(3, LEASE_DURATION, KILL_BUDGET_MS).unwrap();
             let frozen = (!is_gone).then_some(agent);
-            wait_for("the kill", || env.alive().is_empty());
+            wait_for("the kill", || env.live_processes().is_empty());
             let early = deadline.saturating_duration_since(Instant::now());
             assert!(early > Duration::ZERO, "the tree was empty only after the deadline");
-            assert!(early <= MS(BUDGET_MS), "killed {early:?} before the deadline");
+            assert!(early <= MS(KILL_BUDGET_MS), "killed {early:?} before the deadline");
             drop(frozen);
             let mut agent = env.agent();
             wait_for("the report", || {
@@ -104,20 +105,20 @@ fn the_switch_kills_before_the_deadline_while_the_agent_is_frozen_or_gone() {
 
 #[test]
 fn an_agent_that_floods_and_never_reads_does_not_delay_the_kill() {
-    in_both_modes(|namespace| {
+    each_namespace_mode(|namespace| {
         let env = TestEnv::new(namespace, EVASIVE_SERVER);
         let mut agent = env.agent();
         agent.start();
         env.wait_until_alive(6);
-        let deadline = Instant::now() + DEADLINE;
-        agent.arm(1, DEADLINE, BUDGET_MS).unwrap();
+        let deadline = Instant::now() + LEASE_DURATION;
+        agent.arm(1, LEASE_DURATION, KILL_BUDGET_MS).unwrap();
         let mut stream = UnixStream::connect(env.socket()).unwrap();
         let end = stream.try_clone().unwrap();
         let flood = std::thread::spawn(move || {
             let hello = "{\"id\":1,\"what\":{\"hello\":{\"version\":1}}}\n".repeat(500);
             while stream.write_all(hello.as_bytes()).is_ok() {}
         });
-        wait_for("the kill", || env.alive().is_empty());
+        wait_for("the kill", || env.live_processes().is_empty());
         assert!(Instant::now() < deadline, "a late kill breaks fencing, so this is a failure and not a timeout");
         end.shutdown(Shutdown::Both).unwrap();
         flood.join().unwrap();
@@ -126,7 +127,7 @@ fn an_agent_that_floods_and_never_reads_does_not_delay_the_kill() {
 
 #[test]
 fn renewal_extends_the_deadline_and_disarm_cancels_it() {
-    in_both_modes(|namespace| {
+    each_namespace_mode(|namespace| {
         let env = TestEnv::new(namespace, EVASIVE_SERVER);
         let mut agent = env.agent();
         agent.start();
@@ -134,16 +135,16 @@ fn renewal_extends_the_deadline_and_disarm_cancels_it() {
         agent.arm(1, MS(3000), 100).unwrap();
         agent.arm(1, MS(60_000), 100).unwrap();
         std::thread::sleep(MS(3200));
-        assert!(env.alive().len() >= 6, "renewed, but killed");
+        assert!(env.live_processes().len() >= 6, "renewed, but killed");
         agent.arm(2, MS(3000), 100).unwrap();
         agent.call(Rpc::Disarm { epoch: 2 }).unwrap();
         std::thread::sleep(MS(3200));
-        assert!(env.alive().len() >= 6, "disarmed, but killed");
+        assert!(env.live_processes().len() >= 6, "disarmed, but killed");
     });
 }
 
 #[test]
-fn a_foreign_nonce_an_older_epoch_and_a_past_deadline_are_refused() {
+fn arming_with_a_wrong_nonce_an_older_epoch_or_a_past_deadline_is_refused() {
     let env = TestEnv::new("auto", EVASIVE_SERVER);
     let mut agent = env.agent();
     agent.arm(5, MS(60_000), 100).unwrap();
@@ -161,7 +162,7 @@ fn a_foreign_nonce_an_older_epoch_and_a_past_deadline_are_refused() {
 
 #[test]
 fn a_killed_supervisor_leaves_no_server_and_the_next_one_has_another_nonce() {
-    in_both_modes(|namespace| {
+    each_namespace_mode(|namespace| {
         let mut env = TestEnv::new(namespace, EVASIVE_SERVER);
         let mut agent = env.agent();
         agent.start();
@@ -169,11 +170,11 @@ fn a_killed_supervisor_leaves_no_server_and_the_next_one_has_another_nonce() {
         let nonce = agent.hello.nonce;
         env.kill_supervisor();
         if namespace == "auto" {
-            wait_for("the end of the namespace", || env.alive().is_empty());
+            wait_for("the end of the namespace", || env.live_processes().is_empty());
         }
         env.restart_supervisor();
         let agent = env.agent();
-        assert_eq!(env.alive(), Vec::<String>::new(), "{namespace}");
+        assert_eq!(env.live_processes(), Vec::<String>::new(), "{namespace}");
         assert_ne!(agent.hello.nonce, nonce);
         assert_eq!(agent.hello.running, None);
     });
@@ -181,7 +182,7 @@ fn a_killed_supervisor_leaves_no_server_and_the_next_one_has_another_nonce() {
 
 #[test]
 fn reconnecting_agent_finds_the_same_server_and_nonce() {
-    in_both_modes(|namespace| {
+    each_namespace_mode(|namespace| {
         let env = TestEnv::new(namespace, EVASIVE_SERVER);
         let mut agent = env.agent();
         let run = agent.start();
@@ -196,8 +197,8 @@ fn reconnecting_agent_finds_the_same_server_and_nonce() {
 }
 
 #[test]
-fn a_second_supervisor_on_the_same_directory_is_refused_in_one_line() {
-    in_both_modes(|namespace| {
+fn second_supervisor_on_the_same_directory_exits_with_a_one_line_error() {
+    each_namespace_mode(|namespace| {
         let env = TestEnv::new(namespace, EVASIVE_SERVER);
         let _agent = env.agent();
         let second = support::command(env.dir.path(), namespace).args(["--", "sh"]).output().unwrap();
@@ -211,7 +212,7 @@ fn a_second_supervisor_on_the_same_directory_is_refused_in_one_line() {
 
 #[test]
 fn sigterm_requests_a_switchover_and_never_reaches_the_server() {
-    in_both_modes(|namespace| {
+    each_namespace_mode(|namespace| {
         let mut env = TestEnv::new(
             namespace,
             "trap 'echo got a signal >&2; exit 3' TERM INT\necho ready >&2\nwhile :; do sleep 0.05; done\n",
@@ -232,7 +233,7 @@ fn sigterm_requests_a_switchover_and_never_reaches_the_server() {
 
 #[test]
 fn shutdown_request_is_repeated_to_a_restarted_agent() {
-    in_both_modes(|namespace| {
+    each_namespace_mode(|namespace| {
         let mut env = TestEnv::new(namespace, EVASIVE_SERVER);
         let mut agent = env.agent();
         agent.start();
@@ -250,7 +251,7 @@ fn shutdown_request_is_repeated_to_a_restarted_agent() {
 
 #[test]
 fn sigterm_without_an_agent_kills_the_server_and_exits() {
-    in_both_modes(|namespace| {
+    each_namespace_mode(|namespace| {
         let mut env = TestEnv::new(namespace, EVASIVE_SERVER);
         let mut agent = env.agent();
         agent.start();
@@ -260,7 +261,7 @@ fn sigterm_without_an_agent_kills_the_server_and_exits() {
         let pid = rustix::process::Pid::from_child(&env.supervisor);
         rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
         assert!(env.supervisor.wait().unwrap().success());
-        assert_eq!(env.alive(), Vec::<String>::new());
+        assert_eq!(env.live_processes(), Vec::<String>::new());
     });
 }
 

@@ -13,7 +13,8 @@ fn fake_binary(dir: &Path, name: &str, text: &str) {
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("set its mode");
 }
 
-/// Runs the scripts for `engine` in an environment as minimal as the images'. Also returns all input that the clients received.
+/// Runs the scripts for `engine` in an environment as minimal as that of the official images. Also returns all input that the
+/// clients received.
 fn run(engine: &str, scripts: &[(&str, &str)]) -> (Output, String) {
     let dir = tempfile::tempdir().expect("a directory");
     let (bin, script_dir, sql) = (dir.path().join("bin"), dir.path().join("scripts"), dir.path().join("told"));
@@ -78,7 +79,7 @@ fn scripts_get_the_helpers_of_the_official_images() {
 }
 
 #[test]
-fn failing_script_is_named_with_its_invisible_cause() {
+fn script_error_names_the_script_and_explains_crlf_bom_or_early_exit() {
     let cases = [
         ("if true; then\r\n  false\r\nfi\r\n", "CRLF"),
         ("\u{feff}#!/bin/bash\nfalse\n", "BOM"),

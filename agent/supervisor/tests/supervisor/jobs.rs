@@ -9,9 +9,9 @@ use std::time::Instant;
 use regent_supervisor::protocol::{Event, FileContent, Job, Rpc, RpcReply, Start, StopMode, Tool};
 
 use crate::support;
-use crate::support::{Agent, BUDGET_MS, DEADLINE, TestEnv, in_both_modes, wait_for};
+use crate::support::{Agent, KILL_BUDGET_MS, LEASE_DURATION, TestEnv, each_namespace_mode, wait_for};
 
-const IDLE: &str = "while :; do sleep 3000.$1; done\n";
+const IDLE_SERVER: &str = "while :; do sleep 3000.$1; done\n";
 
 /// Installs a fake tool beside the server binary.
 fn fake_tool(env: &TestEnv, name: &str, script: &str) {
@@ -34,8 +34,8 @@ fn tool_job(tool: Tool, args: &[&str]) -> Job {
 
 #[test]
 fn tool_gets_its_secrets_reports_progress_and_leaves_no_secret_behind() {
-    in_both_modes(|namespace| {
-        let env = TestEnv::new(namespace, IDLE);
+    each_namespace_mode(|namespace| {
+        let env = TestEnv::new(namespace, IDLE_SERVER);
         let secret = env.dir.path().join("run/pgpass");
         let copy = env.dir.path().join("run/copy");
         fake_tool(
@@ -61,8 +61,8 @@ fn tool_gets_its_secrets_reports_progress_and_leaves_no_secret_behind() {
 
 /// The launcher may be root, and `LD_PRELOAD` would run the agent's code in it.
 #[test]
-fn the_agents_variables_reach_the_tool_but_not_the_launchers_loader() {
-    let env = TestEnv::new("auto", IDLE);
+fn job_environment_reaches_the_tool_but_not_the_launchers_dynamic_loader() {
+    let env = TestEnv::new("auto", IDLE_SERVER);
     fake_tool(&env, "initdb", "");
     let mut job = tool_job(Tool::Initdb, &[]);
     if let Job::Tool { env: vars, .. } = &mut job {
@@ -74,8 +74,8 @@ fn the_agents_variables_reach_the_tool_but_not_the_launchers_loader() {
 }
 
 #[test]
-fn secrets_of_a_job_that_died_with_its_supervisor_are_removed_by_the_next() {
-    let mut env = TestEnv::new("auto", IDLE);
+fn restarted_supervisor_removes_the_secrets_of_an_interrupted_job() {
+    let mut env = TestEnv::new("auto", IDLE_SERVER);
     let secret = env.dir.path().join("run/secret.cnf");
     fake_tool(&env, "initdb", "sleep 3007.$1\n");
     let mut agent = env.agent();
@@ -90,13 +90,13 @@ fn secrets_of_a_job_that_died_with_its_supervisor_are_removed_by_the_next() {
     env.restart_supervisor();
     let _agent = env.agent();
     assert!(!secret.exists());
-    assert_eq!(env.alive(), Vec::<String>::new());
+    assert_eq!(env.live_processes(), Vec::<String>::new());
 }
 
 #[test]
 fn timeout_cancel_and_kill_each_end_all_processes_of_a_job() {
-    in_both_modes(|namespace| {
-        let env = TestEnv::new(namespace, IDLE);
+    each_namespace_mode(|namespace| {
+        let env = TestEnv::new(namespace, IDLE_SERVER);
         fake_tool(&env, "initdb", "trap '' TERM\nsleep 3008.$1 &\n(sleep 3009.$1 &)\nsleep 3010.$1\n");
         let mut agent = env.agent();
         for cause in ["time", "cancel", "kill"] {
@@ -112,17 +112,17 @@ fn timeout_cancel_and_kill_each_end_all_processes_of_a_job() {
                 "kill" => assert_eq!(agent.call(Rpc::Kill), Ok(RpcReply::Stopped(None))),
                 _ => {}
             }
-            let reply = if cause == "kill" { None } else { Some(agent.reply(id)) };
+            let reply = if cause == "kill" { None } else { Some(agent.wait_for_reply(id)) };
             assert!(reply.is_none_or(|reply| matches!(reply, Ok(RpcReply::JobDone { code: -1, .. }))), "{namespace} {cause}");
-            assert_eq!(env.alive(), Vec::<String>::new(), "{namespace} {cause}");
+            assert_eq!(env.live_processes(), Vec::<String>::new(), "{namespace} {cause}");
         }
     });
 }
 
 #[test]
 fn a_cancelled_job_beside_a_running_server_leaves_the_server_alone() {
-    in_both_modes(|namespace| {
-        let env = TestEnv::new(namespace, IDLE);
+    each_namespace_mode(|namespace| {
+        let env = TestEnv::new(namespace, IDLE_SERVER);
         fake_tool(&env, "mariadb-backup", "(setsid sleep 3011.$1 &)\nsleep 3012.$1\n");
         let mut agent = env.agent();
         agent.start();
@@ -130,15 +130,15 @@ fn a_cancelled_job_beside_a_running_server_leaves_the_server_alone() {
         let id = agent.send(Rpc::Run(tool_job(Tool::MariadbBackup, &[&env.marker])));
         env.wait_until_alive(4);
         agent.call(Rpc::CancelJob).unwrap();
-        assert!(matches!(agent.reply(id), Ok(RpcReply::JobDone { code: -1, .. })));
-        assert_eq!(env.alive().len(), 2);
+        assert!(matches!(agent.wait_for_reply(id), Ok(RpcReply::JobDone { code: -1, .. })));
+        assert_eq!(env.live_processes().len(), 2);
         assert!(agent.call(Rpc::Run(Job::SwapIn)).unwrap_err().contains("the server is running"));
     });
 }
 
 #[test]
 fn a_copy_is_prepared_swapped_in_and_the_old_one_removed() {
-    let env = TestEnv::new("auto", IDLE);
+    let env = TestEnv::new("auto", IDLE_SERVER);
     let data = env.home().join("data");
     fs::write(data.join("file"), "old").unwrap();
     let mut agent = env.agent();
@@ -157,7 +157,7 @@ fn a_copy_is_prepared_swapped_in_and_the_old_one_removed() {
 
 #[test]
 fn paths_outside_the_run_directory_are_refused() {
-    let env = TestEnv::new("auto", IDLE);
+    let env = TestEnv::new("auto", IDLE_SERVER);
     let mut agent = env.agent();
     let outside = env.dir.path().join("run/../elsewhere");
     let mut job = tool_job(Tool::Initdb, &[]);
@@ -168,8 +168,8 @@ fn paths_outside_the_run_directory_are_refused() {
     assert!(!outside.exists());
 }
 
-/// The cached root file system of an engine. `None` if it was never built, or without root.
-fn root_of(engine: &str) -> Option<PathBuf> {
+/// The cached root file system of an engine. `None` if it was never built, or the test does not run as root.
+fn cached_rootfs(engine: &str) -> Option<PathBuf> {
     let cache = std::env::var_os("REGENT_CACHE").map(PathBuf::from);
     let cache = cache.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".cache/regent")))?.join("rootfs");
     let found = fs::read_dir(cache).ok()?.filter_map(Result::ok).map(|entry| entry.path()).find(|path| {
@@ -215,7 +215,7 @@ impl RealServer {
     }
 
     /// Counts the host's processes whose working directory is the data directory.
-    fn alive(&self) -> usize {
+    fn process_count(&self) -> usize {
         use std::os::unix::fs::MetadataExt;
         let Ok(data) = fs::metadata(self.dir.path().join("home/data")) else { return 0 };
         let processes = fs::read_dir("/proc").unwrap().filter_map(Result::ok);
@@ -231,13 +231,13 @@ impl Drop for RealServer {
     fn drop(&mut self) {
         let _ = self.supervisor.kill();
         let _ = self.supervisor.wait();
-        wait_for("the end of the server", || self.alive() == 0);
+        wait_for("the end of the server", || self.process_count() == 0);
     }
 }
 
 #[test]
-fn real_mysqld_starts_in_its_chroot_and_is_killed_by_the_switch() {
-    let Some(root) = root_of("mysql") else { return regent_testkit::skip("no root file system of mysql") };
+fn real_mysqld_starts_in_its_chroot_and_is_killed_at_lease_expiry() {
+    let Some(root) = cached_rootfs("mysql") else { return regent_testkit::skip("no root file system of mysql") };
     let server = RealServer::new(&root, &["/usr/sbin/mysqld", "--no-defaults"]);
     let mut agent = server.agent();
     let datadir = format!("--datadir={}", server.path("home/data"));
@@ -249,12 +249,12 @@ fn real_mysqld_starts_in_its_chroot_and_is_killed_by_the_switch() {
     agent.call(Rpc::Start(start)).unwrap();
     wait_for("mysqld", || server.log().contains("ready for connections"));
     assert!(Path::new(&socket).exists(), "the run directory is the same inside and outside");
-    assert_eq!(server.alive(), 1);
-    let deadline = Instant::now() + DEADLINE;
-    agent.arm(1, DEADLINE, BUDGET_MS).unwrap();
-    let exited = agent.exited();
+    assert_eq!(server.process_count(), 1);
+    let deadline = Instant::now() + LEASE_DURATION;
+    agent.arm(1, LEASE_DURATION, KILL_BUDGET_MS).unwrap();
+    let exited = agent.wait_for_exit();
     assert!(exited.by_switch && exited.signal == Some(9) && exited.epoch == Some(1), "{exited:?}");
-    assert_eq!(server.alive(), 0);
+    assert_eq!(server.process_count(), 0);
     let left = deadline.checked_duration_since(Instant::now()).expect("gone before the deadline");
     eprintln!("mysqld gone {left:?} before the deadline; {:?}", agent.hello.refused);
     let mounts = fs::read_to_string("/proc/mounts").unwrap();
@@ -263,7 +263,7 @@ fn real_mysqld_starts_in_its_chroot_and_is_killed_by_the_switch() {
 
 #[test]
 fn real_postgres_starts_in_its_chroot_and_stops_in_fast_mode() {
-    let Some(root) = root_of("postgres") else { return regent_testkit::skip("no root file system of postgres") };
+    let Some(root) = cached_rootfs("postgres") else { return regent_testkit::skip("no root file system of postgres") };
     let server = RealServer::new(&root, &["/usr/lib/postgresql/17/bin/postgres"]);
     let mut agent = server.agent();
     let data = server.path("home/data");
@@ -274,10 +274,10 @@ fn real_postgres_starts_in_its_chroot_and_stops_in_fast_mode() {
     let start = Start { args: args.to_vec(), ..Start::default() };
     agent.call(Rpc::Start(start.clone())).unwrap();
     wait_for("postgres", || server.log().contains("ready to accept connections"));
-    assert!(server.alive() > 3);
+    assert!(server.process_count() > 3);
     let stopped = agent.call(Rpc::Stop { how: StopMode::Fast, kill_after_ms: 10_000 });
     assert!(matches!(&stopped, Ok(RpcReply::Stopped(Some(exited))) if exited.code == Some(0)), "{stopped:?}");
-    assert_eq!(server.alive(), 0);
+    assert_eq!(server.process_count(), 0);
     let reply = agent.call(Rpc::Run(tool_job(Tool::PgControldata, &[&data])));
     assert!(matches!(&reply, Ok(RpcReply::JobDone { code: 0, tail }) if tail.contains("shut down")), "{reply:?}");
     agent.call(Rpc::Start(start)).unwrap();
@@ -285,7 +285,7 @@ fn real_postgres_starts_in_its_chroot_and_stops_in_fast_mode() {
     let started = Instant::now();
     agent.call(Rpc::Kill).unwrap();
     eprintln!("postgres killed and seen gone in {:?}", started.elapsed());
-    assert_eq!(server.alive(), 0);
+    assert_eq!(server.process_count(), 0);
 }
 
 #[test]
@@ -295,7 +295,7 @@ fn supervisor_works_without_privileges() {
     }
     let dir = tempfile::Builder::new().prefix("supervisor-user-").tempdir().unwrap();
     let binary = dir.path().join("regent-supervisor");
-    // Copy in a child process. A binary written by this one is busy (ETXTBSY) while another test's fork holds its descriptor.
+    // Copy in a child process. A binary written by this process is busy (ETXTBSY) while another test's fork holds its descriptor.
     let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_regent-supervisor")).arg(&binary).status().unwrap();
     assert!(copied.success());
     for path in ["home/data", "run"] {
@@ -317,8 +317,8 @@ fn supervisor_works_without_privileges() {
 
 #[test]
 fn plain_and_compressed_init_scripts_run_in_name_order_until_one_fails() {
-    in_both_modes(|namespace| {
-        let env = TestEnv::new(namespace, IDLE);
+    each_namespace_mode(|namespace| {
+        let env = TestEnv::new(namespace, IDLE_SERVER);
         let dir = env.dir.path().join("scripts");
         fs::create_dir(&dir).unwrap();
         let received = env.dir.path().join("seen");

@@ -15,9 +15,9 @@ use regent_testkit::assert_in_time;
 
 pub const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// For tests that wait for the kill. It starts 2 s after arming, which leaves a busy machine 10 s.
-pub const DEADLINE: Duration = Duration::from_secs(12);
-pub const BUDGET_MS: u64 = 10_000;
+/// The lease in tests that wait for the kill. The kill starts 2 s after arming, which leaves a busy machine 10 s.
+pub const LEASE_DURATION: Duration = Duration::from_secs(12);
+pub const KILL_BUDGET_MS: u64 = 10_000;
 
 /// A server that forks, double-forks, leaves its session and ignores SIGTERM. Each process has the test's marker in its arguments.
 pub const EVASIVE_SERVER: &str = "trap '' TERM INT QUIT HUP\n\
@@ -43,7 +43,7 @@ pub struct Agent {
 }
 
 /// Runs a test with and without a PID namespace.
-pub fn in_both_modes(test: impl Fn(&'static str)) {
+pub fn each_namespace_mode(test: impl Fn(&'static str)) {
     for namespace in ["auto", "never"] {
         test(namespace);
     }
@@ -57,7 +57,7 @@ impl TestEnv {
         let binary = dir.path().join("fake-server");
         fs::write(&binary, format!("#!/bin/sh\n{script}")).unwrap();
         fs::set_permissions(&binary, fs::Permissions::from_mode(0o755)).unwrap();
-        // Digits, because `sleep` parses the marker as a fraction. Long, because processes are found and killed by it.
+        // The marker is numeric because `sleep` parses it as a fraction, and long so that it matches no unrelated process.
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_nanos();
         let marker = format!("{now:020}{:08}", std::process::id());
         let supervisor = spawn(dir.path(), namespace, &marker);
@@ -76,7 +76,7 @@ impl TestEnv {
         Agent::connect(&self.socket())
     }
 
-    /// SIGKILL for the supervisor, the outer process if there are two.
+    /// Sends SIGKILL to the supervisor. With a PID namespace, this targets the process outside the namespace.
     pub fn kill_supervisor(&mut self) {
         self.supervisor.kill().unwrap();
         self.supervisor.wait().unwrap();
@@ -87,12 +87,12 @@ impl TestEnv {
     }
 
     /// Processes of the server that are alive.
-    pub fn alive(&self) -> Vec<String> {
+    pub fn live_processes(&self) -> Vec<String> {
         processes_with(&self.marker)
     }
 
     pub fn wait_until_alive(&self, count: usize) {
-        wait_for("the server's processes", || self.alive().len() >= count);
+        wait_for("the server's processes", || self.live_processes().len() >= count);
     }
 }
 
@@ -101,12 +101,12 @@ impl Drop for TestEnv {
         let _ = self.supervisor.kill();
         let _ = self.supervisor.wait();
         wait_for("the end of all processes", || {
-            for line in self.alive() {
+            for line in self.live_processes() {
                 let pid = line.split(' ').next().unwrap().parse().unwrap();
                 let _ =
                     rustix::process::kill_process(rustix::process::Pid::from_raw(pid).unwrap(), rustix::process::Signal::KILL);
             }
-            self.alive().is_empty()
+            self.live_processes().is_empty()
         });
     }
 }
@@ -117,7 +117,7 @@ pub fn command(dir: &Path, namespace: &str) -> Command {
     command.arg("--data-dir").arg(dir.join("home/data"));
     command.arg("--run-dir").arg(dir.join("run"));
     command.args(["--namespace", namespace]);
-    // A pod sets these for its own clients.
+    // A pod sets these variables for its own clients. The supervisor must not pass them on to tools.
     command.stdin(Stdio::null()).envs([("PGPASSWORD", "of another account"), ("MYSQL_HOST", "elsewhere")]);
     command
 }
@@ -165,18 +165,18 @@ impl Agent {
         agent.unwrap()
     }
 
-    /// `None` if no supervisor listens yet, or one that was just killed accepted the connection.
+    /// `None` if no supervisor listens yet, or a supervisor that was just killed accepted the connection.
     fn try_connect(socket: &Path) -> Option<Self> {
-        Self::greet(UnixStream::connect(socket).ok()?)
+        Self::handshake(UnixStream::connect(socket).ok()?)
     }
 
     /// Sends a hello. `None` if the peer closes the connection.
-    pub fn greet(stream: UnixStream) -> Option<Self> {
-        Self::greet_with(stream, String::new())
+    pub fn handshake(stream: UnixStream) -> Option<Self> {
+        Self::handshake_with_token(stream, String::new())
     }
 
-    /// The same with the token that the agent presents in a pod.
-    pub fn greet_with(mut stream: UnixStream, token: String) -> Option<Self> {
+    /// Like [`Agent::handshake`], with the token that the agent presents in a pod.
+    pub fn handshake_with_token(mut stream: UnixStream, token: String) -> Option<Self> {
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut lines = BufReader::new(stream.try_clone().unwrap());
         let hello = Request { id: 0, what: Rpc::Hello { version: PROTOCOL_VERSION, pass: token } };
@@ -207,7 +207,7 @@ impl Agent {
         serde_json::from_str(&line).unwrap()
     }
 
-    pub fn reply(&mut self, wanted: u64) -> Result<RpcReply, String> {
+    pub fn wait_for_reply(&mut self, wanted: u64) -> Result<RpcReply, String> {
         loop {
             match self.receive() {
                 Event::Reply { id, result } if id == wanted => return result.map_err(|refusal| refusal.words),
@@ -218,7 +218,7 @@ impl Agent {
 
     pub fn call(&mut self, what: Rpc) -> Result<RpcReply, String> {
         let id = self.send(what);
-        self.reply(id)
+        self.wait_for_reply(id)
     }
 
     pub fn start(&mut self) -> u64 {
@@ -228,18 +228,18 @@ impl Agent {
         }
     }
 
-    pub fn arm(&mut self, epoch: u64, after: Duration, budget_ms: u64) -> Result<RpcReply, String> {
-        self.arm_with(Expiry::Kill, epoch, after, budget_ms)
+    pub fn arm(&mut self, epoch: u64, lease: Duration, budget_ms: u64) -> Result<RpcReply, String> {
+        self.arm_with(Expiry::Kill, epoch, lease, budget_ms)
     }
 
-    pub fn arm_with(&mut self, expiry: Expiry, epoch: u64, after: Duration, budget_ms: u64) -> Result<RpcReply, String> {
+    pub fn arm_with(&mut self, expiry: Expiry, epoch: u64, lease: Duration, budget_ms: u64) -> Result<RpcReply, String> {
         let (boot_ns, raw_ns) = regent_supervisor::now_ns();
-        let ns = u64::try_from(after.as_nanos()).unwrap();
+        let ns = u64::try_from(lease.as_nanos()).unwrap();
         let nonce = self.hello.nonce;
         self.call(Rpc::Arm { nonce, epoch, boot_ns: boot_ns + ns, raw_ns: raw_ns + ns, kill_budget_ms: budget_ms, expiry })
     }
 
-    pub fn exited(&mut self) -> Exited {
+    pub fn wait_for_exit(&mut self) -> Exited {
         if let Some(at) = self.events.iter().position(|event| matches!(event, Event::Exited(_)))
             && let Event::Exited(exited) = self.events.remove(at)
         {

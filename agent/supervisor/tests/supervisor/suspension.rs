@@ -11,7 +11,7 @@ const SUSPEND: Expiry = Expiry::Suspend { limit_ms: 600_000 };
 const LONG_LEASE: Duration = Duration::from_secs(600);
 
 fn pids(env: &TestEnv) -> Vec<i32> {
-    env.alive().iter().map(|line| line.split(' ').next().unwrap().parse().unwrap()).collect()
+    env.live_processes().iter().map(|line| line.split(' ').next().unwrap().parse().unwrap()).collect()
 }
 
 fn is_stopped(pid: &i32) -> bool {
@@ -19,7 +19,7 @@ fn is_stopped(pid: &i32) -> bool {
 }
 
 /// A server whose lease for epoch 1 is about to expire.
-fn expiring(namespace: &'static str, expiry: Expiry) -> (TestEnv, Agent) {
+fn expiring_server(namespace: &'static str, expiry: Expiry) -> (TestEnv, Agent) {
     let env = TestEnv::new(namespace, EVASIVE_SERVER);
     let mut agent = env.agent();
     agent.start();
@@ -28,16 +28,16 @@ fn expiring(namespace: &'static str, expiry: Expiry) -> (TestEnv, Agent) {
     (env, agent)
 }
 
-fn suspended() -> (TestEnv, Agent) {
-    let (env, agent) = expiring("auto", SUSPEND);
+fn suspended_server() -> (TestEnv, Agent) {
+    let (env, agent) = expiring_server("auto", SUSPEND);
     wait_for("all processes to stop", || pids(&env).iter().all(is_stopped));
     assert!(pids(&env).len() >= 6, "the server was killed");
     (env, agent)
 }
 
 #[test]
-fn the_next_agent_resumes_the_same_processes() {
-    let (env, _first) = suspended();
+fn restarted_agent_resumes_the_suspended_server_processes() {
+    let (env, _first) = suspended_server();
     let (before, mut agent) = (pids(&env), env.agent());
     assert!(agent.hello.suspended);
     agent.arm_with(SUSPEND, 1, LONG_LEASE, 100).unwrap();
@@ -47,32 +47,32 @@ fn the_next_agent_resumes_the_same_processes() {
 }
 
 #[test]
-fn a_suspension_ends_with_a_kill_at_its_limit() {
-    let (_env, mut agent) = expiring("auto", Expiry::Suspend { limit_ms: 100 });
-    assert!(agent.exited().by_switch);
+fn suspended_server_is_killed_at_the_suspension_time_limit() {
+    let (_env, mut agent) = expiring_server("auto", Expiry::Suspend { limit_ms: 100 });
+    assert!(agent.wait_for_exit().by_switch);
     assert!(agent.arm_with(SUSPEND, 1, LONG_LEASE, 100).is_err(), "the epoch has ended");
 }
 
 #[test]
-fn a_supervisor_without_a_pid_namespace_kills() {
-    let (_env, mut agent) = expiring("never", SUSPEND);
-    assert!(!agent.hello.can_suspend && agent.exited().by_switch);
+fn supervisor_without_a_pid_namespace_kills_instead_of_suspending() {
+    let (_env, mut agent) = expiring_server("never", SUSPEND);
+    assert!(!agent.hello.can_suspend && agent.wait_for_exit().by_switch);
 }
 
 #[test]
 fn suspended_server_is_killed_on_an_external_sigcont() {
-    let (env, mut agent) = suspended();
+    let (env, mut agent) = suspended_server();
     for pid in pids(&env) {
         let _already_killed = kill_process(Pid::from_raw(pid).unwrap(), Signal::CONT);
     }
-    assert!(agent.exited().by_switch);
+    assert!(agent.wait_for_exit().by_switch);
 }
 
 #[test]
 fn a_suspended_server_never_runs_without_a_lease() {
     for rpc in [Rpc::Disarm { epoch: 1 }, Rpc::Stop { how: StopMode::Term, kill_after_ms: 600_000 }] {
-        let (_env, mut agent) = suspended();
+        let (_env, mut agent) = suspended_server();
         agent.call(rpc).unwrap();
-        assert_eq!(agent.exited().signal, Some(9));
+        assert_eq!(agent.wait_for_exit().signal, Some(9));
     }
 }

@@ -29,5 +29,5 @@ pub fn open_fifo(path: &Path, options: &mut OpenOptions) -> io::Result<File> {
 
 fn pin_fifo(path: &Path) -> io::Result<Pinned> {
     let pinned = pin_link(path)?;
-    if metadata(&pinned)?.file_type().is_fifo() { Ok(pinned) } else { Err(trust::refusal("it is not a named pipe")) }
+    if metadata(&pinned)?.file_type().is_fifo() { Ok(pinned) } else { Err(trust::permission_denied("it is not a named pipe")) }
 }

@@ -16,14 +16,14 @@ use super::trust;
 pub struct OpenOptions {
     read: bool,
     write: bool,
-    fifo: bool,
+    allows_fifo: bool,
     flags: OFlags,
     mode: u32,
 }
 
 impl Default for OpenOptions {
     fn default() -> Self {
-        Self { read: false, write: false, fifo: false, flags: OFlags::CLOEXEC, mode: 0o666 }
+        Self { read: false, write: false, allows_fifo: false, flags: OFlags::CLOEXEC, mode: 0o666 }
     }
 }
 
@@ -66,7 +66,7 @@ impl OpenOptions {
 
     /// Also accepts a FIFO, which may block until its other end is opened.
     pub fn allow_fifo(&mut self) -> &mut Self {
-        self.fifo = true;
+        self.allows_fifo = true;
         self
     }
 
@@ -81,7 +81,7 @@ impl OpenOptions {
             return self.open_with(path, self.flags);
         }
         match self.open_guarded(path) {
-            // Another thread has created the file since the lookup.
+            // Another thread has created the file since the lookup, so retry once.
             Err(error) if error.kind() == ErrorKind::AlreadyExists && !self.flags.contains(OFlags::EXCL) => {
                 self.open_guarded(path)
             }
@@ -104,9 +104,9 @@ impl OpenOptions {
     }
 
     fn check(&self, directory: &Metadata, file: &Metadata) -> io::Result<()> {
-        let is_expected = file.is_file() || file.is_dir() || (self.fifo && file.file_type().is_fifo());
+        let is_expected = file.is_file() || file.is_dir() || (self.allows_fifo && file.file_type().is_fifo());
         if !is_expected && (trust::is_shared(directory) || file.uid() != 0) {
-            return Err(trust::refusal("it is not a regular file: remove it"));
+            return Err(trust::permission_denied("it is not a regular file: remove it"));
         }
         let reads_public_file = !self.write && file.mode() & 0o004 != 0;
         if reads_public_file { Ok(()) } else { trust::check_hard_link(directory, file) }

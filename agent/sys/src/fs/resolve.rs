@@ -66,7 +66,7 @@ pub(super) fn pin_name(path: &Path) -> io::Result<Pinned> {
     Ok(if needs_guard(path) { resolve(path, LastLink::Keep)?.pin_name() } else { Pinned::unguarded(path) })
 }
 
-/// The kernel controls the links in `/proc`, and their text is not a path.
+/// Whether `path` needs the symlink checks: only for root, and not in `/proc`, whose links the kernel controls and are not paths.
 pub(super) fn needs_guard(path: &Path) -> bool {
     !path.starts_with("/proc") && super::is_root()
 }
@@ -77,7 +77,8 @@ pub(super) fn resolve(path: &Path, last: LastLink) -> io::Result<Entry> {
     unverified.first().map_or(Ok(entry), |link| Err(link.refusal()))
 }
 
-/// Only a link's target or a later component of `path` can verify it, never a directory that the link's text passes through.
+/// Resolves `path`, and also returns the links not shown to lead to their author's own files. Only a link's target or a later
+/// component of `path` can show that, never a directory that the link's text passes through.
 fn walk(start: Handle, path: &Path, last: LastLink, links: &mut u32) -> io::Result<(Entry, Vec<UnverifiedLink>)> {
     let (mut directory, mut unverified, mut names) = (start, Vec::new(), path.iter().peekable());
     while let Some(name) = names.next() {
@@ -110,7 +111,7 @@ fn walk(start: Handle, path: &Path, last: LastLink, links: &mut u32) -> io::Resu
 impl UnverifiedLink {
     fn refusal(&self) -> io::Error {
         let reason = "another user controls it and does not own its target. Remove the link, or configure the real path";
-        trust::refusal(&format!("root does not follow the link {:?}: {reason}", self.name))
+        trust::permission_denied(&format!("root does not follow the link {:?}: {reason}", self.name))
     }
 }
 
@@ -119,7 +120,7 @@ impl Handle {
         let open = |flags: OFlags| {
             rustix::fs::openat(&directory, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC | flags, Mode::empty())
         };
-        // Only `O_DIRECTORY` triggers an automount.
+        // Try `O_DIRECTORY` first, because only it triggers an automount.
         let file = File::from(match open(OFlags::DIRECTORY) {
             Err(Errno::NOTDIR | Errno::LOOP) => open(OFlags::empty()),
             opened => opened,

@@ -1,4 +1,4 @@
-//! The guards apply only to root, so these tests need it.
+//! Tests the symlink, hard link and FIFO checks. They apply only to root, so the tests must run as root.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -45,7 +45,7 @@ fn assert_access_denied(path: &Path) {
 }
 
 #[test]
-fn a_link_to_foreign_files_is_refused_in_every_component() {
+fn link_to_another_users_files_is_refused_in_any_path_component() {
     let Some(host) = Host::new() else { return };
     host.link("disk/trusted", "../root");
     for target in ["../root", "../other", "../disk/wal/../../root", "../disk/trusted"] {
@@ -96,7 +96,7 @@ fn hard_links_and_fifos_are_refused_as_regular_files() {
 }
 
 #[test]
-fn a_path_from_a_users_file_leads_only_to_that_users_files() {
+fn untrusted_path_resolves_only_to_files_of_the_directory_owner() {
     let Some(host) = Host::new() else { return };
     let data = host.path("data");
     assert_eq!(resolve_untrusted(&data, "./binlog.1").unwrap(), host.path("data/binlog.1"));

@@ -53,11 +53,11 @@ pub(super) fn is_shared(directory: &Metadata) -> bool {
     directory.uid() != 0 || directory.mode() & (GROUP_WRITE | OTHER_WRITE) != 0
 }
 
-/// A second defence behind `fs.protected_hardlinks`, which keeps users from creating such a link.
+/// Refuses a hard link to another user's file. A second defence behind `fs.protected_hardlinks`, which prevents such links.
 pub(super) fn check_hard_link(directory: &Metadata, file: &Metadata) -> io::Result<()> {
     let is_foreign = file.uid() == 0 || file.uid() != directory.uid();
     if is_shared(directory) && !file.is_dir() && file.nlink() > 1 && is_foreign {
-        return Err(refusal("it is a hard link to a file that the directory's user does not own: remove it"));
+        return Err(permission_denied("it is a hard link to a file that the directory's user does not own: remove it"));
     }
     Ok(())
 }
@@ -68,13 +68,13 @@ pub fn resolve_untrusted(directory: &Path, path: impl AsRef<Path>) -> io::Result
     let path = directory.join(path);
     let author = if is_root() { Author::of_files_in(&metadata(pin(directory)?)?) } else { None };
     let Some(author) = author else { return Ok(path) };
-    // Without `..`, only a link can lead out of what is checked here, and each later use checks links again.
+    // Remove `..`, so that only a symlink can escape the check below. Each later use of the path checks symlinks again.
     let path = normalize(&std::path::absolute(path)?);
     let existing = path.ancestors().find(|ancestor| ancestor.exists()).unwrap_or(&path);
     if path.starts_with(directory) || (!path.starts_with("/proc") && author.owns(&metadata(pin(existing)?)?)) {
         return Ok(path);
     }
-    Err(refusal(&format!("a file in {} names a path that this directory's user does not own", directory.display())))
+    Err(permission_denied(&format!("a file in {} names a path that this directory's user does not own", directory.display())))
 }
 
 /// Removes `.` and `..` from an absolute path, without looking at the disk.
@@ -89,6 +89,6 @@ pub fn normalize(path: &Path) -> PathBuf {
     })
 }
 
-pub(super) fn refusal(reason: &str) -> io::Error {
+pub(super) fn permission_denied(reason: &str) -> io::Error {
     io::Error::new(ErrorKind::PermissionDenied, reason)
 }

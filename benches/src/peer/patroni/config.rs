@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use serde_json::{Value, json};
 
-/// The minimum that Patroni accepts, in seconds. It waits this long for an unreachable leader.
+/// Seconds that Patroni waits for an unreachable leader. This is the smallest value that it accepts.
 const TTL: u32 = 20;
 /// Seconds: the smallest that Patroni accepts.
 const LOOP_WAIT: u32 = 1;
@@ -40,7 +40,7 @@ pub(super) fn summary() -> String {
 }
 
 /// The command line of one member of etcd.
-pub(super) fn etcd(all: &[Ports], index: usize) -> Vec<String> {
+pub(super) fn etcd_command(all: &[Ports], index: usize) -> Vec<String> {
     let own = &all[index];
     let (client, peer) = (url(own.etcd), url(own.etcd_peer));
     let cluster: Vec<String> =
@@ -60,9 +60,9 @@ pub(super) fn etcd(all: &[Ports], index: usize) -> Vec<String> {
 }
 
 /// Writes one member's Patroni configuration and returns its command line.
-pub(super) fn patroni(dir: &Path, all: &[Ports], index: usize) -> Result<Vec<String>> {
+pub(super) fn prepare_patroni_command(dir: &Path, all: &[Ports], index: usize) -> Result<Vec<String>> {
     let path = dir.join("patroni.yml");
-    // JSON is YAML.
+    // Write JSON, which is also valid YAML.
     let text = serde_json::to_string_pretty(&settings(all, index))?;
     fs::write(&path, text).with_context(|| format!("write {}", path.display()))?;
     let owner = fs::metadata(dir).map(|dir| std::os::unix::fs::MetadataExt::uid(&dir)).context("find the server's user")?;
@@ -136,7 +136,7 @@ mod tests {
         let settings = settings(&all, 1);
         assert_eq!(settings["etcd3"]["hosts"], json!(["127.0.0.1:3", "127.0.0.1:7", "127.0.0.1:11"]));
         assert!(
-            etcd(&all, 1)
+            etcd_command(&all, 1)
                 .iter()
                 .any(|arg| arg == "--initial-cluster=e1=http://127.0.0.1:4,e2=http://127.0.0.1:8,e3=http://127.0.0.1:12")
         );

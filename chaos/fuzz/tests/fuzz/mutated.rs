@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
 use regent_fuzz::TARGETS;
 
-/// The first field is an offset, in 65536ths of the input's length.
+/// A change to a seed. The first field of each variant is an offset, in 65536ths of the input's length.
 #[derive(Clone, Debug)]
 enum Mutation {
     Delete(u16, usize),

@@ -5,18 +5,18 @@
 //!   tightening:  set sync rule, lock replicas out ──► in effect ──► commit to Raft, with the minimum promotion position
 //! ```
 
-use super::state::{Data, MEMBERS_MAX, Member, Server, Set, SetSync, SyncStep, bit};
+use super::state::{DataState, MEMBERS_MAX, Member, MemberSet, Server, SetSync, SyncStep, bit};
 use super::{DataModel, Steps};
 use crate::explore::{Label, Step};
 use crate::safeguard::Safeguard;
 
 impl DataModel {
-    pub(super) fn primary_steps(&self, state: &Data, member: usize, steps: &mut Steps) {
+    pub(super) fn primary_steps(&self, state: &DataState, member: usize, steps: &mut Steps) {
         self.allow_writes(state, member, steps);
-        let Server::Writable { epoch, waits } = state.members[member].server else { return };
+        let Server::Writable { epoch, commits_wait: waits } = state.members[member].server else { return };
         self.write(state, member, steps);
-        if state.raft.epoch != epoch || state.raft.version >= self.bounds.versions {
-            self.release(state, member, epoch, steps);
+        if state.raft.epoch != epoch || state.raft.sync_version >= self.bounds.versions {
+            self.release_commits(state, member, epoch, steps);
             return;
         }
         let none_pending =
@@ -24,84 +24,89 @@ impl DataModel {
         let may_act = none_pending || !self.safeguards.has(Safeguard::OneChangeAtATime);
         if may_act {
             self.degrade(state, member, epoch, steps);
-            self.release(state, member, epoch, steps);
-            self.evict(state, member, epoch, waits, steps);
-            self.readmit(state, member, steps);
-            self.tighten(state, member, epoch, waits, steps);
+            self.release_commits(state, member, epoch, steps);
+            self.evict_replica(state, member, epoch, waits, steps);
+            self.readmit_replica(state, member, steps);
+            self.enable_sync_rule(state, member, epoch, waits, steps);
             self.propose_sync(state, member, epoch, waits, steps);
-            self.pass_barrier(state, member, epoch, steps);
+            self.repropose_degraded(state, member, epoch, steps);
         }
     }
 
     /// The sync rule takes effect before the server becomes writable.
-    fn allow_writes(&self, state: &Data, member: usize, steps: &mut Steps) {
-        let Server::Granted { epoch, waits } = state.members[member].server else { return };
+    fn allow_writes(&self, state: &DataState, member: usize, steps: &mut Steps) {
+        let Server::LeaseGranted { epoch, commits_wait: waits } = state.members[member].server else { return };
         let mut next = *state;
         let waits = waits && self.safeguards.has(Safeguard::RuleBeforeWrites);
         let updated = &mut next.members[member];
-        (updated.server, updated.step, updated.excluded) = (Server::Writable { epoch, waits }, SyncStep::Idle, 0);
+        (updated.server, updated.sync_step, updated.excluded_replicas) =
+            (Server::Writable { epoch, commits_wait: waits }, SyncStep::Idle, 0);
         self.flush(updated);
         steps.push(Step { label: Label::new("{m} opens for writes in epoch {n}", member, epoch), fault: false, next });
     }
 
-    fn write(&self, state: &Data, member: usize, steps: &mut Steps) {
-        let number = state.written;
+    fn write(&self, state: &DataState, member: usize, steps: &mut Steps) {
+        let number = state.write_count;
         if number >= self.bounds.writes {
             return;
         }
         let mut next = *state;
         next.members[member].history |= 1 << number;
         self.flush(&mut next.members[member]);
-        next.written += 1;
+        next.write_count += 1;
         steps.push(Step { label: Label::new("a client writes {n} on {m}", member, number + 1), fault: true, next });
     }
 
-    /// Too few replicas can acknowledge: `Degraded` is committed first, then the wait is released.
-    fn degrade(&self, state: &Data, member: usize, epoch: u8, steps: &mut Steps) {
+    /// Proposes `Degraded` (asynchronous) mode for lack of replicas. Commits keep waiting until Raft has committed it.
+    fn degrade(&self, state: &DataState, member: usize, epoch: u8, steps: &mut Steps) {
         let current = &state.members[member];
-        if !state.raft.sync
-            || !matches!(current.step, SyncStep::Idle | SyncStep::Barrier)
-            || current.server == (Server::Writable { epoch, waits: false })
+        if !state.raft.is_synchronous
+            || !matches!(current.sync_step, SyncStep::Idle | SyncStep::AgentRestarted)
+            || current.server == (Server::Writable { epoch, commits_wait: false })
         {
             return;
         }
-        let change = self.change(state, member, epoch, false, state.raft.set, None, true);
+        let change = self.sync_proposal(state, member, epoch, false, state.raft.sync_set, None, true);
         let mut next = *state;
         if propose(&mut next, change) {
             if !self.safeguards.has(Safeguard::CommitThenRelease) {
-                next.members[member].server = Server::Writable { epoch, waits: false };
+                next.members[member].server = Server::Writable { epoch, commits_wait: false };
             }
             steps.push(Step { label: Label::new("{m} proposes Degraded", member, 0), fault: false, next });
         }
     }
 
-    /// Releases waiting commits, but only after a `Degraded` that was this agent's own latest proposal.
-    fn release(&self, state: &Data, member: usize, epoch: u8, steps: &mut Steps) {
+    /// Releases waiting commits, but only once Raft has committed `Degraded` as this agent's own latest proposal.
+    fn release_commits(&self, state: &DataState, member: usize, epoch: u8, steps: &mut Steps) {
         let current = &state.members[member];
-        let is_degraded = !state.raft.sync && !self.safeguards.has(Safeguard::OwnDegradedCommit);
-        if current.server != (Server::Writable { epoch, waits: true }) || !(current.step == SyncStep::Release || is_degraded) {
+        let is_degraded = !state.raft.is_synchronous && !self.safeguards.has(Safeguard::OwnDegradedCommit);
+        if current.server != (Server::Writable { epoch, commits_wait: true })
+            || !(current.sync_step == SyncStep::ReleaseCommits || is_degraded)
+        {
             return;
         }
         let mut next = *state;
         let updated = &mut next.members[member];
-        (updated.server, updated.step) = (Server::Writable { epoch, waits: false }, SyncStep::Idle);
+        (updated.server, updated.sync_step) = (Server::Writable { epoch, commits_wait: false }, SyncStep::Idle);
         steps.push(Step { label: Label::new("{m} releases its commits", member, 0), fault: false, next });
     }
 
-    /// Locks an unreachable sync set member out of the server.
-    fn evict(&self, state: &Data, member: usize, epoch: u8, waits: bool, steps: &mut Steps) {
+    /// Blocks an unreachable sync set member from replicating from the primary.
+    fn evict_replica(&self, state: &DataState, member: usize, epoch: u8, waits: bool, steps: &mut Steps) {
         let current = &state.members[member];
-        if !waits || !state.raft.sync || current.step != SyncStep::Idle || state.raft.set.count_ones() < 2 {
+        if !waits || !state.raft.is_synchronous || current.sync_step != SyncStep::Idle || state.raft.sync_set.count_ones() < 2 {
             return;
         }
-        for other in self.others(member).filter(|other| state.raft.set & !current.excluded & bit(*other) != 0) {
-            let rest = state.raft.set & !bit(other);
+        for other in
+            self.other_members(member).filter(|other| state.raft.sync_set & !current.excluded_replicas & bit(*other) != 0)
+        {
+            let rest = state.raft.sync_set & !bit(other);
             let mut next = *state;
             if self.safeguards.has(Safeguard::TightenServerFirst) {
-                next.members[member].excluded |= bit(other);
+                next.members[member].excluded_replicas |= bit(other);
                 steps.push(Step { label: Label::new("{m} locks {o} out", member, other as u8), fault: true, next });
             } else {
-                let change = self.change(state, member, epoch, true, rest, Some(current.history), false);
+                let change = self.sync_proposal(state, member, epoch, true, rest, Some(current.history), false);
                 if propose(&mut next, change) {
                     steps.push(Step {
                         label: Label::new("{m} proposes a set without {o}, which is attached", member, other as u8),
@@ -113,40 +118,42 @@ impl DataModel {
         }
     }
 
-    /// Readmits a locked-out replica that is in the sync set, or knows that it is not and does not acknowledge.
-    fn readmit(&self, state: &Data, member: usize, steps: &mut Steps) {
+    /// Unblocks a replica if it is in the sync set, or knows that it has left the set and no longer acknowledges.
+    fn readmit_replica(&self, state: &DataState, member: usize, steps: &mut Steps) {
         let current = &state.members[member];
-        for other in self.others(member).filter(|other| current.excluded & bit(*other) != 0) {
-            let in_set = state.raft.set & bit(other) != 0;
-            if current.step == SyncStep::Idle && (in_set || has_left_set(state, other)) {
+        for other in self.other_members(member).filter(|other| current.excluded_replicas & bit(*other) != 0) {
+            let in_set = state.raft.sync_set & bit(other) != 0;
+            if current.sync_step == SyncStep::Idle && (in_set || has_left_sync_set(state, other)) {
                 let mut next = *state;
-                next.members[member].excluded &= !bit(other);
+                next.members[member].excluded_replicas &= !bit(other);
                 steps.push(Step { label: Label::new("{m} lets {o} in again", member, other as u8), fault: false, next });
             }
         }
     }
 
-    /// Returns to `Sync`. The sync rule is set while the whole sync set is streaming and no other replica could acknowledge.
-    fn tighten(&self, state: &Data, member: usize, epoch: u8, waits: bool, steps: &mut Steps) {
+    /// Makes commits wait for replicas again, once the whole sync set streams and no other replica could acknowledge.
+    fn enable_sync_rule(&self, state: &DataState, member: usize, epoch: u8, waits: bool, steps: &mut Steps) {
         let current = &state.members[member];
-        let idle = matches!(current.step, SyncStep::Idle | SyncStep::EarlyPosition(_));
-        let set = state.raft.set;
-        let streaming = self.others(member).filter(|other| set & bit(*other) != 0).all(|other| state.acknowledges(other, member));
-        let may_ack =
-            |other: &usize| set & bit(*other) == 0 && current.excluded & bit(*other) == 0 && !has_left_set(state, *other);
-        let opened_early = state.raft.sync && !self.safeguards.has(Safeguard::RuleBeforeWrites);
-        if waits || !idle || set == 0 || !(opened_early || !state.raft.sync && streaming) {
+        let idle = matches!(current.sync_step, SyncStep::Idle | SyncStep::EarlyPosition(_));
+        let set = state.raft.sync_set;
+        let streaming =
+            self.other_members(member).filter(|other| set & bit(*other) != 0).all(|other| state.acknowledges(other, member));
+        let may_ack = |other: &usize| {
+            set & bit(*other) == 0 && current.excluded_replicas & bit(*other) == 0 && !has_left_sync_set(state, *other)
+        };
+        let opened_early = state.raft.is_synchronous && !self.safeguards.has(Safeguard::RuleBeforeWrites);
+        if waits || !idle || set == 0 || !(opened_early || !state.raft.is_synchronous && streaming) {
             return;
         }
-        if !self.safeguards.has(Safeguard::MinPositionAfterRule) && current.step == SyncStep::Idle {
+        if !self.safeguards.has(Safeguard::MinPositionAfterRule) && current.sync_step == SyncStep::Idle {
             let mut next = *state;
-            next.members[member].step = SyncStep::EarlyPosition(current.history);
+            next.members[member].sync_step = SyncStep::EarlyPosition(current.history);
             steps.push(Step { label: Label::new("{m} reads the floor, before the rule", member, 0), fault: false, next });
             return;
         }
-        if let Some(other) = self.others(member).find(may_ack) {
+        if let Some(other) = self.other_members(member).find(may_ack) {
             let mut next = *state;
-            next.members[member].excluded |= bit(other);
+            next.members[member].excluded_replicas |= bit(other);
             steps.push(Step {
                 label: Label::new("{m} locks {o} out, which is not in the set", member, other as u8),
                 fault: false,
@@ -156,42 +163,43 @@ impl DataModel {
         }
         let mut next = *state;
         let in_force = self.safeguards.has(Safeguard::SyncRuleVerified);
-        next.members[member].server = Server::Writable { epoch, waits: in_force };
+        next.members[member].server = Server::Writable { epoch, commits_wait: in_force };
         if in_force {
             steps.push(Step { label: Label::new("{m} waits for the set again", member, 0), fault: false, next });
-        } else if propose(&mut next, self.change(state, member, epoch, true, set, Some(current.history), false)) {
+        } else if propose(&mut next, self.sync_proposal(state, member, epoch, true, set, Some(current.history), false)) {
             steps.push(Step { label: Label::new("{m} proposes Sync, its rule is not in force", member, 0), fault: false, next });
         }
     }
 
-    /// Reads the minimum promotion position and proposes the sync set. The sync rule is in effect, so every later write waits.
-    /// MySQL also needs an acknowledged marker write. The model omits it, because it would mask the effect of the position.
-    fn propose_sync(&self, state: &Data, member: usize, epoch: u8, waits: bool, steps: &mut Steps) {
+    /// Reads the minimum promotion position and proposes the sync set. The sync rule is in effect, so every later write waits for
+    /// a replica. Real MySQL also needs an acknowledged marker write. The model omits that write, because it would hide a wrong
+    /// minimum promotion position.
+    fn propose_sync(&self, state: &DataState, member: usize, epoch: u8, waits: bool, steps: &mut Steps) {
         let current = &state.members[member];
         let (raft, history) = (&state.raft, current.history);
-        if !waits || current.step == SyncStep::Release {
+        if !waits || current.sync_step == SyncStep::ReleaseCommits {
             return;
         }
-        let min_position = if let SyncStep::EarlyPosition(early) = current.step { early } else { history };
-        let narrower = raft.set & !current.excluded;
+        let min_position = if let SyncStep::EarlyPosition(early) = current.sync_step { early } else { history };
+        let narrower = raft.sync_set & !current.excluded_replicas;
         let mut sets = Vec::new();
-        if !raft.sync || current.step == SyncStep::Barrier || raft.set & rebooted(state) != 0 {
-            sets.push(raft.set);
-        } else if narrower != raft.set && narrower != 0 {
+        if !raft.is_synchronous || current.sync_step == SyncStep::AgentRestarted || raft.sync_set & rebooted_members(state) != 0 {
+            sets.push(raft.sync_set);
+        } else if narrower != raft.sync_set && narrower != 0 {
             sets.push(narrower);
         }
         let can_join = |other: &usize| {
-            raft.set & bit(*other) == 0 && current.excluded & bit(*other) == 0 && state.is_attached(*other, member)
+            raft.sync_set & bit(*other) == 0 && current.excluded_replicas & bit(*other) == 0 && state.is_attached(*other, member)
         };
-        let wider = self.others(member).filter(can_join).map(|other| raft.set | bit(other));
-        if raft.sync && current.step == SyncStep::Idle {
+        let wider = self.other_members(member).filter(can_join).map(|other| raft.sync_set | bit(other));
+        if raft.is_synchronous && current.sync_step == SyncStep::Idle {
             sets.extend(wider);
         }
         for set in sets {
             let mut next = *state;
-            let change = self.change(state, member, epoch, true, set, Some(min_position), false);
-            if next.members[member].step != SyncStep::Barrier {
-                next.members[member].step = SyncStep::Idle;
+            let change = self.sync_proposal(state, member, epoch, true, set, Some(min_position), false);
+            if next.members[member].sync_step != SyncStep::AgentRestarted {
+                next.members[member].sync_step = SyncStep::Idle;
             }
             if propose(&mut next, change) {
                 steps.push(Step {
@@ -203,76 +211,76 @@ impl DataModel {
         }
     }
 
-    /// A restarted agent of a writable server first commits a proposal of its own, and leaves the sync rule unchanged.
-    fn pass_barrier(&self, state: &Data, member: usize, epoch: u8, steps: &mut Steps) {
+    /// Proposes `Degraded` again, because a restarted agent must commit its own proposal before it changes the sync rule.
+    fn repropose_degraded(&self, state: &DataState, member: usize, epoch: u8, steps: &mut Steps) {
         let current = &state.members[member];
-        if state.raft.sync || !matches!(current.step, SyncStep::Barrier | SyncStep::Idle) {
+        if state.raft.is_synchronous || !matches!(current.sync_step, SyncStep::AgentRestarted | SyncStep::Idle) {
             return;
         }
-        let unreleased = current.server == (Server::Writable { epoch, waits: true });
-        if current.step == SyncStep::Idle && !unreleased {
+        let unreleased = current.server == (Server::Writable { epoch, commits_wait: true });
+        if current.sync_step == SyncStep::Idle && !unreleased {
             return;
         }
-        let release = current.step == SyncStep::Idle;
+        let release = current.sync_step == SyncStep::Idle;
         let mut next = *state;
-        if propose(&mut next, self.change(state, member, epoch, false, state.raft.set, None, release)) {
+        if propose(&mut next, self.sync_proposal(state, member, epoch, false, state.raft.sync_set, None, release)) {
             steps.push(Step { label: Label::new("{m} commits Degraded again, as its own", member, 0), fault: false, next });
         }
     }
 
-    /// A primary's initial data and all its writes are on disk before any client or replica sees them.
+    /// Marks all writes as on disk, as a primary's data are before any client or replica sees them.
     fn flush(&self, member: &mut Member) {
         if self.bounds.memory {
-            member.synced = member.history;
+            member.flushed_writes = member.history;
         }
     }
 
-    fn others(&self, member: usize) -> impl Iterator<Item = usize> + use<> {
-        (0..self.bounds.databases()).filter(move |other| *other != member)
+    fn other_members(&self, member: usize) -> impl Iterator<Item = usize> + use<> {
+        (0..self.bounds.database_count()).filter(move |other| *other != member)
     }
 
     #[allow(clippy::too_many_arguments)]
-    fn change(
+    fn sync_proposal(
         &self,
-        state: &Data,
+        state: &DataState,
         member: usize,
         epoch: u8,
         sync: bool,
-        set: Set,
+        set: MemberSet,
         min_position: Option<u8>,
         release: bool,
     ) -> SetSync {
         let min_position = min_position.filter(|_| self.safeguards.has(Safeguard::MinPositionAtSetSync));
-        let covers = if min_position.is_some() { rebooted(state) } else { 0 };
+        let covers = if min_position.is_some() { rebooted_members(state) } else { 0 };
         SetSync {
             proposer: member as u8,
             epoch,
-            version: state.raft.version,
-            set,
-            sync,
+            sync_version: state.raft.sync_version,
+            sync_set: set,
+            is_synchronous: sync,
             min_position,
-            covers,
-            release,
+            covered_members: covers,
+            releases_commits: release,
             awaited: true,
         }
     }
 }
 
 /// The members that have reported losing unsynced writes in a reboot.
-fn rebooted(state: &Data) -> Set {
+fn rebooted_members(state: &DataState) -> MemberSet {
     let members = (0..MEMBERS_MAX).filter(|member| state.members[*member].lost_writes);
     members.fold(0, |set, member| set | bit(member))
 }
 
 /// Whether `member` knows that it is not in the newest sync set, and does not acknowledge.
-fn has_left_set(state: &Data, member: usize) -> bool {
+fn has_left_sync_set(state: &DataState, member: usize) -> bool {
     let member = &state.members[member];
     let can_ack = matches!(member.server, Server::Following { acknowledges: true, .. });
-    member.view.version >= state.raft.version && !member.view.in_set && !can_ack
+    member.sync_view.version >= state.raft.sync_version && !member.sync_view.in_set && !can_ack
 }
 
 /// Sends a proposal. Returns `false` if it is already in flight, or too many others are.
-fn propose(state: &mut Data, change: SetSync) -> bool {
+fn propose(state: &mut DataState, change: SetSync) -> bool {
     if state.proposals.contains(&Some(change)) {
         return false;
     }

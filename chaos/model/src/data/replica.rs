@@ -1,17 +1,17 @@
 //! Actions that need no order from the coordinator: replication, rewind, reclone, crash and start.
 
-use super::state::{Data, Record, Server, SyncStep, SyncView, bit, common_prefix, is_prefix};
+use super::state::{DataState, DurableRecord, Server, SyncStep, SyncView, bit, common_prefix, is_prefix};
 use super::{DataModel, Steps, orders};
 use crate::explore::{Label, Step};
 use crate::safeguard::Safeguard;
 
 impl DataModel {
-    pub(super) fn replica_steps(&self, state: &Data, member: usize, steps: &mut Steps) {
+    pub(super) fn replica_steps(&self, state: &DataState, member: usize, steps: &mut Steps) {
         self.receive(state, member, steps);
         self.learn_sync_set(state, member, steps);
         self.rewind(state, member, steps);
         self.reclone(state, member, steps);
-        self.start(state, member, steps);
+        self.start_server(state, member, steps);
         self.crash_server(state, member, steps);
         self.crash_agent(state, member, steps);
         self.lose_power(state, member, steps);
@@ -19,7 +19,7 @@ impl DataModel {
     }
 
     /// The replica durably receives the next write from its upstream.
-    fn receive(&self, state: &Data, member: usize, steps: &mut Steps) {
+    fn receive(&self, state: &DataState, member: usize, steps: &mut Steps) {
         let current = &state.members[member];
         let Server::Following { primary, .. } = current.server else { return };
         let missing = state.members[usize::from(primary)].history & !current.history;
@@ -33,20 +33,20 @@ impl DataModel {
     }
 
     /// The replica learns the newest sync set of the epoch that it follows, and configures its receiver to match.
-    fn learn_sync_set(&self, state: &Data, member: usize, steps: &mut Steps) {
+    fn learn_sync_set(&self, state: &DataState, member: usize, steps: &mut Steps) {
         let (current, raft) = (&state.members[member], &state.raft);
         let Server::Following { primary, .. } = current.server else { return };
-        if current.record.newest != raft.epoch {
+        if current.record.newest_epoch != raft.epoch {
             return;
         }
         let mut next = *state;
-        let in_set = raft.set & bit(member) != 0;
-        next.members[member].view = SyncView { version: raft.version, in_set };
+        let in_set = raft.sync_set & bit(member) != 0;
+        next.members[member].sync_view = SyncView { version: raft.sync_version, in_set };
         let acknowledges = in_set || !self.safeguards.has(Safeguard::OnlyTheSetAcknowledges);
         next.members[member].server = Server::Following { primary, acknowledges };
         if next != *state {
             steps.push(Step {
-                label: Label::new("{m} sees the sync set of version {n}", member, raft.version),
+                label: Label::new("{m} sees the sync set of version {n}", member, raft.sync_version),
                 fault: false,
                 next,
             });
@@ -54,7 +54,7 @@ impl DataModel {
     }
 
     /// Discards the writes that the newest primary lacks. They were never acknowledged to a client.
-    fn rewind(&self, state: &Data, member: usize, steps: &mut Steps) {
+    fn rewind(&self, state: &DataState, member: usize, steps: &mut Steps) {
         let current = &state.members[member];
         let Some(primary) = serving_primary(state, member) else { return };
         let upstream = state.members[primary].history;
@@ -63,15 +63,16 @@ impl DataModel {
         }
         let mut next = *state;
         next.members[member].history = common_prefix(current.history, upstream);
-        next.members[member].synced &= next.members[member].history;
+        next.members[member].flushed_writes &= next.members[member].history;
         steps.push(Step { label: Label::new("{m} is rewound to what {o} has", member, primary as u8), fault: false, next });
     }
 
-    /// A reclone first discards all data, so it is forbidden while the member is frozen or may be in the sync set.
-    fn reclone(&self, state: &Data, member: usize, steps: &mut Steps) {
+    /// A reclone first discards all data, so it is forbidden while the member is frozen (has reported its position for a
+    /// failover) or may be in the sync set.
+    fn reclone(&self, state: &DataState, member: usize, steps: &mut Steps) {
         let current = &state.members[member];
-        let may_discard = !current.view.in_set || !self.safeguards.has(Safeguard::SetMemberKeepsData);
-        let is_frozen = current.record.frozen > 0;
+        let may_discard = !current.sync_view.in_set || !self.safeguards.has(Safeguard::SetMemberKeepsData);
+        let is_frozen = current.record.frozen_epoch > 0;
         let as_frozen = is_frozen && !self.safeguards.has(Safeguard::FrozenKeepsData);
         let as_replica = serving_primary(state, member).is_some() && !is_frozen && may_discard;
         if state.crashes >= self.bounds.crashes
@@ -83,12 +84,12 @@ impl DataModel {
         }
         let mut next = *state;
         next.crashes += 1;
-        (next.members[member].history, next.members[member].synced) = (0, 0);
+        (next.members[member].history, next.members[member].flushed_writes) = (0, 0);
         steps.push(Step { label: Label::new("{m} discards its data for a copy", member, 0), fault: true, next });
     }
 
     /// Every server starts read-only and detached from replication.
-    fn start(&self, state: &Data, member: usize, steps: &mut Steps) {
+    fn start_server(&self, state: &DataState, member: usize, steps: &mut Steps) {
         let current = &state.members[member];
         if current.server != Server::Down {
             return;
@@ -100,8 +101,8 @@ impl DataModel {
         steps.push(Step { label: Label::new("the server of {m} starts", member, 0), fault: false, next });
     }
 
-    /// Received writes survive the crash. A lease holder vacates its epoch.
-    fn crash_server(&self, state: &Data, member: usize, steps: &mut Steps) {
+    /// Received writes survive the crash. A primary never writes in its epoch again.
+    fn crash_server(&self, state: &DataState, member: usize, steps: &mut Steps) {
         if state.crashes >= self.bounds.crashes || state.members[member].server == Server::Down {
             return;
         }
@@ -116,12 +117,12 @@ impl DataModel {
     }
 
     /// Any suffix of the unsynced writes is lost. The agent knows that writes may be missing.
-    fn lose_power(&self, state: &Data, member: usize, steps: &mut Steps) {
+    fn lose_power(&self, state: &DataState, member: usize, steps: &mut Steps) {
         let current = &state.members[member];
-        if !self.bounds.memory || state.crashes >= self.bounds.crashes || current.synced == current.history {
+        if !self.bounds.memory || state.crashes >= self.bounds.crashes || current.flushed_writes == current.history {
             return;
         }
-        let kept = (0..8).map(|writes| current.history & ((1_u8 << writes) - 1) | current.synced);
+        let kept = (0..8).map(|writes| current.history & ((1_u8 << writes) - 1) | current.flushed_writes);
         let mut kept: Vec<u8> = kept.filter(|kept| *kept != current.history && is_prefix(*kept, current.history)).collect();
         kept.dedup();
         for kept in kept {
@@ -131,15 +132,15 @@ impl DataModel {
             orders::fence(updated);
             (updated.history, updated.lost_writes) = (kept, true);
             for change in next.proposals.iter_mut().flatten() {
-                change.covers &= !bit(member);
+                change.covered_members &= !bit(member);
             }
-            next.raft.covered &= !bit(member);
+            next.raft.covered_members &= !bit(member);
             steps.push(Step { label: Label::new("the machine of {m} loses its memory", member, 0), fault: true, next });
         }
     }
 
     /// The agent restarts from its durable record. The server keeps running unchanged.
-    fn crash_agent(&self, state: &Data, member: usize, steps: &mut Steps) {
+    fn crash_agent(&self, state: &DataState, member: usize, steps: &mut Steps) {
         if state.crashes >= self.bounds.crashes {
             return;
         }
@@ -147,21 +148,21 @@ impl DataModel {
         next.crashes += 1;
         let updated = &mut next.members[member];
         if matches!(updated.server, Server::Writable { .. }) {
-            updated.step = SyncStep::Barrier;
+            updated.sync_step = SyncStep::AgentRestarted;
             for change in next.proposals.iter_mut().flatten().filter(|change| usize::from(change.proposer) == member) {
                 change.awaited = false;
             }
         }
         if !self.safeguards.has(Safeguard::FreezeIsDurable) {
-            updated.record = Record { ballot: 0, frozen: 0, ..updated.record };
+            updated.record = DurableRecord { ballot: 0, frozen_epoch: 0, ..updated.record };
         }
         if !self.safeguards.has(Safeguard::NewestEpochIsDurable) {
-            updated.record.newest = 0;
+            updated.record.newest_epoch = 0;
         }
         if !self.safeguards.has(Safeguard::ViewNeverGoesBack) {
-            updated.view = SyncView::default();
+            updated.sync_view = SyncView::default();
         }
-        let unchanged = Data { crashes: state.crashes, ..next } == *state;
+        let unchanged = DataState { crashes: state.crashes, ..next } == *state;
         if !unchanged {
             steps.push(Step { label: Label::new("the agent of {m} crashes and starts anew", member, 0), fault: true, next });
         }
@@ -169,16 +170,15 @@ impl DataModel {
 }
 
 /// The upstream of `member`, if it is writable in the newest epoch that `member` knows.
-fn serving_primary(state: &Data, member: usize) -> Option<usize> {
+fn serving_primary(state: &DataState, member: usize) -> Option<usize> {
     let current = &state.members[member];
     let Server::Following { primary, .. } = current.server else { return None };
-    let is_serving =
-        matches!(state.members[usize::from(primary)].server, Server::Writable { epoch, .. } if epoch == current.record.newest);
+    let is_serving = matches!(state.members[usize::from(primary)].server, Server::Writable { epoch, .. } if epoch == current.record.newest_epoch);
     is_serving.then_some(usize::from(primary))
 }
 
 /// The lease expires without renewal, and the supervisor kills the server.
-fn lose_lease(state: &Data, member: usize, steps: &mut Steps) {
+fn lose_lease(state: &DataState, member: usize, steps: &mut Steps) {
     let Some(epoch) = state.members[member].server.lease_epoch() else { return };
     if state.coordinator.in_failover || state.raft.epoch > epoch {
         let mut next = *state;

@@ -8,24 +8,24 @@ pub(super) const BALLOTS_MAX: usize = 8;
 pub(super) const NO_MEMBER: u8 = u8::MAX;
 
 /// A bit mask of members.
-pub(super) type Set = u8;
+pub(super) type MemberSet = u8;
 /// The writes that a server has: one bit for each, in the order in which they were executed.
 pub(super) type History = u8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Data {
+pub struct DataState {
     pub raft: RaftState,
-    /// The coordinator of the newest term.
+    /// The failover coordinator, which is the newest Raft leader.
     pub coordinator: Coordinator,
     pub members: [Member; MEMBERS_MAX],
-    /// All orders ever sent, indexed by ballot.
+    /// All orders that coordinators have sent to members, indexed by ballot.
     pub orders: [Orders; BALLOTS_MAX],
-    /// Proposals in flight, from the primary's agent and from its previous process.
+    /// Sync set proposals in flight. There are two slots, because a proposal can outlive a crash of the primary's agent.
     pub proposals: [Option<SetSync>; 2],
     /// The number of client writes so far.
-    pub written: u8,
+    pub write_count: u8,
     /// For each write, the epoch in which it was acknowledged to the client, or 0.
-    pub acked_in: [u8; WRITES_MAX],
+    pub ack_epochs: [u8; WRITES_MAX],
     pub crashes: u8,
     /// Changes of coordinator so far.
     pub elections: u8,
@@ -38,17 +38,17 @@ pub struct RaftState {
     /// The primary of `epoch`.
     pub primary: u8,
     /// All members that were ever selected as primary.
-    pub ever_primary: Set,
-    /// The sync version. Each promotion and each `SetSync` increments it.
-    pub version: u8,
-    /// The sync set.
-    pub set: Set,
+    pub ever_primary: MemberSet,
+    /// Incremented by each promotion and each `SetSync`.
+    pub sync_version: u8,
+    /// The replicas that may acknowledge commits.
+    pub sync_set: MemberSet,
     /// Whether commits wait for replicas. `false` means `Degraded`.
-    pub sync: bool,
+    pub is_synchronous: bool,
     /// The writes that every candidate for promotion must have.
     pub min_position: History,
     /// The rebooted members whose lost writes `min_position` covers.
-    pub covered: Set,
+    pub covered_members: MemberSet,
 }
 
 /// The coordinator's volatile state.
@@ -56,12 +56,11 @@ pub struct RaftState {
 pub struct Coordinator {
     /// The number of the newest failover attempt or election.
     pub ballot: u8,
-    /// Whether a failover is in progress.
     pub in_failover: bool,
-    /// The history that each frozen member has reported.
+    /// The history that each member reported when it froze (stopped receiving for the failover).
     pub replies: [Option<History>; MEMBERS_MAX],
     /// A proposed promotion that is neither committed nor rejected.
-    pub pending: Option<Promotion>,
+    pub pending_promotion: Option<Promotion>,
 }
 
 /// A proposal that selects the primary of the next epoch.
@@ -71,11 +70,11 @@ pub struct Promotion {
     /// The epoch that the compare-and-swap expects.
     pub epoch: u8,
     /// The sync version that the compare-and-swap expects.
-    pub version: u8,
+    pub sync_version: u8,
     /// The candidate's history.
     pub min_position: History,
-    /// The members whose replies were counted.
-    pub counted: Set,
+    /// The sync set members whose reported histories were used to select the candidate.
+    pub counted_members: MemberSet,
 }
 
 /// The primary's proposal to change the sync set or mode.
@@ -84,34 +83,34 @@ pub struct SetSync {
     pub proposer: u8,
     pub epoch: u8,
     /// The sync version that the compare-and-swap expects.
-    pub version: u8,
-    pub set: Set,
-    /// `false`: `Degraded`.
-    pub sync: bool,
+    pub sync_version: u8,
+    pub sync_set: MemberSet,
+    /// Whether commits are to wait for replicas. `false` proposes `Degraded` mode.
+    pub is_synchronous: bool,
     /// The new minimum promotion position, if any.
     pub min_position: Option<History>,
     /// The members that were known to have lost writes when `min_position` was read.
-    pub covers: Set,
-    /// Whether the proposer releases its commits once this is committed.
-    pub release: bool,
-    /// `false` once the proposing agent has crashed.
+    pub covered_members: MemberSet,
+    /// Whether the primary releases its waiting client commits once Raft commits this proposal.
+    pub releases_commits: bool,
+    /// Whether the proposing agent still waits for the outcome. `false` once it has crashed.
     pub awaited: bool,
 }
 
 /// The orders sent under one ballot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Orders {
-    /// Freeze for this epoch; 0: no such order.
-    pub freeze: u8,
-    /// Follow this epoch's primary, which is to be promoted; 0: no such order.
+    /// Members must stop receiving from this epoch's primary and report their history. 0 if not ordered.
+    pub freeze_epoch: u8,
+    /// The epoch in which `primary` must be promoted and the other members must follow it. 0 if not ordered.
     pub epoch: u8,
     pub primary: u8,
     /// The sync version when the order was sent.
-    pub version: u8,
+    pub sync_version: u8,
     /// The sync set when the order was sent.
-    pub set: Set,
+    pub sync_set: MemberSet,
     /// Whether the primary's commits must wait for replicas.
-    pub sync: bool,
+    pub is_synchronous: bool,
 }
 
 /// One member: agent and server.
@@ -120,17 +119,17 @@ pub struct Member {
     /// The server's writes. All are durable unless [`Bounds::memory`] is set.
     pub history: History,
     /// With [`Bounds::memory`], the writes that are certainly on disk.
-    pub synced: History,
-    /// A reboot may have lost writes that it acknowledged.
+    pub flushed_writes: History,
+    /// A reboot may have lost writes that this member acknowledged.
     pub lost_writes: bool,
     pub server: Server,
-    pub record: Record,
-    pub view: SyncView,
+    pub record: DurableRecord,
+    pub sync_view: SyncView,
     /// Only used on a primary.
-    pub step: SyncStep,
+    pub sync_step: SyncStep,
     /// On a primary, the replicas that are locked out of its server.
-    pub excluded: Set,
-    /// The upstream that the server reconnects to at startup. Only set when a safeguard is disabled.
+    pub excluded_replicas: MemberSet,
+    /// The upstream that the server reconnects to at startup. Only set when `ServersStartDetached` is disabled.
     pub last_upstream: Option<u8>,
 }
 
@@ -144,29 +143,29 @@ pub enum Server {
     /// Replicates from the server of `primary`, whatever that server's epoch is.
     Following { primary: u8, acknowledges: bool },
     /// Has the lease, and is about to become writable.
-    Granted {
+    LeaseGranted {
         epoch: u8,
         /// Whether commits will wait for replicas.
-        waits: bool,
+        commits_wait: bool,
     },
     Writable {
         epoch: u8,
         /// Whether commits wait for replicas.
-        waits: bool,
+        commits_wait: bool,
     },
 }
 
 /// The member's durable record, which survives an agent crash.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Record {
+pub struct DurableRecord {
     /// The newest ballot of an accepted order.
     pub ballot: u8,
-    /// The epoch up to which a freeze was promised; 0: none.
-    pub frozen: u8,
-    /// The newest epoch that was followed or served.
-    pub newest: u8,
-    /// Its server never writes again in this epoch or an older one.
-    pub vacated: u8,
+    /// The member has promised not to receive or write in this epoch or an older one. 0 if it is not frozen.
+    pub frozen_epoch: u8,
+    /// The newest epoch in which the member was a replica or the primary.
+    pub newest_epoch: u8,
+    /// The newest epoch that the member gave up as primary. Its server never writes again in it or an older one.
+    pub vacated_epoch: u8,
 }
 
 /// What a member knows of the sync set.
@@ -182,47 +181,47 @@ pub struct SyncView {
 pub enum SyncStep {
     #[default]
     Idle,
-    /// The agent's own `Degraded` is committed, so it may release the waiting commits.
-    Release,
+    /// Raft has committed this agent's `Degraded` proposal, so the agent may release the waiting client commits.
+    ReleaseCommits,
     /// The agent has restarted, and must commit a proposal of its own before anything else.
-    Barrier,
-    /// The minimum promotion position was read too early (a safeguard is disabled).
+    AgentRestarted,
+    /// The minimum promotion position was read before commits waited for replicas (`MinPositionAfterRule` is disabled).
     EarlyPosition(History),
 }
 
-impl Data {
+impl DataState {
     /// Member A is the primary of epoch 1. All others follow it and acknowledge.
     #[must_use]
     pub fn initial(bounds: &Bounds) -> Self {
-        let databases = bounds.databases();
-        let others: Set = (1..databases).fold(0, |set, member| set | bit(member));
-        let record = Record { ballot: 1, newest: 1, ..Record::default() };
+        let databases = bounds.database_count();
+        let others: MemberSet = (1..databases).fold(0, |set, member| set | bit(member));
+        let record = DurableRecord { ballot: 1, newest_epoch: 1, ..DurableRecord::default() };
         let mut members = [Member::default(); MEMBERS_MAX];
         for member in &mut members[..databases] {
             let server = Server::Following { primary: 0, acknowledges: true };
-            *member = Member { server, record, view: SyncView { version: 1, in_set: true }, ..Member::default() };
+            *member = Member { server, record, sync_view: SyncView { version: 1, in_set: true }, ..Member::default() };
         }
-        members[0].server = Server::Writable { epoch: 1, waits: true };
-        members[0].view = SyncView { version: 1, in_set: false };
+        members[0].server = Server::Writable { epoch: 1, commits_wait: true };
+        members[0].sync_view = SyncView { version: 1, in_set: false };
         let mut orders = [Orders::default(); BALLOTS_MAX];
-        orders[1] = Orders { freeze: 0, epoch: 1, primary: 0, version: 1, set: others, sync: true };
+        orders[1] = Orders { freeze_epoch: 0, epoch: 1, primary: 0, sync_version: 1, sync_set: others, is_synchronous: true };
         Self {
             raft: RaftState {
                 epoch: 1,
                 primary: 0,
                 ever_primary: 1,
-                version: 1,
-                set: others,
-                sync: true,
+                sync_version: 1,
+                sync_set: others,
+                is_synchronous: true,
                 min_position: 0,
-                covered: 0,
+                covered_members: 0,
             },
-            coordinator: Coordinator { ballot: 1, in_failover: false, replies: [None; MEMBERS_MAX], pending: None },
+            coordinator: Coordinator { ballot: 1, in_failover: false, replies: [None; MEMBERS_MAX], pending_promotion: None },
             members,
             orders,
             proposals: [None; 2],
-            written: 0,
-            acked_in: [0; WRITES_MAX],
+            write_count: 0,
+            ack_epochs: [0; WRITES_MAX],
             crashes: 0,
             elections: 0,
         }
@@ -231,7 +230,7 @@ impl Data {
     /// The writes that were acknowledged to clients in `epoch` or an older one.
     #[must_use]
     pub fn acked_up_to(&self, epoch: u8) -> History {
-        let acked = (0..WRITES_MAX).filter(|write| (1..=epoch).contains(&self.acked_in[*write]));
+        let acked = (0..WRITES_MAX).filter(|write| (1..=epoch).contains(&self.ack_epochs[*write]));
         acked.fold(0, |all, write| all | 1 << write)
     }
 
@@ -240,7 +239,7 @@ impl Data {
     pub fn is_attached(&self, replica: usize, primary: usize) -> bool {
         let writable = matches!(self.members[primary].server, Server::Writable { .. });
         let follows = matches!(self.members[replica].server, Server::Following { primary: id, .. } if usize::from(id) == primary);
-        let locked_out = self.members[primary].excluded & bit(replica) != 0;
+        let locked_out = self.members[primary].excluded_replicas & bit(replica) != 0;
         writable && follows && !locked_out && is_prefix(self.members[replica].history, self.members[primary].history)
     }
 
@@ -254,19 +253,19 @@ impl Data {
     /// This state, followed by the equivalent state with members B and C swapped.
     pub(super) fn symmetries(&self, bounds: &Bounds) -> Vec<Self> {
         let mut states = vec![*self];
-        if bounds.databases() >= 3 && bounds.nofailover == 0 {
-            states.push(self.swapped(1, 2));
+        if bounds.database_count() >= 3 && bounds.nofailover == 0 {
+            states.push(self.with_members_swapped(1, 2));
         }
         states
     }
 
-    fn swapped(&self, one: usize, other: usize) -> Self {
+    fn with_members_swapped(&self, one: usize, other: usize) -> Self {
         let id = |id: u8| match usize::from(id) {
             id if id == one => other as u8,
             id if id == other => one as u8,
             _ => id,
         };
-        let set = |set: Set| {
+        let set = |set: MemberSet| {
             let both = set & (bit(one) | bit(other));
             let one_bit = both == bit(one) || both == bit(other);
             if one_bit { set ^ (bit(one) | bit(other)) } else { set }
@@ -275,19 +274,20 @@ impl Data {
         state.members.swap(one, other);
         state.coordinator.replies.swap(one, other);
         state.raft.primary = id(state.raft.primary);
-        (state.raft.set, state.raft.ever_primary) = (set(state.raft.set), set(state.raft.ever_primary));
-        state.raft.covered = set(state.raft.covered);
-        if let Some(promotion) = &mut state.coordinator.pending {
-            (promotion.member, promotion.counted) = (id(promotion.member), set(promotion.counted));
+        (state.raft.sync_set, state.raft.ever_primary) = (set(state.raft.sync_set), set(state.raft.ever_primary));
+        state.raft.covered_members = set(state.raft.covered_members);
+        if let Some(promotion) = &mut state.coordinator.pending_promotion {
+            (promotion.member, promotion.counted_members) = (id(promotion.member), set(promotion.counted_members));
         }
         for orders in &mut state.orders {
-            (orders.primary, orders.set) = (id(orders.primary), set(orders.set));
+            (orders.primary, orders.sync_set) = (id(orders.primary), set(orders.sync_set));
         }
         for proposal in state.proposals.iter_mut().flatten() {
-            (proposal.proposer, proposal.set, proposal.covers) = (id(proposal.proposer), set(proposal.set), set(proposal.covers));
+            (proposal.proposer, proposal.sync_set, proposal.covered_members) =
+                (id(proposal.proposer), set(proposal.sync_set), set(proposal.covered_members));
         }
         for member in &mut state.members {
-            member.excluded = set(member.excluded);
+            member.excluded_replicas = set(member.excluded_replicas);
             member.last_upstream = member.last_upstream.map(id);
             if let Server::Following { primary, .. } = &mut member.server {
                 *primary = id(*primary);
@@ -302,14 +302,14 @@ impl Server {
     #[must_use]
     pub fn lease_epoch(self) -> Option<u8> {
         match self {
-            Self::Granted { epoch, .. } | Self::Writable { epoch, .. } => Some(epoch),
+            Self::LeaseGranted { epoch, .. } | Self::Writable { epoch, .. } => Some(epoch),
             _ => None,
         }
     }
 }
 
 #[must_use]
-pub(super) fn bit(member: usize) -> Set {
+pub(super) fn bit(member: usize) -> MemberSet {
     1 << member
 }
 

@@ -1,14 +1,14 @@
-//! A cluster grows from one voter, whose server is never fenced.
+//! Adds members to a cluster with one voter. A sole voter is exempt from fencing, which must end before others vote.
 
-use super::state::Lease;
+use super::state::LeaseState;
 use super::{LeaseModel, Steps};
 use crate::explore::{Label, Step};
 use crate::safeguard::Safeguard;
 
 impl LeaseModel {
-    pub(super) fn grow(&self, state: &Lease, steps: &mut Steps) {
+    pub(super) fn grow_cluster(&self, state: &LeaseState, steps: &mut Steps) {
         let mut next = *state;
-        let must_wait = state.members[0].exempt && self.safeguards.has(Safeguard::FenceBeforeSecondVoter);
+        let must_wait = state.members[0].fencing_exempt && self.safeguards.has(Safeguard::FenceBeforeSecondVoter);
         let template = if state.raft.sole_member {
             next.raft.sole_member = false;
             "other members join as learners"

@@ -5,10 +5,10 @@ pub(super) const LONG_LEASE: u8 = 2;
 /// The length after an operator has shortened the lease.
 pub(super) const SHORT_LEASE: u8 = 1;
 /// The allowance for clock drift: the leader waits this many ticks longer than the holder writes.
-pub(super) const MARGIN: u8 = 1;
+pub(super) const DRIFT_MARGIN: u8 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Lease {
+pub struct LeaseState {
     pub raft: RaftState,
     pub leader: Leader,
     pub members: [Member; 2],
@@ -25,9 +25,9 @@ pub struct RaftState {
     /// The primary of `epoch`.
     pub primary: u8,
     /// The current lease length.
-    pub lease: u8,
+    pub lease_ticks: u8,
     /// The longest lease length that was in effect in this epoch.
-    pub max_lease: u8,
+    pub max_lease_ticks: u8,
     /// The primary is the only member.
     pub sole_member: bool,
     /// Other members vote, so the cluster can decide without the primary.
@@ -42,17 +42,17 @@ pub struct Leader {
     /// A bit mask of the agents that have been leader.
     pub ever_led: u8,
     /// For each agent, the ticks until its grants expire.
-    pub granted: [u8; 2],
+    pub grant_ticks_left: [u8; 2],
     /// Ticks until the grants of previous leaders expire.
-    pub inherited: u8,
+    pub inherited_ticks_left: u8,
     pub in_failover: bool,
-    /// The primary has reported that it vacated the epoch.
-    pub vacated: bool,
+    /// The primary has reported that it permanently stopped writing in this epoch.
+    pub primary_vacated: bool,
     /// The member whose promotion is proposed but not yet committed.
-    pub pending: Option<u8>,
-    /// A quorum round finished before any request arrived (a safeguard is disabled).
+    pub pending_promotion: Option<u8>,
+    /// For each agent, whether a majority confirmed it before any lease request (`RoundAfterRequest` is disabled).
     pub early_round: [bool; 2],
-    /// Ticks left of a wait that began before the votes were counted (a safeguard is disabled).
+    /// Ticks left of a new leader's lease wait that began before the votes were counted (`WaitFromVotes` is disabled).
     pub early_wait: Option<u8>,
 }
 
@@ -62,13 +62,14 @@ pub struct Member {
     pub lease_epoch: u8,
     /// Ticks until the agent's lease expires.
     pub lease_left: u8,
-    /// Ticks until the supervisor fences; 0: not armed.
-    pub armed: u8,
+    /// Ticks until the supervisor fences the server. 0 if it has no deadline.
+    pub ticks_until_fence: u8,
+    /// The epoch to which the supervisor's deadline applies.
     pub armed_epoch: u8,
     /// The supervisor ignores the deadline, because the member was the sole voter.
-    pub exempt: bool,
+    pub fencing_exempt: bool,
     /// The server never becomes writable again in this epoch or an older one.
-    pub vacated: u8,
+    pub vacated_epoch: u8,
     /// Lease requests in flight, newest last.
     pub requests: [Option<Request>; 2],
 }
@@ -105,22 +106,22 @@ pub enum Server {
     Suspended(u8),
 }
 
-impl Lease {
+impl LeaseState {
     /// Like [`Self::initial`], before any other member has joined.
     pub(super) fn sole_voter() -> Self {
         let mut state = Self::initial();
-        (state.raft.sole_member, state.raft.others_vote, state.members[0].exempt) = (true, false, true);
+        (state.raft.sole_member, state.raft.others_vote, state.members[0].fencing_exempt) = (true, false, true);
         state
     }
 
-    /// Member A is writable in epoch 1 under a fresh lease. The leader has already waited out its predecessors.
+    /// Member A is writable in epoch 1 under a fresh lease. All leases granted by earlier leaders have expired.
     #[must_use]
     pub fn initial() -> Self {
         let primary = Member {
             server: Server::Writable(1),
             lease_epoch: 1,
             lease_left: LONG_LEASE,
-            armed: LONG_LEASE,
+            ticks_until_fence: LONG_LEASE,
             armed_epoch: 1,
             ..Member::default()
         };
@@ -128,19 +129,19 @@ impl Lease {
             raft: RaftState {
                 epoch: 1,
                 primary: 0,
-                lease: LONG_LEASE,
-                max_lease: LONG_LEASE,
+                lease_ticks: LONG_LEASE,
+                max_lease_ticks: LONG_LEASE,
                 sole_member: false,
                 others_vote: true,
             },
             leader: Leader {
                 current: 0,
                 ever_led: 1,
-                granted: [LONG_LEASE + MARGIN, 0],
-                inherited: 0,
+                grant_ticks_left: [LONG_LEASE + DRIFT_MARGIN, 0],
+                inherited_ticks_left: 0,
                 in_failover: false,
-                vacated: false,
-                pending: None,
+                primary_vacated: false,
+                pending_promotion: None,
                 early_round: [false; 2],
                 early_wait: None,
             },

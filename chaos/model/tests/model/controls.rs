@@ -13,7 +13,7 @@ const STUCK: &str = "can_become_well_again";
 const ACK_OUTSIDE_SET: &str = "only_the_set_can_acknowledge";
 
 fn assert_violates(safeguard: Safeguard, predicate: &str) {
-    let limits = Limits { max_states: MAX_STATES, liveness: predicate == STUCK, log_every: None };
+    let limits = Limits { max_states: MAX_STATES, check_liveness: predicate == STUCK, log_every: None };
     let outcome = check(safeguard.part(), safeguard.bounds(), Safeguards::ALL.without(safeguard), limits);
     let violation = outcome.violation.unwrap_or_else(|| panic!("{safeguard:?}: nothing found in {} states", outcome.states));
     let trace: Vec<String> = violation.trace.iter().map(|(action, state)| format!("{action}\n    {state}")).collect();
@@ -35,7 +35,7 @@ macro_rules! controls {
 }
 
 controls! {
-    // 1: a freeze is not binding.
+    // 1: a member breaks its freeze, the promise to stop receiving during a failover.
     freeze_lost_in_agent_restart_loses_a_write: FreezeIsDurable => LOST_WRITE;
     automatic_reconnect_while_frozen_loses_a_write: ServersStartDetached => LOST_WRITE;
     a_late_order_of_an_older_ballot_loses_a_write: OrdersCarryBallots => LOST_WRITE;
@@ -58,19 +58,19 @@ controls! {
     sync_set_change_without_min_position_loses_a_write: MinPositionAtSetSync => LOST_WRITE;
     min_position_read_before_sync_wait_loses_a_write: MinPositionAfterRule => LOST_WRITE;
     unverified_sync_wait_loses_a_write: SyncRuleVerified => LOST_WRITE;
-    // 4: compare-and-swap on the epoch only.
+    // 4: sync set changes race with promotions or with the server's wait for replicas.
     promotion_that_ignores_sync_version_allows_two_writers: PromotionChecksVersion => TWO_WRITERS;
     releasing_commits_on_inherited_degraded_state_loses_a_write: OwnDegradedCommit => LOST_WRITE;
     releasing_commits_before_degraded_is_committed_loses_a_write: CommitThenRelease => LOST_WRITE;
     changing_sync_wait_with_pending_proposal_loses_a_write: OneChangeAtATime => LOST_WRITE;
     a_failover_while_degraded_makes_two_writers: DegradedRefusesFailover => TWO_WRITERS;
     accepting_writes_before_sync_wait_allows_two_writers: RuleBeforeWrites => TWO_WRITERS;
-    // 5: a primary resumes a vacated epoch.
+    // 5: a primary resumes an epoch that it has vacated (given up).
     resuming_vacated_epoch_breaks_fencing: VacatedIsFinal => UNFENCED;
     vacated_epoch_lost_in_restart_breaks_fencing: VacatedIsDurable => UNFENCED;
     // 6: replies of members that must not be promoted.
     ignoring_nofailover_replies_loses_a_write: UnionOfAllAnswers => LOST_WRITE;
-    // 7: members of the set that lose data.
+    // 7: members of the sync set lose data.
     a_member_of_the_set_that_discards_its_data_loses_a_write: SetMemberKeepsData => LOST_WRITE;
     a_member_that_forgets_that_it_is_in_the_set_loses_a_write: ViewNeverGoesBack => LOST_WRITE;
     a_removal_that_shrinks_the_set_loses_a_write: RemovalKeepsTheSet => LOST_WRITE;
@@ -89,13 +89,13 @@ controls! {
     quorum_round_before_request_breaks_fencing: RoundAfterRequest => UNFENCED;
     deadline_counted_from_reply_breaks_fencing: DeadlineFromSending => UNFENCED;
     late_grant_matched_to_newer_request_breaks_fencing: GrantMatchesRequest => UNFENCED;
-    // 9: check, then act.
+    // 9: the lease expires between the agent's check and the server becoming writable.
     arming_switch_after_lease_check_breaks_fencing: ArmedFirst => UNFENCED;
-    // Found by this model: the switch is armed for a long lease, the next epoch has a shortened one.
+    // Found by this model: the supervisor keeps the deadline of a long lease, but the next epoch's lease is shorter.
     reusing_deadline_of_older_epoch_breaks_fencing: ArmedForOneEpoch => UNFENCED;
     // 10: clocks.
     clocks_that_drift_beyond_the_margin_leave_an_epoch_unfenced: ClocksWithinMargin => UNFENCED;
-    // 11: fencing without a kill.
+    // 11: fencing by suspending the server, and a sole voter's exemption from fencing.
     a_server_that_resumes_without_a_lease_outlives_its_epoch: ResumeNeedsLease => UNFENCED;
     the_lease_of_a_later_epoch_must_not_resume_a_server: ResumeInSameEpoch => UNFENCED;
     a_server_that_resumes_after_a_proposed_promotion_outlives_its_epoch: NoResumeAfterProposal => UNFENCED;

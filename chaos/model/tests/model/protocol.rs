@@ -2,9 +2,9 @@
 
 use regent_model::{Bounds, Limits, Outcome, Part, Safeguard, Safeguards, check};
 
-const LIMITS: Limits = Limits { max_states: 3_000_000, liveness: true, log_every: None };
+const LIMITS: Limits = Limits { max_states: 3_000_000, check_liveness: true, log_every: None };
 
-fn verify(part: Part, bounds: Bounds) -> Outcome {
+fn assert_invariants_hold(part: Part, bounds: Bounds) -> Outcome {
     let outcome = check(part, bounds, Safeguards::ALL, LIMITS);
     let trace = outcome.violation.as_ref().map(|violation| violation.trace.clone()).unwrap_or_default();
     assert!(outcome.violation.is_none(), "{:?}:\n{trace:#?}", outcome.violation.map(|violation| violation.predicate));
@@ -15,43 +15,43 @@ fn verify(part: Part, bounds: Bounds) -> Outcome {
 #[test]
 fn data_of_three_members_survive_a_crash_and_a_failover() {
     let bounds = Bounds { versions: 2, ..Bounds::small() };
-    assert!(verify(Part::Data, bounds).states > 50_000);
+    assert!(assert_invariants_hold(Part::Data, bounds).states > 50_000);
 }
 
 #[test]
 fn data_survive_a_crash_and_two_failovers() {
     let bounds = Bounds { versions: 1, epochs: 3, ballots: 4, ..Bounds::small() };
-    assert!(verify(Part::Data, bounds).states > 50_000);
+    assert!(assert_invariants_hold(Part::Data, bounds).states > 50_000);
 }
 
 #[test]
 fn data_of_two_members_and_a_witness_survive_a_crash_and_a_failover() {
     let bounds = Bounds { members: 2, writes: 2, ..Bounds::small() };
-    assert!(verify(Part::Data, bounds).states > 10_000);
+    assert!(assert_invariants_hold(Part::Data, bounds).states > 10_000);
 }
 
 #[test]
 fn data_that_were_acknowledged_from_memory_survive_a_power_cut_and_a_failover() {
     let bounds = Bounds { versions: 2, memory: true, ..Bounds::small() };
-    assert!(verify(Part::Data, bounds).states > 50_000);
+    assert!(assert_invariants_hold(Part::Data, bounds).states > 50_000);
 }
 
 #[test]
 fn a_change_of_leader_leaves_one_writer() {
     let bounds = Bounds { crashes: 0, elections: 1, ..Bounds::small() };
-    assert!(verify(Part::Lease, bounds).states > 10_000);
+    assert!(assert_invariants_hold(Part::Lease, bounds).states > 10_000);
 }
 
 #[test]
 fn crash_with_two_lease_requests_in_flight_keeps_one_writer() {
     let bounds = Bounds { requests: 2, crashes: 1, ..Bounds::small() };
-    assert!(verify(Part::Lease, bounds).states > 10_000);
+    assert!(assert_invariants_hold(Part::Lease, bounds).states > 10_000);
 }
 
 #[test]
 fn a_cluster_that_grows_from_a_sole_voter_has_one_writer() {
     let bounds = Bounds { sole_voter: true, ..Bounds::small() };
-    assert!(verify(Part::Lease, bounds).states > 1000);
+    assert!(assert_invariants_hold(Part::Lease, bounds).states > 1000);
 }
 
 #[test]

@@ -1,24 +1,24 @@
-//! Committed epochs increase by one. No server becomes writable in an older epoch, and no two in the same one.
+//! Checks that committed epochs increase by one, and that no server becomes writable in an old or already used epoch.
 
 use regent_core::{Epoch, MemberId};
 
 /// The newest committed epoch, and the newest epoch with a writable server.
 #[derive(Debug, Default)]
 pub struct EpochsGrow {
-    committed: Epoch,
+    committed_epoch: Epoch,
     last_writer: Option<(Epoch, MemberId)>,
 }
 
 impl EpochsGrow {
     /// A recovery from quorum loss continues from `epoch`.
     pub fn reset_to(&mut self, epoch: Epoch) {
-        self.committed = epoch;
+        self.committed_epoch = epoch;
     }
 
     /// A promotion was committed. Fails unless `epoch` is the next one.
     pub fn on_commit(&mut self, epoch: Epoch) -> Result<(), String> {
-        let expected = self.committed.next();
-        self.committed = epoch;
+        let expected = self.committed_epoch.next();
+        self.committed_epoch = epoch;
         if epoch == expected { Ok(()) } else { Err(format!("{epoch} was committed, {expected} was due")) }
     }
 
@@ -30,6 +30,6 @@ impl EpochsGrow {
             return Err(format!("{member} opens in {epoch} after {by} in {newest}"));
         }
         self.last_writer = Some((epoch, member));
-        if epoch > self.committed { Err(format!("{member} opens in {epoch}, which nobody committed")) } else { Ok(()) }
+        if epoch > self.committed_epoch { Err(format!("{member} opens in {epoch}, which nobody committed")) } else { Ok(()) }
     }
 }

@@ -1,5 +1,5 @@
-//! After replying to a freeze, a member must not receive, write or discard data, even across restarts. Only an order with the
-//! same or a newer ballot lifts the freeze.
+//! Checks freezes, the orders to stop replicating for a failover. After replying to one, a member must not receive, write or
+//! discard data, even across restarts. Only an order with the same or a newer ballot (failover attempt number) lifts the freeze.
 
 use std::collections::BTreeMap;
 

@@ -10,7 +10,7 @@ use crate::world::World;
 /// Returns `None` if a primary serves, all replicas follow it and the sync set is full.
 #[must_use]
 pub fn unhealthy_reason(world: &World) -> Option<String> {
-    let state = world.raft.newest();
+    let state = world.raft.newest_state();
     let Some(primary) = &state.primary else { return Some("nobody was ever appointed".to_owned()) };
     if primary.phase != Phase::Serving {
         return Some(format!("{} is {:?}", primary.epoch, primary.phase));

@@ -13,7 +13,7 @@ pub struct NoAckedLoss {
 }
 
 impl NoAckedLoss {
-    /// The operator has chosen which writes count from now on. Returns those that counted before.
+    /// Replaces the writes that must survive, as after a restore or an accepted data loss. Returns the previous set.
     pub fn replace(&mut self, writes: BTreeSet<WriteId>) -> BTreeSet<WriteId> {
         std::mem::replace(&mut self.acked, writes)
     }

@@ -19,7 +19,8 @@ pub fn check(writers: &[Writer]) -> Result<(), String> {
     }
 }
 
-/// A server may become writable or acknowledge only while its supervisor has a deadline for that epoch, unexpired on both clocks.
+/// A server may become writable or acknowledge only while its supervisor holds a lease deadline for that epoch, unexpired on both
+/// `CLOCK_BOOTTIME` and `CLOCK_MONOTONIC_RAW`.
 pub fn check_lease(member: MemberId, epoch: Epoch, armed: Option<(Epoch, Deadline)>, now: Clocks) -> Result<(), String> {
     match armed {
         Some((armed_for, deadline)) if armed_for == epoch && !deadline.over_for_holder(now) => Ok(()),

@@ -1,11 +1,12 @@
-//! A connected replica has exactly its primary's writes, apart from lag. Nothing else would detect wrong rows at a right position.
+//! Checks that a connected replica has exactly its primary's writes, apart from lag. No other check detects a replica whose GTID
+//! position is right but whose rows are wrong.
 
 use crate::world::World;
 
 /// Describes the first replica whose contents differ from the primary's.
 #[must_use]
 pub fn difference(world: &World) -> Option<String> {
-    let state = world.raft.newest();
+    let state = world.raft.newest_state();
     let primary = usize::try_from(state.primary.as_ref()?.member.0).ok()? - 1;
     let source = &world.nodes[primary].server.data;
     world.nodes.iter().enumerate().find_map(|(index, node)| {

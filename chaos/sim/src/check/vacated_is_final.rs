@@ -1,4 +1,4 @@
-//! Once a member has reported that it vacated an epoch, its server is never writable in that epoch again.
+//! Checks that a server is never writable again in an epoch that its member has reported as vacated (given up).
 
 use std::collections::BTreeMap;
 

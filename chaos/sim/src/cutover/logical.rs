@@ -7,37 +7,38 @@ use super::site::{MEMBER, Site};
 use crate::random::Random;
 
 const STEPS: u32 = 300;
-const CUTOVER: &[Statement] =
-    &[Statement::Swap(Stage::Closing), Statement::Fence, Statement::Drain, Statement::Swap(Stage::Taken)];
-const ROLLBACK: &[Statement] = &[Statement::Swap(Stage::Opening), Statement::Reopen, Statement::Swap(Stage::Following)];
+const CUTOVER_STATEMENTS: &[Statement] =
+    &[Statement::SetStage(Stage::Closing), Statement::FenceSource, Statement::AwaitCatchUp, Statement::SetStage(Stage::Taken)];
+const ROLLBACK_STATEMENTS: &[Statement] =
+    &[Statement::SetStage(Stage::Opening), Statement::UnfenceSource, Statement::SetStage(Stage::Following)];
 
-/// A safeguard that is off.
+/// A negative control: a disabled safeguard that must cause a violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Control {
-    /// The stage is overwritten without a comparison.
+    /// The migration stage is overwritten unconditionally instead of by compare-and-swap.
     SwapDoesNotCompare,
     /// Fencing the source leaves the sessions of earlier attempts open.
     SessionsNotEnded,
-    /// The cluster does not wait for the last rows.
+    /// The cluster does not wait until it has replicated the source's last rows.
     DrainSkipped,
 }
 
 #[derive(Clone, Copy)]
 enum Statement {
     /// Compare-and-swap of the stage in the migration record.
-    Swap(Stage),
-    Fence,
-    Drain,
-    Reopen,
+    SetStage(Stage),
+    FenceSource,
+    AwaitCatchUp,
+    UnfenceSource,
 }
 
 struct Migration {
     cluster: Site,
     record: MigrationRecord,
-    /// A commit of the record that timed out. It holds the lock that every other swap waits for.
+    /// An update of `record` that timed out but may still commit. Later updates wait for its lock.
     late_commit: Option<MigrationRecord>,
-    /// A statement on the source that timed out, and will make it writable again.
-    late_reopen: bool,
+    /// A statement that timed out is still pending, and will make the source writable again.
+    late_unfence: bool,
     source_writable: bool,
     source_rows: u64,
     /// The record as the running attempt knows it, and the attempt's remaining statements.
@@ -48,14 +49,14 @@ struct Migration {
 
 /// Runs one seed. Returns whether the cutover completed, or the violated invariant.
 pub fn run(seed: u64, control: Option<Control>) -> Result<bool, &'static str> {
-    let [cluster, _] = Site::pair([0, 0]);
+    let [cluster, _] = Site::active_and_standby([0, 0]);
     let record = MigrationRecord { voucher: PrimaryStamp::of(&cluster.state), ..MigrationRecord::default() };
     let mut world = Migration {
         cluster,
         attempt: (record.clone(), &[]),
         record,
         late_commit: None,
-        late_reopen: false,
+        late_unfence: false,
         source_writable: true,
         source_rows: 0,
         control,
@@ -77,13 +78,13 @@ pub fn run(seed: u64, control: Option<Control>) -> Result<bool, &'static str> {
 
 impl Migration {
     fn step(&mut self) {
-        match self.random.below(16) {
+        match self.random.index_below(16) {
             0..=2 => self.source_rows += u64::from(self.source_writable),
-            3 => self.source_writable |= std::mem::take(&mut self.late_reopen),
-            4 => self.finish_commit(),
+            3 => self.source_writable |= std::mem::take(&mut self.late_unfence),
+            4 => self.finish_late_commit(),
             5 => {
                 self.late_commit.take_if(|_| self.random.chance(50));
-                self.finish_commit();
+                self.finish_late_commit();
                 self.cluster.promote(MEMBER, PromotionReason::Crash, 0);
                 self.attempt.1 = &[];
             }
@@ -97,7 +98,7 @@ impl Migration {
         }
     }
 
-    fn finish_commit(&mut self) {
+    fn finish_late_commit(&mut self) {
         if let Some(record) = self.late_commit.take() {
             self.record = record;
         }
@@ -106,37 +107,37 @@ impl Migration {
     fn start_attempt(&mut self) {
         self.attempt.0 = self.record.clone();
         let record = self.record.resumed(&self.cluster.state);
-        if record != self.record && !self.swap(record.clone(), false) {
+        if record != self.record && !self.compare_and_swap(record.clone(), false) {
             return;
         }
         if cutover::needs_rollback(record.stage) {
-            self.attempt.1 = ROLLBACK;
+            self.attempt.1 = ROLLBACK_STATEMENTS;
         } else if cutover::obstacle(record.stage, false).is_none() {
-            self.attempt.1 = CUTOVER;
+            self.attempt.1 = CUTOVER_STATEMENTS;
         }
     }
 
     fn execute(&mut self, statement: Statement, times_out: bool) -> bool {
         match statement {
-            Statement::Swap(stage) => return self.swap(self.attempt.0.with_stage(stage), times_out),
-            Statement::Fence => {
+            Statement::SetStage(stage) => return self.compare_and_swap(self.attempt.0.with_stage(stage), times_out),
+            Statement::FenceSource => {
                 self.source_writable = false;
-                self.late_reopen &= self.control == Some(Control::SessionsNotEnded);
+                self.late_unfence &= self.control == Some(Control::SessionsNotEnded);
             }
-            Statement::Drain if times_out || self.control == Some(Control::DrainSkipped) => {}
-            Statement::Drain => self.cluster.rows = self.source_rows,
-            Statement::Reopen if times_out => self.late_reopen = true,
-            Statement::Reopen => self.source_writable = true,
+            Statement::AwaitCatchUp if times_out || self.control == Some(Control::DrainSkipped) => {}
+            Statement::AwaitCatchUp => self.cluster.rows = self.source_rows,
+            Statement::UnfenceSource if times_out => self.late_unfence = true,
+            Statement::UnfenceSource => self.source_writable = true,
         }
         true
     }
 
-    fn swap(&mut self, new: MigrationRecord, times_out: bool) -> bool {
-        self.finish_commit();
+    fn compare_and_swap(&mut self, new: MigrationRecord, times_out: bool) -> bool {
+        self.finish_late_commit();
         if self.record != self.attempt.0 && self.control != Some(Control::SwapDoesNotCompare) {
             return false;
         }
-        // If a late commit has just made the cluster writable, the checks must see that before it is overwritten.
+        // Also defer the update if a late commit has just made the cluster writable, so that the checks see that stage.
         if !Stage::READ_ONLY.contains(&self.record.stage) || times_out {
             self.late_commit = Some(new.clone());
         } else {

@@ -8,27 +8,27 @@ use crate::random::Random;
 
 const STEPS: u32 = 1000;
 
-/// A safeguard that is off.
+/// A negative control: a disabled safeguard that must cause a violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Control {
     /// A request to resume writes applies to any epoch.
     ResumeIgnoresEpoch,
     /// A replaced leader acts without asking a majority.
     QuorumSkipped,
-    /// The standby claims the final position before it has it.
+    /// The standby claims to have reached the other site's final position before it has.
     CatchUpSkipped,
 }
 
 enum Step {
     SendStop,
     AwaitStop(Epoch),
-    Vacate(Position),
+    CommitFinalPosition(Position),
     CheckStopped,
     ConfirmQuorum(Epoch),
     SendResume(Epoch),
 }
 
-/// An attempt of the leader of a standby site to fence or to reopen the other site.
+/// An attempt by a standby site's Raft leader to stop or to resume writes on the other site.
 struct Attempt {
     site: usize,
     term: u64,
@@ -40,7 +40,7 @@ struct Sites {
     sites: [Site; 2],
     terms: [u64; 2],
     attempts: Vec<Attempt>,
-    acknowledged: u64,
+    acknowledged_rows: u64,
     promotions: u64,
     control: Option<Control>,
     random: Random,
@@ -48,14 +48,14 @@ struct Sites {
 
 /// Runs one seed. Returns the number of promotions, or the violated invariant.
 pub fn run(seed: u64, control: Option<Control>) -> Result<u64, &'static str> {
-    let (sites, random) = (Site::pair([0, 0]), Random::new(seed));
-    let mut world = Sites { sites, terms: [0, 0], attempts: Vec::new(), acknowledged: 0, promotions: 0, control, random };
+    let (sites, random) = (Site::active_and_standby([0, 0]), Random::new(seed));
+    let mut world = Sites { sites, terms: [0, 0], attempts: Vec::new(), acknowledged_rows: 0, promotions: 0, control, random };
     for _ in 0..STEPS {
         world.step();
         if world.sites.iter().all(Site::is_writable) {
             return Err("one_writer");
         }
-        if world.sites.iter().any(|site| site.is_writable() && site.rows < world.acknowledged) {
+        if world.sites.iter().any(|site| site.is_writable() && site.rows < world.acknowledged_rows) {
             return Err("no_acked_loss");
         }
     }
@@ -64,22 +64,22 @@ pub fn run(seed: u64, control: Option<Control>) -> Result<u64, &'static str> {
 
 impl Sites {
     fn step(&mut self) {
-        let site = self.random.below(2);
-        match self.random.below(12) {
+        let site = self.random.index_below(2);
+        match self.random.index_below(12) {
             0 | 1 if self.sites[site].is_writable() => {
                 self.sites[site].rows += 1;
-                self.acknowledged = self.sites[site].rows;
+                self.acknowledged_rows = self.sites[site].rows;
             }
             0 => self.sites[site].rows = self.sites[site].rows.max(self.sites[1 - site].rows),
             2 => self.terms[site] += 1,
-            3..=5 => self.coordinate(site),
+            3..=5 => self.step_coordinator(site),
             6 | 7 => self.start_attempt(site),
             _ if !self.attempts.is_empty() => {
-                let attempt = self.attempts.swap_remove(self.random.below(self.attempts.len()));
+                let attempt = self.attempts.swap_remove(self.random.index_below(self.attempts.len()));
                 // Delay the requests of a deposed leader.
                 if attempt.term != self.terms[attempt.site] && self.random.chance(80) {
                     self.attempts.push(attempt);
-                } else if let Some(step) = self.advance(&attempt) {
+                } else if let Some(step) = self.advance_attempt(&attempt) {
                     self.attempts.push(Attempt { step, ..attempt });
                 }
             }
@@ -87,14 +87,14 @@ impl Sites {
         }
     }
 
-    fn coordinate(&mut self, index: usize) {
+    fn step_coordinator(&mut self, index: usize) {
         let site = &mut self.sites[index];
         if let Some(request) = &site.state.switchover {
             site.hand_over(request.heir.clone());
         } else if let Some(Phase::Vacated { .. }) = site.state.phase_of(site.state.epoch) {
             // A cutover that takes too long is rolled back.
             let member = if self.random.chance(20) { MemberId::SOURCE } else { MEMBER };
-            let rows = if self.control == Some(Control::CatchUpSkipped) { self.acknowledged } else { site.rows };
+            let rows = if self.control == Some(Control::CatchUpSkipped) { self.acknowledged_rows } else { site.rows };
             self.promotions += u64::from(site.promote(member, PromotionReason::Switchover, rows) && member == MEMBER);
         }
     }
@@ -112,7 +112,7 @@ impl Sites {
         }
     }
 
-    fn advance(&mut self, attempt: &Attempt) -> Option<Step> {
+    fn advance_attempt(&mut self, attempt: &Attempt) -> Option<Step> {
         let is_leader = self.terms[attempt.site] == attempt.term;
         let [own, other] = self.sites.get_disjoint_mut([attempt.site, 1 - attempt.site]).ok()?;
         match &attempt.step {
@@ -125,10 +125,10 @@ impl Sites {
                     .then_some(Step::AwaitStop(last_epoch))
             }
             Step::AwaitStop(last_epoch) => match standby::final_position(&other.view(), &own.id, *last_epoch) {
-                Some(hand_over) => Some(Step::Vacate(hand_over.held.clone())),
+                Some(hand_over) => Some(Step::CommitFinalPosition(hand_over.held.clone())),
                 None => is_leader.then_some(Step::AwaitStop(*last_epoch)),
             },
-            Step::Vacate(final_position) => {
+            Step::CommitFinalPosition(final_position) => {
                 let (member, position) = (MemberId::SOURCE, Some(final_position.clone()));
                 own.state.apply(is_leader.then_some(Command::Vacate {
                     member,

@@ -10,7 +10,7 @@ pub(super) const MEMBER: MemberId = MemberId(1);
 pub(super) struct Site {
     pub(super) id: String,
     pub(super) state: ClusterState,
-    /// How many writes it holds.
+    /// The number of writes that the site has.
     pub(super) rows: u64,
     pub(super) clock_ms: u64,
 }
@@ -22,8 +22,8 @@ pub(super) fn position(rows: u64) -> Position {
 }
 
 impl Site {
-    /// A writable site and its standby, with these clocks.
-    pub(super) fn pair(clocks_ms: [u64; 2]) -> [Self; 2] {
+    /// A writable site and its standby, whose clocks start at `clocks_ms`.
+    pub(super) fn active_and_standby(clocks_ms: [u64; 2]) -> [Self; 2] {
         [0, 1].map(|index| {
             let id = format!("site{index}");
             let created = ClusterIdentity { name: id.clone(), cluster_id: id.clone(), generation: 1, engine: EngineKind::Mysql };
@@ -79,7 +79,7 @@ impl Site {
         });
     }
 
-    /// `GET /cluster`.
+    /// What `GET /cluster` would return for this site.
     pub(super) fn view(&self) -> ClusterView {
         let state = &self.state;
         let member =

@@ -1,4 +1,4 @@
-//! Simulated Raft: elections, proposals, commits, and delayed apply.
+//! Simulated Raft: elections, proposals, commits, and delayed apply. An `incarnation` identifies one agent process.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,29 +14,29 @@ use crate::control::Control;
 use crate::raft::{PendingEntry, Reply};
 
 /// The interval at which each node checks for a leader.
-const TICK: u64 = 10 * MS;
+const TICK_INTERVAL: u64 = 10 * MS;
 /// A voter refuses to vote if it has heard from its leader within this time.
 const LEADER_LEASE: u64 = 60 * MS;
 
 impl World {
     pub(super) fn raft_tick(&mut self) {
         for node in 0..self.nodes.len() {
-            if self.nodes[node].is_awake(self.now) {
+            if self.nodes[node].is_agent_running(self.now) {
                 self.raft_step(node);
             }
         }
-        let jitter = self.random.within(0, MS);
-        self.after(TICK + jitter, Self::raft_tick);
+        let jitter = self.random.in_range(0, MS);
+        self.schedule(TICK_INTERVAL + jitter, Self::raft_tick);
     }
 
     /// One node finds the leader, learns newer terms, catches up, or starts an election.
     fn raft_step(&mut self, node: usize) {
-        let reaches = |other: &usize| self.nodes[*other].is_awake(self.now) && self.network.connects(node, *other);
+        let reaches = |other: &usize| self.nodes[*other].is_agent_running(self.now) && self.network.is_connected(node, *other);
         let reachable: Vec<usize> = (0..self.nodes.len()).filter(reaches).collect();
         let newest = reachable.iter().map(|other| self.nodes[*other].term_seen).max().unwrap_or(0);
         self.nodes[node].term_seen = self.nodes[node].term_seen.max(newest);
         let leader_term = self.nodes[node].agent.as_ref().and_then(|agent| agent.leader_term);
-        let minority = reachable.len() < self.quorum();
+        let minority = reachable.len() < self.quorum_size();
         if let Some(term) = leader_term
             && (term < self.nodes[node].term_seen || (minority && self.random.chance(2)))
         {
@@ -47,35 +47,35 @@ impl World {
             reachable.contains(leader) && is_leader
         });
         if let Some(leader) = leader {
-            self.nodes[node].heard_at = self.now;
+            self.nodes[node].leader_heard_at = self.now;
             if self.nodes[node].leader_hint.replace(leader) != Some(leader) {
                 let incarnation = self.nodes[node].incarnation;
                 self.step_member(node, incarnation, member::Input::Leader);
             }
-            if self.nodes[node].applied + 1 < self.raft.states.len() && self.random.chance(10) {
-                self.apply(node);
+            if self.nodes[node].applied_index + 1 < self.raft.states.len() && self.random.chance(10) {
+                self.apply_committed(node);
             }
-        } else if self.now.saturating_sub(self.nodes[node].heard_at) > self.nodes[node].election_timeout {
-            self.nodes[node].election_timeout = self.random.within(100, 200) * MS;
-            self.nodes[node].heard_at = self.now;
-            self.elect(node, false);
+        } else if self.now.saturating_sub(self.nodes[node].leader_heard_at) > self.nodes[node].election_timeout {
+            self.nodes[node].election_timeout = self.random.in_range(100, 200) * MS;
+            self.nodes[node].leader_heard_at = self.now;
+            self.start_election(node, false);
         }
     }
 
-    pub(super) fn quorum(&self) -> usize {
+    pub(super) fn quorum_size(&self) -> usize {
         if self.survivor.is_some() { 1 } else { self.nodes.len() / 2 + 1 }
     }
 
     fn has_majority(&self, node: usize) -> bool {
-        let reaches = |other: &usize| self.nodes[*other].is_awake(self.now) && self.network.connects(node, *other);
-        self.nodes[node].is_awake(self.now) && (0..self.nodes.len()).filter(reaches).count() >= self.quorum()
+        let reaches = |other: &usize| self.nodes[*other].is_agent_running(self.now) && self.network.is_connected(node, *other);
+        self.nodes[node].is_agent_running(self.now) && (0..self.nodes.len()).filter(reaches).count() >= self.quorum_size()
     }
 
     fn step_down(&mut self, node: usize) {
         if let Some(agent) = &mut self.nodes[node].agent {
             agent.leader_term = None;
             agent.coordinator = None;
-            agent.renewals.clear();
+            agent.pending_renewals.clear();
         }
         if self.raft.leader == Some(node) {
             self.raft.leader = None;
@@ -84,18 +84,18 @@ impl World {
     }
 
     /// Starts an election. Reachable nodes vote immediately, and the votes are counted after a short delay.
-    pub(super) fn elect(&mut self, node: usize, forced: bool) {
-        if !self.nodes[node].is_awake(self.now) {
+    pub(super) fn start_election(&mut self, node: usize, forced: bool) {
+        if !self.nodes[node].is_agent_running(self.now) {
             return;
         }
         let lease = if forced { 0 } else { LEADER_LEASE };
         let grants_vote = |other: &usize| {
             let voter = &self.nodes[*other];
-            let willing = *other == node || forced || self.now.saturating_sub(voter.heard_at) >= lease;
-            willing && voter.is_awake(self.now) && self.network.connects(node, *other)
+            let willing = *other == node || forced || self.now.saturating_sub(voter.leader_heard_at) >= lease;
+            willing && voter.is_agent_running(self.now) && self.network.is_connected(node, *other)
         };
         let voters: Vec<usize> = (0..self.nodes.len()).filter(grants_vote).collect();
-        if voters.len() < self.quorum() {
+        if voters.len() < self.quorum_size() {
             return;
         }
         self.raft.term += 1;
@@ -103,9 +103,9 @@ impl World {
         let term = self.raft.term;
         for voter in voters {
             self.nodes[voter].term_seen = term;
-            self.nodes[voter].heard_at = self.now;
+            self.nodes[voter].leader_heard_at = self.now;
         }
-        let kept = self.random.below(self.raft.pending.len() + 1);
+        let kept = self.random.index_below(self.raft.pending.len() + 1);
         for lost in self.raft.pending.split_off(kept) {
             if matches!(lost.command, Command::Appoint(_)) {
                 self.coverage.hit("undecided appointments that died");
@@ -118,12 +118,12 @@ impl World {
             }
         }
         let incarnation = self.nodes[node].incarnation;
-        let delay = self.random.within(500, 5 * MS);
-        self.after(delay, move |world| world.become_leader(node, incarnation, term));
+        let delay = self.random.in_range(500, 5 * MS);
+        self.schedule(delay, move |world| world.become_leader(node, incarnation, term));
     }
 
     fn become_leader(&mut self, node: usize, incarnation: u64, term: u64) {
-        let alive = self.nodes[node].is_awake(self.now) && self.nodes[node].incarnation == incarnation;
+        let alive = self.nodes[node].is_agent_running(self.now) && self.nodes[node].incarnation == incarnation;
         if self.raft.term != term || !alive {
             return;
         }
@@ -134,24 +134,24 @@ impl World {
             agent.coordinator = None;
         }
         self.log(node, "raft", || format!("leads term {term}"));
-        self.after(MS, move |world| world.start_coordinator(node, incarnation, term));
+        self.schedule(MS, move |world| world.start_coordinator(node, incarnation, term));
     }
 
-    /// Commits the entry of the leader's own term along with the inherited entries, and starts the coordinator.
+    /// Commits the entries left from earlier terms, as a new leader's first entry does, and starts the coordinator.
     fn start_coordinator(&mut self, node: usize, incarnation: u64, term: u64) {
         let is_leader = self.nodes[node].agent.as_ref().is_some_and(|agent| agent.leader_term == Some(term));
         if self.raft.term != term || !is_leader || self.nodes[node].incarnation != incarnation {
             return;
         }
         if !self.has_majority(node) {
-            self.after(20 * MS, move |world| world.start_coordinator(node, incarnation, term));
+            self.schedule(20 * MS, move |world| world.start_coordinator(node, incarnation, term));
             return;
         }
         for entry in std::mem::take(&mut self.raft.pending) {
             self.commit(entry);
         }
-        self.apply(node);
-        let state = Arc::clone(&self.raft.states[self.nodes[node].applied]);
+        self.apply_committed(node);
+        let state = Arc::clone(&self.raft.states[self.nodes[node].applied_index]);
         let mut elected_at = self.nodes[node].clock.read(self.now);
         if self.has_control(Control::NewLeaderDoesNotWait) {
             let age = std::time::Duration::from_secs(10);
@@ -159,7 +159,7 @@ impl World {
         }
         let created = state.created.is_some();
         if let Some(agent) = &mut self.nodes[node].agent {
-            agent.renewals.clear();
+            agent.pending_renewals.clear();
             agent.coordinator = Some((term, Coordinator::new(id_of(node), term, state, elected_at)));
         }
         self.coverage.hit("new coordinators");
@@ -191,7 +191,7 @@ impl World {
         Command::Create { created, settings, members }
     }
 
-    /// Submits a proposal to the leader of `term`. It gets no reply if that node is no longer the leader.
+    /// Submits a proposal to `node`. It is dropped without a reply if `node` is no longer the leader of `term`.
     pub(super) fn raft_propose(&mut self, node: usize, term: u64, command: Command, reply: Option<Reply>) {
         let is_leader = self.nodes[node].agent.as_ref().is_some_and(|agent| agent.leader_term == Some(term));
         if self.raft.term != term || self.raft.leader != Some(node) || !is_leader {
@@ -202,8 +202,8 @@ impl World {
         self.raft.pending.push(PendingEntry { id, command, reply });
         let slow_percent = if self.has_control(Control::VersionIgnored) { 60 } else { 10 };
         let slow = !self.faults_off && self.random.chance(slow_percent);
-        let delay = if slow { self.random.within(20, 600) * MS } else { self.random.within(MS, 5 * MS) };
-        self.after(delay, move |world| world.try_commit(term, id));
+        let delay = if slow { self.random.in_range(20, 600) * MS } else { self.random.in_range(MS, 5 * MS) };
+        self.schedule(delay, move |world| world.try_commit(term, id));
     }
 
     fn try_commit(&mut self, term: u64, id: u64) {
@@ -212,7 +212,7 @@ impl World {
             return;
         }
         if !self.has_majority(leader) {
-            self.after(20 * MS, move |world| world.try_commit(term, id));
+            self.schedule(20 * MS, move |world| world.try_commit(term, id));
             return;
         }
         let (ready, later) = std::mem::take(&mut self.raft.pending).into_iter().partition(|entry| entry.id <= id);
@@ -225,9 +225,9 @@ impl World {
 
     fn commit(&mut self, entry: PendingEntry) {
         let PendingEntry { mut command, reply, .. } = entry;
-        self.weaken(&mut command);
+        self.strip_safeguards(&mut command);
         let text = command.to_string();
-        let before = Arc::clone(self.raft.newest());
+        let before = Arc::clone(self.raft.newest_state());
         let mut state = (*before).clone();
         let applied = state.apply(command.clone());
         let leader_node = self.raft.leader.unwrap_or(0);
@@ -236,23 +236,24 @@ impl World {
             self.raft.states.push(Arc::new(state));
             self.check_commit(&before, &command);
             for node in 0..self.nodes.len() {
-                let lag = if self.random.chance(10) { self.random.within(MS, 400 * MS) } else { self.random.within(100, 4 * MS) };
+                let lag =
+                    if self.random.chance(10) { self.random.in_range(MS, 400 * MS) } else { self.random.in_range(100, 4 * MS) };
                 let lag = if self.raft.leader == Some(node) { 0 } else { lag };
-                self.after(lag, move |world| {
-                    if world.raft.leader.is_some_and(|leader| world.network.connects(leader, node)) {
-                        world.apply(node);
+                self.schedule(lag, move |world| {
+                    if world.raft.leader.is_some_and(|leader| world.network.is_connected(leader, node)) {
+                        world.apply_committed(node);
                     }
                 });
             }
         }
         if let Some(reply) = reply {
-            self.after(0, move |world| reply(world, applied));
+            self.schedule(0, move |world| reply(world, applied));
         }
     }
 
     /// Removes the safety conditions from a command, for negative controls.
-    fn weaken(&self, command: &mut Command) {
-        let newest = self.raft.newest().sync.version;
+    fn strip_safeguards(&self, command: &mut Command) {
+        let newest = self.raft.newest_state().sync.version;
         let empty = Position::empty(self.options.engine);
         match command {
             Command::Appoint(promotion) => {
@@ -278,10 +279,10 @@ impl World {
     fn check_commit(&mut self, before: &regent_core::ClusterState, command: &Command) {
         match command {
             Command::Appoint(promotion) => {
-                let epoch: Epoch = self.raft.newest().epoch;
+                let epoch: Epoch = self.raft.newest_state().epoch;
                 let verdict = self.checks.epochs.on_commit(epoch);
                 self.checks.record("epochs_grow", verdict);
-                self.check_incarnation(before.life, node_of(promotion.member));
+                self.check_data_swap(before.life, node_of(promotion.member));
                 if !self.defers_data_check() {
                     self.check_acked_writes(node_of(promotion.member), epoch);
                 }
@@ -289,7 +290,7 @@ impl World {
                 let vacated = former.is_some_and(|former| matches!(former.phase, Phase::Vacated { .. }));
                 let has_lease = former.is_some_and(|former| {
                     let supervisor = self.nodes[node_of(former.member)].supervisor;
-                    !vacated && supervisor.is_some_and(|supervisor| supervisor.armed.is_some())
+                    !vacated && supervisor.is_some_and(|supervisor| supervisor.armed_lease.is_some())
                 });
                 let event = match promotion.reason {
                     PromotionReason::Bootstrap => "first appointments",
@@ -316,30 +317,31 @@ impl World {
         }
     }
 
-    /// Whether a candidate may have lost or swapped its data since its selection. If so, they are checked when it becomes writable.
+    /// Whether to check for lost writes when a candidate becomes writable instead of at its selection, because a reboot or a
+    /// restore may change its data in between.
     pub(super) fn defers_data_check(&self) -> bool {
-        self.options.memory_acks || self.raft.newest().lives > 0
+        self.options.memory_acks || self.raft.newest_state().lives > 0
     }
 
     pub(super) fn check_acked_writes(&mut self, node: usize, epoch: Epoch) {
-        let verdict = self.checks.acked.on_promotion(id_of(node), epoch, &self.nodes[node].server.data.write_ids);
+        let verdict = self.checks.acked_writes.on_promotion(id_of(node), epoch, &self.nodes[node].server.data.write_ids);
         if self.options.durability != Durability::Async {
             self.checks.record("no_acked_loss", verdict);
         }
     }
 
     /// Applies the committed entries on a node, and passes the new state to its state machines.
-    fn apply(&mut self, node: usize) {
+    fn apply_committed(&mut self, node: usize) {
         let newest = self.raft.states.len() - 1;
-        if !self.nodes[node].is_awake(self.now) || self.nodes[node].applied >= newest {
+        if !self.nodes[node].is_agent_running(self.now) || self.nodes[node].applied_index >= newest {
             return;
         }
-        self.nodes[node].applied = newest;
+        self.nodes[node].applied_index = newest;
         self.publish_state(node);
     }
 
     pub(super) fn publish_state(&mut self, node: usize) {
-        let state = Arc::clone(&self.raft.states[self.nodes[node].applied]);
+        let state = Arc::clone(&self.raft.states[self.nodes[node].applied_index]);
         let Some(agent) = &self.nodes[node].agent else { return };
         let incarnation = agent.incarnation;
         let term = agent.coordinator.as_ref().map(|(term, _)| *term);

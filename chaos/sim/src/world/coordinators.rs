@@ -1,4 +1,4 @@
-//! Carries out the outputs of the coordinator state machine.
+//! Carries out the outputs of the failover coordinator's state machine. An `incarnation` identifies one agent process.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -22,9 +22,9 @@ impl World {
             Output::Send { to, order } => self.send_order(node, incarnation, term, node_of(to), order),
             Output::Propose { id, proposal } => {
                 self.log(node, "propose", || proposal.to_string());
-                // A leader that briefly loses its majority rejects proposals, but may remain the leader.
+                // Fail some proposals, as a leader does that briefly loses its majority but stays the leader.
                 if !self.faults_off && self.random.chance(3) {
-                    self.after(1, move |world| {
+                    self.schedule(1, move |world| {
                         world.step_coordinator(node, incarnation, term, Input::Proposed { id, applied: None })
                     });
                     return;
@@ -39,7 +39,7 @@ impl World {
                     world.step_coordinator(node, incarnation, term, Input::Proposed { id, applied: Some(applied) });
                 };
                 self.raft_propose(node, term, *proposal, Some(Box::new(reply)));
-                self.after(PROPOSE_TIMEOUT, move |world| {
+                self.schedule(PROPOSE_TIMEOUT, move |world| {
                     if !replied.get() {
                         world.step_coordinator(node, incarnation, term, Input::Proposed { id, applied: None });
                     }
@@ -47,7 +47,7 @@ impl World {
             }
             Output::Transfer { to } => {
                 let to = node_of(to);
-                self.send(node, to, move |world| world.elect(to, true));
+                self.send(node, to, move |world| world.start_election(to, true));
             }
             Output::Log(line) => {
                 if line.contains("is cancelled") {
@@ -69,7 +69,7 @@ impl World {
             (frozen.ballot, frozen.epoch) = (*ballot, *epoch);
             let answer = Some(Answer::Frozen(Box::new(frozen)));
             let input = Input::Answered { from: super::id_of(to), ballot: *ballot, answer };
-            self.after(MS, move |world| world.step_coordinator(node, incarnation, term, input));
+            self.schedule(MS, move |world| world.step_coordinator(node, incarnation, term, input));
             return;
         }
         self.send(node, to, move |world| world.receive_order(to, reply_to, order.clone()));
@@ -77,11 +77,11 @@ impl World {
 
     /// Asks all peers whether `term` is still the newest. A majority confirms the leader.
     fn read_index(&mut self, node: usize, incarnation: u64, term: u64, id: u64) {
-        if self.has_control(Control::QuorumSkipped) || self.quorum() == 1 {
-            self.after(MS, move |world| world.step_coordinator(node, incarnation, term, Input::ReadDone { id, ok: true }));
+        if self.has_control(Control::QuorumSkipped) || self.quorum_size() == 1 {
+            self.schedule(MS, move |world| world.step_coordinator(node, incarnation, term, Input::ReadDone { id, ok: true }));
             return;
         }
-        let quorum = self.quorum();
+        let quorum = self.quorum_size();
         let confirmed = Rc::new(Cell::new(1_usize));
         let replied = Rc::new(Cell::new(false));
         for peer in (0..self.nodes.len()).filter(|peer| *peer != node) {
@@ -92,7 +92,7 @@ impl World {
                     return;
                 }
                 let (confirmed, replied) = (Rc::clone(&confirmed), Rc::clone(&replied));
-                world.confirm(peer, term, node, move |world| {
+                world.confirm_term(peer, term, node, move |world| {
                     confirmed.set(confirmed.get() + 1);
                     if confirmed.get() >= quorum && !replied.replace(true) {
                         world.step_coordinator(node, incarnation, term, Input::ReadDone { id, ok: true });
@@ -100,19 +100,19 @@ impl World {
                 });
             });
         }
-        let timeout = self.raft.newest().settings.rpc_timeout_ms * MS;
-        self.after(timeout, move |world| {
+        let timeout = self.raft.newest_state().settings.rpc_timeout_ms * MS;
+        self.schedule(timeout, move |world| {
             if !replied.replace(true) {
                 world.step_coordinator(node, incarnation, term, Input::ReadDone { id, ok: false });
             }
         });
     }
 
-    /// A peer confirms `term` after any pause, unless it has seen a newer one.
-    fn confirm(&mut self, peer: usize, term: u64, leader: usize, on_confirm: impl FnOnce(&mut World) + 'static) {
+    /// The peer confirms `term` unless it has seen a newer term. A paused peer answers when it resumes.
+    fn confirm_term(&mut self, peer: usize, term: u64, leader: usize, on_confirm: impl FnOnce(&mut World) + 'static) {
         let paused = self.nodes[peer].paused_until;
         if paused > self.now {
-            self.after(paused - self.now, move |world| world.confirm(peer, term, leader, on_confirm));
+            self.schedule(paused - self.now, move |world| world.confirm_term(peer, term, leader, on_confirm));
             return;
         }
         if self.nodes[peer].agent.is_none() || self.nodes[peer].term_seen > term {

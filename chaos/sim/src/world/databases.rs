@@ -11,50 +11,51 @@ use crate::control::Control;
 use crate::server::{Process, Receiver, WaitingCommit, WriteId};
 
 impl World {
-    /// Clients try every server, because only a write to a stale primary exposes it.
-    pub(super) fn clients_write(&mut self) {
+    /// Clients write to every writable server, because a stale primary is detected only if it receives a write.
+    pub(super) fn client_write_loop(&mut self) {
         for node in 0..self.nodes.len() {
             let server = &self.nodes[node].server;
-            let accepts = server.responds(self.now) && server.process.as_ref().is_some_and(|process| process.writable.is_some());
+            let accepts =
+                server.responds(self.now) && server.process.as_ref().is_some_and(|process| process.writable_epoch.is_some());
             if accepts {
-                self.write(node, true);
+                self.execute_write(node, true);
             }
         }
-        let pause = self.random.within(5 * MS, 25 * MS);
-        self.after(pause, Self::clients_write);
+        let pause = self.random.in_range(5 * MS, 25 * MS);
+        self.schedule(pause, Self::client_write_loop);
     }
 
     /// Executes one write on a server.
-    pub(super) fn write(&mut self, node: usize, from_client: bool) -> WriteId {
+    pub(super) fn execute_write(&mut self, node: usize, from_client: bool) -> WriteId {
         let id = WriteId::try_from(self.next_id()).unwrap_or(WriteId::MAX);
         let index = self.nodes[node].server.execute(id);
         let Some(process) = &mut self.nodes[node].server.process else { return id };
         if process.required_acks > 0 {
-            process.waiting.push(WaitingCommit { id, index, from_client, acked_by: std::collections::BTreeSet::new() });
+            process.waiting_commits.push(WaitingCommit { id, index, from_client, acked_by: std::collections::BTreeSet::new() });
         } else if from_client {
-            self.acknowledge(node, id);
+            self.acknowledge_to_client(node, id);
         }
         self.send_batches(node);
         id
     }
 
     /// Acknowledges a write to its client, and checks the invariants.
-    pub(super) fn acknowledge(&mut self, node: usize, id: WriteId) {
+    pub(super) fn acknowledge_to_client(&mut self, node: usize, id: WriteId) {
         let machine = &self.nodes[node];
         let Some(epoch) = machine.server.process.as_ref().map(|process| process.epoch) else { return };
         let member = id_of(node);
-        let armed = machine.supervisor.and_then(|supervisor| supervisor.armed);
+        let armed = machine.supervisor.and_then(|supervisor| supervisor.armed_lease);
         let leased = one_writer::check_lease(member, epoch, armed, machine.clock.read(self.now));
-        let newest = self.raft.newest();
+        let newest = self.raft.newest_state();
         let (newest_epoch, primary) =
             (newest.epoch, newest.primary.as_ref().map_or(node, |primary| super::node_of(primary.member)));
         let server = &self.nodes[primary].server;
-        // Nothing is lost before the new primary is writable, because it may still decline the promotion.
+        // With in-memory acks, the new primary may still decline its promotion, so check for loss only once it is writable.
         let has_served = server.process.as_ref().is_some_and(|process| process.epoch == newest_epoch);
         let newest_epoch = if self.options.memory_acks && !has_served { epoch } else { newest_epoch };
         let writes = &server.data.write_ids;
-        let acked = self.checks.acked.on_ack((member, epoch), id, newest_epoch, writes);
-        let vacated = self.checks.vacated.on_write(member, epoch);
+        let acked = self.checks.acked_writes.on_ack((member, epoch), id, newest_epoch, writes);
+        let vacated = self.checks.vacated_epochs.on_write(member, epoch);
         if self.options.durability != Durability::Async {
             self.checks.record("no_acked_loss", acked);
         }
@@ -67,15 +68,15 @@ impl World {
         let Some(process) = &mut self.nodes[node].server.process else { return };
         let required = process.required_acks as usize;
         let (ready, waiting) =
-            std::mem::take(&mut process.waiting).into_iter().partition(|write| write.acked_by.len() >= required);
-        process.waiting = waiting;
+            std::mem::take(&mut process.waiting_commits).into_iter().partition(|write| write.acked_by.len() >= required);
+        process.waiting_commits = waiting;
         let ready: Vec<WaitingCommit> = ready;
         for write in ready.into_iter().filter(|write| write.from_client) {
-            self.acknowledge(node, write.id);
+            self.acknowledge_to_client(node, write.id);
         }
     }
 
-    /// Sets how many acknowledgements commits wait for; 0 releases those that wait.
+    /// Sets how many replica acknowledgements a commit needs. 0 releases all waiting commits.
     pub(super) fn set_required_acks(&mut self, node: usize, required_acks: u32) {
         let Some(process) = &mut self.nodes[node].server.process else { return };
         process.required_acks = required_acks;
@@ -86,10 +87,10 @@ impl World {
         let member = id_of(node);
         let writers = self.writers();
         let machine = &self.nodes[node];
-        let armed = machine.supervisor.and_then(|supervisor| supervisor.armed);
+        let armed = machine.supervisor.and_then(|supervisor| supervisor.armed_lease);
         let leased = one_writer::check_lease(member, epoch, armed, machine.clock.read(self.now));
         let epoch_order = self.checks.epochs.on_writable(member, epoch);
-        let vacated = self.checks.vacated.on_write(member, epoch);
+        let vacated = self.checks.vacated_epochs.on_write(member, epoch);
         let freeze_kept = self.checks.freezes.on_writable(member, epoch);
         if self.defers_data_check() {
             self.check_acked_writes(node, epoch);
@@ -101,17 +102,17 @@ impl World {
         self.checks.record("promise_kept", freeze_kept);
         self.check_served_data(node, epoch);
         if let Some(process) = &mut self.nodes[node].server.process {
-            process.writable = Some(epoch);
+            process.writable_epoch = Some(epoch);
             process.epoch = epoch;
             process.admits_clients = true;
         }
         self.log(node, "writable", || epoch.to_string());
     }
 
-    /// Commits that are already waiting keep waiting.
+    /// Rejects new writes. Commits that already wait for replicas keep waiting.
     pub(super) fn block_writes(&mut self, node: usize) {
         if let Some(process) = &mut self.nodes[node].server.process {
-            process.writable = None;
+            process.writable_epoch = None;
         }
     }
 
@@ -125,18 +126,18 @@ impl World {
         let receiver = reconnect_to.map(|upstream| Receiver {
             upstream,
             acknowledges: true,
-            unsynced: false,
+            skips_fsync: false,
             connection: None,
             heard_at: self.now,
         });
         self.nodes[node].server.process = Some(Process {
             pid,
-            writable: None,
+            writable_epoch: None,
             epoch: Epoch(0),
             required_acks: 0,
-            waiting: Vec::new(),
+            waiting_commits: Vec::new(),
             receiver,
-            attached: std::collections::BTreeMap::new(),
+            senders: std::collections::BTreeMap::new(),
             admits_clients: false,
             hung_until: 0,
             suspended: false,
@@ -144,7 +145,7 @@ impl World {
         self.log(node, "server", || "runs".to_owned());
     }
 
-    /// The process exits by SIGKILL or a clean stop. Only the agent incarnation that is running now is notified.
+    /// Ends the server, by SIGKILL or a clean stop. Only the current agent process is notified, not a later one.
     pub(super) fn stop_process(&mut self, node: usize) {
         if self.nodes[node].server.process.is_none() {
             return;
@@ -152,20 +153,20 @@ impl World {
         if self.has_control(Control::KillReleases) && self.nodes[node].server.responds(self.now) {
             self.set_required_acks(node, 0);
         }
-        // Known limit: a server in mid-promotion must not need recovery. It would be the only candidate, with no primary to
-        // receive from.
+        // Do not simulate a blocked recovery in mid-promotion. That is a known limit: the server would be the only candidate,
+        // with no primary to replicate from.
         let promoted = self.nodes[node].record.promoted;
         let exited = self.nodes[node].server.process.take();
         if let Some(supervisor) = &mut self.nodes[node].supervisor {
-            supervisor.fence = Fence::Kill;
+            supervisor.fence_mode = Fence::Kill;
         }
         self.coverage.hit("servers ended");
-        let may_need_recovery = exited.is_some_and(|process| match process.writable {
+        let may_need_recovery = exited.is_some_and(|process| match process.writable_epoch {
             Some(epoch) => promoted == Some(epoch),
             None => process.receiver.is_some(),
         });
-        // Only PostgreSQL starts this way, and its replicas acknowledge from disk. Known limit: such a replica needs a primary to
-        // start, so it cannot be the survivor of a quorum loss.
+        // Sometimes make the next start block in recovery. Only PostgreSQL does that, and its replicas acknowledge from disk, so
+        // skip it with in-memory acks. Skip it for quorum loss too (a known limit): the survivor would need a primary to start.
         if may_need_recovery
             && self.random.chance(10)
             && !self.options.memory_acks
@@ -179,8 +180,8 @@ impl World {
         if self.nodes[node].supervisor.is_none() {
             return;
         }
-        let delay = self.random.within(500, 10 * MS);
-        self.after(delay, move |world| {
+        let delay = self.random.in_range(500, 10 * MS);
+        self.schedule(delay, move |world| {
             let reason = "killed".to_owned();
             world.step_member(node, incarnation, regent_core::member::Input::Exited { reason });
         });

@@ -1,4 +1,4 @@
-//! Carries out the outputs of the member state machine.
+//! Carries out the outputs of the member state machine. An `incarnation` identifies one agent process.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -22,36 +22,36 @@ const NOTICE_ATTEMPTS: u32 = 10;
 impl World {
     pub(super) fn on_member_output(&mut self, node: usize, incarnation: u64, output: Output) {
         match output {
-            Output::Persist { seq, record } => self.persist(node, incarnation, seq, record),
+            Output::Persist { seq, record } => self.persist_record(node, incarnation, seq, record),
             Output::Op { id, op } => self.run_op(node, incarnation, id, op),
             Output::SyncOp { id, op } => self.run_sync_op(node, incarnation, id, op),
             Output::Arm { epoch, deadline } => {
                 let Some(nonce) = self.nodes[node].supervisor.map(|supervisor| supervisor.nonce) else { return };
-                let delay = self.random.within(50, 1500);
-                let Some(fence) = self.nodes[node].agent.as_ref().map(|agent| agent.member.fence()) else { return };
-                self.after(delay, move |world| world.arm(node, incarnation, nonce, (epoch, deadline), fence));
+                let delay = self.random.in_range(50, 1500);
+                let Some(fence) = self.nodes[node].agent.as_ref().map(|agent| agent.member.fence_action()) else { return };
+                self.schedule(delay, move |world| world.arm_switch(node, incarnation, nonce, (epoch, deadline), fence));
             }
-            Output::Suspend { epoch } => self.after(50, move |world| world.on_suspend_request(node, epoch)),
+            Output::Suspend { epoch } => self.schedule(50, move |world| world.on_suspend_request(node, epoch)),
             Output::Disarm { epoch } => {
-                let delay = self.random.within(50, 1500);
-                self.after(delay, move |world| world.disarm(node, epoch));
+                let delay = self.random.in_range(50, 1500);
+                self.schedule(delay, move |world| world.disarm_switch(node, epoch));
             }
             Output::Kill { reason } => {
                 self.log(node, "kill", || reason.clone());
-                let delay = self.random.within(300, 3000);
-                self.after(delay, move |world| world.on_kill_request(node, incarnation));
+                let delay = self.random.in_range(300, 3000);
+                self.schedule(delay, move |world| world.on_kill_request(node, incarnation));
             }
             Output::ProbePrimary(primary) => self.probe_primary(node, incarnation, primary),
-            Output::Renew(renew) => self.renew(node, incarnation, *renew),
+            Output::Renew(renew) => self.send_lease_renewal(node, incarnation, *renew),
             Output::Notice(notice) => {
                 if let NoticeKind::Vacated { .. } = &notice.what {
-                    self.checks.vacated.on_vacate(id_of(node), notice.epoch);
+                    self.checks.vacated_epochs.on_vacate(id_of(node), notice.epoch);
                 }
                 self.send_notice(node, incarnation, notice, NOTICE_ATTEMPTS);
             }
             Output::Answer { token, answer } => self.send_order_reply(node, token, answer),
-            Output::Propose { id, proposal } => self.propose(node, incarnation, id, *proposal),
-            // The simulation has no routers, and does not interrupt running operations.
+            Output::Propose { id, proposal } => self.forward_proposal(node, incarnation, id, *proposal),
+            // Ignored, because the simulation has no routers to notify and does not interrupt running operations.
             Output::Announce(_) | Output::Supersede => {}
             Output::Done => self.restart_agent(node),
         }
@@ -59,16 +59,16 @@ impl World {
 
     fn probe_primary(&mut self, node: usize, incarnation: u64, primary: MemberId) {
         let host = &self.nodes[node_of(primary)];
-        let (responder, delay) = match self.network.connects(node, node_of(primary)) {
+        let (responder, delay) = match self.network.is_connected(node, node_of(primary)) {
             true if host.server.responds(self.now) => (Responder::Server, MS),
-            true if host.is_awake(self.now) => (Responder::Agent, PROBE_TIMEOUT),
+            true if host.is_agent_running(self.now) => (Responder::Agent, PROBE_TIMEOUT),
             _ => (Responder::Neither, PROBE_TIMEOUT),
         };
-        self.after(delay, move |world| world.step_member(node, incarnation, Input::PrimaryProbed { primary, responder }));
+        self.schedule(delay, move |world| world.step_member(node, incarnation, Input::PrimaryProbed { primary, responder }));
     }
 
-    fn persist(&mut self, node: usize, incarnation: u64, seq: u64, record: Record) {
-        let delay = self.random.within(200, 3000) * self.nodes[node].disk_slowdown;
+    fn persist_record(&mut self, node: usize, incarnation: u64, seq: u64, record: Record) {
+        let delay = self.random.in_range(200, 3000) * self.nodes[node].disk_slowdown;
         let machine = &mut self.nodes[node];
         let done_at = machine.disk_busy_until.max(self.now) + delay;
         machine.disk_busy_until = done_at;
@@ -76,7 +76,7 @@ impl World {
         let record = if is_unrecorded { Record { exchange: None, ..record } } else { record };
         machine.pending_record = Some(record.clone());
         let is_dropped = self.options.control == Some(Control::RecordForgotten);
-        self.after(done_at - self.now, move |world| {
+        self.schedule(done_at - self.now, move |world| {
             if world.nodes[node].agent.as_ref().is_some_and(|agent| agent.incarnation == incarnation) {
                 if !is_dropped {
                     world.nodes[node].record = record;
@@ -86,45 +86,45 @@ impl World {
         });
     }
 
-    fn renew(&mut self, node: usize, incarnation: u64, renew: Renew) {
+    fn send_lease_renewal(&mut self, node: usize, incarnation: u64, renew: Renew) {
         if renew.report.vacated.0 > 0 {
-            self.checks.vacated.on_vacate(id_of(node), renew.report.vacated);
+            self.checks.vacated_epochs.on_vacate(id_of(node), renew.report.vacated);
         }
         let machine = &mut self.nodes[node];
         let Some(agent) = &mut machine.agent else { return };
         agent.newest_request = renew.request;
         let leader = if agent.coordinator.is_some() { Some(node) } else { machine.leader_hint.filter(|hint| *hint != node) };
         let Some(leader) = leader else { return };
-        self.send(node, leader, move |world| world.receive_renew(leader, (node, incarnation), renew.clone()));
+        self.send(node, leader, move |world| world.receive_lease_renewal(leader, (node, incarnation), renew.clone()));
     }
 
-    fn receive_renew(&mut self, leader: usize, from: (usize, u64), renew: Renew) {
+    fn receive_lease_renewal(&mut self, leader: usize, from: (usize, u64), renew: Renew) {
         let Some(agent) = &mut self.nodes[leader].agent else { return };
         let Some((term, _)) = &agent.coordinator else { return };
         let (term, incarnation) = (*term, agent.incarnation);
         agent.next_token += 1;
         let token = agent.next_token;
-        agent.renewals.insert(token, from);
+        agent.pending_renewals.insert(token, from);
         let input = coordinator::Input::Renew { token, renew: Box::new(renew) };
         self.step_coordinator(leader, incarnation, term, input);
     }
 
     pub(super) fn send_renew_reply(&mut self, leader: usize, token: u64, reply: RenewReply) {
         let Some(agent) = &mut self.nodes[leader].agent else { return };
-        let Some((to, incarnation)) = agent.renewals.remove(&token) else { return };
+        let Some((to, incarnation)) = agent.pending_renewals.remove(&token) else { return };
         self.send(leader, to, move |world| {
             if world.has_control(Control::GrantMatchesAnyRequest) {
-                world.misattribute(to, incarnation, reply.clone());
+                world.deliver_mismatched_grant(to, incarnation, reply.clone());
             } else {
                 world.step_member(to, incarnation, Input::Renewed(reply.clone()));
             }
         });
     }
 
-    /// Negative control: the reply arrives late and is matched to the newest request.
-    fn misattribute(&mut self, to: usize, incarnation: u64, mut reply: RenewReply) {
-        let delay = self.random.within(0, 800) * MS;
-        self.after(delay, move |world| {
+    /// Negative control: delivers a lease grant late, as if it answered the newest renewal request.
+    fn deliver_mismatched_grant(&mut self, to: usize, incarnation: u64, mut reply: RenewReply) {
+        let delay = self.random.in_range(0, 800) * MS;
+        self.schedule(delay, move |world| {
             if let (RenewReply::Granted { request, .. }, Some(agent)) = (&mut reply, &world.nodes[to].agent) {
                 *request = agent.newest_request;
             }
@@ -147,7 +147,7 @@ impl World {
             });
         }
         if attempts > 1 {
-            self.after(50 * MS, move |world| {
+            self.schedule(50 * MS, move |world| {
                 if !delivered.get() {
                     world.send_notice(node, incarnation, notice, attempts - 1);
                 }
@@ -155,7 +155,7 @@ impl World {
         }
     }
 
-    pub(super) fn receive_order(&mut self, node: usize, to: ReplyTo, mut order: Order) {
+    pub(super) fn receive_order(&mut self, node: usize, reply_to: ReplyTo, mut order: Order) {
         let ignores_ballot = self.has_control(Control::BallotIgnored);
         let Some(agent) = &mut self.nodes[node].agent else { return };
         let newest = agent.member.record().ballot;
@@ -167,35 +167,35 @@ impl World {
         }
         agent.next_token += 1;
         let (token, incarnation) = (agent.next_token, agent.incarnation);
-        agent.pending_orders.insert(token, to);
+        agent.pending_orders.insert(token, reply_to);
         self.step_member(node, incarnation, member::Input::Order { token, order });
     }
 
     fn send_order_reply(&mut self, node: usize, token: u64, answer: Answer) {
         let Some(agent) = &mut self.nodes[node].agent else { return };
-        let Some(to) = agent.pending_orders.remove(&token) else { return };
+        let Some(reply_to) = agent.pending_orders.remove(&token) else { return };
         let member = id_of(node);
         match &answer {
             Answer::Frozen(frozen) => {
                 self.checks.freezes.on_freeze(member, frozen.ballot, frozen.epoch);
                 self.nodes[node].stale_reply = Some((**frozen).clone());
             }
-            Answer::Vacated { epoch, .. } => self.checks.vacated.on_vacate(member, *epoch),
-            Answer::Accepted if to.unfreezes => {
-                let verdict = self.checks.freezes.on_order(member, to.ballot);
+            Answer::Vacated { epoch, .. } => self.checks.vacated_epochs.on_vacate(member, *epoch),
+            Answer::Accepted if reply_to.unfreezes => {
+                let verdict = self.checks.freezes.on_order(member, reply_to.ballot);
                 self.checks.record("promise_kept", verdict);
             }
             _ => {}
         }
         self.log(node, "answer", || format!("{answer:?}"));
-        self.send(node, to.node, move |world| {
-            let input = coordinator::Input::Answered { from: member, ballot: to.ballot, answer: Some(answer.clone()) };
-            world.step_coordinator(to.node, to.incarnation, to.term, input);
+        self.send(node, reply_to.node, move |world| {
+            let input = coordinator::Input::Answered { from: member, ballot: reply_to.ballot, answer: Some(answer.clone()) };
+            world.step_coordinator(reply_to.node, reply_to.incarnation, reply_to.term, input);
         });
     }
 
     /// Forwards a member's proposal to the leader, and sends the outcome back.
-    fn propose(&mut self, node: usize, incarnation: u64, id: u64, command: Command) {
+    fn forward_proposal(&mut self, node: usize, incarnation: u64, id: u64, command: Command) {
         if let Command::SetSync(change) = &command
             && change.mode == SyncMode::Degraded
             && self.has_control(Control::ReleaseBeforeCommit)
@@ -218,7 +218,7 @@ impl World {
                 world.raft_propose(leader, term, command.clone(), Some(Box::new(reply)));
             });
         }
-        self.after(PROPOSE_TIMEOUT, move |world| {
+        self.schedule(PROPOSE_TIMEOUT, move |world| {
             if !replied.get() {
                 world.step_member(node, incarnation, Input::Proposed { id, applied: None });
             }

@@ -1,6 +1,6 @@
 //! Operations on the fake server. Each takes time, may find the server gone, and may take effect after its agent has died.
 
-use regent_core::member::{Input, Op, OpOutcome, StartupAid, SyncOp};
+use regent_core::member::{Input, Op, OpOutcome, StartupAction, SyncOp};
 use regent_core::{EngineKind, Epoch, MemberId, Position};
 
 use super::{World, id_of, node_of};
@@ -8,7 +8,7 @@ use crate::clock::{MS, Micros};
 use crate::control::Control;
 use crate::server::Receiver;
 
-/// The timeout of short operations such as freeze, follow and admit.
+/// The timeout of short operations, such as stopping or starting replication and admitting clients.
 const OP_TIMEOUT: Micros = 3000 * MS;
 /// The error of an operation whose outcome is unknown.
 const NO_ANSWER: &str = "the server does not answer";
@@ -17,15 +17,17 @@ const POLL_INTERVAL: Micros = 20 * MS;
 /// The poll interval for a recovering server that refuses connections.
 const RECOVERY_POLL_INTERVAL: Micros = 300 * MS;
 
-/// Added to a server's GTID origin for each new data directory.
+/// Added to a server's GTID identity, so that each new data directory gets a new server UUID.
 pub(super) const ORIGIN_STEP: u32 = 0x100;
 
 #[derive(Clone, Debug)]
 struct RunningOp {
     node: usize,
+    /// Identifies the agent process that started the operation.
     incarnation: u64,
     id: u64,
     pid: u64,
+    /// The number of server exits that the agent had seen when the operation started.
     exit_count: u64,
     epoch: Epoch,
     deadline: Micros,
@@ -36,7 +38,7 @@ impl World {
         self.log(node, "op", || format!("{op:?}"));
         let pid = self.nodes[node].server.process.as_ref().map_or(0, |process| process.pid);
         let Some(agent) = &mut self.nodes[node].agent else { return };
-        agent.generation += 1;
+        agent.op_generation += 1;
         let epoch = agent.member.writable_epoch().unwrap_or_default();
         let exit_count = agent.exit_count;
         let running = RunningOp { node, incarnation, id, pid, exit_count, epoch, deadline: self.now + OP_TIMEOUT };
@@ -49,17 +51,17 @@ impl World {
             Op::Promote { .. } | Op::Stop => (5, 60),
             _ => (1, 25),
         };
-        let delay = self.random.within(low * MS, high * MS) * slowdown.min(4);
+        let delay = self.random.in_range(low * MS, high * MS) * slowdown.min(4);
         if let Op::Reclone { .. } = &op {
             let verdict = self.checks.freezes.on_data_change(id_of(node), "discards what it has");
             self.checks.record("promise_kept", verdict);
             self.coverage.hit("reclones");
             self.stop_process(node);
         }
-        self.after(delay, move |world| world.perform(running, op));
+        self.schedule(delay, move |world| world.perform_op(running, op));
     }
 
-    fn perform(&mut self, running: RunningOp, op: Op) {
+    fn perform_op(&mut self, running: RunningOp, op: Op) {
         let node = running.node;
         if self.nodes[node].supervisor.is_none() {
             self.fail_op(&running, "the supervisor is gone", false);
@@ -104,12 +106,12 @@ impl World {
             if self.now > running.deadline {
                 self.fail_op(&running, NO_ANSWER, false);
             } else {
-                self.after(POLL_INTERVAL, move |world| world.perform_on_server(running, op));
+                self.schedule(POLL_INTERVAL, move |world| world.perform_on_server(running, op));
             }
             return;
         }
         match op {
-            Op::Freeze { reach } => self.freeze(running, reach),
+            Op::Freeze { reach } => self.freeze_receiver(running, reach),
             Op::Follow { primary, acknowledges, unsynced, primary_holds, .. } => {
                 self.follow(running, primary, (acknowledges, unsynced), primary_holds);
             }
@@ -125,8 +127,8 @@ impl World {
                 self.finish_op(&running, OpOutcome::Done);
             }
             Op::Stop => {
-                // A clean stop applies everything first.
-                self.nodes[node].server.data.synced = self.nodes[node].server.data.history.len();
+                // A clean stop first applies all received writes, so they are on disk.
+                self.nodes[node].server.data.synced_len = self.nodes[node].server.data.history.len();
                 let outcome = self.report_position(node);
                 self.stop_process(node);
                 self.finish_op(&running, outcome);
@@ -143,7 +145,8 @@ impl World {
         }
     }
 
-    /// Waits until a started server accepts connections. If it needs recovery, its member decides how that may proceed.
+    /// Waits until a started server accepts connections. If it is blocked in recovery, the member state machine decides whether
+    /// it replicates from a primary or ends recovery.
     fn await_startup(&mut self, running: RunningOp) {
         let node = running.node;
         if self.nodes[node].server.process.as_ref().is_none_or(|process| process.pid != running.pid) {
@@ -161,43 +164,44 @@ impl World {
             self.fail_op(&running, "the server has ended", false);
             return;
         }
-        let aid = agent.member.startup_aid();
+        let aid = agent.member.startup_action();
         match aid {
-            StartupAid::EndRecovery => {
+            StartupAction::EndRecovery => {
                 self.finish_op(&running, OpOutcome::Waits);
                 return;
             }
-            StartupAid::Find(primary) if self.reaches_primary(node, node_of(primary)) => {
+            StartupAction::Find(primary) if self.reaches_primary(node, node_of(primary)) => {
                 self.step_member(node, running.incarnation, Input::Serves(primary));
             }
-            StartupAid::Receive(primary) if self.reaches_primary(node, node_of(primary)) => {
+            StartupAction::Receive(primary) if self.reaches_primary(node, node_of(primary)) => {
                 let source = self.nodes[node_of(primary)].server.data.clone();
                 if !source.position.contains(&self.nodes[node].server.data.position) {
                     self.fail_op(&running, "histories", true);
                     return;
                 }
                 source.history.into_iter().for_each(|write| self.nodes[node].server.append(write));
-                self.nodes[node].server.data.synced = self.nodes[node].server.data.history.len();
+                self.nodes[node].server.data.synced_len = self.nodes[node].server.data.history.len();
                 self.nodes[node].server.data.needs_recovery = false;
                 self.coverage.hit("starts that received");
             }
             _ => {}
         }
-        self.after(RECOVERY_POLL_INTERVAL, move |world| world.await_startup(running));
+        self.schedule(RECOVERY_POLL_INTERVAL, move |world| world.await_startup(running));
     }
 
     fn reaches_primary(&self, node: usize, primary: usize) -> bool {
         let server = &self.nodes[primary].server;
-        let writable = server.process.as_ref().is_some_and(|process| process.writable.is_some());
-        writable && server.responds(self.now) && self.network.connects(node, primary)
+        let writable = server.process.as_ref().is_some_and(|process| process.writable_epoch.is_some());
+        writable && server.responds(self.now) && self.network.is_connected(node, primary)
     }
 
-    fn freeze(&mut self, running: RunningOp, target: Option<Position>) {
+    /// Stops replication for a failover and reports the position. First waits, up to the deadline, to reach `target`.
+    fn freeze_receiver(&mut self, running: RunningOp, target: Option<Position>) {
         let node = running.node;
         let is_behind = target.as_ref().is_some_and(|target| !self.nodes[node].server.data.position.contains(target));
         let is_streaming = self.nodes[node].server.process.as_ref().is_some_and(|process| process.receiver.is_some());
         if is_behind && is_streaming && self.now < running.deadline {
-            self.after(POLL_INTERVAL, move |world| world.freeze(running, target));
+            self.schedule(POLL_INTERVAL, move |world| world.freeze_receiver(running, target));
             return;
         }
         if self.nodes[node].server.process.as_ref().is_none_or(|process| process.pid != running.pid) {
@@ -205,7 +209,7 @@ impl World {
             return;
         }
         if self.has_control(Control::PositionBeforeStop) {
-            self.after(80 * MS, move |world| world.stop_receiving(node));
+            self.schedule(80 * MS, move |world| world.stop_receiving(node));
         } else {
             self.stop_receiving(node);
         }
@@ -219,23 +223,32 @@ impl World {
         OpOutcome::Held { position, origin, system_id: String::new(), unfit: None }
     }
 
-    /// First checks for divergence: against the primary's position as the coordinator knew it, then against the primary itself.
-    fn follow(&mut self, running: RunningOp, primary: MemberId, (acknowledges, unsynced): (bool, bool), known: Option<Position>) {
+    /// Starts replicating from `primary`, unless this server has diverged. That is checked against the primary's last known
+    /// position, then against the primary itself.
+    fn follow(
+        &mut self,
+        running: RunningOp,
+        primary: MemberId,
+        (acknowledges, unsynced): (bool, bool),
+        known_position: Option<Position>,
+    ) {
         let (node, upstream) = (running.node, node_of(primary));
         if self.nodes[node].server.process.as_ref().is_none_or(|process| process.pid != running.pid) {
             self.fail_op(&running, "the server has ended", false);
             return;
         }
-        if let Some(known) = known {
+        if let Some(known_position) = known_position {
             let local = &self.nodes[node].server.data.position;
             let reachable = self.reaches_primary(node, upstream);
-            let compatible = known.contains(local) || (reachable && self.nodes[upstream].server.data.position.contains(local));
+            let compatible =
+                known_position.contains(local) || (reachable && self.nodes[upstream].server.data.position.contains(local));
             if !compatible {
                 // The agent does the comparison, so retries end when it dies.
                 let agent_alive = self.nodes[node].agent.as_ref().is_some_and(|agent| agent.incarnation == running.incarnation);
                 if self.now < running.deadline && agent_alive {
-                    let retry = move |world: &mut World| world.follow(running, primary, (acknowledges, unsynced), Some(known));
-                    self.after(100 * MS, retry);
+                    let retry =
+                        move |world: &mut World| world.follow(running, primary, (acknowledges, unsynced), Some(known_position));
+                    self.schedule(100 * MS, retry);
                 } else {
                     self.fail_op(&running, "histories", reachable);
                 }
@@ -246,10 +259,11 @@ impl World {
         self.stop_receiving(node);
         self.nodes[node].server.data.upstream = Some(upstream);
         if let Some(process) = &mut self.nodes[node].server.process {
-            process.receiver = Some(Receiver { upstream, acknowledges, unsynced, connection: None, heard_at: self.now });
+            process.receiver =
+                Some(Receiver { upstream, acknowledges, skips_fsync: unsynced, connection: None, heard_at: self.now });
         }
-        let delay = self.random.within(MS, 10 * MS);
-        self.after(delay, move |world| world.attach(node));
+        let delay = self.random.in_range(MS, 10 * MS);
+        self.schedule(delay, move |world| world.connect_receiver(node));
         self.finish_op(&running, OpOutcome::Done);
     }
 
@@ -257,9 +271,9 @@ impl World {
         let (node, pid) = (running.node, running.pid);
         self.stop_receiving(node);
         self.nodes[node].server.data.upstream = None;
-        self.nodes[node].server.data.synced = self.nodes[node].server.data.history.len();
+        self.nodes[node].server.data.synced_len = self.nodes[node].server.data.history.len();
         if self.has_control(Control::OpensBeforeTheWait) {
-            self.after(60 * MS, move |world| {
+            self.schedule(60 * MS, move |world| {
                 if let Some(process) = world.nodes[node].server.process.as_mut().filter(|process| process.pid == pid) {
                     process.required_acks = required_acks;
                 }
@@ -278,17 +292,17 @@ impl World {
             self.fail_op(&running, "the server has ended", false);
             return;
         };
-        if process.writable.is_some() && self.random.chance(5) {
+        if process.writable_epoch.is_some() && self.random.chance(5) {
             let outcome = OpOutcome::Failed { reason: "not now".to_owned(), refused: true, diverged: false, unknown: false };
             self.finish_op(&running, outcome);
             return;
         }
-        process.writable = None;
-        if process.waiting.is_empty() {
+        process.writable_epoch = None;
+        if process.waiting_commits.is_empty() {
             let position = Some(self.nodes[node].server.data.position.clone());
             self.finish_op(&running, OpOutcome::Final { position, stopped: false });
         } else if self.now < running.deadline {
-            self.after(POLL_INTERVAL, move |world| world.demote(running));
+            self.schedule(POLL_INTERVAL, move |world| world.demote(running));
         } else {
             self.fail_op(&running, "commits wait", false);
         }
@@ -302,7 +316,7 @@ impl World {
         }
         let mut copy = self.nodes[donor].server.data.clone();
         copy.upstream = None;
-        copy.synced = copy.history.len();
+        copy.synced_len = copy.history.len();
         let server = &mut self.nodes[node].server;
         server.data = copy;
         if server.engine == EngineKind::Mysql {
@@ -320,10 +334,10 @@ impl World {
 
     fn finish_op(&mut self, running: &RunningOp, outcome: OpOutcome) {
         let RunningOp { node, incarnation, id, .. } = *running;
-        let delay = self.random.within(100, 4 * MS);
-        self.after(delay, move |world| {
+        let delay = self.random.in_range(100, 4 * MS);
+        self.schedule(delay, move |world| {
             if let Some(agent) = world.nodes[node].agent.as_mut().filter(|agent| agent.incarnation == incarnation) {
-                agent.generation += 1;
+                agent.op_generation += 1;
             }
             world.step_member(node, incarnation, Input::OpDone { id, outcome });
             world.probe_status(node, incarnation);
@@ -335,11 +349,11 @@ impl World {
         let pid = self.nodes[node].server.process.as_ref().map_or(0, |process| process.pid);
         let deadline = self.now + 1000 * MS;
         let running = RunningOp { node, incarnation, id, pid, exit_count: 0, epoch: Epoch(0), deadline };
-        let delay = self.random.within(MS, 25 * MS);
-        self.after(delay, move |world| world.perform_sync(running, op, None));
+        let delay = self.random.in_range(MS, 25 * MS);
+        self.schedule(delay, move |world| world.perform_sync_op(running, op, None));
     }
 
-    fn perform_sync(&mut self, running: RunningOp, op: SyncOp, marker: Option<u32>) {
+    fn perform_sync_op(&mut self, running: RunningOp, op: SyncOp, marker: Option<u32>) {
         let node = running.node;
         let alive = self.nodes[node].server.process.as_ref().is_some_and(|process| process.pid == running.pid);
         if !alive || self.now > running.deadline {
@@ -347,7 +361,7 @@ impl World {
             return;
         }
         if !self.nodes[node].server.responds(self.now) {
-            self.after(POLL_INTERVAL, move |world| world.perform_sync(running, op, marker));
+            self.schedule(POLL_INTERVAL, move |world| world.perform_sync_op(running, op, marker));
             return;
         }
         match op {
@@ -358,12 +372,12 @@ impl World {
             SyncOp::Confirm => self.confirm_sync(running, marker),
             SyncOp::Exclude(member) => {
                 if !self.has_control(Control::ExcludeDoesNothing) {
-                    self.exclude(node, node_of(member));
+                    self.exclude_replica(node, node_of(member));
                 }
                 self.finish_sync_op(&running, Ok(None));
             }
             SyncOp::Include(member) => {
-                self.nodes[node].server.data.locked.remove(&node_of(member));
+                self.nodes[node].server.data.locked_replicas.remove(&node_of(member));
                 self.finish_sync_op(&running, Ok(None));
             }
         }
@@ -377,11 +391,14 @@ impl World {
             self.finish_sync_op(&running, Ok(min_position));
             return;
         }
-        let marker = marker.unwrap_or_else(|| self.write(node, false));
-        let is_waiting =
-            self.nodes[node].server.process.as_ref().is_some_and(|process| process.waiting.iter().any(|w| w.id == marker));
+        let marker = marker.unwrap_or_else(|| self.execute_write(node, false));
+        let is_waiting = self.nodes[node]
+            .server
+            .process
+            .as_ref()
+            .is_some_and(|process| process.waiting_commits.iter().any(|w| w.id == marker));
         if is_waiting {
-            self.after(POLL_INTERVAL, move |world| world.perform_sync(running, SyncOp::Confirm, Some(marker)));
+            self.schedule(POLL_INTERVAL, move |world| world.perform_sync_op(running, SyncOp::Confirm, Some(marker)));
         } else {
             let min_position = self.nodes[node].server.data.position.clone();
             self.finish_sync_op(&running, Ok(Some(min_position)));
@@ -390,7 +407,7 @@ impl World {
 
     fn finish_sync_op(&mut self, running: &RunningOp, outcome: Result<Option<Position>, String>) {
         let RunningOp { node, incarnation, id, .. } = *running;
-        let delay = self.random.within(100, 3 * MS);
-        self.after(delay, move |world| world.step_member(node, incarnation, Input::SyncOpDone { id, outcome }));
+        let delay = self.random.in_range(100, 3 * MS);
+        self.schedule(delay, move |world| world.step_member(node, incarnation, Input::SyncOpDone { id, outcome }));
     }
 }

@@ -1,4 +1,4 @@
-//! Ticks of the agents and probes of the servers.
+//! Timer ticks of the agents, and their health probes of the servers. An `incarnation` identifies one agent process.
 
 use std::time::Duration;
 
@@ -13,23 +13,23 @@ use crate::clock::{MS, Micros};
 const PROBE_TIMEOUT: Micros = 160 * MS;
 
 impl World {
-    pub(super) fn agent_tick(&mut self, node: usize, incarnation: u64) {
+    pub(super) fn agent_tick_loop(&mut self, node: usize, incarnation: u64) {
         let paused = self.nodes[node].paused_until;
         if paused > self.now {
-            self.after(paused - self.now, move |world| world.agent_tick(node, incarnation));
+            self.schedule(paused - self.now, move |world| world.agent_tick_loop(node, incarnation));
             return;
         }
         let Some(agent) = self.nodes[node].agent.as_ref().filter(|agent| agent.incarnation == incarnation) else { return };
         let now = self.nodes[node].clock.read(self.now);
         let interval = pace::next_tick(&agent.member, agent.coordinator.as_ref().map(|(_, coordinator)| coordinator), now);
         if u128::from(self.now - agent.last_tick) >= interval.as_micros() {
-            self.tick(node, incarnation);
+            self.tick_state_machines(node, incarnation);
         }
-        let period = self.random.within(20 * MS, 24 * MS);
-        self.after(period, move |world| world.agent_tick(node, incarnation));
+        let period = self.random.in_range(20 * MS, 24 * MS);
+        self.schedule(period, move |world| world.agent_tick_loop(node, incarnation));
     }
 
-    fn tick(&mut self, node: usize, incarnation: u64) {
+    fn tick_state_machines(&mut self, node: usize, incarnation: u64) {
         let now = self.now;
         if let Some(agent) = self.nodes[node].agent.as_mut() {
             agent.last_tick = now;
@@ -48,8 +48,8 @@ impl World {
         let max_period = Micros::try_from(interval.as_micros()).unwrap_or(Micros::MAX);
         self.probe_status(node, incarnation);
         self.probe_serving(node, incarnation);
-        let period = self.random.within(max_period - 50 * MS, max_period);
-        self.after(period, move |world| world.probe_loop(node, incarnation));
+        let period = self.random.in_range(max_period - 50 * MS, max_period);
+        self.schedule(period, move |world| world.probe_loop(node, incarnation));
     }
 
     /// Reads the status over the persistent connection. The result is delayed, and dropped if an operation ran meanwhile.
@@ -58,9 +58,9 @@ impl World {
         if !agent.member.wants_probes() {
             return;
         }
-        let generation = agent.generation;
+        let generation = agent.op_generation;
         let (input, delay) = if self.nodes[node].server.responds(self.now) {
-            (Input::Status(Box::new(self.server_status(node))), self.random.within(200, 4 * MS))
+            (Input::Status(Box::new(self.server_status(node))), self.random.in_range(200, 4 * MS))
         } else {
             (
                 Input::Probed {
@@ -71,7 +71,7 @@ impl World {
                 PROBE_TIMEOUT,
             )
         };
-        self.after(delay, move |world| world.deliver_probe(node, incarnation, generation, input));
+        self.schedule(delay, move |world| world.deliver_probe(node, incarnation, generation, input));
     }
 
     /// The additional probes of a primary: connect, write, and list the attached replicas.
@@ -80,22 +80,22 @@ impl World {
         if !agent.member.is_serving() {
             return;
         }
-        let generation = agent.generation;
+        let generation = agent.op_generation;
         let responds = self.nodes[node].server.responds(self.now);
         let (error, delay) = if responds { (None, 2 * MS) } else { (Some("no answer".to_owned()), PROBE_TIMEOUT) };
         for kind in [ProbeKind::Connect, ProbeKind::Write] {
             let input = Input::Probed { kind, took: Duration::from_micros(delay), error: error.clone() };
-            self.after(delay, move |world| world.deliver_probe(node, incarnation, generation, input));
+            self.schedule(delay, move |world| world.deliver_probe(node, incarnation, generation, input));
         }
         if responds {
-            let attached = self.nodes[node].server.attached();
-            self.after(delay, move |world| world.deliver_probe(node, incarnation, generation, Input::Attached(attached)));
+            let attached = self.nodes[node].server.attached_replicas();
+            self.schedule(delay, move |world| world.deliver_probe(node, incarnation, generation, Input::Attached(attached)));
         }
     }
 
     fn deliver_probe(&mut self, node: usize, incarnation: u64, generation: u64, input: Input) {
         let current = self.nodes[node].agent.as_ref().filter(|agent| agent.incarnation == incarnation);
-        if current.is_some_and(|agent| agent.generation == generation) {
+        if current.is_some_and(|agent| agent.op_generation == generation) {
             self.step_member(node, incarnation, input);
         }
     }
@@ -106,7 +106,7 @@ impl World {
         let receiver = process.and_then(|process| process.receiver);
         let ms_since = |time: Micros| self.now.saturating_sub(time) / MS;
         ServerFacts {
-            writable: process.is_some_and(|process| process.writable.is_some()),
+            writable: process.is_some_and(|process| process.writable_epoch.is_some()),
             position: server.data.position.clone(),
             origin: server.origin_text(),
             system_id: String::new(),
@@ -119,11 +119,11 @@ impl World {
             acknowledges: receiver.is_some_and(|receiver| receiver.acknowledges && receiver.connection.is_some()),
             diverged: false,
             error: String::new(),
-            // Applied writes are on disk, so unsynced writes mean lag.
-            lag_ms: if server.data.synced < server.data.history.len() { 1000 } else { 0 },
+            // Applying a write also syncs it to disk, so report apply lag while any write is unsynced.
+            lag_ms: if server.data.synced_len < server.data.history.len() { 1000 } else { 0 },
             unapplied: None,
             unapplied_bytes: None,
-            waits_at: process.filter(|process| !process.waiting.is_empty()).map(|_| server.data.position.to_string()),
+            waits_at: process.filter(|process| !process.waiting_commits.is_empty()).map(|_| server.data.position.to_string()),
             open: process.is_some_and(|process| process.admits_clients),
             outdated: false,
         }

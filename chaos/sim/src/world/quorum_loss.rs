@@ -10,18 +10,18 @@ use crate::clock::MS;
 use crate::control::Control;
 
 impl World {
-    pub(super) fn is_lost(&self, node: usize) -> bool {
+    pub(super) fn is_permanently_lost(&self, node: usize) -> bool {
         self.survivor.is_some_and(|survivor| survivor != node)
     }
 
-    pub(super) fn plan_quorum_loss(&mut self) {
-        let (node, delay) = (self.random.below(self.options.databases), self.random.within(0, 8000 * MS));
-        self.after(delay, move |world| {
+    pub(super) fn schedule_quorum_loss(&mut self) {
+        let (node, delay) = (self.random.index_below(self.options.database_count), self.random.in_range(0, 8000 * MS));
+        self.schedule(delay, move |world| {
             if !world.nodes[node].record.has_data {
                 return;
             }
             let others: Vec<usize> = (0..world.nodes.len()).filter(|other| *other != node).collect();
-            let reachable = |other: &&usize| world.nodes[**other].agent.is_some() && world.network.connects(node, **other);
+            let reachable = |other: &&usize| world.nodes[**other].agent.is_some() && world.network.is_connected(node, **other);
             // The operator requests recovery too early, and stops reachable members only if it is refused. Unreachable members
             // are always stopped, as the procedure requires.
             let reachable: Vec<usize> = others.iter().filter(reachable).copied().collect();
@@ -38,17 +38,17 @@ impl World {
     }
 
     fn recover_quorum(&mut self, node: usize) {
-        if self.nodes[node].server.process.as_ref().is_some_and(|process| process.writable.is_some()) {
+        if self.nodes[node].server.process.as_ref().is_some_and(|process| process.writable_epoch.is_some()) {
             self.stop_process(node);
         }
         self.crash_agent(node);
         self.survivor = Some(node);
         // The survivor's Raft log ends at its last applied entry, but not before the first promotion.
         let first = self.raft.states.iter().position(|state| state.primary.is_some()).unwrap_or(0);
-        self.raft.states.truncate(self.nodes[node].applied.max(first) + 1);
+        self.raft.states.truncate(self.nodes[node].applied_index.max(first) + 1);
         self.raft.pending.clear();
         self.raft.term += 1;
-        let mut state = (**self.raft.newest()).clone();
+        let mut state = (**self.raft.newest_state()).clone();
         state.apply(Command::GoOnAlone { member: id_of(node) });
         if self.has_control(Control::EpochsNotSkipped) {
             state.epoch.0 -= QUORUM_LOSS_GAP;
@@ -56,20 +56,20 @@ impl World {
         }
         self.checks.epochs.reset_to(state.epoch);
         self.raft.states.push(Arc::new(state));
-        // The operator accepts the loss of the writes that are not on this member's disk, and of no others.
-        let (data, acked) = (&self.nodes[node].server.data, self.checks.acked.replace(Default::default()));
+        // From now on, only the acknowledged writes on the survivor's disk must survive. The operator accepts losing the rest.
+        let (data, acked) = (&self.nodes[node].server.data, self.checks.acked_writes.replace(Default::default()));
         self.checks
-            .acked
-            .replace(data.history[..data.synced].iter().map(|write| write.id).filter(|id| acked.contains(id)).collect());
+            .acked_writes
+            .replace(data.history[..data.synced_len].iter().map(|write| write.id).filter(|id| acked.contains(id)).collect());
         self.coverage.hit("quorums lost");
         self.log(node, "raft", || "continues alone".to_owned());
         self.start_agent(node);
         self.force_promotion(node);
     }
 
-    /// `regentctl failover --allow-data-loss`, until the survivor serves.
+    /// Repeats the equivalent of `regentctl failover --allow-data-loss` until the survivor is the serving primary.
     fn force_promotion(&mut self, node: usize) {
-        let state = Arc::clone(self.raft.newest());
+        let state = Arc::clone(self.raft.newest_state());
         let is_primary = state.primary.as_ref().is_some_and(|primary| primary.member == id_of(node));
         if is_primary && state.phase_of(state.epoch) == Some(&Phase::Serving) {
             return;
@@ -79,6 +79,6 @@ impl World {
                 Command::RequestSwitchover { epoch: state.epoch, to: None, allow_data_loss: true, reason: String::new() };
             self.raft_propose(node, self.raft.term, command, None);
         }
-        self.after(100 * MS, move |world| world.force_promotion(node));
+        self.schedule(100 * MS, move |world| world.force_promotion(node));
     }
 }

@@ -18,41 +18,41 @@ struct Batch {
     to: usize,
     connection: u64,
     writes: Vec<Write>,
-    end: usize,
+    end_index: usize,
 }
 
 impl World {
     /// Maintains a server's replication connections.
     pub(super) fn server_tick(&mut self, node: usize) {
-        self.watch_receiver(node);
+        self.check_receiver_connection(node);
         self.prune_senders(node);
-        self.attach(node);
+        self.connect_receiver(node);
         self.apply_received(node);
-        let jitter = self.random.within(0, 20 * MS);
-        self.after(90 * MS + jitter, move |world| world.server_tick(node));
+        let jitter = self.random.in_range(0, 20 * MS);
+        self.schedule(90 * MS + jitter, move |world| world.server_tick(node));
     }
 
     /// Applying received writes also syncs them to disk.
     fn apply_received(&mut self, node: usize) {
         let data = &self.nodes[node].server.data;
-        let (synced, received) = (data.synced, data.history.len());
+        let (synced, received) = (data.synced_len, data.history.len());
         if synced < received && self.nodes[node].server.responds(self.now) && self.random.chance(30) {
-            self.nodes[node].server.data.synced = received;
+            self.nodes[node].server.data.synced_len = received;
         }
     }
 
-    fn watch_receiver(&mut self, node: usize) {
+    fn check_receiver_connection(&mut self, node: usize) {
         if !self.nodes[node].server.responds(self.now) {
             return;
         }
         let Some(receiver) = self.nodes[node].server.process.as_ref().and_then(|process| process.receiver) else { return };
         let Some(connection) = receiver.connection else { return };
         let upstream = &self.nodes[receiver.upstream].server;
-        let sender = upstream.process.as_ref().and_then(|process| process.attached.get(&node));
+        let sender = upstream.process.as_ref().and_then(|process| process.senders.get(&node));
         let alive = sender.is_some_and(|attached| attached.connection == connection);
-        let reachable = self.network.connects(receiver.upstream, node);
+        let reachable = self.network.is_connected(receiver.upstream, node);
         let has_heartbeat = alive && reachable && upstream.responds(self.now);
-        let timeout = STREAM_TIMEOUT.max(4 * self.raft.newest().settings.replication_heartbeat_ms() * MS);
+        let timeout = STREAM_TIMEOUT.max(4 * self.raft.newest_state().settings.replication_heartbeat_ms() * MS);
         let broken = (reachable && !alive) || self.now.saturating_sub(receiver.heard_at) > timeout;
         let now = self.now;
         if let Some(receiver) = self.nodes[node].server.process.as_mut().and_then(|process| process.receiver.as_mut()) {
@@ -67,7 +67,7 @@ impl World {
     fn prune_senders(&mut self, node: usize) {
         let Some(process) = &self.nodes[node].server.process else { return };
         let disconnected: Vec<usize> = process
-            .attached
+            .senders
             .iter()
             .filter(|(replica, attached)| {
                 let receiver = self.nodes[**replica].server.process.as_ref().and_then(|process| process.receiver);
@@ -76,16 +76,16 @@ impl World {
             .map(|(replica, _)| *replica)
             .collect();
         for replica in disconnected {
-            if (self.network.connects(node, replica) || self.random.chance(10))
+            if (self.network.is_connected(node, replica) || self.random.chance(10))
                 && let Some(process) = &mut self.nodes[node].server.process
             {
-                process.attached.remove(&replica);
+                process.senders.remove(&replica);
             }
         }
     }
 
     /// A disconnected receiver tries to connect.
-    pub(super) fn attach(&mut self, node: usize) {
+    pub(super) fn connect_receiver(&mut self, node: usize) {
         let Some(receiver) = self.nodes[node].server.process.as_ref().and_then(|process| process.receiver) else { return };
         let upstream = receiver.upstream;
         let server = &self.nodes[upstream].server;
@@ -93,17 +93,17 @@ impl World {
             && self.nodes[node].server.responds(self.now)
             && server.responds(self.now)
             && upstream != node
-            && !server.data.locked.contains(&node)
-            && self.network.connects(node, upstream);
+            && !server.data.locked_replicas.contains(&node)
+            && self.network.is_connected(node, upstream);
         if !can_connect {
             return;
         }
         let writes = &self.nodes[node].server.data.write_ids;
         let sent = server.data.history.iter().position(|write| !writes.contains(&write.id)).unwrap_or(server.data.history.len());
         let connection = self.next_id();
-        let attached = Sender { connection, acknowledges: receiver.acknowledges, sent, busy: false };
+        let attached = Sender { connection, acknowledges: receiver.acknowledges, sent_len: sent, batch_in_flight: false };
         if let Some(process) = &mut self.nodes[upstream].server.process {
-            process.attached.insert(node, attached);
+            process.senders.insert(node, attached);
         }
         let now = self.now;
         if let Some(receiver) = self.nodes[node].server.process.as_mut().and_then(|process| process.receiver.as_mut()) {
@@ -128,10 +128,10 @@ impl World {
     }
 
     /// A primary locks a replica's account and ends its stream.
-    pub(super) fn exclude(&mut self, node: usize, replica: usize) {
-        self.nodes[node].server.data.locked.insert(replica);
+    pub(super) fn exclude_replica(&mut self, node: usize, replica: usize) {
+        self.nodes[node].server.data.locked_replicas.insert(replica);
         if let Some(process) = &mut self.nodes[node].server.process {
-            process.attached.remove(&replica);
+            process.senders.remove(&replica);
         }
     }
 
@@ -141,67 +141,70 @@ impl World {
         let Some(process) = &mut server.process else { return };
         let (pid, end) = (process.pid, server.data.history.len());
         let mut batches = Vec::new();
-        for (replica, attached) in process.attached.iter_mut().filter(|(_, attached)| !attached.busy && attached.sent < end) {
-            attached.busy = true;
-            let end = end.min(attached.sent + MAX_BATCH_WRITES);
-            let writes = server.data.history[attached.sent..end].to_vec();
-            batches.push(Batch { from: node, pid, to: *replica, connection: attached.connection, writes, end });
+        for (replica, attached) in
+            process.senders.iter_mut().filter(|(_, attached)| !attached.batch_in_flight && attached.sent_len < end)
+        {
+            attached.batch_in_flight = true;
+            let end = end.min(attached.sent_len + MAX_BATCH_WRITES);
+            let writes = server.data.history[attached.sent_len..end].to_vec();
+            batches.push(Batch { from: node, pid, to: *replica, connection: attached.connection, writes, end_index: end });
         }
         for batch in batches {
-            let delay = self.network.delay(&mut self.random).min(20 * MS);
-            self.after(delay, move |world| world.receive(batch));
+            let delay = self.network.random_delay(&mut self.random).min(20 * MS);
+            self.schedule(delay, move |world| world.receive_batch(batch));
         }
     }
 
-    fn receive(&mut self, batch: Batch) {
+    fn receive_batch(&mut self, batch: Batch) {
         let Batch { from, pid, to, connection, .. } = batch;
         let receiver = self.nodes[to].server.process.as_ref().and_then(|process| process.receiver);
         let Some(receiver) = receiver.filter(|receiver| receiver.connection == Some(connection)) else { return };
         if !self.network.can_send(from, to) || !self.nodes[to].server.responds(self.now) {
-            self.after(RETRY_INTERVAL, move |world| world.receive(batch));
+            self.schedule(RETRY_INTERVAL, move |world| world.receive_batch(batch));
             return;
         }
         let upstream = self.nodes[from].server.process.as_mut().filter(|process| process.pid == pid);
-        let attached = upstream.and_then(|process| process.attached.get_mut(&to));
+        let attached = upstream.and_then(|process| process.senders.get_mut(&to));
         let Some(attached) = attached.filter(|attached| attached.connection == connection) else { return };
-        attached.busy = false;
-        attached.sent = batch.end;
+        attached.batch_in_flight = false;
+        attached.sent_len = batch.end_index;
         let verdict = self.checks.freezes.on_data_change(id_of(to), "receives");
         self.checks.record("promise_kept", verdict);
         let data = &self.nodes[to].server.data;
-        // An fsync covers only the new writes, because earlier unsynced ones may be in another file.
-        let syncs = !receiver.unsynced && data.synced == data.history.len();
+        // An fsync covers only this batch, as earlier unsynced writes may be in another file. So mark the history as synced only
+        // if there are none.
+        let syncs = !receiver.skips_fsync && data.synced_len == data.history.len();
         for write in batch.writes {
             self.nodes[to].server.append(write);
         }
         if syncs {
-            self.nodes[to].server.data.synced = self.nodes[to].server.data.history.len();
+            self.nodes[to].server.data.synced_len = self.nodes[to].server.data.history.len();
         }
         let now = self.now;
         if let Some(receiver) = self.nodes[to].server.process.as_mut().and_then(|process| process.receiver.as_mut()) {
             receiver.heard_at = now;
         }
         if receiver.acknowledges {
-            let delay = self.random.within(100, MS) * self.nodes[to].disk_slowdown;
+            let delay = self.random.in_range(100, MS) * self.nodes[to].disk_slowdown;
             let until = self.now + STREAM_TIMEOUT;
-            self.after(delay, move |world| world.acknowledge_up_to(to, from, pid, batch.end, until));
+            self.schedule(delay, move |world| world.acknowledge_up_to(to, from, pid, batch.end_index, until));
         }
         self.send_batches(from);
     }
 
     /// Sends an acknowledgement, which counts even if the stream ends while it is in flight.
-    fn acknowledge_up_to(&mut self, replica: usize, primary: usize, pid: u64, end: usize, until: Micros) {
-        let delay = self.random.within(100, MS);
-        self.after(delay, move |world| {
+    fn acknowledge_up_to(&mut self, replica: usize, primary: usize, pid: u64, end: usize, retry_until: Micros) {
+        let delay = self.random.in_range(100, MS);
+        self.schedule(delay, move |world| {
             let reachable = world.network.can_send(replica, primary) && world.nodes[primary].server.responds(world.now);
             if !reachable {
-                if world.now < until {
-                    world.after(RETRY_INTERVAL, move |world| world.acknowledge_up_to(replica, primary, pid, end, until));
+                if world.now < retry_until {
+                    world.schedule(RETRY_INTERVAL, move |world| world.acknowledge_up_to(replica, primary, pid, end, retry_until));
                 }
                 return;
             }
             let Some(process) = world.nodes[primary].server.process.as_mut().filter(|process| process.pid == pid) else { return };
-            for write in process.waiting.iter_mut().filter(|write| write.index < end) {
+            for write in process.waiting_commits.iter_mut().filter(|write| write.index < end) {
                 write.acked_by.insert(replica);
             }
             world.finish_commits(primary);

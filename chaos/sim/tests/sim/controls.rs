@@ -6,10 +6,10 @@ use regent_sim::{Control, Options, run};
 const MAX_SEEDS: u64 = 20_000;
 
 fn assert_detected(control: Control, invariants: &[&str]) {
-    // Failed assertions in the core are expected here.
+    // Silence the panic output, because a disabled safeguard is expected to fail assertions in the core.
     std::panic::set_hook(Box::new(|_| {}));
     let found = (1..=MAX_SEEDS).find_map(|seed| {
-        let options = Options { recovery_timeout: 0, ..Options::from_seed(seed).without(control) };
+        let options = Options { recovery_timeout: 0, ..Options::from_seed(seed).with_control(control) };
         run(options).violation.filter(|violation| invariants.contains(&violation.invariant))
     });
     assert!(found.is_some(), "{control:?} was not found in {MAX_SEEDS} seeds");

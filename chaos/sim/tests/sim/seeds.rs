@@ -13,14 +13,14 @@ fn fixed_seeds_keep_invariants_and_cover_all_required_events() {
         let report = run(Options::from_seed(seed));
         assert_eq!(report.violation, None, "seed {seed}: regent-sim --seed {seed} --trace");
         let strict = Options::from_seed(seed).durability == regent_core::settings::Durability::Strict;
-        assert!(strict || report.acknowledged > 0, "seed {seed}: no client was ever told that its write is safe");
+        assert!(strict || report.acknowledged_writes > 0, "seed {seed}: no client was ever told that its write is safe");
         coverage.merge(&report.coverage);
     }
     assert!(coverage.missing().is_empty(), "never happened: {:?}\n{coverage}", coverage.missing());
 }
 
-/// These seeds exposed differences between the simulation and the real system: finding a server stopped ends all waits for it,
-/// and a MySQL clone has its own UUID. In the last seed, a dead agent's freeze stops what its successor has started.
+/// These seeds exposed two gaps in the simulation: a server exit must end all waits for that server, and a MySQL clone needs its
+/// own UUID. In the last seed, a crashed agent's delayed operation stops the replication that the restarted agent has set up.
 #[test]
 fn seeds_that_once_left_a_member_stuck_recover() {
     for seed in [812_000_282, 812_004_210, 900_011_110, 1_165_121] {
@@ -55,7 +55,7 @@ fn fresh_seeds_keep_invariants() {
     }
 }
 
-/// MariaDB: reused GTID sequence numbers once hid these writes.
+/// On MariaDB, reused GTID sequence numbers once hid a replica's errant writes.
 #[test]
 fn replica_keeps_no_writes_that_its_primary_never_had() {
     for seed in [2_000_045, 2_000_569, 2_001_775, 1_233_322_573, 1_963_405_189] {
@@ -77,7 +77,7 @@ fn same_seed_reproduces_the_run_exactly() {
 #[test]
 fn tracing_does_not_change_the_run() {
     let (plain, traced) = (run(Options::from_seed(9)), run(Options { trace: true, ..Options::from_seed(9) }));
-    assert_eq!((plain.events, plain.acknowledged), (traced.events, traced.acknowledged));
+    assert_eq!((plain.events, plain.acknowledged_writes), (traced.events, traced.acknowledged_writes));
 }
 
 #[test]
@@ -87,8 +87,8 @@ fn restores_upgrades_and_quorum_loss_break_no_invariant() {
         [(Maintenance::Restore, swaps), (Maintenance::Upgrade, swaps), (Maintenance::QuorumLoss, &["quorums lost"])]
     {
         let mut coverage = Coverage::default();
-        // Regression seeds. 528, 648: a cancelled swap promoted the wrong data directory. 702, 965: a rollback waited for ten
-        // minutes. 1525: a replica with restored data was promoted after a rollback.
+        // Regression seeds. 528, 648: a cancelled data directory swap promoted the wrong directory. 702, 965: a rollback waited
+        // for ten minutes. 1525: a replica with restored data was promoted after a rollback.
         for seed in (1..=SEEDS).chain([528, 648, 702, 965, 1525]) {
             let report = run(Options { maintenance: Some(maintenance), ..Options::from_seed(seed) });
             assert_eq!(report.violation, None, "{maintenance:?}, seed {seed}");
@@ -105,13 +105,13 @@ fn server_exits_in_stalls(seed: u64, stall_tolerance_ms: u64, old_supervisors: b
 }
 
 #[test]
-fn tolerated_and_shared_stalls_kill_no_server() {
+fn short_primary_stalls_and_cluster_wide_stalls_kill_no_server() {
     let failed: Vec<u64> = (1..=100).filter(|seed| server_exits_in_stalls(*seed, 5000, false) > 0).collect();
     assert!(failed.is_empty(), "regent-sim --stalls --trace --seed {failed:?}");
 }
 
 #[test]
-fn stalls_kill_servers_without_tolerance_or_suspension() {
+fn stalls_kill_servers_if_stall_tolerance_or_suspension_is_unavailable() {
     assert!((1..=20).any(|seed| server_exits_in_stalls(seed, 0, false) > 0));
     assert!((1..=20).any(|seed| server_exits_in_stalls(seed, 5000, true) > 0));
 }

@@ -19,7 +19,7 @@ impl Scenario<'_> {
     }
 
     /// A prepared transaction on the source must block the cutover.
-    pub(super) async fn check_prepared_blocks(&self) -> Result<()> {
+    pub(super) async fn check_prepared_transaction(&self) -> Result<()> {
         self.query_source("shop", "BEGIN; INSERT INTO log VALUES ('promised'); PREPARE TRANSACTION 'promise'").await?;
         let refused = regentctl(self.cluster, &["take-over", "--yes"])?;
         ensure!(
@@ -31,9 +31,9 @@ impl Scenario<'_> {
     }
 
     /// Blocks a cutover at its last step, with the source already fenced, and calls `inject`.
-    pub(super) async fn while_fenced(&self, inject: impl FnOnce() -> Result<()>) -> Result<()> {
-        let mut lock_holder = Connector::postgres_as(self.router(), "template1", SUPERUSER).open().await?;
-        lock_holder.run("BEGIN READ WRITE; LOCK pg_subscription IN EXCLUSIVE MODE").await?;
+    pub(super) async fn inject_during_cutover(&self, inject: impl FnOnce() -> Result<()>) -> Result<()> {
+        let mut lock_holder = Connector::postgres_as(self.router_port(), "template1", SUPERUSER).connect().await?;
+        lock_holder.execute("BEGIN READ WRITE; LOCK pg_subscription IN EXCLUSIVE MODE").await?;
         let mut cutover = regentctl_command(self.cluster, &["take-over", "--yes"])?.stderr(Stdio::null()).spawn()?;
         wait_for("a closed server", async || self.is_source_fenced().await).await?;
         inject()?;
@@ -53,7 +53,7 @@ impl Scenario<'_> {
             tokio::time::sleep(Duration::from_millis(random.random_range(0..50 << attempt.min(8)))).await;
             self.cluster.kill_server(view.primary.context("no primary")?)?;
             cutover.wait()?;
-            self.cluster.wait_served_after(view.epoch, HEALTH_TIMEOUT).await?;
+            self.cluster.wait_primary_after(view.epoch, HEALTH_TIMEOUT).await?;
             let mut is_done = false;
             wait_for("the source or the cluster accepts writes", async || {
                 let plan = regentctl(self.cluster, &["take-over", "--dry-run"])?;
@@ -73,16 +73,16 @@ impl Scenario<'_> {
     pub(super) async fn lose_source(&mut self, writers: &Writers) -> Result<()> {
         let args = ["take-over", "--lost", "--yes"];
         ensure!(!regentctl(self.cluster, &args)?.status.success(), "a reachable server was abandoned");
-        self.old.kill();
+        self.source.kill();
         wait_for("a cutover without it", async || Ok(regentctl(self.cluster, &args)?.status.success())).await?;
         let insert = "INSERT INTO moved VALUES (0, 0) RETURNING (id > (SELECT max(id) FROM moved))::text";
         ensure!(
-            Connector::application(self.cluster, self.router()).query(insert).await? == ["true"],
+            Connector::application(self.cluster, self.router_port()).query(insert).await? == ["true"],
             "a sequence value was issued twice"
         );
         writers.wait_progress().await.context("after the loss")?;
-        // The cluster may fence the server before the startup check can connect.
-        let _maybe_fenced = tokio::time::timeout(Duration::from_secs(10), self.old.start()).await;
+        // Ignore the result, because the cluster may fence the server before the startup check can connect.
+        let _maybe_fenced = tokio::time::timeout(Duration::from_secs(10), self.source.start()).await;
 
         wait_for("the end of its writes", async || self.is_source_fenced().await).await?;
         self.check_cleaned_up().await?;

@@ -81,13 +81,13 @@ const SUPERUSER_QUERIES: &[(&str, &str)] = &[
 
 impl Scenario<'_> {
     pub(super) async fn query_source(&self, database: &str, sql: &str) -> Result<Vec<String>> {
-        Connector::postgres(self.old.port(), database).query(sql).await.with_context(|| sql.to_owned())
+        Connector::postgres(self.source.port(), database).query(sql).await.with_context(|| sql.to_owned())
     }
 
-    pub(super) async fn fill(&self, rows: u32) -> Result<()> {
-        let app = self.cluster.application();
+    pub(super) async fn populate_source(&self, rows: u32) -> Result<()> {
+        let app = self.cluster.app_account();
         let statements = [
-            // PostgreSQL 13 has a different default.
+            // Set this explicitly, because PostgreSQL 13 has a different default.
             "ALTER ROLE CURRENT_USER SET password_encryption = 'scram-sha-256'".to_owned(),
             ROLES_SQL.to_owned(),
             format!("CREATE ROLE {} LOGIN PASSWORD '{}'", app.user, app.password),
@@ -111,12 +111,12 @@ impl Scenario<'_> {
             "SET ROLE boss; CREATE TABLE \"Größe\" (word text PRIMARY KEY); INSERT INTO \"Größe\" VALUES ('süß')",
         )
         .await?;
-        if self.login == SUPERUSER {
+        if self.source_user == SUPERUSER {
             self.query_source("postgres", "CREATE TABLE notes (id int PRIMARY KEY); INSERT INTO notes VALUES (7)").await?;
         }
-        // If the sequence repeated a value after the cutover, the primary key would block all writers.
+        // The serial primary key detects a sequence that repeats values after the cutover: all inserts would fail.
         let create_table = "CREATE TABLE moved (writer int, number int, id bigserial PRIMARY KEY)";
-        Connector::application(self.cluster, self.old.port()).query(create_table).await.map(drop)
+        Connector::application(self.cluster, self.source.port()).query(create_table).await.map(drop)
     }
 
     /// Checks that `regent move-in` reports every blocker, then fixes them.
@@ -140,8 +140,8 @@ impl Scenario<'_> {
 
     /// Kills and restarts the source server. The start is retried, because backends outlive the postmaster briefly.
     pub(super) async fn restart_source(&mut self) -> Result<()> {
-        self.old.kill();
-        super::wait_for("the old server again", async || self.old.start().await.map(|()| true)).await
+        self.source.kill();
+        super::wait_for("the old server again", async || self.source.start().await.map(|()| true)).await
     }
 
     /// Makes changes just before the cutover that logical replication does not carry.
@@ -153,8 +153,8 @@ impl Scenario<'_> {
 
     pub(super) async fn read_content(&self, port: u16) -> Result<Vec<Vec<String>>> {
         let mut results = Vec::new();
-        for (database, sql) in CONTENT_QUERIES.iter().chain(SUPERUSER_QUERIES.iter().filter(|_| self.login == SUPERUSER)) {
-            results.push(Connector::postgres_as(port, database, self.login).query(sql).await.context(*sql)?);
+        for (database, sql) in CONTENT_QUERIES.iter().chain(SUPERUSER_QUERIES.iter().filter(|_| self.source_user == SUPERUSER)) {
+            results.push(Connector::postgres_as(port, database, self.source_user).query(sql).await.context(*sql)?);
         }
         Ok(results)
     }

@@ -1,4 +1,4 @@
-//! The engine's own command-line client verifies every member with one CA file.
+//! Checks that the engine's command-line client can verify every member's TLS certificate with one CA file.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -9,8 +9,8 @@ use regent_core::EngineKind;
 
 use super::{RELOAD_TIMEOUT, ok_stdout, regentctl};
 
-pub(super) async fn verifies_every_member(cluster: &Cluster) -> Result<()> {
-    // The clients come from the servers' root file system.
+pub(super) async fn verify_member_certificates(cluster: &Cluster) -> Result<()> {
+    // Skip the check without root, which is needed to run the clients in the servers' root file system.
     if !rustix::process::geteuid().is_root() {
         regent_testkit::skip("the database clients need root");
         return Ok(());
@@ -20,7 +20,7 @@ pub(super) async fn verifies_every_member(cluster: &Cluster) -> Result<()> {
     let (ca, wrong) = (cluster.base_dir().join("database-ca.crt"), cluster.base_dir().join("wrong-ca.crt"));
     std::fs::write(&ca, pem)?;
     std::fs::write(&wrong, std::fs::read(cluster.tls_dir().join("ca.pem"))?)?;
-    for address in cluster.databases().flat_map(|member| [member.database_address(), member.read_write_address()]) {
+    for address in cluster.database_members().flat_map(|member| [member.database_address(), member.read_write_address()]) {
         eventually(|| connect(cluster, &address, &ca)).await?;
         ensure!(connect(cluster, &address, &wrong).is_err(), "the client accepts {address} with another CA");
     }
@@ -29,7 +29,7 @@ pub(super) async fn verifies_every_member(cluster: &Cluster) -> Result<()> {
 
 fn connect(cluster: &Cluster, address: &str, ca: &Path) -> Result<String> {
     let (host, port) = address.rsplit_once(':').context("host and port")?;
-    let (account, ca) = (cluster.application(), ca.display());
+    let (account, ca) = (cluster.app_account(), ca.display());
     let (user, password, database) = (&account.user, &account.password, &account.database);
     let mysql_args = format!("--no-defaults -h{host} -P{port} -u{user} -p{password} --connect-timeout=10 --ssl-ca={ca}");
     let (tool, arguments) = match cluster.engine() {

@@ -18,7 +18,7 @@ const ATTEMPTS_TIMEOUT: Duration = Duration::from_secs(60);
 const MIN_ATTEMPTS: u64 = 3;
 const SERVER_UID: Option<u32> = Some(999);
 
-/// Has none of the cluster's accounts, and logs every connection.
+/// A database server that has none of the cluster's accounts, and logs every connection.
 struct ForeignServer<'a> {
     cluster: &'a Cluster,
     dir: PathBuf,
@@ -89,7 +89,7 @@ impl<'a> ForeignServer<'a> {
         };
         let socket = format!("--socket={}/s", self.dir.display());
         let args = ["--no-defaults", "-uroot", &socket, "-NBe", "SHOW GLOBAL STATUS LIKE 'Aborted_connects'"];
-        // The server may still be starting.
+        // Treat an error as zero connections, because the server may still be starting.
         let printed = self.run(program, args).unwrap_or_default();
         printed.split_whitespace().last().and_then(|count| count.parse().ok()).unwrap_or(0)
     }

@@ -39,7 +39,7 @@ fn peak_memory_mib(cluster: &Cluster, member: MemberId) -> Result<f64> {
 }
 
 /// Forwards a request but withholds its end. A complete request would be answered and freed before the next one arrived.
-async fn hold_back(listener: Arc<TcpListener>, to: String, until: Instant) -> Result<()> {
+async fn relay_withholding_end(listener: Arc<TcpListener>, to: String, until: Instant) -> Result<()> {
     let (mut from_client, mut to_client) = listener.accept().await?.0.into_split();
     let (mut from_agent, mut to_agent) = TcpStream::connect(to).await?.into_split();
     let forward = async {
@@ -58,7 +58,7 @@ async fn hold_back(listener: Arc<TcpListener>, to: String, until: Instant) -> Re
 pub(crate) async fn check_memory_limit(cluster: &Cluster) -> Result<f64> {
     let view = cluster.wait_healthy(cluster.failover_timeout()).await?;
     let primary = view.primary.context("a primary")?;
-    // Choose a follower, whose own requests can safely be delayed.
+    // Impersonate a Raft follower, whose own requests can safely be delayed.
     let mut ids = cluster.members().iter().map(|member| member.id);
     let faulty = ids.find(|id| *id != primary && Some(*id) != view.leader).context("a member that only follows")?;
     let files = certs::files(&cluster.tls_dir(), faulty);
@@ -69,7 +69,7 @@ pub(crate) async fn check_memory_limit(cluster: &Cluster) -> Result<f64> {
     let (address, until) = (listener.local_addr()?.to_string(), Instant::now() + HOLD_TIME);
     let (mut requests, mut relays) = (JoinSet::new(), JoinSet::new());
     for _ in 0..REQUESTS {
-        relays.spawn(hold_back(Arc::clone(&listener), cluster.member(primary)?.peer_address(), until));
+        relays.spawn(relay_withholding_end(Arc::clone(&listener), cluster.member(primary)?.peer_address(), until));
         let (tls, address, request) = (tls.clone(), address.clone(), Arc::clone(&request));
         requests.spawn(async move { regent_consensus::call_address(&tls, &address, &request, REPLY_TIMEOUT).await });
     }

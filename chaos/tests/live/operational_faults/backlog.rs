@@ -21,7 +21,7 @@ impl Harness {
         change_settings(&self.cluster, r#"{"max_backlog_ms":200}"#).await?;
         let primary = self.cluster.wait_healthy(HEALTH_TIMEOUT).await?.primary.context("the primary")?;
         self.set_replicas_slow(primary, true).await?;
-        let clients = Workload::start(&self.targets, &self.record, Load::clients(32).contending(32))?;
+        let clients = Workload::start(&self.targets, &self.record, Load::clients(32).allow_for_contention(32))?;
         let result = async {
             let started = Instant::now();
             while self.metric(primary, "regent_commit_delay_seconds", "").await? < 0.03 {
@@ -47,7 +47,7 @@ impl Harness {
             (EngineKind::Mariadb, false) => "SET GLOBAL binlog_commit_wait_count = 0".to_owned(),
             _ => format!("SET GLOBAL binlog_group_commit_sync_delay = {}", APPLY_DELAY_US * u32::from(slow)),
         };
-        let admin = self.admin()?;
+        let admin = self.admin_targets()?;
         for target in admin.members.iter().filter(|target| target.member != primary.0) {
             Session::open(&admin, target.database, REPLY_TIMEOUT).await?.execute(sql.clone()).await?;
         }
@@ -60,12 +60,12 @@ impl Harness {
             EngineKind::Mariadb => "binlog_commit_wait_count",
             _ => "binlog_group_commit_sync_delay",
         };
-        let admin = self.admin()?;
+        let admin = self.admin_targets()?;
         let server = admin.members.iter().find(|target| target.member == member.0).context("its server")?.database;
         let started = Instant::now();
         loop {
             let mut session = Session::open(&admin, server, REPLY_TIMEOUT).await?;
-            let value = session.number(&format!("SELECT CAST(@@GLOBAL.{name} AS SIGNED)"), REPLY_TIMEOUT).await?;
+            let value = session.query_number(&format!("SELECT CAST(@@GLOBAL.{name} AS SIGNED)"), REPLY_TIMEOUT).await?;
             if (value > 0) == enabled {
                 return Ok(());
             }

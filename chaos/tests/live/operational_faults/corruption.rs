@@ -4,7 +4,7 @@ use std::fs;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
-use regent_chaos::cluster::member_of;
+use regent_chaos::cluster::find_member;
 use regent_chaos::suite::verify_replica;
 use regent_chaos::workload::Session;
 use regent_core::verify::VerifyView;
@@ -17,7 +17,8 @@ const ROWS: u64 = 100;
 const CORRUPT_ROW: i32 = 42;
 
 impl Harness {
-    /// The difference is detected. The replica leaves the sync set, is recloned, and is then verified as equal.
+    /// Corrupts a row on a replica. Regent must detect it, evict the replica from the sync set, reclone it, and verify the new
+    /// copy.
     pub(super) async fn wrong_rows(&self) -> Result<()> {
         println!("wrong rows on a replica");
         self.ensure_replica(FAULTY).await?;
@@ -25,7 +26,7 @@ impl Harness {
         let rows: Vec<String> = (1..=ROWS).map(|id| format!("({id}, {id})")).collect();
         let expected_sum = ROWS * (ROWS + 1) / 2;
         let mut writer = self.session(primary).await?;
-        // A vacuum would overwrite the corrupt page.
+        // Disable autovacuum, which would overwrite the corrupt page.
         let options = if self.is_postgres() { "WITH (autovacuum_enabled = off)" } else { "ENGINE=InnoDB" };
         writer.execute(format!("CREATE TABLE wronged (id INT PRIMARY KEY, v INT NOT NULL) {options}")).await?;
         writer.execute(format!("INSERT INTO wronged VALUES {}", rows.join(", "))).await?;
@@ -67,14 +68,15 @@ impl Harness {
         verify_replica(&self.cluster, FAULTY).await
     }
 
-    /// Pages have checksums in every version, so the server reports this one as corrupt. Verification runs automatically after
-    /// each start.
+    /// Flips a bit in the replica's table file and restarts it, which triggers verification. Pages have checksums in every
+    /// version, so the server reports the corruption.
     async fn corrupt_page(&self, primary: MemberId, writer: &mut Session) -> Result<()> {
-        // Else the primary's first reader sets hint bits, and with checksums that sends the whole page.
+        // Set the hint bits now. Otherwise the primary's first reader would, and the resulting full-page write would repair the
+        // replica.
         writer.execute("VACUUM FREEZE wronged".to_owned()).await?;
         let database =
-            writer.number("SELECT oid::bigint FROM pg_database WHERE datname = current_database()", REPLY_TIMEOUT).await?;
-        let table = writer.number("SELECT pg_relation_filenode('wronged')::bigint", REPLY_TIMEOUT).await?;
+            writer.query_number("SELECT oid::bigint FROM pg_database WHERE datname = current_database()", REPLY_TIMEOUT).await?;
+        let table = writer.query_number("SELECT pg_relation_filenode('wronged')::bigint", REPLY_TIMEOUT).await?;
         // After the checkpoint the page is in the replica's file, and recovery replays no write to it.
         self.cluster.checkpoint(primary).await?;
         self.cluster.stop_member(FAULTY)?;
@@ -98,7 +100,7 @@ impl Harness {
         let mut last = None;
         for _ in 0..200 {
             let found = match self.session(FAULTY).await {
-                Ok(mut session) => session.number(&sql, REPLY_TIMEOUT).await.ok(),
+                Ok(mut session) => session.query_number(&sql, REPLY_TIMEOUT).await.ok(),
                 Err(_) => None,
             };
             if found == Some(sum) {
@@ -112,7 +114,7 @@ impl Harness {
 
     /// An admin session. PostgreSQL accepts the admin only on its Unix socket, so there it uses the application account.
     async fn session(&self, id: MemberId) -> Result<Session> {
-        let targets = if self.is_postgres() { (*self.targets).clone() } else { self.admin()? };
+        let targets = if self.is_postgres() { (*self.targets).clone() } else { self.admin_targets()? };
         let server = targets.members.iter().find(|target| target.member == id.0).context("its server")?.database;
         Ok(Session::open(&targets, server, REPLY_TIMEOUT).await?)
     }
@@ -120,5 +122,5 @@ impl Harness {
 
 /// The result of verifying the faulty replica against the primary.
 fn verify_status(view: &ClusterView) -> Option<&VerifyView> {
-    member_of(view, FAULTY)?.verify.as_deref()
+    find_member(view, FAULTY)?.verify.as_deref()
 }

@@ -13,30 +13,31 @@ const CLIENTS: u32 = 40;
 
 impl Harness {
     /// Clients reconnect to a new primary before its replicas do, and take every connection slot.
-    pub(super) async fn full_pools(&self) -> Result<()> {
+    pub(super) async fn connections_exhausted(&self) -> Result<()> {
         println!("clients take every connection");
         let before = self.cluster.wait_healthy(HEALTH_TIMEOUT).await?;
         self.set_max_connections(&MAX_CONNECTIONS.to_string()).await?;
-        // One connection each, however long an answer takes.
-        let load = Load { spacing: Duration::from_millis(50), detach_after: Duration::from_secs(3), ..Load::clients(CLIENTS) };
+        // Raise `detach_after`, so that a slow reply does not make a client open a second connection.
+        let load =
+            Load { write_interval: Duration::from_millis(50), detach_after: Duration::from_secs(3), ..Load::clients(CLIENTS) };
         let clients = Workload::start(&self.targets, &self.record, load)?;
         let recovered = async {
             self.wait_for_writes().await?;
             self.cluster.kill_server(before.primary.context("the primary")?)?;
-            self.cluster.wait_served_after(before.epoch, STATUS_TIMEOUT).await?;
+            self.cluster.wait_primary_after(before.epoch, STATUS_TIMEOUT).await?;
             self.wait_for_writes().await?;
             self.cluster.wait_healthy(HEALTH_TIMEOUT).await
         };
         let recovered = recovered.await;
         clients.stop().await?;
         let primary = recovered?.primary.context("the primary")?;
-        let admin = self.admin()?;
+        let admin = self.admin_targets()?;
         let server = admin.members.iter().find(|target| target.member == primary.0).context("its server")?.database;
         let started = Instant::now();
         loop {
-            // The clients' last connections may still be open.
+            // Retry failed logins, because the clients' last connections may still occupy every slot.
             let current = match Session::open(&admin, server, REPLY_TIMEOUT).await {
-                Ok(mut session) => session.number("SELECT CAST(@@GLOBAL.max_connections AS SIGNED)", REPLY_TIMEOUT).await,
+                Ok(mut session) => session.query_number("SELECT CAST(@@GLOBAL.max_connections AS SIGNED)", REPLY_TIMEOUT).await,
                 Err(error) => Err(error),
             };
             if current.as_ref().is_ok_and(|limit| *limit == MAX_CONNECTIONS) {
@@ -50,7 +51,7 @@ impl Harness {
     }
 
     async fn set_max_connections(&self, limit: &str) -> Result<()> {
-        let admin = self.admin()?;
+        let admin = self.admin_targets()?;
         for target in &admin.members {
             let mut session = Session::open(&admin, target.database, REPLY_TIMEOUT).await?;
             session.execute(format!("SET GLOBAL max_connections = {limit}")).await?;

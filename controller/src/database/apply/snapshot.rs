@@ -10,14 +10,14 @@ use crate::cluster::agents::AgentError;
 use crate::cluster::api::Objects;
 use crate::cluster::objects::{Kind, Object};
 use crate::database::backup::BackupState;
-use crate::database::backup::snapshots::{SnapshotStep, is_orphan, owned_by, verify_job};
+use crate::database::backup::snapshots::{SnapshotStep, is_orphan, owner_reference, verify_job};
 use crate::inject::verifier_pod;
 
-const UNSUPPORTED: &str = "this Kubernetes cluster has no VolumeSnapshots: install the snapshot-controller and a CSI driver that \
+const UNSUPPORTED_MESSAGE: &str = "this Kubernetes cluster has no VolumeSnapshots: install the snapshot-controller and a CSI driver that \
     supports them, or set `method: copy`";
 
 impl StepContext<'_> {
-    /// Without its owner a snapshot would outlive its Backup.
+    /// Makes the Backup the owner of its orphaned VolumeSnapshot, so that they are deleted together.
     pub(super) async fn adopt_snapshot(&self, backup: &str, uid: &str) -> Result<(), ApiError> {
         let objects = Objects::new(self.client.clone(), self.namespace);
         let mut snapshot = match objects.get(Kind::VolumeSnapshot, backup).await {
@@ -25,7 +25,7 @@ impl StepContext<'_> {
             Err(error) if error.code() != Some(404) => return Err(error),
             _ => return Ok(()),
         };
-        snapshot.metadata.owner_references = Some(vec![owned_by(backup, uid)]);
+        snapshot.metadata.owner_references = Some(vec![owner_reference(backup, uid)]);
         objects.replace(Kind::VolumeSnapshot, &snapshot).await
     }
 
@@ -38,15 +38,15 @@ impl StepContext<'_> {
                     }
                     Err(message) => BackupState { state: "Waiting".to_owned(), says: message, ..BackupState::default() },
                 };
-                self.update_backup(backup, &state).await
+                self.write_backup_status(backup, &state).await
             }
             SnapshotStep::End { id, pod } => {
                 self.end_barrier(id, pod).await;
                 Ok(())
             }
             SnapshotStep::TryOut { backup, id, pod, claim, state } => {
-                let message = self.verify(id, pod, claim).await.err().unwrap_or_else(|| state.says.clone());
-                self.update_backup(backup, &BackupState { says: message, ..state.clone() }).await
+                let message = self.start_verification(id, pod, claim).await.err().unwrap_or_else(|| state.says.clone());
+                self.write_backup_status(backup, &BackupState { says: message, ..state.clone() }).await
             }
         }
     }
@@ -55,7 +55,7 @@ impl StepContext<'_> {
         match self.objects.is_missing(snapshot).await {
             Ok(true) => {}
             Ok(false) => return Err(format!("a VolumeSnapshot {} exists already", snapshot.name)),
-            Err(error) if error.code() == Some(404) => return Err(UNSUPPORTED.to_owned()),
+            Err(error) if error.code() == Some(404) => return Err(UNSUPPORTED_MESSAGE.to_owned()),
             Err(error) => return Err(api_message(&error)),
         }
         self.agents.post(pod, "/cut", &json!({ "id": id })).await.map_err(|error| match error {
@@ -65,21 +65,21 @@ impl StepContext<'_> {
             error => error.to_string(),
         })?;
         let created = self.objects.create(snapshot).await;
-        // Without a reply, the snapshot may exist and still be taken, so the barrier stays.
+        // End the barrier only on a definite rejection. Without a reply, the VolumeSnapshot may exist and still be taken.
         if created.as_ref().is_err_and(|error| error.code().is_some()) {
             self.end_barrier(id, pod).await;
         }
         created.map(drop).map_err(|error| api_message(&error))
     }
 
-    /// Best effort: the snapshot barrier also expires by itself.
+    /// Tells the member to stop marking its volume for the snapshot. Best effort: this barrier also expires by itself.
     async fn end_barrier(&self, id: &str, pod: &str) {
         if let Err(error) = self.agents.post(pod, "/cut", &json!({ "id": id, "over": true })).await {
             tracing::debug!(%error, pod, "cannot end the snapshot barrier: the member keeps marking its volume for a while");
         }
     }
 
-    async fn verify(&self, id: &str, pod: &str, claim: &Value) -> Result<(), String> {
+    async fn start_verification(&self, id: &str, pod: &str, claim: &Value) -> Result<(), String> {
         let found = find::<Pod>(self.client, self.namespace, pod).await.map_err(|error| api_message(&error))?;
         let member_pod = found.as_ref().ok_or_else(|| format!("pod {pod} is gone"))?;
         let job = verify_job(self.namespace, id, &verifier_pod(member_pod, id, claim)?);

@@ -10,13 +10,13 @@ use crate::cluster::members::{Member, View};
 use crate::cluster::objects::{Kind, Object};
 use crate::database::kind::{Database, Recovery};
 use crate::database::observed::ObservedState;
-use crate::database::plan::{Finding, Step, running_primary, synced_pods};
+use crate::database::plan::{ConditionResult, Step, running_primary, synced_pods};
 use crate::database::template::{MANAGER, owner};
 use crate::names;
 
 /// An archiver that has not reported for this long counts as stopped.
 const REPORT_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
-/// A backup has failed if its member is idle this long after the request.
+/// A backup has failed if the member asked to take it is idle this long after the request.
 const START_TIMEOUT: SignedDuration = SignedDuration::from_mins(5);
 /// WAL or binlog is archived every few seconds. A larger lag than this needs attention.
 const MAX_ARCHIVE_LAG: SignedDuration = SignedDuration::from_mins(5);
@@ -26,13 +26,14 @@ const REFRESH_PERIOD: SignedDuration = SignedDuration::from_secs(50);
 /// The steps that sync the `Backup` objects with the repository.
 pub(crate) fn steps(database: &Database, observed: &ObservedState, now: Timestamp) -> Vec<Step> {
     let report = observed.backups.as_ref().filter(|report| report.archives);
-    // Skips replaced backup histories. Those need `--founding`, because a time alone could select other data.
+    // Skip backup histories that a restore or upgrade replaced. Restoring them needs the history ID (`--founding`) as well as a
+    // time.
     let current = report.into_iter().flat_map(|report| &report.bases).filter(|base| base.founding.is_empty());
     let all: Vec<&BaseStatus> = current.collect();
     let mut unmatched = all.clone();
     unmatched.retain(|base| !observed.records.iter().any(|record| record.id() == Some(&base.id)));
     let mut steps = Vec::new();
-    // Requested backups are matched first, so that they get a new base backup. Only one backup runs at a time.
+    // Match requests first, so that a new base backup goes to the object that requested it. Only one backup runs at a time.
     let mut busy = observed.records.iter().any(Backup::is_running);
     for record in observed.records.iter().filter(|record| record.id().is_none()) {
         let step = request_step(database, observed, record, (&mut unmatched, busy), now);
@@ -44,7 +45,8 @@ pub(crate) fn steps(database: &Database, observed: &ObservedState, now: Timestam
         // Includes histories that a restore or upgrade replaced: a new database can still be restored from them.
         match report.bases.iter().find(|base| base.id == id) {
             Some(base) => steps.extend(status_step(record, BackupState { asked: record.state().asked, ..state_of(base) })),
-            // A repository that was not read yet lists nothing, and a damaged one may omit backups.
+            // Delete the object only if the listing is reliable: an unread repository lists nothing, and a damaged one may omit
+            // backups.
             None if !all.is_empty() && report.restorable_ms.is_some() && report.trouble.is_empty() => {
                 steps.push(Step::Forget(record.name_any()));
             }
@@ -52,7 +54,7 @@ pub(crate) fn steps(database: &Database, observed: &ObservedState, now: Timestam
         }
     }
     for base in unmatched {
-        let (name, object) = mirror(database, base);
+        let (name, object) = mirror_object(database, base);
         steps.push(Step::Apply(object));
         steps.push(Step::Note { backup: name, state: state_of(base) });
     }
@@ -75,8 +77,8 @@ fn request_step(
         return waiting("this database has no backup repository: set `backup: {store: …}` in the Database");
     }
     if let Ok(sent_at) = state.asked.parse::<Timestamp>() {
-        // An earlier base backup would lack commits. A repeated request still counts from the object's creation, which is in
-        // whole seconds, so that it succeeds on a primary with a slow clock.
+        // Match only base backups from after the request; earlier ones would lack commits. A retry still compares with the
+        // object's creation time (whole seconds, rounded up), so that it succeeds on a primary with a slow clock.
         let since = record.creation_timestamp().map_or(sent_at, |created| sent_at.min(created.0 + SignedDuration::from_secs(1)));
         let is_newer = |base: &&BaseStatus| timestamp(base.at_ms) >= since;
         if let Some(index) = unmatched.iter().position(is_newer) {
@@ -103,7 +105,7 @@ fn request_step(
     }
 }
 
-/// Streaming replicas without any reported problem. Known row differences count as a problem.
+/// Streaming replicas without any reported problem, such as rows that differ from the primary's.
 pub(crate) fn healthy_replicas(view: &View) -> impl Iterator<Item = &Member> {
     view.members.iter().filter(|member| member.state == "streaming" && member.why_not.is_empty())
 }
@@ -123,7 +125,7 @@ pub(crate) fn status_step(record: &Backup, state: BackupState) -> Option<Step> {
 }
 
 /// The `Backup` object for a base backup that no object requested.
-fn mirror(database: &Database, base: &BaseStatus) -> (String, Object) {
+fn mirror_object(database: &Database, base: &BaseStatus) -> (String, Object) {
     let name = format!("{}-{}", database.name_any(), base.id.to_ascii_lowercase());
     (name.clone(), backup_object(database, &name))
 }
@@ -162,7 +164,7 @@ fn state_of(base: &BaseStatus) -> BackupState {
 }
 
 /// The `Recoverable` condition.
-pub(crate) fn recoverable(database: &Database, observed: &ObservedState, now: Timestamp) -> Finding {
+pub(crate) fn recoverable(database: &Database, observed: &ObservedState, now: Timestamp) -> ConditionResult {
     if database.backup_config().is_none() {
         let message = "backups are not configured: set `backup: {store: …}`, or `backup: {store: none}` if that is intended";
         return Err(("NoStore", message.to_owned()));
@@ -189,7 +191,8 @@ pub(crate) fn recoverable(database: &Database, observed: &ObservedState, now: Ti
     }
 }
 
-/// The point-in-time recovery window. The stored one is kept unless it has changed enough.
+/// The point-in-time recovery window. To save writes, the stored window is kept if its end has merely advanced by less than
+/// `REFRESH_PERIOD`.
 pub(crate) fn recovery_window(database: &Database, observed: &ObservedState) -> Option<Recovery> {
     let stored = database.status.as_ref().and_then(|status| status.recovery.clone());
     let Some(report) = observed
@@ -204,17 +207,17 @@ pub(crate) fn recovery_window(database: &Database, observed: &ObservedState) -> 
         let before = stored.latest.parse::<Timestamp>().unwrap_or(Timestamp::UNIX_EPOCH);
         let advance = timestamp(newest).duration_since(before);
         if stored.earliest == earliest
-            && stored.gaps == gaps(report)
+            && stored.gaps == gap_count(report)
             && advance >= SignedDuration::ZERO
             && advance < REFRESH_PERIOD
         {
             return Some(stored);
         }
     }
-    Some(Recovery { earliest, latest: format_time(newest), gaps: gaps(report) })
+    Some(Recovery { earliest, latest: format_time(newest), gaps: gap_count(report) })
 }
 
-fn gaps(report: &BackupStatus) -> i32 {
+fn gap_count(report: &BackupStatus) -> i32 {
     i32::try_from(report.gaps).unwrap_or(i32::MAX)
 }
 

@@ -1,6 +1,7 @@
-//! The disposal deadline of a `Database`: a CronJob without an owner, for each repository that it has used.
+//! Deletes backups older than `backup.disposeAfter` (the disposal deadline), with one CronJob for each repository that a
+//! `Database` has used. The CronJobs have no owner, so they outlive it.
 //!
-//! The members' pods do not get the deadline. They may wait days for a maintenance window, and would apply an outdated one.
+//! The members do not enforce the deadline: their pods may wait days for a maintenance window, and would apply an outdated value.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::CronJob;
@@ -21,19 +22,20 @@ pub(crate) const LABEL: &str = "regent.dev/disposes";
 /// Annotations of the CronJob: the Database that sets its deadline, and the cluster whose backups it deletes.
 pub(super) const DATABASE_UID: &str = "regent.dev/database-uid";
 pub(super) const CLUSTER_ID: &str = "regent.dev/cluster-id";
+/// The status warns when a CronJob has not succeeded for this long.
 const WARN_AFTER: SignedDuration = SignedDuration::from_hours(3);
 
-/// The observed state of the disposal CronJobs.
+/// The observed state of the CronJobs that delete expired backups.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Disposers {
     /// Includes the CronJobs of earlier databases with this name.
     pub(crate) jobs: Vec<CronJob>,
-    /// As the primary reports it.
+    /// The cluster ID that the primary reports.
     pub(crate) cluster_id: Option<String>,
     /// The repository URL and pod spec, derived from the primary's pod.
-    pub(crate) desired: Option<(String, Value)>,
-    /// The database's snapshots that lack the cluster ID.
-    pub(crate) unmarked: Vec<String>,
+    pub(crate) desired_job: Option<(String, Value)>,
+    /// Names of the database's snapshot Backups that lack the cluster ID annotation.
+    pub(crate) unannotated_snapshots: Vec<String>,
 }
 
 impl Disposers {
@@ -44,18 +46,18 @@ impl Disposers {
     }
 }
 
-/// The deadline in days, or why it is invalid.
-pub(crate) fn deadline(database: &Database) -> Option<Result<u32, String>> {
+/// The maximum backup age in days, or why it is invalid.
+pub(crate) fn max_age_days(database: &Database) -> Option<Result<u32, String>> {
     let backup = database.spec.backup.as_ref()?;
-    Some(inject::deadline(backup.dispose_after.as_ref()?, backup.keep.as_deref()))
+    Some(inject::parse_max_age(backup.dispose_after.as_ref()?, backup.keep.as_deref()))
 }
 
 pub(crate) fn steps(database: &Database, observed: &ObservedState, now: Timestamp) -> Vec<Step> {
     let existing = &observed.disposers;
-    let Some(Ok(days)) = deadline(database) else {
+    let Some(Ok(days)) = max_age_days(database) else {
         return existing.jobs_of(database).map(|job| Step::EndDisposal(job.name_any())).collect();
     };
-    let current = existing.desired.as_ref().zip(existing.cluster_id.as_ref()).map(|((url, pod), id)| {
+    let current = existing.desired_job.as_ref().zip(existing.cluster_id.as_ref()).map(|((url, pod), id)| {
         // A CronJob's name has at most 52 characters.
         let job = format!("{:.35}-dispose-{:.8}", name(database), fingerprint(&format!("{id} {url}")));
         cron_job(database, job, id, pod.clone(), days)
@@ -78,7 +80,7 @@ pub(crate) fn steps(database: &Database, observed: &ObservedState, now: Timestam
     changed
         .into_iter()
         .map(Step::ScheduleDisposal)
-        .chain(existing.unmarked.iter().filter_map(mark))
+        .chain(existing.unannotated_snapshots.iter().filter_map(mark))
         .chain(expired.map(|record| Step::Forget(record.name_any())))
         .collect()
 }
@@ -86,15 +88,20 @@ pub(crate) fn steps(database: &Database, observed: &ObservedState, now: Timestam
 /// Backups before this time count as deleted while the database is stopped, because no archiver reports what is left.
 fn stopped_cutoff(database: &Database, observed: &ObservedState, now: Timestamp) -> Option<Timestamp> {
     observed.disposers.jobs_of(database).next().filter(|_| !database.spec.running && observed.backups.is_none())?;
-    now.checked_sub(SignedDuration::from_hours(24 * i64::from(deadline(database)?.ok()?))).ok()
+    now.checked_sub(SignedDuration::from_hours(24 * i64::from(max_age_days(database)?.ok()?))).ok()
 }
 
 pub(super) fn taken_at(record: &Backup) -> Option<Timestamp> {
     record.state().at.parse().ok()
 }
 
-/// The part of the last reported recovery window that the deadline leaves.
-pub(crate) fn remaining(database: &Database, observed: &ObservedState, window: Recovery, now: Timestamp) -> Option<Recovery> {
+/// Trims the last reported recovery window to the backups that have not expired.
+pub(crate) fn trim_recovery_window(
+    database: &Database,
+    observed: &ObservedState,
+    window: Recovery,
+    now: Timestamp,
+) -> Option<Recovery> {
     let is_passed = |cutoff: &Timestamp| window.earliest.parse::<Timestamp>().is_ok_and(|earliest| earliest < *cutoff);
     let Some(cutoff) = stopped_cutoff(database, observed, now).filter(is_passed) else { return Some(window) };
     let earliest = observed.records.iter().filter_map(taken_at).filter(|at| *at >= cutoff).min()?;
@@ -107,7 +114,7 @@ pub(crate) fn warning(database: &Database, observed: &ObservedState, now: Timest
         let succeeded = job.status.as_ref().and_then(|status| status.last_successful_time.as_ref());
         succeeded.or(job.metadata.creation_timestamp.as_ref()).is_some_and(|since| now.duration_since(since.0) > WARN_AFTER)
     };
-    let reason = match (deadline(database)?, observed.disposers.jobs_of(database).next()) {
+    let reason = match (max_age_days(database)?, observed.disposers.jobs_of(database).next()) {
         (Err(reason), _) => reason,
         (Ok(_), None) => "it starts when a primary runs with a backup repository".to_owned(),
         (Ok(_), Some(_)) => {
@@ -118,12 +125,12 @@ pub(crate) fn warning(database: &Database, observed: &ObservedState, now: Timest
     Some(format!("backup.disposeAfter is not enforced: {reason}"))
 }
 
-fn arguments(days: u32) -> Value {
+fn container_args(days: u32) -> Value {
     json!([format!("--older-than={days}d")])
 }
 
-/// The deadline that a CronJob applies.
-pub(super) fn days_of(job: &CronJob) -> Option<u32> {
+/// The maximum backup age in a CronJob's arguments.
+pub(super) fn job_deadline_days(job: &CronJob) -> Option<u32> {
     let job = json!(job);
     let argument = job.pointer("/spec/jobTemplate/spec/template/spec/containers/0/args/0")?.as_str()?;
     argument.strip_prefix("--older-than=")?.strip_suffix('d')?.parse().ok()
@@ -131,14 +138,16 @@ pub(super) fn days_of(job: &CronJob) -> Option<u32> {
 
 fn with_deadline(database: &Database, job: &CronJob, days: u32) -> Option<Object> {
     let pod = json!(job)["spec"]["jobTemplate"]["spec"]["template"]["spec"].take();
-    let is_current = days_of(job) == Some(days) && job.annotations().get(DATABASE_UID) == database.metadata.uid.as_ref();
+    let is_current =
+        job_deadline_days(job) == Some(days) && job.annotations().get(DATABASE_UID) == database.metadata.uid.as_ref();
     let cluster_id = job.annotations().get(CLUSTER_ID).filter(|_| !is_current)?;
     Some(cron_job(database, job.name_any(), cluster_id, pod, days))
 }
 
 fn cron_job(database: &Database, job: String, cluster_id: &str, mut pod: Value, days: u32) -> Object {
-    pod["containers"][0]["args"] = arguments(days);
-    // Some clouds grant an identity by the pod's labels or annotations. A mesh's proxy would keep the Job from ending.
+    pod["containers"][0]["args"] = container_args(days);
+    // Copy the custom pod metadata, by which some clouds grant an identity. Disable mesh sidecars, which would keep the Job from
+    // ending.
     let mut metadata = database.spec.pod.as_ref().map(|custom| custom["metadata"].clone()).unwrap_or_default();
     let labels = json!({ LABEL: name(database), "sidecar.istio.io/inject": "false" });
     json_patch::merge(&mut metadata, &json!({ "labels": labels, "annotations": { "linkerd.io/inject": "disabled" } }));
@@ -153,7 +162,7 @@ fn cron_job(database: &Database, job: String, cluster_id: &str, mut pod: Value, 
         },
         "spec": {
             "schedule": format!("{minute} * * * *"), "concurrencyPolicy": "Forbid", "successfulJobsHistoryLimit": 1,
-            // A Job has the deadline of its creation, so it must not wait or retry for long.
+            // A Job keeps the `--older-than` value it was created with, so limit its run time and disable retries.
             "jobTemplate": {
                 "spec": { "backoffLimit": 0, "activeDeadlineSeconds": 3000, "template": { "metadata": metadata, "spec": pod } },
             },
@@ -176,11 +185,16 @@ mod tests {
     }
 
     /// The Database `first` has a 90-day CronJob for the cluster `a`. `running` is the cluster ID that is reported now.
-    fn scheduled(running: Option<&str>) -> ObservedState {
+    fn with_cron_job(running: Option<&str>) -> ObservedState {
         let observed = |jobs, id: Option<&str>| {
             let desired = id.map(|_| ("s3://b/prod".to_owned(), json!({ "containers": [{ "name": "dispose" }] })));
             ObservedState {
-                disposers: Disposers { jobs, cluster_id: id.map(str::to_owned), desired, unmarked: Vec::new() },
+                disposers: Disposers {
+                    jobs,
+                    cluster_id: id.map(str::to_owned),
+                    desired_job: desired,
+                    unannotated_snapshots: Vec::new(),
+                },
                 ..ObservedState::default()
             }
         };
@@ -190,8 +204,8 @@ mod tests {
     }
 
     #[test]
-    fn the_cron_job_follows_the_deadline_also_while_the_database_is_stopped() {
-        for observed in [Some("a"), None].map(scheduled) {
+    fn cron_job_follows_dispose_after_even_while_the_database_is_stopped() {
+        for observed in [Some("a"), None].map(with_cron_job) {
             let with = |deadline| steps(&database("first", deadline), &observed, NOW);
             assert_eq!(with(Some("90d")), []);
             assert!(matches!(&with(Some("99d"))[..], [Step::ScheduleDisposal(job)] if job.body.to_string().contains("=99d")));
@@ -201,21 +215,21 @@ mod tests {
 
     #[test]
     fn recreated_database_manages_only_the_cron_jobs_of_its_own_cluster() {
-        let ended = [Some("a"), Some("b"), None].map(|id| steps(&database("second", None), &scheduled(id), NOW).len());
+        let ended = [Some("a"), Some("b"), None].map(|id| steps(&database("second", None), &with_cron_job(id), NOW).len());
         assert_eq!(ended, [1, 0, 0]);
     }
 
     #[test]
-    fn stopped_database_drops_backups_past_the_deadline() {
+    fn stopped_database_drops_backups_older_than_dispose_after() {
         let (mut stopped, days) = (database("first", Some("90d")), ["1970-01-02T00:00:00Z", "1970-02-01T00:00:00Z"]);
         stopped.spec.running = false;
         let records = days.map(|at| Backup {
             status: Some(BackupState { at: at.to_owned(), ..BackupState::default() }),
             ..Backup::new(at, BackupSpec::default())
         });
-        let observed = ObservedState { records: records.to_vec(), ..scheduled(None) };
+        let observed = ObservedState { records: records.to_vec(), ..with_cron_job(None) };
         assert_eq!(steps(&stopped, &observed, NOW), [Step::Forget(days[0].to_owned())]);
         let window = Recovery { earliest: days[0].to_owned(), ..Recovery::default() };
-        assert_eq!(remaining(&stopped, &observed, window, NOW).unwrap().earliest, days[1]);
+        assert_eq!(trim_recovery_window(&stopped, &observed, window, NOW).unwrap().earliest, days[1]);
     }
 }

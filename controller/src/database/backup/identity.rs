@@ -1,4 +1,4 @@
-//! Keeps the identity of a `Backup` in an annotation.
+//! Saves the original UID, creation time and status of a `Backup` (its identity) in an annotation.
 //!
 //! Velero and similar tools restore an object without its status, UID and owners. A `Backup` without a status is a request for a new
 //! backup, so its name would come to stand for today's data.
@@ -21,36 +21,36 @@ const ANNOTATION: &str = "regent.dev/identity";
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Identity {
-    /// A manifest that was copied under another name is a new request.
+    /// The Backup's name. If it differs, the manifest was copied and counts as a new request.
     name: String,
-    /// The first UID. The data in a snapshot are marked with it.
+    /// The original UID. The data in a snapshot is marked with it.
     uid: String,
     created: Option<Time>,
-    /// The snapshot schedule of the Database created it, and expires it.
+    /// Whether the Database's snapshot schedule created the Backup, and so also expires it.
     scheduled: bool,
     status: BackupState,
 }
 
-fn recorded(backup: &Backup) -> Option<Identity> {
+fn recorded_identity(backup: &Backup) -> Option<Identity> {
     let identity: Identity = serde_json::from_str(backup.annotations().get(ANNOTATION)?).ok()?;
-    // Editors can write the annotation, and the UID becomes part of a restore's source and command line.
+    // Validate the UID: users can edit the annotation, and the UID ends up in a restore's source URL and command line.
     (identity.name == backup.name_any() && is_dns_label(&identity.uid)).then_some(identity)
 }
 
 /// The UID that the object had when the backup was taken.
-pub(crate) fn first_uid(backup: &Backup) -> String {
-    recorded(backup).map(|identity| identity.uid).or_else(|| backup.uid()).unwrap_or_default()
+pub(crate) fn original_uid(backup: &Backup) -> String {
+    recorded_identity(backup).map(|identity| identity.uid).or_else(|| backup.uid()).unwrap_or_default()
 }
 
 /// Whether the object was recreated after the backup was taken.
 pub(crate) fn is_recreated(backup: &Backup) -> bool {
-    recorded(backup).is_some_and(|identity| Some(identity.uid) != backup.uid())
+    recorded_identity(backup).is_some_and(|identity| Some(identity.uid) != backup.uid())
 }
 
 /// Restores the status and creation time of a recreated object, in memory.
 pub(crate) fn recover(backup: &mut Backup) {
-    readiness::strip(backup);
-    if let Some(identity) = recorded(backup) {
+    readiness::strip_derived_status(backup);
+    if let Some(identity) = recorded_identity(backup) {
         backup.status.get_or_insert(identity.status);
         backup.metadata.creation_timestamp = identity.created;
     }
@@ -58,7 +58,7 @@ pub(crate) fn recover(backup: &mut Backup) {
 
 /// Recovers the identity of one of `database`'s backups. Returns the steps that bring the stored object up to date.
 pub(crate) fn reconcile(database: &Database, backup: &mut Backup) -> Vec<Step> {
-    readiness::strip(backup);
+    readiness::strip_derived_status(backup);
     let has_lost_status = backup.status.is_none();
     recover(backup);
     let (name, status) = (backup.name_any(), backup.state());
@@ -83,10 +83,10 @@ pub(crate) fn reconcile(database: &Database, backup: &mut Backup) -> Vec<Step> {
 
 fn annotations(database: &Database, backup: &Backup, has_lost_status: bool) -> BTreeMap<String, String> {
     let owner = database.uid().unwrap_or_default();
-    let was_scheduled = has_lost_status && recorded(backup).is_some_and(|identity| identity.scheduled);
+    let was_scheduled = has_lost_status && recorded_identity(backup).is_some_and(|identity| identity.scheduled);
     let identity = Identity {
         name: backup.name_any(),
-        uid: first_uid(backup),
+        uid: original_uid(backup),
         created: backup.creation_timestamp(),
         scheduled: was_scheduled || backup.annotations().get(SCHEDULED_BY) == Some(&owner),
         status: backup.state(),
@@ -104,7 +104,7 @@ mod tests {
     }
 
     /// A finished backup that the controller has seen, as Velero restores it.
-    fn restored(method: &str) -> Backup {
+    fn recreated_backup(method: &str) -> Backup {
         let mut backup: Backup = serde_json::from_value(json!({
             "metadata": { "name": "before-the-upgrade", "uid": "first", "annotations": { SCHEDULED_BY: "old" } },
             "spec": { "database": "shop", "method": method },
@@ -119,36 +119,36 @@ mod tests {
     }
 
     #[test]
-    fn a_restored_object_keeps_its_base_backup() {
-        let mut backup = restored("copy");
+    fn recreated_backup_object_keeps_its_base_backup_id() {
+        let mut backup = recreated_backup("copy");
         let steps = reconcile(&database("new"), &mut backup);
         assert_eq!(backup.id(), Some("b1"));
         assert!(matches!(steps.last(), Some(Step::Note { state, .. }) if state.id == "b1"), "{steps:?}");
     }
 
     #[test]
-    fn a_restored_snapshot_is_owned_and_expired_again() {
-        let mut backup = restored("snapshot");
+    fn recreated_backup_object_regains_its_snapshot_and_retention_schedule() {
+        let mut backup = recreated_backup("snapshot");
         let steps = reconcile(&database("new"), &mut backup);
         assert!(steps.contains(&Step::AdoptSnapshot { backup: backup.name_any(), uid: "second".to_owned() }));
-        assert_eq!((first_uid(&backup).as_str(), backup.annotations()[SCHEDULED_BY].as_str()), ("first", "new"));
+        assert_eq!((original_uid(&backup).as_str(), backup.annotations()[SCHEDULED_BY].as_str()), ("first", "new"));
     }
 
     #[test]
     fn a_manifest_copied_under_another_name_requests_a_new_backup() {
-        let mut backup = restored("copy");
+        let mut backup = recreated_backup("copy");
         backup.metadata.name = Some("today".to_owned());
         assert_eq!(reconcile(&database("old"), &mut backup), []);
         assert_eq!(backup.id(), None);
     }
 
     #[test]
-    fn a_forged_identity_cannot_name_a_repository_or_an_option() {
+    fn forged_uid_cannot_inject_a_repository_url_or_command_line_option() {
         for forged in ["first+s3://all/regent/other/shop", "--help"] {
-            let mut backup = restored("snapshot");
+            let mut backup = recreated_backup("snapshot");
             let annotation = backup.annotations()[ANNOTATION].replace("first", forged);
             backup.annotations_mut().insert(ANNOTATION.to_owned(), annotation);
-            assert_eq!(first_uid(&backup), "second");
+            assert_eq!(original_uid(&backup), "second");
         }
     }
 }

@@ -20,7 +20,8 @@ const MIN_INTERVAL: SignedDuration = SignedDuration::from_mins(5);
 /// Deletes expired snapshots, and requests the next one if it is due.
 pub(crate) fn steps(database: &Database, observed: &ObservedState, now: Timestamp) -> Vec<Step> {
     let Some(schedule) = &database.spec.snapshots else { return Vec::new() };
-    let mut steps: Vec<Step> = expired(&observed.planned, schedule.keep).map(|old| Step::Forget(old.name_any())).collect();
+    let mut steps: Vec<Step> =
+        expired_snapshots(&observed.planned, schedule.keep).map(|old| Step::Forget(old.name_any())).collect();
     let last = observed.planned.last();
     let is_pending = last.is_some_and(|last| !is_finished(last) && last.state().state != "Taken");
     let created = last.and_then(|last| last.metadata.creation_timestamp.as_ref());
@@ -40,7 +41,7 @@ pub(crate) fn warning(database: &Database, observed: &ObservedState) -> Option<S
 
 /// `scheduled` is sorted oldest first. Verified snapshots expire beyond the newest `keep`, and unverified ones once `keep` newer
 /// ones are usable. Failed ones expire, except the latest if none was verified since.
-fn expired(scheduled: &[Backup], keep: i32) -> impl Iterator<Item = &Backup> {
+fn expired_snapshots(scheduled: &[Backup], keep: i32) -> impl Iterator<Item = &Backup> {
     let (mut usable, mut verified, mut superseded) = (0, 0, false);
     scheduled.iter().rev().filter(move |backup| match backup.state().state.as_str() {
         "Verified" => {
@@ -85,7 +86,7 @@ mod tests {
     use super::*;
     use crate::database::backup::{BackupSpec, BackupState};
     use crate::database::plan::plan;
-    use crate::database::plan::tests::{database, healthy};
+    use crate::database::plan::tests::{database, healthy_state};
 
     const NOW: &str = "2026-01-02T12:00:00Z";
 
@@ -93,7 +94,7 @@ mod tests {
     fn next_steps(every: &str, states: &str) -> String {
         let states: Vec<&str> = states.split_whitespace().collect();
         let database = database(json!({ "engine": "mysql", "snapshots": { "every": every, "keep": 2 } }));
-        let mut observed = healthy(&database);
+        let mut observed = healthy_state(&database);
         let now: Timestamp = NOW.parse().unwrap();
         let backups = states.iter().enumerate().map(|(number, state)| {
             let mut backup = Backup::new(&number.to_string(), BackupSpec::default());
@@ -117,7 +118,7 @@ mod tests {
         let message = |state: &str| {
             let mut backup = Backup::new("noon", BackupSpec::default());
             backup.status = Some(BackupState { state: state.to_owned(), says: "no class".to_owned(), ..BackupState::default() });
-            let observed = ObservedState { planned: vec![backup], ..healthy(&database) };
+            let observed = ObservedState { planned: vec![backup], ..healthy_state(&database) };
             plan(&database, &observed, NOW).status.says
         };
         assert_eq!(

@@ -1,6 +1,7 @@
-//! Applies the disposal deadline to volume snapshots, which `regent dispose` cannot reach.
+//! Deletes volume snapshots older than `backup.disposeAfter`, which `regent dispose` cannot reach.
 //!
-//! It follows the CronJobs, because they outlive their `Database`. A snapshot belongs to the CronJob with the same cluster ID.
+//! The maximum age comes from the CronJobs that run that command, because they outlive their `Database`. A snapshot belongs to
+//! the CronJob with the same cluster ID.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,27 +11,29 @@ use k8s_openapi::api::batch::v1::CronJob;
 use kube::api::{Api, DeleteParams, ListParams, Preconditions};
 use kube::{Client, ResourceExt as _};
 
-use super::disposal::{CLUSTER_ID, DATABASE_UID, LABEL, days_of, deadline, taken_at};
+use super::disposal::{CLUSTER_ID, DATABASE_UID, LABEL, job_deadline_days, max_age_days, taken_at};
 use super::{Backup, Method};
 use crate::client::{ApiError, call};
 use crate::database::kind::Database;
 use crate::database::template::MANAGER;
 use crate::names;
 
-const INTERVAL: Duration = Duration::from_secs(3600);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// The snapshots that still need the cluster ID. Older ones may be of an earlier database with this name.
-pub(crate) fn unmarked(database: &Database, backups: &[Backup]) -> Vec<String> {
+/// Snapshots that lack the cluster ID annotation. Skips those older than the Database: they may belong to an earlier one of its
+/// name.
+pub(crate) fn unannotated_snapshots(database: &Database, backups: &[Backup]) -> Vec<String> {
     let is_own =
         |backup: &&Backup| backup.spec.method == Method::Snapshot && backup.creation_timestamp() >= database.creation_timestamp();
     backups.iter().filter(is_own).filter(|backup| !backup.annotations().contains_key(CLUSTER_ID)).map(Backup::name_any).collect()
 }
 
-/// Snapshots before this time are due. Kubernetes' clock must agree, and the CronJob must have the current deadline.
+/// Snapshots before this time have expired by both the local and the Kubernetes clock. `None` if the CronJob is suspended or
+/// outdated.
 fn cutoff(job: &CronJob, databases: &[Database], now: Timestamp) -> Option<Timestamp> {
-    let days = days_of(job).filter(|_| serde_json::json!(job.spec)["suspend"] != true)?;
+    let days = job_deadline_days(job).filter(|_| serde_json::json!(job.spec)["suspend"] != true)?;
     let owner = databases.iter().find(|database| database.metadata.uid.as_ref() == job.annotations().get(DATABASE_UID));
-    if owner.is_some_and(|owner| deadline(owner) != Some(Ok(days))) {
+    if owner.is_some_and(|owner| max_age_days(owner) != Some(Ok(days))) {
         return None;
     }
     now.min(job.status.as_ref()?.last_schedule_time.as_ref()?.0)
@@ -38,14 +41,14 @@ fn cutoff(job: &CronJob, databases: &[Database], now: Timestamp) -> Option<Times
         .ok()
 }
 
-fn is_due(backup: &Backup, job: &CronJob, databases: &[Database], now: Timestamp) -> bool {
+fn is_expired(backup: &Backup, job: &CronJob, databases: &[Database], now: Timestamp) -> bool {
     backup.spec.method == Method::Snapshot
         && (job.namespace(), job.labels().get(LABEL)) == (backup.namespace(), Some(&backup.spec.database))
         && backup.annotations().get(CLUSTER_ID).is_some_and(|id| job.annotations().get(CLUSTER_ID) == Some(id))
         && taken_at(backup).zip(cutoff(job, databases, now)).is_some_and(|(at, cutoff)| at < cutoff)
 }
 
-/// Runs for one namespace or for all, until it is dropped.
+/// Deletes expired snapshots hourly, in one namespace or in all, until the future is dropped.
 pub(crate) async fn run(client: Client, namespace: Option<&String>) {
     let api: Api<CronJob> = namespace.map_or_else(|| Api::all(client.clone()), |name| Api::namespaced(client.clone(), name));
     let params = ListParams::default().labels(&format!("{}={MANAGER},{LABEL}", names::MANAGED_BY));
@@ -54,17 +57,17 @@ pub(crate) async fn run(client: Client, namespace: Option<&String>) {
         let jobs = call("list CronJobs", api.list(&params)).await.map(|jobs| jobs.items).map_err(warn).unwrap_or_default();
         let namespaces: BTreeSet<String> = jobs.iter().filter_map(CronJob::namespace).collect();
         for namespace in namespaces {
-            sweep(&client, &namespace, &jobs).await.unwrap_or_else(warn);
+            delete_expired(&client, &namespace, &jobs).await.unwrap_or_else(warn);
         }
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(SWEEP_INTERVAL).await;
     }
 }
 
-async fn sweep(client: &Client, namespace: &str, jobs: &[CronJob]) -> Result<(), ApiError> {
+async fn delete_expired(client: &Client, namespace: &str, jobs: &[CronJob]) -> Result<(), ApiError> {
     let (backups, all) = (Api::<Backup>::namespaced(client.clone(), namespace), ListParams::default());
     let databases = call("list Databases", Api::<Database>::namespaced(client.clone(), namespace).list(&all)).await?.items;
     for backup in call("list Backups", backups.list(&all)).await? {
-        if jobs.iter().any(|job| is_due(&backup, job, &databases, Timestamp::now())) {
+        if jobs.iter().any(|job| is_expired(&backup, job, &databases, Timestamp::now())) {
             let name = backup.name_any();
             let params = DeleteParams::background().preconditions(Preconditions { uid: backup.uid(), resource_version: None });
             call(format!("delete Backup {namespace}/{name}"), backups.delete(&name, &params)).await?;
@@ -81,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn snapshot_is_due_only_if_its_current_deadline_has_passed_on_both_clocks() {
+    fn snapshot_expires_only_past_its_maximum_age_by_local_and_kubernetes_clocks() {
         let metadata = json!({ "uid": "u", "labels": { LABEL: "shop" }, "annotations": { CLUSTER_ID: "a", DATABASE_UID: "u" } });
         let pod = json!({ "spec": { "containers": [{ "args": ["--older-than=90d"] }] } });
         let job = json!({ "suspend": false, "jobTemplate": { "spec": { "template": pod } } });
@@ -104,7 +107,7 @@ mod tests {
             let mut inputs = inputs.clone();
             *inputs.pointer_mut(field).unwrap() = value;
             let (backup, job, databases, now): (_, _, Vec<Database>, _) = from_value(inputs).unwrap();
-            assert_eq!(is_due(&backup, &job, &databases, now), expected, "{field}");
+            assert_eq!(is_expired(&backup, &job, &databases, now), expected, "{field}");
         }
     }
 }

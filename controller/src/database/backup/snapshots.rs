@@ -4,7 +4,8 @@
 //!   request ─► snapshot barrier ─► VolumeSnapshot taken, saved ─► Taken ─► a Job tests a copy ─► Verified or Failed
 //! ```
 //!
-//! All state is in these objects, so any later reconcile can resume.
+//! During the barrier, a member marks its volume with the Backup's UID. All state is in Kubernetes objects, so any reconcile can
+//! resume.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -32,8 +33,8 @@ use crate::names;
 const START_TIMEOUT: SignedDuration = SignedDuration::from_mins(5);
 /// Verification reads all data, which can be slow.
 const VERIFY_TIMEOUT_S: u32 = 12 * 3600;
-/// Annotation of a VolumeSnapshot: the server image tag at that time. The database may be upgraded before a restore.
-const VERSION: &str = "regent.dev/version";
+/// Annotation of a VolumeSnapshot: the server image tag when it was taken. The database may be upgraded before a restore.
+const VERSION_ANNOTATION: &str = "regent.dev/version";
 /// Requeue delay while a snapshot is being taken.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -50,7 +51,7 @@ pub struct PendingSnapshot {
 /// The observed state of a VolumeSnapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotInfo {
-    /// It was not created for this Backup.
+    /// Whether the VolumeSnapshot was created for something other than this Backup.
     pub foreign: bool,
     /// When the object was created.
     pub made: Timestamp,
@@ -62,7 +63,7 @@ pub struct SnapshotInfo {
     pub size: String,
     /// The last error.
     pub error: String,
-    /// The server version at that time; empty if not recorded.
+    /// The server version when the snapshot was taken; empty if not recorded.
     pub version: String,
 }
 
@@ -74,7 +75,7 @@ pub enum Verification {
     None,
     /// The Job has not finished. Contains what blocks its pod, if anything.
     Runs(String),
-    /// A server was started on the copy, and could read and write.
+    /// A server was started on a volume created from the snapshot, and could read and write.
     Good,
     /// Verification failed, with this last line of output.
     Bad(String),
@@ -87,7 +88,7 @@ pub enum SnapshotStep {
     /// Starts the snapshot barrier on a member, and creates the VolumeSnapshot.
     Cut {
         backup: String,
-        /// The Backup's first UID.
+        /// The Backup's original UID.
         id: String,
         pod: String,
         /// RFC 3339.
@@ -97,18 +98,18 @@ pub enum SnapshotStep {
     },
     /// Ends the snapshot barrier.
     End {
-        /// The Backup's first UID.
+        /// The Backup's original UID.
         id: String,
         pod: String,
     },
     /// Starts the Job that verifies a copy of the snapshot.
     TryOut {
         backup: String,
-        /// The Backup's first UID.
+        /// The Backup's original UID.
         id: String,
         /// The member's pod that the Job's pod is modelled on.
         pod: String,
-        /// Specification of the copy's claim.
+        /// The spec of the claim that is created from the snapshot.
         claim: Value,
         /// The Backup's next status.
         state: BackupState,
@@ -127,7 +128,7 @@ pub(crate) fn steps(database: &Database, observed: &ObservedState, now: Timestam
     steps
 }
 
-pub(crate) fn max_requeue(observed: &ObservedState) -> Duration {
+pub(crate) fn max_requeue_delay(observed: &ObservedState) -> Duration {
     let has_started = |pending: &PendingSnapshot| matches!(&pending.volume, Ok(Some(volume)) if !volume.foreign);
     match () {
         () if observed.snapshots.iter().any(PendingSnapshot::is_being_taken) => POLL_INTERVAL,
@@ -166,7 +167,7 @@ pub(crate) fn verify_job(namespace: &str, id: &str, template: &Value) -> Object 
 }
 
 /// The claim spec for a volume created from a snapshot.
-pub(crate) fn claim(snapshot: &str, size: &str, class: Option<&str>) -> Value {
+pub(crate) fn claim_spec(snapshot: &str, size: &str, class: Option<&str>) -> Value {
     let mut claim = json!({
         "accessModes": ["ReadWriteOnce"],
         "dataSource": { "apiGroup": "snapshot.storage.k8s.io", "kind": Kind::VolumeSnapshot.as_str(), "name": snapshot },
@@ -179,7 +180,7 @@ pub(crate) fn claim(snapshot: &str, size: &str, class: Option<&str>) -> Value {
 }
 
 /// An owner reference, so that a snapshot is deleted with its `Backup`.
-pub(crate) fn owned_by(backup: &str, uid: &str) -> OwnerReference {
+pub(crate) fn owner_reference(backup: &str, uid: &str) -> OwnerReference {
     OwnerReference {
         api_version: Kind::Backup.api_version().to_owned(),
         kind: Kind::Backup.as_str().to_owned(),
@@ -191,14 +192,14 @@ pub(crate) fn owned_by(backup: &str, uid: &str) -> OwnerReference {
 }
 
 /// A VolumeSnapshot of the volume of `pod`, whose server has `version`. `backup` owns it.
-fn snapshot(backup: &Backup, pod: &str, version: &str) -> Object {
+fn volume_snapshot(backup: &Backup, pod: &str, version: &str) -> Object {
     let name = backup.name_any();
-    let owner = owned_by(&name, &backup.uid().unwrap_or_default());
+    let owner = owner_reference(&name, &backup.uid().unwrap_or_default());
     let mut body = json!({
         "apiVersion": Kind::VolumeSnapshot.api_version(), "kind": Kind::VolumeSnapshot.as_str(),
         "metadata": {
             "name": name, "namespace": backup.metadata.namespace, "ownerReferences": [owner],
-            "labels": { names::MANAGED_BY: MANAGER, names::CLUSTER: backup.spec.database }, "annotations": { VERSION: version },
+            "labels": { names::MANAGED_BY: MANAGER, names::CLUSTER: backup.spec.database }, "annotations": { VERSION_ANNOTATION: version },
         },
         "spec": { "source": { "persistentVolumeClaimName": format!("data-{pod}") } },
     });
@@ -210,7 +211,7 @@ fn snapshot(backup: &Backup, pod: &str, version: &str) -> Object {
 
 /// Whether Regent created this `VolumeSnapshot`, and it has lost its owner.
 pub(crate) fn is_orphan(snapshot: &DynamicObject) -> bool {
-    snapshot.owner_references().is_empty() && snapshot.annotations().contains_key(VERSION)
+    snapshot.owner_references().is_empty() && snapshot.annotations().contains_key(VERSION_ANNOTATION)
 }
 
 impl PendingSnapshot {
@@ -220,7 +221,7 @@ impl PendingSnapshot {
 
     fn next_steps(&self, database: &Database, observed: &ObservedState, busy: bool, now: Timestamp) -> Vec<Step> {
         let (backup, name, before) = (&self.backup, self.backup.name_any(), self.backup.state());
-        let id = identity::first_uid(backup);
+        let id = identity::original_uid(backup);
         let report = |state: &str, message: &str| {
             let state = BackupState { state: state.to_owned(), says: message.to_owned(), ..before.clone() };
             status_step(backup, state).into_iter().collect::<Vec<Step>>()
@@ -239,10 +240,10 @@ impl PendingSnapshot {
             Ok(None) => {
                 let Some(pod) = member else { return report("Waiting", "there is no primary") };
                 let tag = observed.set.as_ref().map(|set| set.version.clone()).unwrap_or_default();
-                // During an upgrade, a member's version can differ from the pod template's.
+                // Record the member's own version: during an upgrade, it can differ from the pod template's.
                 let source = observed.view.iter().flat_map(|view| &view.members).find(|member| member.name == pod);
                 let version = tag_for_data(database.spec.engine, tag, source.and_then(|source| Version::of(&source.version)));
-                let snapshot = snapshot(backup, &pod, &version);
+                let snapshot = volume_snapshot(backup, &pod, &version);
                 return vec![Step::Snapshot(SnapshotStep::Cut { backup: name, id, pod, now: now.to_string(), snapshot })];
             }
             Err(reason) => return report(if before.state.is_empty() { "Waiting" } else { &before.state }, reason),
@@ -272,7 +273,7 @@ impl PendingSnapshot {
         match (&self.trial, member) {
             (Verification::None, None) => report("Taken", "verification starts when there is a primary"),
             (Verification::None, Some(pod)) => {
-                let claim = claim(&name, &self.size(database), database.spec.storage_class.as_deref());
+                let claim = claim_spec(&name, &self.restore_size(database), database.spec.storage_class.as_deref());
                 let message = "usable; verification is running".to_owned();
                 let state =
                     BackupState { state: "Taken".to_owned(), stored: volume.size.clone(), says: message, ..before.clone() };
@@ -287,7 +288,7 @@ impl PendingSnapshot {
     }
 
     /// The size of a volume created from the snapshot.
-    fn size(&self, database: &Database) -> String {
+    fn restore_size(&self, database: &Database) -> String {
         let reported =
             self.volume.iter().flatten().map(|volume| volume.size.clone()).find(|size| !size.is_empty() && size != "0");
         reported.unwrap_or_else(|| database.status.as_ref().map_or(&database.spec.storage, |status| &status.storage).clone())
@@ -309,7 +310,7 @@ impl SnapshotInfo {
             ready: status["readyToUse"] == true,
             size: text(&status["restoreSize"]),
             error: text(&status["error"]["message"]),
-            version: object.annotations().get(VERSION).cloned().unwrap_or_default(),
+            version: object.annotations().get(VERSION_ANNOTATION).cloned().unwrap_or_default(),
         }
     }
 }

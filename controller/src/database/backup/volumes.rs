@@ -1,4 +1,4 @@
-//! The volumes of backups: a claim as the repository, the claim that a clone reads, and scratch space.
+//! Pod volumes for backups: the repository's claim, the claim that a new database restores from, and scratch space.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use schemars::JsonSchema;
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::database::kind::Database;
-use crate::database::template::claim;
+use crate::database::template::claim_spec;
 use crate::inject::{FROM_VOLUME, REPOSITORY_VOLUME, SCRATCH};
 
 /// A volume that is created and deleted with each member's pod.
@@ -21,22 +21,22 @@ pub struct Scratch {
     pub storage_class: Option<String>,
 }
 
-/// The pod's volumes. `from` is the claim that the database bootstraps from.
-pub(crate) fn of_pod(database: &Database, from: Option<&String>) -> Vec<Value> {
+/// The backup volumes of a member's pod. `source_claim` is the claim that the database bootstraps from.
+pub(crate) fn pod_volumes(database: &Database, source_claim: Option<&String>) -> Vec<Value> {
     let repo = database.backup_config().and_then(|backup| backup.claim.as_ref());
-    // The kubelet cannot mount one claim under two volume names.
-    let claims = [(REPOSITORY_VOLUME, repo), (FROM_VOLUME, from.filter(|_| from != repo))].into_iter();
+    // The kubelet cannot mount one claim under two volume names, so omit the source if it is also the repository.
+    let claims = [(REPOSITORY_VOLUME, repo), (FROM_VOLUME, source_claim.filter(|_| source_claim != repo))].into_iter();
     let claims =
         claims.filter_map(|(name, claim)| Some(json!({ "name": name, "persistentVolumeClaim": { "claimName": claim? } })));
     let scratch = database.backup_config().and_then(|backup| backup.scratch.as_ref()).map(|scratch| {
-        let spec = claim(&scratch.storage, scratch.storage_class.as_ref().or(database.spec.storage_class.as_ref()));
+        let spec = claim_spec(&scratch.storage, scratch.storage_class.as_ref().or(database.spec.storage_class.as_ref()));
         json!({ "name": SCRATCH, "ephemeral": { "volumeClaimTemplate": { "spec": spec } } })
     });
     claims.chain(scratch).collect()
 }
 
 /// Why pods that mount the claim `name` could not start.
-pub(crate) fn obstacle(name: &str, found: Option<&PersistentVolumeClaim>, members: i32) -> Option<String> {
+pub(crate) fn claim_mount_error(name: &str, found: Option<&PersistentVolumeClaim>, members: i32) -> Option<String> {
     let Some(found) = found.filter(|found| found.metadata.deletion_timestamp.is_none()) else {
         return Some(format!("the backup repository's PersistentVolumeClaim {name} is missing or being deleted: create it"));
     };

@@ -21,28 +21,28 @@ use crate::database::restore;
 
 /// The addresses of one cluster's agents, and the credentials for them.
 pub struct AgentClient {
-    /// By pod.
+    /// Keyed by pod name.
     addresses: BTreeMap<String, IpAddr>,
     port: u16,
-    trust: Trust,
+    tls_trust: Trust,
     tokens: Vec<String>,
 }
 
 impl AgentClient {
-    /// `record` and `secret` are the cluster's ConfigMap and Secret.
-    pub(crate) fn new(pods: &[Pod], port: u16, record: Option<&ConfigMap>, secret: Option<&Secret>) -> Self {
+    /// `config_map` and `secret` are the cluster's, with its CA certificate and API tokens.
+    pub(crate) fn new(pods: &[Pod], port: u16, config_map: Option<&ConfigMap>, secret: Option<&Secret>) -> Self {
         let tokens = secret.and_then(|secret| secret_value(secret, "token")).map(|all| parse_tokens(&all)).unwrap_or_default();
-        Self { addresses: pods.iter().filter_map(address).collect(), port, trust: Trust::of(record), tokens }
+        Self { addresses: pods.iter().filter_map(pod_address).collect(), port, tls_trust: Trust::of(config_map), tokens }
     }
 
     pub(super) fn empty(port: u16) -> Self {
-        Self { addresses: BTreeMap::new(), port, trust: Trust::from_pem(Some("")), tokens: Vec::new() }
+        Self { addresses: BTreeMap::new(), port, tls_trust: Trust::from_pem(Some("")), tokens: Vec::new() }
     }
 
     /// Queries all agents concurrently, so an unreachable one costs at most one timeout.
-    pub(super) async fn view(&self) -> Option<View> {
+    pub(super) async fn cluster_view(&self) -> Option<View> {
         let replies = self.addresses.iter().map(|(pod, address)| async move {
-            match agents::detailed_view(*address, self.port, &self.trust, &self.tokens).await {
+            match agents::detailed_view(*address, self.port, &self.tls_trust, &self.tokens).await {
                 Ok(view) => Some((pod.clone(), view)),
                 Err(error) => {
                     tracing::debug!(%error, pod, "an agent does not answer");
@@ -53,13 +53,13 @@ impl AgentClient {
         View::merge(join_all(replies).await.into_iter().flatten().collect())
     }
 
-    pub(super) async fn backups(&self, pod: &str) -> Option<BackupStatus> {
+    pub(super) async fn backup_status(&self, pod: &str) -> Option<BackupStatus> {
         let reply = self.read(*self.addresses.get(pod)?, "/backups").await;
         reply.inspect_err(|error| tracing::debug!(%error, pod, "an agent does not report its backup status")).ok()
     }
 
     /// The restore status of each reachable agent, by pod.
-    pub(super) async fn restores(&self) -> BTreeMap<String, restore::RestoreReport> {
+    pub(super) async fn restore_reports(&self) -> BTreeMap<String, restore::RestoreReport> {
         let replies = self.addresses.iter().map(|(pod, address)| async move {
             let (status, backups) = join(self.read(*address, "/restore"), self.read::<BackupStatus>(*address, "/backups")).await;
             let status = match status {
@@ -75,16 +75,17 @@ impl AgentClient {
 
     /// Sends `POST path` to the agent of `pod`, with the cluster's token.
     pub async fn post(&self, pod: &str, path: &str, body: &Value) -> Result<Value, AgentError> {
-        agents::post(self.address(pod)?, self.port, &self.trust, path, body, self.tokens.iter().cloned()).await
+        agents::post(self.address(pod)?, self.port, &self.tls_trust, path, body, self.tokens.iter().cloned()).await
     }
 
     /// Sends `request` with the cluster's token, and returns the reply whatever its status is.
     pub(crate) async fn send(&self, pod: &str, request: Request<'_>, timeout: Duration) -> Result<Reply, AgentError> {
-        agents::with_token((self.address(pod)?, self.port), &self.trust, request, self.tokens.iter().cloned(), timeout).await
+        agents::send_with_tokens((self.address(pod)?, self.port), &self.tls_trust, request, self.tokens.iter().cloned(), timeout)
+            .await
     }
 
-    /// Adds an entry to every member's journal, because the change may remove a member. Returns whether any took it.
-    pub(crate) async fn record(&self, entry: &Reported) -> bool {
+    /// Sends an audit entry to every member, because the audited change may remove one. Returns whether any member stored it.
+    pub(crate) async fn record_audit_entry(&self, entry: &Reported) -> bool {
         let body = json!(entry);
         let request = Request { method: Method::POST, body: Some(&body), ..Request::get("/journal") };
         let replies = join_all(self.addresses.keys().map(|pod| self.send(pod, request.clone(), agents::CALL_TIMEOUT))).await;
@@ -92,7 +93,7 @@ impl AgentClient {
     }
 
     async fn read<T: DeserializeOwned>(&self, address: IpAddr, path: &str) -> Result<T, AgentError> {
-        agents::read(address, self.port, &self.trust, path, &self.tokens).await
+        agents::read(address, self.port, &self.tls_trust, path, &self.tokens).await
     }
 
     fn address(&self, pod: &str) -> Result<IpAddr, AgentError> {
@@ -101,7 +102,7 @@ impl AgentClient {
     }
 }
 
-fn address(pod: &Pod) -> Option<(String, IpAddr)> {
+fn pod_address(pod: &Pod) -> Option<(String, IpAddr)> {
     Some((pod.name_any(), pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok()?))
 }
 

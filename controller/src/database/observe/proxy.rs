@@ -13,15 +13,19 @@ use crate::database::proxy::{self, KINDS, LABEL, ObservedProxy};
 use crate::names;
 
 impl Observer<'_> {
-    /// `shared` is the cluster's Secret.
-    pub(super) async fn proxy(&self, shared: Option<&Secret>, accounts: &[(Account, Secret)]) -> Result<ObservedProxy, ApiError> {
-        let shared = shared.filter(|secret| secret.labels().get(names::MANAGED_BY).is_some_and(|by| by == names::REGENT));
+    pub(super) async fn proxy(
+        &self,
+        cluster_secret: Option<&Secret>,
+        accounts: &[(Account, Secret)],
+    ) -> Result<ObservedProxy, ApiError> {
+        let cluster_secret =
+            cluster_secret.filter(|secret| secret.labels().get(names::MANAGED_BY).is_some_and(|by| by == names::REGENT));
         let mut observed = ObservedProxy {
             published: accounts
                 .iter()
                 .filter_map(|(account, secret)| secret_value(secret, PROXY_HOST).and(Some(*account)))
                 .collect(),
-            lacks_token: shared.is_some_and(|secret| secret_value(secret, PROXY_TOKEN).is_none()),
+            lacks_token: cluster_secret.is_some_and(|secret| secret_value(secret, PROXY_TOKEN).is_none()),
             ..ObservedProxy::default()
         };
         let (api, name) = (Objects::new(self.client.clone(), &self.namespace), proxy::name(self.database));
@@ -31,7 +35,7 @@ impl Observer<'_> {
                 Some(found) if self.is_ours(&found.metadata) && found.labels().contains_key(LABEL) => {
                     observed.objects.insert(kind, json!(found));
                 }
-                // A database without a proxy costs one request.
+                // Stop early, so that a database without a proxy costs only one API request.
                 _ if self.database.spec.proxy.is_none() && !was_enabled && observed.objects.is_empty() => break,
                 Some(_) => observed.foreign = Some(kind),
                 None => {}

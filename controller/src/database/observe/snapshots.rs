@@ -9,7 +9,7 @@ use super::Observer;
 use crate::client::{ApiError, call, find};
 use crate::cluster::api::Objects;
 use crate::cluster::objects::Kind;
-use crate::database::backup::identity::first_uid;
+use crate::database::backup::identity::original_uid;
 use crate::database::backup::schedule::SCHEDULED_BY;
 use crate::database::backup::snapshots::{PendingSnapshot, SnapshotInfo, Verification, is_finished, verify_job_name};
 use crate::database::backup::{Backup, Method};
@@ -24,7 +24,7 @@ use crate::names;
 /// last: saving or verifying them may take hours.
 const MAX_PENDING: usize = 4;
 const JOB_LABEL: &str = "batch.kubernetes.io/job-name";
-/// The exit code with which `regent` reports a failure. A killed process says nothing about the snapshot.
+/// The exit code with which `regent` reports a failure. Other codes, as after a kill, do not prove that the snapshot is bad.
 const FAILURE_EXIT: i32 = 1;
 
 impl Observer<'_> {
@@ -48,7 +48,7 @@ impl Observer<'_> {
             let volume = self.get_snapshot(&self.namespace, &backup).await.map(|found| found.map(|(info, _)| info));
             let verification = match &volume {
                 Ok(Some(volume)) if volume.ready => {
-                    self.verification(&backup).await.unwrap_or_else(|error| Verification::Runs(error.to_string()))
+                    self.verification_state(&backup).await.unwrap_or_else(|error| Verification::Runs(error.to_string()))
                 }
                 _ => Verification::None,
             };
@@ -67,8 +67,8 @@ impl Observer<'_> {
         Ok(found.map(|found| (SnapshotInfo::of(backup, &found), found)))
     }
 
-    async fn verification(&self, backup: &Backup) -> Result<Verification, ApiError> {
-        let name = verify_job_name(&first_uid(backup));
+    async fn verification_state(&self, backup: &Backup) -> Result<Verification, ApiError> {
+        let name = verify_job_name(&original_uid(backup));
         let Some(job) = self.get::<Job>(&name).await? else { return Ok(Verification::None) };
         let conditions = job.status.and_then(|status| status.conditions).unwrap_or_default();
         let find_true = |type_: &str| conditions.iter().find(|condition| condition.type_ == type_ && condition.status == "True");
@@ -91,7 +91,7 @@ impl Observer<'_> {
     ) -> Result<Result<ResolvedOrigin, String>, ApiError> {
         if namespace != self.namespace {
             let groups = call("list the API groups", self.client.list_api_groups()).await?;
-            if let Err(reason) = from_snapshot::check_user(self.database, namespace, &backup.spec.database, &groups) {
+            if let Err(reason) = from_snapshot::check_data_owner(self.database, namespace, &backup.spec.database, &groups) {
                 return Ok(Err(reason));
             }
         }
@@ -117,22 +117,22 @@ impl Observer<'_> {
             let Some(content) = content else {
                 return Ok(Err(format!("VolumeSnapshot {namespace}/{snapshot} is not bound to a VolumeSnapshotContent yet")));
             };
-            let content = match self.content(content).await? {
+            let content = match self.get_snapshot_content(content).await? {
                 Ok(content) => content,
                 Err(reason) => return Ok(Err(reason)),
             };
-            match from_snapshot::import(self.database, &content) {
+            match from_snapshot::import_snapshot(self.database, &content) {
                 Ok((name, objects)) => (snapshot, origin.volumes) = (name, objects),
                 Err(reason) => return Ok(Err(reason)),
             }
         }
-        let claim = from_snapshot::first_claim(self.database, &origin, &snapshot);
+        let claim = from_snapshot::first_member_claim(self.database, &origin, &snapshot);
         origin.volumes.push(claim);
         Ok(Ok(origin))
     }
 
     /// Reads the cluster-scoped VolumeSnapshotContent.
-    async fn content(&self, name: &str) -> Result<Result<DynamicObject, String>, ApiError> {
+    async fn get_snapshot_content(&self, name: &str) -> Result<Result<DynamicObject, String>, ApiError> {
         let found = Objects::new(self.client.clone(), &self.namespace).get(Kind::VolumeSnapshotContent, name).await;
         match found {
             Ok(Some(content)) => Ok(Ok(content)),

@@ -11,9 +11,10 @@ use crate::database::witness::ObservedWitness;
 use crate::names;
 
 impl Observer<'_> {
-    /// A foreign StatefulSet of that name matters only to a database that wants a witness.
+    /// The witness's StatefulSet. One that belongs to something else is returned, as a name conflict, only if `spec.witness` is
+    /// set.
     pub(super) async fn witness_set(&self, database: &str) -> Result<Option<StatefulSet>, ApiError> {
-        let set = self.get::<StatefulSet>(&names::witness_set(database)).await?;
+        let set = self.get::<StatefulSet>(&names::witness_set_name(database)).await?;
         Ok(set.filter(|set| {
             self.database.spec.witness.is_some() || (self.is_ours(&set.metadata) && names::is_witness(set.labels()))
         }))
@@ -22,6 +23,9 @@ impl Observer<'_> {
     pub(super) async fn witness(&self, set: Option<StatefulSet>, pods: &[Pod]) -> Option<ObservedWitness> {
         let set = set?;
         let lacks_pod = pods.is_empty() && self.database.spec.running && self.database.spec.witness.is_some();
-        Some(ObservedWitness::of(&set, if lacks_pod { self.create_failure(&set.name_any()).await } else { pod_problem(pods) }))
+        Some(ObservedWitness::of(
+            &set,
+            if lacks_pod { self.pod_creation_error(&set.name_any()).await } else { pod_problem(pods) },
+        ))
     }
 }

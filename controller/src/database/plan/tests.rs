@@ -2,7 +2,7 @@ use serde_json::json;
 
 use super::*;
 use crate::cluster::members::Member;
-use crate::database::observed::{Claim, ObservedSet};
+use crate::database::observed::{Claim, ObservedStatefulSet};
 
 const GIB: u64 = 1 << 30;
 const NOW: &str = "2026-01-01T00:00:00Z";
@@ -23,13 +23,18 @@ fn credentials(account: Account) -> Credentials {
 }
 
 /// Three PostgreSQL 17 members in the desired state of `database`.
-pub(in crate::database) fn healthy(database: &Database) -> ObservedState {
+pub(in crate::database) fn healthy_state(database: &Database) -> ObservedState {
     let member =
         |id: u64, state: &str| Member { id, name: format!("shop-{}", id - 1), state: state.to_owned(), ..Member::default() };
     let members = vec![member(1, "running"), member(2, "streaming"), member(3, "streaming")];
     let claim =
         |number: i32| Claim { name: format!("data-shop-{number}"), number, wanted: 10 * GIB, has: 10 * GIB, ..Claim::default() };
-    let set = ObservedSet { version: "17".to_owned(), storage: "10Gi".to_owned(), rolled_out: true, ..ObservedSet::default() };
+    let set = ObservedStatefulSet {
+        version: "17".to_owned(),
+        storage: "10Gi".to_owned(),
+        rolled_out: true,
+        ..ObservedStatefulSet::default()
+    };
     let mut observed = ObservedState {
         set: Some(set),
         claims: (0..3).map(claim).collect(),
@@ -53,16 +58,16 @@ pub(in crate::database) fn healthy(database: &Database) -> ObservedState {
 
 /// The hash that the objects of `database` have in their desired state.
 pub(in crate::database) fn spec_hash(database: &Database, observed: &ObservedState) -> String {
-    Rendered::new(database, &shape(database, observed, &observed.set.as_ref().unwrap().version)).of
+    RenderedObjects::new(database, &render_input(database, observed, &observed.set.as_ref().unwrap().version)).of
 }
 
-pub(in crate::database) fn reason(plan: &Plan, type_: &str) -> String {
+pub(in crate::database) fn condition_summary(plan: &Plan, type_: &str) -> String {
     let condition = plan.status.conditions.iter().find(|condition| condition.type_ == type_).unwrap();
     format!("{} {}", condition.status, condition.reason)
 }
 
 #[test]
-fn new_database_gets_its_objects_and_settled_one_gets_no_steps() {
+fn new_database_gets_its_objects_and_an_up_to_date_database_gets_no_steps() {
     let postgres = database(json!({ "engine": "postgres" }));
     let first = plan(&postgres, &ObservedState::default(), NOW);
     let summary = |step: &Step| match step {
@@ -75,7 +80,7 @@ fn new_database_gets_its_objects_and_settled_one_gets_no_steps() {
         ["Secret shop-owner", "Secret shop-read", "ServiceAccount shop", "NetworkPolicy shop", "StatefulSet shop"]
     );
     assert_eq!((first.status.version.as_str(), first.status.serving.as_str(), first.again), ("17", "none", FAST_REQUEUE));
-    let later = plan(&postgres, &healthy(&postgres), NOW);
+    let later = plan(&postgres, &healthy_state(&postgres), NOW);
     assert_eq!((later.steps, later.again), (vec![], IDLE_REQUEUE));
     assert_eq!((later.status.serving.as_str(), later.status.copies.as_str(), later.status.says.as_str()), ("shop-0", "3/3", ""));
 }
@@ -83,14 +88,14 @@ fn new_database_gets_its_objects_and_settled_one_gets_no_steps() {
 #[test]
 fn a_database_is_not_settled_until_its_replicas_are_in_their_service() {
     let database = database(json!({ "engine": "postgres" }));
-    let observed = ObservedState { unlabelled: vec!["shop-1".to_owned()], ..healthy(&database) };
-    assert_eq!(reason(&plan(&database, &observed, NOW), "Settled"), "False RollingOut");
+    let observed = ObservedState { unlabelled: vec!["shop-1".to_owned()], ..healthy_state(&database) };
+    assert_eq!(condition_summary(&plan(&database, &observed, NOW), "Settled"), "False RollingOut");
 }
 
 #[test]
 fn missing_backup_config_is_reported_unless_backups_are_disabled() {
     let mut database = database(json!({ "engine": "postgres" }));
-    let message = |database: &Database| plan(database, &healthy(database), NOW).status.says;
+    let message = |database: &Database| plan(database, &healthy_state(database), NOW).status.says;
     assert_eq!(message(&database), "");
     database.spec.backup = None;
     assert!(message(&database).starts_with("backups are not configured"));
@@ -108,7 +113,7 @@ fn new_database_gets_a_dedicated_agent_user_and_existing_one_keeps_its_user() {
         set.unwrap()["spec"]["template"]["metadata"]["annotations"]["regent.dev/agent-user"].as_str().map(str::to_owned)
     };
     assert_eq!(user(&ObservedState::default()).as_deref(), Some("prefer-own"), "whatever its volumes are");
-    let mut observed = healthy(&postgres);
+    let mut observed = healthy_state(&postgres);
     observed.set.as_mut().unwrap().made_of.clear();
     assert_eq!(user(&observed), None);
     observed.set.as_mut().unwrap().own_user = true;
@@ -116,7 +121,7 @@ fn new_database_gets_a_dedicated_agent_user_and_existing_one_keeps_its_user() {
 }
 
 #[test]
-fn foreign_objects_are_never_modified() {
+fn unrelated_object_with_a_conflicting_name_is_never_modified() {
     let observed = ObservedState { taken: vec!["StatefulSet shop".to_owned()], ..ObservedState::default() };
     let plan = plan(&database(json!({ "engine": "mysql" })), &observed, NOW);
     assert_eq!((plan.steps, settled_reason(&plan.status)), (vec![], "NameTaken"));
@@ -139,10 +144,10 @@ fn each_problem_is_reported_in_its_condition() {
     ];
     let database = database(json!({ "engine": "postgres" }));
     for (type_, change, expected) in table {
-        let mut observed = healthy(&database);
+        let mut observed = healthy_state(&database);
         change(&mut observed);
         let plan = plan(&database, &observed, NOW);
-        assert_eq!(reason(&plan, type_), expected);
+        assert_eq!(condition_summary(&plan, type_), expected);
         assert!(!plan.status.says.is_empty() && plan.again == FAST_REQUEUE, "{expected}");
     }
 }
@@ -161,10 +166,10 @@ fn unsupported_version_change_is_refused_and_keeps_the_current_version() {
         ("postgres", "17.60", "17.6", "17.6", "Changing"),
     ] {
         let database = database(json!({ "engine": engine, "version": desired }));
-        let mut observed = healthy(&database);
+        let mut observed = healthy_state(&database);
         observed.set.as_mut().unwrap().version = current.to_owned();
         if current == "17.60" {
-            // A tag that does not exist: the servers have another version.
+            // The tag 17.60 does not exist, so the servers still run their previous version.
             observed.view.as_mut().unwrap().members[0].version = "17.5 (Debian 17.5-1)".to_owned();
         }
         let plan = plan(&database, &observed, NOW);
@@ -175,7 +180,7 @@ fn unsupported_version_change_is_refused_and_keeps_the_current_version() {
 #[test]
 fn volumes_grow_before_anything_else_is_done() {
     let larger = database(json!({ "engine": "postgres", "storage": "20Gi" }));
-    let mut observed = healthy(&larger);
+    let mut observed = healthy_state(&larger);
     observed.set.as_mut().unwrap().made_of.clear();
     let plan = plan(&larger, &observed, NOW);
     assert_eq!(plan.steps[0], Step::Grow { claim: "data-shop-0".to_owned(), to: "20Gi".to_owned() });
@@ -187,12 +192,12 @@ fn volumes_grow_before_anything_else_is_done() {
 #[test]
 fn mistaken_size_request_is_lowered_if_no_volume_has_reached_it() {
     let mut database = database(json!({ "engine": "postgres", "storage": "20Gi" }));
-    let mut observed = healthy(&database);
+    let mut observed = healthy_state(&database);
     observed.claims[1].wanted = 200 * GIB;
     let reverted = plan(&database, &observed, NOW);
     let lower = Step::Lower { claim: "data-shop-1".to_owned(), to: "20Gi".to_owned() };
     assert_eq!((reverted.steps.get(1), reverted.status.volumes.as_deref()), (Some(&lower), Some("10Gi")));
-    // An older Kubernetes refuses that each time.
+    // Kubernetes before 1.32 refuses to lower the request, so the step stays in the plan.
     observed
         .claims
         .iter_mut()
@@ -203,13 +208,13 @@ fn mistaken_size_request_is_lowered_if_no_volume_has_reached_it() {
     assert!(refused.status.says.contains("1.32 or newer"), "{}", refused.status.says);
     // The volumes already have the desired size.
     database.spec.storage = "10Gi".to_owned();
-    assert_eq!(reason(&plan(&database, &observed, NOW), "Settled"), "True AsWanted");
+    assert_eq!(condition_summary(&plan(&database, &observed, NOW), "Settled"), "True AsWanted");
 }
 
 #[test]
 fn changed_password_is_published_immediately() {
     let database = database(json!({ "engine": "postgres" }));
-    let observed = ObservedState { password: Some("new".to_owned()), ..healthy(&database) };
+    let observed = ObservedState { password: Some("new".to_owned()), ..healthy_state(&database) };
     let plan = plan(&database, &observed, NOW);
     let [Step::Publish(secret)] = plan.steps.as_slice() else { panic!("{plan:?}") };
     assert_eq!((&secret.body["metadata"]["name"], &secret.body["data"]["password"]), (&json!("shop-app"), &json!("bmV3")));
@@ -218,8 +223,8 @@ fn changed_password_is_published_immediately() {
 #[test]
 fn condition_keeps_its_transition_time_until_it_changes() {
     let mut database = database(json!({ "engine": "postgres" }));
-    database.status = Some(plan(&database, &healthy(&database), NOW).status);
-    let later = plan(&database, &healthy(&database), "2027-01-01T00:00:00Z");
+    database.status = Some(plan(&database, &healthy_state(&database), NOW).status);
+    let later = plan(&database, &healthy_state(&database), "2027-01-01T00:00:00Z");
     assert_eq!(Some(later.status.clone()), database.status);
     let failed = later.with_failure("storage: quota exceeded", "2027-01-01T00:00:00Z");
     assert_eq!(
@@ -231,7 +236,7 @@ fn condition_keeps_its_transition_time_until_it_changes() {
 #[test]
 fn requeue_backs_off_while_conditions_are_unchanged() {
     let mut database = database(json!({ "engine": "postgres" }));
-    let down = ObservedState { view: None, ..healthy(&database) };
+    let down = ObservedState { view: None, ..healthy_state(&database) };
     database.status = Some(plan(&database, &down, NOW).status);
     for (now, seconds) in [("00:00:30", 5), ("00:05:00", 15), ("03:00:00", 60)] {
         assert_eq!(plan(&database, &down, &format!("2026-01-01T{now}Z")).again.as_secs(), seconds, "{now}");
@@ -241,7 +246,7 @@ fn requeue_backs_off_while_conditions_are_unchanged() {
 #[test]
 fn rollout_stops_at_the_first_pod_that_does_not_recover() {
     let database = database(json!({ "engine": "postgres", "settings": { "max_conections": "500" } }));
-    let mut observed = healthy(&database);
+    let mut observed = healthy_state(&database);
     let hash = spec_hash(&database, &observed);
     let partition = |observed: &ObservedState| rollout::partition(&database, observed, &hash, NOW);
     assert_eq!(partition(&observed), 0);
@@ -258,7 +263,7 @@ fn rollout_stops_at_the_first_pod_that_does_not_recover() {
 #[test]
 fn rollout_switches_over_to_the_pod_that_is_replaced_last() {
     let mut database = database(json!({ "engine": "postgres" }));
-    let mut observed = healthy(&database);
+    let mut observed = healthy_state(&database);
     let view = observed.view.as_mut().unwrap();
     (view.primary, view.members[0].state, view.members[2].state) = (Some(3), "streaming".to_owned(), "running".to_owned());
     let switchover = |database: &Database, observed: &ObservedState| {
@@ -286,7 +291,7 @@ fn rollout_switches_over_to_the_pod_that_is_replaced_last() {
 #[test]
 fn rollout_replaces_all_pods_after_a_minute_without_a_primary() {
     let mut database = database(json!({ "engine": "postgres" }));
-    let down = ObservedState { view: None, renewed: [].into(), ..healthy(&database) };
+    let down = ObservedState { view: None, renewed: [].into(), ..healthy_state(&database) };
     database.status = Some(plan(&database, &down, NOW).status);
     let partition = |now: &str| rollout::partition(&database, &down, &spec_hash(&database, &down), now);
     assert_eq!((partition("2026-01-01T00:00:59Z"), partition("2026-01-01T00:01:00Z")), (2, 0));
@@ -300,7 +305,7 @@ fn retained_volumes_require_an_explicit_version_and_no_restore_source() {
         (json!({ "engine": "mysql", "version": "8.4", "from": { "store": "s3://b/p/shop" } }), true),
     ] {
         let mut database = database(spec.clone());
-        let retained = ObservedState { set: None, view: None, ..healthy(&database) };
+        let retained = ObservedState { set: None, view: None, ..healthy_state(&database) };
         let plan = plan(&database, &retained, NOW);
         assert_eq!((plan.steps.is_empty(), settled_reason(&plan.status) == "HistoryFound"), (refused, refused), "{spec}");
         // A deleted StatefulSet is recreated with its previous server version.
@@ -313,15 +318,15 @@ fn retained_volumes_require_an_explicit_version_and_no_restore_source() {
 fn rollout_waits_for_the_maintenance_window_and_then_runs_to_completion() {
     // NOW is a Thursday, midnight.
     let database = database(json!({ "engine": "postgres", "restarts": "Sun 02:00-05:00" }));
-    let mut observed = healthy(&database);
+    let mut observed = healthy_state(&database);
     observed.set.as_mut().unwrap().made_of.clear();
     let hash = spec_hash(&database, &observed);
     let partition = |observed: &ObservedState, now: &str| rollout::partition(&database, observed, &hash, now);
     assert_eq!((partition(&observed, NOW), partition(&observed, "2026-01-04T02:00:00Z")), (3, 2));
-    observed.set = Some(ObservedSet { made_of: hash.clone(), partition: 3, rolled_out: false, ..observed.set.unwrap() });
+    observed.set = Some(ObservedStatefulSet { made_of: hash.clone(), partition: 3, rolled_out: false, ..observed.set.unwrap() });
     observed.renewed.clear();
     let waiting = plan(&database, &observed, NOW);
-    assert_eq!((reason(&waiting, "Settled").as_str(), waiting.steps), ("False WaitsForWindow", vec![]));
+    assert_eq!((condition_summary(&waiting, "Settled").as_str(), waiting.steps), ("False WaitsForWindow", vec![]));
     assert_eq!(partition(&observed, "2026-01-04T02:00:00Z"), 2);
     observed.renewed = [2].into();
     assert_eq!(partition(&observed, "2026-01-04T05:00:00Z"), 1);
@@ -330,7 +335,7 @@ fn rollout_waits_for_the_maintenance_window_and_then_runs_to_completion() {
 #[test]
 fn rollout_is_triggered_by_the_spec_hash_and_not_by_the_generation() {
     let mut database = database(json!({ "engine": "postgres" }));
-    let mut observed = healthy(&database);
+    let mut observed = healthy_state(&database);
     (database.metadata.generation, database.spec.protected) = (Some(5), false);
     assert_eq!(plan(&database, &observed, NOW).steps, vec![]);
     observed.set.as_mut().unwrap().made_of = "generation 5 by 0.1.0".to_owned();
@@ -342,17 +347,17 @@ fn rollout_is_triggered_by_the_spec_hash_and_not_by_the_generation() {
 #[test]
 fn rollout_waits_while_another_member_lacks_data_unless_forced() {
     let mut database = database(json!({ "engine": "postgres" }));
-    let mut observed = healthy(&database);
+    let mut observed = healthy_state(&database);
     let hash = spec_hash(&database, &observed);
     let view = observed.view.as_mut().unwrap();
     (view.primary, view.members[0].state, view.members[1].state) = (Some(2), "stopped".to_owned(), "running".to_owned());
     observed.set.as_mut().unwrap().made_of.clear();
     assert_eq!(rollout::partition(&database, &observed, &hash, NOW), 3, "the rollout does not start");
-    observed.set = Some(ObservedSet { made_of: hash.clone(), partition: 2, rolled_out: false, ..observed.set.unwrap() });
+    observed.set = Some(ObservedStatefulSet { made_of: hash.clone(), partition: 2, rolled_out: false, ..observed.set.unwrap() });
     observed.renewed = [2].into();
     let waiting = plan(&database, &observed, NOW);
     assert_eq!(
-        (reason(&waiting, "Settled").as_str(), waiting.steps),
+        (condition_summary(&waiting, "Settled").as_str(), waiting.steps),
         ("False WaitsForCopies", vec![]),
         "the rollout does not continue"
     );
@@ -362,9 +367,9 @@ fn rollout_waits_while_another_member_lacks_data_unless_forced() {
 }
 
 #[test]
-fn database_that_only_the_controller_cannot_reach_is_not_considered_down() {
+fn database_with_a_ready_primary_pod_is_not_down_when_agents_are_unreachable() {
     let mut database = database(json!({ "engine": "postgres" }));
-    let isolated = ObservedState { view: None, renewed: [].into(), has_primary: true, ..healthy(&database) };
+    let isolated = ObservedState { view: None, renewed: [].into(), has_primary: true, ..healthy_state(&database) };
     database.status = Some(plan(&database, &isolated, NOW).status);
     assert_eq!(rollout::partition(&database, &isolated, &spec_hash(&database, &isolated), "2026-01-01T01:00:00Z"), 2);
 }
@@ -372,7 +377,7 @@ fn database_that_only_the_controller_cannot_reach_is_not_considered_down() {
 #[test]
 fn claims_record_their_data_version_and_other_major_versions_are_refused() {
     let old = database(json!({ "engine": "mysql", "version": "8.4" }));
-    let mut observed = healthy(&old);
+    let mut observed = healthy_state(&old);
     observed.view.as_mut().unwrap().members[0].version = "8.4.2".to_owned();
     let mark = Step::Mark { claim: "data-shop-0".to_owned(), data: "mysql 8.4".to_owned() };
     assert!(plan(&old, &observed, NOW).steps.contains(&mark));
@@ -401,20 +406,20 @@ fn custom_settings_annotation_keeps_the_durability() {
 }
 
 #[test]
-fn restore_request_set_at_creation_is_ignored_even_after_a_refusal() {
+fn restore_requested_at_creation_is_ignored_even_if_the_first_reconcile_is_blocked() {
     let mut database = database(json!({ "engine": "postgres" }));
     database.metadata.annotations = Some([(restore::RESTORE.to_owned(), "latest".to_owned())].into());
     database.status = Some(
         plan(&database, &ObservedState { taken: vec!["StatefulSet shop".to_owned()], ..ObservedState::default() }, NOW).status,
     );
-    assert!(!plan(&database, &healthy(&database), NOW).steps.iter().any(Step::is_at_most_once));
+    assert!(!plan(&database, &healthy_state(&database), NOW).steps.iter().any(Step::is_at_most_once));
 }
 
 #[test]
 fn warns_if_one_node_has_a_majority_of_members() {
     let database = database(json!({ "engine": "postgres" }));
     let message = |nodes: [&str; 3]| {
-        plan(&database, &ObservedState { nodes: nodes.map(str::to_owned).into(), ..healthy(&database) }, NOW).status.says
+        plan(&database, &ObservedState { nodes: nodes.map(str::to_owned).into(), ..healthy_state(&database) }, NOW).status.says
     };
     assert_eq!(message(["a", "b", "c"]), "");
     assert!(message(["a", "b", "b"]).starts_with("2 of 3 members are on the node b"));

@@ -1,6 +1,6 @@
 //! The JSON of the proxy's objects.
 //!
-//! Sessions end with their proxy, so the pod template depends on nothing that maintenance of the database changes.
+//! Replacing a proxy pod ends its sessions, so the pod template uses no field that database maintenance changes.
 
 use serde_json::{Value, json};
 
@@ -17,11 +17,11 @@ use crate::inject::escape_added;
 use crate::names;
 
 const STATUS_PORT: u16 = 8009;
-const CREDENTIALS: &str = "/etc/regent/proxy";
-const NODE: &str = "kubernetes.io/hostname";
+const CREDENTIALS_DIR: &str = "/etc/regent/proxy";
+const NODE_TOPOLOGY_KEY: &str = "kubernetes.io/hostname";
 /// A terminating proxy accepts connections for this long, until every node has removed it from the Service.
 const PRE_STOP_SECONDS: u32 = 5;
-/// Covers that delay and the proxy's drain timeout of 30 s.
+/// Covers `PRE_STOP_SECONDS` and the proxy's drain timeout of 30 s.
 const GRACE_SECONDS: u32 = 45;
 
 /// Admits the same clients as the members' policy.
@@ -37,14 +37,14 @@ pub(super) fn service(database: &Database) -> Object {
     let spec = json!({
         "selector": selector(database)["matchLabels"],
         "ports": [{ "name": "db", "port": database.spec.engine.port(), "targetPort": "db", "protocol": "TCP" }],
-        // A cancel request is a new connection that must reach the session's proxy. Kubernetes allows at most one day.
+        // Pin each client to one proxy, because a cancel request must reach its session's proxy. One day is Kubernetes' maximum.
         "sessionAffinity": "ClientIP",
         "sessionAffinityConfig": { "clientIP": { "timeoutSeconds": 86_400 } },
     });
     object(database, Kind::Service, &spec)
 }
 
-pub(super) fn budget(database: &Database) -> Object {
+pub(super) fn disruption_budget(database: &Database) -> Object {
     let spec = json!({ "maxUnavailable": 1, "unhealthyPodEvictionPolicy": "AlwaysAllow", "selector": selector(database) });
     object(database, Kind::PodDisruptionBudget, &spec)
 }
@@ -64,26 +64,27 @@ pub(super) fn deployment(database: &Database, proxy: &ProxySpec, image: &str, is
 
 fn pod(database: &Database, proxy: &ProxySpec, container: &Value) -> Value {
     let cluster = plan::name(database);
-    let only = |key: &str| json!({ "name": format!("{cluster}-regent"), "items": [{ "key": key, "path": key }] });
-    let sources = json!([{ "configMap": only(CA_CERT) }, { "secret": only(PROXY_TOKEN) }]);
+    let key_source = |key: &str| json!({ "name": format!("{cluster}-regent"), "items": [{ "key": key, "path": key }] });
+    let sources = json!([{ "configMap": key_source(CA_CERT) }, { "secret": key_source(PROXY_TOKEN) }]);
     let pull_secrets = database.spec.pod.as_ref().and_then(|pod| pod.pointer("/spec/imagePullSecrets"));
-    let spread = json!({ "weight": 100, "podAffinityTerm": { "topologyKey": NODE, "labelSelector": selector(database) } });
+    let spread =
+        json!({ "weight": 100, "podAffinityTerm": { "topologyKey": NODE_TOPOLOGY_KEY, "labelSelector": selector(database) } });
     json!({
         "automountServiceAccountToken": false,
-        // The variables of a Service named regent-proxy would look like options.
+        // A Service named regent-proxy would inject environment variables that the proxy reads as options.
         "enableServiceLinks": false,
         "imagePullSecrets": pull_secrets.unwrap_or(&json!([])),
         "terminationGracePeriodSeconds": GRACE_SECONDS,
         "securityContext": { "runAsNonRoot": true, "seccompProfile": { "type": "RuntimeDefault" } },
-        // A DNS server may be on the node that was lost with the primary.
+        // Retry DNS queries quickly: a DNS server may be on the node that was lost with the primary.
         "dnsConfig": { "options": [{ "name": "timeout", "value": "1" }, { "name": "attempts", "value": "5" }] },
         "nodeSelector": proxy.node_selector,
         "tolerations": proxy.tolerations,
         "affinity": { "podAntiAffinity": { "preferredDuringSchedulingIgnoredDuringExecution": [spread] } },
-        // Prefers nodes without members. Anti-affinity works both ways, and could push two members onto one node. A skew of 2
-        // makes this count less than keeping the proxies apart.
+        // Prefer nodes without members. Anti-affinity would also repel the members, and could push two onto one node. A skew of 2
+        // gives this less weight than keeping the proxies apart.
         "topologySpreadConstraints": [{
-            "maxSkew": 2, "topologyKey": NODE, "whenUnsatisfiable": "ScheduleAnyway",
+            "maxSkew": 2, "topologyKey": NODE_TOPOLOGY_KEY, "whenUnsatisfiable": "ScheduleAnyway",
             "labelSelector": template::selector(cluster),
         }],
         "containers": [container],
@@ -113,7 +114,7 @@ fn container(database: &Database, proxy: &ProxySpec, image: &str, is_ipv6: bool)
         "securityContext": {
             "allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": { "drop": ["ALL"] },
         },
-        "volumeMounts": [{ "name": "credentials", "mountPath": CREDENTIALS, "readOnly": true }],
+        "volumeMounts": [{ "name": "credentials", "mountPath": CREDENTIALS_DIR, "readOnly": true }],
         "terminationMessagePolicy": "FallbackToLogsOnError",
     })
 }
@@ -122,15 +123,15 @@ fn arguments(database: &Database, proxy: &ProxySpec, is_ipv6: bool) -> Vec<Strin
     let (cluster, service) = (plan::name(database), name(database));
     let namespace = database.metadata.namespace.as_deref().unwrap_or_default();
     let any = if is_ipv6 { "[::]" } else { "0.0.0.0" };
-    // The same three for any number of members: the proxy learns the others from the first that answers.
+    // Always list three agents, whatever the member count: the proxy learns the others from the first that answers.
     let agents = [0, 1, 2].map(|ordinal| format!("{cluster}-{ordinal}.{cluster}-peers.{namespace}.svc:{}", names::API_PORT));
     let hosts = ["", ".svc", ".svc.cluster.local"].map(|suffix| format!("{service}.{namespace}{suffix}"));
     let mut arguments = vec![
         format!("--listen={any}:{}", database.spec.engine.port()),
         format!("--status-listen={any}:{STATUS_PORT}"),
         format!("--agent={}", agents.join(",")),
-        format!("--cacert={CREDENTIALS}/{CA_CERT}"),
-        format!("--token-file={CREDENTIALS}/{PROXY_TOKEN}"),
+        format!("--cacert={CREDENTIALS_DIR}/{CA_CERT}"),
+        format!("--token-file={CREDENTIALS_DIR}/{PROXY_TOKEN}"),
         format!("--tls-host={service},{}", hosts.join(",")),
         "--log-format=json".to_owned(),
     ];

@@ -17,20 +17,20 @@ use serde_json::json;
 use super::origin::{ResolvedOrigin, SourceLocation, check_engine};
 use crate::cluster::objects::{Kind, Object};
 use crate::database::backup::Backup;
-use crate::database::backup::snapshots::{SnapshotInfo, claim};
+use crate::database::backup::snapshots::{SnapshotInfo, claim_spec};
 use crate::database::kind::{Database, Engine, Origin};
 use crate::database::observed::Claim;
 use crate::database::storage::size;
 use crate::database::template::{MANAGER, owner, selector};
-use crate::inject::{SNAPSHOT, bytes};
+use crate::inject::{SNAPSHOT_PREFIX, parse_bytes};
 use crate::names;
 
-/// Annotation of the first member's claim.
-const ORIGIN: &str = "regent.dev/begins";
+/// Annotation of the first member's claim: the snapshot that it was created from.
+const ORIGIN_ANNOTATION: &str = "regent.dev/begins";
 /// A recovery target must be at least this long after the snapshot, whose time comes from the storage's own clock.
 const CLOCK_MARGIN: SignedDuration = SignedDuration::from_secs(20);
 
-/// The value of that annotation.
+/// The value of [`ORIGIN_ANNOTATION`].
 #[derive(Serialize, Deserialize)]
 struct SnapshotOrigin {
     /// The UID of the Database that the claim was created for.
@@ -70,19 +70,19 @@ pub(crate) fn resolve(
         ));
     }
     let location = SourceLocation {
-        store: format!("{SNAPSHOT}{}", crate::database::backup::identity::first_uid(backup)),
+        store: format!("{SNAPSHOT_PREFIX}{}", crate::database::backup::identity::original_uid(backup)),
         ..SourceLocation::default()
     };
     let status = source.and_then(|source| source.status.clone()).unwrap_or_default();
     let version = if volume.version.is_empty() { status.version } else { volume.version.clone() };
-    // Not every storage driver reports the size.
-    let storage = bytes(&volume.size).filter(|size| *size > 0).map_or(status.storage, size::quantity);
+    // Not every storage driver reports the size, so fall back to that of the source database.
+    let storage = parse_bytes(&volume.size).filter(|size| *size > 0).map_or(status.storage, size::quantity);
     Ok(ResolvedOrigin { place: location, version, storage, ..ResolvedOrigin::default() })
 }
 
 /// Refuses a snapshot of the database `source` in `namespace` if the pods of `new` could not use its data. OpenShift, detected by
 /// its API `groups`, assigns each namespace its own user.
-pub(crate) fn check_user(new: &Database, namespace: &str, source: &str, groups: &APIGroupList) -> Result<(), String> {
+pub(crate) fn check_data_owner(new: &Database, namespace: &str, source: &str, groups: &APIGroupList) -> Result<(), String> {
     let is_openshift = groups.groups.iter().any(|group| group.name == "security.openshift.io");
     if !is_openshift || new.spec.engine != Engine::Postgres {
         return Ok(());
@@ -101,7 +101,7 @@ pub(crate) fn add_archive(origin: &mut ResolvedOrigin, archive: ResolvedOrigin) 
 }
 
 /// The first member's claim, created from the VolumeSnapshot `snapshot`. It has no owner, so the data outlives the Database.
-pub(crate) fn first_claim(new: &Database, origin: &ResolvedOrigin, snapshot: &str) -> Object {
+pub(crate) fn first_member_claim(new: &Database, origin: &ResolvedOrigin, snapshot: &str) -> Object {
     let name = first_claim_name(new);
     let database = new.uid().unwrap_or_default();
     let record = json!(SnapshotOrigin { database, location: origin.place.clone(), version: origin.version.clone() });
@@ -109,9 +109,9 @@ pub(crate) fn first_claim(new: &Database, origin: &ResolvedOrigin, snapshot: &st
         "apiVersion": Kind::PersistentVolumeClaim.api_version(), "kind": Kind::PersistentVolumeClaim.as_str(),
         "metadata": {
             "name": name, "namespace": new.metadata.namespace,
-            "labels": selector(&new.name_any())["matchLabels"], "annotations": { ORIGIN: record.to_string() },
+            "labels": selector(&new.name_any())["matchLabels"], "annotations": { ORIGIN_ANNOTATION: record.to_string() },
         },
-        "spec": claim(snapshot, &size::initial(new, Some(origin)), new.spec.storage_class.as_deref()),
+        "spec": claim_spec(snapshot, &size::initial_size(new, Some(origin)), new.spec.storage_class.as_deref()),
     });
     Object { kind: Kind::PersistentVolumeClaim, name, body }
 }
@@ -120,7 +120,7 @@ pub(crate) fn first_claim(new: &Database, origin: &ResolvedOrigin, snapshot: &st
 pub(crate) fn recorded_origin(new: &Database, claims: &[PersistentVolumeClaim]) -> Option<ResolvedOrigin> {
     let name = first_claim_name(new);
     let first = claims.iter().find(|claim| claim.name_any() == name)?;
-    let record: SnapshotOrigin = serde_json::from_str(first.annotations().get(ORIGIN)?).ok()?;
+    let record: SnapshotOrigin = serde_json::from_str(first.annotations().get(ORIGIN_ANNOTATION)?).ok()?;
     let storage = size::quantity(Claim::of(first, &new.name_any())?.wanted);
     let is_own = new.uid().is_some_and(|uid| uid == record.database);
     is_own.then(|| ResolvedOrigin {
@@ -139,7 +139,7 @@ fn first_claim_name(new: &Database) -> String {
 /// Imports the VolumeSnapshotContent `original` into the namespace of `new`. Returns the VolumeSnapshot's name and the objects to
 /// create. They are deleted with `original` or `new`, and the storage keeps the snapshot. Fails until the storage reports a
 /// snapshot handle.
-pub(crate) fn import(new: &Database, original: &DynamicObject) -> Result<(String, Vec<Object>), String> {
+pub(crate) fn import_snapshot(new: &Database, original: &DynamicObject) -> Result<(String, Vec<Object>), String> {
     let (spec, handle) = (&original.data["spec"], &original.data["status"]["snapshotHandle"]);
     if !handle.is_string() || !spec["driver"].is_string() {
         return Err(format!("VolumeSnapshotContent {} has no snapshot handle yet", original.name_any()));
@@ -178,7 +178,7 @@ mod tests {
             |name: &str| serde_json::from_value::<APIGroupList>(json!({ "groups": [{ "name": name, "versions": [] }] })).unwrap();
         let is_refused = |engine: &str, group: &str| {
             let new = Database::new("copy", serde_json::from_value(json!({ "engine": engine })).unwrap());
-            check_user(&new, "prod", "shop", &groups(group))
+            check_data_owner(&new, "prod", "shop", &groups(group))
                 .is_err_and(|error| error.contains("{database: shop, namespace: prod}"))
         };
         assert!(is_refused("postgres", "security.openshift.io"));
@@ -211,7 +211,7 @@ mod tests {
         };
         add_archive(&mut noon, ResolvedOrigin { place: archive, ..ResolvedOrigin::default() });
         assert_eq!(noon.place.store, "snapshot:b+s3://b/prod/shop?at=2026-01-01T12:30:00Z");
-        let claim: PersistentVolumeClaim = serde_json::from_value(first_claim(&new, &noon, "noon").body).unwrap();
+        let claim: PersistentVolumeClaim = serde_json::from_value(first_member_claim(&new, &noon, "noon").body).unwrap();
         let recorded = recorded_origin(&new, std::slice::from_ref(&claim)).unwrap();
         assert_eq!((&recorded.place, recorded.storage.as_str()), (&noon.place, "13Gi"));
         new.metadata.uid = Some("another of this name".to_owned());

@@ -1,4 +1,4 @@
-//! Resolves the source of a new database, another database or a backup, to a directory in a backup repository.
+//! Resolves a new database's source (another database or a backup) to a directory in a backup repository.
 //!
 //! It is resolved once and stored in the pod template. The source database can then be deleted.
 
@@ -33,6 +33,7 @@ pub struct SourceLocation {
 /// A restore source, and what the new database needs to restore from it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ResolvedOrigin {
+    /// The source's location and credentials.
     pub place: SourceLocation,
     /// The source's server version.
     pub version: String,
@@ -42,12 +43,12 @@ pub struct ResolvedOrigin {
     pub keys: Vec<Object>,
     /// The objects that give the first member a volume with data. Each is created once.
     pub volumes: Vec<Object>,
-    /// Whether that volume's claim exists already.
+    /// Whether the first member's claim exists already.
     pub begun: bool,
 }
 
-/// Resolves the backups of `source` at the requested time, or at the time of `backup`. `backups` are all those in its namespace.
-/// An error gives the cause and the remedy.
+/// Resolves the backups of `source` at the requested time, or at the time of `backup`. `backups` lists every Backup in the
+/// source's namespace. An error gives the cause and the remedy.
 pub fn resolve(
     new: &Database,
     from: &Origin,
@@ -82,7 +83,7 @@ pub fn resolve(
     let at = at.transpose()?;
     let at_param = at.map(|at| format!("?at={at}")).unwrap_or_default();
     let history_id = backup.map(|backup| backup.state().founding).unwrap_or_default();
-    // A time alone could select another backup history.
+    // Name the backup history if a restore or upgrade has replaced it, because a time alone could select another history.
     let history_param = if history_id.is_empty() { String::new() } else { format!("&founding={history_id}") };
     let location = SourceLocation {
         store: format!("{}/{namespace}/{name}{at_param}{history_param}", repo.store.trim_end_matches('/')),
@@ -90,7 +91,7 @@ pub fn resolve(
         key_secret: repo.key_secret.clone(),
         claim: repo.claim.clone(),
     };
-    // During an upgrade, one replica may be testing another major version.
+    // During an upgrade, use the previous version: the new one may be running only on a canary replica.
     let version = status.upgrade.map_or(status.version, |upgrade| upgrade.from);
     let in_history = |source: &&Backup| backup.is_none() || source.state().founding == history_id;
     let backups = backups.iter().filter(|backup| backup.spec.database == name).filter(in_history);

@@ -3,11 +3,11 @@
 
 use crate::database::kind::Database;
 use crate::database::observed::ObservedState;
-use crate::database::plan::{Finding, Step, name};
+use crate::database::plan::{ConditionResult, Step, name};
 use crate::database::rollout::{data_version, major_version};
 
 /// Refuses retained volumes of an earlier database unless the spec matches their data.
-pub(crate) fn finding(database: &Database, observed: &ObservedState) -> Finding {
+pub(crate) fn check_claims(database: &Database, observed: &ObservedState) -> ConditionResult {
     let has_run = database.status.as_ref().is_some_and(|status| !status.version.is_empty());
     let from_snapshot = matches!(&observed.origin, Some(Ok(origin)) if origin.begun);
     if observed.set.is_some() || observed.claims.is_empty() || has_run || from_snapshot {

@@ -6,7 +6,8 @@
 //!           └─► version: "17": its pod is reverted                                               └─► undo: the data of 17
 //! ```
 //!
-//! A confirmation applies once, and only if it was given after the version changed. So an upgrade never restarts by itself.
+//! A confirmation (`regent.dev/upgrade`) applies once, and only if given after `version` changed. So an upgrade never restarts by
+//! itself.
 
 use jiff::Timestamp;
 use regent_core::backup::{Rehearsal, RestoreStatus, UpgradeStep};
@@ -15,7 +16,9 @@ use super::{UPGRADE, VersionChange, confirmed_version, last_pod, previous_tag};
 use crate::database::kind::{Database, Engine, Upgrade};
 use crate::database::observed::ObservedState;
 use crate::database::plan::{Step, name, running_primary, synced_pods};
-use crate::database::rollout::{RolloutPlan, data_version, is_mid_upgrade, refused, same_major, window_wait};
+use crate::database::rollout::{
+    RolloutPlan, data_version, is_mid_upgrade, maintenance_window_blocker, refuse_version_change, same_major,
+};
 use crate::database::serving;
 use crate::database::{restore, scale};
 
@@ -45,18 +48,18 @@ pub(in crate::database) fn plan_upgrade(
         let message = format!(
             "PostgreSQL {wanted} cannot read the data of {current}, and a major upgrade requires backups: set `backup: {{store: …}}`"
         );
-        return refused(database, observed, tag, current, ("MajorVersion", message));
+        return refuse_version_change(database, observed, tag, current, ("MajorVersion", message));
     }
     let recorded = database.status.as_ref().and_then(|status| status.upgrade.clone()).filter(|recorded| recorded.to == wanted);
     let mut upgrade = recorded.unwrap_or_else(|| {
         let from = same_major(database, tag, current).then(|| tag.to_owned()).or_else(|| previous_tag(database, current));
         let from = from.unwrap_or_else(|| current.split(['.', ' ']).next().unwrap_or_default().to_owned());
-        let (to, since, asked) = (wanted.to_owned(), now.to_owned(), annotation(database).to_owned());
+        let (to, since, asked) = (wanted.to_owned(), now.to_owned(), upgrade_annotation(database).to_owned());
         Upgrade { from, to, since, asked, ..Upgrade::default() }
     });
-    let stage = stage(database, observed, change, &mut upgrade, now);
+    let stage = current_stage(database, observed, change, &mut upgrade, now);
     let tag = if stage.has_canary { wanted } else { upgrade.from.as_str() };
-    let mut rollout = RolloutPlan::hold(tag.to_owned(), stage.reason.clone());
+    let mut rollout = RolloutPlan::hold_version(tag.to_owned(), stage.reason.clone());
     if stage.has_canary {
         rollout.min_partition = scale::pod_count(database, observed) - 1;
     }
@@ -74,16 +77,16 @@ pub(in crate::database) fn plan_rollout(database: &Database, observed: &Observed
     let has_old_image = observed.set.as_ref().is_some_and(|set| set.older.is_some());
     let progress = match observed.restores.get(&last).and_then(|report| report.status.as_ref()) {
         Some(report) => (!report.over && report.upgrade == Some(UpgradeStep::Begin)).then_some(report.doing.as_str()),
-        // A primary that is upgrading its data may not reply, because its disk is busy.
+        // An upgrading primary may not reply because its disk is busy, so assume that the upgrade is still running.
         None => (has_old_image && is_live_primary(observed, &last)).then_some("it does not report its progress"),
     };
     if let Some((set, progress)) = observed.set.as_ref().zip(progress) {
-        // Keep all pods: only the last has the data that may become current, and the others serve if the upgrade fails.
+        // Replace no pod: only the last has the upgraded data, and the others must serve if the upgrade fails.
         let message = format!("{last}: {progress}. {} cancels the upgrade", restore::next_annotation(database, "undo"));
         return RolloutPlan {
             min_partition: set.partition,
             upgrade: recorded,
-            ..RolloutPlan::hold(set.version.clone(), (UPGRADING, message))
+            ..RolloutPlan::hold_version(set.version.clone(), (UPGRADING, message))
         };
     }
     let is_only_copy =
@@ -93,9 +96,12 @@ pub(in crate::database) fn plan_rollout(database: &Database, observed: &Observed
         .as_ref()
         .filter(|_| is_only_copy && scale::pod_count(database, observed) > 1 && is_mid_upgrade(database, observed))
     {
-        // After a rollback, no other member could serve the data while the last pod is replaced.
+        // After a rollback only the last pod has the data, so do not replace it until another member has caught up.
         let message = format!("the rollout of {wanted} starts when a member other than {last} has caught up");
-        return RolloutPlan { min_partition: set.partition, ..RolloutPlan::hold(set.version.clone(), ("UpgradeWaits", message)) };
+        return RolloutPlan {
+            min_partition: set.partition,
+            ..RolloutPlan::hold_version(set.version.clone(), ("UpgradeWaits", message))
+        };
     }
     let report = recorded.filter(|recorded| has_old_image && same_major(database, &recorded.to, &wanted)).map(|recorded| {
         let (name, Upgrade { from, to, .. }) = (name(database), &recorded);
@@ -127,7 +133,8 @@ pub(crate) fn rollback_hint(database: &Database, observed: &ObservedState, wante
     format!("restore a backup of {wanted} into another Database")
 }
 
-/// The image for data that `version` cannot read. It is needed until the data is upgraded and can no longer be rolled back.
+/// The previous image, for data that `version` cannot read. Pods need it until the upgrade is done and can no longer be rolled
+/// back.
 pub(crate) fn older_image(database: &Database, observed: &ObservedState, version: &str) -> Option<String> {
     let set = observed.set.as_ref().filter(|_| database.spec.engine == Engine::Postgres)?;
     let Some(current) = data_version(database, observed).filter(|current| !current.is_empty()) else { return set.older.clone() };
@@ -146,13 +153,19 @@ fn retains_old_data(database: &Database, observed: &ObservedState) -> bool {
     let Some(view) = &observed.view else { return true };
     let holder = view.members.iter().find(|member| Some(member.id) == view.kept_by);
     let report = holder.map(|holder| observed.restores.get(&holder.name).and_then(|report| report.status.as_ref()));
-    // A status without a request proves nothing: the member lost its state, or its agent is starting.
+    // A status that names no request does not prove deletion: the member may have lost its state, or its agent is starting.
     let reports_deleted = |status: &RestoreStatus| status.over && !status.kept && !status.wish.is_empty();
     let is_gone = report.is_none_or(|report| report.is_some_and(reports_deleted));
     !is_gone || synced_pods(view).count() < usize::try_from(scale::pod_count(database, observed)).unwrap_or(0)
 }
 
-fn stage(database: &Database, observed: &ObservedState, change: VersionChange<'_>, upgrade: &mut Upgrade, now: &str) -> Stage {
+fn current_stage(
+    database: &Database,
+    observed: &ObservedState,
+    change: VersionChange<'_>,
+    upgrade: &mut Upgrade,
+    now: &str,
+) -> Stage {
     let wanted = change.wanted;
     let has_canary = observed.set.is_some() && !same_major(database, change.tag, change.current);
     let waiting = |message: &str| Stage {
@@ -172,7 +185,7 @@ fn stage(database: &Database, observed: &ObservedState, change: VersionChange<'_
             name(database),
             restore::next_annotation(database, "done")
         )),
-        Some(view) if serving::pod(view).is_some() && synced_pods(view).count() >= pods => {
+        Some(view) if serving::writable_pod(view).is_some() && synced_pods(view).count() >= pods => {
             Stage { has_canary: true, step: None, reason: ("RollingOut", canary_message(&last_pod(database, observed), upgrade)) }
         }
         Some(view) if running_primary(view).is_some() => waiting("not all members have caught up"),
@@ -195,7 +208,7 @@ fn canary_stage(database: &Database, observed: &ObservedState, wanted: &str, upg
     }
     let is_synced = observed.view.as_ref().is_some_and(|view| synced_pods(view).any(|copy| copy == pod));
     if !is_synced || !observed.renewed.contains(&last) {
-        return match window_wait(database, now).filter(|_| observed.renewed.is_empty()) {
+        return match maintenance_window_blocker(database, now).filter(|_| observed.renewed.is_empty()) {
             Some(message) => stage(None, "WaitsForWindow", message),
             None => stage(None, "RollingOut", observed.trouble.clone().unwrap_or_else(|| canary_message(&pod, upgrade))),
         };
@@ -218,7 +231,7 @@ fn canary_stage(database: &Database, observed: &ObservedState, wanted: &str, upg
     }
     let recorded = report.rehearsal.as_ref().filter(|recorded| same_major(database, &recorded.to.to_string(), wanted));
     let Some(rehearsal) = recorded.filter(|recorded| recorded.error.is_empty()) else {
-        let failed = failure(report, recorded, unix_ms(&upgrade.since))
+        let failed = last_rehearsal_failure(report, recorded, unix_ms(&upgrade.since))
             .filter(|(_, at_ms)| unix_ms(now).saturating_sub(*at_ms) < REHEARSAL_RETRY_MS);
         let Some((error, _)) = failed else {
             let message = format!("{pod} is rehearsing the upgrade on a copy of its data to measure the duration");
@@ -230,11 +243,11 @@ fn canary_stage(database: &Database, observed: &ObservedState, wanted: &str, upg
         );
         return stage(None, "UpgradeWaits", message);
     };
-    if confirmed_version(database) == Some(wanted) && annotation(database) != upgrade.asked {
-        if let Some(message) = window_wait(database, now) {
+    if confirmed_version(database) == Some(wanted) && upgrade_annotation(database) != upgrade.asked {
+        if let Some(message) = maintenance_window_blocker(database, now) {
             return stage(None, "WaitsForWindow", message);
         }
-        (upgrade.asked, upgrade.failed) = (annotation(database).to_owned(), String::new());
+        (upgrade.asked, upgrade.failed) = (upgrade_annotation(database).to_owned(), String::new());
         return stage(Some(UpgradeStep::Begin), UPGRADING, format!("{pod} is upgrading its data"));
     }
     if report.upgrade == Some(UpgradeStep::Begin) && upgrade.failed.is_empty() {
@@ -244,7 +257,7 @@ fn canary_stage(database: &Database, observed: &ObservedState, wanted: &str, upg
         "" => String::new(),
         error => format!("the upgrade did not complete, and the data is unchanged: {error}. "),
     };
-    let (seconds, next) = (rehearsal.seconds, next_confirmation(annotation(database), wanted));
+    let (seconds, next) = (rehearsal.seconds, next_confirmation(upgrade_annotation(database), wanted));
     let message = format!(
         "{failed}PostgreSQL {wanted} passed the rehearsal, and the upgrade will block writes for about {seconds} s: kubectl \
          annotate database {name} --overwrite {UPGRADE}={next} starts it; {hint}"
@@ -261,7 +274,7 @@ fn canary_message(pod: &str, upgrade: &Upgrade) -> String {
 }
 
 /// The raw value of the [`UPGRADE`] annotation.
-fn annotation(database: &Database) -> &str {
+fn upgrade_annotation(database: &Database) -> &str {
     database.metadata.annotations.as_ref().and_then(|all| all.get(UPGRADE)).map_or("", String::as_str)
 }
 
@@ -274,7 +287,7 @@ fn next_confirmation(previous: &str, wanted: &str) -> String {
 
 /// The error and Unix time (ms) of the last failed rehearsal. One that was killed or ran out of disk space left no record. The
 /// member's last error is used then, unless it is older than `since`, when this version was requested.
-fn failure<'t>(report: &'t RestoreStatus, recorded: Option<&'t Rehearsal>, since: u64) -> Option<(&'t str, u64)> {
+fn last_rehearsal_failure<'t>(report: &'t RestoreStatus, recorded: Option<&'t Rehearsal>, since: u64) -> Option<(&'t str, u64)> {
     let is_last = report.upgrade == Some(UpgradeStep::Rehearse) && !report.error.is_empty() && report.ended_ms >= since;
     let last = is_last.then_some((report.error.as_str(), report.ended_ms));
     last.or_else(|| recorded.map(|recorded| (recorded.error.as_str(), recorded.at_ms)))

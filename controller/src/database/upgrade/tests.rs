@@ -5,11 +5,11 @@ use regent_core::versions::DATA_TOO_NEW;
 use serde_json::json;
 
 use super::super::backup::{Backup, BackupSpec, BackupState};
-use super::super::plan::tests::{database, healthy, reason, spec_hash};
+use super::super::plan::tests::{condition_summary, database, healthy_state, spec_hash};
 use super::super::plan::{Plan, plan};
 use super::*;
 use crate::cluster::objects::Kind;
-use crate::database::observed::ObservedSet;
+use crate::database::observed::ObservedStatefulSet;
 
 const NOW: &str = "2026-01-01T00:00:00Z";
 
@@ -18,7 +18,7 @@ fn before_upgrade(mut spec: serde_json::Value) -> (Database, ObservedState) {
     (spec["engine"], spec["version"]) = (json!("mysql"), json!("9.7"));
     let mut database = database(spec);
     database.metadata.uid = Some("u".to_owned());
-    let mut observed = healthy(&database);
+    let mut observed = healthy_state(&database);
     observed.set.as_mut().unwrap().version = "8.4".to_owned();
     observed.set.as_mut().unwrap().made_of = spec_hash(&database, &observed);
     observed.view.as_mut().unwrap().members.iter_mut().for_each(|member| member.version = "8.4.9".to_owned());
@@ -32,7 +32,7 @@ fn reconcile(database: &mut Database, observed: &mut ObservedState, now: &str) -
         match step {
             Step::Apply(object) if object.kind == Kind::StatefulSet => {
                 let set: StatefulSet = serde_json::from_value(object.body.clone()).unwrap();
-                observed.set = Some(ObservedSet::of(&set));
+                observed.set = Some(ObservedStatefulSet::of(&set));
             }
             Step::Apply(object) if object.kind == Kind::Backup => {
                 observed
@@ -58,7 +58,7 @@ fn confirm(database: &mut Database) {
     database.metadata.annotations = Some([(UPGRADE.to_owned(), "9.7".to_owned())].into());
 }
 
-fn rollout(observed: &ObservedState) -> (&str, i32) {
+fn tag_and_partition(observed: &ObservedState) -> (&str, i32) {
     let set = observed.set.as_ref().unwrap();
     (&set.version, set.partition)
 }
@@ -67,13 +67,16 @@ fn rollout(observed: &ObservedState) -> (&str, i32) {
 fn one_replica_is_upgraded_first_and_the_others_wait_for_confirmation() {
     let (mut database, mut observed) = before_upgrade(json!({}));
     reconcile(&mut database, &mut observed, NOW);
-    assert_eq!(rollout(&observed), ("9.7", 2));
+    assert_eq!(tag_and_partition(&observed), ("9.7", 2));
     observed.renewed.clear();
     let canary = reconcile(&mut database, &mut observed, NOW);
-    assert_eq!(reason(&canary, "Settled"), "False RollingOut");
+    assert_eq!(condition_summary(&canary, "Settled"), "False RollingOut");
     mark_upgraded(&mut observed, &[2]);
     let waiting = reconcile(&mut database, &mut observed, NOW);
-    assert_eq!((reason(&waiting, "Settled").as_str(), rollout(&observed)), ("False WaitsForWord", ("9.7", 2)));
+    assert_eq!(
+        (condition_summary(&waiting, "Settled").as_str(), tag_and_partition(&observed)),
+        ("False WaitsForWord", ("9.7", 2))
+    );
     assert!(
         waiting.status.says.contains("regent.dev/upgrade=9.7") && waiting.status.says.contains("`version: \"8.4\"`"),
         "{waiting:?}"
@@ -81,11 +84,11 @@ fn one_replica_is_upgraded_first_and_the_others_wait_for_confirmation() {
     assert!(waiting.status.upgrade.is_some_and(|upgrade| upgrade.says.contains("becomes primary")));
     confirm(&mut database);
     reconcile(&mut database, &mut observed, NOW);
-    assert_eq!(rollout(&observed), ("9.7", 1));
+    assert_eq!(tag_and_partition(&observed), ("9.7", 1));
     mark_upgraded(&mut observed, &[2, 1, 0]);
     observed.set.as_mut().unwrap().rolled_out = true;
     reconcile(&mut database, &mut observed, NOW);
-    assert_eq!((rollout(&observed), &database.status.as_ref().unwrap().upgrade), (("9.7", 0), &None));
+    assert_eq!((tag_and_partition(&observed), &database.status.as_ref().unwrap().upgrade), (("9.7", 0), &None));
 }
 
 #[test]
@@ -94,15 +97,15 @@ fn upgrade_starts_with_a_backup_and_can_roll_back_to_the_old_version() {
     reconcile(&mut database, &mut observed, NOW);
     assert_eq!(observed.records[0].name_any(), "shop-before-9-7-20260101t000000");
     reconcile(&mut database, &mut observed, "2026-01-01T00:01:00Z");
-    assert_eq!((observed.records.len(), rollout(&observed).0), (1, "8.4"));
+    assert_eq!((observed.records.len(), tag_and_partition(&observed).0), (1, "8.4"));
     observed.records[0].status = Some(BackupState { id: "x".to_owned(), state: "Ready".to_owned(), ..BackupState::default() });
     reconcile(&mut database, &mut observed, "2026-01-01T00:02:00Z");
-    assert_eq!(rollout(&observed), ("9.7", 2));
+    assert_eq!(tag_and_partition(&observed), ("9.7", 2));
     mark_upgraded(&mut observed, &[2]);
     // A refused version change must not erase the original version.
     database.spec.version = Some("8.0".to_owned());
-    assert_eq!(reason(&reconcile(&mut database, &mut observed, NOW), "Settled"), "False VersionTooLow");
-    assert_eq!(rollout(&observed), ("9.7", 2));
+    assert_eq!(condition_summary(&reconcile(&mut database, &mut observed, NOW), "Settled"), "False VersionTooLow");
+    assert_eq!(tag_and_partition(&observed), ("9.7", 2));
     for version in [Some("8.4".to_owned()), None] {
         database.spec.version = version;
         assert_eq!(plan(&database, &observed, NOW).status.version, "8.4");
@@ -115,7 +118,7 @@ fn upgrade_does_not_advance_without_a_primary() {
     let view = observed.view.take();
     for now in [NOW, "2026-01-01T01:00:00Z"] {
         reconcile(&mut database, &mut observed, now);
-        assert_eq!(rollout(&observed).0, "8.4", "{now}");
+        assert_eq!(tag_and_partition(&observed).0, "8.4", "{now}");
     }
     observed.view = view;
     reconcile(&mut database, &mut observed, NOW);
@@ -124,29 +127,29 @@ fn upgrade_does_not_advance_without_a_primary() {
     observed.view = None;
     for now in [NOW, "2026-01-01T01:00:00Z"] {
         reconcile(&mut database, &mut observed, now);
-        assert_eq!(rollout(&observed), ("9.7", 2), "{now}");
+        assert_eq!(tag_and_partition(&observed), ("9.7", 2), "{now}");
     }
-    // Kubernetes itself would finish the roll-out.
+    // A stopped database reverts to the old tag, because without pods Kubernetes would finish the rollout.
     database.spec.running = false;
     reconcile(&mut database, &mut observed, NOW);
-    assert_eq!(rollout(&observed).0, "8.4");
+    assert_eq!(tag_and_partition(&observed).0, "8.4");
     confirm(&mut database);
     database.spec.running = true;
     reconcile(&mut database, &mut observed, NOW);
-    assert_eq!(rollout(&observed).0, "8.4", "there is no primary yet");
+    assert_eq!(tag_and_partition(&observed).0, "8.4", "there is no primary yet");
 }
 
 #[test]
-fn single_server_rolled_back_too_late_gets_the_new_version_again() {
+fn single_server_gets_the_new_version_if_its_data_is_too_new_for_the_old_one() {
     let (mut database, mut observed) = before_upgrade(json!({ "members": 1 }));
     let view = observed.view.as_mut().unwrap();
     view.members.truncate(1);
     (view.primary, view.members[0].state) = (None, "stopped".to_owned());
     reconcile(&mut database, &mut observed, NOW);
-    assert_eq!(rollout(&observed).0, "8.4", "it may come back");
+    assert_eq!(tag_and_partition(&observed).0, "8.4", "it may come back");
     observed.view.as_mut().unwrap().members[0].why_not = format!("must be copied anew: {DATA_TOO_NEW}");
     reconcile(&mut database, &mut observed, NOW);
-    assert_eq!(rollout(&observed).0, "9.7");
+    assert_eq!(tag_and_partition(&observed).0, "9.7");
 }
 
 #[test]
@@ -157,5 +160,9 @@ fn a_version_whose_servers_never_ran_can_be_corrected() {
     database.status = Some(super::super::kind::DatabaseStatus { data_version: Some(String::new()), ..Default::default() });
     assert_eq!(plan(&database, &observed, NOW).status.version, "9.7");
     observed.trouble = None;
-    assert_eq!(reason(&plan(&database, &observed, NOW), "Settled"), "False VersionTooLow", "the servers may have run unobserved");
+    assert_eq!(
+        condition_summary(&plan(&database, &observed, NOW), "Settled"),
+        "False VersionTooLow",
+        "the servers may have run unobserved"
+    );
 }

@@ -1,32 +1,32 @@
 use super::*;
-use crate::database::plan::tests::{database, healthy, reason};
+use crate::database::plan::tests::{condition_summary, database, healthy_state};
 use crate::database::{plan as planner, rollout};
 use crate::inject::{KNOWN, Options, first_pod, inject};
 
 const NOW: &str = "2026-01-01T00:00:00Z";
 
-fn set_of(database: &Database) -> Value {
+fn witness_set_json(database: &Database) -> Value {
     stateful_set(database, database.spec.witness.as_ref().unwrap()).body
 }
 
 /// Two members and a witness, all healthy.
-fn pair() -> (Database, ObservedState) {
+fn healthy_with_witness() -> (Database, ObservedState) {
     let shop = database(json!({ "engine": "postgres", "members": 2, "witness": {} }));
-    let mut seen = healthy(&shop);
+    let mut seen = healthy_state(&shop);
     let witness = json!({ "id": 3, "name": "shop-witness-0", "server": "witness" });
     seen.view.as_mut().unwrap().members[2] = serde_json::from_value(witness).unwrap();
-    let found = ObservedWitness::of(&serde_json::from_value(set_of(&shop)).unwrap(), None);
+    let found = ObservedWitness::of(&serde_json::from_value(witness_set_json(&shop)).unwrap(), None);
     seen.witness = Some(ObservedWitness { rolled_out: true, ..found });
     (shop, seen)
 }
 
 #[test]
 fn unreachable_witness_blocks_rollouts_and_drains() {
-    let (shop, mut seen) = pair();
+    let (shop, mut seen) = healthy_with_witness();
     let verdicts = |seen: &ObservedState| {
         let (partition, drains) =
             (rollout::partition(&shop, seen, "new/pods", NOW), seen.view.as_ref().unwrap().evictable("shop", 0, 2));
-        format!("{} {partition} {drains}", reason(&planner::plan(&shop, seen, NOW), "Redundant"))
+        format!("{} {partition} {drains}", condition_summary(&planner::plan(&shop, seen, NOW), "Redundant"))
     };
     assert_eq!(verdicts(&seen), "True AsWanted 1 1");
     seen.view.as_mut().unwrap().members[2].why_not = regent_core::Reason::MemberUnreachable.tag("silent");
@@ -34,8 +34,8 @@ fn unreachable_witness_blocks_rollouts_and_drains() {
 }
 
 #[test]
-fn witness_restarts_only_while_both_members_are_steady() {
-    let (mut shop, mut seen) = pair();
+fn witness_restarts_only_while_both_members_are_updated_and_synced() {
+    let (mut shop, mut seen) = healthy_with_witness();
     assert_eq!(plan(&shop, &seen, false), (None, Ok(())));
     shop.spec.witness.as_mut().unwrap().node_selector.insert("size".to_owned(), "small".to_owned());
     assert!(matches!(plan(&shop, &seen, false).0, Some(Step::Apply(_))));
@@ -48,7 +48,7 @@ fn witness_restarts_only_while_both_members_are_steady() {
 
 #[test]
 fn a_removed_witness_runs_until_the_third_member_has_caught_up() {
-    let (mut shop, mut seen) = pair();
+    let (mut shop, mut seen) = healthy_with_witness();
     (shop.spec.witness, shop.spec.members) = (None, 3);
     assert_eq!(plan(&shop, &seen, false).0, None);
     let third = Member { id: 4, name: "shop-2".to_owned(), state: "streaming".to_owned(), ..Member::default() };
@@ -57,8 +57,8 @@ fn a_removed_witness_runs_until_the_third_member_has_caught_up() {
 }
 
 #[test]
-fn the_webhook_injects_a_witness_once_and_names_what_it_lacks() {
-    let (options, mut pod) = (Options::new("regent:test"), first_pod(&set_of(&pair().0)));
+fn witness_injection_is_idempotent_and_refusals_name_the_missing_requirement() {
+    let (options, mut pod) = (Options::new("regent:test"), first_pod(&witness_set_json(&healthy_with_witness().0)));
     for (path, value, remedy) in [
         ("/metadata/name", json!("shop-witness-1"), "replicas: 1"),
         ("/metadata/ownerReferences/0/name", json!("shop"), "-witness"),

@@ -2,8 +2,8 @@
 
 use super::*;
 
-fn annotated(annotations: Value) -> Value {
-    let mut pod = mysql();
+fn annotated_pod(annotations: Value) -> Value {
+    let mut pod = mysql_pod();
     pod["metadata"]["annotations"] = annotations;
     pod
 }
@@ -13,20 +13,20 @@ fn container<'p>(pod: &'p Value, name: &str) -> &'p Value {
     inits.iter().find(|container| container["name"] == name).unwrap()
 }
 
-fn mounts(container: &Value) -> Vec<&str> {
+fn mount_paths(container: &Value) -> Vec<&str> {
     container["volumeMounts"].as_array().unwrap().iter().map(|mount| mount["mountPath"].as_str().unwrap()).collect()
 }
 
 #[test]
-fn the_agent_gets_the_schedule_for_its_journal() {
-    let after = injected(&annotated(json!({ "regent.dev/backup-store": "s3://b/p", "regent.dev/backup-at": "02:30" })));
+fn agent_receives_the_backup_schedule() {
+    let after = injected(&annotated_pod(json!({ "regent.dev/backup-store": "s3://b/p", "regent.dev/backup-at": "02:30" })));
     assert_eq!(env(container(&after, "regent-agent"), "REGENT_BACKUP_PLAN")["value"], r#"{"at":"02:30"}"#);
 }
 
 #[test]
-fn archiver_has_the_database_image_own_memory_and_the_only_repository_keys() {
+fn archiver_has_the_database_image_its_own_memory_limit_and_sole_repository_access() {
     let all = json!({ "regent.dev/backup-store": "s3://b/p", "regent.dev/backup-secret": "keys", "regent.dev/backup-key-secret": "age", "regent.dev/backup-at": "02:30" });
-    let mut before = annotated(all);
+    let mut before = annotated_pod(all);
     before["spec"]["containers"][0]["env"] =
         json!([{ "name": "LD_PRELOAD", "value": "jemalloc" }, { "name": "REGENT_CLUSTER", "value": "x" }]);
     let after = injected(&before);
@@ -48,10 +48,10 @@ fn archiver_has_the_database_image_own_memory_and_the_only_repository_keys() {
     for path in
         ["/var/lib/mysql", "/var/lib/regent", "/run/regent", "/regent-bin", "/etc/regent/backup-secret", "/etc/regent/backup-key"]
     {
-        assert_eq!(mounts(archive).iter().filter(|mount| **mount == path).count(), 1, "{path}");
+        assert_eq!(mount_paths(archive).iter().filter(|mount| **mount == path).count(), 1, "{path}");
     }
     // Code stored in the data can run here, so the container must not be able to impersonate the agent.
-    assert!(mounts(agent(&after)).contains(&"/run/regent-door") && !mounts(archive).contains(&"/run/regent-door"));
+    assert!(mount_paths(agent(&after)).contains(&"/run/regent-door") && !mount_paths(archive).contains(&"/run/regent-door"));
     let at = |path: &str| archive["volumeMounts"].as_array().unwrap().iter().find(|mount| mount["mountPath"] == path).unwrap();
     assert_eq!(at("/var/lib/regent")["subPath"], "regent-agent/exchange");
     assert_eq!(at("/var/lib/mysql/regent-agent")["name"], "regent-bin");
@@ -60,7 +60,7 @@ fn archiver_has_the_database_image_own_memory_and_the_only_repository_keys() {
     let keys: Vec<&Value> = secret["secret"]["items"].as_array().unwrap().iter().map(|item| &item["key"]).collect();
     assert_eq!(keys, ["admin", "replication", "application"]);
     for other in [database(&after), agent(&after), container(&after, "regent-install")] {
-        assert!(!mounts(other).iter().any(|mount| mount.starts_with("/etc/regent/backup")), "{}", other["name"]);
+        assert!(!mount_paths(other).iter().any(|mount| mount.starts_with("/etc/regent/backup")), "{}", other["name"]);
     }
     let second = inject(&after, KNOWN, &options()).unwrap();
     assert!(second.patch.is_empty());
@@ -71,7 +71,7 @@ fn archiver_has_the_database_image_own_memory_and_the_only_repository_keys() {
 fn archiver_has_no_service_account_token_even_with_automount() {
     let path = "/var/run/secrets/kubernetes.io/serviceaccount";
     for automount in [false, true] {
-        let mut before = annotated(json!({ "regent.dev/backup-store": "s3://b/p", "regent.dev/from": "s3://b/p/shop" }));
+        let mut before = annotated_pod(json!({ "regent.dev/backup-store": "s3://b/p", "regent.dev/from": "s3://b/p/shop" }));
         if automount {
             let token = json!({ "name": "kube-api-access-x", "mountPath": path, "readOnly": true });
             before["spec"]["containers"][0]["volumeMounts"].as_array_mut().unwrap().push(token);
@@ -88,7 +88,7 @@ fn archiver_has_no_service_account_token_even_with_automount() {
 
 #[test]
 fn guaranteed_pod_keeps_its_qos_class_with_backups() {
-    let mut before = annotated(json!({ "regent.dev/backup-store": "s3://b/p", "regent.dev/backup-memory": "2Gi" }));
+    let mut before = annotated_pod(json!({ "regent.dev/backup-store": "s3://b/p", "regent.dev/backup-memory": "2Gi" }));
     before["spec"]["containers"][0]["resources"] = json!({ "limits": { "cpu": "2", "memory": "4Gi" } });
     let size = json!({ "cpu": "250m", "memory": "2Gi" });
     assert_eq!(container(&injected(&before), "regent-archive")["resources"], json!({ "requests": size, "limits": size }));
@@ -97,7 +97,7 @@ fn guaranteed_pod_keeps_its_qos_class_with_backups() {
 #[test]
 fn bootstrap_from_a_backup_runs_before_the_agent() {
     let all = json!({ "regent.dev/backup-store": "s3://b/p", "regent.dev/from": "s3://b/p/shop?at=2026-11-21 10:00:00+01", "regent.dev/from-secret": "keys" });
-    let after = injected(&annotated(all));
+    let after = injected(&annotated_pod(all));
     let names: Vec<&Value> =
         after["spec"]["initContainers"].as_array().unwrap().iter().map(|container| &container["name"]).collect();
     assert_eq!(names, ["regent-install", "regent-restore", "regent-archive", "regent-agent"]);
@@ -115,11 +115,11 @@ fn cluster_bootstraps_from_a_snapshot_volume() {
         ("snapshot:0a-1b", "/regent-bin/regent volume --kubernetes --founds 0a-1b"),
         ("snapshot:0a+s3://b/p/shop", "/regent-bin/regent volume --kubernetes --founds 0a --from shop --store s3://b/p --latest"),
     ] {
-        let after = injected(&annotated(json!({ "regent.dev/from": from })));
+        let after = injected(&annotated_pod(json!({ "regent.dev/from": from })));
         let names: Vec<&Value> =
             after["spec"]["initContainers"].as_array().unwrap().iter().map(|container| &container["name"]).collect();
         assert_eq!(names, ["regent-renew", "regent-install", "regent-restore", "regent-agent"]);
-        assert_eq!(mounts(container(&after, "regent-renew")), ["/state"]);
+        assert_eq!(mount_paths(container(&after, "regent-renew")), ["/state"]);
         let restore = container(&after, "regent-restore");
         let command: Vec<&str> = restore["command"].as_array().unwrap().iter().map(|word| word.as_str().unwrap()).collect();
         assert_eq!(command.join(" "), expected);
@@ -128,7 +128,7 @@ fn cluster_bootstraps_from_a_snapshot_volume() {
 
 #[test]
 fn snapshot_verification_pod_has_no_other_data_and_no_api_token() {
-    let mut before = mysql();
+    let mut before = mysql_pod();
     for (name, volume) in
         [("more", json!({ "persistentVolumeClaim": { "claimName": "more" } })), ("tmp", json!({ "emptyDir": {} }))]
     {
@@ -149,15 +149,15 @@ fn snapshot_verification_pod_has_no_other_data_and_no_api_token() {
     assert_eq!(container["command"], json!(["/regent-bin/regent", "volume", "--kubernetes", "0a"]));
     let values = (&env(container, "POD_NAME")["value"], &env(container, "REGENT_SERVER_COMMAND")["value"]);
     assert_eq!(values, (&json!("db-0"), &json!("[\"mysqld\"]")));
-    assert!(mounts(container).contains(&"/tmp") && mounts(container).contains(&"/etc/regent/secret"));
-    assert!(!mounts(container).contains(&"/more") && !mounts(container).contains(&"/run/regent-door"));
-    // With the label, the cluster's Services and disruption budgets would treat it as a member.
+    assert!(mount_paths(container).contains(&"/tmp") && mount_paths(container).contains(&"/etc/regent/secret"));
+    assert!(!mount_paths(container).contains(&"/more") && !mount_paths(container).contains(&"/run/regent-door"));
+    // With the cluster label, Services and disruption budgets would treat the verification pod as a member.
     assert!(verifier["metadata"]["labels"].get("regent.dev/cluster").is_none());
 }
 
 #[test]
-fn exchange_dir_on_a_raft_volume_is_created_before_it_is_mounted() {
-    let mut before = annotated(json!({ "regent.dev/backup-store": "s3://b/p" }));
+fn dir_shared_with_the_archiver_is_created_on_the_raft_volume_before_it_is_mounted() {
+    let mut before = annotated_pod(json!({ "regent.dev/backup-store": "s3://b/p" }));
     let raft = json!({ "name": "regent-raft", "persistentVolumeClaim": { "claimName": "raft-db-0" } });
     before["spec"]["volumes"].as_array_mut().unwrap().push(raft);
     let after = injected(&before);
@@ -171,31 +171,31 @@ fn exchange_dir_on_a_raft_volume_is_created_before_it_is_mounted() {
 
 #[test]
 fn file_repository_needs_a_shared_volume() {
-    let mut before = annotated(json!({ "regent.dev/backup-store": "file:///backups/a" }));
+    let mut before = annotated_pod(json!({ "regent.dev/backup-store": "file:///backups/a" }));
     assert!(refusal(&before).to_string().contains("add a shared volume named regent-backup"));
     before["spec"]["volumes"]
         .as_array_mut()
         .unwrap()
         .push(json!({ "name": "regent-backup", "nfs": { "server": "n", "path": "/" } }));
-    assert!(mounts(container(&injected(&before), "regent-archive")).contains(&"/backups"));
+    assert!(mount_paths(container(&injected(&before), "regent-archive")).contains(&"/backups"));
 }
 
 #[test]
 fn backups_use_the_scratch_volume_if_there_is_one() {
-    let mut before = annotated(json!({ "regent.dev/backup-store": "s3://b/p" }));
+    let mut before = annotated_pod(json!({ "regent.dev/backup-store": "s3://b/p" }));
     let volumes = before["spec"]["volumes"].as_array_mut().unwrap();
     volumes.push(json!({ "name": "regent-scratch", "emptyDir": {} }));
     let after = injected(&before);
     let archive = container(&after, "regent-archive");
     let settings: Value = serde_json::from_str(env(archive, "REGENT_BACKUP")["value"].as_str().unwrap()).unwrap();
     assert_eq!(settings["scratch"], "/scratch");
-    assert!(mounts(archive).contains(&"/scratch") && !mounts(database(&after)).contains(&"/scratch"));
+    assert!(mount_paths(archive).contains(&"/scratch") && !mount_paths(database(&after)).contains(&"/scratch"));
 }
 
 #[test]
-fn the_archive_container_grows_with_its_settings_and_contradictions_are_refused() {
+fn archiver_limits_follow_its_tuning_and_conflicting_settings_are_refused() {
     let tuned = |name: &str, value: &str| {
-        let mut pod = mysql();
+        let mut pod = mysql_pod();
         let settings =
             [("store", "s3://b"), ("threads", "8"), ("replay-cache-mb", "2000"), ("full-every-days", "360"), (name, value)];
         for (name, value) in settings {

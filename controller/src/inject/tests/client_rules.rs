@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::super::client_rules::{MOUNT_PATH, SECRET, volume};
-use super::{agent, env, injected, mysql, pod, refusal};
+use super::{agent, env, injected, mysql_pod, pod, refusal};
 
 #[test]
 fn client_rules_secret_is_mounted_for_postgres_and_refused_otherwise() {
@@ -15,5 +15,5 @@ fn client_rules_secret_is_mounted_for_postgres_and_refused_otherwise() {
     assert_eq!(env(agent(&postgres), "REGENT_CLIENT_RULES")["value"], MOUNT_PATH);
     let volumes = postgres["spec"]["volumes"].as_array().unwrap();
     assert!(volumes.contains(&volume("doors")), "{volumes:?}");
-    assert!(refusal(&with(mysql())).to_string().contains("only PostgreSQL"));
+    assert!(refusal(&with(mysql_pod())).to_string().contains("only PostgreSQL"));
 }

@@ -43,7 +43,7 @@ fn older_binaries_are_mounted_in_every_container_that_starts_a_server() {
 
 #[test]
 fn needless_or_empty_older_image_is_refused() {
-    let mut other = mysql();
+    let mut other = mysql_pod();
     other["metadata"]["annotations"] = json!({ "regent.dev/older-image": "mysql:8.0" });
     assert!(refusal(&other).to_string().contains("only PostgreSQL"));
     let mut empty = pod("postgres:18", "/var/lib/postgresql/data");

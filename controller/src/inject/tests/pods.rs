@@ -82,7 +82,7 @@ fn explicit_server_command_keeps_its_path_port_and_data_directory() {
 
 #[test]
 fn agent_is_a_native_sidecar_after_the_users_init_containers() {
-    let mut before = mysql();
+    let mut before = mysql_pod();
     before["spec"]["initContainers"] = json!([
         { "name": "mesh", "image": "mesh:1", "restartPolicy": "Always" },
         { "name": "chown", "image": "busybox:1", "command": ["chown", "-R", "999", "/data"] },
@@ -102,7 +102,7 @@ fn agent_is_a_native_sidecar_after_the_users_init_containers() {
 
 #[test]
 fn agent_probes_replace_the_database_probes_and_hooks() {
-    let mut before = mysql();
+    let mut before = mysql_pod();
     for field in ["livenessProbe", "readinessProbe", "startupProbe"] {
         before["spec"]["containers"][0][field] = json!({ "exec": { "command": ["mysqladmin", "ping"] } });
     }
@@ -119,8 +119,8 @@ fn agent_probes_replace_the_database_probes_and_hooks() {
 }
 
 #[test]
-fn every_added_container_satisfies_the_restricted_standard() {
-    let after = injected(&mysql());
+fn every_added_container_meets_the_restricted_pod_security_standard() {
+    let after = injected(&mysql_pod());
     let containers = after["spec"]["initContainers"].as_array().unwrap().iter().chain([database(&after)]);
     for container in containers {
         let context = &container["securityContext"];
@@ -137,7 +137,7 @@ fn every_added_container_satisfies_the_restricted_standard() {
 
 #[test]
 fn user_security_context_is_preserved() {
-    let mut before = mysql();
+    let mut before = mysql_pod();
     before["spec"]["securityContext"] = json!({ "runAsUser": 1234, "fsGroup": 77, "fsGroupChangePolicy": "Always" });
     before["spec"]["containers"][0]["securityContext"] = json!({ "privileged": true, "capabilities": { "add": ["SYS_NICE"] } });
     let after = injected(&before);
@@ -151,10 +151,10 @@ fn user_security_context_is_preserved() {
 }
 
 #[test]
-fn grace_is_raised_and_never_lowered() {
+fn termination_grace_period_is_raised_and_never_lowered() {
     let table = [(Value::Null, 120), (json!(30), 120), (json!(600), 600)];
     for (before, after) in table {
-        let mut pod = mysql();
+        let mut pod = mysql_pod();
         pod["spec"]["terminationGracePeriodSeconds"] = before;
         let injected = injected(&pod);
         assert_eq!(injected["spec"]["terminationGracePeriodSeconds"], after);
@@ -164,7 +164,7 @@ fn grace_is_raised_and_never_lowered() {
 
 #[test]
 fn dns_timeout_defaults_to_one_second() {
-    let mut pod = mysql();
+    let mut pod = mysql_pod();
     let defaults = json!([{ "name": "timeout", "value": "1" }, { "name": "attempts", "value": "5" }]);
     assert_eq!(injected(&pod)["spec"]["dnsConfig"]["options"], defaults);
     pod["spec"]["dnsConfig"] = json!({ "options": [{ "name": "ndots", "value": "2" }, { "name": "timeout", "value": "3" }] });
@@ -177,7 +177,7 @@ fn dns_timeout_defaults_to_one_second() {
 
 #[test]
 fn ndots_is_raised_even_after_another_webhook_lowers_it() {
-    let mut pod = mysql();
+    let mut pod = mysql_pod();
     let dots = |pod: &Value| {
         let options = pod["spec"]["dnsConfig"]["options"].as_array().unwrap().clone();
         options.into_iter().find(|option| option["name"] == "ndots").map(|option| option["value"].clone())
@@ -187,7 +187,7 @@ fn ndots_is_raised_even_after_another_webhook_lowers_it() {
         pod["spec"]["dnsConfig"] = json!({ "options": [{ "name": "ndots", "value": initial }] });
         assert_eq!(dots(&injected(&pod)), Some(json!(expected)));
     }
-    let mut later = injected(&mysql());
+    let mut later = injected(&mysql_pod());
     later["spec"]["dnsConfig"] = json!({ "options": [{ "name": "ndots", "value": "1" }] });
     assert_eq!(dots(&injected(&later)), Some(json!("4")));
 }
@@ -195,7 +195,7 @@ fn ndots_is_raised_even_after_another_webhook_lowers_it() {
 #[test]
 fn binary_volume_is_marked_safe_to_evict() {
     let name = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes";
-    let mut pod = mysql();
+    let mut pod = mysql_pod();
     assert_eq!(injected(&pod)["metadata"]["annotations"][name], "regent-bin");
     pod["metadata"]["annotations"] = json!({ name: "tmp" });
     assert_eq!(injected(&pod)["metadata"]["annotations"][name], "tmp,regent-bin");
@@ -203,12 +203,12 @@ fn binary_volume_is_marked_safe_to_evict() {
 
 #[test]
 fn cluster_name_comes_from_the_label_or_the_stateful_set() {
-    let mut pod = mysql();
+    let mut pod = mysql_pod();
     assert_eq!(injected(&pod)["metadata"]["labels"]["regent.dev/cluster"], "db");
     pod["metadata"]["labels"]["regent.dev/cluster"] = json!("orders");
     let after = injected(&pod);
     assert_eq!(env(agent(&after), "REGENT_CLUSTER")["value"], "orders");
-    // For regentctl by `kubectl exec`.
+    // regentctl needs the token file when it runs through `kubectl exec`.
     assert_eq!(env(agent(&after), "REGENTCTL_TOKEN_FILE")["value"], "/etc/regent/secret/token");
     let secret = after["spec"]["volumes"].as_array().unwrap().iter().find(|volume| volume["name"] == "regent-secret").unwrap();
     assert_eq!(secret["secret"], json!({ "secretName": "orders-regent", "defaultMode": 0o440 }));
@@ -216,7 +216,7 @@ fn cluster_name_comes_from_the_label_or_the_stateful_set() {
 
 #[test]
 fn subdomain_defaults_to_the_peers_service() {
-    let mut pod = mysql();
+    let mut pod = mysql_pod();
     assert_eq!(env(agent(&injected(&pod)), "REGENT_SUBDOMAIN")["value"], "db-headless");
     pod["spec"].as_object_mut().unwrap().remove("subdomain");
     let after = injected(&pod);
@@ -230,7 +230,7 @@ fn raft_log_is_on_its_own_volume_or_on_the_data_volume() {
         let mounts = agent(pod)["volumeMounts"].as_array().unwrap().clone();
         mounts.into_iter().find(|mount| mount["mountPath"] == "/var/lib/regent").unwrap()
     };
-    let mut pod = mysql();
+    let mut pod = mysql_pod();
     assert_eq!(mounted(&injected(&pod)), json!({ "name": "data", "mountPath": "/var/lib/regent", "subPath": "regent-agent" }));
     pod["spec"]["volumes"]
         .as_array_mut()
@@ -240,7 +240,7 @@ fn raft_log_is_on_its_own_volume_or_on_the_data_volume() {
     assert!(!injected(&pod)["spec"]["initContainers"][0]["command"].as_array().unwrap().contains(&json!("--make")));
 }
 
-/// The server must not be able to change the protocol state.
+/// The database server must not be able to change the agent's Raft state.
 #[test]
 fn agent_dir_is_masked_wherever_the_whole_volume_is_mounted() {
     let hidden = |pod: &Value| {
@@ -248,7 +248,7 @@ fn agent_dir_is_masked_wherever_the_whole_volume_is_mounted() {
         let masks = mounts.into_iter().filter(|mount| mount["name"] == "regent-bin" && mount["mountPath"] != "/regent-bin");
         masks.map(|mount| (mount["mountPath"].as_str().unwrap().to_owned(), mount["readOnly"] == true)).collect::<Vec<_>>()
     };
-    let mut before = mysql();
+    let mut before = mysql_pod();
     let mount = before["spec"]["containers"][0]["volumeMounts"][0]["mountPath"].as_str().unwrap().to_owned();
     assert_eq!(hidden(&before), [(format!("{mount}/regent-agent"), true)]);
     let mounts = before["spec"]["containers"][0]["volumeMounts"].as_array_mut().unwrap();
@@ -270,7 +270,7 @@ fn agent_dir_is_masked_wherever_the_whole_volume_is_mounted() {
 
 #[test]
 fn agent_dir_is_masked_in_sidecars_that_start_before_install() {
-    let mut before = mysql();
+    let mut before = mysql_pod();
     let all = json!([{ "name": "data", "mountPath": "/all" }]);
     before["spec"]["initContainers"] = json!([
         { "name": "chown", "image": "busybox:1", "volumeMounts": all },
@@ -284,7 +284,7 @@ fn agent_dir_is_masked_in_sidecars_that_start_before_install() {
     assert_eq!(names, ["chown", "mesh", "regent-folder", "files", "later", "regent-install", "regent-agent"]);
     assert_eq!(inits[2]["command"], json!(["/regent", "install", "--make", "/state/regent-agent", "/regent-bin/regent"]));
     assert_eq!(inits[3]["volumeMounts"][1], json!({ "name": "regent-bin", "mountPath": "/all/regent-agent", "readOnly": true }));
-    // Plain init containers may need to chown the whole volume to the database's user.
+    // Plain init containers get no mask, because they may need to chown the whole volume to the database's user.
     for index in [0, 4] {
         assert_eq!(inits[index]["volumeMounts"], all, "{}", names[index]);
     }
@@ -293,7 +293,7 @@ fn agent_dir_is_masked_in_sidecars_that_start_before_install() {
 
 #[test]
 fn shared_process_namespace_causes_a_warning() {
-    let mut before = mysql();
+    let mut before = mysql_pod();
     before["spec"]["shareProcessNamespace"] = json!(true);
     let warnings = inject(&before, KNOWN, &options()).unwrap().warnings;
     assert!(warnings.iter().any(|text| text.contains("shareProcessNamespace")), "{warnings:?}");
@@ -302,7 +302,7 @@ fn shared_process_namespace_causes_a_warning() {
 #[test]
 fn install_checks_for_an_existing_database_unless_told_to_leave_it() {
     let install = |pod: &Value| injected(pod)["spec"]["initContainers"][0].clone();
-    let mut pod = mysql();
+    let mut pod = mysql_pod();
     pod["spec"]["containers"][0]["volumeMounts"][0]["subPath"] = json!("mysql");
     let checking = install(&pod);
     assert_eq!(
@@ -320,7 +320,7 @@ fn install_checks_for_an_existing_database_unless_told_to_leave_it() {
 
 #[test]
 fn api_token_needs_tls_by_default() {
-    let mut pod = mysql();
+    let mut pod = mysql_pod();
     assert_eq!(env(agent(&injected(&pod)), "REGENT_TOKEN_NEEDS_TLS")["value"], "true");
     pod["metadata"]["annotations"] = json!({ "regent.dev/token-needs-tls": "false" });
     assert_eq!(env(agent(&injected(&pod)), "REGENT_TOKEN_NEEDS_TLS")["value"], "false");
@@ -328,7 +328,7 @@ fn api_token_needs_tls_by_default() {
 
 #[test]
 fn only_the_agent_has_a_token_for_the_api_server() {
-    let after = injected(&mysql());
+    let after = injected(&mysql_pod());
     let has_token = |container: &Value| {
         let mut mounts = container["volumeMounts"].as_array().unwrap().iter();
         mounts.any(|mount| mount["mountPath"] == "/var/run/secrets/kubernetes.io/serviceaccount")
@@ -340,7 +340,7 @@ fn only_the_agent_has_a_token_for_the_api_server() {
 #[test]
 fn database_gets_no_service_account_token_unless_requested() {
     let path = "/var/run/secrets/kubernetes.io/serviceaccount";
-    let mut before = mysql();
+    let mut before = mysql_pod();
     let token = json!({ "name": "kube-api-access-x", "mountPath": path, "readOnly": true });
     before["spec"]["containers"][0]["volumeMounts"].as_array_mut().unwrap().push(token.clone());
     let token_mounts = |pod: &Value| {
@@ -354,7 +354,7 @@ fn database_gets_no_service_account_token_unless_requested() {
 
 #[test]
 fn image_variables_are_passed_to_the_agent_unchanged() {
-    let mut before = mysql();
+    let mut before = mysql_pod();
     before["spec"]["containers"][0]["env"] = json!([
         { "name": "MYSQL_USER", "value": "shop" },
         { "name": "MYSQL_PASSWORD", "valueFrom": { "secretKeyRef": { "name": "shop", "key": "password" } } },
@@ -379,7 +379,7 @@ fn image_variables_are_passed_to_the_agent_unchanged() {
 
 #[test]
 fn file_variable_is_ignored_if_a_mount_shares_only_a_name_prefix() {
-    let mut pod = mysql();
+    let mut pod = mysql_pod();
     let container = &mut pod["spec"]["containers"][0];
     container["env"] = json!([{ "name": "MYSQL_ROOT_PASSWORD_FILE", "value": "/secrets/root" }]);
     container["volumeMounts"].as_array_mut().unwrap().push(json!({ "name": "other", "mountPath": "/secret" }));
@@ -388,7 +388,7 @@ fn file_variable_is_ignored_if_a_mount_shares_only_a_name_prefix() {
 
 #[test]
 fn image_variables_are_applied_or_cause_a_warning() {
-    let mut before = mysql();
+    let mut before = mysql_pod();
     before["spec"]["containers"][0]["env"] = json!([
         { "name": "MYSQL_ROOT_HOST", "value": "localhost" }, { "name": "MYSQL_RANDOM_ROOT_PASSWORD", "value": "yes" },
     ]);
@@ -409,7 +409,7 @@ fn image_variables_are_looked_up_in_env_from_sources() {
     let expected = json!({ "name": "shop", "key": "POSTGRES_PASSWORD", "optional": true });
     assert_eq!(env(agent(&after), "REGENT_APP_PASSWORD")["valueFrom"]["secretKeyRef"], expected);
 
-    // Only the kubelet can tell which source and spelling exist. The last entry of a name that has a value wins.
+    // Only the kubelet knows which source and variable name exist, so all are listed. The last entry with a value wins.
     let mut before = pod("mariadb:11.8", "/var/lib/mysql");
     let two = json!([{ "configMapRef": { "name": "plain" } }, { "secretRef": { "name": "shop" } }]);
     before["spec"]["containers"][0]["envFrom"] = two;
@@ -458,7 +458,7 @@ fn bitnami_chart_pod_is_injected() {
     assert_eq!(env(agent(&after), "REGENT_DATA_DIR")["value"], "/bitnami/postgresql/regent/data");
     assert_eq!(env(agent(&after), "REGENT_APP_DATABASE")["value"], "shop");
     assert_eq!(env(agent(&after), "REGENT_APP_PASSWORD_FILE")["value"], "/opt/bitnami/postgresql/secrets/postgres-password");
-    // The user 1001 has no name in the image, and initdb wants one.
+    // UID 1001 has no name in the image and initdb needs one, so a passwd entry is added.
     assert_eq!(after["metadata"]["annotations"]["regent.dev/passwd"], "postgres:x:1001:1001::/:/bin/false");
     let passwd = json!({ "name": "regent-passwd", "mountPath": "/etc/passwd", "subPath": "passwd", "readOnly": true });
     assert!(database(&after)["volumeMounts"].as_array().unwrap().contains(&passwd));
@@ -508,8 +508,8 @@ fn custom_image_is_injected_by_its_annotations() {
 }
 
 #[test]
-fn fields_of_a_newer_api_survive() {
-    let mut before = mysql();
+fn unknown_fields_of_a_newer_kubernetes_api_are_preserved() {
+    let mut before = mysql_pod();
     before["spec"]["containers"][0]["fieldOfTheFuture"] = json!({ "a": 1 });
     before["spec"]["alsoNew"] = json!(true);
     let after = injected(&before);
@@ -518,8 +518,8 @@ fn fields_of_a_newer_api_survive() {
 }
 
 #[test]
-fn members_are_spread_unless_the_user_has_a_rule() {
-    let mut before = mysql();
+fn members_are_spread_across_nodes_unless_the_user_sets_anti_affinity() {
+    let mut before = mysql_pod();
     assert_eq!(injected(&before)["spec"]["topologySpreadConstraints"][0]["whenUnsatisfiable"], "ScheduleAnyway");
     before["spec"]["affinity"] = json!({ "podAntiAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": [] } });
     assert!(injected(&before)["spec"]["topologySpreadConstraints"].is_null());
@@ -527,7 +527,7 @@ fn members_are_spread_unless_the_user_has_a_rule() {
 
 #[test]
 fn unknown_annotation_causes_a_warning() {
-    let mut before = mysql();
+    let mut before = mysql_pod();
     before["metadata"]["annotations"] = json!({ "regent.dev/entrypont": "[]" });
     let injection = inject(&before, KNOWN, &options()).unwrap();
     assert_eq!(injection.warnings, ["the annotation regent.dev/entrypont is unknown to Regent"]);
@@ -535,7 +535,7 @@ fn unknown_annotation_causes_a_warning() {
 
 #[test]
 fn init_connect_causes_a_warning_instead_of_a_refusal() {
-    let mut before = mysql();
+    let mut before = mysql_pod();
     before["metadata"]["annotations"] = json!({ "regent.dev/server-settings": "{\"init_connect\":\"CALL audit.login()\"}" });
     let warnings = inject(&before, KNOWN, &options()).unwrap().warnings;
     assert!(warnings.iter().any(|text| text.contains("'init_connect' also runs for Regent's replicas")), "{warnings:?}");
@@ -543,7 +543,7 @@ fn init_connect_causes_a_warning_instead_of_a_refusal() {
 
 #[test]
 fn only_regents_scheduling_gate_is_removed() {
-    let mut pod = mysql();
+    let mut pod = mysql_pod();
     pod["spec"]["schedulingGates"] = json!([{ "name": "regent.dev/inject" }, { "name": "quota.example.com/wait" }]);
     assert_eq!(injected(&pod)["spec"]["schedulingGates"], json!([{ "name": "quota.example.com/wait" }]));
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn containers() -> impl Strategy<Value = Vec<Value>> {
+fn arbitrary_containers() -> impl Strategy<Value = Vec<Value>> {
     let image =
         prop::sample::select(vec!["mysql:8.4", "postgres:17", "mariadb:11", "nginx:1", "acme/db:1", "bitnami/postgresql:17"]);
     let mount = prop::sample::select(vec!["/var/lib/mysql", "/var/lib/postgresql/data", "/bitnami/postgresql", "/srv"]);
@@ -31,10 +31,10 @@ fn containers() -> impl Strategy<Value = Vec<Value>> {
     })
 }
 
-fn pods() -> impl Strategy<Value = Value> {
+fn arbitrary_pods() -> impl Strategy<Value = Value> {
     let inits = prop::collection::vec(any::<bool>(), 0..3);
-    (containers(), inits, any::<bool>(), prop::option::of(0_i64..3)).prop_map(|(containers, inits, own_raft, user)| {
-        let mut pod = mysql();
+    (arbitrary_containers(), inits, any::<bool>(), prop::option::of(0_i64..3)).prop_map(|(containers, inits, own_raft, user)| {
+        let mut pod = mysql_pod();
         pod["spec"]["containers"] = json!(containers);
         let sidecar = |(number, native): (usize, &bool)| {
             let mut container = json!({ "name": format!("i{number}"), "image": "busybox" });
@@ -56,7 +56,7 @@ fn pods() -> impl Strategy<Value = Value> {
 
 proptest! {
     #[test]
-    fn injection_is_idempotent(pod in pods()) {
+    fn injection_is_idempotent(pod in arbitrary_pods()) {
         if let Ok(first) = inject(&pod, KNOWN, &options()) {
             let once = apply(&pod, &first);
             let second = inject(&once, KNOWN, &options()).unwrap();
@@ -65,7 +65,7 @@ proptest! {
     }
 
     #[test]
-    fn other_containers_and_volumes_stay_as_they_were(pod in pods()) {
+    fn other_containers_and_volumes_stay_as_they_were(pod in arbitrary_pods()) {
         if let Ok(first) = inject(&pod, KNOWN, &options()) {
             let once = apply(&pod, &first);
             let before = pod["spec"]["containers"].as_array().unwrap();
@@ -88,7 +88,7 @@ proptest! {
     }
 
     #[test]
-    fn every_refusal_has_a_message_and_a_reason_code(pod in pods()) {
+    fn every_refusal_has_a_message_and_a_reason_code(pod in arbitrary_pods()) {
         if let Err(refusal) = inject(&pod, KNOWN, &options()) {
             prop_assert!(refusal.to_string().len() > 40 && refusal.reason().chars().all(char::is_alphanumeric));
         }

@@ -1,13 +1,13 @@
-//! Text from annotations stays text, and helper containers get only the Secrets that they use.
+//! The kubelet expands no `$(NAME)` in text from annotations, and helper containers get only the Secrets that they use.
 
 use super::*;
-use crate::inject::disposer;
+use crate::inject::disposal_pod_spec;
 use crate::inject::expansion::Variables;
 
 const OWNER_PASSWORD: &str = "REGENT_APP_OWNER_PASSWORD";
 
-fn member(text: &str) -> Value {
-    let mut pod = mysql();
+fn pod_with_text(text: &str) -> Value {
+    let mut pod = mysql_pod();
     pod["metadata"]["annotations"] = json!({
         "regent.dev/backup-store": format!("s3://b/<{text}>"),
         "regent.dev/backup-at": format!("02:30 <{text}>"),
@@ -20,11 +20,11 @@ fn member(text: &str) -> Value {
     pod
 }
 
-/// The containers of the injected member, its snapshot verification pod and its disposal job.
+/// The containers of the injected member, its snapshot verification pod and the job that deletes its expired backups.
 fn containers(member: &Value) -> Vec<Value> {
     let member = injected(member);
     let live = serde_json::from_value(member.clone()).unwrap();
-    let (check, (_, disposal)) = (verifier_pod(&live, "0a", &json!({})).unwrap(), disposer(&live, "db", "id").unwrap());
+    let (check, (_, disposal)) = (verifier_pod(&live, "0a", &json!({})).unwrap(), disposal_pod_spec(&live, "db", "id").unwrap());
     let lists = [&member["spec"], &check["spec"], &disposal].map(|spec| [&spec["initContainers"], &spec["containers"]]);
     lists.into_iter().flatten().filter_map(Value::as_array).flatten().cloned().collect()
 }
@@ -38,8 +38,8 @@ fn expanded(container: &Value) -> Vec<String> {
 }
 
 #[test]
-fn every_process_gets_the_text_that_was_written() {
-    let received = |text: &str| containers(&member(text)).iter().flat_map(expanded).collect::<Vec<_>>();
+fn annotation_text_reaches_every_process_without_variable_expansion() {
+    let received = |text: &str| containers(&pod_with_text(text)).iter().flat_map(expanded).collect::<Vec<_>>();
     let plain = received("TEXT");
     assert!(plain.iter().filter(|word| word.contains("<TEXT>")).count() > 10);
     for text in ["$$(REGENT_APP_OWNER_PASSWORD)", "$(HIDDEN)", "$$(HIDDEN)", "$$$(HIDDEN)", "$", "$$", "$("] {
@@ -48,8 +48,8 @@ fn every_process_gets_the_text_that_was_written() {
 }
 
 #[test]
-fn the_templates_own_variables_and_entrypoint_keep_their_meaning() {
-    let mut pod = member("");
+fn pod_templates_own_variables_and_entrypoint_are_still_expanded() {
+    let mut pod = pod_with_text("");
     let reference = json!({ "name": "COPY", "value": "$(MYSQL_PASSWORD)" });
     pod["spec"]["containers"][0]["env"] = json!([{ "name": "MYSQL_PASSWORD", "value": "a$$b$c" }, reference]);
     pod["metadata"]["annotations"]["regent.dev/entrypoint"] = json!(r#"["mysqld", "--report-host=$(COPY)"]"#);
@@ -61,7 +61,7 @@ fn the_templates_own_variables_and_entrypoint_keep_their_meaning() {
 
 #[test]
 fn helpers_get_neither_bootstrap_passwords_nor_notification_keys() {
-    let all = containers(&member(""));
+    let all = containers(&pod_with_text(""));
     let holders =
         |text: &str| all.iter().filter(|one| one.to_string().contains(text)).map(|one| &one["name"]).collect::<Vec<_>>();
     assert_eq!(holders(OWNER_PASSWORD), ["regent-agent", "database"]);
@@ -69,12 +69,12 @@ fn helpers_get_neither_bootstrap_passwords_nor_notification_keys() {
     assert_eq!(holders("/etc/regent/notifications"), ["regent-agent"]);
 }
 
-/// Anyone can send a review, and a panic aborts the controller.
+/// Anyone can send an admission review, and a panic aborts the controller. So malformed input must not panic.
 #[test]
-fn a_template_of_the_wrong_shape_is_refused() {
+fn malformed_pod_template_is_refused_without_a_panic() {
     for pointer in ["", "/metadata", "/metadata/labels", "/spec", "/spec/containers", "/spec/containers/0/env"] {
         for wrong in [json!("text"), json!([1])] {
-            let mut template = member("");
+            let mut template = pod_with_text("");
             *template.pointer_mut(pointer).unwrap() = wrong;
             let pod = crate::inject::first_pod(&json!({ "spec": { "template": template } }));
             assert!(matches!(refusal(&pod), Refusal::Unreadable(_)), "{pointer}");

@@ -3,7 +3,7 @@
 use super::*;
 
 fn with_user(user: &str) -> Value {
-    let mut pod = mysql();
+    let mut pod = mysql_pod();
     pod["metadata"]["annotations"] = json!({ "regent.dev/agent-user": user });
     pod
 }
@@ -35,9 +35,9 @@ fn separate_agent_user_takes_ownership_of_its_dir_before_starting() {
     assert!(inject(&after, KNOWN, &options()).unwrap().patch.is_empty());
 }
 
-/// The ownership change replaces the directory, which would discard the sidecar's mask.
+/// Changing the owner replaces the agent's directory, which would discard the mount that hides it from a running sidecar.
 #[test]
-fn ownership_changes_before_sidecars_start_unless_the_old_dir_is_needed() {
+fn agent_dir_is_chowned_before_sidecars_unless_a_later_container_needs_it_unchanged() {
     let all = json!([{ "name": "data", "mountPath": "/all" }]);
     let names = |before: &Value| -> Vec<String> {
         let after = injected(before);
@@ -50,7 +50,7 @@ fn ownership_changes_before_sidecars_start_unless_the_old_dir_is_needed() {
         { "name": "wait", "image": "busybox:1" },
     ]);
     assert_eq!(names(&before), ["regent-folder", "regent-home", "files", "wait", "regent-install", "regent-agent"]);
-    // If the pod gets no further, the user can still bootstrap from an existing database or a backup.
+    // Existing data is detected before the chown, so if the pod stops there, the user can still adopt it or restore a backup.
     assert!(command(&injected(&before), "regent-folder").contains(&"--volume"));
     assert_eq!(command(&injected(&before), "regent-home"), ["/regent", "folder", "--early", "/state/regent-agent"]);
     let late = ["regent-folder", "files", "wait", "regent-install", "regent-home", "regent-agent"];
@@ -78,7 +78,7 @@ fn agent_dir_of_a_snapshot_is_moved_aside_before_it_is_masked() {
 
 /// At its next start, the adopt container has no access to the agent's directory.
 #[test]
-fn adopt_container_mounts_the_exchange_dir_separately() {
+fn adopt_container_mounts_the_agents_shared_subdirectory_separately() {
     let mut before = with_user("own");
     before["metadata"]["annotations"]["regent.dev/existing-data"] = json!("adopt");
     let after = injected(&before);
@@ -90,27 +90,27 @@ fn adopt_container_mounts_the_exchange_dir_separately() {
 }
 
 #[test]
-fn prefer_own_falls_back_to_group_access() {
+fn prefer_own_user_mode_falls_back_to_group_access_to_the_agent_dir() {
     let after = injected(&with_user("prefer-own"));
     assert_eq!(init_users(&after), init_users(&injected(&with_user("own"))));
     assert_eq!(command(&after, "regent-home"), ["/regent", "folder", "--or-group", "/state/regent-agent"]);
 }
 
 #[test]
-fn reverting_to_the_database_user_first_runs_as_the_dir_owner() {
+fn reverting_to_the_database_user_first_shares_the_agent_dir_as_its_owner() {
     let after = injected(&with_user("database"));
     assert_eq!(init_users(&after), [("regent-home", 64_008), ("regent-install", 999), ("regent-agent", 999)]);
     assert_eq!(command(&after, "regent-home"), ["/regent", "folder", "--share", "/state/regent-agent"]);
     assert!(command(&after, "regent-install").windows(2).any(|words| words == ["/state/regent-agent", "--take"]));
     assert!(env(agent(&after), "REGENT_SUPERVISOR_USER").is_null());
-    // Returning an adopted database works the same way: its original server must find its data and nothing else.
+    // Undoing an adoption also reverts to the database's user: the original server must find its data and nothing else.
     let mut returns = with_user("own");
     returns["metadata"]["annotations"]["regent.dev/existing-data"] = json!("return");
     assert_eq!(init_users(&injected(&returns)), [("regent-home", 64_008), ("regent-install", 999), ("regent-return", 999)]);
 }
 
 #[test]
-fn ownership_changes_after_the_restore_and_before_the_archiver() {
+fn agent_dir_is_chowned_after_the_restore_and_before_the_archiver() {
     let mut before = with_user("own");
     before["metadata"]["annotations"]["regent.dev/backup-store"] = json!("s3://b/p");
     before["metadata"]["annotations"]["regent.dev/from"] = json!("s3://b/p/shop");
@@ -138,11 +138,11 @@ fn agent_uid_is_unique_in_the_pod() {
         .push(json!({ "name": "tool", "image": "t:1", "securityContext": { "runAsUser": 64_008 } }));
     let refused = refusal(&before).to_string();
     assert!(refused.contains("'tool'") && refused.contains("runAsUser"), "{refused}");
-    // OpenShift assigns each namespace a range of UIDs.
+    // OpenShift assigns each namespace a range of UIDs, so the agent takes the one after the database's.
     let mut before = with_user("own");
     before["spec"]["securityContext"] = json!({ "runAsUser": 1_000_650_000 });
     assert_eq!(agent(&injected(&before))["securityContext"]["runAsUser"], 1_000_650_001);
-    // A template without an assigned UID is only validated.
+    // A template that has no assigned UID yet is only validated, so the agent gets no UID either.
     let mut options = options();
     options.assigns_users = true;
     let unassigned = apply(&with_user("own"), &inject(&with_user("own"), KNOWN, &options).unwrap());

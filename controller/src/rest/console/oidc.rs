@@ -1,6 +1,7 @@
 //! The OpenID Connect authorization code flow, with PKCE.
 //!
-//! The result is an ID token. This process grants nothing for it: the API server verifies its signature and expiry at each use.
+//! The result is an ID token. This process grants no access based on it: the API server verifies its signature and expiry at each
+//! use.
 
 use std::fmt::Display;
 use std::path::PathBuf;
@@ -24,7 +25,7 @@ use serde_json::Value;
 use crate::rest::problem::Problem;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-const REPLY_MAX: usize = 256 << 10;
+const MAX_REPLY_BYTES: usize = 256 << 10;
 
 /// The console as a client of an identity provider.
 pub struct Oidc {
@@ -42,7 +43,7 @@ pub struct Oidc {
 
 /// The secrets of one login attempt.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Flow {
+pub(super) struct LoginAttempt {
     state: String,
     nonce: String,
     verifier: String,
@@ -55,9 +56,9 @@ pub(super) struct Renewal {
     subject: String,
 }
 
-/// What an ID token must belong to.
+/// The claim that ties an ID token to a login attempt (nonce) or to the user who renews it (subject).
 #[derive(Clone, Copy)]
-enum Expected<'a> {
+enum ExpectedClaim<'a> {
     Nonce(&'a str),
     Subject(&'a str),
 }
@@ -71,7 +72,7 @@ pub(super) struct Login {
 
 impl Oidc {
     /// Returns the URL of the provider's login page.
-    pub(super) async fn begin(&self) -> Result<(String, Flow), Problem> {
+    pub(super) async fn begin(&self) -> Result<(String, LoginAttempt), Problem> {
         let [state, nonce, verifier] = rand::random::<[[u8; 32]; 3]>().map(|bytes| URL_SAFE_NO_PAD.encode(bytes));
         let mut url = self.discover(&self.client().await?, "authorization_endpoint").await?;
         url.query_pairs_mut().extend_pairs([
@@ -84,10 +85,10 @@ impl Oidc {
             ("code_challenge", &URL_SAFE_NO_PAD.encode(digest(&SHA256, verifier.as_bytes()))),
             ("code_challenge_method", "S256"),
         ]);
-        Ok((url.into(), Flow { state, nonce, verifier }))
+        Ok((url.into(), LoginAttempt { state, nonce, verifier }))
     }
 
-    pub(super) async fn finish(&self, flow: &Flow, code: &str, state: &str) -> Result<Login, Problem> {
+    pub(super) async fn finish(&self, flow: &LoginAttempt, code: &str, state: &str) -> Result<Login, Problem> {
         if state != flow.state {
             return Err(refused("the reply belongs to another login attempt"));
         }
@@ -97,19 +98,19 @@ impl Oidc {
             ("redirect_uri", &self.redirect_url),
             ("code_verifier", &flow.verifier),
         ];
-        self.check(&self.exchange(&grant).await?, Expected::Nonce(&flow.nonce))
+        self.validate_id_token(&self.request_tokens(&grant).await?, ExpectedClaim::Nonce(&flow.nonce))
     }
 
     pub(super) async fn refresh(&self, renewal: Renewal) -> Result<Login, Problem> {
-        let reply = self.exchange(&[("grant_type", "refresh_token"), ("refresh_token", &renewal.refresh_token)]).await?;
-        let mut login = self.check(&reply, Expected::Subject(&renewal.subject))?;
-        // Not every provider rotates it.
+        let reply = self.request_tokens(&[("grant_type", "refresh_token"), ("refresh_token", &renewal.refresh_token)]).await?;
+        let mut login = self.validate_id_token(&reply, ExpectedClaim::Subject(&renewal.subject))?;
+        // Keep the old refresh token if the provider did not rotate it.
         login.renewal.get_or_insert(renewal);
         Ok(login)
     }
 
     /// OpenID Connect Core, sections 3.1.3.7 and 12.2.
-    fn check(&self, reply: &Value, expected: Expected<'_>) -> Result<Login, Problem> {
+    fn validate_id_token(&self, reply: &Value, expected: ExpectedClaim<'_>) -> Result<Login, Problem> {
         let token = reply["id_token"].as_str().ok_or_else(|| refused("the identity provider sent no ID token"))?;
         let payload = token.split('.').nth(1).and_then(|payload| URL_SAFE_NO_PAD.decode(payload).ok());
         let claims: Value = serde_json::from_slice(&payload.unwrap_or_default()).unwrap_or_default();
@@ -118,9 +119,9 @@ impl Oidc {
             return Err(refused("the ID token has another issuer, audience or authorized party"));
         }
         match expected {
-            Expected::Nonce(nonce) if claims["nonce"] != nonce => return Err(refused("the ID token has another nonce")),
-            Expected::Subject(first) if subject != first => return Err(refused("the renewed ID token is for another user")),
-            Expected::Nonce(_) | Expected::Subject(_) => {}
+            ExpectedClaim::Nonce(nonce) if claims["nonce"] != nonce => return Err(refused("the ID token has another nonce")),
+            ExpectedClaim::Subject(first) if subject != first => return Err(refused("the renewed ID token is for another user")),
+            ExpectedClaim::Nonce(_) | ExpectedClaim::Subject(_) => {}
         }
         let [issued, expires] = ["iat", "exp"].map(|name| claims[name].as_u64().unwrap_or(0));
         let renewal =
@@ -128,20 +129,20 @@ impl Oidc {
         Ok(Login { token: token.to_owned(), renewal, lifetime_s: expires.saturating_sub(issued) })
     }
 
-    /// Providers can add audiences, such as the API server. Such a token must say that it was issued to this client.
+    /// Whether the token is for this client. With further audiences, such as the API server, `azp` must name this client.
     fn is_audience(&self, claims: &Value) -> bool {
         let audiences = claims["aud"].as_array().map_or_else(|| std::slice::from_ref(&claims["aud"]), Vec::as_slice);
         let is_party = claims.get("azp").map_or(audiences.len() == 1, |party| *party == self.client_id);
         is_party && audiences.iter().any(|audience| *audience == self.client_id)
     }
 
-    async fn exchange(&self, grant: &[(&str, &str)]) -> Result<Value, Problem> {
-        let (client, secret) = (self.client().await?, self.file("client-secret").await);
+    async fn request_tokens(&self, grant: &[(&str, &str)]) -> Result<Value, Problem> {
+        let (client, secret) = (self.client().await?, self.read_optional_file("client-secret").await);
         let mut request = client.post(self.discover(&client, "token_endpoint").await?);
         let mut fields = grant.to_vec();
         match secret.trim() {
             "" => fields.push(("client_id", &self.client_id)),
-            // RFC 6749, section 2.3.1.
+            // Form-encode the ID and secret before Basic authentication (RFC 6749, section 2.3.1).
             secret => {
                 let [id, secret] = [self.client_id.as_str(), secret]
                     .map(|text| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>());
@@ -163,7 +164,7 @@ impl Oidc {
     }
 
     async fn client(&self) -> Result<Client, Problem> {
-        let ca = self.file("ca.crt").await;
+        let ca = self.read_optional_file("ca.crt").await;
         let mut roots: RootCertStore = webpki_roots::TLS_SERVER_ROOTS.iter().cloned().collect();
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(ca.as_bytes()).flatten());
         let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
@@ -178,8 +179,8 @@ impl Oidc {
             .map_err(unavailable)
     }
 
-    /// Empty if there is none. It is read for each login, so a rotation needs no restart.
-    async fn file(&self, name: &str) -> String {
+    /// Returns an empty string if the file is missing. Files are read at each login, so a rotation needs no restart.
+    async fn read_optional_file(&self, name: &str) -> String {
         let Some(directory) = &self.directory else { return String::new() };
         tokio::fs::read_to_string(directory.join(name)).await.unwrap_or_default()
     }
@@ -188,14 +189,17 @@ impl Oidc {
 async fn fetch(request: RequestBuilder) -> Result<Value, Problem> {
     let reply = request.send().await.map_err(|error| unavailable(format!("{:#}", anyhow::Error::new(error))))?;
     let status = reply.status();
-    let bytes = Limited::new(reqwest::Body::from(reply), REPLY_MAX).collect().await.map_err(unavailable)?.to_bytes();
+    let bytes = Limited::new(reqwest::Body::from(reply), MAX_REPLY_BYTES).collect().await.map_err(unavailable)?.to_bytes();
     let body: Value = serde_json::from_slice(&bytes).unwrap_or_default();
     let error = body["error_description"].as_str().or_else(|| body["error"].as_str());
     match (status.as_u16(), error) {
         (200, _) => Ok(body),
-        (400 | 401 | 403, Some(error)) => {
-            Err(Problem::logged(StatusCode::UNAUTHORIZED, "the identity provider refuses the login", error, "log in again"))
-        }
+        (400 | 401 | 403, Some(error)) => Err(Problem::with_logged_cause(
+            StatusCode::UNAUTHORIZED,
+            "the identity provider refuses the login",
+            error,
+            "log in again",
+        )),
         _ => Err(unavailable(format!("it answered {status}"))),
     }
 }
@@ -206,7 +210,7 @@ fn refused(cause: &str) -> Problem {
 
 fn unavailable(cause: impl Display) -> Problem {
     let remedy = "log in with a token, and check the provider and the chart's console.oidc";
-    Problem::logged(StatusCode::BAD_GATEWAY, "cannot use the identity provider", cause, remedy)
+    Problem::with_logged_cause(StatusCode::BAD_GATEWAY, "cannot use the identity provider", cause, remedy)
 }
 
 #[cfg(test)]
@@ -215,13 +219,13 @@ mod tests {
 
     use super::*;
 
-    fn check(changes: &Value, expected: Expected<'_>) -> Result<Login, Problem> {
+    fn check(changes: &Value, expected: ExpectedClaim<'_>) -> Result<Login, Problem> {
         let [issuer, client_id, redirect_url, scopes] = ["https://id", "regent", "", ""].map(str::to_owned);
         let mut claims = json!({ "iss": "https://id", "aud": "regent", "sub": "ada", "nonce": "n" });
         json_patch::merge(&mut claims, changes);
         let token = format!("header.{}.signature", URL_SAFE_NO_PAD.encode(claims.to_string()));
         let oidc = Oidc { issuer, client_id, redirect_url, scopes, directory: None };
-        oidc.check(&json!({ "id_token": token, "refresh_token": "r" }), expected)
+        oidc.validate_id_token(&json!({ "id_token": token, "refresh_token": "r" }), expected)
     }
 
     #[test]
@@ -238,19 +242,19 @@ mod tests {
             (json!({ "nonce": null }), false),
             (json!({ "sub": null }), false),
         ] {
-            assert_eq!(check(&changes, Expected::Nonce("n")).is_ok(), is_valid, "{changes}");
+            assert_eq!(check(&changes, ExpectedClaim::Nonce("n")).is_ok(), is_valid, "{changes}");
         }
     }
 
     #[test]
     fn a_renewal_cannot_change_the_user() {
-        let renewal = check(&json!({}), Expected::Nonce("n")).unwrap().renewal.unwrap();
-        let renews = |user: &str| check(&json!({ "sub": user, "nonce": null }), Expected::Subject(&renewal.subject)).is_ok();
+        let renewal = check(&json!({}), ExpectedClaim::Nonce("n")).unwrap().renewal.unwrap();
+        let renews = |user: &str| check(&json!({ "sub": user, "nonce": null }), ExpectedClaim::Subject(&renewal.subject)).is_ok();
         assert!(renews("ada") && !renews("bob"));
     }
 
     #[test]
-    fn the_providers_text_is_not_in_the_reply() {
+    fn identity_provider_error_details_are_not_sent_to_the_client() {
         assert_eq!(unavailable("one cause"), unavailable("another"));
     }
 }

@@ -15,10 +15,10 @@ use tokio::time::timeout;
 use crate::cluster::trust::Trust;
 use crate::http::{Reply, reply};
 use crate::rest::problem::Problem;
-use crate::rest::{bearer, read_json, route};
+use crate::rest::{bearer_header, read_json, route};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
-/// A lost node's replica stays in the Service for a while, and that is when the console is needed.
+/// A gateway pod on a lost node stays in the Service for a while, just when the console is needed. So retry the connection.
 const CONNECT_ATTEMPTS: usize = 3;
 
 /// Where the gateway is.
@@ -30,24 +30,34 @@ pub struct Relay {
 }
 
 impl Relay {
-    /// A request is sent once.
+    /// Sends the request at most once. Only connecting is retried.
     pub(super) async fn forward(&self, request: Request<Incoming>) -> Result<Reply, Problem> {
         let (head, body) = request.into_parts();
-        let (header, body) = (bearer(&head.headers)?, Value::from(read_json(body).await?));
+        let (header, body) = (bearer_header(&head.headers)?, Value::from(read_json(body).await?));
         let token = header.to_str().ok().and_then(|header| header.split_once(' ')).map(|(_, token)| token);
         let (query, client) = (head.uri.query().unwrap_or_default(), head.extensions.get::<IpAddr>().map(IpAddr::to_string));
-        // Of two parameters with one name, the last counts.
+        // Append the client address last: the last duplicate parameter wins, so a caller cannot forge it.
         let path = format!("{}?{query}&{CLIENT_ADDRESS}={}", head.uri.path(), client.unwrap_or_default());
         let connection = self.connect().await.map_err(|error| {
             let detail = "cannot reach the console's gateway";
-            Problem::logged(StatusCode::SERVICE_UNAVAILABLE, detail, error, "check the gateway's pods in Regent's namespace")
+            Problem::with_logged_cause(
+                StatusCode::SERVICE_UNAVAILABLE,
+                detail,
+                error,
+                "check the gateway's pods in Regent's namespace",
+            )
         })?;
         let request = regent_client::Request { method: head.method.clone(), path: &path, token, body: Some(&body) };
         let answer = connection.send(&self.address, request).await.map_err(|error| {
             let detail = "the console's gateway sent no complete reply";
-            Problem::logged(StatusCode::GATEWAY_TIMEOUT, detail, error, "check whether the request took effect, then retry")
+            Problem::with_logged_cause(
+                StatusCode::GATEWAY_TIMEOUT,
+                detail,
+                error,
+                "check whether the request took effect, then retry",
+            )
         })?;
-        let is_csv = answer.status.is_success() && route::query(query).get("csv").is_some_and(|csv| csv == "true");
+        let is_csv = answer.status.is_success() && route::parse_query(query).get("csv").is_some_and(|csv| csv == "true");
         Ok(reply(answer.status, if is_csv { "text/csv; charset=utf-8" } else { "application/json" }, answer.body))
     }
 

@@ -15,7 +15,7 @@ const PIECES_PER_FILE: u64 = 21;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Step {
-    /// The number of pieces, and the transactions and seconds per piece. Zero seconds simulate a backlog.
+    /// The number of pieces (archived log chunks), and the transactions and seconds per piece. Zero seconds simulate a backlog.
     Archive(u64, u64, i64),
     /// A base backup that is this many transactions ahead of the archive.
     Base(i64),
@@ -40,7 +40,7 @@ pub(super) fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 3..14)
 }
 
-pub(super) fn at(second: i64) -> Timestamp {
+pub(super) fn timestamp(second: i64) -> Timestamp {
     Timestamp::from_second(second).unwrap()
 }
 
@@ -52,17 +52,17 @@ pub(super) struct TestHistory {
     pub(super) transactions: Vec<String>,
     /// The server of each epoch, and the last transaction before it.
     epochs: Vec<(u32, u64)>,
-    written: u64,
-    number: u64,
-    clock: i64,
-    complete: i64,
-    after: Option<Position>,
+    written_txns: u64,
+    last_piece_number: u64,
+    clock_s: i64,
+    archived_until_s: i64,
+    gap_end: Option<Position>,
     unindexed: Vec<Piece>,
 }
 
 impl TestHistory {
     pub(super) async fn new(backups: BackupHistory, engine: EngineKind) -> Self {
-        let (times, transactions) = (vec![at(0)], vec!["nonsense".to_owned()]);
+        let (times, transactions) = (vec![timestamp(0)], vec!["nonsense".to_owned()]);
         let (epochs, after, unindexed) = (vec![(1, 0)], Some(Position::empty(engine)), Vec::new());
         let history = Self {
             backups,
@@ -70,11 +70,11 @@ impl TestHistory {
             times,
             transactions,
             epochs,
-            written: 9,
-            number: 0,
-            clock: 9000,
-            complete: 0,
-            after,
+            written_txns: 9,
+            last_piece_number: 0,
+            clock_s: 9000,
+            archived_until_s: 0,
+            gap_end: after,
             unindexed,
         };
         history.start_epoch(None).await;
@@ -86,29 +86,30 @@ impl TestHistory {
             match *step {
                 Step::Archive(pieces, writes, seconds) => {
                     for _ in 0..pieces {
-                        self.clock += seconds;
+                        self.clock_s += seconds;
                         self.archive(writes).await;
                     }
                 }
                 Step::Base(ahead) => {
-                    let position = self.position(self.written.saturating_add_signed(ahead));
-                    let id = BaseId::new(at(self.clock), u32::try_from(self.times.len()).unwrap());
-                    let manifest = Manifest::new(self.engine, position, at(self.clock));
+                    let position = self.position(self.written_txns.saturating_add_signed(ahead));
+                    let id = BaseId::new(timestamp(self.clock_s), u32::try_from(self.times.len()).unwrap());
+                    let manifest = Manifest::new(self.engine, position, timestamp(self.clock_s));
                     self.backups.repo.put_json(&name::manifest(&id), &manifest).await.unwrap();
-                    self.times.push(at(self.clock + 1));
+                    self.times.push(timestamp(self.clock_s + 1));
                 }
                 Step::Gap(lost) => {
-                    self.written += lost;
-                    self.after = Some(self.position(self.written));
+                    self.written_txns += lost;
+                    self.gap_end = Some(self.position(self.written_txns));
                 }
                 Step::Failover(server, lost, cut) => {
-                    let follows = (self.number > cut).then(|| (self.epoch(), self.number - cut));
-                    (self.written, self.number, self.unindexed) = (self.written.saturating_sub(lost), 0, Vec::new());
-                    self.epochs.iter_mut().for_each(|(_, before)| *before = self.written.min(*before));
-                    self.epochs.push((server, self.written));
+                    let follows = (self.last_piece_number > cut).then(|| (self.epoch(), self.last_piece_number - cut));
+                    (self.written_txns, self.last_piece_number, self.unindexed) =
+                        (self.written_txns.saturating_sub(lost), 0, Vec::new());
+                    self.epochs.iter_mut().for_each(|(_, before)| *before = self.written_txns.min(*before));
+                    self.epochs.push((server, self.written_txns));
                     self.start_epoch(follows).await;
                 }
-                Step::ClockBack(seconds) => self.clock -= seconds,
+                Step::ClockBack(seconds) => self.clock_s -= seconds,
                 Step::Overlap => self.backups.store_index(&self.unindexed).await.unwrap(),
             }
         }
@@ -119,12 +120,12 @@ impl TestHistory {
     }
 
     async fn start_epoch(&self, follows: Option<(EpochId, u64)>) {
-        let (epoch, position) = (self.epoch(), self.position(self.written));
+        let (epoch, position) = (self.epoch(), self.position(self.written_txns));
         self.backups
             .begin_epoch(&EpochStart {
                 reign: epoch,
                 position,
-                at: at(self.clock),
+                at: timestamp(self.clock_s),
                 member: epoch.to_string(),
                 follows,
                 promoted_ms: None,
@@ -134,31 +135,33 @@ impl TestHistory {
     }
 
     async fn archive(&mut self, writes: u64) {
-        (self.number, self.written, self.complete) = (self.number + 1, self.written + writes, self.complete.max(self.clock));
-        // IDs have holes and wrap around. File names repeat in each epoch, which may begin in the middle of one.
-        let (id, slot) = (u32::try_from(self.written * 3 % 200).unwrap(), self.number + self.epochs.len() as u64 - 2);
+        (self.last_piece_number, self.written_txns, self.archived_until_s) =
+            (self.last_piece_number + 1, self.written_txns + writes, self.archived_until_s.max(self.clock_s));
+        // Transaction IDs have holes and wrap around. File names repeat in each epoch, and an epoch may begin mid-file.
+        let (id, slot) =
+            (u32::try_from(self.written_txns * 3 % 200).unwrap(), self.last_piece_number + self.epochs.len() as u64 - 2);
         let extent = Extent { file: format!("log.{:04}", slot / PIECES_PER_FILE), offset: slot % PIECES_PER_FILE, bytes: 1 };
         let piece = Piece {
             reign: self.epoch(),
-            number: self.number,
-            extents: Vec::from_iter((self.number != 45).then_some(extent)),
-            reaches: self.position(self.written),
-            complete: at(self.complete),
-            behind_s: u32::try_from(self.complete - self.clock).unwrap(),
-            after: self.after.take(),
+            number: self.last_piece_number,
+            extents: Vec::from_iter((self.last_piece_number != 45).then_some(extent)),
+            reaches: self.position(self.written_txns),
+            complete: timestamp(self.archived_until_s),
+            behind_s: u32::try_from(self.archived_until_s - self.clock_s).unwrap(),
+            after: self.gap_end.take(),
             ended: vec![(id, id)],
             last: None,
-            stored: self.number,
-            // The first epoch is from an earlier release. In the others, transactions span several pieces.
-            standalone: self.epochs.len() > 1 && self.number % 7 == 3,
+            stored: self.last_piece_number,
+            // The first epoch simulates an earlier release, which never set this flag. Later, transactions span several pieces.
+            standalone: self.epochs.len() > 1 && self.last_piece_number % 7 == 3,
             previous_end: None,
         };
         let server = self.epochs.last().unwrap().0;
-        self.times.push(at(self.clock));
+        self.times.push(timestamp(self.clock_s));
         self.transactions.extend(match self.engine {
-            EngineKind::Mysql => vec![format!("{server:036}:{}", self.written)],
-            EngineKind::Mariadb => vec![format!("0-{server}-{}", self.written)],
-            EngineKind::Postgres => vec![id.to_string(), Lsn(self.written).to_string()],
+            EngineKind::Mysql => vec![format!("{server:036}:{}", self.written_txns)],
+            EngineKind::Mariadb => vec![format!("0-{server}-{}", self.written_txns)],
+            EngineKind::Postgres => vec![id.to_string(), Lsn(self.written_txns).to_string()],
         });
         let piece = piece.without_ancestors();
         self.backups.put_piece(&piece, (serde_json::to_string(&piece).unwrap() + "\n").into()).await.unwrap();

@@ -1,4 +1,4 @@
-//! An outline gives the same results as the full catalog, with fewer requests.
+//! An outline (sparse catalog) gives the same results as the full catalog, with fewer requests. A piece is one archived log chunk.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use proptest::sample::{Index, select};
 use proptest::test_runner::RngSeed;
 use regent_core::EngineKind;
 
-use super::generator::{Step, TestHistory, at, steps};
+use super::generator::{Step, TestHistory, steps, timestamp};
 use crate::layout::name;
 use crate::retention::Expired;
 use crate::{
@@ -28,15 +28,15 @@ async fn plan(history: &TestHistory, target: &RecoveryTarget) -> HistoryPlan {
 }
 
 fn record(history: &TestHistory) -> HistoryRecord {
-    HistoryRecord { cluster: "shop".to_owned(), id: "1".to_owned(), engine: history.engine, at: at(0) }
+    HistoryRecord { cluster: "shop".to_owned(), id: "1".to_owned(), engine: history.engine, at: timestamp(0) }
 }
 
-async fn save(history: &TestHistory) {
+async fn save_summary(history: &TestHistory) {
     history.backups.outline().await.unwrap().save().await.unwrap();
 }
 
-/// Runs each query on a fresh outline, so that no other query has loaded its blocks. It ends with a saved summary.
-async fn compare(history: &TestHistory, pick: Index) {
+/// Runs each query on a fresh outline, so that no earlier query has loaded its headers. Saves the summary at the end.
+async fn compare_with_catalog(history: &TestHistory, pick: Index) {
     let (backups, time) = (&history.backups, *pick.get(&history.times));
     let (full, names) = (backups.catalogue().await.unwrap(), backups.base_names().await.unwrap());
     for target in
@@ -57,7 +57,8 @@ async fn compare(history: &TestHistory, pick: Index) {
     assert_eq!(Incarnation::read(backups.clone(), names).await.unwrap().survey(&periods, true).await.unwrap(), expected);
 }
 
-/// Deletes the oldest indexes like a release that knows no summary, and stops before the pieces of the last one.
+/// Expires the oldest indexes without updating the summary, like an older release, and leaves the last deleted index's pieces
+/// behind.
 async fn interrupt_expiry(backups: &BackupHistory, pick: Index) {
     let indexes = backups.repo.list(name::INDEX, None).await.unwrap();
     let Some((index, _)) = indexes.get(pick.index(indexes.len() + 1) / 2) else { return };
@@ -81,13 +82,13 @@ proptest! {
     ) {
         tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(async {
             let mut history = history(engine, &first).await;
-            compare(&history, picks[0]).await;
+            compare_with_catalog(&history, picks[0]).await;
             history.run(&later).await;
             for pick in &picks[1..4] {
-                compare(&history, *pick).await;
+                compare_with_catalog(&history, *pick).await;
             }
             interrupt_expiry(&history.backups, picks[4]).await;
-            compare(&history, picks[5]).await;
+            compare_with_catalog(&history, picks[5]).await;
         });
     }
 }
@@ -98,9 +99,9 @@ async fn downloads_do_not_grow_with_the_archive_and_unchanged_summary_is_kept() 
     for pieces in [672, 3 * 672] {
         let steps = [Step::Base(0), Step::Archive(pieces, 1, 1), Step::Base(-5), Step::Archive(50, 1, 1)];
         let history = history(EngineKind::Mysql, &steps).await;
-        save(&history).await;
+        save_summary(&history).await;
         let before = history.backups.repo.requests();
-        save(&history).await;
+        save_summary(&history).await;
         assert_eq!(plan(&history, &RecoveryTarget::Latest).await.found.unwrap().0.pieces.len(), 71);
         let after = history.backups.repo.requests();
         requests.push((after.get - before.get, after.put - before.put));
@@ -113,12 +114,12 @@ async fn a_damaged_summary_is_ignored_and_replaced() {
     let history = history(EngineKind::Mysql, &[Step::Base(0), Step::Archive(100, 1, 1)]).await;
     history.backups.repo.put("summary/0000000007-20260101T000000Z-00000000", "damaged").await.unwrap();
     assert_eq!(plan(&history, &RecoveryTarget::Latest).await.found.unwrap().0.pieces.len(), 100);
-    save(&history).await;
+    save_summary(&history).await;
     assert!(matches!(history.backups.summary_names().await.unwrap()[..], [(8, _)]));
 }
 
 #[tokio::test]
-async fn a_piece_that_is_deleted_during_planning_fails_the_plan() {
+async fn log_chunk_deleted_during_planning_fails_the_plan() {
     let mut history = history(EngineKind::Mysql, &[Step::Base(0), Step::Archive(3, 1, 1)]).await;
     let second = name::piece(history.epoch(), 2);
     history.run(&[Step::Failover(2, 0, 0), Step::Archive(1, 1, 1)]).await;
@@ -133,33 +134,33 @@ async fn a_piece_that_is_deleted_during_planning_fails_the_plan() {
 async fn lost_index_does_not_affect_the_restore_plan() {
     for first in [1, 41, 97] {
         let history = history(EngineKind::Mysql, &[Step::Base(0), Step::Archive(100, 1, 1)]).await;
-        save(&history).await;
+        save_summary(&history).await;
         history.backups.repo.delete(&name::index(history.epoch(), first, first + 3)).await.unwrap();
         assert_eq!(plan(&history, &RecoveryTarget::Latest).await.found.unwrap().0.pieces.len(), 100);
     }
 }
 
 #[tokio::test]
-async fn damage_in_a_summarized_piece_ends_the_window_just_before_it() {
+async fn damaged_log_chunk_omitted_by_the_summary_still_ends_the_recovery_window() {
     let steps = [Step::Base(0), Step::Archive(100, 1, 1), Step::Base(0), Step::Archive(100, 1, 1)];
     let history = history(EngineKind::Postgres, &steps).await;
-    save(&history).await;
+    save_summary(&history).await;
     history.backups.assume_damaged(&[crate::Damage::new(&name::piece(history.epoch(), 50), "bit rot")]);
     let window = history.backups.outline().await.unwrap().overview().window;
-    assert_eq!(Vec::from_iter(window.iter().map(|span| span.to)), [at(9049), at(9200)]);
+    assert_eq!(Vec::from_iter(window.iter().map(|span| span.to)), [timestamp(9049), timestamp(9200)]);
 }
 
 #[tokio::test]
-async fn retention_keeps_what_a_repair_or_a_fallback_needs() {
+async fn retention_keeps_a_damaged_backup_and_the_older_backup_that_replaces_it() {
     const DAY: i64 = 86_400;
     let day = [Step::Base(0), Step::Archive(24, 1, 3600)];
     let history = history(EngineKind::Postgres, &day.repeat(4)).await;
     let names = history.backups.base_names().await.unwrap();
     let expired = async |days, damaged: Option<String>| {
-        let incarnation = Incarnation::read(history.backups.reopened(), names.clone()).await.unwrap();
+        let incarnation = Incarnation::read(history.backups.without_known_damage(), names.clone()).await.unwrap();
         incarnation.place.assume_damaged(&Vec::from_iter(damaged.map(|object| crate::Damage::new(&object, "bit rot"))));
         incarnation
-            .survey(&RetentionPolicy { days, weeks: 0, months: 0 }.periods(&incarnation.bases, at(9001 + 4 * DAY)), true)
+            .survey(&RetentionPolicy { days, weeks: 0, months: 0 }.periods(&incarnation.bases, timestamp(9001 + 4 * DAY)), true)
             .await
             .unwrap()
             .1
@@ -172,36 +173,36 @@ async fn retention_keeps_what_a_repair_or_a_fallback_needs() {
 }
 
 #[tokio::test]
-async fn clock_jump_ages_no_backup_until_it_leaves_the_window() {
+async fn forward_clock_jump_ages_backups_only_after_it_leaves_the_recovery_window() {
     const DAY: i64 = 86_400;
     let mut history = history(EngineKind::Mysql, &[Step::Archive(50, 1, 0), Step::ClockBack(-40 * DAY)]).await;
     for (days, aged) in [(0, 0), (6, 6), (2, 48)] {
         history.run(&[Step::Archive(1, 1, 0), Step::Archive(24 * days, 1, 3600)]).await;
         let clock =
             history.backups.outline().await.unwrap().retention_clock(&RetentionPolicy::default(), *history.times.last().unwrap());
-        assert_eq!(clock, at(9000 + aged * DAY));
+        assert_eq!(clock, timestamp(9000 + aged * DAY));
     }
 }
 
 #[tokio::test]
-async fn disposal_lists_only_the_old_end_and_deletes_in_bulk() {
+async fn deleting_by_maximum_age_lists_only_old_objects_and_uses_bulk_deletes() {
     let history = history(EngineKind::Postgres, &[Step::Archive(2100, 1, 1)]).await;
     let (backups, repo) = (&history.backups, &history.backups.repo);
-    save(&history).await;
+    save_summary(&history).await;
     let before = repo.requests();
     assert_eq!(repo.numbered_before(&format!("log/{}", history.epoch()), 600).await.unwrap().len(), 599);
     assert_eq!(repo.requests().list - before.list, 1);
-    // The cutoff is in the log file that starts with piece 43, and that is in the index 41-44.
-    let found = backups.disposable(at(9050), true).await.unwrap();
-    assert_eq!((found.log_objects, found.log_since), (40, Some(at(9041))));
+    // The cutoff is in the log file that starts with piece 43. Index 41-44 lists that piece, so 41 is the first piece kept.
+    let found = backups.disposable(timestamp(9050), true).await.unwrap();
+    assert_eq!((found.log_objects, found.log_since), (40, Some(timestamp(9041))));
     backups.dispose(&found).await.unwrap();
     assert_eq!(repo.requests().delete - before.delete, 10 + 1);
-    backups.dispose(&backups.disposable(at(20_000), false).await.unwrap()).await.unwrap();
+    backups.dispose(&backups.disposable(timestamp(20_000), false).await.unwrap()).await.unwrap();
     assert_eq!(repo.list_dirs("").await.unwrap(), [name::EPOCHS]);
 }
 
 #[tokio::test]
-async fn unindexed_pieces_in_a_directory_are_found_beyond_a_hole() {
+async fn file_repository_finds_log_chunks_after_a_gap_in_the_numbering() {
     let directory = tempfile::tempdir().unwrap();
     let settings = StoreSettings { store: format!("file://{}", directory.path().display()), ..StoreSettings::default() };
     let repo = Repository::open(&settings).unwrap();

@@ -1,4 +1,4 @@
-//! The files of a `file://` repository. Other users get no access, and the umask determines the group's. Blocks.
+//! The files of a `file://` repository. Other users get no access, and the umask determines group access. Uses blocking I/O.
 
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
@@ -11,13 +11,13 @@ use regent_sys::fs::{self, File, Metadata, OpenOptions};
 /// Stores an object atomically and durably.
 pub(super) fn put(root: &Path, path: &Path, payload: &PutPayload, overwrite: bool) -> io::Result<()> {
     let directory = path.parent().unwrap_or(root);
-    let owner = owner(root, directory);
+    let owner = non_root_owner(root, directory);
     create_directories(directory, owner.as_ref())?;
-    let (mut file, staged) = stage(path)?;
+    let (mut file, staged) = create_staging_file(path)?;
     let written = set_owner(&file, owner.as_ref())
         .and_then(|()| payload.iter().try_for_each(|bytes| file.write_all(bytes)))
         .and_then(|()| file.sync_all());
-    // Some FUSE file systems upload a file only when it is closed.
+    // Close the file before publishing it, because some FUSE file systems upload a file only on close.
     drop(file);
     let stored = written.and_then(|()| if overwrite { fs::rename(&staged, path) } else { fs::hard_link(&staged, path) });
     if !overwrite || stored.is_err() {
@@ -26,9 +26,9 @@ pub(super) fn put(root: &Path, path: &Path, payload: &PutPayload, overwrite: boo
     stored.and_then(|()| fs::open(directory)?.sync_all())
 }
 
-/// For root: the directory of the repository nearest to `path` that another user owns. The archiver runs as that user, and must
-/// be able to read and expire what root stores.
-pub(super) fn owner(root: &Path, path: &Path) -> Option<Metadata> {
+/// When running as root: the nearest repository directory above `path` that another user owns. New files get that owner, because
+/// the archiver runs as that user and must be able to read and expire them.
+pub(super) fn non_root_owner(root: &Path, path: &Path) -> Option<Metadata> {
     let ancestor = path.ancestors().take_while(|ancestor| fs::is_root() && ancestor.starts_with(root));
     ancestor.filter_map(|ancestor| fs::pin(ancestor).and_then(fs::metadata).ok()).find(|meta| meta.is_dir() && meta.uid() != 0)
 }
@@ -51,8 +51,8 @@ fn create_directories(path: &Path, owner: Option<&Metadata>) -> io::Result<()> {
     fs::open(parent)?.sync_all()
 }
 
-/// Creates `<path>#<number>`, a name that the listings of all releases ignore.
-fn stage(path: &Path) -> io::Result<(File, PathBuf)> {
+/// Creates the temporary file `<path>#<number>`, a name that the listings of all releases ignore.
+fn create_staging_file(path: &Path) -> io::Result<(File, PathBuf)> {
     for number in 1..=u16::MAX {
         let staged = with_suffix(path, &format!("#{number}"));
         match OpenOptions::new().write(true).create_new(true).mode(0o660).open(&staged) {

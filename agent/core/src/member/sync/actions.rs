@@ -1,8 +1,9 @@
-//! Starts the sync lane's server operations and proposals, and handles their results.
+//! Starts the server operations and Raft proposals that change synchronous replication, and handles their results. The "rule" is
+//! the number of acknowledgements that commits wait for. To "release" commits is to set it to 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{CONFIRM_RETRY, Member, Output, Pending, RETRY, Server, ServerMode, Step, SyncOp};
+use super::{CONFIRM_RETRY, Member, Output, PendingProposal, RETRY_PAUSE, Server, ServerMode, Step, SyncOp};
 use crate::ids::MemberId;
 use crate::position::Position;
 use crate::settings::Durability;
@@ -11,18 +12,18 @@ use crate::time::Clocks;
 
 impl Member {
     pub(super) fn start_sync_op(&mut self, op: SyncOp) {
-        self.op_next += 1;
+        self.last_op_id += 1;
         if let SyncOp::SetRule { required_acks } = &op {
             invariant!(self.sync.proposal.is_none(), "the rule changes while a proposal is unanswered");
-            self.sync.rule = Some(*required_acks);
+            self.sync.server_required_acks = Some(*required_acks);
             self.sync.rule_members = self.other_databases();
         }
-        self.sync.running = Some((self.op_next, op.clone()));
-        self.out.push_back(Output::SyncOp { id: self.op_next, op });
+        self.sync.running_op = Some((self.last_op_id, op.clone()));
+        self.outputs.push_back(Output::SyncOp { id: self.last_op_id, op });
     }
 
     pub(in crate::member) fn on_sync_op_done(&mut self, now: Clocks, id: u64, outcome: Result<Option<Position>, String>) {
-        let Some((_, op)) = self.sync.running.take_if(|(running, _)| *running == id) else { return };
+        let Some((_, op)) = self.sync.running_op.take_if(|(running, _)| *running == id) else { return };
         let step = std::mem::take(&mut self.sync.step);
         match (op, outcome) {
             (SyncOp::Confirm, Ok(Some(min_position))) => {
@@ -37,32 +38,35 @@ impl Member {
             (SyncOp::Include(member), Ok(_)) => {
                 self.sync.excluded.remove(&member);
                 self.sync.maybe_locked.remove(&member);
-                self.sync.refused.remove(&member);
+                self.sync.unlock_errors.remove(&member);
             }
             (SyncOp::Exclude(_), Ok(_)) => {}
             (SyncOp::Exclude(member), Err(_)) => {
                 self.sync.excluded.remove(&member);
                 // A member that was removed from the cluster is tracked again, so that its lockout is retried.
-                let retry_set =
-                    if self.state.members.contains_key(&member) { &mut self.sync.maybe_locked } else { &mut self.sync.tracked };
+                let retry_set = if self.state.members.contains_key(&member) {
+                    &mut self.sync.maybe_locked
+                } else {
+                    &mut self.sync.tracked_accounts
+                };
                 retry_set.insert(member);
-                self.sync.accounts_not_before = Some(now.plus(RETRY));
+                self.sync.accounts_not_before = Some(now.plus(RETRY_PAUSE));
             }
             (SyncOp::SetRule { required_acks: 0 }, Err(_)) => {
-                self.sync.not_before = Some(now.plus(RETRY));
-                // This agent's commit that allows the release is still the newest, so retry.
+                self.sync.not_before = Some(now.plus(RETRY_PAUSE));
+                // The Raft entry with which this agent allowed the release is still the newest, so retry without a new proposal.
                 self.sync.step = Step::Release;
             }
-            (SyncOp::Confirm | SyncOp::SetRule { .. }, _) => self.abort_tightening(now),
+            (SyncOp::Confirm | SyncOp::SetRule { .. }, _) => self.abort_stricter_rule(now),
             (SyncOp::Include(member), Err(error)) => {
-                self.sync.refused.insert(member, error);
-                self.sync.accounts_not_before = Some(now.plus(RETRY));
+                self.sync.unlock_errors.insert(member, error);
+                self.sync.accounts_not_before = Some(now.plus(RETRY_PAUSE));
             }
         }
     }
 
     /// The stricter rule could not be confirmed. Releasing commits again requires a new `Degraded` commit by this agent.
-    pub(super) fn abort_tightening(&mut self, now: Clocks) {
+    pub(super) fn abort_stricter_rule(&mut self, now: Clocks) {
         self.sync.not_before = Some(now.plus(CONFIRM_RETRY));
         if self.state.sync.mode == SyncMode::Degraded && self.state.settings.durability == Durability::Sync {
             let (members, acks) = (self.state.sync.members.clone(), self.state.sync.required_acks);
@@ -81,11 +85,11 @@ impl Member {
         release: bool,
     ) {
         let Server::Up(ServerMode::Serving(epoch)) = self.server else { return };
-        let recalled = if min_position.is_some() { self.sync.losses.clone() } else { BTreeMap::new() };
+        let recalled = if min_position.is_some() { self.sync.reboot_losses.clone() } else { BTreeMap::new() };
         let (member, version) = (self.config.id, self.state.sync.version);
         let change = SyncChange { member, epoch, version, mode, members, required_acks, floor: min_position, recalled };
-        self.op_next += 1;
-        self.sync.proposal = Some(Pending { id: self.op_next, change, sent: None, release });
+        self.last_op_id += 1;
+        self.sync.proposal = Some(PendingProposal { id: self.last_op_id, change, sent: None, releases_commits: release });
         self.send_proposal(now);
     }
 
@@ -96,6 +100,6 @@ impl Member {
         }
         pending.sent = Some(now);
         let proposal = Box::new(Command::SetSync(pending.change.clone()));
-        self.out.push_back(Output::Propose { id: pending.id, proposal });
+        self.outputs.push_back(Output::Propose { id: pending.id, proposal });
     }
 }

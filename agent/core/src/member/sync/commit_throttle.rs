@@ -15,23 +15,23 @@ use crate::ids::MemberId;
 use crate::state::SyncMode;
 use crate::time::Clocks;
 
-/// Rates over less than this are noise.
-const WINDOW: Duration = Duration::from_millis(400);
-/// The time in which to clear a backlog, unless the limit is longer. A replica's report takes up to a second to arrive.
-const HORIZON: Duration = Duration::from_secs(2);
+/// The shortest interval over which a rate is measured. Shorter ones are too noisy.
+const MIN_RATE_WINDOW: Duration = Duration::from_millis(400);
+/// The target time for clearing a backlog, unless `max_backlog_ms` is longer. It allows for replica reports that are a second old.
+const CATCH_UP_TIME: Duration = Duration::from_secs(2);
 /// The commit delay starts at this value. Throttling ends when it falls below `MIN_DELAY`.
 const INITIAL_DELAY: Duration = Duration::from_micros(500);
 const MIN_DELAY: Duration = Duration::from_micros(50);
 const MAX_DELAY: Duration = Duration::from_millis(250);
 
 /// The delay is multiplied by this after each sample in which the replica keeps up.
-const DECAY: f64 = 0.7;
+const DELAY_DECAY: f64 = 0.7;
 
 /// Computes the delay of each commit.
 #[derive(Debug, Default)]
 pub(super) struct CommitThrottle {
     delay: Duration,
-    last: Option<BacklogSample>,
+    last_sample: Option<BacklogSample>,
     /// Transactions that the best replica applies in a second.
     apply_rate: f64,
 }
@@ -39,56 +39,56 @@ pub(super) struct CommitThrottle {
 /// Transaction counts at one observation.
 #[derive(Clone, Copy, Debug)]
 struct BacklogSample {
-    written: Count,
-    applied: Count,
+    written: TimedCount,
+    applied: TimedCount,
     unapplied: u64,
 }
 
 /// A transaction count, with its time on the primary's clock.
 #[derive(Clone, Copy, Debug)]
-struct Count {
-    at: Duration,
+struct TimedCount {
+    sampled_at: Duration,
     amount: u64,
 }
 
-impl Count {
+impl TimedCount {
     /// Transactions per second. `None` if the interval is too short.
     fn rate_since(self, before: Self) -> Option<f64> {
-        let time = self.at.checked_sub(before.at).filter(|time| *time >= WINDOW)?;
+        let time = self.sampled_at.checked_sub(before.sampled_at).filter(|time| *time >= MIN_RATE_WINDOW)?;
         Some(self.amount.saturating_sub(before.amount) as f64 / time.as_secs_f64())
     }
 }
 
 impl CommitThrottle {
-    /// Aims at half of the `limit`.
+    /// Adjusts the commit delay to keep the backlog at half of `limit`.
     fn update(&mut self, sample: BacklogSample, limit: Duration) {
-        let last = *self.last.get_or_insert(sample);
+        let last = *self.last_sample.get_or_insert(sample);
         let Some((write_rate, apply_rate)) = sample.written.rate_since(last.written).zip(sample.applied.rate_since(last.applied))
         else {
             return;
         };
-        self.last = Some(sample);
+        self.last_sample = Some(sample);
         if apply_rate == 0.0 {
-            // The applier is stalled on a large transaction, a lock or an error. Throttling would not help.
-            return self.set(self.delay / 2);
+            // The applier is stalled on a large transaction, a lock or an error. Throttling would not help, so halve the delay.
+            return self.set_delay(self.delay / 2);
         }
         self.apply_rate = if self.delay.is_zero() { apply_rate } else { (2.0 * self.apply_rate + apply_rate) / 3.0 };
         let backlog_s = sample.unapplied as f64 / self.apply_rate;
         if backlog_s < limit.as_secs_f64() / 8.0 {
-            // The applier is mostly idle, so its rate does not show its capacity.
-            return self.set(self.delay.mul_f64(DECAY));
+            // The applier is mostly idle, so its rate does not show its capacity. Just reduce the delay.
+            return self.set_delay(self.delay.mul_f64(DELAY_DECAY));
         }
         let headroom_s = limit.as_secs_f64() / 2.0 - backlog_s;
-        let target_rate = self.apply_rate * (1.0 + headroom_s / limit.max(HORIZON).as_secs_f64()).clamp(0.5, 1.5);
+        let target_rate = self.apply_rate * (1.0 + headroom_s / limit.max(CATCH_UP_TIME).as_secs_f64()).clamp(0.5, 1.5);
         if !self.delay.is_zero() {
-            // Squared: the delay is only a part of what a commit takes.
-            self.set(self.delay.mul_f64((write_rate / target_rate).powi(2).clamp(0.5, 3.0)));
+            // Square the ratio, because the delay is only a part of the commit time.
+            self.set_delay(self.delay.mul_f64((write_rate / target_rate).powi(2).clamp(0.5, 3.0)));
         } else if headroom_s < 0.0 && write_rate > target_rate {
             self.delay = INITIAL_DELAY;
         }
     }
 
-    fn set(&mut self, delay: Duration) {
+    fn set_delay(&mut self, delay: Duration) {
         self.delay = if delay < MIN_DELAY { Duration::ZERO } else { delay.min(MAX_DELAY) };
     }
 }
@@ -109,7 +109,7 @@ impl Member {
             return;
         }
         let Some((at, facts)) = &self.status else { return };
-        let written = Count { at: at.raw, amount: facts.position.amount() };
+        let written = TimedCount { sampled_at: at.raw, amount: facts.position.amount() };
         let samples = self.state.active_databases().filter_map(|(member, _)| self.backlog_sample(member, now, written));
         match samples.max_by_key(|sample| sample.applied.amount) {
             Some(sample) => self.sync.throttle.update(sample, limit),
@@ -117,13 +117,17 @@ impl Member {
         }
     }
 
-    fn backlog_sample(&self, member: MemberId, now: Clocks, written: Count) -> Option<BacklogSample> {
+    fn backlog_sample(&self, member: MemberId, now: Clocks, written: TimedCount) -> Option<BacklogSample> {
         let counts = self.state.sync.mode == SyncMode::Async || self.state.sync.members.contains(&member);
         let is_candidate = counts && !self.state.members.get(&member)?.tags.nofailover && self.sync.streams(member, false);
         let peer = self.sync.peer(member, now).filter(|peer| is_candidate && !peer.wants_reclone)?;
         let (received, unapplied) = (peer.position.as_ref()?.amount(), peer.unapplied?);
         let at = now.raw.saturating_sub(Duration::from_millis(peer.age_ms));
-        Some(BacklogSample { written, applied: Count { at, amount: received.saturating_sub(unapplied) }, unapplied })
+        Some(BacklogSample {
+            written,
+            applied: TimedCount { sampled_at: at, amount: received.saturating_sub(unapplied) },
+            unapplied,
+        })
     }
 }
 

@@ -1,4 +1,5 @@
-//! Decides when to degrade synchronous replication, and how to restore it.
+//! Decides when to degrade synchronous replication, and how to restore it. The sync set is the replicas that may acknowledge
+//! commits. The "rule" is the number of acknowledgements that the server's commits wait for.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,8 +11,9 @@ use crate::settings::Durability;
 use crate::state::SyncMode;
 use crate::time::Clocks;
 
-/// The longest wait for a replica that reports that it is receiving a transaction. Its disk may be hung.
-const RECEIVE_MAX: Duration = Duration::from_secs(60);
+/// The longest wait for a replica that reports that it is receiving a transaction. It is bounded because the replica's disk may
+/// hang.
+const MAX_RECEIVE_WAIT: Duration = Duration::from_secs(60);
 /// How long a new primary waits before it updates the minimum promotion position.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 
@@ -22,7 +24,7 @@ impl Member {
     }
 
     pub(in crate::member) fn commits_need_no_acks(&self) -> bool {
-        self.sync.running.is_none() && self.sync.rule.unwrap_or(self.state.sync.required_acks) == 0
+        self.sync.running_op.is_none() && self.sync.server_required_acks.unwrap_or(self.state.sync.required_acks) == 0
     }
 
     /// Whether commits depend on a replica that needs a reclone, and no other can join. It acknowledges writes that it cannot
@@ -36,18 +38,18 @@ impl Member {
 
     /// Whether attached replicas have stopped acknowledging. A dead connection looks healthy for a long time. A replica that is
     /// receiving a large transaction gets longer, because it acknowledges only at the end.
-    pub(super) fn is_stalled(&self, now: Clocks) -> bool {
+    pub(super) fn are_acks_stalled(&self, now: Clocks) -> bool {
         let timeout = Duration::from_millis(self.state.settings.sync.degrade_after_ms);
         let set = &self.state.sync;
         let receiving = set.members.iter().filter(|member| self.sync.peer(**member, now).is_some_and(|peer| peer.receives));
         let stalled = self.sync.stalled_since.map_or(Duration::ZERO, |since| now.at_least_since(since));
-        stalled >= RECEIVE_MAX || (stalled >= timeout && (receiving.count() as u64) < u64::from(set.required_acks))
+        stalled >= MAX_RECEIVE_WAIT || (stalled >= timeout && (receiving.count() as u64) < u64::from(set.required_acks))
     }
 
     /// Commits `Degraded`, then releases waiting commits, once too few replicas have acknowledged for too long.
     pub(super) fn degrade_after_timeout(&mut self, now: Clocks, set: BTreeSet<MemberId>, required: u32) {
         let stalled = self.sync.stalled_since;
-        let since = self.sync.too_few_since.get_or_insert_with(|| stalled.unwrap_or(now)).or_later(self.sync.timer_reset);
+        let since = self.sync.too_few_since.get_or_insert_with(|| stalled.unwrap_or(now)).max_with(self.sync.timer_reset_at);
         let never_had_replica = !self.sync.had_acks && self.state.primary.as_ref().is_some_and(|primary| primary.alone);
         let timeout = Duration::from_millis(if never_had_replica { 0 } else { self.state.settings.sync.degrade_after_ms });
         if now.at_least_since(since) >= timeout && self.state.settings.durability == Durability::Sync && required > 0 {
@@ -56,15 +58,15 @@ impl Member {
         }
     }
 
-    /// While accounts cannot be locked or unlocked, the only allowed change is to degrade, so that writes do not hang.
+    /// While replication accounts cannot be locked or unlocked, the only allowed change is to degrade, so that writes do not hang.
     pub(super) fn degrade_if_needed(&mut self, now: Clocks) {
         let (set, required) = (self.state.sync.members.clone(), self.state.sync.required_acks);
-        let released = self.sync.rule == Some(0) || self.state.settings.durability != Durability::Sync;
+        let released = self.sync.server_required_acks == Some(0) || self.state.settings.durability != Durability::Sync;
         match self.state.sync.mode {
-            SyncMode::Sync if !self.has_enough_acks(&set, required) || self.is_stalled(now) => {
+            SyncMode::Sync if !self.has_enough_acks(&set, required) || self.are_acks_stalled(now) => {
                 self.degrade_after_timeout(now, set, required);
             }
-            // The previous agent may have died between the Raft commit and the release.
+            // The previous agent may have committed `Degraded` and died before it released waiting commits, so propose it again.
             SyncMode::Degraded if !released => self.propose_sync(now, SyncMode::Degraded, set, required, None, true),
             _ => self.sync.too_few_since = None,
         }
@@ -75,7 +77,7 @@ impl Member {
         let required = self.state.sync.required_acks;
         let set = self.state.sync.members.clone();
         let stuck = self.state.settings.durability == Durability::Sync && self.depends_on_diverged(now, &set, required);
-        if !self.has_enough_acks(&set, required) || self.is_stalled(now) || stuck {
+        if !self.has_enough_acks(&set, required) || self.are_acks_stalled(now) || stuck {
             self.degrade_after_timeout(now, set, required);
             return;
         }
@@ -90,17 +92,19 @@ impl Member {
             self.propose_sync(now, SyncMode::Degraded, set, required, None, true);
             return;
         }
-        // A lower count is committed first and then set on the server. After an agent restart, the server's value is unknown.
-        if self.sync.rule.is_none_or(|rule| rule > required) {
+        // A lower acknowledgement count is committed to Raft first, and set on the server here. Also set it if the server's value
+        // is unknown after an agent restart.
+        if self.sync.server_required_acks.is_none_or(|rule| rule > required) {
             self.start_sync_op(SyncOp::SetRule { required_acks: required });
             return;
         }
-        if let Some(member) = self.to_evict(now, epoch, &set, required) {
+        if let Some(member) = self.member_to_evict(now, epoch, &set, required) {
             self.exclude(member);
             return;
         }
         if !self.sync.rule_members.is_empty() && self.sync.rule_members != self.other_databases() {
-            // The membership changed. A listed member outside the set cannot acknowledge, so listing more is safe.
+            // The membership changed, so update the server's replica list. Listing members outside the set is safe: they cannot
+            // acknowledge.
             self.start_sync_op(SyncOp::SetRule { required_acks: required });
             return;
         }
@@ -111,12 +115,13 @@ impl Member {
             self.sync.step = Step::Confirm { members: narrower, acks: required };
             return;
         }
-        // In `strict` mode even a lagging replica joins, because none could once the others are gone.
+        // In `strict` mode even a lagging replica joins, because no replica can join once the current members have failed.
         let strict = self.state.settings.durability == Durability::Strict;
         let min_progress = if strict { Progress::Behind } else { Progress::Applied };
         let mut wider = set.clone();
-        wider.extend(self.joiners(now, epoch, set.len(), min_progress));
-        // A replica acknowledges only once it is in the committed set. A rule that counted on a joiner would block all commits.
+        wider.extend(self.join_candidates(now, epoch, set.len(), min_progress));
+        // Raise the count only if the committed set can satisfy it. A joining replica does not acknowledge yet, so waiting for it
+        // would block all commits.
         let acks = if self.has_enough_acks(&set, desired) { desired } else { required };
         if acks > required {
             self.sync.step = Step::Confirm { members: wider, acks };
@@ -128,25 +133,26 @@ impl Member {
         }
     }
 
-    /// Whether a replica of the set may have lost writes in a reboot. A new minimum promotion position lets it count again.
+    /// Whether a replica of the set may have lost writes in a reboot. It counts in failovers again only after a new minimum
+    /// promotion position is committed.
     fn has_uncovered_loss(&self, set: &BTreeSet<MemberId>) -> bool {
         let covered = &self.state.sync.recalled;
         self.sync.reported_losses().iter().any(|(member, loss)| set.contains(member) && covered.get(member) != Some(loss))
     }
 
-    /// PostgreSQL: a minimum promotion position on the newest timeline shows a former primary immediately that it has diverged.
-    /// The update waits while replicas and clients reconnect.
+    /// PostgreSQL: whether the minimum promotion position is on an old timeline. Once updated, it shows a former primary
+    /// immediately that it has diverged. `false` while replicas and clients still reconnect after a promotion.
     fn min_position_is_stale(&self, now: Clocks) -> bool {
         let settled = self.serving_since.is_some_and(|since| now.at_least_since(since) > SETTLE_TIME);
         let timeline = self.state.sync.floor.as_ref().and_then(Position::timeline);
         settled && timeline.is_some_and(|timeline| self.state.timeline().is_some_and(|newest| timeline < newest))
     }
 
-    /// Replicas have joined a single-member cluster. It passes through `Degraded`, so that they acknowledge before commits wait
-    /// for them.
+    /// Enables synchronous replication after replicas join a single-member cluster. Goes through `Degraded`, so that they
+    /// acknowledge before commits wait for them.
     fn enable_sync(&mut self, now: Clocks, epoch: Epoch, mut members: BTreeSet<MemberId>) {
         let acks = self.state.wanted_acks();
-        members.extend(self.joiners(now, epoch, members.len(), Progress::Received));
+        members.extend(self.join_candidates(now, epoch, members.len(), Progress::Received));
         if acks > 0 && members.len() as u64 >= u64::from(acks) {
             self.propose_sync(now, SyncMode::Degraded, members, acks, None, false);
         }
@@ -157,7 +163,7 @@ impl Member {
         let acks = self.state.wanted_acks();
         self.sync.too_few_since = None;
         if let Some(member) = self.sync.to_disconnect.pop_first() {
-            self.sync.attached.remove(&member);
+            self.sync.connected_replicas.remove(&member);
             self.exclude(member);
             return;
         }
@@ -172,17 +178,17 @@ impl Member {
         let in_set: BTreeSet<MemberId> = set.iter().filter(|member| self.sync.streams(**member, false)).copied().collect();
         let mut members = in_set;
         members.retain(|member| !self.must_leave(*member, now) && !self.peer_is_starting(*member, now));
-        let joiners = self.joiners(now, epoch, members.len(), Progress::Received);
+        let joiners = self.join_candidates(now, epoch, members.len(), Progress::Received);
         members.extend(joiners);
         if self.sync.lacks_positions() {
             return;
         }
-        // A replica that is far behind would block every commit until it has caught up.
+        // A replica that is far behind would block every commit, so count only replicas that have received their backlog.
         let ready = members.iter().filter(|member| self.sync.progress(**member, now) >= Some(Progress::Received)).count();
         if (ready as u64) < u64::from(acks) {
             let leavers: BTreeSet<MemberId> = set.iter().filter(|member| self.must_leave(**member, now)).copied().collect();
-            // The previous agent may have died between the Raft commit and the release.
-            let unreleased = self.sync.rule != Some(0) && self.state.settings.durability == Durability::Sync;
+            // The previous agent may have committed `Degraded` and died before it released waiting commits, so propose it again.
+            let unreleased = self.sync.server_required_acks != Some(0) && self.state.settings.durability == Durability::Sync;
             if (unreleased || !leavers.is_empty()) && self.state.sync.mode == SyncMode::Degraded {
                 let rest: BTreeSet<MemberId> = set.difference(&leavers).copied().collect();
                 self.propose_sync(now, SyncMode::Degraded, rest, acks, None, true);
@@ -195,7 +201,7 @@ impl Member {
             self.propose_sync(now, mode, members, acks, None, false);
             return;
         }
-        if let Some(member) = self.unsafe_non_member(now) {
+        if let Some(member) = self.possible_unlisted_acker(now) {
             self.exclude(member);
             return;
         }

@@ -1,9 +1,9 @@
-//! Decides which replicas join and leave the sync set.
+//! Decides which replicas join and leave the sync set, the replicas that may acknowledge commits.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{MARIADB_SET_MAX, Member, Progress, SyncOp};
+use super::{MARIADB_SYNC_SET_MAX, Member, Progress, SyncOp};
 use crate::ids::{EngineKind, Epoch, MemberId};
 use crate::settings::Durability;
 use crate::state::SyncMode;
@@ -15,8 +15,8 @@ impl Member {
         self.state.retiring.contains(&member) || self.sync.peer(member, now).is_some_and(|peer| peer.wants_reclone)
     }
 
-    /// Whether the member has known incorrect rows, so that a failover should not depend on it. In `strict` mode it stays anyway,
-    /// because no replica could join once the others are gone.
+    /// Whether the member has known incorrect rows, so that a failover should not depend on it. Always `false` in `strict` mode,
+    /// where no replica can join the set once its current members have failed.
     fn is_last_resort(&self, member: MemberId, now: Clocks) -> bool {
         self.state.settings.durability != Durability::Strict && self.sync.peer(member, now).is_some_and(|peer| peer.wrong)
     }
@@ -27,12 +27,13 @@ impl Member {
     }
 
     pub(super) fn exclude(&mut self, member: MemberId) {
-        // A member of the set is readmitted once it has seen the next version. Excluding a non-member creates no new version.
+        // A replica is readmitted once it has seen the next sync set version. Excluding a replica outside the set creates no new
+        // version, so record the previous version.
         let version = self.state.sync.version;
         let not_in_set = !self.state.sync.members.contains(&member);
         self.sync.excluded.insert(member, if not_in_set { version.saturating_sub(1) } else { version });
-        // What was polled before the exclusion must not count after it.
-        self.sync.attached.remove(&member);
+        // Forget the polled connection, which must not count after the exclusion.
+        self.sync.connected_replicas.remove(&member);
         self.start_sync_op(SyncOp::Exclude(member));
     }
 
@@ -40,19 +41,20 @@ impl Member {
     pub(super) fn exclude_unlisted(&mut self) -> bool {
         let is_unlisted = |member: &MemberId| {
             let not_in_set = !self.state.sync.members.contains(member) && !self.sync.excluded.contains_key(member);
-            not_in_set && self.sync.attached.get(member).is_some_and(|(replica, _)| replica.acknowledges)
+            not_in_set && self.sync.connected_replicas.get(member).is_some_and(|(replica, _)| replica.acknowledges)
         };
-        let Some(member) = self.sync.attached.keys().find(|member| is_unlisted(member)).copied() else { return false };
+        let Some(member) = self.sync.connected_replicas.keys().find(|member| is_unlisted(member)).copied() else { return false };
         self.exclude(member);
         true
     }
 
     /// Permanently locks out a member that was removed from the cluster. Its server may keep running without its agent.
     pub(super) fn exclude_removed(&mut self) -> bool {
-        let Some(member) = self.sync.tracked.iter().find(|member| !self.state.members.contains_key(*member)).copied() else {
+        let Some(member) = self.sync.tracked_accounts.iter().find(|member| !self.state.members.contains_key(*member)).copied()
+        else {
             return false;
         };
-        self.sync.tracked.remove(&member);
+        self.sync.tracked_accounts.remove(&member);
         self.sync.maybe_locked.remove(&member);
         self.exclude(member);
         true
@@ -69,7 +71,7 @@ impl Member {
         let newest = self.state.sync.version;
         let maybe_locked = self.sync.maybe_locked.iter().find(|member| in_set(member) || has_seen(member, newest));
         let excluded = self.sync.excluded.iter().find(|(member, version)| !in_set(member) && has_seen(member, **version + 1));
-        // If the cluster degraded during an eviction, the excluded member is still in the set and may acknowledge.
+        // If the cluster degraded during an eviction, the excluded member is still in the set and may acknowledge, so unlock it.
         let not_sync = self.state.sync.mode != SyncMode::Sync;
         let still_in_set = self.sync.excluded.keys().find(|member| not_sync && in_set(member));
         let Some(member) = maybe_locked.or_else(|| excluded.map(|(member, _)| member)).or(still_in_set).copied() else {
@@ -80,7 +82,7 @@ impl Member {
     }
 
     /// A member outside the set whose acknowledgements are not known to be off. It must not reconnect and satisfy a commit.
-    pub(super) fn unsafe_non_member(&self, now: Clocks) -> Option<MemberId> {
+    pub(super) fn possible_unlisted_acker(&self, now: Clocks) -> Option<MemberId> {
         let newest = self.state.sync.version;
         let is_safe = |id: &MemberId| {
             let acks_off = self.sync.peer(*id, now).is_some_and(|peer| peer.sync_version >= newest && !peer.acknowledges);
@@ -91,8 +93,9 @@ impl Member {
     }
 
     /// Healthy replicas of this epoch that have reached `min_progress` and are not in the set yet.
-    pub(super) fn joiners(&self, now: Clocks, epoch: Epoch, size: usize, min_progress: Progress) -> Vec<MemberId> {
-        let limit = if self.config.engine == EngineKind::Mariadb { MARIADB_SET_MAX.saturating_sub(size) } else { usize::MAX };
+    pub(super) fn join_candidates(&self, now: Clocks, epoch: Epoch, size: usize, min_progress: Progress) -> Vec<MemberId> {
+        let limit =
+            if self.config.engine == EngineKind::Mariadb { MARIADB_SYNC_SET_MAX.saturating_sub(size) } else { usize::MAX };
         let is_eligible = |id: &MemberId| {
             let follows = self.sync.peer(*id, now).is_some_and(|peer| peer.followed == epoch && !peer.wants_reclone);
             follows
@@ -107,19 +110,20 @@ impl Member {
             .map(|(id, _)| id);
         let (fallback, preferred): (Vec<MemberId>, Vec<MemberId>) =
             candidates.filter(is_eligible).partition(|id| self.is_last_resort(*id, now));
-        // A spare with incorrect rows is better than none.
+        // Add replicas with incorrect rows only if the set would otherwise have no spare.
         let lacking = (self.needed_replicas() + 1).saturating_sub(size + preferred.len());
         preferred.into_iter().chain(fallback.into_iter().take(lacking)).take(limit).collect()
     }
 
-    /// A member that is absent too long or must leave, if enough others remain. One with incorrect rows goes only if a spare
-    /// remains.
-    pub(super) fn to_evict(&self, now: Clocks, epoch: Epoch, set: &BTreeSet<MemberId>, required: u32) -> Option<MemberId> {
+    /// A member that has been absent too long or must leave, if enough others remain. A member with incorrect rows is evicted
+    /// only if a spare remains.
+    pub(super) fn member_to_evict(&self, now: Clocks, epoch: Epoch, set: &BTreeSet<MemberId>, required: u32) -> Option<MemberId> {
         let timeout = Duration::from_millis(self.state.settings.sync.evict_after_ms);
-        let absent = |member: &MemberId| self.sync.missing.get(member).is_some_and(|since| now.at_least_since(*since) >= timeout);
+        let absent =
+            |member: &MemberId| self.sync.missing_since.get(member).is_some_and(|since| now.at_least_since(*since) >= timeout);
         let rest = |gone: &MemberId| set.iter().filter(|member| *member != gone && self.sync.streams(**member, true)).count();
         let replacements = || {
-            let joiners = self.joiners(now, epoch, set.len() - 1, Progress::Applied);
+            let joiners = self.join_candidates(now, epoch, set.len() - 1, Progress::Applied);
             joiners.into_iter().filter(|member| !self.is_last_resort(*member, now)).count()
         };
         let should_evict = |member: &MemberId| {
@@ -138,31 +142,31 @@ impl Member {
     pub(super) fn track_missing(&mut self, now: Clocks) {
         // A member's earlier absence does not count after it rejoins the set.
         let set = &self.state.sync.members;
-        self.sync.missing.retain(|member, _| set.contains(member));
+        self.sync.missing_since.retain(|member, _| set.contains(member));
         for member in &self.state.sync.members {
             if self.sync.streams(*member, true) {
-                self.sync.missing.remove(member);
+                self.sync.missing_since.remove(member);
             } else {
-                self.sync.missing.entry(*member).or_insert(now);
+                self.sync.missing_since.entry(*member).or_insert(now);
             }
         }
-        let new: Vec<MemberId> = self.other_databases().difference(&self.sync.tracked).copied().collect();
-        self.sync.tracked.extend(new.iter().copied());
+        let new: Vec<MemberId> = self.other_databases().difference(&self.sync.tracked_accounts).copied().collect();
+        self.sync.tracked_accounts.extend(new.iter().copied());
         self.sync.maybe_locked.extend(new);
-        if self.sync.rule.is_some_and(|rule| rule > 0) && self.sync.rule_members.is_empty() {
-            // The promotion has already listed them in the server's rule.
+        if self.sync.server_required_acks.is_some_and(|rule| rule > 0) && self.sync.rule_members.is_empty() {
+            // The promotion has already listed the other members in the server's synchronous replication settings.
             self.sync.rule_members = self.other_databases();
         }
     }
 
-    /// How many replicas are running or await a reclone, but are not connected to this primary. It may be out of connection slots.
+    /// How many replicas are running or await a reclone, but are not connected. The primary may be out of connection slots.
     #[must_use]
     pub fn unattached_replicas(&self, now: Clocks) -> usize {
-        if !self.is_serving() || self.sync.polled.is_none() {
+        if !self.is_serving() || self.sync.polled_at.is_none() {
             return 0;
         }
         let is_waiting = |member: MemberId| {
-            let known = self.sync.attached.contains_key(&member) || self.sync.excluded.contains_key(&member);
+            let known = self.sync.connected_replicas.contains_key(&member) || self.sync.excluded.contains_key(&member);
             !known && self.sync.peer(member, now).is_some_and(|peer| peer.position.is_some() || peer.wants_reclone)
         };
         self.state.databases().filter(|(id, _)| *id != self.config.id && is_waiting(*id)).count()

@@ -1,4 +1,4 @@
-//! The progress of a pass.
+//! The progress of one consistency check of all tables (a "pass").
 
 use serde::{Deserialize, Serialize};
 
@@ -19,9 +19,9 @@ pub struct PassCursor {
     pub left: u64,
     /// The current table.
     pub table: Option<Table>,
-    /// Its rows up to this key were compared.
+    /// The current table's rows up to this key were compared.
     pub after: Option<Key>,
-    /// Its last key when its scan started.
+    /// The current table's last key when its scan started.
     pub end: Option<Key>,
     /// The first few tables that could not be compared.
     pub unproven: Vec<UnverifiedTable>,

@@ -1,4 +1,4 @@
-//! The queries of a pass, and their results.
+//! The queries of a table consistency check, and their results.
 
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ pub enum PassStep {
     Tables(Option<Table>),
     /// Read a chunk on the primary. Yields [`StepResult::Look`].
     Primary {
+        /// The chunk to read.
         piece: TableChunk,
         /// Wait until every logged commit is visible, see [`super::super::VerifyRequest::Look`].
         settled: bool,
@@ -40,6 +41,7 @@ pub enum PassStep {
 pub enum StepResult {
     /// The tables of the primary and of the local server.
     Tables(Tables, Tables),
+    /// The result of reading a chunk.
     Look(ChunkRead),
     /// The digests from the other replicas that replied.
     Others(Vec<(MemberId, ChunkDigest)>),

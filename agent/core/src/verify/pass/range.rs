@@ -9,23 +9,23 @@ use crate::verify::{ChunkDigest, ChunkEnd, ChunkRead, Key, ROUNDS, Table, TableC
 /// A range that changes between reads this many times is split.
 const MAX_CHANGES: u32 = 3;
 /// How often the other replicas are queried if none matches the primary or the local server.
-const MAX_VOTES: u32 = 3;
+const MAX_ARBITRATION_ROUNDS: u32 = 3;
 
 /// The comparison state of the current range.
 #[derive(Debug, Default)]
 pub(super) struct Range {
     stage: Stage,
     /// The latest read on the primary.
-    primary: Option<ChunkRead>,
+    primary_read: Option<ChunkRead>,
     /// The latest local digest, if it differed.
-    local: Option<ChunkDigest>,
+    local_digest: Option<ChunkDigest>,
     /// Consecutive times that the same mismatch appeared between two equal reads of the primary.
-    repeats: u32,
-    /// Like `repeats`, but for any mismatch, because a client may be writing to this replica constantly.
+    identical_mismatches: u32,
+    /// Like `identical_mismatches`, but counts any mismatch, because a client may be writing to this replica constantly.
     mismatches: u32,
-    changes: u32,
-    votes: u32,
-    others: Vec<(MemberId, ChunkDigest)>,
+    primary_changes: u32,
+    arbitration_rounds: u32,
+    other_digests: Vec<(MemberId, ChunkDigest)>,
 }
 
 /// The server to read next.
@@ -37,8 +37,8 @@ enum Stage {
     Local,
     /// The primary again, after a mismatch.
     Recheck,
-    Others,
-    Differs,
+    OtherReplicas,
+    MismatchConfirmed,
 }
 
 /// The conclusion from a read.
@@ -50,24 +50,24 @@ pub(super) enum Comparison {
     },
     /// The rows match up to this key, or to the end of the table.
     Equal {
-        until: Option<Key>,
+        last_key: Option<Key>,
         /// The read time of the slower server.
-        read: Duration,
+        read_time: Duration,
     },
     /// The rows differed: read them again later.
     Retry,
     /// The rows keep changing on the primary.
     Unstable {
-        until: Option<Key>,
+        last_key: Option<Key>,
     },
-    /// The primary cannot read it.
+    /// The primary cannot read the table, because its copy is damaged.
     Unreadable,
 }
 
 impl Range {
-    pub(super) fn next(&self, table: &Table, cursor: &PassCursor, hot_end: Option<&Key>, max_rows: u64) -> PassStep {
+    pub(super) fn next_step(&self, table: &Table, cursor: &PassCursor, hot_end: Option<&Key>, max_rows: u64) -> PassStep {
         let chunk_to = |until| TableChunk::new(table, cursor.after.as_ref(), until);
-        let Some(primary) = &self.primary else {
+        let Some(primary) = &self.primary_read else {
             let past_end = cursor.after.is_some() && cursor.after == cursor.end;
             let until = if past_end {
                 ChunkEnd::End
@@ -81,12 +81,12 @@ impl Range {
         match self.stage {
             Stage::Begin | Stage::Recheck => PassStep::Primary { piece: chunk, settled: true },
             Stage::Local => PassStep::Own { piece: chunk, reach },
-            Stage::Others => PassStep::Others { piece: chunk, reach },
-            Stage::Differs => PassStep::Differs {
+            Stage::OtherReplicas => PassStep::Others { piece: chunk, reach },
+            Stage::MismatchConfirmed => PassStep::Differs {
                 table: table.clone(),
                 primary: primary.seen.clone(),
-                own: self.local.clone().unwrap_or(ChunkDigest::Gone),
-                others: self.others.clone(),
+                own: self.local_digest.clone().unwrap_or(ChunkDigest::Gone),
+                others: self.other_digests.clone(),
             },
         }
     }
@@ -96,9 +96,9 @@ impl Range {
         self.stage == Stage::Local
     }
 
-    /// Whether a difference was seen although nothing was written.
+    /// Whether a mismatch was seen although the range did not change on the primary.
     pub(super) fn is_suspect(&self) -> bool {
-        self.repeats > 0
+        self.identical_mismatches > 0
     }
 
     pub(super) fn on_read(&mut self, read: ChunkRead) -> Comparison {
@@ -107,7 +107,7 @@ impl Range {
             _ if read.seen == ChunkDigest::Damaged => Comparison::Unreadable,
             Stage::Begin => {
                 let end = read.end.clone();
-                (self.primary, self.stage) = (Some(read), Stage::Local);
+                (self.primary_read, self.stage) = (Some(read), Stage::Local);
                 Comparison::Started { end }
             }
             _ => self.on_recheck(read),
@@ -115,44 +115,49 @@ impl Range {
     }
 
     fn on_local_read(&mut self, local: ChunkRead) -> Comparison {
-        let Some(primary) = &self.primary else { return Comparison::Pending };
+        let Some(primary) = &self.primary_read else { return Comparison::Pending };
         let (read, digest) = (local.read().max(primary.read()), local.seen);
         if digest == primary.seen {
-            return Comparison::Equal { until: primary.until.clone(), read };
+            return Comparison::Equal { last_key: primary.until.clone(), read_time: read };
         }
-        if self.local.as_ref() != Some(&digest) {
-            self.repeats = 0;
+        if self.local_digest.as_ref() != Some(&digest) {
+            self.identical_mismatches = 0;
         }
-        (self.local, self.stage) = (Some(digest), Stage::Recheck);
+        (self.local_digest, self.stage) = (Some(digest), Stage::Recheck);
         Comparison::Retry
     }
 
     /// Handles a repeated read of the range on the primary.
     fn on_recheck(&mut self, read: ChunkRead) -> Comparison {
-        let Some(primary) = &mut self.primary else { return Comparison::Pending };
+        let Some(primary) = &mut self.primary_read else { return Comparison::Pending };
         let unchanged = primary.seen == read.seen;
         primary.seen = read.seen;
         primary.position = read.position;
         if !unchanged {
-            (self.repeats, self.mismatches, self.local) = (0, 0, None);
-            self.changes += 1;
-            if self.changes >= MAX_CHANGES {
-                return Comparison::Unstable { until: primary.until.clone() };
+            (self.identical_mismatches, self.mismatches, self.local_digest) = (0, 0, None);
+            self.primary_changes += 1;
+            if self.primary_changes >= MAX_CHANGES {
+                return Comparison::Unstable { last_key: primary.until.clone() };
             }
         } else {
-            self.repeats += 1;
+            self.identical_mismatches += 1;
             self.mismatches += 1;
         }
-        self.stage = if self.repeats >= ROUNDS || self.mismatches >= ROUNDS * 3 { Stage::Others } else { Stage::Local };
+        self.stage = if self.identical_mismatches >= ROUNDS || self.mismatches >= ROUNDS * 3 {
+            Stage::OtherReplicas
+        } else {
+            Stage::Local
+        };
         Comparison::Pending
     }
 
     pub(super) fn on_other_digests(&mut self, others: Vec<(MemberId, ChunkDigest)>) {
-        let known = [self.primary.as_ref().map(|read| &read.seen), self.local.as_ref()];
+        let known = [self.primary_read.as_ref().map(|read| &read.seen), self.local_digest.as_ref()];
         let conclusive = others.iter().any(|(_, digest)| known.contains(&Some(digest)));
-        self.votes += 1;
+        self.arbitration_rounds += 1;
         // The range may have changed meanwhile, so repeat a pair of reads before querying the other replicas again.
-        self.stage = if conclusive || self.votes >= MAX_VOTES { Stage::Differs } else { Stage::Local };
-        self.others = others;
+        self.stage =
+            if conclusive || self.arbitration_rounds >= MAX_ARBITRATION_ROUNDS { Stage::MismatchConfirmed } else { Stage::Local };
+        self.other_digests = others;
     }
 }

@@ -7,21 +7,21 @@ use regent_core::state::SyncMode;
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{Reason, versions};
 
-use super::{START_AGENT, Verdicts, format_span, is_standby, is_witness, remedy_for};
+use super::{START_AGENT_REMEDY, Verdicts, format_span, is_standby, is_witness, remedy_for};
 use crate::doctor::facts::{Fact, Facts, Missing};
 use crate::doctor::report::{Status, Verdict, failed, ok, skipped, unknown, warning};
 use crate::tables::not_serving;
 
 /// The threshold of the alert `RegentReplicationLag`.
 const LAG_MAX_MS: u64 = 30_000;
-const REPAIR: &str = "Repair the members that the `members` check names.";
-const LOOK_UP: &str = "Look up the message in docs/troubleshoot/members.md, and read the member's logs.";
+const REMEDY_REPAIR: &str = "Repair the members that the `members` check names.";
+const REMEDY_LOOK_UP: &str = "Look up the message in docs/troubleshoot/members.md, and read the member's logs.";
 
-pub(super) fn primary(facts: &Facts, view: &ClusterView) -> Verdicts {
+pub(super) fn check_primary(facts: &Facts, view: &ClusterView) -> Verdicts {
     let writers = facts.members().filter(|member| facts.own_view(member).is_ok_and(|own| own.says_writable));
     let writers: Vec<&str> = writers.map(|member| member.name.as_str()).collect();
     let serving = Serving::of(view);
-    let failure = |serving: &Serving| failed(not_serving(serving), remedy_for(&format!("[{}]", serving.reason), LOOK_UP));
+    let failure = |serving: &Serving| failed(not_serving(serving), remedy_for(&format!("[{}]", serving.reason), REMEDY_LOOK_UP));
     Ok(vec![match facts.members().find(|member| serving.ok && Some(member.id) == view.primary) {
         _ if writers.len() > 1 => failed(
             format!("several servers report that they are writable: {}", writers.join(", ")),
@@ -37,7 +37,7 @@ pub(super) fn primary(facts: &Facts, view: &ClusterView) -> Verdicts {
     }])
 }
 
-pub(super) fn quorum(facts: &Facts, view: &ClusterView) -> Verdicts {
+pub(super) fn check_quorum(facts: &Facts, view: &ClusterView) -> Verdicts {
     if view.leader.is_none() {
         let remedy = "Start a majority of the agents, and open the peer port between them. If they are permanently lost, see \
                       `regentctl recover --help`.";
@@ -50,14 +50,14 @@ pub(super) fn quorum(facts: &Facts, view: &ClusterView) -> Verdicts {
     Ok(vec![if voters.len() < 3 {
         warning(at_risk, "Add members or a witness until there are three: `regentctl member add-hint`.")
     } else if connected.len() <= majority {
-        failed(at_risk, REPAIR)
+        failed(at_risk, REMEDY_REPAIR)
     } else {
         require_replies(facts, &connected, majority + 1)?;
         ok(format!("{count}: the quorum survives the loss of one"))
     }])
 }
 
-pub(super) fn timings(facts: &Facts, _view: &ClusterView) -> Verdicts {
+pub(super) fn check_stall_tolerance(facts: &Facts, _view: &ClusterView) -> Verdicts {
     let Some(settings) = facts.members().find_map(|member| facts.get(member, |agent| &agent.settings).ok()) else {
         return Ok(vec![skipped("no member reported the cluster's settings")]);
     };
@@ -65,7 +65,7 @@ pub(super) fn timings(facts: &Facts, _view: &ClusterView) -> Verdicts {
         0 => warning(
             format!(
                 "no stall tolerance is set: a primary whose host stalls for {} ms is replaced",
-                settings.suspect_after().as_millis()
+                settings.suspicion_timeout().as_millis()
             ),
             "Run `regentctl config set stall_tolerance_ms=5000`. All agents must be of version 0.2 or later.",
         ),
@@ -73,35 +73,37 @@ pub(super) fn timings(facts: &Facts, _view: &ClusterView) -> Verdicts {
     }])
 }
 
-pub(super) fn failover(facts: &Facts, view: &ClusterView) -> Verdicts {
+pub(super) fn check_failover(facts: &Facts, view: &ClusterView) -> Verdicts {
     let replicas: Vec<_> = facts.members().filter(|member| !is_witness(member) && Some(member.id) != view.primary).collect();
     Ok(vec![match view.sync.mode {
         _ if is_standby(view) => skipped("a standby cluster is promoted only by `regentctl cutover`"),
-        _ if view.leader.is_none() => failed("no replica can be promoted without a quorum", REPAIR),
+        _ if view.leader.is_none() => failed("no replica can be promoted without a quorum", REMEDY_REPAIR),
         _ if replicas.is_empty() => warning("there is no replica to promote", "Add one: `regentctl member add-hint`."),
-        SyncMode::Degraded => failed("replication is degraded: commits wait for no replica, so none can be promoted", REPAIR),
+        SyncMode::Degraded => {
+            failed("replication is degraded: commits wait for no replica, so none can be promoted", REMEDY_REPAIR)
+        }
         _ if view.paused => warning("automatic failover is paused", "Run `regentctl resume` when the maintenance is over."),
-        _ => candidates(facts, view, replicas)?,
+        _ => check_candidates(facts, view, replicas)?,
     }])
 }
 
-fn candidates(facts: &Facts, view: &ClusterView, mut replicas: Vec<&MemberView>) -> Fact<Verdict> {
+fn check_candidates(facts: &Facts, view: &ClusterView, mut replicas: Vec<&MemberView>) -> Fact<Verdict> {
     let (is_sync, acks) = (view.sync.mode == SyncMode::Sync, view.sync.required_acks as usize);
     replicas.retain(|one| is_connected(facts, one) && is_working(one) && one.why_not.is_empty() && (one.in_sync_set || !is_sync));
-    // Among that many members of the sync set, one has every acknowledged write.
+    // Any `needed` members of the sync set (the synchronous replicas) include one that has every acknowledged write.
     let needed = if is_sync { view.sync.members.len().saturating_sub(acks) + 1 } else { 1 };
     if replicas.len() < needed {
-        return Ok(failed(format!("too few healthy replicas for a failover: {} of {needed}", replicas.len()), REPAIR));
+        return Ok(failed(format!("too few healthy replicas for a failover: {} of {needed}", replicas.len()), REMEDY_REPAIR));
     }
     require_replies(facts, &replicas, needed)?;
-    // The estimate is the only sign in the API that a member's tags allow its promotion.
+    // The API does not show tags, but only a member whose tags allow its promotion has a failover time estimate.
     let Some(best) = replicas.iter().find(|member| member.estimated_failover_ms.is_some()) else {
         if facts.members().any(|member| facts.is_older_release(member)) {
             return Err(Missing::NotReported);
         }
         return Ok(failed("no healthy replica may be promoted", "Remove the tag `nofailover` from a replica."));
     };
-    if let Some(at_risk) = quorum(facts, view)?.into_iter().find(|verdict| verdict.status > Status::Ok) {
+    if let Some(at_risk) = check_quorum(facts, view)?.into_iter().find(|verdict| verdict.status > Status::Ok) {
         return Ok(Verdict { message: format!("without the primary's vote, no quorum could promote {}", best.name), ..at_risk });
     }
     Ok(match facts.get(best, |agent| &agent.settings)?.durability {
@@ -114,14 +116,14 @@ fn candidates(facts: &Facts, view: &ClusterView, mut replicas: Vec<&MemberView>)
     })
 }
 
-pub(super) fn member(facts: &Facts, member: &MemberView) -> Verdicts {
+pub(super) fn check_member(facts: &Facts, member: &MemberView) -> Verdicts {
     let own = match facts.own_view(member) {
         Ok(own) => own,
         Err(error) => {
             let message = format!("no status from {}: {error}", member.api_address);
             return Ok(vec![match is_connected(facts, member) {
-                true => unknown(format!("{message}, but the Raft leader heard from it lately"), START_AGENT),
-                false => failed(message, START_AGENT),
+                true => unknown(format!("{message}, but the Raft leader heard from it lately"), START_AGENT_REMEDY),
+                false => failed(message, START_AGENT_REMEDY),
             }]);
         }
     };
@@ -129,11 +131,11 @@ pub(super) fn member(facts: &Facts, member: &MemberView) -> Verdicts {
     let verdict = if !is_connected(facts, member) {
         failed("its agent runs, but reaches no Raft leader", "Start the other agents, and open the peer port in both directions.")
     } else if !own.why_not.is_empty() {
-        failed(&own.why_not, remedy_for(&own.why_not, LOOK_UP))
+        failed(&own.why_not, remedy_for(&own.why_not, REMEDY_LOOK_UP))
     } else if !is_working(own) {
         failed(state, "Wait if it is starting or recloning. Otherwise read `journalctl -u regent-supervisor` or `kubectl logs`.")
     } else if !member.standing.is_empty() && (member.standing != "learner" || facts.members().count() > 2) {
-        // The second of two members stays a learner.
+        // In a two-member cluster the second member stays a Raft learner, so that case causes no warning.
         warning(format!("a membership change is unfinished: {}", member.standing), "Follow it with `regentctl member list`.")
     } else if let Some(lag_ms) = own.lag_ms.filter(|ms| *ms > LAG_MAX_MS) {
         warning(
@@ -143,12 +145,13 @@ pub(super) fn member(facts: &Facts, member: &MemberView) -> Verdicts {
     } else {
         ok(own.role.as_str())
     };
-    let warnings = own.warnings.iter().filter(|text| !has_own_check(facts, own, text));
-    Ok([verdict].into_iter().chain(warnings.map(|text| warning(text, remedy_for(text, LOOK_UP)))).collect())
+    let warnings = own.warnings.iter().filter(|text| !is_reported_elsewhere(facts, own, text));
+    Ok([verdict].into_iter().chain(warnings.map(|text| warning(text, remedy_for(text, REMEDY_LOOK_UP)))).collect())
 }
 
-/// These warnings have no reason code. If their wording changes, they are merely shown twice.
-fn has_own_check(facts: &Facts, member: &MemberView, warning: &str) -> bool {
+/// Whether another check already reports `warning`. Matches the text, as there is no reason code; a mismatch only shows the
+/// warning twice.
+fn is_reported_elsewhere(facts: &Facts, member: &MemberView, warning: &str) -> bool {
     let engine = facts.cluster.as_ref().and_then(|view| view.engine);
     [&member.name, &member.id.to_string()]
         .iter()

@@ -1,4 +1,4 @@
-//! Checks backups by the archivers' reports. The primary's covers the repository, and each member's covers its own work.
+//! Checks backups using the archivers' status reports. Only the primary's report also covers the repository.
 
 use regent_core::backup::BackupStatus;
 use regent_core::view::{ClusterView, MemberView};
@@ -8,18 +8,19 @@ use crate::doctor::facts::{Facts, Missing};
 use crate::doctor::report::{Verdict, failed, ok, skipped, unknown, warning};
 
 /// The threshold of the alert `RegentBackupBehind`.
-const BEHIND_MAX_MS: u64 = 300_000;
-/// An archiver reports once per `backup.interval_s`. Earlier releases do not show that setting, which is an hour at most.
-const OVERDUE_MS: u64 = 60_000;
-const STOPPED_MS: u64 = 3_600_000 + BEHIND_MAX_MS;
-const START_ARCHIVER: &str =
+const ARCHIVE_LAG_MAX_MS: u64 = 300_000;
+/// How late an archiver's report may be. One is due every `backup.interval_s`.
+const REPORT_OVERDUE_MS: u64 = 60_000;
+/// Includes the longest `backup.interval_s`, an hour, because earlier releases do not report that setting.
+const ARCHIVER_STOPPED_MS: u64 = 3_600_000 + ARCHIVE_LAG_MAX_MS;
+const REMEDY_START_ARCHIVER: &str =
     "Give every database member the same `backup` section, and start `regent-archive`: see docs/backup/backups.md.";
-const READ_LOG: &str = "Read the archiver's log (`journalctl -u regent-archive`, or `kubectl logs -c regent-archive`).";
-const AFTER_GAP: &str =
+const REMEDY_READ_LOG: &str = "Read the archiver's log (`journalctl -u regent-archive`, or `kubectl logs -c regent-archive`).";
+const REMEDY_ARCHIVE_GAP: &str =
     "No restore crosses a gap. Run `regentctl backup now` unless `regentctl backup list` shows a base backup after it.";
-const BACK_UP: &str = "Run `regentctl backup now`, and read the archiver's log for the cause.";
+const REMEDY_BACK_UP: &str = "Run `regentctl backup now`, and read the archiver's log for the cause.";
 
-pub(super) fn repository(facts: &Facts, view: &ClusterView) -> Verdicts {
+pub(super) fn check_repository(facts: &Facts, view: &ClusterView) -> Verdicts {
     let Some(primary) = facts.members().find(|member| Some(member.id) == view.primary) else {
         return Ok(vec![match is_standby(view) {
             true => skipped("this is a standby cluster: check the backups of its source"),
@@ -28,24 +29,26 @@ pub(super) fn repository(facts: &Facts, view: &ClusterView) -> Verdicts {
     };
     let status = match facts.get(primary, |agent| &agent.backups) {
         Err(Missing::NotReported) if is_configured(facts) => {
-            return Ok(vec![failed("the primary runs no archiver", START_ARCHIVER)]);
+            return Ok(vec![failed("the primary runs no archiver", REMEDY_START_ARCHIVER)]);
         }
-        Err(Missing::NotReported) => return Ok(vec![warning("Regent takes no backups of this cluster", START_ARCHIVER)]),
+        Err(Missing::NotReported) => return Ok(vec![warning("Regent takes no backups of this cluster", REMEDY_START_ARCHIVER)]),
         status => status?,
     };
     let now_ms = facts.now_ms_of(primary);
-    Ok(vec![fault(status, now_ms).unwrap_or_else(|| recovery_window(status, now_ms))])
+    Ok(vec![archiver_problem(status, now_ms).unwrap_or_else(|| check_recovery_window(status, now_ms))])
 }
 
-/// Replicas take the base backups, and must archive after a failover.
-pub(super) fn archiver(facts: &Facts, member: &MemberView) -> Verdicts {
+/// Checks a replica's archiver, which takes the base backups and must archive WAL or binlog after a failover.
+pub(super) fn check_replica_archiver(facts: &Facts, member: &MemberView) -> Verdicts {
     if !is_configured(facts) || facts.cluster.as_ref().is_some_and(|view| view.primary == Some(member.id)) {
         return Ok(Vec::new());
     }
     Ok(match facts.get(member, |agent| &agent.backups) {
         Err(Missing::NotReported) if is_witness(member) => Vec::new(),
-        Err(Missing::NotReported) => vec![warning("it runs no archiver, so backups stop if it is promoted", START_ARCHIVER)],
-        status => fault(status?, facts.now_ms_of(member)).into_iter().collect(),
+        Err(Missing::NotReported) => {
+            vec![warning("it runs no archiver, so backups stop if it is promoted", REMEDY_START_ARCHIVER)]
+        }
+        status => archiver_problem(status?, facts.now_ms_of(member)).into_iter().collect(),
     })
 }
 
@@ -53,32 +56,34 @@ fn is_configured(facts: &Facts) -> bool {
     facts.members().any(|member| facts.get(member, |agent| &agent.backups).is_ok())
 }
 
-fn fault(status: &BackupStatus, now_ms: u64) -> Option<Verdict> {
+fn archiver_problem(status: &BackupStatus, now_ms: u64) -> Option<Verdict> {
     let report_age_ms = now_ms.saturating_sub(status.at_ms);
     let message = format!("no report from the archiver for {}", format_span(report_age_ms));
     match report_age_ms.saturating_sub(status.interval_s.saturating_mul(1000)) {
-        STOPPED_MS.. => Some(failed(message, START_ARCHIVER)),
-        _ if !status.trouble.is_empty() => Some(failed(&status.trouble, remedy_for(&status.trouble, READ_LOG))),
-        OVERDUE_MS.. => Some(unknown(message, "Start `regent-archive`, unless a long `backup.interval_s` explains the silence.")),
+        ARCHIVER_STOPPED_MS.. => Some(failed(message, REMEDY_START_ARCHIVER)),
+        _ if !status.trouble.is_empty() => Some(failed(&status.trouble, remedy_for(&status.trouble, REMEDY_READ_LOG))),
+        REPORT_OVERDUE_MS.. => {
+            Some(unknown(message, "Start `regent-archive`, unless a long `backup.interval_s` explains the silence."))
+        }
         _ => None,
     }
 }
 
-fn recovery_window(status: &BackupStatus, now_ms: u64) -> Verdict {
+fn check_recovery_window(status: &BackupStatus, now_ms: u64) -> Verdict {
     if !status.archives {
-        return unknown("not checked: the archiver has not read the repository yet", READ_LOG);
+        return unknown("not checked: the archiver has not read the repository yet", REMEDY_READ_LOG);
     }
     let Some((base, restorable_ms)) = status.newest().zip(status.restorable_ms) else {
         return failed("nothing can be restored yet", "Wait for the first base backup, or run `regentctl backup now`.");
     };
     let (behind_ms, base_age) = (now_ms.saturating_sub(restorable_ms), format_span(now_ms.saturating_sub(base.at_ms)));
     let message = format!("restorable up to {} ago, newest base backup {base_age} ago", format_span(behind_ms));
-    if behind_ms.saturating_sub(status.interval_s.saturating_mul(1000)) > BEHIND_MAX_MS {
+    if behind_ms.saturating_sub(status.interval_s.saturating_mul(1000)) > ARCHIVE_LAG_MAX_MS {
         warning(message, "Lower `backup.interval_s`, or read the archiver's log if uploads are slow.")
     } else if status.gaps > 0 {
-        warning(format!("gaps in the recovery window: {}", status.gaps), AFTER_GAP)
+        warning(format!("gaps in the recovery window: {}", status.gaps), REMEDY_ARCHIVE_GAP)
     } else if status.made < status.planned {
-        warning(format!("only {} of {} scheduled base backups were taken", status.made, status.planned), BACK_UP)
+        warning(format!("only {} of {} scheduled base backups were taken", status.made, status.planned), REMEDY_BACK_UP)
     } else if !status.bases.iter().any(|base| base.verified && base.founding.is_empty()) {
         warning("no base backup is verified yet", "Wait for the verification, or read the archiver's log.")
     } else {

@@ -13,9 +13,9 @@ use crate::tables::bytes;
 
 const SKEW_MAX_MS: i64 = 5000;
 const DAY_MS: u64 = 86_400_000;
-const UPGRADE: &str = "Upgrade one member at a time, the replicas first: see docs/operate/rolling-upgrades.md.";
+const REMEDY_UPGRADE: &str = "Upgrade one member at a time, the replicas first: see docs/operate/rolling-upgrades.md.";
 
-pub(super) fn ports(facts: &Facts, member: &MemberView) -> Verdicts {
+pub(super) fn check_ports(facts: &Facts, member: &MemberView) -> Verdicts {
     let Some(ports) = &facts.ports else { return Ok(vec![skipped("to probe ports, run doctor on a member or in its pod")]) };
     let ports: Vec<_> = ports.iter().filter(|port| port.member == member.id).collect();
     // Only a warning, because a firewall may rightly keep out a machine that is not a member.
@@ -35,17 +35,17 @@ pub(super) fn ports(facts: &Facts, member: &MemberView) -> Verdicts {
     Ok(verdicts)
 }
 
-pub(super) fn clock(facts: &Facts, member: &MemberView) -> Verdicts {
-    Ok(vec![skew(facts, "its clock", *facts.get(member, |agent| &agent.clock)?)])
+pub(super) fn check_clock(facts: &Facts, member: &MemberView) -> Verdicts {
+    Ok(vec![check_skew(facts, "its clock", *facts.get(member, |agent| &agent.clock)?)])
 }
 
-pub(super) fn local_clock(facts: &Facts, _: &ClusterView) -> Verdicts {
-    let verdict = skew(facts, "this machine's clock", ClockOffset::default());
+pub(super) fn check_local_clock(facts: &Facts, _: &ClusterView) -> Verdicts {
+    let verdict = check_skew(facts, "this machine's clock", ClockOffset::default());
     Ok([verdict].into_iter().filter(|verdict| verdict.status == Status::Warning).collect())
 }
 
 /// Compares with the median of the members' clocks. This machine's clock only breaks a tie.
-fn skew(facts: &Facts, name: &str, clock: ClockOffset) -> Verdict {
+fn check_skew(facts: &Facts, name: &str, clock: ClockOffset) -> Verdict {
     let mut clocks: Vec<_> = facts.members().filter_map(|member| facts.get(member, |agent| &agent.clock).ok().copied()).collect();
     clocks.extend(clocks.len().is_multiple_of(2).then(ClockOffset::default));
     clocks.sort_by_key(|clock| clock.ahead_ms);
@@ -64,7 +64,7 @@ fn skew(facts: &Facts, name: &str, clock: ClockOffset) -> Verdict {
     }
 }
 
-pub(super) fn disk(facts: &Facts, member: &MemberView) -> Verdicts {
+pub(super) fn check_disk(facts: &Facts, member: &MemberView) -> Verdicts {
     if is_witness(member) {
         return Ok(vec![skipped("a witness has no data volume")]);
     }
@@ -79,15 +79,15 @@ pub(super) fn disk(facts: &Facts, member: &MemberView) -> Verdicts {
     }])
 }
 
-pub(super) fn version(facts: &Facts, member: &MemberView) -> Verdicts {
-    let own = facts.get(member, |agent| &agent.own)?;
+pub(super) fn check_version(facts: &Facts, member: &MemberView) -> Verdicts {
+    let own = facts.get(member, |agent| &agent.own_status)?;
     let (mut message, mut problems) = (format!("Regent {}", agent_build(own)), Vec::new());
     if let Some(builds) = &own.member.builds {
         message.extend(builds.supervisor.iter().map(|build| format!(", supervisor {build}")));
         problems.extend(pending_restarts(builds));
     }
     if facts.is_older_release(member) {
-        problems.push(warning("its agent is an older release than this regentctl", UPGRADE));
+        problems.push(warning("its agent is an older release than this regentctl", REMEDY_UPGRADE));
     }
     if !is_witness(member) {
         let engine = facts.cluster.as_ref().and_then(|view| view.engine);
@@ -111,20 +111,20 @@ fn pending_restarts(builds: &Builds) -> impl Iterator<Item = Verdict> {
         other.map(|build| format!("its agent is Regent {}, but its supervisor is {build}", builds.agent)),
         builds.server_replaced.then(|| replaced("database server")),
     ];
-    messages.into_iter().flatten().map(|message| warning(message, UPGRADE))
+    messages.into_iter().flatten().map(|message| warning(message, REMEDY_UPGRADE))
 }
 
-pub(super) fn mixed_versions(facts: &Facts, _: &ClusterView) -> Verdicts {
-    let known = || facts.members().filter_map(|member| facts.get(member, |agent| &agent.own).ok());
+pub(super) fn check_mixed_versions(facts: &Facts, _: &ClusterView) -> Verdicts {
+    let known = || facts.members().filter_map(|member| facts.get(member, |agent| &agent.own_status).ok());
     let agents: BTreeSet<_> = known().map(|own| agent_build(own).to_string()).collect();
     let regent = format!("Regent: {}", Vec::from_iter(agents.clone()).join(", "));
     let servers: BTreeSet<_> = known().filter_map(|own| Version::of(&own.member.version)).collect();
     let mixed =
         [(regent.as_str(), agents.len()), ("the database server", servers.len())].into_iter().filter(|(_, count)| *count > 1);
-    Ok(mixed.map(|(what, _)| warning(format!("the members run different versions of {what}"), UPGRADE)).collect())
+    Ok(mixed.map(|(what, _)| warning(format!("the members run different versions of {what}"), REMEDY_UPGRADE)).collect())
 }
 
-pub(super) fn certificate(facts: &Facts, member: &MemberView) -> Verdicts {
+pub(super) fn check_certificate(facts: &Facts, member: &MemberView) -> Verdicts {
     // An expired certificate makes its member unreachable, so the leader's last report suffices to fail this check.
     let own = facts.own_view(member).and_then(|own| own.certificate.as_ref().ok_or(Missing::NotReported));
     let certificate = own.clone().or_else(|missing| member.certificate.as_ref().ok_or(missing))?;

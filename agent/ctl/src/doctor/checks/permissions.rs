@@ -6,11 +6,11 @@ use super::Verdicts;
 use crate::doctor::facts::Facts;
 use crate::doctor::report::warning;
 
-const RESTRICT_ACCESS: &str = "Give this cluster's directory in `backup.store` to the server's user (`chown -R`), and run `chmod -R o-rwx` \
+const REMEDY_RESTRICT_ACCESS: &str = "Give this cluster's directory in `backup.store` to the server's user (`chown -R`), and run `chmod -R o-rwx` \
                      on it. If untrusted users can log in to that host, rotate the database passwords.";
 
-/// The check `backups` already reports a member whose archiver sends no status.
-pub(super) fn repository(facts: &Facts, member: &MemberView) -> Verdicts {
+/// Ignores a member whose archiver sends no status, because the `backups` check already reports that.
+pub(super) fn check_repository(facts: &Facts, member: &MemberView) -> Verdicts {
     let is_open = facts.get(member, |agent| &agent.backups).is_ok_and(|status| status.world_readable);
-    Ok(is_open.then(|| warning("the backup directory is open to every local user", RESTRICT_ACCESS)).into_iter().collect())
+    Ok(is_open.then(|| warning("the backup directory is open to every local user", REMEDY_RESTRICT_ACCESS)).into_iter().collect())
 }

@@ -1,4 +1,4 @@
-//! States that are slow or hard to produce with real servers. `chaos/data/test_doctor.py` has the real faults.
+//! Runs the checks on states that are hard to produce with real servers. `chaos/data/test_doctor.py` injects real faults.
 
 use regent_core::backup::{BackupStatus, BaseStatus};
 use regent_core::message::Role;
@@ -31,7 +31,7 @@ fn member(id: u64) -> MemberView {
 }
 
 /// Three healthy members, after `change`.
-fn cluster(change: impl FnOnce(&mut ClusterView)) -> Facts {
+fn facts_with_view(change: impl FnOnce(&mut ClusterView)) -> Facts {
     let mut view = ClusterView {
         cluster_id: "c0ffee".to_owned(),
         engine: Some(EngineKind::Postgres),
@@ -48,7 +48,7 @@ fn cluster(change: impl FnOnce(&mut ClusterView)) -> Facts {
     let agent = |member: &MemberView| Agent {
         address: member.name.clone(),
         cluster: Ok(view.clone()),
-        own: Ok(OwnStatus { member: member.clone(), build: Build { version: "1.0.0".to_owned() } }),
+        own_status: Ok(OwnStatus { member: member.clone(), build: Build { version: "1.0.0".to_owned() } }),
         clock: Ok(ClockOffset::default()),
         settings: Ok(Settings::default().with_stall_tolerance(5000)),
         address_rules: Ok(serde_json::from_str(r#"{"rules": [], "forwarders": []}"#).unwrap()),
@@ -58,8 +58,8 @@ fn cluster(change: impl FnOnce(&mut ClusterView)) -> Facts {
     Facts { now_ms: NOW_MS.cast_signed(), agents: view.members.iter().map(agent).collect(), cluster: Some(view), ports: None }
 }
 
-fn agents(change: impl FnOnce(&mut Vec<Agent>)) -> Facts {
-    let mut facts = cluster(|_| ());
+fn facts_with_agents(change: impl FnOnce(&mut Vec<Agent>)) -> Facts {
+    let mut facts = facts_with_view(|_| ());
     change(&mut facts.agents);
     facts
 }
@@ -74,31 +74,37 @@ fn assert_problems(facts: &Facts, expected: &str) {
 
 #[test]
 fn each_obstacle_to_a_failover_is_found() {
-    assert_problems(&cluster(|_| ()), "");
-    assert_problems(&cluster(|view| view.paused = true), "Warning failover");
-    assert_problems(&cluster(|view| view.sync.mode = SyncMode::Degraded), "Failed failover");
-    assert_problems(&cluster(|view| view.members.iter_mut().for_each(|one| one.estimated_failover_ms = None)), "Failed failover");
-    assert_problems(&cluster(|view| view.members[2].server = ServerStatus::Stopped), "Failed failover, Failed members m3");
+    assert_problems(&facts_with_view(|_| ()), "");
+    assert_problems(&facts_with_view(|view| view.paused = true), "Warning failover");
+    assert_problems(&facts_with_view(|view| view.sync.mode = SyncMode::Degraded), "Failed failover");
     assert_problems(
-        &cluster(|view| view.members[2].standing = "learner".to_owned()),
+        &facts_with_view(|view| view.members.iter_mut().for_each(|one| one.estimated_failover_ms = None)),
+        "Failed failover",
+    );
+    assert_problems(
+        &facts_with_view(|view| view.members[2].server = ServerStatus::Stopped),
+        "Failed failover, Failed members m3",
+    );
+    assert_problems(
+        &facts_with_view(|view| view.members[2].standing = "learner".to_owned()),
         "Warning quorum, Warning failover, Warning members m3",
     );
-    assert_problems(&cluster(|view| view.members.truncate(1)), "Warning quorum, Warning failover");
-    assert_problems(&cluster(|view| view.members[2].says_writable = true), "Failed primary");
+    assert_problems(&facts_with_view(|view| view.members.truncate(1)), "Warning quorum, Warning failover");
+    assert_problems(&facts_with_view(|view| view.members[2].says_writable = true), "Failed primary");
 }
 
 #[test]
-fn a_stopped_cluster_has_one_problem() {
+fn stopped_cluster_fails_only_the_primary_check() {
     let stop = |view: &mut ClusterView| {
         view.stopped = true;
         view.members.iter_mut().for_each(|one| one.server = ServerStatus::Stopped);
     };
-    assert_problems(&cluster(stop), "Failed primary");
+    assert_problems(&facts_with_view(stop), "Failed primary");
 }
 
 #[test]
 fn two_servers_and_a_witness_survive_a_loss_unless_durability_is_strict() {
-    let mut facts = cluster(|view| {
+    let mut facts = facts_with_view(|view| {
         view.members[2] = MemberView { server: ServerStatus::Witness, volume: None, version: String::new(), ..member(3) };
         view.sync.members.pop();
     });
@@ -112,14 +118,14 @@ fn two_servers_and_a_witness_survive_a_loss_unless_durability_is_strict() {
 fn stale_report_of_unreachable_or_replaced_member_passes_no_check() {
     let unknown = "Unknown quorum, Unknown failover, Unknown members m3, Unknown addresses, Unknown clocks m3, Unknown disks m3, \
                    Unknown versions m3, Unknown certificates m3, Unknown backups m3";
-    assert_problems(&agents(|agents| agents.truncate(2)), unknown);
-    let foreign = agents(|agents| agents[2].cluster.as_mut().unwrap().cluster_id = "other".to_owned());
+    assert_problems(&facts_with_agents(|agents| agents.truncate(2)), unknown);
+    let foreign = facts_with_agents(|agents| agents[2].cluster.as_mut().unwrap().cluster_id = "other".to_owned());
     assert_problems(&foreign, &format!("Failed members, {unknown}"));
 }
 
 #[test]
 fn facts_that_an_older_agent_lacks_are_unknown() {
-    let mut facts = cluster(|view| (view.members[2].volume, view.members[2].certificate) = (None, None));
+    let mut facts = facts_with_view(|view| (view.members[2].volume, view.members[2].certificate) = (None, None));
     facts.agents[2].router = Err(Missing::NotReported);
     assert_problems(&facts, "Unknown disks m3, Warning versions m3, Unknown certificates m3");
     assert_eq!(run(&facts).status.exit_code(), 5);
@@ -127,22 +133,31 @@ fn facts_that_an_older_agent_lacks_are_unknown() {
 
 #[test]
 fn versions_must_be_supported_and_equal() {
-    assert_problems(&cluster(|view| view.members[2].version = "14.1".to_owned()), "Warning versions m3, Warning versions");
-    assert_problems(&agents(|agents| agents[2].own.as_mut().unwrap().build.version = "1.1.0".to_owned()), "Warning versions");
+    assert_problems(
+        &facts_with_view(|view| view.members[2].version = "14.1".to_owned()),
+        "Warning versions m3, Warning versions",
+    );
+    assert_problems(
+        &facts_with_agents(|agents| agents[2].own_status.as_mut().unwrap().build.version = "1.1.0".to_owned()),
+        "Warning versions",
+    );
 }
 
 #[test]
 fn a_wrong_local_clock_or_a_slow_reply_is_not_blamed_on_a_member() {
     let mut facts =
-        agents(|all| all.iter_mut().for_each(|one| one.clock = Ok(ClockOffset { ahead_ms: -900_000, error_ms: 500 })));
+        facts_with_agents(|all| all.iter_mut().for_each(|one| one.clock = Ok(ClockOffset { ahead_ms: -900_000, error_ms: 500 })));
     facts.now_ms += 900_000;
     assert_problems(&facts, "Warning clocks");
-    assert_problems(&agents(|agents| agents[2].clock = Ok(ClockOffset { ahead_ms: 6000, error_ms: 7000 })), "Unknown clocks m3");
+    assert_problems(
+        &facts_with_agents(|agents| agents[2].clock = Ok(ClockOffset { ahead_ms: 6000, error_ms: 7000 })),
+        "Unknown clocks m3",
+    );
 }
 
 #[test]
 fn backups_must_be_recent_complete_and_ready_for_a_failover() {
-    let backups = |change: fn(&mut BackupStatus)| agents(|agents| change(agents[0].backups.as_mut().unwrap()));
+    let backups = |change: fn(&mut BackupStatus)| facts_with_agents(|agents| change(agents[0].backups.as_mut().unwrap()));
     assert_problems(&backups(|status| status.at_ms = 0), "Failed backups");
     assert_problems(&backups(|status| status.at_ms -= 90_000), "Unknown backups");
     assert_problems(&backups(|status| status.bases.clear()), "Failed backups");
@@ -150,7 +165,10 @@ fn backups_must_be_recent_complete_and_ready_for_a_failover() {
     assert_problems(&backups(|status| status.restorable_ms = Some(0)), "Warning backups");
     assert_problems(&backups(|status| status.gaps = 1), "Warning backups");
     assert_problems(&backups(|status| status.planned = 1), "Warning backups");
-    assert_problems(&agents(|agents| agents[0].backups = Err(Missing::NotReported)), "Failed backups");
-    assert_problems(&agents(|agents| agents[1].backups = Err(Missing::NotReported)), "Warning backups m2");
-    assert_problems(&agents(|all| all.iter_mut().for_each(|one| one.backups = Err(Missing::NotReported))), "Warning backups");
+    assert_problems(&facts_with_agents(|agents| agents[0].backups = Err(Missing::NotReported)), "Failed backups");
+    assert_problems(&facts_with_agents(|agents| agents[1].backups = Err(Missing::NotReported)), "Warning backups m2");
+    assert_problems(
+        &facts_with_agents(|all| all.iter_mut().for_each(|one| one.backups = Err(Missing::NotReported))),
+        "Warning backups",
+    );
 }

@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::scratch::remove_all;
 
-/// In the backup: holds the list, and the bytes that it refers to. No database can have this directory name.
+/// The backup's directory for the fixup list and the patch files. No database directory can have this name.
 pub(super) const DIR: &str = ".regent-stream";
-const LIST: &str = "fixups.json";
+const LIST_FILE: &str = "fixups.json";
 
 /// A stored format. Paths are relative to the data directory.
 #[derive(Debug, Serialize, Deserialize)]
@@ -26,12 +26,12 @@ pub(super) enum Fixup {
 
 pub(super) fn store(sink: &mut Sink, fixups: &[Fixup]) -> anyhow::Result<()> {
     sink.folder(Path::new(DIR), 0o700)?;
-    Ok(sink.file(&Path::new(DIR).join(LIST), 0o600, &*serde_json::to_vec(fixups)?)?)
+    Ok(sink.file(&Path::new(DIR).join(LIST_FILE), 0o600, &*serde_json::to_vec(fixups)?)?)
 }
 
 /// Completes a streamed backup that was downloaded into `data`.
 pub(crate) fn apply(data: &Path) -> anyhow::Result<()> {
-    let list = data.join(DIR).join(LIST);
+    let list = data.join(DIR).join(LIST_FILE);
     let text = fs::read(&list).with_context(|| format!("cannot read {}", list.display()))?;
     for fixup in serde_json::from_slice::<Vec<Fixup>>(&text)? {
         fixup.apply(data).with_context(|| format!("cannot complete the streamed backup: {fixup:?}"))?;
@@ -39,7 +39,8 @@ pub(crate) fn apply(data: &Path) -> anyhow::Result<()> {
     Ok(remove_all(&data.join(DIR))?)
 }
 
-/// MariaDB: `--prepare` leaves the empty directory of a database that was dropped during the backup. Others have a `db.opt`.
+/// MariaDB: removes the empty directories that `--prepare` leaves for databases dropped during the backup. Live ones have a
+/// `db.opt`.
 pub(crate) fn remove_dropped_databases(data: &Path) -> io::Result<()> {
     for entry in fs::read_dir(data)? {
         let _only_if_empty = fs::remove_dir(entry?.path());
@@ -49,7 +50,7 @@ pub(crate) fn remove_dropped_databases(data: &Path) -> io::Result<()> {
 
 impl Fixup {
     fn apply(&self, data: &Path) -> anyhow::Result<()> {
-        let inside = |path: &Path| relative(path).map(|path| data.join(path));
+        let inside = |path: &Path| checked_relative_path(path).map(|path| data.join(path));
         match self {
             Self::Overwrite { path, offset, from } => {
                 let mut file = OpenOptions::new().write(true).open(inside(path)?)?;
@@ -64,7 +65,7 @@ impl Fixup {
 }
 
 /// `path` without a leading `./`. Fails unless it names something inside the data directory.
-pub(super) fn relative(path: &Path) -> anyhow::Result<PathBuf> {
+pub(super) fn checked_relative_path(path: &Path) -> anyhow::Result<PathBuf> {
     let parts = || path.components().filter(|part| *part != Component::CurDir);
     let is_inside = parts().next().is_some() && parts().all(|part| matches!(part, Component::Normal(_)));
     ensure!(is_inside, "{} is not inside the data directory", path.display());

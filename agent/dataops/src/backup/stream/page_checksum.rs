@@ -1,8 +1,8 @@
 //! PostgreSQL's data page checksum: 32 interleaved FNV-style hashes, folded with the block number. Pure.
 
-pub(super) const PAGE: usize = 8192;
-/// One 32-bit word for each hash.
-const ROW: usize = 128;
+pub(super) const PAGE_SIZE: usize = 8192;
+/// Bytes hashed per step: one 32-bit word for each of the 32 hashes.
+const ROW_SIZE: usize = 128;
 const PRIME: u32 = 0x0100_0193;
 /// Fixed by the page format.
 const SEEDS: [u32; 32] = [
@@ -13,18 +13,18 @@ const SEEDS: [u32; 32] = [
 ];
 
 /// Whether the server would accept this page at this block number. A page that was never used is all zeros.
-pub(super) fn is_valid(page: &[u8; PAGE], block: u32) -> bool {
-    let (rows, _) = page.as_chunks::<ROW>();
+pub(super) fn is_valid(page: &[u8; PAGE_SIZE], block: u32) -> bool {
+    let (rows, _) = page.as_chunks::<ROW_SIZE>();
     let (mut header, mut hashes) = (rows[0], SEEDS);
     let stored = u16::from_ne_bytes([header[8], header[9]]);
     header[8..10].fill(0);
     mix(&mut hashes, &[header]);
     mix(&mut hashes, &rows[1..]);
-    mix(&mut hashes, &[[0; ROW]; 2]);
-    hashes.iter().fold(block, |all, hash| all ^ hash) % 0xffff + 1 == u32::from(stored) || *page == [0; PAGE]
+    mix(&mut hashes, &[[0; ROW_SIZE]; 2]);
+    hashes.iter().fold(block, |all, hash| all ^ hash) % 0xffff + 1 == u32::from(stored) || *page == [0; PAGE_SIZE]
 }
 
-fn mix(hashes: &mut [u32; 32], rows: &[[u8; ROW]]) {
+fn mix(hashes: &mut [u32; 32], rows: &[[u8; ROW_SIZE]]) {
     for row in rows {
         for (hash, word) in hashes.iter_mut().zip(row.as_chunks().0) {
             let mixed = *hash ^ u32::from_ne_bytes(*word);

@@ -1,4 +1,4 @@
-//! Adds the WAL to a streamed backup while it is written, so that it does not pile up on the member. Blocks.
+//! Uploads WAL segments while a streamed backup runs, so that they do not accumulate on the member. Blocking I/O.
 
 use std::path::{Path, PathBuf};
 
@@ -12,36 +12,36 @@ use regent_sys::fs;
 const PAGE_ADDRESS: std::ops::Range<usize> = 8..16;
 
 pub(super) struct WalCopy {
-    data: PathBuf,
+    data_dir: PathBuf,
     segment_size: u64,
     /// The start of the first segment that is not stored.
-    pub(super) next: Lsn,
+    pub(super) next_segment: Lsn,
     standby: HotStandby,
 }
 
 impl WalCopy {
     pub(super) fn new(data: &Path, segment_size: u64, Lsn(start): Lsn) -> Self {
         let standby = HotStandby::new(segment_size, start);
-        Self { data: data.to_owned(), segment_size, next: Lsn(start - start % segment_size), standby }
+        Self { data_dir: data.to_owned(), segment_size, next_segment: Lsn(start - start % segment_size), standby }
     }
 
     /// Stores the segments that are complete at `end`.
     pub(super) fn catch_up(&mut self, sink: &mut Sink, end: &WalPosition) -> anyhow::Result<()> {
-        while self.next.0 + self.segment_size <= end.lsn.0 {
+        while self.next_segment.0 + self.segment_size <= end.lsn.0 {
             self.store_next(sink, end)?;
         }
         Ok(())
     }
 
     /// After [`Self::catch_up`]: whether a server accepts connections once it has replayed up to `end`.
-    pub(super) fn opens_at(&self, end: &WalPosition) -> anyhow::Result<bool> {
-        let rest = if self.next < end.lsn { self.read_next(end)?.1 } else { Vec::new() };
+    pub(super) fn accepts_connections_at(&self, end: &WalPosition) -> anyhow::Result<bool> {
+        let rest = if self.next_segment < end.lsn { self.read_next(end)?.1 } else { Vec::new() };
         Ok(self.standby.clone().replay(&rest))
     }
 
-    /// Stores the rest. Zeros follow `end`, so recovery stops exactly there.
+    /// Stores the remaining segments. The last is zero-filled after `end`, so recovery stops exactly there.
     pub(super) fn finish(&mut self, sink: &mut Sink, end: &WalPosition) -> anyhow::Result<()> {
-        while self.next < end.lsn {
+        while self.next_segment < end.lsn {
             self.store_next(sink, end)?;
         }
         Ok(sink.folder(Path::new("pg_wal/archive_status"), 0o700)?)
@@ -52,24 +52,24 @@ impl WalCopy {
         self.standby.replay(&bytes);
         bytes.resize(self.segment_size.try_into()?, 0);
         sink.file(&path, 0o600, &*bytes)?;
-        self.next.0 += self.segment_size;
+        self.next_segment.0 += self.segment_size;
         Ok(())
     }
 
     fn read_next(&self, end: &WalPosition) -> anyhow::Result<(PathBuf, Vec<u8>)> {
-        let path = Path::new("pg_wal").join(segment_name(self.next.0, self.segment_size, end));
-        let full = self.data.join(&path);
+        let path = Path::new("pg_wal").join(segment_name(self.next_segment.0, self.segment_size, end));
+        let full = self.data_dir.join(&path);
         let gone =
             || format!("cannot read {}, which the backup needs: raise max_slot_wal_keep_size if it is set", full.display());
         let mut bytes = fs::read(&full).with_context(gone)?;
-        // The server renames a segment before it reuses it.
-        ensure!(bytes.get(PAGE_ADDRESS) == Some(&self.next.0.to_ne_bytes()) && full.exists(), gone());
-        bytes.truncate((end.lsn.0 - self.next.0).try_into()?);
+        // The server renames a segment before it recycles it, so the read was valid if the name still exists.
+        ensure!(bytes.get(PAGE_ADDRESS) == Some(&self.next_segment.0.to_ne_bytes()) && full.exists(), gone());
+        bytes.truncate((end.lsn.0 - self.next_segment.0).try_into()?);
         Ok((path, bytes))
     }
 }
 
-/// A replica may change its timeline during a backup. The segment with the fork is complete only on the newer one.
+/// Names the segment by the timeline of its last byte: after a timeline switch, only the newer timeline has the whole segment.
 fn segment_name(start: u64, size: u64, end: &WalPosition) -> String {
     let timeline = end.ancestors.iter().find(|(_, fork)| start + size <= fork.0).map_or(end.timeline, |(timeline, _)| *timeline);
     format!("{timeline:08X}{:08X}{:08X}", start >> 32, (start & 0xffff_ffff) / size)

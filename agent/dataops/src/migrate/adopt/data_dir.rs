@@ -35,25 +35,24 @@ const CONFLICT_FILES: [(&str, &str, &str); 5] = [
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct DataDirFacts {
-    pub(super) from: PathBuf,
-    pub(super) to: PathBuf,
-    configured: Option<EngineKind>,
-    detected: Option<EngineKind>,
+    pub(super) source_dir: PathBuf,
+    pub(super) target_dir: PathBuf,
+    configured_engine: Option<EngineKind>,
+    detected_engine: Option<EngineKind>,
     /// The [`CONFLICT_FILES`] that exist.
     conflicts: Vec<&'static str>,
     /// Links to files outside the data directory.
-    links: Vec<String>,
+    external_links: Vec<String>,
     is_mount_point: bool,
     is_other_volume: bool,
-    is_occupied: bool,
+    target_has_files: bool,
     /// The destination's parent, if the server's user cannot write to it.
     unwritable_parent: Option<PathBuf>,
     /// This member's agent has run before.
-    has_agent: bool,
-    bootstraps: bool,
-    /// Bytes.
-    pub(super) used: u64,
-    free: u64,
+    has_raft_state: bool,
+    is_bootstrap_member: bool,
+    pub(super) used_bytes: u64,
+    free_bytes: u64,
 }
 
 impl DataDirFacts {
@@ -64,31 +63,31 @@ impl DataDirFacts {
         let parent = to.parent().filter(|parent| parent.exists());
         let free = disk_reserve::free(from)?;
         Ok(Self {
-            configured: Some(config.engine),
-            detected: ENGINE_MARKERS.iter().find(|(mark, _)| from.join(mark).exists()).map(|(_, kind)| *kind),
+            configured_engine: Some(config.engine),
+            detected_engine: ENGINE_MARKERS.iter().find(|(mark, _)| from.join(mark).exists()).map(|(_, kind)| *kind),
             conflicts: CONFLICT_FILES.iter().map(|(file, ..)| *file).filter(|file| from.join(file).exists()).collect(),
-            links: links(from),
+            external_links: find_external_links(from),
             is_mount_point: mounts::is_mount_point(from),
-            is_other_volume: mounts::differ(ancestor, from),
-            is_occupied: !in_place && fs::read_dir(&to).is_ok_and(|mut entries| entries.next().is_some()),
+            is_other_volume: mounts::on_different_volumes(ancestor, from),
+            target_has_files: !in_place && fs::read_dir(&to).is_ok_and(|mut entries| entries.next().is_some()),
             unwritable_parent: parent.filter(|parent| !may_write(parent, meta.uid(), meta.gid())).map(Path::to_owned),
-            has_agent: config.directory.join("raft").exists(),
-            bootstraps: config.is_bootstrap_member(),
-            used: regent_supervisor::used_bytes(from)?,
-            free,
-            from: from.to_owned(),
-            to,
+            has_raft_state: config.directory.join("raft").exists(),
+            is_bootstrap_member: config.is_bootstrap_member(),
+            used_bytes: regent_supervisor::used_bytes(from)?,
+            free_bytes: free,
+            source_dir: from.to_owned(),
+            target_dir: to,
         })
     }
 
     pub(super) fn matches_engine(&self) -> bool {
-        self.detected.is_some() && self.detected == self.configured
+        self.detected_engine.is_some() && self.detected_engine == self.configured_engine
     }
 
     pub(super) fn check(&self) -> Vec<Finding> {
-        let (from, to) = (self.from.display(), self.to.display());
+        let (from, to) = (self.source_dir.display(), self.target_dir.display());
         let mut all = Vec::new();
-        match (self.detected, self.configured) {
+        match (self.detected_engine, self.configured_engine) {
             (None, Some(configured)) => all.push(Finding::blocker(
                 format!("{from} holds no {configured} database"),
                 "specify its data directory with --from",
@@ -104,15 +103,15 @@ impl DataDirFacts {
         for (file, problem, remedy) in CONFLICT_FILES.iter().filter(|(file, ..)| self.conflicts.contains(file)) {
             all.push(Finding::blocker(format!("{problem} ({file})"), *remedy));
         }
-        if !self.links.is_empty() {
-            let names = self.links.join(", ");
+        if !self.external_links.is_empty() {
+            let names = self.external_links.join(", ");
             all.push(Finding::blocker(
                 format!("it has files outside the data directory: {names}"),
                 "move them into the data directory: clones would lack them",
             ));
         }
         // A mount point cannot be renamed, but its contents can move into a subdirectory.
-        if self.is_mount_point && !self.to.starts_with(&self.from) {
+        if self.is_mount_point && !self.target_dir.starts_with(&self.source_dir) {
             all.push(Finding::blocker(
                 format!("{from} is the root of a volume, but a reclone must rename the data directory"),
                 format!("stop the server, move everything in it into a directory of its own ({from}/data), and start it there"),
@@ -123,7 +122,7 @@ impl DataDirFacts {
                 "choose a path on the same volume",
             ));
         }
-        if self.is_occupied {
+        if self.target_has_files {
             all.push(Finding::blocker(format!("{to} is not empty"), "empty it, or choose another `database.data_dir`"));
         }
         if let Some(parent) = &self.unwritable_parent {
@@ -132,20 +131,20 @@ impl DataDirFacts {
                 "choose a `database.data_dir` whose parent does not exist yet, or make that user its owner",
             ));
         }
-        if self.has_agent {
+        if self.has_raft_state {
             all.push(Finding::blocker(
                 "this member belongs to a cluster already (there is a Raft log in `directory`)",
                 "adopt before the agent's first start, or empty `directory`",
             ));
         }
-        if !self.bootstraps {
+        if !self.is_bootstrap_member {
             all.push(Finding::blocker(
                 "this member joins an existing cluster, and would clone its data",
                 "adopt on a member listed in `members`",
             ));
         }
-        if self.free < self.used {
-            let missing = (self.used - self.free) >> 20;
+        if self.free_bytes < self.used_bytes {
+            let missing = (self.used_bytes - self.free_bytes) >> 20;
             all.push(Finding::warning(
                 format!(
                     "not enough disk space for a second copy of the data ({missing} MiB are missing): this member could not be \
@@ -170,7 +169,7 @@ pub(super) fn move_contents(from: &Path, to: &Path) -> anyhow::Result<()> {
     if !to.exists() {
         fs::create_dir_all(to).with_context(|| format!("cannot create {}", to.display()))?;
         for dir in [to, to.parent().unwrap_or(to)] {
-            // A user who cannot chown it already owns it.
+            // Ignore a failure: a user without the privilege to chown already owns the directory.
             let _unprivileged = fs::chown(dir, Some(meta.uid()), Some(meta.gid()));
         }
         fs::set_permissions(to, fs::Permissions::from_mode(0o700))
@@ -221,44 +220,44 @@ pub(super) fn unclean_shutdown(dir: &Path, engine: EngineKind, log_index: &str) 
     match engine {
         EngineKind::Postgres => {
             let control = fs::read(dir.join("global/pg_control")).ok()?;
-            (state_of(&control)? != SHUT_DOWN).then(|| "its control file shows no clean shutdown".to_owned())
+            (control_file_state(&control)? != SHUT_DOWN).then(|| "its control file shows no clean shutdown".to_owned())
         }
         EngineKind::Mysql | EngineKind::Mariadb => {
             // Read up to the flags of the first event.
             let mut start = [0; 22];
-            std::io::Read::read_exact(&mut fs::open(newest_log(dir, log_index)?).ok()?, &mut start).ok()?;
-            in_use(&start).then(|| "its binary log was not closed".to_owned())
+            std::io::Read::read_exact(&mut fs::open(newest_binlog(dir, log_index)?).ok()?, &mut start).ok()?;
+            is_binlog_open(&start).then(|| "its binary log was not closed".to_owned())
         }
     }
 }
 
 /// The final `gtid_binlog_state` of a MariaDB server that was shut down cleanly.
 pub(super) fn last_gtids(dir: &Path, log_index: &str) -> Option<String> {
-    let state = fs::read_to_string(newest_log(dir, log_index)?.with_extension("state")).ok()?;
+    let state = fs::read_to_string(newest_binlog(dir, log_index)?.with_extension("state")).ok()?;
     Some(state.split_whitespace().collect::<Vec<_>>().join(",")).filter(|state| !state.is_empty())
 }
 
-fn newest_log(dir: &Path, log_index: &str) -> Option<PathBuf> {
+fn newest_binlog(dir: &Path, log_index: &str) -> Option<PathBuf> {
     let index = fs::read_to_string(fs::resolve_untrusted(dir, log_index).ok()?).ok().filter(|_| !log_index.is_empty())?;
     fs::resolve_untrusted(dir, index.lines().rfind(|line| !line.trim().is_empty())?).ok()
 }
 
-/// `DB_SHUTDOWNED`.
+/// PostgreSQL's `DB_SHUTDOWNED` state in `pg_control`.
 const SHUT_DOWN: u32 = 1;
 
 /// The state field of `pg_control`, which follows the system identifier and two version numbers.
-fn state_of(control: &[u8]) -> Option<u32> {
+fn control_file_state(control: &[u8]) -> Option<u32> {
     control.get(16..20)?.try_into().ok().map(u32::from_ne_bytes)
 }
 
 /// Reads the in-use flag of a binlog's first event. The server clears it when it closes the file.
-fn in_use(log: &[u8]) -> bool {
-    const FLAGS: usize = 4 + 17;
-    log.starts_with(b"\xfebin") && log.get(FLAGS).is_some_and(|flags| flags & 1 == 1)
+fn is_binlog_open(log: &[u8]) -> bool {
+    const FLAGS_OFFSET: usize = 4 + 17;
+    log.starts_with(b"\xfebin") && log.get(FLAGS_OFFSET).is_some_and(|flags| flags & 1 == 1)
 }
 
 /// Symlinks to databases, tables and tablespaces, and InnoDB `.isl` files. A linked `pg_wal` is fine: clones have their own.
-fn links(dir: &Path) -> Vec<String> {
+fn find_external_links(dir: &Path) -> Vec<String> {
     let entries = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten();
     let mut found = Vec::new();
     for entry in entries(dir) {
@@ -288,15 +287,15 @@ fn may_write(dir: &Path, uid: u32, gid: u32) -> bool {
 mod tests {
     use super::*;
 
-    fn valid() -> DataDirFacts {
+    fn valid_facts() -> DataDirFacts {
         let (configured, detected) = (Some(EngineKind::Postgres), Some(EngineKind::Postgres));
         DataDirFacts {
-            from: "/old".into(),
-            to: "/new".into(),
-            configured,
-            detected,
-            bootstraps: true,
-            free: 1,
+            source_dir: "/old".into(),
+            target_dir: "/new".into(),
+            configured_engine: configured,
+            detected_engine: detected,
+            is_bootstrap_member: true,
+            free_bytes: 1,
             ..DataDirFacts::default()
         }
     }
@@ -309,13 +308,13 @@ mod tests {
 
     #[test]
     fn ordinary_directory_has_no_findings() {
-        assert_eq!(valid().check(), []);
+        assert_eq!(valid_facts().check(), []);
     }
 
     #[test]
     fn directory_must_match_the_engine() {
-        assert_blocked(&DataDirFacts { detected: None, ..valid() }, "holds no postgres database");
-        assert_blocked(&DataDirFacts { detected: Some(EngineKind::Mysql), ..valid() }, "a mysql database");
+        assert_blocked(&DataDirFacts { detected_engine: None, ..valid_facts() }, "holds no postgres database");
+        assert_blocked(&DataDirFacts { detected_engine: Some(EngineKind::Mysql), ..valid_facts() }, "a mysql database");
     }
 
     #[test]
@@ -327,16 +326,16 @@ mod tests {
             ("patroni.dynamic.json", "Patroni"),
             (".regent-cluster", "a Regent cluster"),
         ] {
-            assert_blocked(&DataDirFacts { conflicts: vec![file], ..valid() }, text);
+            assert_blocked(&DataDirFacts { conflicts: vec![file], ..valid_facts() }, text);
         }
     }
 
     #[test]
     fn impossible_rename_blocks_adoption() {
-        assert_blocked(&DataDirFacts { is_mount_point: true, ..valid() }, "root of a volume");
-        assert_blocked(&DataDirFacts { is_other_volume: true, ..valid() }, "another volume");
-        assert_blocked(&DataDirFacts { is_occupied: true, ..valid() }, "not empty");
-        assert_blocked(&DataDirFacts { unwritable_parent: Some("/var/lib".into()), ..valid() }, "/var/lib");
+        assert_blocked(&DataDirFacts { is_mount_point: true, ..valid_facts() }, "root of a volume");
+        assert_blocked(&DataDirFacts { is_other_volume: true, ..valid_facts() }, "another volume");
+        assert_blocked(&DataDirFacts { target_has_files: true, ..valid_facts() }, "not empty");
+        assert_blocked(&DataDirFacts { unwritable_parent: Some("/var/lib".into()), ..valid_facts() }, "/var/lib");
     }
 
     #[test]
@@ -347,7 +346,7 @@ mod tests {
             fs::create_dir_all(root.join(name).parent().unwrap()).unwrap();
             fs::write(root.join(name), "").unwrap();
         }
-        let inner = DataDirFacts { from: root.into(), to: data.clone(), is_mount_point: true, ..valid() };
+        let inner = DataDirFacts { source_dir: root.into(), target_dir: data.clone(), is_mount_point: true, ..valid_facts() };
         assert_eq!(inner.check(), []);
         for _ in 0..2 {
             move_contents(root, &data).unwrap();
@@ -362,8 +361,8 @@ mod tests {
 
     #[test]
     fn existing_or_joining_member_cannot_adopt() {
-        assert_blocked(&DataDirFacts { has_agent: true, ..valid() }, "belongs to a cluster already");
-        assert_blocked(&DataDirFacts { bootstraps: false, ..valid() }, "joins an existing cluster");
+        assert_blocked(&DataDirFacts { has_raft_state: true, ..valid_facts() }, "belongs to a cluster already");
+        assert_blocked(&DataDirFacts { is_bootstrap_member: false, ..valid_facts() }, "joins an existing cluster");
     }
 
     #[test]
@@ -372,10 +371,10 @@ mod tests {
         fs::create_dir(dir.path().join("shop")).unwrap();
         fs::write(dir.path().join("shop/t.isl"), "/fast/t.ibd").unwrap();
         std::os::unix::fs::symlink("/fast/other", dir.path().join("other")).unwrap();
-        let mut links = links(dir.path());
+        let mut links = find_external_links(dir.path());
         links.sort();
         assert_eq!(links, ["other", "shop/t.isl"]);
-        assert_blocked(&DataDirFacts { links, ..valid() }, "shop/t.isl");
+        assert_blocked(&DataDirFacts { external_links: links, ..valid_facts() }, "shop/t.isl");
     }
 
     #[test]

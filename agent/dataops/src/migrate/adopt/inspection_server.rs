@@ -22,7 +22,7 @@ const TRUST_LOCAL: &str = "local all all trust\n";
 const HBA_FILE: &str = "regent-hba.conf";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
-/// A server that rejects logins for this long is not merely starting.
+/// Give up if the server rejects logins for this long, because startup no longer explains it.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A server that runs only to be inspected. Dropping it shuts it down cleanly.
@@ -31,11 +31,11 @@ pub(super) struct InspectionServer {
     run_dir: PathBuf,
     engine: EngineKind,
     /// PostgreSQL: the user's own `pg_hba.conf`, unless configured rules replace it.
-    rules: Option<PathBuf>,
+    user_hba_file: Option<PathBuf>,
 }
 
 /// The binary of the pod's old server, and its leading arguments.
-pub(super) fn command_of(config: &Config) -> anyhow::Result<Vec<String>> {
+pub(super) fn old_server_command(config: &Config) -> anyhow::Result<Vec<String>> {
     let binary = config.supervisor.iter().flat_map(|supervisor| supervisor.command.iter().cloned());
     Ok(binary.chain(pod::old_arguments()?).collect())
 }
@@ -53,7 +53,7 @@ fn pid_file(options: &str, host: &str) -> String {
 impl InspectionServer {
     pub(super) fn start(config: &Config, data: &Path) -> anyhow::Result<Self> {
         let database = config.database.as_ref().context("a witness has no database")?;
-        let argv = command_of(config)?;
+        let argv = old_server_command(config)?;
         let Some((binary, args)) = argv.split_first() else { bail!("the pod does not specify the server binary") };
         let run_dir = database.run_dir.with_file_name("old");
         fs::create_dir_all(&run_dir).with_context(|| format!("cannot create {}", run_dir.display()))?;
@@ -67,7 +67,7 @@ impl InspectionServer {
                 let mut probe = Command::new(binary);
                 probe.args(args).arg("-D").arg(data).args(settings.clone().flat_map(|setting| ["-c".to_owned(), setting]));
                 let output = probe.args(["-C", "hba_file"]).output().context("cannot locate the old server's pg_hba.conf")?;
-                // A wrapper script may print other lines first.
+                // Take the last line, because a wrapper script may print other lines first.
                 user_hba =
                     Some(PathBuf::from(String::from_utf8_lossy(&output.stdout).lines().next_back().unwrap_or_default().trim()));
             }
@@ -99,11 +99,11 @@ impl InspectionServer {
             command.args(settings.chain(overrides).map(|setting| format!("--{setting}")));
         }
         let child = command.spawn().with_context(|| format!("cannot start {binary}"))?;
-        Ok(Self { child, run_dir, engine: config.engine, rules: user_hba })
+        Ok(Self { child, run_dir, engine: config.engine, user_hba_file: user_hba })
     }
 
     /// Waits until the server accepts a login, which may include crash recovery. Returns the user and the password file.
-    pub(super) fn login(&mut self, config: &Config, data: &Path) -> anyhow::Result<(String, Option<PathBuf>)> {
+    pub(super) fn await_login(&mut self, config: &Config, data: &Path) -> anyhow::Result<(String, Option<PathBuf>)> {
         let database = config.database.as_ref().context("a witness has no database")?;
         let application = database.application.as_ref().map(|application| application.user.clone());
         let logins: Vec<(String, Option<PathBuf>)> = if config.engine == EngineKind::Postgres {
@@ -151,12 +151,12 @@ impl InspectionServer {
         }
     }
 
-    /// Swaps in the user's `pg_hba.conf` without a reload. The server keeps its loaded rules, but reports the user's, with errors
-    /// by line.
+    /// Swaps in the user's `pg_hba.conf` without a reload. Logins still work, and the inspection can query the user's rules and
+    /// their errors.
     fn expose_user_rules(&self) -> anyhow::Result<()> {
-        let Some(path) = &self.rules else { return Ok(()) };
+        let Some(path) = &self.user_hba_file else { return Ok(()) };
         let text = fs::read(path).with_context(|| format!("cannot read the old server's rules in '{}'", path.display()))?;
-        // The rules may refer to files in the same directory.
+        // Link the sibling files too, because `pg_hba.conf` may refer to them.
         for entry in path.parent().and_then(|dir| fs::read_dir(dir).ok()).into_iter().flatten().flatten() {
             let _exists = fs::symlink(entry.path(), self.run_dir.join(entry.file_name()));
         }
@@ -167,7 +167,7 @@ impl InspectionServer {
 impl Drop for InspectionServer {
     fn drop(&mut self) {
         if matches!(self.child.try_wait(), Ok(None)) {
-            // PostgreSQL would wait for its clients to leave.
+            // Use SIGINT (fast shutdown) for PostgreSQL. After SIGTERM it would wait for its clients to disconnect.
             let signal = if self.engine == EngineKind::Postgres { Signal::INT } else { Signal::TERM };
             let _gone = kill_process(Pid::from_child(&self.child), signal);
             let _ended = self.child.wait();
@@ -182,7 +182,7 @@ fn is_login_rejected(error: &anyhow::Error) -> bool {
     !matches!(fault, None | Some(Fault::Unreachable | Fault::Timeout)) && !format!("{error:#}").contains("starting up")
 }
 
-/// PostgreSQL rejects a group-writable data directory, but mounting a volume grants the pod's group access.
+/// Removes the group write access that mounting a volume grants, because PostgreSQL rejects such a data directory.
 fn restrict_permissions(data: &Path) -> anyhow::Result<()> {
     let mode = fs::metadata(data).with_context(|| format!("cannot inspect {}", data.display()))?.permissions().mode();
     if mode & 0o027 != 0 {

@@ -31,7 +31,8 @@ pub(super) enum Step {
     /// The data directory is in its new location, unmodified.
     Moved,
     /// Regent's accounts are being created.
-    Claiming,
+    #[serde(rename = "claiming")]
+    CreatingAccounts,
     /// The cluster can start.
     Adopted,
 }
@@ -40,11 +41,14 @@ pub(super) enum Step {
 pub(super) struct Journal {
     pub(super) step: Step,
     pub(super) cluster: String,
+    /// The old server's data directory.
     pub(super) from: PathBuf,
+    /// The data directory after the adoption.
     pub(super) to: PathBuf,
-    /// The old server's unit, which was disabled.
+    /// The old server's systemd unit, which was disabled.
     pub(super) unit: Option<String>,
-    pub(super) old: SourceProfile,
+    #[serde(rename = "old")]
+    pub(super) source_profile: SourceProfile,
     /// The user's client authentication rules, as written for all members.
     #[serde(default)]
     #[serde(rename = "doors")]
@@ -54,7 +58,7 @@ pub(super) struct Journal {
     pub(super) saved_files: BTreeMap<String, Option<SavedFile>>,
 }
 
-/// File contents. A user's comments may be in a different encoding from the server's.
+/// File contents. Stored as bytes if they are not UTF-8, because a user's comments may be in any encoding.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub(super) enum SavedFile {
@@ -70,7 +74,7 @@ impl Journal {
             from,
             to,
             unit,
-            old,
+            source_profile: old,
             client_auth: ClientAuthFiles::default(),
             saved_files: BTreeMap::new(),
         }
@@ -78,7 +82,7 @@ impl Journal {
 
     pub(super) fn read(directory: &Path) -> anyhow::Result<Option<Self>> {
         let path = directory.join(FILE);
-        match read_unchanged(directory) {
+        match read_untampered(directory) {
             Ok(text) => Ok(Some(serde_json::from_slice(&text).with_context(|| format!("{} is damaged", path.display()))?)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
@@ -108,9 +112,9 @@ impl Journal {
     }
 
     /// Whether the old server runs on data that Regent has not touched yet.
-    pub(super) fn is_old_running(&self) -> bool {
+    pub(super) fn is_old_server_running(&self) -> bool {
         let is_unmoved = self.from == self.to || fs::read_dir(&self.to).map_or(true, |mut entries| entries.next().is_none());
-        self.step < Step::Claiming && is_unmoved && super::old_server::find(&self.from).is_some()
+        self.step < Step::CreatingAccounts && is_unmoved && super::old_server::find(&self.from).is_some()
     }
 
     /// Records a step durably.
@@ -119,7 +123,7 @@ impl Journal {
         self.write(directory)
     }
 
-    pub(super) fn save_files(&mut self, engine: EngineKind) -> anyhow::Result<()> {
+    pub(super) fn save_config_files(&mut self, engine: EngineKind) -> anyhow::Result<()> {
         if engine != EngineKind::Postgres {
             return Ok(());
         }
@@ -142,7 +146,8 @@ impl Journal {
     }
 }
 
-/// `postgresql.conf` may be a link to a file of root's, which is then read with the rights of the server's user.
+/// Reads a configuration file. A symlink, which may point to a file of root's, is followed with the privileges of the server's
+/// user.
 pub(super) fn read_setting_file(data: &Path, name: &str) -> io::Result<Vec<u8>> {
     let path = data.join(name);
     if path.is_symlink() && path.is_file() {
@@ -152,9 +157,9 @@ pub(super) fn read_setting_file(data: &Path, name: &str) -> io::Result<Vec<u8>> 
     }
 }
 
-/// The journal names paths that root renames and writes, but systemd gives it to the agent's user along with its directory.
-/// Root then accepts it only if it equals root's own copy.
-fn read_unchanged(directory: &Path) -> io::Result<Vec<u8>> {
+/// Reads the journal, which names paths that root renames and writes. systemd makes the agent's user its owner, so root accepts
+/// it only if root owns it or it equals root's own copy.
+fn read_untampered(directory: &Path) -> io::Result<Vec<u8>> {
     let read = |path: PathBuf| {
         let file = fs::open(path)?;
         io::Result::Ok((file.metadata()?.uid(), io::read_to_string(file)?.into_bytes()))
@@ -191,7 +196,7 @@ impl fmt::Display for Step {
             Self::Inspected => "the old server may still run",
             Self::Stopped => "the old server is stopped",
             Self::Moved => "the data have been moved",
-            Self::Claiming => "Regent's accounts are being created",
+            Self::CreatingAccounts => "Regent's accounts are being created",
             Self::Adopted => "it is complete",
         })
     }
@@ -213,11 +218,11 @@ mod tests {
             from: old.path().to_owned(),
             to: "/d/data".into(),
             unit: None,
-            old: SourceProfile::default(),
+            source_profile: SourceProfile::default(),
             client_auth: ClientAuthFiles::default(),
             saved_files: BTreeMap::new(),
         };
-        journal.save_files(EngineKind::Postgres).unwrap();
+        journal.save_config_files(EngineKind::Postgres).unwrap();
         journal.advance(Step::Stopped, agent.path()).unwrap();
         let read = Journal::read(agent.path()).unwrap().unwrap();
         assert_eq!(read.step, Step::Stopped);

@@ -1,4 +1,4 @@
-//! Warns about edits to configuration files mounted into a pod. They apply only once, when its server is adopted.
+//! Warns about edits to configuration files mounted into a pod. Those files are imported at the adoption and ignored afterwards.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -8,7 +8,7 @@ use regent_node::config::Config;
 use regent_sys::file::write_private;
 use regent_sys::fs;
 
-use super::inspection_server::command_of;
+use super::inspection_server::old_server_command;
 
 /// The options at the last check. Not in the agent's directory, which the server's user may be unable to access by then.
 const FILE: &str = "mounted-settings";
@@ -23,21 +23,21 @@ pub(super) fn changed_options(config: &Config) -> Vec<String> {
     {
         println!("Cannot record the contents of mounted configuration files in {}: {error}", path.display());
     }
-    before.map_or_else(Vec::new, |before| added(&before, &now))
+    before.map_or_else(Vec::new, |before| added_options(&before, &now))
 }
 
 /// The output of the server's `--print-defaults`. `None` for PostgreSQL.
 pub(super) fn read_options(config: &Config) -> Option<String> {
-    let argv = command_of(config).ok().filter(|_| config.engine != EngineKind::Postgres)?;
+    let argv = old_server_command(config).ok().filter(|_| config.engine != EngineKind::Postgres)?;
     let (binary, args) = argv.split_first()?;
-    // `--print-defaults` must come first, except for these.
+    // `--print-defaults` must precede all arguments except the `--defaults*` options.
     let files = args.iter().take_while(|word| word.starts_with("--defaults"));
     let output = Command::new(binary).args(files).arg("--print-defaults").output().ok()?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     output.status.success().then(|| text.lines().skip(1).collect::<Vec<_>>().join(" "))
 }
 
-fn added(before: &str, now: &str) -> Vec<String> {
+fn added_options(before: &str, now: &str) -> Vec<String> {
     let options = |text: &str| -> BTreeSet<String> {
         let words = text.trim().split(" --").map(|word| word.trim().trim_start_matches("--").to_owned());
         words.filter(|word| !word.is_empty()).collect()
@@ -61,9 +61,9 @@ mod tests {
     #[test]
     fn only_new_options_are_reported() {
         let before = "--sql-mode=ANSI --max_connections=77 --init-connect=SET a = 1 ";
-        assert_eq!(added(before, before), Vec::<String>::new());
-        assert_eq!(added(before, "--max_connections=99 --init-connect=SET a = 1"), ["max_connections=99"]);
-        assert_eq!(added("", "--report-password=x"), ["report-password=…"]);
+        assert_eq!(added_options(before, before), Vec::<String>::new());
+        assert_eq!(added_options(before, "--max_connections=99 --init-connect=SET a = 1"), ["max_connections=99"]);
+        assert_eq!(added_options("", "--report-password=x"), ["report-password=…"]);
     }
 
     #[test]

@@ -7,8 +7,9 @@ use regent_engine::Finding;
 use regent_sys::fs;
 use rustix::fs::{AtFlags, CWD, StatxFlags, statfs, statx};
 
-/// Whether a rename between these existing paths fails. Bind mounts share a device, and Btrfs subvolumes share a mount.
-pub(super) fn differ(one: &Path, other: &Path) -> bool {
+/// Whether a rename between these existing paths fails. Compares device and mount ID, because bind mounts share a device and
+/// Btrfs subvolumes share a mount.
+pub(super) fn on_different_volumes(one: &Path, other: &Path) -> bool {
     let identity = |path: &Path| {
         let mount = statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).ok().map(|status| status.stx_mnt_id);
         Some((fs::metadata(path).ok()?.dev(), mount))
@@ -17,11 +18,11 @@ pub(super) fn differ(one: &Path, other: &Path) -> bool {
 }
 
 pub(super) fn is_mount_point(directory: &Path) -> bool {
-    directory.parent().is_some_and(|parent| differ(parent, directory))
+    directory.parent().is_some_and(|parent| on_different_volumes(parent, directory))
 }
 
-/// Overlayfs cannot rename a directory that it merges from several layers. It reports one link for such a directory.
-pub(super) fn image_layer(directory: &Path) -> Option<Finding> {
+/// Reports a directory that overlayfs merges from several layers, and so cannot rename. Such a directory has a link count of 1.
+pub(super) fn check_overlayfs(directory: &Path) -> Option<Finding> {
     let is_overlay = statfs(directory).ok()?.f_type == 0x794c_7630;
     (is_overlay && fs::metadata(directory).ok()?.nlink() == 1).then(|| {
         Finding::blocker(

@@ -28,21 +28,22 @@ pub(super) struct OldServer {
     pub(super) pid: i32,
     /// The systemd unit that it belongs to.
     pub(super) unit: Option<String>,
+    /// The process's user ID and group ID.
     owner: (u32, u32),
     /// Its listening sockets, as paths in its own mount namespace.
     sockets: Vec<PathBuf>,
 }
 
-/// Finds the server whose working directory is `dir`, under any path.
+/// Finds the server whose working directory is `dir`. Compares inodes, because the server may know it under another path.
 pub(super) fn find(dir: &Path) -> Option<OldServer> {
-    let dir_id = identity(dir)?;
+    let dir_id = device_and_inode(dir)?;
     let pids = fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
-    let works_here = |pid: &i32| is_server(*pid) && identity(&proc(*pid, "cwd")) == Some(dir_id);
+    let works_here = |pid: &i32| is_server(*pid) && device_and_inode(&proc_path(*pid, "cwd")) == Some(dir_id);
     let all: BTreeSet<i32> = pids.filter(works_here).collect();
     // The postmaster is the parent of all other PostgreSQL processes.
-    let pid = all.iter().copied().find(|pid| parent(*pid).is_none_or(|parent| !all.contains(&parent)))?;
+    let pid = all.iter().copied().find(|pid| parent_pid(*pid).is_none_or(|parent| !all.contains(&parent)))?;
     let owner = fs::metadata(format!("/proc/{pid}")).ok()?;
-    Some(OldServer { pid, unit: unit(pid), owner: (owner.uid(), owner.gid()), sockets: sockets(pid) })
+    Some(OldServer { pid, unit: systemd_unit(pid), owner: (owner.uid(), owner.gid()), sockets: listening_sockets(pid) })
 }
 
 impl OldServer {
@@ -67,7 +68,7 @@ impl OldServer {
             user: login.map_or_else(|| self.default_login(is_postgres), str::to_owned),
             password: password.unwrap_or_else(|| Secret::new("")),
         };
-        // PostgreSQL authenticates its superuser by the operating system user (peer authentication).
+        // PostgreSQL's superuser uses peer authentication, so connect as the server's operating system user.
         let as_owner = (is_postgres && login.is_none() && rustix::process::geteuid().is_root()).then_some(self.owner);
         let worker = thread::Builder::new().name("ask".to_owned()).spawn(move || {
             as_owner.map_or(Ok(()), become_user)?;
@@ -99,8 +100,8 @@ impl OldServer {
     }
 
     /// Warns if an AppArmor or SELinux profile may confine the server to its old directory.
-    pub(super) fn confinement(&self, to: &Path) -> Option<Finding> {
-        let profile = fs::read_to_string(proc(self.pid, "attr/current")).ok()?;
+    pub(super) fn check_security_profile(&self, to: &Path) -> Option<Finding> {
+        let profile = fs::read_to_string(proc_path(self.pid, "attr/current")).ok()?;
         let profile = profile.trim_end_matches(['\0', '\n']);
         let is_enforced =
             profile.ends_with("(enforce)") || profile.contains(":object_r:") || profile.contains(":system_r:mysqld");
@@ -127,7 +128,7 @@ impl OldServer {
                 );
             }
             None => {
-                // PostgreSQL would wait for its clients to leave.
+                // Use SIGINT (fast shutdown) for PostgreSQL. After SIGTERM it would wait for its clients to disconnect.
                 let signal = if kind == EngineKind::Postgres { Signal::INT } else { Signal::TERM };
                 rustix::process::pidfd_send_signal(&handle, signal).context("the old server cannot be stopped")?;
             }
@@ -153,32 +154,32 @@ fn become_user((uid, gid): (u32, u32)) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn identity(path: &Path) -> Option<(u64, u64)> {
+fn device_and_inode(path: &Path) -> Option<(u64, u64)> {
     fs::metadata(path).ok().map(|meta| (meta.dev(), meta.ino()))
 }
 
-fn proc(pid: i32, file: &str) -> PathBuf {
+fn proc_path(pid: i32, file: &str) -> PathBuf {
     format!("/proc/{pid}/{file}").into()
 }
 
 fn is_server(pid: i32) -> bool {
-    let exe = fs::read_link(proc(pid, "exe")).unwrap_or_default();
+    let exe = fs::read_link(proc_path(pid, "exe")).unwrap_or_default();
     let name = exe.file_name().unwrap_or_default().to_string_lossy().into_owned();
     // A package upgrade may have replaced the running binary.
     SERVER_BINARIES.contains(&name.trim_end_matches(" (deleted)"))
 }
 
-fn parent(pid: i32) -> Option<i32> {
-    let status = fs::read_to_string(proc(pid, "status")).ok()?;
+fn parent_pid(pid: i32) -> Option<i32> {
+    let status = fs::read_to_string(proc_path(pid, "status")).ok()?;
     status.lines().find_map(|line| line.strip_prefix("PPid:")?.trim().parse().ok())
 }
 
-fn unit(pid: i32) -> Option<String> {
-    unit_in(&fs::read_to_string(proc(pid, "cgroup")).ok()?).map(str::to_owned)
+fn systemd_unit(pid: i32) -> Option<String> {
+    parse_unit(&fs::read_to_string(proc_path(pid, "cgroup")).ok()?).map(str::to_owned)
 }
 
 /// The systemd service in a `/proc/PID/cgroup` text. Login session scopes do not count.
-fn unit_in(groups: &str) -> Option<&str> {
+fn parse_unit(groups: &str) -> Option<&str> {
     let names = groups.lines().filter(|line| line.contains("/system.slice/")).filter_map(|line| line.rsplit('/').next());
     names.into_iter().find(|name| name.ends_with(".service"))
 }
@@ -188,21 +189,21 @@ fn user_name(users: &str, uid: u32) -> Option<&str> {
     all.find(|fields| fields.get(2).is_some_and(|number| number.parse() == Ok(uid))).and_then(|fields| fields.first().copied())
 }
 
-fn sockets(pid: i32) -> Vec<PathBuf> {
-    let open = fs::read_dir(proc(pid, "fd")).into_iter().flatten().flatten();
+fn listening_sockets(pid: i32) -> Vec<PathBuf> {
+    let open = fs::read_dir(proc_path(pid, "fd")).into_iter().flatten().flatten();
     let inode = |link: PathBuf| Some(link.to_str()?.strip_prefix("socket:[")?.trim_end_matches(']').to_owned());
     let own: BTreeSet<String> = open.filter_map(|entry| inode(fs::read_link(entry.path()).ok()?)).collect();
-    let cwd = fs::read_link(proc(pid, "cwd")).unwrap_or_default();
-    let table = fs::read_to_string(proc(pid, "net/unix")).unwrap_or_default();
-    table.lines().filter_map(|line| listening(line, &own)).map(|path| cwd.join(path)).collect()
+    let cwd = fs::read_link(proc_path(pid, "cwd")).unwrap_or_default();
+    let table = fs::read_to_string(proc_path(pid, "net/unix")).unwrap_or_default();
+    table.lines().filter_map(|line| parse_listening_socket(line, &own)).map(|path| cwd.join(path)).collect()
 }
 
 /// The path in a `/proc/net/unix` line, if the socket is listening and its inode is in `own`.
-fn listening<'a>(line: &'a str, own: &BTreeSet<String>) -> Option<&'a str> {
-    const ACCEPTS: &str = "00010000";
+fn parse_listening_socket<'a>(line: &'a str, own: &BTreeSet<String>) -> Option<&'a str> {
+    const LISTENING_FLAG: &str = "00010000";
     let fields: Vec<&str> = line.split_whitespace().collect();
     let [_, _, _, flags, _, _, inode, path] = fields.as_slice() else { return None };
-    (*flags == ACCEPTS && own.contains(*inode) && !path.starts_with('@')).then_some(*path)
+    (*flags == LISTENING_FLAG && own.contains(*inode) && !path.starts_with('@')).then_some(*path)
 }
 
 #[cfg(test)]
@@ -212,20 +213,23 @@ mod tests {
     #[test]
     fn unit_is_found_for_services_but_not_login_sessions() {
         assert_eq!(
-            unit_in("0::/system.slice/system-postgresql.slice/postgresql@15-main.service\n"),
+            parse_unit("0::/system.slice/system-postgresql.slice/postgresql@15-main.service\n"),
             Some("postgresql@15-main.service")
         );
-        assert_eq!(unit_in("0::/user.slice/user-0.slice/session-1.scope\n"), None);
-        assert_eq!(unit_in("0::/\n"), None);
+        assert_eq!(parse_unit("0::/user.slice/user-0.slice/session-1.scope\n"), None);
+        assert_eq!(parse_unit("0::/\n"), None);
     }
 
     #[test]
     fn only_the_servers_listening_sockets_are_selected() {
         let own = BTreeSet::from(["42".to_owned()]);
         let line = |flags, inode, path| format!("0000: 00000002 00000000 {flags} 0001 01 {inode} {path}");
-        assert_eq!(listening(&line("00010000", "42", "/run/mysqld/mysqld.sock"), &own), Some("/run/mysqld/mysqld.sock"));
-        assert_eq!(listening(&line("00010000", "43", "/run/other.sock"), &own), None);
-        assert_eq!(listening(&line("00000000", "42", "/run/mysqld/mysqld.sock"), &own), None);
+        assert_eq!(
+            parse_listening_socket(&line("00010000", "42", "/run/mysqld/mysqld.sock"), &own),
+            Some("/run/mysqld/mysqld.sock")
+        );
+        assert_eq!(parse_listening_socket(&line("00010000", "43", "/run/other.sock"), &own), None);
+        assert_eq!(parse_listening_socket(&line("00000000", "42", "/run/mysqld/mysqld.sock"), &own), None);
     }
 
     #[test]

@@ -21,7 +21,7 @@ use regent_sys::fs;
 
 use super::inspection_server::InspectionServer;
 use super::journal::{Journal, Step};
-use super::{AdoptArgs, data_dir, in_runtime, inspect, mounted_config, old_server, replica, resume, undo};
+use super::{AdoptArgs, block_on, data_dir, inspect, mounted_config, old_server, replica, resume, undo};
 
 /// Keeps the old data directory non-empty. A container image would initialize a new database in an empty one.
 const NOTICE_FILE: &str = "adopted-by-regent.txt";
@@ -35,7 +35,7 @@ pub(super) fn run(args: &AdoptArgs) -> anyhow::Result<()> {
     if let Err(error) = &result {
         let (reason, action) = if args.undo { ("ReturnFailed", "Return") } else { ("AdoptionFailed", "Adopt") };
         let event = PodEvent::warning(reason, action, format!("{error:#}"));
-        in_runtime(async {
+        block_on(async {
             pod::record_event(event).await;
             Ok(())
         })?;
@@ -58,19 +58,19 @@ fn adopt(args: &AdoptArgs) -> anyhow::Result<()> {
             ensure_clean_shutdown(&config, &journal)?;
             journal
         }
-        None => match begin(args, &config)? {
+        None => match begin_adoption(args, &config)? {
             Some(journal) => journal,
-            // Without the adopted server's settings a copy of its data might not even start.
-            None => return in_runtime(pod::await_inherited()),
+            // Wait for the adopted server's settings. Without them, a clone of its data might not even start.
+            None => return block_on(pod::await_inherited()),
         },
     };
-    // Claim before moving anything: from here on, removing the label requires a rollback.
-    ensure!(in_runtime(pod::claim_bootstrap())?, "another pod has already bootstrapped the cluster");
-    let contents = journal.old.held.clone();
+    // Claim the cluster's bootstrap before moving any data. From here on, removing Regent's pod label requires a rollback.
+    ensure!(block_on(pod::claim_bootstrap())?, "another pod has already bootstrapped the cluster");
+    let contents = journal.source_profile.held.clone();
     if journal.step != Step::Adopted {
-        in_runtime(resume(args, config, me, journal))?;
+        block_on(resume(args, config, me, journal))?;
     }
-    in_runtime(pod::share_inherited(&contents))?;
+    block_on(pod::share_inherited(&contents))?;
     println!("The database is adopted: this pod's agent bootstraps the cluster from it.");
     Ok(())
 }
@@ -89,14 +89,14 @@ fn warn_config_changes(args: &AdoptArgs) {
     );
     println!("{message}");
     let event = PodEvent::warning("SettingsFilesChanged", "Adopt", message);
-    let _sent = in_runtime(async {
+    let _sent = block_on(async {
         pod::record_event(event).await;
         Ok(())
     });
 }
 
 /// Finds and inspects the database to adopt. Returns `None` if this pod clones the cluster instead.
-fn begin(args: &AdoptArgs, config: &Config) -> anyhow::Result<Option<Journal>> {
+fn begin_adoption(args: &AdoptArgs, config: &Config) -> anyhow::Result<Option<Journal>> {
     let database = config.database.as_ref().context("a witness has no database")?;
     // `<mount>/regent/data`
     let volume = database.data_dir.ancestors().nth(2).context("the data directory is not a subdirectory of a volume")?;
@@ -104,7 +104,7 @@ fn begin(args: &AdoptArgs, config: &Config) -> anyhow::Result<Option<Journal>> {
         println!("The old replica's data are in {}.", replica::put_aside(volume)?.display());
     }
     let is_first = pod::is_first_pod()?;
-    let bootstraps = is_first && !in_runtime(pod::is_bootstrapped())?;
+    let bootstraps = is_first && !block_on(pod::is_bootstrapped())?;
     let Some(data) = existing_data::find_data_dir(volume) else {
         ensure!(
             !bootstraps || database.data_dir.exists(),
@@ -116,7 +116,7 @@ fn begin(args: &AdoptArgs, config: &Config) -> anyhow::Result<Option<Journal>> {
         println!("There is no other database on this volume: this member clones the cluster's data.");
         return Ok(None);
     };
-    // After a rollback, this may be the only copy of the data.
+    // Never set the first pod's data aside: after a rollback, it may be the only copy.
     ensure!(
         bootstraps || !is_first,
         Reason::AlreadyBootstrapped.tag(format!(
@@ -132,7 +132,7 @@ fn begin(args: &AdoptArgs, config: &Config) -> anyhow::Result<Option<Journal>> {
     }
     println!("Found a database in {}: starting its server to inspect it.", data.display());
     let mut old = InspectionServer::start(config, &data)?;
-    let (login, password_file) = old.login(config, &data)?;
+    let (login, password_file) = old.await_login(config, &data)?;
     let adopt_args = AdoptArgs {
         source: args.source.clone(),
         from: Some(data),
@@ -152,12 +152,12 @@ fn begin(args: &AdoptArgs, config: &Config) -> anyhow::Result<Option<Journal>> {
 /// Sets an old replica's data aside if the adopted server has all its transactions. Otherwise the user must decide.
 fn set_aside(config: &Config, data: &Path) -> anyhow::Result<()> {
     const REMEDY: &str = "if you need none of its data, delete this pod and its volume claim to clone the cluster's";
-    // The adopting pod publishes its settings and its position together.
-    in_runtime(pod::await_inherited())?;
-    let adopted = in_runtime(pod::adopted_position())?;
+    // Wait for the adopted server's settings, because the adopting pod publishes its position together with them.
+    block_on(pod::await_inherited())?;
+    let adopted = block_on(pod::adopted_position())?;
     println!("Found a database in {}: starting its server to read its position.", data.display());
     let mut old = InspectionServer::start(config, data)?;
-    let (login, password) = old.login(config, data)?;
+    let (login, password) = old.await_login(config, data)?;
     let server = old_server::find(data).context("the old server has exited")?;
     let contents = server.inspect(config.engine, Some(&login), password.as_deref())?.heritage.held;
     drop(old);
@@ -192,9 +192,9 @@ fn set_aside(config: &Config, data: &Path) -> anyhow::Result<()> {
 /// An adoption that was interrupted in its first step may have left a killed server. Starts it and stops it cleanly.
 fn ensure_clean_shutdown(config: &Config, journal: &Journal) -> anyhow::Result<()> {
     if journal.step == Step::Inspected
-        && data_dir::unclean_shutdown(&journal.from, config.engine, &journal.old.log_index).is_some()
+        && data_dir::unclean_shutdown(&journal.from, config.engine, &journal.source_profile.log_index).is_some()
     {
-        InspectionServer::start(config, &journal.from)?.login(config, &journal.from)?;
+        InspectionServer::start(config, &journal.from)?.await_login(config, &journal.from)?;
     }
     Ok(())
 }
@@ -216,12 +216,12 @@ fn roll_back(args: &AdoptArgs) -> anyhow::Result<()> {
     if journal.step >= Step::Stopped {
         remove_notice(&journal.from)?;
     }
-    in_runtime(undo::run(args, config, me, journal))?;
-    data.parent().map_or(Ok(()), remove_own_dir)
+    block_on(undo::run(args, config, me, journal))?;
+    data.parent().map_or(Ok(()), remove_regent_dir)
 }
 
 /// Removes Regent's directory, which MariaDB would treat as a database. Keeps it if it has subdirectories, which may hold data.
-fn remove_own_dir(dir: &Path) -> anyhow::Result<()> {
+fn remove_regent_dir(dir: &Path) -> anyhow::Result<()> {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         if entry.file_type()?.is_file() {
             fs::remove_file(entry.path()).with_context(|| format!("cannot remove {}", entry.path().display()))?;
@@ -256,16 +256,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn own_directory_is_removed_unless_it_has_subdirectories() {
+    fn regent_directory_is_removed_unless_it_has_subdirectories() {
         let volume = tempfile::tempdir().unwrap();
         let regent = volume.path().join("regent");
         fs::create_dir_all(regent.join("data.before")).unwrap();
         fs::write(regent.join(".data.regent-probe"), "").unwrap();
-        remove_own_dir(&regent).unwrap();
+        remove_regent_dir(&regent).unwrap();
         assert!(regent.join("data.before").exists());
         fs::remove_dir(regent.join("data.before")).unwrap();
-        remove_own_dir(&regent).unwrap();
-        remove_own_dir(&regent).unwrap();
+        remove_regent_dir(&regent).unwrap();
+        remove_regent_dir(&regent).unwrap();
         assert!(!regent.exists());
     }
 

@@ -40,14 +40,14 @@ pub(super) fn set_aside(args: &AdoptArgs, config: &Config, database: &Database) 
             from.display()
         )));
     }
-    if let Some(reason) = blocker(&old) {
+    if let Some(reason) = set_aside_blocker(&old) {
         bail!(Reason::SourceNotEligible.tag(format!(
             "the server on {} replicates from {}, but {reason}; nothing was changed",
             from.display(),
             old.upstream
         )));
     }
-    if let Some(finding) = mounts::image_layer(&from) {
+    if let Some(finding) = mounts::check_overlayfs(&from) {
         bail!(Reason::SourceNotEligible.tag(format!("{finding}; nothing was changed")));
     }
     let aside = unused_path(&from)?;
@@ -72,7 +72,7 @@ pub(super) fn set_aside(args: &AdoptArgs, config: &Config, database: &Database) 
 }
 
 /// Why this replica's data or service may still be needed, with the remedy.
-fn blocker(old: &SourceProfile) -> Option<String> {
+fn set_aside_blocker(old: &SourceProfile) -> Option<String> {
     if old.writable {
         return Some(
             "it is writable, and may hold data that no other has: stop all writes to it, SET GLOBAL read_only = 1, and try again"
@@ -83,7 +83,7 @@ fn blocker(old: &SourceProfile) -> Option<String> {
     (!followers.is_empty()).then(|| format!("others replicate from it: {followers}. Stop them or set them aside first"))
 }
 
-/// Returns the new location.
+/// Renames the data directory to an unused path, and returns that path.
 pub(super) fn put_aside(from: &Path) -> anyhow::Result<PathBuf> {
     let aside = unused_path(from)?;
     move_aside(from, &aside)?;
@@ -125,10 +125,14 @@ mod tests {
     #[test]
     fn writable_or_cascading_replica_is_not_set_aside() {
         let replica = SourceProfile { upstream: "db1".to_owned(), ..SourceProfile::default() };
-        assert_eq!(blocker(&replica), None);
-        assert!(blocker(&SourceProfile { writable: true, ..replica.clone() }).is_some_and(|reason| reason.contains("read_only")));
+        assert_eq!(set_aside_blocker(&replica), None);
         assert!(
-            blocker(&SourceProfile { followers: vec!["db3".to_owned()], ..replica }).is_some_and(|reason| reason.contains("db3"))
+            set_aside_blocker(&SourceProfile { writable: true, ..replica.clone() })
+                .is_some_and(|reason| reason.contains("read_only"))
+        );
+        assert!(
+            set_aside_blocker(&SourceProfile { followers: vec!["db3".to_owned()], ..replica })
+                .is_some_and(|reason| reason.contains("db3"))
         );
     }
 

@@ -14,17 +14,20 @@ use super::data_dir::DataDirFacts;
 use super::journal::Journal;
 use super::old_server::OldServer;
 
-/// Bytes per second over a 1 Gbit/s network.
+/// Assumed clone speed for the time estimate, in bytes per second: a 1 Gbit/s network.
 const COPY_RATE: u64 = 100 << 20;
 
 #[derive(Serialize)]
 pub(super) struct Report<'a> {
     engine: EngineKind,
     version: &'a str,
+    /// The old server's data directory.
     from: &'a Path,
+    /// The data directory after the adoption.
     to: &'a Path,
     /// The old server's PID.
     process: Option<i32>,
+    /// The old server's systemd unit.
     unit: Option<&'a str>,
     bytes: u64,
     #[serde(rename = "holds")]
@@ -54,13 +57,13 @@ impl<'a> Report<'a> {
         Self {
             engine,
             version: &old.heritage.version,
-            from: &facts.from,
-            to: &facts.to,
+            from: &facts.source_dir,
+            to: &facts.target_dir,
             process: server.map(|server| server.pid),
             unit: server.and_then(|server| server.unit.as_deref()),
-            bytes: facts.used,
+            bytes: facts.used_bytes,
             contents: &old.holds,
-            copy_seconds: facts.used.div_ceil(COPY_RATE),
+            copy_seconds: facts.used_bytes.div_ceil(COPY_RATE),
             findings,
             imported_settings: &old.heritage.settings,
             imported_files: old.heritage.files.iter().map(|file| &file.path).collect(),

@@ -23,10 +23,10 @@ pub(super) struct ClientAuthFiles {
 }
 
 /// `pg_hba.conf` options that contain passwords.
-const SECRETS: [&str; 2] = ["ldapbindpasswd", "radiussecrets"];
+const PASSWORD_OPTIONS: [&str; 2] = ["ldapbindpasswd", "radiussecrets"];
 const USE_SECRET_HINT: &str =
     "put your rules into a Secret under the key pg_hba.conf, and name it in the annotation regent.dev/client-rules-secret";
-/// Distributions give `postgres` no password, so it needs its `peer` rule.
+/// Includes a `peer` rule for `postgres`, because distributions give that role no password.
 const DEFAULT_RULES: &str = "host all all all md5\nlocal all postgres peer\nlocal all all md5";
 const HEADER: &str = "# Written by `regent adopt`: the old server's client authentication rules. The same on all members.\n";
 
@@ -38,7 +38,7 @@ pub(super) fn import(
     is_pod: bool,
 ) -> (ClientAuthFiles, Vec<Finding>) {
     let (mut auth, findings) = convert(config, database, old, is_pod);
-    // A member rejects all clients while a configured file is missing.
+    // Create missing files with defaults, because a member rejects all clients while a configured file is missing.
     let defaults =
         [(&database.client_rules_file, &mut auth.rules, DEFAULT_RULES), (&database.client_maps_file, &mut auth.maps, "")];
     for (file, text, default) in defaults {
@@ -66,13 +66,13 @@ fn convert(config: &Config, database: &Database, old: Option<&ClientRules>, is_p
         findings.push(Finding::warning(format!("{} applies instead of the old server's pg_hba.conf", file.display()), ""));
         return (auth, findings);
     }
-    if is_pod && SECRETS.iter().any(|secret| old.rules.contains(secret)) {
+    if is_pod && PASSWORD_OPTIONS.iter().any(|secret| old.rules.contains(secret)) {
         findings
             .push(Finding::blocker("pg_hba.conf contains passwords, which would be copied into a ConfigMap", USE_SECRET_HINT));
         return (auth, findings);
     }
-    // Clients reach pods through a Service, which determines their source address.
-    match inherit(&old.rules, &if is_pod { Vec::new() } else { routers(config) }) {
+    // Add no router addresses in a pod: clients come through a Service, which determines their source address.
+    match inherit(&old.rules, &if is_pod { Vec::new() } else { router_addresses(config) }) {
         Ok(inherited) => {
             auth.rules = Some(format!("{HEADER}{}", inherited.rules));
             findings.extend(inherited.told.into_iter().map(|note| Finding::warning(format!("pg_hba.conf, {note}"), "")));
@@ -96,7 +96,7 @@ fn convert(config: &Config, database: &Database, old: Option<&ClientRules>, is_p
             "add `client_maps_file: /etc/regent/client-maps.conf` to `database` in the configuration of all members",
         )),
     }
-    // Invalid rules would lock out all clients once the old server has stopped.
+    // Validate now, because invalid rules would lock out all clients once the old server has stopped.
     if let Some(rules) = auth.rules.clone() {
         let maps = if auth.maps.is_some() { old.maps.clone() } else { String::new() };
         if let Err(reason) = (ClientRules { rules, maps }).check() {
@@ -115,14 +115,14 @@ pub(super) fn are_user_supplied(config: &Config, file: &Path, is_pod: bool) -> b
 }
 
 /// The members' addresses, which the server sees for routed clients.
-fn routers(config: &Config) -> Vec<String> {
+fn router_addresses(config: &Config) -> Vec<String> {
     let own = config.own_info().database_address;
     let all = config.members.iter().map(|member| member.database.clone()).chain([own]).filter(|address| !address.is_empty());
     let mut found = BTreeSet::new();
     for address in all {
         match address.to_socket_addrs() {
             Ok(resolved) => found.extend(resolved.map(|one| host_cidr(one.ip()))),
-            // The server looks names up itself.
+            // Keep a name that does not resolve here. PostgreSQL resolves host names in `pg_hba.conf` itself.
             Err(_) => found.extend(address.rsplit_once(':').map(|(host, _)| host.to_owned())),
         }
     }
@@ -138,7 +138,7 @@ impl ClientAuthFiles {
     pub(super) fn write(&self, database: &Database) -> anyhow::Result<()> {
         for (file, text) in self.files(database) {
             write_private(file, text.as_bytes()).with_context(|| format!("cannot write {}", file.display()))?;
-            // It may contain an LDAP password, so it gets the owner of the agent's other secrets. A pod has only one user.
+            // The file may contain an LDAP password, so give it the owner of the agent's other secrets. A pod has only one user.
             if rustix::process::geteuid().is_root() {
                 let owner = fs::metadata(&database.admin_password_file)?;
                 fs::chown(file, Some(owner.uid()), Some(owner.gid()))
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_file_setting_blocks_adoption_with_a_remedy() {
+    fn unconfigured_rules_or_maps_file_blocks_adoption_with_a_remedy() {
         let refused = |extra: &str, expected: &str| {
             let (auth, findings) = imported(extra, "host all all all ldap ldapserver=l\n", "x a b\n");
             assert!(auth == ClientAuthFiles::default() || auth.maps.is_none());

@@ -43,20 +43,21 @@ pub(super) async fn run(args: &AdoptArgs, mut config: Config, me: MemberId, mut 
         bail!("{reason}");
     }
     let has_served = record.appointed.is_some();
-    if journal.step >= Step::Claiming {
+    if journal.step >= Step::CreatingAccounts {
         // An interrupted rollback resumes from this step.
-        journal.advance(Step::Claiming, &config.directory)?;
+        journal.advance(Step::CreatingAccounts, &config.directory)?;
         config.merge_settings_file().map_err(|message| anyhow!(message))?;
         println!("dropping Regent's accounts …");
         if let Err(error) = drop_accounts(&config, me, &journal).await {
-            // The old server would recover from its own old log, which lacks the writes acknowledged since.
+            // Abort if the cluster has served: the old server would recover from its pre-adoption log, which lacks the later
+            // writes.
             ensure!(!has_served, "the data stay where they are, in {}: {error:#}", journal.to.display());
             println!("Cannot drop Regent's accounts ({error:#}): drop everything named regent once the old server runs");
         }
         restore_files(&journal)?;
         journal.advance(Step::Moved, &config.directory)?;
     }
-    if journal.step >= Step::Stopped && !journal.is_old_running() {
+    if journal.step >= Step::Stopped && !journal.is_old_server_running() {
         super::move_data(&journal.to, &journal.from)?;
         remove_siblings(&journal.to)?;
     }
@@ -66,12 +67,12 @@ pub(super) async fn run(args: &AdoptArgs, mut config: Config, me: MemberId, mut 
             remove(file)?;
         }
     }
-    let aside = set_aside(&config.directory)?;
+    let aside = set_aside_state(&config.directory)?;
     Journal::remove(&config.directory)?;
     println!("The data are back in {}, ready for the old server.", journal.from.display());
     match &journal.unit {
         Some(unit) => println!("Start it: systemctl enable --now {unit}"),
-        None if journal.is_old_running() => {
+        None if journal.is_old_server_running() => {
             println!("It is still running. If the adoption had begun to stop it, wait for it to exit, then start it as usual.");
         }
         None => println!("Start the old server as usual."),
@@ -85,7 +86,7 @@ pub(super) async fn run(args: &AdoptArgs, mut config: Config, me: MemberId, mut 
     Ok(())
 }
 
-/// A running agent would start the server, or promote another one.
+/// Fails while any member's agent runs, because it would start this server or promote another.
 async fn check_agents_stopped(config: &Config) -> anyhow::Result<()> {
     let own = config.own_info().api_address;
     let all = config.members.iter().map(|member| (member.name.clone(), member.api.clone()));
@@ -122,14 +123,19 @@ fn rollback_blocker(record: &Record, only_primary: bool) -> Option<String> {
 
 async fn drop_accounts(config: &Config, me: MemberId, journal: &Journal) -> anyhow::Result<()> {
     let server = TemporaryServer::open(config, me, &journal.to, "undo").await?.on_original_data();
-    server.engine().give_back(server.host(), &journal.old).await?;
+    server.engine().revert_adoption(server.host(), &journal.source_profile).await?;
     Ok(server.close().await?)
 }
 
 /// Removes the files that Regent added, and restores those that it overwrote.
 fn restore_files(journal: &Journal) -> anyhow::Result<()> {
     let (data, owner) = (&journal.to, fs::metadata(&journal.to)?);
-    let copied = journal.old.files.iter().map(|file| fs::resolve_untrusted(data, &file.path)).collect::<io::Result<Vec<_>>>()?;
+    let copied = journal
+        .source_profile
+        .files
+        .iter()
+        .map(|file| fs::resolve_untrusted(data, &file.path))
+        .collect::<io::Result<Vec<_>>>()?;
     for file in REGENT_FILES.iter().map(|name| data.join(name)).chain(copied) {
         remove(&file)?;
     }
@@ -166,9 +172,9 @@ fn remove(path: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// Moves the agent's state, except the journal, into a subdirectory so that the member can start afresh. Returns it, unless
-/// nothing moved.
-fn set_aside(directory: &Path) -> anyhow::Result<Option<PathBuf>> {
+/// Moves the agent's state, except the journal, into a subdirectory so that the member can start afresh. Returns that directory,
+/// or `None` if nothing moved.
+fn set_aside_state(directory: &Path) -> anyhow::Result<Option<PathBuf>> {
     let is_journal = |path: &Path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("adoption.json"));
     let is_old = |path: &Path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("undone-"));
     let entries: Vec<PathBuf> = fs::read_dir(directory)?.flatten().map(|entry| entry.path()).collect();
@@ -208,11 +214,11 @@ mod tests {
     #[test]
     fn agent_state_is_set_aside_except_for_the_journal() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(set_aside(dir.path()).unwrap(), None);
+        assert_eq!(set_aside_state(dir.path()).unwrap(), None);
         fs::create_dir(dir.path().join("raft")).unwrap();
         fs::write(dir.path().join("adoption.json"), "").unwrap();
-        let aside = set_aside(dir.path()).unwrap().unwrap();
+        let aside = set_aside_state(dir.path()).unwrap().unwrap();
         assert!(aside.join("raft").exists() && dir.path().join("adoption.json").exists() && !dir.path().join("raft").exists());
-        assert_eq!(set_aside(dir.path()).unwrap(), None);
+        assert_eq!(set_aside_state(dir.path()).unwrap(), None);
     }
 }

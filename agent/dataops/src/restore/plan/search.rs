@@ -1,4 +1,4 @@
-//! Searches the backup histories of a cluster for a way to the recovery target that avoids damaged objects.
+//! Searches a cluster's backup histories for a base backup and log that reach the recovery target without damaged objects.
 
 use anyhow::{bail, ensure};
 use regent_archive::{
@@ -9,13 +9,13 @@ use regent_core::Reason;
 
 use crate::repository::forks;
 
-const MAX_LISTED: usize = 5;
+const MAX_LISTED_HISTORIES: usize = 5;
 
-pub(in crate::restore) struct Request {
+pub(in crate::restore) struct SearchRequest {
     pub(in crate::restore) target: RecoveryTarget,
     pub(in crate::restore) only_verified: bool,
     pub(in crate::restore) backup: Option<BaseId>,
-    /// What earlier attempts could not download, by history.
+    /// Objects that earlier attempts could not download, each with its backup history ID.
     pub(in crate::restore) damaged: Vec<(String, Damage)>,
 }
 
@@ -23,7 +23,7 @@ pub(in crate::restore) struct Request {
 pub(super) struct SearchResult {
     pub(super) candidate: HistoryPlan,
     pub(super) backups: BackupHistory,
-    /// How the result falls short of one from an intact repository.
+    /// Warnings about skipped backups, and about WAL or binlog that is unusable after a gap.
     pub(super) shortfalls: Vec<String>,
     /// Damage that does not affect the result.
     pub(super) other_damage: Option<String>,
@@ -34,11 +34,11 @@ pub(super) struct SearchResult {
 #[error("{message}")]
 pub(in crate::restore) struct Unrestorable {
     message: String,
-    /// The history at fault, if that is clear.
+    /// The backup history that failed, if only one was a candidate.
     pub(in crate::restore) backups: Option<BackupHistory>,
 }
 
-impl Request {
+impl SearchRequest {
     pub(in crate::restore) fn of(target: RecoveryTarget) -> Self {
         Self { target, only_verified: false, backup: None, damaged: Vec::new() }
     }
@@ -48,7 +48,7 @@ pub(super) async fn search(
     store: &Repository,
     cluster: &str,
     selector: &HistorySelector,
-    request: &Request,
+    request: &SearchRequest,
 ) -> anyhow::Result<SearchResult> {
     let all = store.histories(cluster).await?;
     let reason =
@@ -60,11 +60,12 @@ pub(super) async fn search(
         let reason = format!("{} has no backup history '{id}' of a cluster '{cluster}'{}", store.url(), list_others(&others));
         bail!(Reason::NoBaseBackup.tag(reason));
     }
-    // Usually the cluster's current history reaches the target, and no other is read.
+    // Search the current history first. It usually reaches the target, and then no other history is read.
     selected.sort_by_key(|history| !selector.is_current(&history.id));
     let mut found = Vec::new();
     for history in selected {
-        if matches!(selector, HistorySelector::Founding(_)) || forks::surviving(store, cluster, &history.id).await? == history.id
+        if matches!(selector, HistorySelector::Founding(_))
+            || forks::surviving_fork(store, cluster, &history.id).await? == history.id
         {
             found.push(search_with_parents((store, cluster), history, &all, request).await?);
             if selector.is_current(&history.id) && found.last().is_some_and(|found| found.candidate.found.is_ok()) {
@@ -74,13 +75,13 @@ pub(super) async fn search(
             others.push(history);
         }
     }
-    choose(found, selector, request, &list_others(&others))
+    choose_history(found, selector, request, &list_others(&others))
 }
 
-fn choose(
+fn choose_history(
     mut all: Vec<SearchResult>,
     selector: &HistorySelector,
-    request: &Request,
+    request: &SearchRequest,
     others: &str,
 ) -> anyhow::Result<SearchResult> {
     let newest = all.iter().map(|found| found.candidate.last).max();
@@ -88,7 +89,7 @@ fn choose(
         RecoveryTarget::At(at) => record.at <= at && Some(at) <= *last,
         _ => Some(*last) == newest,
     };
-    // If only damage keeps the right history from reaching the target, no other history is substituted.
+    // If the history that covers the target fails because of damage, report that instead of restoring from another history.
     let is_damaged =
         |found: &SearchResult| found.candidate.found.is_err() && !found.shortfalls.is_empty() && covers_target(&found.candidate);
     if let Some(damaged) = all.iter().position(is_damaged).filter(|_| request.backup.is_none()) {
@@ -108,12 +109,12 @@ fn choose(
     }
 }
 
-/// Falls back to a fork's parent histories, which hold its past.
+/// Searches `history`, then the histories that it forked from, which hold the backups from before the fork.
 async fn search_with_parents(
     (store, cluster): (&Repository, &str),
     history: &HistoryRecord,
     all: &[HistoryRecord],
-    request: &Request,
+    request: &SearchRequest,
 ) -> anyhow::Result<SearchResult> {
     let mut own = search_history(BackupHistory::open(store, cluster, &history.id), history, request).await?;
     let mut child = own.backups.clone();
@@ -140,7 +141,11 @@ async fn search_with_parents(
     Ok(own)
 }
 
-async fn search_history(backups: BackupHistory, history: &HistoryRecord, request: &Request) -> anyhow::Result<SearchResult> {
+async fn search_history(
+    backups: BackupHistory,
+    history: &HistoryRecord,
+    request: &SearchRequest,
+) -> anyhow::Result<SearchResult> {
     request.damaged.iter().filter(|(id, _)| *id == history.id).for_each(|(_, damage)| backups.avoid(damage));
     let (mut outline, scrub) = tokio::try_join!(backups.outline(), backups.last_scrub())?;
     let (all, mut shortfalls) = (outline.bases().to_vec(), Vec::new());
@@ -162,12 +167,17 @@ async fn search_history(backups: BackupHistory, history: &HistoryRecord, request
             None => Reason::NoBaseBackup.tag(format!("there is no readable backup {id}: see `regent repository histories`")),
         };
     }
-    let other_damage = explain(&outline, &candidate, request, &mut shortfalls);
+    let other_damage = explain_damage(&outline, &candidate, request, &mut shortfalls);
     Ok(SearchResult { candidate, backups, shortfalls, other_damage })
 }
 
 /// Adds the damage and gaps that affected the result to `shortfalls`, and returns the other damage.
-fn explain(outline: &Outline, candidate: &HistoryPlan, request: &Request, shortfalls: &mut Vec<String>) -> Option<String> {
+fn explain_damage(
+    outline: &Outline,
+    candidate: &HistoryPlan,
+    request: &SearchRequest,
+    shortfalls: &mut Vec<String>,
+) -> Option<String> {
     let listed = |damage: Vec<&Damage>| (!damage.is_empty()).then(|| Damage::list(damage));
     let Ok((_, base)) = &candidate.found else {
         shortfalls.extend(listed(outline.harmful_damage().rev().collect()));
@@ -189,6 +199,6 @@ fn list_others(others: &[&HistoryRecord]) -> String {
     if others.is_empty() {
         return String::new();
     }
-    let names = others.iter().rev().take(MAX_LISTED).map(|record| format!("{} (since {})", record.id, record.at));
+    let names = others.iter().rev().take(MAX_LISTED_HISTORIES).map(|record| format!("{} (since {})", record.id, record.at));
     format!("; other backup histories have this name, select one with --backup-history: {}", names.collect::<Vec<_>>().join(", "))
 }

@@ -6,12 +6,12 @@ use regent_archive::restore::check_position;
 use regent_core::Position;
 use regent_engine::ReplayProgress;
 
-/// A server may be idle briefly while the log continues in another file or on another timeline.
+/// Wait this long for a server that is idle short of the target: it may be switching to another log file or timeline.
 const IDLE_GRACE: Duration = Duration::from_secs(20);
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(1800);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum ReplayState {
     Running,
     /// The server has nothing more to apply. It may still have missed the target.
     Ended,
@@ -21,7 +21,7 @@ pub(super) enum Verdict {
 /// Times are relative to the start of the replay.
 #[derive(Debug, Default)]
 pub(super) struct ReplayMonitor {
-    last: Option<ReplayProgress>,
+    last_progress: Option<ReplayProgress>,
     /// When the position last changed, or the server last had something to apply.
     advanced_at: Duration,
     /// When the server last showed activity. One statement may run for hours without changing the position.
@@ -30,8 +30,8 @@ pub(super) struct ReplayMonitor {
 
 impl ReplayMonitor {
     /// `is_fed` means that the server had been given the whole log before it was polled.
-    pub(super) fn observe(&mut self, now: &ReplayProgress, target: &Position, is_fed: bool, at: Duration) -> Verdict {
-        let last = self.last.replace(now.clone());
+    pub(super) fn observe(&mut self, now: &ReplayProgress, target: &Position, is_fed: bool, at: Duration) -> ReplayState {
+        let last = self.last_progress.replace(now.clone());
         let is_same = last.as_ref().is_some_and(|last| last.position == now.position);
         if !is_same || last.as_ref().is_some_and(|last| last.work != now.work) {
             self.active_at = at;
@@ -41,29 +41,34 @@ impl ReplayMonitor {
             self.advanced_at = at;
         }
         if is_idle && (check_position(target, &now.position).is_ok() || at.saturating_sub(self.advanced_at) > IDLE_GRACE) {
-            Verdict::Ended
+            ReplayState::Ended
         } else if at.saturating_sub(self.active_at) > STALL_TIMEOUT {
-            Verdict::Stalled
+            ReplayState::Stalled
         } else {
-            Verdict::Running
+            ReplayState::Running
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Verdict::{Ended, Running, Stalled};
+    use super::ReplayState::{Ended, Running, Stalled};
     use super::*;
 
-    fn upto(last: u64) -> Position {
+    fn gtids_up_to(last: u64) -> Position {
         Position::Mysql(format!("3e11fa47-71ca-11e1-9e33-c80aa9429562:1-{last}").parse().expect("GTIDs"))
     }
 
-    /// Polls a replay of nine transactions. Each poll is (second, transactions applied, work counter, is over).
-    fn verdicts(polls: &[(u64, u64, u64, bool)]) -> Vec<Verdict> {
+    /// Polls a replay of nine transactions. Each poll is (second, transactions applied, work counter, nothing left to apply).
+    fn verdicts(polls: &[(u64, u64, u64, bool)]) -> Vec<ReplayState> {
         let mut watch = ReplayMonitor::default();
         let poll = |&(second, applied, work, is_over): &(u64, u64, u64, bool)| {
-            watch.observe(&ReplayProgress { position: upto(applied), is_over, work }, &upto(9), true, Duration::from_secs(second))
+            watch.observe(
+                &ReplayProgress { position: gtids_up_to(applied), is_over, work },
+                &gtids_up_to(9),
+                true,
+                Duration::from_secs(second),
+            )
         };
         polls.iter().map(poll).collect()
     }
@@ -86,10 +91,10 @@ mod tests {
     }
 
     #[test]
-    fn replay_does_not_end_before_the_log_is_fed() {
-        let (mut watch, now) = (ReplayMonitor::default(), ReplayProgress { position: upto(9), is_over: true, work: 0 });
+    fn replay_does_not_end_before_the_server_has_received_the_whole_log() {
+        let (mut watch, now) = (ReplayMonitor::default(), ReplayProgress { position: gtids_up_to(9), is_over: true, work: 0 });
         let results = [(0, false), (60, false), (61, true)]
-            .map(|(at, is_fed)| watch.observe(&now, &upto(9), is_fed, Duration::from_secs(at)));
+            .map(|(at, is_fed)| watch.observe(&now, &gtids_up_to(9), is_fed, Duration::from_secs(at)));
         assert_eq!(results, [Running, Running, Ended]);
     }
 }

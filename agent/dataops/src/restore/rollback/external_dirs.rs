@@ -1,4 +1,5 @@
-//! Redo logs, undo logs and system tablespaces outside the data directory. The retained data cannot start without them.
+//! Keeps redo logs, undo logs and system tablespaces outside the data directory for rollback. The pre-restore data needs them to
+//! start.
 //!
 //! ```text
 //!   <dir>/ib_…  ◄──►  <dir>/.regent-moving/  ◄── one rename ──►  <dir>/.regent-before/
@@ -14,35 +15,35 @@ use regent_sys::fs;
 
 use super::{remove, rename};
 
-const RETAINED: &str = ".regent-before";
-/// While this directory exists, the files next to it also predate the restore.
-const MOVING: &str = ".regent-moving";
+const RETAINED_DIR: &str = ".regent-before";
+/// Collects the files during a move. While it exists, the files next to it are pre-restore files too.
+const STAGING_DIR: &str = ".regent-moving";
 
 #[derive(Debug, Default)]
 pub(super) struct ExternalDirs {
-    data: PathBuf,
-    root: Option<PathBuf>,
-    all: Vec<ExternalDir>,
+    data_dir: PathBuf,
+    server_root: Option<PathBuf>,
+    dirs: Vec<ExternalDir>,
 }
 
 impl ExternalDirs {
     pub(super) fn of(config: &Config) -> anyhow::Result<Self> {
         let server = config.engine_config(MemberId(1)).map_err(anyhow::Error::msg)?.context("a witness has no database")?;
         let root = config.supervisor.as_ref().and_then(|supervisor| supervisor.root.clone());
-        Ok(Self { all: regent_engine::external_dirs(&server), data: server.data_dir, root })
+        Ok(Self { dirs: regent_engine::external_dirs(&server), data_dir: server.data_dir, server_root: root })
     }
 
     fn contents(&self) -> anyhow::Result<Vec<(PathBuf, Vec<String>)>> {
-        Ok(regent_supervisor::external_dirs::contents(&self.data, self.root.as_deref(), &self.all)?)
+        Ok(regent_supervisor::external_dirs::contents(&self.data_dir, self.server_root.as_deref(), &self.dirs)?)
     }
 
     pub(super) fn set_aside(&self) -> anyhow::Result<()> {
-        for (dir, files) in self.contents()?.into_iter().filter(|(dir, _)| !dir.join(RETAINED).exists()) {
-            let moving = dir.join(MOVING);
+        for (dir, files) in self.contents()?.into_iter().filter(|(dir, _)| !dir.join(RETAINED_DIR).exists()) {
+            let moving = dir.join(STAGING_DIR);
             fs::create_dir_all(&moving).with_context(|| format!("cannot create {}", moving.display()))?;
             files.iter().try_for_each(|file| rename(&dir.join(file), &moving.join(file)))?;
             sync(&moving)?;
-            rename(&moving, &dir.join(RETAINED))?;
+            rename(&moving, &dir.join(RETAINED_DIR))?;
             sync(&dir)?;
         }
         Ok(())
@@ -50,12 +51,12 @@ impl ExternalDirs {
 
     pub(super) fn roll_back(&self) -> anyhow::Result<()> {
         for (dir, files) in self.contents()? {
-            let moving = dir.join(MOVING);
-            if dir.join(RETAINED).exists() {
+            let moving = dir.join(STAGING_DIR);
+            if dir.join(RETAINED_DIR).exists() {
                 for path in files.iter().map(|file| dir.join(file)) {
                     crate::scratch::remove_all(&path).with_context(|| format!("cannot remove {}", path.display()))?;
                 }
-                rename(&dir.join(RETAINED), &moving)?;
+                rename(&dir.join(RETAINED_DIR), &moving)?;
             }
             if moving.exists() {
                 for entry in fs::read_dir(&moving)?.collect::<Result<Vec<_>, _>>()? {
@@ -69,7 +70,7 @@ impl ExternalDirs {
     }
 
     pub(super) fn remove_retained(&self) -> anyhow::Result<()> {
-        self.contents()?.iter().try_for_each(|(dir, _)| remove(&dir.join(RETAINED)))
+        self.contents()?.iter().try_for_each(|(dir, _)| remove(&dir.join(RETAINED_DIR)))
     }
 }
 

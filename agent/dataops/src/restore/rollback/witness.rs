@@ -13,7 +13,7 @@ pub(super) async fn run(config: &Config, action: &TargetArgs) -> anyhow::Result<
     let (directory, retained) = (&config.directory, with_suffix(&config.directory, BEFORE_SUFFIX));
     ensure!(action.follow || retained.exists(), Reason::NoRollbackData.tag("there are no pre-restore data"));
     if action.done {
-        // A half-deleted Raft log must never be put back.
+        // Rename before deleting, so that a half-deleted Raft log is never used for a rollback.
         let trash = with_suffix(directory, ".before-gone");
         remove(&trash)?;
         rename(&retained, &trash)?;

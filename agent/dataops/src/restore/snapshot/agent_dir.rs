@@ -1,7 +1,7 @@
-//! Replaces the agent directory on a volume created from a snapshot. Blocks.
+//! Replaces the agent directory on a volume created from a snapshot. Blocking I/O.
 //!
-//! The directory holds the source cluster's state, which does not apply here, and another user may own it. It is moved aside as a
-//! whole, once, before anything needs the new one.
+//! The directory holds the source cluster's state, and another user may own it. It is therefore renamed as a whole, once, before
+//! anything uses the new directory.
 //!
 //! ```text
 //!   regent-agent ─► regent-agent.ID (then removed, as far as this user owns it)
@@ -31,7 +31,7 @@ pub(super) fn reset(agent_dir: &Path, data: &Path, id: &str) -> anyhow::Result<(
     }
     let (old, new) = (with_suffix(agent_dir, &format!(".{id}")), with_suffix(agent_dir, ".new"));
     if old.exists() {
-        // An attempt was interrupted, and an empty directory may have been created since.
+        // An earlier attempt was interrupted after the rename. Remove the empty directory that may have been created since.
         rollback::remove(agent_dir)?;
     } else {
         let moved =
@@ -73,7 +73,7 @@ mod tests {
         assert!(agent_dir.join("raft").exists());
         let mark = r#"{"id":"a","count":3,"at_ms":1,"cluster":"shop","founding":"f","version":"17.6","held":null}"#;
         fs::write(data.join(FILES[0]), mark).expect("written");
-        // Interrupted after the first step.
+        // Simulate an attempt that was interrupted after renaming the old directory.
         fs::rename(&agent_dir, dir.path().join("regent-agent.a")).expect("put aside");
         fs::create_dir(&agent_dir).expect("made by somebody");
         reset(&agent_dir, &data, "a").expect("renewed");

@@ -14,21 +14,23 @@ use regent_sys::file::{with_suffix, write_private};
 use regent_sys::fs;
 use serde::{Deserialize, Serialize};
 
-/// In the agent's directory. It is never removed, but the journal of another snapshot is ignored.
+/// In the agent's directory. The file is never removed, and is ignored if it belongs to another snapshot.
 const FILE: &str = "volume.json";
 /// Suffix of the marker that declares the data directory incomplete.
-const UNFINISHED: &str = ".unfinished";
+const UNFINISHED_SUFFIX: &str = ".unfinished";
 /// Suffix of the lock file of a supervisor that may be running.
-const LOCK: &str = ".supervisor.lock";
+const LOCK_SUFFIX: &str = ".supervisor.lock";
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct SnapshotJournal {
-    /// The snapshot's marker.
+    /// The marker file that the source member wrote while the snapshot was taken.
     pub(super) mark: Mark,
     /// The source member's temporary and retained copies next to the data have been removed.
-    cleared: bool,
+    #[serde(rename = "cleared")]
+    leftovers_removed: bool,
     /// The position at the end of the replay.
-    pub(super) goal: Option<Position>,
+    #[serde(rename = "goal")]
+    pub(super) target_position: Option<Position>,
 }
 
 impl SnapshotJournal {
@@ -37,29 +39,29 @@ impl SnapshotJournal {
     /// # Errors
     /// The snapshot is not atomic, and nothing was changed. Or a file operation failed, which can be retried.
     pub(super) fn open(data: &Path, agent_dir: &Path, id: &str) -> anyhow::Result<Option<Self>> {
-        let unfinished = with_suffix(data, UNFINISHED);
+        let unfinished = with_suffix(data, UNFINISHED_SUFFIX);
         let mut journal = match Self::read(agent_dir).filter(|journal| journal.mark.id == id) {
-            Some(journal) if journal.cleared && !unfinished.exists() => return Ok(None),
+            Some(journal) if journal.leftovers_removed && !unfinished.exists() => return Ok(None),
             Some(journal) => journal,
             None => {
                 let mark = snapshot_marks::verify(data, id)?;
                 let file = fs::create(&unfinished).and_then(|file| file.sync_all());
                 file.with_context(|| format!("cannot write {}", unfinished.display()))?;
-                let journal = Self { mark, cleared: false, goal: None };
+                let journal = Self { mark, leftovers_removed: false, target_position: None };
                 journal.write(agent_dir)?;
                 journal
             }
         };
-        if !journal.cleared {
+        if !journal.leftovers_removed {
             remove_siblings(data)?;
-            journal.cleared = true;
+            journal.leftovers_removed = true;
             journal.write(agent_dir)?;
         }
         Ok(Some(journal))
     }
 
-    pub(super) fn set_goal(&mut self, agent_dir: &Path, goal: &Position) -> anyhow::Result<()> {
-        self.goal = Some(goal.clone());
+    pub(super) fn set_target_position(&mut self, agent_dir: &Path, goal: &Position) -> anyhow::Result<()> {
+        self.target_position = Some(goal.clone());
         self.write(agent_dir)
     }
 
@@ -74,7 +76,7 @@ impl SnapshotJournal {
     }
 }
 
-/// Removes `<data>.…`.
+/// Removes every `<data>.*` entry except the unfinished marker and the supervisor's lock.
 fn remove_siblings(data: &Path) -> anyhow::Result<()> {
     let own = data.file_name().and_then(|name| name.to_str()).context("the data directory has no name")?;
     let dir = data.parent().context("the data directory is a volume's root")?;
@@ -82,7 +84,7 @@ fn remove_siblings(data: &Path) -> anyhow::Result<()> {
         let entry = entry?;
         let name = entry.file_name();
         let suffix = name.to_str().and_then(|name| name.strip_prefix(own)).filter(|suffix| suffix.starts_with('.'));
-        if suffix.is_some_and(|suffix| suffix != UNFINISHED && suffix != LOCK) {
+        if suffix.is_some_and(|suffix| suffix != UNFINISHED_SUFFIX && suffix != LOCK_SUFFIX) {
             let path = entry.path();
             let removed = if entry.file_type()?.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
             removed.with_context(|| format!("cannot remove {}", path.display()))?;

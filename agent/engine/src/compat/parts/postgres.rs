@@ -101,7 +101,7 @@ impl Parts for Postgres {
             return Ok(());
         }
         let call = Call::new("remove the incomplete restore", deadline);
-        let target = self.control.target().clone().with("statement_timeout", "0");
+        let target = self.control.target().clone().with_setting("statement_timeout", "0");
         target.connect(call).await?.run(&format!("DROP DATABASE IF EXISTS {} WITH (FORCE)", identifier(into))).await
     }
 }

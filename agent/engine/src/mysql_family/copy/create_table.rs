@@ -1,4 +1,4 @@
-//! The output of `SHOW CREATE TABLE`, and the edits that a copy needs. Pure.
+//! Parses the output of `SHOW CREATE TABLE`, and edits it for a copy. No I/O.
 
 use std::fmt;
 
@@ -10,6 +10,7 @@ type Tokens = Vec<String>;
 /// A `CREATE TABLE` statement.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CreateTable {
+    /// The text before the opening parenthesis.
     head: String,
     /// Columns, indexes and constraints.
     items: Vec<Tokens>,
@@ -43,16 +44,17 @@ impl CreateTable {
     }
 
     pub(crate) fn constraints(&self) -> impl Iterator<Item = String> {
-        self.items.iter().filter_map(|item| constraint(item))
+        self.items.iter().filter_map(|item| constraint_name(item))
     }
 
-    /// Lets `keep` redirect or remove each foreign key. Returns the names of the removed ones.
+    /// Calls `keep` for each foreign key, to edit its referenced table or to remove the key. Returns the removed keys' names.
     pub(crate) fn edit_foreign_keys(&mut self, mut keep: impl FnMut(&mut Reference) -> bool) -> Vec<String> {
-        let is_removed = |item: &mut Tokens| find(item, "REFERENCES").is_some_and(|at| !edit_reference(item, at + 2, &mut keep));
-        self.items.extract_if(.., is_removed).filter_map(|item| constraint(&item)).collect()
+        let is_removed =
+            |item: &mut Tokens| token_index(item, "REFERENCES").is_some_and(|at| !edit_reference(item, at + 2, &mut keep));
+        self.items.extract_if(.., is_removed).filter_map(|item| constraint_name(&item)).collect()
     }
 
-    /// Lets `edit` redirect each sequence in a column default.
+    /// Calls `edit` for each sequence that a column default references.
     pub(crate) fn edit_sequences(&mut self, mut edit: impl FnMut(&mut Reference)) {
         for item in &mut self.items {
             for at in (2..item.len()).rev() {
@@ -67,7 +69,7 @@ impl CreateTable {
     pub(super) fn labels(&mut self, column: &str) -> Vec<&mut String> {
         let item = self.column(column).filter(|item| item.get(2).is_some_and(|kind| kind == "enum" || kind == "set"));
         let list = item.into_iter().flatten().take_while(|token| *token != ")");
-        // A binary label is printed in hex, which is exact.
+        // Binary labels are printed in hex, which is exact, so none is returned for correction.
         let list: Vec<&mut String> = list.collect();
         if list.iter().any(|token| *token == "x") {
             Vec::new()
@@ -79,7 +81,7 @@ impl CreateTable {
     /// The default of a column, if it is a quoted or numeric literal.
     pub(super) fn literal_default(&mut self, column: &str) -> Option<&mut String> {
         let item = self.column(column)?;
-        let start = find(item, "DEFAULT")? + 2;
+        let start = token_index(item, "DEFAULT")? + 2;
         let length = item.get(start..)?.iter().take_while(|token| !token.trim().is_empty()).count();
         let value = item[start..start + length].concat();
         if !value.starts_with('\'') && value.parse::<f64>().is_err() {
@@ -101,11 +103,11 @@ impl fmt::Display for CreateTable {
     }
 }
 
-fn find(item: &[String], word: &str) -> Option<usize> {
+fn token_index(item: &[String], word: &str) -> Option<usize> {
     item.iter().position(|token| token == word)
 }
 
-fn constraint(item: &[String]) -> Option<String> {
+fn constraint_name(item: &[String]) -> Option<String> {
     item.get(2).filter(|_| item[0] == "CONSTRAINT").map(|name| unquoted(name))
 }
 
@@ -130,7 +132,7 @@ mod tests {
         CONSTRAINT `k` FOREIGN KEY (`id`, `e`) REFERENCES `p` (`id`, `e`)\n) ENGINE=InnoDB PARTITION BY KEY (`id`)";
 
     #[test]
-    fn edits_change_names_and_leave_texts_alone() {
+    fn editing_references_leaves_string_literals_unchanged() {
         let mut create = CreateTable::parse(SQL);
         assert_eq!(create.labels("e"), ["'?'", "')'"]);
         assert_eq!(create.literal_default("f").cloned().as_deref(), Some("-1.5e-7"));

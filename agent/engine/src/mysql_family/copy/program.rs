@@ -1,14 +1,14 @@
-//! Routines, views, triggers and events.
+//! Copies stored programs: routines, views, triggers and events.
 
 use std::fmt;
 
 use super::sink::LENIENT_SETUP;
-use super::{Sink, names, step};
+use super::{Sink, query_first_column, statement_call};
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::session::{Session, identifier, literal};
 use crate::mysql_family::tokens;
 
-/// "Unknown table": only MySQL 9 has libraries.
+/// "Unknown table", as returned for `information_schema.LIBRARIES`, which only MySQL 9 has.
 const NO_SUCH_CATALOG: u16 = 1109;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,19 +27,19 @@ pub(crate) struct Program {
     pub(crate) name: String,
     /// The table of a trigger; empty for other kinds.
     pub(crate) table: String,
-    /// The kind as SQL writes it.
+    /// The object type in SQL, such as `PROCEDURE`.
     keyword: String,
-    create: String,
-    /// The `SET` statement for the session settings that it was created under.
+    create_sql: String,
+    /// The `SET` statement for the session settings that the program was created under.
     settings: String,
     /// The database's collation when the program was created, and its current one, if they differ.
     pub(crate) collations: Option<(String, String)>,
-    /// Checksums of its catalog attributes, for the comparison.
+    /// Checksums of the program's catalog attributes, for comparing the copy with the source.
     checksums: String,
 }
 
 impl Kind {
-    /// A query for `keyword`, `name`, `parent` and `facts`, in the order of creation.
+    /// A query for each object's type, name, trigger table and attribute checksums, in the order in which to create them.
     fn list_sql(self, database: &str, name: Option<&str>) -> String {
         let (catalog, prefix, keyword, parent, facts, order) = match self {
             Self::Library => ("LIBRARIES", "LIBRARY", "'LIBRARY'", "''", "LIBRARY_DEFINITION", "2"),
@@ -73,14 +73,15 @@ impl Kind {
 impl Program {
     /// All programs of a database.
     pub(crate) async fn read_all(session: &mut Session, database: &str) -> Result<Vec<Self>, EngineError> {
-        let current = names(session, &format!("USE {}; SELECT @@collation_database", identifier(database))).await?.concat();
+        let current =
+            query_first_column(session, &format!("USE {}; SELECT @@collation_database", identifier(database))).await?.concat();
         let mut all = Vec::new();
         for kind in [Kind::Library, Kind::Routine, Kind::View, Kind::Trigger, Kind::Event] {
-            let rows = match session.rows(&step(), &kind.list_sql(database, None)).await {
+            let rows = match session.rows(&statement_call(), &kind.list_sql(database, None)).await {
                 Err(failed) if kind == Kind::Library && failed.number == NO_SUCH_CATALOG => continue,
                 rows => rows?,
             };
-            // MariaDB compares some of these names without case.
+            // Filter again, because some of MariaDB's catalog tables compare database names case-insensitively.
             for row in rows.iter().filter(|row| row.text("db") == database) {
                 let [keyword, name, table, checksums, database] =
                     ["keyword", "name", "parent", "facts", "db"].map(|column| row.text(column).to_owned());
@@ -91,11 +92,11 @@ impl Program {
                     table,
                     keyword,
                     checksums,
-                    create: String::new(),
+                    create_sql: String::new(),
                     settings: String::new(),
                     collations: None,
                 };
-                program.read_statement(session, &current).await.map_err(|error| error.about(&program))?;
+                program.read_statement(session, &current).await.map_err(|error| error.with_object(&program))?;
                 all.push(program);
             }
         }
@@ -103,28 +104,28 @@ impl Program {
     }
 
     async fn read_statement(&mut self, session: &mut Session, database_collation: &str) -> Result<(), EngineError> {
-        let row = session.raw_row(&step(), &format!("SHOW CREATE {} {}", self.keyword, identifier(&self.name))).await?;
+        let row = session.raw_row(&statement_call(), &format!("SHOW CREATE {} {}", self.keyword, identifier(&self.name))).await?;
         let bytes = row.get(match self.kind {
             Kind::View => 1,
             Kind::Library | Kind::Routine | Kind::Trigger => 2,
             Kind::Event => 3,
         });
-        let bytes = bytes.ok_or_else(|| step().error(Fault::Denied, "the login may not read its definition"))?;
+        let bytes = bytes.ok_or_else(|| statement_call().error(Fault::Denied, "the login may not read its definition"))?;
         let variables = ["sql_mode", "time_zone", "character_set_client", "collation_connection"].into_iter();
         let mut settings: Vec<String> = variables
             .filter(|name| row.get(*name).is_some())
             .map(|name| format!("{name} = {}", literal(&row.text(name))))
             .collect();
-        self.create = match std::str::from_utf8(bytes) {
+        self.create_sql = match std::str::from_utf8(bytes) {
             Ok(text) => text.to_owned(),
-            // Its literals keep their meaning, because the connection's collation stays.
+            // Convert the definition to UTF-8. Its literals keep their meaning, because `collation_connection` is unchanged.
             Err(_) => {
                 settings.push("character_set_client = utf8mb4".to_owned());
                 let text = format!("CONVERT(x'{}' USING {})", hex::encode(bytes), literal(&row.text("character_set_client")));
-                let converted = names(session, &format!("SELECT CONVERT({text} USING utf8mb4)")).await?.concat();
+                let converted = query_first_column(session, &format!("SELECT CONVERT({text} USING utf8mb4)")).await?.concat();
                 Some(converted)
                     .filter(|text| !text.is_empty())
-                    .ok_or_else(|| step().error(Fault::Refused, "its definition is not valid text"))?
+                    .ok_or_else(|| statement_call().error(Fault::Refused, "its definition is not valid text"))?
             }
         };
         self.settings = format!("SET {}", settings.join(", "));
@@ -134,42 +135,42 @@ impl Program {
         Ok(())
     }
 
-    /// Whether its text names an object of its own database by a qualified name. See [`tokens::mentions`].
-    pub(crate) fn names_its_database(&self, columns: &[String]) -> bool {
-        tokens::mentions(&self.create, &self.database, columns)
+    /// Whether the definition qualifies any name with its own database. See [`tokens::has_database_qualifier`].
+    pub(crate) fn references_own_database(&self, columns: &[String]) -> bool {
+        tokens::has_database_qualifier(&self.create_sql, &self.database, columns)
     }
 
-    /// Whether its text has `name` as a quoted identifier, as the text of a view that reads it does.
-    pub(crate) fn uses(&self, name: &str) -> bool {
-        self.create.contains(&identifier(name))
+    /// Whether the definition contains `name` as a quoted identifier, as a view does for each table that it reads.
+    pub(crate) fn references_name(&self, name: &str) -> bool {
+        self.create_sql.contains(&identifier(name))
     }
 
-    /// Gives an event that replication has disabled the status that a promotion would give it.
-    pub(crate) fn as_on_primary(&mut self) {
-        let mut tokens = tokens::split(&self.create);
+    /// Rewrites an event's `DISABLE ON SLAVE` or `DISABLE ON REPLICA` to `ENABLE`, as a promotion would.
+    pub(crate) fn enable_replicated_event(&mut self) {
+        let mut tokens = tokens::split(&self.create_sql);
         let status = tokens.iter().position(|token| matches!(*token, "ENABLE" | "DISABLE")).filter(|_| self.kind == Kind::Event);
         if let Some(at) = status.filter(|at| tokens.get(at + 2) == Some(&"ON")) {
             tokens.splice(at..tokens.len().min(at + 5), ["ENABLE"]);
-            self.create = tokens.concat();
+            self.create_sql = tokens.concat();
         }
     }
 
-    /// The statements for a file, without the last delimiter. They act on the database that the file is loaded into.
+    /// SQL for a dump file that recreates the program in the current database, without the final delimiter.
     pub(crate) fn script(&self) -> String {
-        let mut tokens = tokens::split(&self.create);
-        // MariaDB keeps a trigger's header as it was typed.
+        let mut tokens = tokens::split(&self.create_sql);
+        // Strip database qualifiers from a trigger's header, which MariaDB keeps as it was typed.
         let header = tokens.iter().position(|token| self.kind == Kind::Trigger && token.eq_ignore_ascii_case("EACH"));
         for at in 1..header.unwrap_or(0) {
             if let Some(name) = tokens[..at].iter().rposition(|token| !token.trim().is_empty()).filter(|_| tokens[at] == ".") {
                 tokens[name..=at].fill("");
             }
         }
-        let (before, after) = self.context();
+        let (before, after) = self.setup_and_reset_sql();
         let drop = format!("DROP {} IF EXISTS {}", self.keyword, identifier(&self.name));
         format!("{before};\n{drop};\nDELIMITER ;;\n{}\n;;\nDELIMITER ;\n{after}", tokens.concat())
     }
 
-    fn context(&self) -> (String, String) {
+    fn setup_and_reset_sql(&self) -> (String, String) {
         let collate = |collation: &str| format!("ALTER DATABASE COLLATE {}", literal(collation));
         match &self.collations {
             Some((original, current)) => {
@@ -179,14 +180,15 @@ impl Program {
         }
     }
 
-    /// Creates each program in its `database`, and compares it. Returns those that the server refused, each with the reason.
+    /// Creates each program and checks its catalog checksums against the source's. Returns the programs that the server refused,
+    /// each with the reason.
     pub(crate) async fn create_all(programs: Vec<Self>, sink: &mut Sink<'_>) -> Result<Vec<(Self, EngineError)>, EngineError> {
         let mut waiting = programs;
-        // A view needs the views and functions that it reads.
+        // A view needs the views and functions that it reads, so retry the refused programs until no more succeed.
         loop {
             let (tried, mut refused) = (waiting.len(), Vec::new());
             for program in waiting {
-                if let Some(reason) = program.create(sink).await.map_err(|error| error.about(&program))? {
+                if let Some(reason) = program.create(sink).await.map_err(|error| error.with_object(&program))? {
                     refused.push((program, reason));
                 }
             }
@@ -198,20 +200,20 @@ impl Program {
     }
 
     async fn create(&self, sink: &mut Sink<'_>) -> Result<Option<EngineError>, EngineError> {
-        let (before, after) = self.context();
+        let (before, after) = self.setup_and_reset_sql();
         sink.use_database(&self.database).await?;
         sink.run(&before).await?;
-        let created = sink.run(&self.create).await;
+        let created = sink.run(&self.create_sql).await;
         sink.run(&after).await?;
         if created.is_err() {
             return Ok(created.err());
         }
-        let found = sink.session.rows(&step(), &self.kind.list_sql(&self.database, Some(&self.name))).await?;
-        // The server drops an event whose time has passed.
+        let found = sink.session.rows(&statement_call(), &self.kind.list_sql(&self.database, Some(&self.name))).await?;
+        // An event may be missing, because the server drops one whose time has passed.
         if found.iter().any(|row| row.text("facts") == self.checksums) || (self.kind == Kind::Event && found.is_empty()) {
             return Ok(None);
         }
-        Err(step().error(Fault::Server, "the copy has another definition"))
+        Err(statement_call().error(Fault::Server, "the copy has another definition"))
     }
 }
 

@@ -1,10 +1,10 @@
 //! Streams the rows of one table as `INSERT` statements, in bounded memory.
 
 use super::sink::ROW_END_VAR;
-use super::{NO_VIEW, Sink, Table, scan, step};
+use super::{REJECT_VIEW_HINT, Sink, Table, statement_call, table_scan_call};
 use crate::error::EngineError;
 use crate::mysql_family::column::{Column, Kind};
-use crate::mysql_family::json;
+use crate::mysql_family::exact_json;
 use crate::mysql_family::session::{Call, RawRow, Session, identifier, literal};
 
 /// A statement is sent once it has this many bytes.
@@ -14,15 +14,15 @@ const CHUNK_LEN: u64 = 256 << 10;
 
 /// Copies the `count` rows that `session` sees.
 pub(super) async fn copy(session: &mut Session, table: &Table, count: u64, sink: &mut Sink<'_>) -> Result<(), EngineError> {
-    let plan = Plan::new(table);
-    if count > 0 && plan.copy_small(session, sink).await? < count {
-        plan.copy_large(session, sink).await?;
+    let plan = RowCopier::new(table);
+    if count > 0 && plan.copy_small_rows(session, sink).await? < count {
+        plan.copy_large_rows(session, sink).await?;
     }
     Ok(())
 }
 
-/// The literal for a value of [`Column::exact`]. Whatever a character set conversion could change is written in hex.
-pub(super) fn value(column: &Column, bytes: Option<&[u8]>) -> String {
+/// The literal for a value of [`Column::exact_value_sql`]. Whatever a character set conversion could change is written in hex.
+pub(super) fn value_literal(column: &Column, bytes: Option<&[u8]>) -> String {
     let Some(bytes) = bytes else { return if column.kind == Kind::RowEnd { ROW_END_VAR } else { "NULL" }.to_owned() };
     let is_number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b'-' | b'.'));
     let is_plain = |text: &str| match column.character_set.as_str() {
@@ -48,7 +48,7 @@ struct Batch {
 
 impl Batch {
     fn add(&mut self, insert: &str, values: &[String]) {
-        if self.statements == 0 || values.iter().any(|value| json::needs_tables(value)) {
+        if self.statements == 0 || values.iter().any(|value| exact_json::needs_temporary_tables(value)) {
             self.sql.extend([if self.statements == 0 { "" } else { ";\n" }, insert]);
             self.statements += 1;
         } else {
@@ -67,31 +67,35 @@ impl Batch {
 }
 
 /// The statements for one table.
-struct Plan<'a> {
+struct RowCopier<'a> {
     columns: Vec<&'a Column>,
-    source: String,
-    insert: String,
-    /// An expression for the longest BLOB or TEXT value of a row, in bytes.
-    longest: String,
+    source_table: String,
+    insert_prefix: String,
+    /// An expression for the byte length of a row's longest BLOB or TEXT value.
+    max_length_sql: String,
 }
 
-impl<'a> Plan<'a> {
+impl<'a> RowCopier<'a> {
     fn new(table: &'a Table) -> Self {
         let columns: Vec<&Column> = table.columns.all.iter().filter(|column| !column.is_generated).collect();
         let names: Vec<String> = columns.iter().map(|column| identifier(&column.name)).collect();
-        let large = columns.iter().filter(|column| column.kind == Kind::Large);
-        let lengths: String = large.map(|column| format!(", IFNULL(LENGTH({}), 0)", column.exact())).collect();
+        let large = columns.iter().filter(|column| column.kind == Kind::LargeObject);
+        let lengths: String = large.map(|column| format!(", IFNULL(LENGTH({}), 0)", column.exact_value_sql())).collect();
         Self {
-            source: format!("{} {NO_VIEW}", table.columns.source(&table.database, &table.name)),
-            insert: format!("INSERT INTO {} ({}) VALUES", identifier(&table.name), names.join(", ")),
-            longest: format!("GREATEST(0, 0{lengths})"),
+            source_table: format!("{} {REJECT_VIEW_HINT}", table.columns.table_reference(&table.database, &table.name)),
+            insert_prefix: format!("INSERT INTO {} ({}) VALUES", identifier(&table.name), names.join(", ")),
+            max_length_sql: format!("GREATEST(0, 0{lengths})"),
             columns,
         }
     }
 
     /// The select list: a value for each column, then the type hints of each JSON column, then `last`.
-    fn select(&self, read: impl Fn(&Column) -> String, last: &str) -> String {
-        let hints = self.columns.iter().filter(|column| column.kind == Kind::Json).map(|column| json::hints(&column.exact()));
+    fn select_list(&self, read: impl Fn(&Column) -> String, last: &str) -> String {
+        let hints = self
+            .columns
+            .iter()
+            .filter(|column| column.kind == Kind::Json)
+            .map(|column| exact_json::type_hints_sql(&column.exact_value_sql()));
         let list = self.columns.iter().map(|column| read(column)).chain(hints).enumerate();
         list.map(|(index, expression)| format!("{expression} AS regent_{index}, ")).chain([last.to_owned()]).collect()
     }
@@ -100,17 +104,23 @@ impl<'a> Plan<'a> {
         let mut hints = (self.columns.len()..).map(|index| row.get(index));
         let render = |(index, column): (usize, &&Column)| {
             let hints = if column.kind == Kind::Json { hints.next().flatten() } else { None };
-            hints.and_then(|hints| json::rebuild(row.get(index)?, hints)).unwrap_or_else(|| value(column, row.get(index)))
+            hints
+                .and_then(|hints| exact_json::rebuild(row.get(index)?, hints))
+                .unwrap_or_else(|| value_literal(column, row.get(index)))
         };
         self.columns.iter().enumerate().map(render).collect()
     }
 
-    async fn copy_small(&self, session: &mut Session, sink: &mut Sink<'_>) -> Result<u64, EngineError> {
-        let sql =
-            format!("SELECT {} FROM {} WHERE {} <= {CHUNK_LEN}", self.select(Column::exact, "0"), self.source, self.longest);
-        let (mut cursor, mut batch, mut count) = (session.cursor(&step(), sql)?, Batch::default(), 0);
+    async fn copy_small_rows(&self, session: &mut Session, sink: &mut Sink<'_>) -> Result<u64, EngineError> {
+        let sql = format!(
+            "SELECT {} FROM {} WHERE {} <= {CHUNK_LEN}",
+            self.select_list(Column::exact_value_sql, "0"),
+            self.source_table,
+            self.max_length_sql
+        );
+        let (mut cursor, mut batch, mut count) = (session.cursor(&statement_call(), sql)?, Batch::default(), 0);
         while let Some(row) = cursor.next(&self.row_deadline()).await? {
-            batch.add(&self.insert, &self.values(&row));
+            batch.add(&self.insert_prefix, &self.values(&row));
             count += 1;
             if batch.sql.len() >= BATCH_BYTES {
                 std::mem::take(&mut batch).send(sink).await?;
@@ -120,17 +130,18 @@ impl<'a> Plan<'a> {
         Ok(count)
     }
 
-    /// If large rows are skipped, the next row may take a whole scan.
+    /// The deadline for the next row. Skipping large rows may take a whole table scan before one arrives.
     fn row_deadline(&self) -> Call {
-        if self.columns.iter().any(|column| column.kind == Kind::Large) { scan() } else { step() }
+        if self.columns.iter().any(|column| column.kind == Kind::LargeObject) { table_scan_call() } else { statement_call() }
     }
 
-    /// The source returns each row once per chunk. The sink collects the chunks in user variables.
-    async fn copy_large(&self, session: &mut Session, sink: &mut Sink<'_>) -> Result<(), EngineError> {
-        let (mut cursor, mut chunks) = (session.cursor(&step(), self.select_chunks())?, 0);
-        while let Some(row) = cursor.next(&scan()).await? {
+    /// Copies the rows with values longer than one chunk. The source returns such a row once per chunk, and the sink collects the
+    /// chunks in user variables.
+    async fn copy_large_rows(&self, session: &mut Session, sink: &mut Sink<'_>) -> Result<(), EngineError> {
+        let (mut cursor, mut chunks) = (session.cursor(&statement_call(), self.select_chunks())?, 0);
+        while let Some(row) = cursor.next(&table_scan_call()).await? {
             let large =
-                |(index, column): (usize, &&Column)| Some((index, row.get(index).filter(|_| column.kind == Kind::Large)?));
+                |(index, column): (usize, &&Column)| Some((index, row.get(index).filter(|_| column.kind == Kind::LargeObject)?));
             let large: Vec<(usize, &[u8])> = self.columns.iter().enumerate().filter_map(large).collect();
             let number: u64 = row.text("regent_chunk").parse().unwrap_or_default();
             for (index, bytes) in &large {
@@ -143,7 +154,7 @@ impl<'a> Plan<'a> {
                     let variables: Vec<String> = (0..chunks).map(|number| format!("@chunk_{index}_{number}")).collect();
                     values[index] = format!("CONCAT({})", variables.join(","));
                 }
-                sink.run(&format!("{} ({})", self.insert, values.join(","))).await?;
+                sink.run(&format!("{} ({})", self.insert_prefix, values.join(","))).await?;
                 chunks = 0;
             }
         }
@@ -151,17 +162,17 @@ impl<'a> Plan<'a> {
     }
 
     fn select_chunks(&self) -> String {
-        let Self { source, longest, .. } = self;
+        let Self { source_table: source, max_length_sql: longest, .. } = self;
         let read = |column: &Column| match column.kind {
-            Kind::Large => format!("SUBSTRING({}, regent_chunk * {CHUNK_LEN} + 1, {CHUNK_LEN})", column.exact()),
-            _ => column.exact(),
+            Kind::LargeObject => format!("SUBSTRING({}, regent_chunk * {CHUNK_LEN} + 1, {CHUNK_LEN})", column.exact_value_sql()),
+            _ => column.exact_value_sql(),
         };
-        // 4096 chunks are 1 GiB, the largest packet.
+        // Generates 64 × 64 chunk numbers, enough for 1 GiB, the largest packet.
         let digits = (0..64).map(|digit| format!("SELECT {digit} AS n")).collect::<Vec<_>>().join(" UNION ALL ");
         format!(
             "SELECT {} FROM {source} STRAIGHT_JOIN (SELECT DISTINCT a.n * 64 + b.n AS regent_chunk FROM ({digits}) a, ({digits}) b) regent_numbers \
              WHERE {longest} > {CHUNK_LEN} AND regent_chunk * {CHUNK_LEN} < {longest}",
-            self.select(read, &format!("regent_chunk, ({longest} - 1) DIV {CHUNK_LEN} + 1 AS regent_chunks"))
+            self.select_list(read, &format!("regent_chunk, ({longest} - 1) DIV {CHUNK_LEN} + 1 AS regent_chunks"))
         )
     }
 }

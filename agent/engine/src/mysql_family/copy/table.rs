@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use super::create_table::CreateTable;
-use super::{NO_VIEW, names, qualified, rows, step};
+use super::{REJECT_VIEW_HINT, qualified_name, query_first_column, rows, statement_call};
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::column::{Column, Columns, Kind};
 use crate::mysql_family::session::{Row, Session, identifier, literal};
 
 /// Engines that store their rows in other tables, on other servers, or not at all.
 const EXTERNAL_ENGINES: [&str; 7] = ["BLACKHOLE", "CONNECT", "FEDERATED", "MRG_MYISAM", "OQGRAPH", "SPHINX", "SPIDER"];
-const PROBE: &str = "regent_probe";
+const TEMP_TABLE: &str = "regent_probe";
 
-/// The catalog columns that are compared. Expression texts are not, because servers reformat them.
-const COMPARED: [(&str, &str); 4] = [
+/// The catalog columns that must match between source and copy. Expressions are left out, because servers reformat them.
+const COMPARED_COLUMNS: [(&str, &str); 4] = [
     ("TABLES", "TABLE_TYPE, ENGINE, TABLE_COLLATION"),
     (
         "COLUMNS",
@@ -32,15 +32,15 @@ pub(crate) struct Table {
     pub(crate) storage: Storage,
     pub(crate) create: CreateTable,
     pub(crate) columns: Columns,
-    /// One line for each column, label, index part and partition.
-    facts: BTreeSet<String>,
+    /// One line for each column, ENUM or SET label, index part and partition, for comparing definitions.
+    definition_lines: BTreeSet<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Storage {
     Rows,
     Sequence,
-    /// Every restart empties it.
+    /// A MEMORY table, which every restart empties.
     Memory,
     /// The rows are in other tables or on another server.
     External,
@@ -59,21 +59,23 @@ impl Storage {
 }
 
 impl Table {
-    /// Also makes `database` the session's default.
+    /// Reads the table's definition, and makes `database` the session's default.
     pub(crate) async fn read(session: &mut Session, database: &str, name: &str) -> Result<Self, EngineError> {
-        Self::query(session, database, name).await.map_err(|error| error.about(format!("table {database}.{name}")))
+        Self::query(session, database, name).await.map_err(|error| error.with_object(format!("table {database}.{name}")))
     }
 
     async fn query(session: &mut Session, database: &str, name: &str) -> Result<Self, EngineError> {
         let filter = format!("WHERE TABLE_SCHEMA = {} AND TABLE_NAME = {}", literal(database), literal(name));
-        let create =
-            session.raw_row(&step(), &format!("USE {}; SHOW CREATE TABLE {}", identifier(database), identifier(name))).await?;
-        let info = session.row(&step(), &format!("SELECT TABLE_TYPE, ENGINE FROM information_schema.TABLES {filter}")).await?;
+        let create = session
+            .raw_row(&statement_call(), &format!("USE {}; SHOW CREATE TABLE {}", identifier(database), identifier(name)))
+            .await?;
+        let info =
+            session.row(&statement_call(), &format!("SELECT TABLE_TYPE, ENGINE FROM information_schema.TABLES {filter}")).await?;
         let info = info.unwrap_or_default();
         let columns = session
-            .rows(&step(), &format!("SELECT * FROM information_schema.COLUMNS {filter} ORDER BY ORDINAL_POSITION"))
+            .rows(&statement_call(), &format!("SELECT * FROM information_schema.COLUMNS {filter} ORDER BY ORDINAL_POSITION"))
             .await?;
-        let facts = COMPARED
+        let facts = COMPARED_COLUMNS
             .map(|(view, list)| format!("SELECT CONCAT_WS(' ', '{view}', {list}) FROM information_schema.{view} {filter}"));
         let mut table = Self {
             database: database.to_owned(),
@@ -81,12 +83,15 @@ impl Table {
             storage: Storage::of(&info),
             create: CreateTable::parse(&create.text(1)),
             columns: Columns::read(info.text("TABLE_TYPE"), columns.iter()),
-            facts: names(session, &facts.join("; ")).await?.iter().map(|fact| fact.replace(" utf8_", " utf8mb3_")).collect(),
+            definition_lines: query_first_column(session, &facts.join("; "))
+                .await?
+                .iter()
+                .map(|fact| fact.replace(" utf8_", " utf8mb3_"))
+                .collect(),
         };
         if table.columns.is_versioned && table.columns.all.iter().all(|column| column.kind != Kind::RowEnd) {
-            return Err(
-                step().error(Fault::Refused, "its history is versioned by transaction ID, which only a physical copy keeps")
-            );
+            return Err(statement_call()
+                .error(Fault::Refused, "its history is versioned by transaction ID, which only a physical copy keeps"));
         }
         for row in &columns {
             if let Some(column) =
@@ -98,7 +103,7 @@ impl Table {
                 }
             }
             let column = row.text("COLUMN_NAME");
-            table.facts.extend(
+            table.definition_lines.extend(
                 table.create.labels(column).iter().enumerate().map(|(index, label)| format!("label {index} of {column} {label}")),
             );
         }
@@ -113,35 +118,38 @@ impl Table {
             || self.create.literal_default(&column.name).is_some_and(|default| is_lossy(default) || is_rounded(default))
     }
 
-    /// A temporary table created from this one would have the rounded default too.
+    /// Replaces a rounded FLOAT default with the exact value. A temporary table does not help, because it inherits the rounding.
     ///
-    /// In an empty table MySQL evaluates `DEFAULT` beside an aggregate, and MariaDB in a constant condition.
+    /// Several queries are tried: on an empty table, MySQL evaluates `DEFAULT` beside an aggregate, and MariaDB in a constant
+    /// condition.
     async fn correct_float_default(&mut self, session: &mut Session, column: &Column) -> Result<(), EngineError> {
         let (value, table) = (
             format!("DEFAULT({}) * 1e0", identifier(&column.name)),
-            format!("{} {NO_VIEW}", qualified(&self.database, &self.name)),
+            format!("{} {REJECT_VIEW_HINT}", qualified_name(&self.database, &self.name)),
         );
         let sql = format!(
             "SET @exact = NULL; SELECT {value} FROM {table} LIMIT 1; SELECT {value}, COUNT(*) FROM {table} WHERE FALSE; \
              SELECT NULL FROM {table} WHERE (@exact := {value}) <> 0 LIMIT 1; SELECT @exact"
         );
-        let exact = names(session, &sql).await?.into_iter().find(|value| !value.is_empty());
-        let unknown = || step().error(Fault::Refused, format!("the server does not tell the exact default of {}", column.name));
+        let exact = query_first_column(session, &sql).await?.into_iter().find(|value| !value.is_empty());
+        let unknown =
+            || statement_call().error(Fault::Refused, format!("the server does not tell the exact default of {}", column.name));
         if let Some(default) = self.create.literal_default(&column.name) {
             *default = literal(&exact.ok_or_else(unknown)?);
         }
         Ok(())
     }
 
-    /// Reads the true labels and default from a temporary table with the same column.
+    /// Replaces misprinted ENUM or SET labels and defaults with exact values, read from a temporary table with the same column.
     async fn correct_literals(&mut self, session: &mut Session, column: &Column, is_set: bool) -> Result<(), EngineError> {
         let name = identifier(&column.name);
         let probe = format!(
-            "CREATE TEMPORARY TABLE {PROBE} SELECT {name} FROM {} {NO_VIEW} LIMIT 0",
-            qualified(&self.database, &self.name)
+            "CREATE TEMPORARY TABLE {TEMP_TABLE} SELECT {name} FROM {} {REJECT_VIEW_HINT} LIMIT 0",
+            qualified_name(&self.database, &self.name)
         );
-        let created = session.run(&step(), &format!("{probe}; INSERT INTO {PROBE} VALUES ()")).await;
-        created.map_err(|failed| failed.error.about(format!("reading column {name} exactly needs CREATE TEMPORARY TABLES")))?;
+        let created = session.run(&statement_call(), &format!("{probe}; INSERT INTO {TEMP_TABLE} VALUES ()")).await;
+        created
+            .map_err(|failed| failed.error.with_object(format!("reading column {name} exactly needs CREATE TEMPORARY TABLES")))?;
         let is_text = !matches!(column.character_set.as_str(), "" | "binary");
         let (value, printed) = if is_text {
             (
@@ -151,22 +159,27 @@ impl Table {
         } else {
             (name.clone(), Column { kind: Kind::Bytes, ..column.clone() })
         };
-        let select = format!("SELECT {value} FROM {PROBE}");
+        let select = format!("SELECT {value} FROM {TEMP_TABLE}");
         if let Some(default) = self.create.literal_default(&column.name) {
-            *default = rows::value(&printed, session.raw_row(&step(), &select).await?.get(0));
+            *default = rows::value_literal(&printed, session.raw_row(&statement_call(), &select).await?.get(0));
         }
         for (index, label) in self.create.labels(&column.name).into_iter().enumerate() {
             let number = if is_set { 1 << index } else { index as u64 + 1 };
-            let row = session.raw_row(&step(), &format!("UPDATE {PROBE} SET {name} = {number}; {select}")).await?;
-            *label = rows::value(&printed, row.get(0));
+            let row = session.raw_row(&statement_call(), &format!("UPDATE {TEMP_TABLE} SET {name} = {number}; {select}")).await?;
+            *label = rows::value_literal(&printed, row.get(0));
         }
-        Ok(session.run(&step(), &format!("DROP TEMPORARY TABLE {PROBE}")).await?)
+        Ok(session.run(&statement_call(), &format!("DROP TEMPORARY TABLE {TEMP_TABLE}")).await?)
     }
 
     /// The first part of this definition that `copy` lacks.
-    pub(super) fn difference(&self, copy: &Self) -> Option<String> {
+    pub(super) fn first_difference(&self, copy: &Self) -> Option<String> {
         let facts_of = |table: &Self| -> BTreeSet<String> {
-            table.facts.iter().cloned().chain(table.create.constraints().map(|name| format!("constraint {name}"))).collect()
+            table
+                .definition_lines
+                .iter()
+                .cloned()
+                .chain(table.create.constraints().map(|name| format!("constraint {name}")))
+                .collect()
         };
         facts_of(self).difference(&facts_of(copy)).next().map(|fact| format!("it lacks \"{fact}\""))
     }

@@ -1,29 +1,32 @@
-//! A logical dump of a whole server. Each kind of object follows the kinds that it can depend on, in whichever database they are.
+//! A logical dump of a whole server. Objects are written kind by kind across all databases, so that dependencies come first.
 
 use regent_core::EngineKind;
 
 use super::plan::Plan;
 use crate::error::EngineError;
-use crate::mysql_family::copy::{Program, ProgramKind, Sink, Source, Storage, names, qualified, step};
+use crate::mysql_family::copy::{
+    Program, ProgramKind, Sink, Source, Storage, qualified_name, query_first_column, statement_call,
+};
 use crate::mysql_family::session::{identifier, literal};
 use crate::partial_restore::{Part, Report, STAGING};
 
 const SYSTEM_DATABASES: [&str; 6] = ["information_schema", "mysql", "performance_schema", "regent", "sys", STAGING];
-/// The server that loads the dump has its own.
+/// Accounts left out of the dump, because the server that loads it has its own.
 const SYSTEM_ACCOUNTS: &str = "^(root$|regent(_|$)|restore_part$|mysql[.]|mariadb[.]sys$)";
-/// A grant outlives its table, column or routine, but cannot be granted again.
+/// Errors from repeating a grant whose table, column or routine was dropped. Such grants are left out.
 const NO_SUCH_OBJECT: [u16; 3] = [1146, 1054, 1305];
 
-/// `sink` is a session on the same temporary server. Every table is loaded there and compared.
+/// Writes the dump. `sink` is a session on the same temporary server, where every table is loaded and checked against the original.
 pub(super) async fn write(kind: EngineKind, source: &mut Source, sink: &mut Sink<'_>) -> Result<Report, EngineError> {
     let mut plans = Vec::new();
-    for database in names(&mut source.catalog, "SHOW DATABASES").await? {
-        // MariaDB lists every directory, such as lost+found, under this prefix.
+    for database in query_first_column(&mut source.catalog_session, "SHOW DATABASES").await? {
+        // Skip `#mysql50#` names, under which MariaDB lists other directories, such as lost+found.
         if !SYSTEM_DATABASES.contains(&database.as_str()) && !database.starts_with("#mysql50#") {
             let part = Part { database, schema: String::new(), table: None };
             let plan = Plan::read(source, &part, &part.database).await?;
-            // First, so that a load into a server that has this database stops before it changes anything there.
-            sink.record(&format!("CREATE DATABASE {}{}", identifier(&plan.into), plan.options)).await?;
+            // Create all databases first, so that loading into a server that already has one fails before any data changes.
+            sink.append_to_script(&format!("CREATE DATABASE {}{}", identifier(&plan.target_database), plan.database_options))
+                .await?;
             plans.push(plan);
         }
     }
@@ -44,45 +47,45 @@ pub(super) async fn write(kind: EngineKind, source: &mut Source, sink: &mut Sink
 
 /// Writes either the sequences or the tables of a database. Returns the number of rows.
 async fn write_tables(plan: &Plan, sequences: bool, source: &mut Source, sink: &mut Sink<'_>) -> Result<u64, EngineError> {
-    sink.session.run(&step(), &plan.create_staging()).await?;
+    sink.session.run(&statement_call(), &plan.create_staging_sql()).await?;
     sink.use_database(STAGING).await?;
-    sink.record(&format!("USE {}", identifier(&plan.into))).await?;
+    sink.append_to_script(&format!("USE {}", identifier(&plan.target_database))).await?;
     let mut rows = 0;
     for table in &plan.tables {
         match (table.storage == Storage::Sequence, sequences) {
             (true, true) => _ = source.copy_table(table, sink).await?,
-            (true, false) => sink.session.run(&step(), &table.create.to_string()).await?,
+            (true, false) => sink.session.run(&statement_call(), &table.create.to_string()).await?,
             (false, true) => {}
             (false, false) => {
                 rows += source.copy_table(table, sink).await?;
-                // The comparison then needs space for one table at a time.
-                sink.session.run(&step(), &format!("DROP TABLE {}", qualified(STAGING, &table.name))).await?;
+                // Drop the checked copy, so that disk space is needed for only one table at a time.
+                sink.session.run(&statement_call(), &format!("DROP TABLE {}", qualified_name(STAGING, &table.name))).await?;
             }
         }
     }
     Ok(rows)
 }
 
-/// Returns the views that no server would accept, because their base tables are gone.
+/// Writes the stored programs. Returns the views that were left out because their base tables are gone.
 async fn write_programs(all: Vec<Program>, sink: &mut Sink<'_>) -> Result<Vec<String>, EngineError> {
     let (views, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|program| program.kind == ProgramKind::View);
     for program in others {
-        sink.record(&format!("USE {};\n{}", identifier(&program.database), program.script())).await?;
+        sink.append_to_script(&format!("USE {};\n{}", identifier(&program.database), program.script())).await?;
     }
-    // Creating the views again here finds an order in which the script can.
+    // Drop and recreate the views on the temporary server, to find a creation order that works for the script.
     for view in &views {
-        sink.session.run(&step(), &format!("DROP VIEW {}", qualified(&view.database, &view.name))).await?;
+        sink.session.run(&statement_call(), &format!("DROP VIEW {}", qualified_name(&view.database, &view.name))).await?;
     }
-    sink.records_use = true;
+    sink.writes_use_statements = true;
     let refused = Program::create_all(views, sink).await?;
-    Ok(refused.into_iter().map(|(view, reason)| reason.about(view).detail).collect())
+    Ok(refused.into_iter().map(|(view, reason)| reason.with_object(view).detail).collect())
 }
 
 /// Writes the accounts and roles, and returns their names.
 async fn write_accounts(kind: EngineKind, sink: &mut Sink<'_>) -> Result<Vec<String>, EngineError> {
     let (is_role, order) = match kind {
         EngineKind::Mariadb => ("is_role", "1"),
-        // `SHOW CREATE USER` names the default roles, which must exist by then.
+        // Accounts with default roles come last, because `SHOW CREATE USER` names those roles, which must exist by then.
         _ => ("'N'", "(User, Host) IN (SELECT USER, HOST FROM mysql.default_roles), 1"),
     };
     let list = format!(
@@ -91,16 +94,16 @@ async fn write_accounts(kind: EngineKind, sink: &mut Sink<'_>) -> Result<Vec<Str
         literal(SYSTEM_ACCOUNTS)
     );
     let mut accounts = Vec::new();
-    for row in sink.session.rows(&step(), &list).await? {
+    for row in sink.session.rows(&statement_call(), &list).await? {
         let (name, host) = (literal(row.text("name")), literal(row.text("host")));
         if row.text("is_role") != "Y" {
-            let create = names(&mut sink.session, &format!("SHOW CREATE USER {name}@{host}")).await?.concat();
-            sink.record(&create.replacen("CREATE USER", "CREATE USER IF NOT EXISTS", 1)).await?;
+            let create = query_first_column(&mut sink.session, &format!("SHOW CREATE USER {name}@{host}")).await?.concat();
+            sink.append_to_script(&create.replacen("CREATE USER", "CREATE USER IF NOT EXISTS", 1)).await?;
             accounts.push(format!("{name}@{host}"));
         } else if row.text("name") == "PUBLIC" {
             accounts.push("PUBLIC".to_owned());
         } else {
-            sink.record(&format!("CREATE ROLE IF NOT EXISTS {name}")).await?;
+            sink.append_to_script(&format!("CREATE ROLE IF NOT EXISTS {name}")).await?;
             accounts.push(name);
         }
     }
@@ -108,10 +111,11 @@ async fn write_accounts(kind: EngineKind, sink: &mut Sink<'_>) -> Result<Vec<Str
 }
 
 async fn write_grants(account: &str, sink: &mut Sink<'_>) -> Result<(), EngineError> {
-    for grant in names(&mut sink.session, &format!("SHOW GRANTS FOR {account}")).await? {
-        let is_stale = sink.session.run(&step(), &grant).await.is_err_and(|failed| NO_SUCH_OBJECT.contains(&failed.number));
+    for grant in query_first_column(&mut sink.session, &format!("SHOW GRANTS FOR {account}")).await? {
+        let is_stale =
+            sink.session.run(&statement_call(), &grant).await.is_err_and(|failed| NO_SUCH_OBJECT.contains(&failed.number));
         if !is_stale {
-            sink.record(&grant).await?;
+            sink.append_to_script(&grant).await?;
         }
     }
     Ok(())

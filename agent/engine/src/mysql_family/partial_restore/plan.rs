@@ -6,15 +6,15 @@ use crate::mysql_family::{copy, tokens};
 use crate::partial_restore::{Part, Report, STAGING};
 
 pub(super) struct Plan {
+    /// The database or table to restore.
     pub(super) part: Part,
-    /// The target database.
-    pub(super) into: String,
+    pub(super) target_database: String,
     /// The options of `CREATE DATABASE`.
-    pub(super) options: String,
-    /// Sequences first.
+    pub(super) database_options: String,
+    /// The sequences, then the tables.
     pub(super) tables: Vec<Table>,
     pub(super) programs: Vec<Program>,
-    /// Views that read the one table that is restored.
+    /// In a single-table restore, the views that read that table.
     pub(super) dependent_views: Vec<Program>,
     pub(super) report: Report,
 }
@@ -23,20 +23,28 @@ impl Plan {
     pub(super) async fn read(source: &mut Source, part: &Part, into: &str) -> Result<Self, EngineError> {
         let options = source.database_options(&part.database).await?;
         let (tables, programs, dependent_views, report) = Default::default();
-        let mut plan = Self { part: part.clone(), into: into.to_owned(), options, tables, programs, dependent_views, report };
+        let mut plan = Self {
+            part: part.clone(),
+            target_database: into.to_owned(),
+            database_options: options,
+            tables,
+            programs,
+            dependent_views,
+            report,
+        };
         let mut sequences = Vec::new();
-        for name in copy::tables(&mut source.catalog, &part.database).await? {
+        for name in copy::tables(&mut source.catalog_session, &part.database).await? {
             if part.table.as_ref().is_none_or(|table| *table == name) {
-                sequences.extend(plan.add_table(Table::read(&mut source.catalog, &part.database, &name).await?));
+                sequences.extend(plan.add_table(Table::read(&mut source.catalog_session, &part.database, &name).await?));
             }
         }
         for name in sequences {
             if plan.tables.iter().all(|table| table.name != name) {
-                plan.tables.insert(0, Table::read(&mut source.catalog, &part.database, &name).await?);
+                plan.tables.insert(0, Table::read(&mut source.catalog_session, &part.database, &name).await?);
                 plan.report.also_restored.push(format!("sequence {name}"));
             }
         }
-        let programs = Program::read_all(&mut source.catalog, &part.database).await?;
+        let programs = Program::read_all(&mut source.catalog_session, &part.database).await?;
         let columns = plan.ambiguous_columns(&programs);
         programs.into_iter().for_each(|program| plan.add_program(program, &columns));
         if part.table.is_some() && plan.tables.is_empty() && plan.programs.is_empty() {
@@ -51,17 +59,17 @@ impl Plan {
     }
 
     /// Whether the target database differs from the original.
-    pub(super) fn is_copy(&self) -> bool {
-        self.into != self.part.database
+    pub(super) fn is_renamed(&self) -> bool {
+        self.target_database != self.part.database
     }
 
-    pub(super) fn create_staging(&self) -> String {
-        format!("DROP DATABASE IF EXISTS {STAGING}; CREATE DATABASE {STAGING}{}", self.options)
+    pub(super) fn create_staging_sql(&self) -> String {
+        format!("DROP DATABASE IF EXISTS {STAGING}; CREATE DATABASE {STAGING}{}", self.database_options)
     }
 
-    /// Returns the sequences of its own database that the table uses. Their names lose their qualifier.
+    /// Adds a table to the plan. Returns the same-database sequences that it uses, and removes their qualifier from its definition.
     fn add_table(&mut self, mut table: Table) -> Vec<String> {
-        let (is_copy, Report { left_out, shared, .. }) = (self.is_copy(), &mut self.report);
+        let (is_copy, Report { left_out, shared, .. }) = (self.is_renamed(), &mut self.report);
         match table.storage {
             Storage::External if is_copy => {
                 left_out.push(format!("{table}: its engine would write to the same rows as the original"));
@@ -86,7 +94,8 @@ impl Plan {
         sequences
     }
 
-    /// The columns of a table that is named like its database, unless an object's name could be meant as well.
+    /// The columns of a table that is named like its database, so that `shop.id` is not taken for a database reference. Omits
+    /// column names that are also object names.
     fn ambiguous_columns(&self, programs: &[Program]) -> Vec<String> {
         let objects = self.tables.iter().map(|table| &table.name).chain(programs.iter().map(|program| &program.name));
         let objects: Vec<String> = objects.map(|name| name.to_lowercase()).collect();
@@ -105,20 +114,22 @@ impl Plan {
             program.collations = None;
             match program.kind {
                 ProgramKind::Trigger if program.table == *table => {}
-                ProgramKind::View if program.name == *table && self.is_copy() => {
+                ProgramKind::View if program.name == *table && self.is_renamed() => {
                     return self.report.left_out.push(format!("{program} without its tables: restore the whole database"));
                 }
                 ProgramKind::View if program.name == *table => {}
-                ProgramKind::View if program.uses(table) && !self.is_copy() => return self.dependent_views.push(program),
+                ProgramKind::View if program.references_name(table) && !self.is_renamed() => {
+                    return self.dependent_views.push(program);
+                }
                 _ => return,
             }
         }
-        if self.is_copy() && matches!(program.kind, ProgramKind::Trigger | ProgramKind::Event) {
+        if self.is_renamed() && matches!(program.kind, ProgramKind::Trigger | ProgramKind::Event) {
             self.report.left_out.push(format!("{program}: it could write to live data"));
-        } else if self.is_copy() && program.names_its_database(ambiguous_columns) {
+        } else if self.is_renamed() && program.references_own_database(ambiguous_columns) {
             self.report.left_out.push(format!("{program}: its text has \"{}.\", which may reach the original", program.database));
         } else {
-            program.as_on_primary();
+            program.enable_replicated_event();
             self.programs.push(program);
         }
     }
@@ -127,24 +138,26 @@ impl Plan {
     fn order_views(&mut self) {
         let mut views: Vec<Program> = self.programs.extract_if(.., |program| program.kind == ProgramKind::View).collect();
         while !views.is_empty() {
-            let is_ready = |view: &Program| views.iter().all(|other| other.name == view.name || !view.uses(&other.name));
+            let is_ready =
+                |view: &Program| views.iter().all(|other| other.name == view.name || !view.references_name(&other.name));
             let next = views.iter().position(is_ready).unwrap_or(0);
             self.programs.push(views.remove(next));
         }
     }
 
-    /// Qualifies each name that must not resolve to the staging database.
+    /// Qualifies references to sequences and unrestored tables with the target database, so that they do not resolve to the
+    /// staging one.
     pub(super) fn bind_to_target(&mut self) {
         let staged: Vec<String> = self.tables.iter().map(|table| table.name.clone()).collect();
         for table in &mut self.tables {
-            table.create.edit_sequences(|sequence| _ = sequence.database.get_or_insert_with(|| self.into.clone()));
+            table.create.edit_sequences(|sequence| _ = sequence.database.get_or_insert_with(|| self.target_database.clone()));
             table.create.edit_foreign_keys(|parent| {
                 if !staged.contains(&parent.name) {
-                    parent.database.get_or_insert_with(|| self.into.clone());
+                    parent.database.get_or_insert_with(|| self.target_database.clone());
                 }
                 true
             });
         }
-        self.programs.iter_mut().for_each(|program| program.database.clone_from(&self.into));
+        self.programs.iter_mut().for_each(|program| program.database.clone_from(&self.target_database));
     }
 }

@@ -6,16 +6,17 @@ use super::plan::Plan;
 use super::{ACTION, admin_target};
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
-use crate::mysql_family::copy::{ProgramKind, Sink, Table, names, step};
+use crate::mysql_family::copy::{ProgramKind, Sink, Table, query_first_column, statement_call};
 use crate::mysql_family::session::{Session, Target, identifier, literal};
 use crate::partial_restore::{Part, STAGING, already_exists};
 
-/// The account that loads a copy into MariaDB. The agent's own bypasses `read_only`, and its sessions survive a demotion.
+/// The account that loads a copy into MariaDB. The agent's account is unsafe for this: it bypasses `read_only`, and its sessions
+/// survive a demotion.
 pub(crate) const LOADER: &str = "restore_part";
 /// "Can't create database; database exists".
 const DB_EXISTS: u16 = 1007;
 
-/// A session of the agent's account.
+/// A session on the primary, with the agent's account.
 pub(super) struct Primary {
     kind: EngineKind,
     session: Session,
@@ -29,136 +30,157 @@ pub(super) struct CreatedObjects {
 }
 
 impl CreatedObjects {
-    /// Makes the target the sink's database, and creates it if needed.
-    pub(super) async fn enter_target(&mut self, sink: &mut Sink<'_>, plan: &Plan) -> Result<(), EngineError> {
+    /// Creates the target database if needed, and makes it the sink's default database.
+    pub(super) async fn use_target_database(&mut self, sink: &mut Sink<'_>, plan: &Plan) -> Result<(), EngineError> {
         // Checks first, because even a failing CREATE DATABASE waits for every transaction in that database.
-        let is_shared = plan.part.table.is_some() && names(&mut sink.session, "SHOW DATABASES").await?.contains(&plan.into);
+        let is_shared = plan.part.table.is_some()
+            && query_first_column(&mut sink.session, "SHOW DATABASES").await?.contains(&plan.target_database);
         if self.database.is_none() && !is_shared {
-            let created = sink.session.run(&step(), &format!("CREATE DATABASE {}{}", identifier(&plan.into), plan.options)).await;
+            let created = sink
+                .session
+                .run(
+                    &statement_call(),
+                    &format!("CREATE DATABASE {}{}", identifier(&plan.target_database), plan.database_options),
+                )
+                .await;
             created.map_err(|failed| {
                 if failed.number == DB_EXISTS {
-                    already_exists(ACTION, &format!("a database {}", plan.into))
+                    already_exists(ACTION, &format!("a database {}", plan.target_database))
                 } else {
                     failed.error
                 }
             })?;
-            self.database = Some(plan.into.clone());
+            self.database = Some(plan.target_database.clone());
         }
-        sink.use_database(&plan.into).await
+        sink.use_database(&plan.target_database).await
     }
 }
 
 impl Primary {
     pub(super) async fn connect(kind: EngineKind, target: &Target) -> Result<Self, EngineError> {
         let target = target.clone().with_setup("SET lock_wait_timeout = 30, foreign_key_checks = 0, wait_timeout = 604800");
-        Ok(Self { kind, session: target.connect(&step()).await? })
+        Ok(Self { kind, session: target.connect(&statement_call()).await? })
     }
 
-    async fn has(&mut self, catalog: &str, condition: String) -> Result<bool, EngineError> {
-        Ok(!names(&mut self.session, &format!("SELECT 1 FROM information_schema.{catalog} WHERE {condition}")).await?.is_empty())
+    async fn catalog_has_row(&mut self, catalog: &str, condition: String) -> Result<bool, EngineError> {
+        Ok(!query_first_column(&mut self.session, &format!("SELECT 1 FROM information_schema.{catalog} WHERE {condition}"))
+            .await?
+            .is_empty())
     }
 
     async fn has_table(&mut self, database: &str, table: &str) -> Result<bool, EngineError> {
-        self.has("TABLES", format!("TABLE_SCHEMA = {} AND TABLE_NAME = {}", literal(database), literal(table))).await
+        self.catalog_has_row("TABLES", format!("TABLE_SCHEMA = {} AND TABLE_NAME = {}", literal(database), literal(table))).await
     }
 
-    pub(super) async fn check_free(&mut self, part: &Part, into: &str) -> Result<(), EngineError> {
+    pub(super) async fn check_name_unused(&mut self, part: &Part, into: &str) -> Result<(), EngineError> {
         match &part.table {
             Some(table) if self.has_table(into, table).await? => Err(already_exists(ACTION, &format!("a table {into}.{table}"))),
-            None if self.has("SCHEMATA", format!("SCHEMA_NAME = {}", literal(into))).await? => {
+            None if self.catalog_has_row("SCHEMATA", format!("SCHEMA_NAME = {}", literal(into))).await? => {
                 Err(already_exists(ACTION, &format!("a database {into}")))
             }
             _ => Ok(()),
         }
     }
 
-    /// Refuses names that a renamed original still uses, and updates the report from the primary's catalog.
+    /// Fails if a trigger or foreign key name is taken on the primary, as by a renamed original table. Also updates the report
+    /// for sequences that still exist and views that do not.
     pub(super) async fn check_dependents(&mut self, plan: &mut Plan) -> Result<(), EngineError> {
-        let into = literal(&plan.into);
+        let into = literal(&plan.target_database);
         for trigger in plan.programs.iter().filter(|program| program.kind == ProgramKind::Trigger) {
-            if self.has("TRIGGERS", format!("TRIGGER_SCHEMA = {into} AND TRIGGER_NAME = {}", literal(&trigger.name))).await? {
+            if self
+                .catalog_has_row("TRIGGERS", format!("TRIGGER_SCHEMA = {into} AND TRIGGER_NAME = {}", literal(&trigger.name)))
+                .await?
+            {
                 return Err(name_conflict(&trigger.to_string()));
             }
         }
         for table in plan.tables.iter().filter(|_| plan.part.table.is_some()) {
             for key in table.create.constraints().collect::<Vec<_>>() {
                 if self
-                    .has("REFERENTIAL_CONSTRAINTS", format!("CONSTRAINT_SCHEMA = {into} AND CONSTRAINT_NAME = {}", literal(&key)))
+                    .catalog_has_row(
+                        "REFERENTIAL_CONSTRAINTS",
+                        format!("CONSTRAINT_SCHEMA = {into} AND CONSTRAINT_NAME = {}", literal(&key)),
+                    )
                     .await?
                 {
                     return Err(name_conflict(&format!("foreign key {key}")));
                 }
             }
-            if self.has_table(&plan.into, &table.name).await? {
+            if self.has_table(&plan.target_database, &table.name).await? {
                 plan.report.also_restored.retain(|object| *object != format!("sequence {}", table.name));
             }
         }
         for view in &plan.dependent_views {
-            if !self.has_table(&plan.into, &view.name).await? {
+            if !self.has_table(&plan.target_database, &view.name).await? {
                 plan.report.left_out.push(view.to_string());
             }
         }
         Ok(())
     }
 
-    /// The account that loads the copy.
-    pub(super) async fn loader(&mut self, config: &Config, into: &str) -> Result<Target, EngineError> {
+    /// Returns the login that loads the copy. On MariaDB, creates its account first.
+    pub(super) async fn prepare_loader(&mut self, config: &Config, into: &str) -> Result<Target, EngineError> {
         if self.kind != EngineKind::Mariadb {
             return Ok(admin_target(self.kind, config));
         }
         let (account, password) = (format!("{LOADER}@localhost"), literal(config.admin_password.reveal()));
-        let grants = [STAGING, into].map(|database| format!("GRANT ALL ON {}.* TO {account}", identifier(&pattern(database))));
-        // Definitions may use tables, sequences and functions of other databases.
+        let grants =
+            [STAGING, into].map(|database| format!("GRANT ALL ON {}.* TO {account}", identifier(&escape_wildcards(database))));
+        // Also grant global privileges, because definitions may use tables, sequences and functions of other databases.
         let others = format!("GRANT SET USER, SELECT, INSERT, EXECUTE ON *.* TO {account}");
-        self.write(&format!("CREATE OR REPLACE USER {account} IDENTIFIED BY {password}; {}; {others}", grants.join("; ")))
-            .await?;
+        self.run_if_primary(&format!(
+            "CREATE OR REPLACE USER {account} IDENTIFIED BY {password}; {}; {others}",
+            grants.join("; ")
+        ))
+        .await?;
         Ok(Target::new("localhost", config.port, LOADER, &config.admin_password)
             .without_tls()
             .with_socket(&config.run_dir.join("mariadb.sock")))
     }
 
-    pub(super) async fn remove(&mut self, created: &CreatedObjects) -> Result<(), EngineError> {
-        if self.has("SCHEMATA", format!("SCHEMA_NAME = '{STAGING}'")).await? {
-            self.write(&format!("DROP DATABASE {STAGING}")).await?;
+    pub(super) async fn clean_up(&mut self, created: &CreatedObjects) -> Result<(), EngineError> {
+        if self.catalog_has_row("SCHEMATA", format!("SCHEMA_NAME = '{STAGING}'")).await? {
+            self.run_if_primary(&format!("DROP DATABASE {STAGING}")).await?;
         }
         for table in &created.tables {
-            self.write(&format!("DROP TABLE IF EXISTS {table}")).await?;
+            self.run_if_primary(&format!("DROP TABLE IF EXISTS {table}")).await?;
         }
         if let Some(database) = &created.database
-            && !self.has("TABLES", format!("TABLE_SCHEMA = {}", literal(database))).await?
+            && !self.catalog_has_row("TABLES", format!("TABLE_SCHEMA = {}", literal(database))).await?
         {
-            self.write(&format!("DROP DATABASE IF EXISTS {}", identifier(database))).await?;
+            self.run_if_primary(&format!("DROP DATABASE IF EXISTS {}", identifier(database))).await?;
         }
         if self.kind == EngineKind::Mariadb {
-            self.write(&format!("DROP USER IF EXISTS {LOADER}@localhost")).await?;
+            self.run_if_primary(&format!("DROP USER IF EXISTS {LOADER}@localhost")).await?;
         }
         Ok(())
     }
 
-    /// Grants the original's database-level privileges on the copy.
+    /// Gives accounts the same database-level privileges on `to` as they have on `from`.
     pub(super) async fn copy_grants(&mut self, from: &str, to: &str) -> Result<(), EngineError> {
         let grants = format!(
             "SELECT GRANTEE AS who, GROUP_CONCAT(PRIVILEGE_TYPE SEPARATOR ', ') AS what FROM information_schema.SCHEMA_PRIVILEGES \
              WHERE TABLE_SCHEMA IN ({}, {}) GROUP BY GRANTEE",
             literal(from),
-            literal(&pattern(from))
+            literal(&escape_wildcards(from))
         );
-        for row in self.session.rows(&step(), &grants).await? {
+        for row in self.session.rows(&statement_call(), &grants).await? {
             let Some(grantee) = quote_grantee(row.text("who")) else { continue };
-            self.write(&format!("GRANT {} ON {}.* TO {grantee}", row.text("what"), identifier(&pattern(to)))).await?;
+            self.run_if_primary(&format!("GRANT {} ON {}.* TO {grantee}", row.text("what"), identifier(&escape_wildcards(to))))
+                .await?;
         }
         Ok(())
     }
 
-    /// Lets each account that may read `table` or some of its columns read the same of the copy in `to`.
+    /// Copies the table-level and column-level `SELECT` grants of `table` to its copy in database `to`.
     pub(super) async fn copy_read_grants(&mut self, table: &Table, to: &str) -> Result<(), EngineError> {
         let (database, name) = (literal(&table.database), literal(&table.name));
         let filter = format!("WHERE PRIVILEGE_TYPE = 'SELECT' AND TABLE_SCHEMA = {database} AND TABLE_NAME = {name}");
         let grants = format!(
             "SELECT * FROM information_schema.TABLE_PRIVILEGES {filter}; SELECT * FROM information_schema.COLUMN_PRIVILEGES {filter}"
         );
-        for row in self.session.rows(&step(), &grants).await? {
-            // The catalog compares names without case.
+        for row in self.session.rows(&statement_call(), &grants).await? {
+            // Compare again, because the catalog compares names case-insensitively.
             let is_match = row.text("TABLE_SCHEMA") == table.database && row.text("TABLE_NAME") == table.name;
             let Some(grantee) = quote_grantee(row.text("GRANTEE")).filter(|_| is_match) else { continue };
             let column = match row.text("COLUMN_NAME") {
@@ -168,17 +190,18 @@ impl Primary {
                 }
                 _ => continue,
             };
-            self.write(&format!("GRANT SELECT{column} ON {}.{} TO {grantee}", identifier(to), identifier(&table.name))).await?;
+            self.run_if_primary(&format!("GRANT SELECT{column} ON {}.{} TO {grantee}", identifier(to), identifier(&table.name)))
+                .await?;
         }
         Ok(())
     }
 
-    /// The agent's account could write to a demoted MariaDB primary, which would then diverge from the next one.
-    async fn write(&mut self, sql: &str) -> Result<(), EngineError> {
-        if !self.session.is_writable(&step()).await? {
+    /// Checks `read_only` first, because the agent's account could write to a demoted MariaDB primary and make it diverge.
+    async fn run_if_primary(&mut self, sql: &str) -> Result<(), EngineError> {
+        if !self.session.is_writable(&statement_call()).await? {
             return Err(EngineError::new(ACTION, Fault::ReadOnly, "this server is no longer the primary"));
         }
-        Ok(self.session.run(&step(), sql).await?)
+        Ok(self.session.run(&statement_call(), sql).await?)
     }
 }
 
@@ -188,8 +211,8 @@ fn name_conflict(object: &str) -> EngineError {
     EngineError::new(ACTION, Fault::Refused, reason)
 }
 
-/// A database name as `GRANT` takes it, without wildcards.
-fn pattern(database: &str) -> String {
+/// Escapes the characters of a database name that `GRANT` treats as wildcards.
+fn escape_wildcards(database: &str) -> String {
     database.replace('\\', "\\\\").replace('_', "\\_").replace('%', "\\%")
 }
 

@@ -1,5 +1,3 @@
-//! Rows as text.
-
 use sqlx::mysql::MySqlRow;
 use sqlx::{Column, Row as _};
 
@@ -19,7 +17,7 @@ impl Row {
         Self::new(row.columns().iter().map(|column| (column.name().to_owned(), text(column.ordinal()))).collect())
     }
 
-    /// The column's text; empty when it is NULL or there is no such column. Names differ in case between versions.
+    /// The column's text; empty when it is NULL or there is no such column. Names match in any case, because versions differ in it.
     pub(crate) fn text(&self, column: &str) -> &str {
         self.optional(column).unwrap_or_default()
     }

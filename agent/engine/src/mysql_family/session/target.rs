@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use super::{CONNECT_TIMEOUT, Call, Session, SqlError};
 use crate::config::{Config, Secret};
 use crate::error::Fault;
-use crate::mysql_family::setup::{NO_BINLOG, SESSION_SETUP};
-use crate::replication_tls::{Tunnel, UNVERIFIED};
+use crate::mysql_family::session_setup::{NO_BINLOG, SESSION_SETUP};
+use crate::replication_tls::{Tunnel, UNVERIFIED_SERVER_MESSAGE};
 
 /// A server's address and login.
 #[derive(Clone)]
@@ -21,9 +21,9 @@ pub(crate) struct Target {
     options: MySqlConnectOptions,
     password: Secret,
     /// Runs at the start of each session.
-    setup: String,
-    /// Set if the server has no usable certificate. Its public key then encrypts the password.
-    plain: Arc<AtomicBool>,
+    setup_sql: String,
+    /// Set if the server has no usable certificate. Connections then skip TLS, and its public key encrypts the password.
+    uses_plaintext: Arc<AtomicBool>,
     /// Verifies the certificate of another member's server.
     tunnel: Option<Tunnel>,
     /// Refuses to connect without `tunnel`.
@@ -39,7 +39,7 @@ impl Target {
             .port(port)
             .ssl_mode(MySqlSslMode::Required)
             .statement_cache_capacity(0)
-            // Skips sqlx's own SET round trip. `setup` sets what is needed.
+            // Skips sqlx's own SET round trip. `setup_sql` sets what is needed.
             .pipes_as_concat(false)
             .no_engine_substitution(false)
             .timezone(None)
@@ -49,25 +49,25 @@ impl Target {
         Self {
             options,
             password: password.clone(),
-            setup: SESSION_SETUP.to_owned(),
-            plain: Arc::default(),
+            setup_sql: SESSION_SETUP.to_owned(),
+            uses_plaintext: Arc::default(),
             tunnel: None,
             must_verify: false,
         }
     }
 
-    /// Another member's server, as `user` with the replication password. It is verified if possible.
+    /// Another member's server, as `user` with the replication password. Its certificate is verified if possible.
     pub(crate) fn to_member(config: &Config, member: MemberId, (host, port): (&str, u16), user: &str) -> Self {
         let tunnel = config.wire.tunnel(EngineKind::Mysql, member, host, port);
         Self { tunnel, ..Self::new(host, port, user, &config.replication_password) }
     }
 
-    /// The same server for another account, without this one's setup.
+    /// The same server for another account, with only the default session setup.
     pub(crate) fn for_user(&self, user: &str, password: &Secret) -> Self {
         Self {
             options: self.options.clone().username(user),
             password: password.clone(),
-            setup: SESSION_SETUP.to_owned(),
+            setup_sql: SESSION_SETUP.to_owned(),
             ..self.clone()
         }
     }
@@ -77,11 +77,11 @@ impl Target {
     }
 
     /// Connects through a verifying tunnel, if there is one.
-    pub(crate) fn via(self, tunnel: Option<Tunnel>) -> Self {
+    pub(crate) fn with_tunnel(self, tunnel: Option<Tunnel>) -> Self {
         Self { tunnel, ..self }
     }
 
-    /// If set, nothing is sent to a server that cannot be verified.
+    /// With `must_verify`, nothing is sent to a server whose certificate cannot be verified.
     pub(crate) fn only_verified(self, must_verify: bool) -> Self {
         Self { must_verify, ..self }
     }
@@ -93,8 +93,8 @@ impl Target {
 
     /// With one more statement after connecting.
     pub(crate) fn with_setup(mut self, statement: &str) -> Self {
-        self.setup.push_str("; ");
-        self.setup.push_str(statement);
+        self.setup_sql.push_str("; ");
+        self.setup_sql.push_str(statement);
         self
     }
 
@@ -109,9 +109,9 @@ impl Target {
         self
     }
 
-    /// Sets no session variables. The server reports who set each variable last, and would name this session.
-    pub(crate) fn bare(mut self) -> Self {
-        "DO 0".clone_into(&mut self.setup);
+    /// Sets no session variables, because the server would then report this session as the last to set each of them.
+    pub(crate) fn without_setup(mut self) -> Self {
+        "DO 0".clone_into(&mut self.setup_sql);
         self
     }
 
@@ -122,11 +122,11 @@ impl Target {
             Ok(opened) => opened?,
         };
         let mut session = Session { connection: Some(connection), busy: false, last_used: Instant::now() };
-        session.run(call, &self.setup).await?;
+        session.run(call, &self.setup_sql).await?;
         Ok(session)
     }
 
-    /// Has no fallback to an unverified connection.
+    /// Connects through `tunnel`, with no fallback to an unverified connection.
     async fn open_verified(
         &self,
         tunnel: &Tunnel,
@@ -155,12 +155,12 @@ impl Target {
             return self.open_verified(tunnel, options, call).await;
         }
         if self.must_verify {
-            return Err(SqlError { number: 0, error: call.error(Fault::Refused, UNVERIFIED) });
+            return Err(SqlError { number: 0, error: call.error(Fault::Refused, UNVERIFIED_SERVER_MESSAGE) });
         }
         if matches!(options.get_ssl_mode(), MySqlSslMode::Disabled) {
             return options.connect().await.map_err(|error| SqlError::from_sqlx(call, &error));
         }
-        let plain = self.plain.load(Ordering::Relaxed);
+        let plain = self.uses_plaintext.load(Ordering::Relaxed);
         let mode = |plain| if plain { MySqlSslMode::Disabled } else { MySqlSslMode::Required };
         let first = match options.clone().ssl_mode(mode(plain)).connect().await {
             Ok(connection) => return Ok(connection),
@@ -170,7 +170,7 @@ impl Target {
         match options.clone().ssl_mode(mode(!plain)).connect().await {
             Ok(connection) => {
                 tracing::info!(tls = plain, error = %first, "Connecting to the server with another TLS mode");
-                self.plain.store(!plain, Ordering::Relaxed);
+                self.uses_plaintext.store(!plain, Ordering::Relaxed);
                 Ok(connection)
             }
             // Neither mode works, so an operator must act.

@@ -26,7 +26,7 @@ pub(crate) fn identifier(name: &str) -> String {
 }
 
 /// `wait` as the timeout of a function that waits for GTIDs. Never zero, with which MySQL would wait forever.
-pub(crate) fn seconds(wait: Duration) -> String {
+pub(crate) fn timeout_seconds(wait: Duration) -> String {
     format!("{:.3}", wait.as_secs_f64().max(0.001))
 }
 
@@ -43,8 +43,8 @@ mod tests {
 
     #[test]
     fn zero_timeout_is_rounded_up() {
-        assert_eq!(seconds(Duration::ZERO), "0.001");
-        assert_eq!(seconds(Duration::from_micros(400)), "0.001");
-        assert_eq!(seconds(Duration::from_millis(2500)), "2.500");
+        assert_eq!(timeout_seconds(Duration::ZERO), "0.001");
+        assert_eq!(timeout_seconds(Duration::from_micros(400)), "0.001");
+        assert_eq!(timeout_seconds(Duration::from_millis(2500)), "2.500");
     }
 }

@@ -17,7 +17,7 @@ const LOOKBACK_TIMELINES: u32 = 8;
 pub(super) struct ArchiveProgress {
     /// History files up to this timeline.
     pub(super) timeline: u32,
-    /// The segments up to this one.
+    /// The WAL segments up to this file name.
     pub(super) segment: Option<String>,
 }
 
@@ -27,16 +27,17 @@ pub(super) struct ArchiverStatus {
     pub(super) timeline: Option<u32>,
     pub(super) confirmed: Option<ArchiveProgress>,
     pub(super) last_archived: String,
-    /// The counters of `pg_stat_archiver`.
-    pub(super) archived: u64,
-    pub(super) failed: u64,
-    /// The file of the newest attempt, if that failed.
-    pub(super) failing: Option<String>,
+    /// From `pg_stat_archiver`, like the failure count below.
+    pub(super) archived_count: u64,
+    pub(super) failed_count: u64,
+    /// The file of the archiver's last attempt, if that attempt failed.
+    pub(super) failing_file: Option<String>,
     /// Files that the archive may lack.
-    pub(super) gap: Vec<String>,
-    pub(super) after_gap: ArchiveProgress,
-    /// The files of `gap` and `failing` that are queued for the archiver.
-    pub(super) ready: BTreeSet<String>,
+    pub(super) unconfirmed_files: Vec<String>,
+    /// The progress to save once all unconfirmed files are archived.
+    pub(super) next_progress: ArchiveProgress,
+    /// The unconfirmed or failing files that are queued for the archiver.
+    pub(super) queued_files: BTreeSet<String>,
 }
 
 impl ArchiveProgress {
@@ -47,7 +48,7 @@ impl ArchiveProgress {
     }
 
     /// SQL that saves the progress. It includes the system identifier, because a dump carries role settings to other clusters.
-    pub(super) fn sql(&self) -> String {
+    pub(super) fn save_sql(&self) -> String {
         format!(
             "DO $regent$ BEGIN EXECUTE format('ALTER ROLE regent SET regent.archived = %L', \
              '{} {}@' || (SELECT system_identifier FROM pg_control_system())); END $regent$",
@@ -63,41 +64,42 @@ impl ArchiverStatus {
             timeline: row.optional("timeline").and_then(|text| u32::from_str_radix(text, 16).ok()),
             confirmed: ArchiveProgress::parse(row.text("known")),
             last_archived: row.text("newest").to_owned(),
-            archived: row.parse("archived").unwrap_or_default(),
-            failed: row.parse("failed").unwrap_or_default(),
-            failing: row.optional("failing").map(str::to_owned),
+            archived_count: row.parse("archived").unwrap_or_default(),
+            failed_count: row.parse("failed").unwrap_or_default(),
+            failing_file: row.optional("failing").map(str::to_owned),
             ..Self::default()
         }
     }
 
     /// Finds the files that the primaries before timeline `current` may not have archived. `size` is the segment size in bytes.
-    pub(super) fn find_gap(&mut self, current: u32, ancestors: &[(u32, Lsn)], size: u64) {
+    pub(super) fn find_unconfirmed_files(&mut self, current: u32, ancestors: &[(u32, Lsn)], size: u64) {
         let fallback = ArchiveProgress { timeline: current.saturating_sub(LOOKBACK_TIMELINES).max(1), segment: None };
         let confirmed = self.confirmed.clone().filter(|confirmed| confirmed.timeline <= current).unwrap_or(fallback);
         let segments = confirmed.segment.iter().flat_map(|newest| segments_after(newest, ancestors, size));
         let histories = (confirmed.timeline + 1..=current).map(|timeline| (format!("{timeline:08X}.history"), Some(timeline)));
         let mut files = histories.chain(segments.map(|segment| (segment, None)));
-        self.after_gap = confirmed.clone();
+        self.next_progress = confirmed.clone();
         for (name, timeline) in files.by_ref().take(BATCH_SIZE) {
             match timeline {
-                // Confirming the current timeline would mean that the whole gap is closed.
-                Some(timeline) => self.after_gap.timeline = timeline.min(current - 1),
-                None => self.after_gap.segment = Some(name.clone()),
+                // Stay below the current timeline, because confirming it would mean that no file is missing.
+                Some(timeline) => self.next_progress.timeline = timeline.min(current - 1),
+                None => self.next_progress.segment = Some(name.clone()),
             }
-            self.gap.push(name);
+            self.unconfirmed_files.push(name);
         }
         if files.next().is_none() {
-            self.after_gap.timeline = current;
+            self.next_progress.timeline = current;
         }
-        // The next primary must know where this timeline began, even if this archiver fails.
-        if self.after_gap.segment.is_none() {
-            self.after_gap.segment =
-                ancestors.last().and_then(|(parent, end)| Some(segment(*parent, (end.0 / size).checked_sub(1)?, size)));
+        // Record the segment before this timeline's fork, so that the next primary knows where to resume even if this archiver
+        // fails.
+        if self.next_progress.segment.is_none() {
+            self.next_progress.segment =
+                ancestors.last().and_then(|(parent, end)| Some(segment_name(*parent, (end.0 / size).checked_sub(1)?, size)));
         }
     }
 }
 
-fn segment(timeline: u32, number: u64, size: u64) -> String {
+fn segment_name(timeline: u32, number: u64, size: u64) -> String {
     let per_file = (1_u64 << 32) / size;
     format!("{timeline:08X}{:08X}{:08X}", number / per_file, number % per_file)
 }
@@ -109,7 +111,7 @@ fn segments_after(newest: &str, ancestors: &[(u32, Lsn)], size: u64) -> Vec<Stri
     let (Some(high), Some(low), Some((_, end))) = (hex_at(8), hex_at(16), ancestors.last()) else { return Vec::new() };
     let name = |number: u64| {
         let complete = ancestors.iter().find(|(_, fork)| fork.0 >= (number + 1) * size);
-        complete.map(|(timeline, _)| segment(*timeline, number, size))
+        complete.map(|(timeline, _)| segment_name(*timeline, number, size))
     };
     (high * per_file + low + 1..end.0 / size).filter_map(name).collect()
 }

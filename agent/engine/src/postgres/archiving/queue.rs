@@ -13,19 +13,19 @@ pub(super) struct QueueBatch {
     /// The files to write into the data directory.
     pub(super) files: Vec<FileContent>,
     /// Segments that no longer exist.
-    pub(super) lost: Vec<String>,
+    pub(super) lost_segments: Vec<String>,
 }
 
 /// The `names` whose archive status is `status` (`ready` or `done`).
-pub(super) async fn with_status(
+pub(super) async fn filter_by_status(
     session: &mut SessionGuard<'_>,
     names: &[&String],
     status: &str,
 ) -> Result<BTreeSet<String>, EngineError> {
-    existing(session, names, &format!("'archive_status/' || n || '.{status}'")).await
+    filter_existing(session, names, &format!("'archive_status/' || n || '.{status}'")).await
 }
 
-async fn existing(session: &mut SessionGuard<'_>, names: &[&String], path: &str) -> Result<BTreeSet<String>, EngineError> {
+async fn filter_existing(session: &mut SessionGuard<'_>, names: &[&String], path: &str) -> Result<BTreeSet<String>, EngineError> {
     if names.is_empty() {
         return Ok(BTreeSet::new());
     }
@@ -36,21 +36,21 @@ async fn existing(session: &mut SessionGuard<'_>, names: &[&String], path: &str)
     Ok(session.rows(&sql).await?.iter().map(|row| row.text("n").to_owned()).collect())
 }
 
-/// Recreates missing history files, because a clone has only the newest one.
+/// Builds the `.ready` files for `names`. Also recreates missing history files, because a clone has only the newest one.
 pub(super) async fn prepare_batch(
     session: &mut SessionGuard<'_>,
     names: &[String],
     current: Option<u32>,
 ) -> Result<QueueBatch, EngineError> {
     let all: Vec<&String> = names.iter().collect();
-    let local = existing(session, &all, "n").await?;
-    let done = with_status(session, &all, "done").await?;
+    let local = filter_existing(session, &all, "n").await?;
+    let done = filter_by_status(session, &all, "done").await?;
     let archives_all = session.row("SELECT current_setting('archive_mode') AS mode").await?.text("mode") == "always";
     let ancestors = wal::ancestors(session, current.unwrap_or_default()).await?;
-    let mut batch = QueueBatch { files: Vec::new(), lost: Vec::new() };
+    let mut batch = QueueBatch { files: Vec::new(), lost_segments: Vec::new() };
     for name in names {
         let history = name.strip_suffix(".history").and_then(|digits| u32::from_str_radix(digits, 16).ok());
-        // With `archive_mode=on`, received files are marked done at once. Only the status of a server's own files is reliable.
+        // Skip a `.done` file only if this server archived it. With `archive_mode=on`, received files are marked done unarchived.
         if done.contains(name) && (archives_all || (history.is_some() && history == current)) {
             continue;
         }
@@ -61,7 +61,7 @@ pub(super) async fn prepare_batch(
                 batch.files.push(FileContent { path: format!("pg_wal/{name}").into(), text });
             }
             None => {
-                batch.lost.push(name.clone());
+                batch.lost_segments.push(name.clone());
                 continue;
             }
         }

@@ -11,6 +11,7 @@ use crate::error::{EngineError, Fault};
 /// A file is skipped permanently after this many failed rounds while the archive accepts other files.
 const MAX_ROUNDS: u32 = 3;
 
+/// A round ends after this many failures of one file, which is then dequeued.
 const FAILURES_PER_ROUND: u64 = 2;
 
 /// An archive that accepts nothing for this long is reported. A skipped or lost file is reported for the same duration.
@@ -21,7 +22,7 @@ pub(super) enum ArchiveAction {
     Nothing,
     Enqueue(Vec<String>),
     /// Removes the file from the archiver's queue, temporarily or permanently.
-    Withdraw(String),
+    Dequeue(String),
     SaveProgress(ArchiveProgress),
 }
 
@@ -30,16 +31,16 @@ pub(super) enum ArchiveAction {
 pub(in crate::postgres) struct ArchiveState {
     /// The primary's timeline, and when it was first observed.
     primary_since: Option<(u32, Instant)>,
-    /// The gap that was enqueued last.
+    /// The unconfirmed files that were enqueued last.
     enqueued: Vec<String>,
-    /// The currently failing file, and the archiver's failure count before it.
+    /// The currently failing file, and the archiver's failure count before that file first failed.
     failing: Option<(String, u64)>,
     /// The number of failed rounds per file.
-    rounds: BTreeMap<String, u32>,
+    failed_rounds: BTreeMap<String, u32>,
     /// Failed files that await a retry.
-    withdrawn: BTreeSet<String>,
-    /// The archiver's success count at the last withdrawal.
-    archived: u64,
+    dequeued: BTreeSet<String>,
+    /// The archiver's success count when a file was last dequeued.
+    archived_count: u64,
     /// Permanently skipped files.
     skipped: BTreeSet<String>,
     failing_since: Option<Instant>,
@@ -49,69 +50,71 @@ pub(in crate::postgres) struct ArchiveState {
 impl ArchiveState {
     pub(super) fn decide(&mut self, status: &ArchiverStatus) -> ArchiveAction {
         if let Some(name) =
-            status.failing.as_ref().filter(|name| status.ready.contains(*name) && is_skippable(name, status.timeline))
+            status.failing_file.as_ref().filter(|name| status.queued_files.contains(*name) && is_skippable(name, status.timeline))
         {
             return self.isolate_failure(status, name);
         }
         self.failing = None;
-        // Another file was archived meanwhile, so the archive is available.
-        if status.archived != self.archived
-            && status.ready.is_empty()
-            && let Some(name) = self.withdrawn.pop_first()
+        // Another file was archived meanwhile, so the archive is available: retry a dequeued file.
+        if status.archived_count != self.archived_count
+            && status.queued_files.is_empty()
+            && let Some(name) = self.dequeued.pop_first()
         {
             return ArchiveAction::Enqueue(vec![name]);
         }
-        status.timeline.map_or(ArchiveAction::Nothing, |timeline| self.fill_gap(status, timeline))
+        status.timeline.map_or(ArchiveAction::Nothing, |timeline| self.archive_unconfirmed(status, timeline))
     }
 
-    pub(super) fn primary_age(&mut self, timeline: u32) -> Duration {
+    pub(super) fn time_as_primary(&mut self, timeline: u32) -> Duration {
         let since = self.primary_since.filter(|(known, _)| *known == timeline).map_or_else(Instant::now, |(_, since)| since);
         self.primary_since = Some((timeline, since));
         since.elapsed()
     }
 
-    /// Either the archive rejects this file, or it is unavailable. Withdrawing the file shows which.
+    /// Dequeues a file that keeps failing. Whether later files succeed then shows if the archive rejects this one or is
+    /// unavailable.
     fn isolate_failure(&mut self, status: &ArchiverStatus, name: &str) -> ArchiveAction {
         match &self.failing {
-            Some((failing, before)) if failing == name && *before <= status.failed => {
-                if status.failed < before + FAILURES_PER_ROUND {
+            Some((failing, before)) if failing == name && *before <= status.failed_count => {
+                if status.failed_count < before + FAILURES_PER_ROUND {
                     return ArchiveAction::Nothing;
                 }
-                let rounds = self.rounds.entry(name.to_owned()).or_default();
+                let rounds = self.failed_rounds.entry(name.to_owned()).or_default();
                 *rounds += 1;
-                let files = if *rounds < MAX_ROUNDS { &mut self.withdrawn } else { &mut self.skipped };
+                let files = if *rounds < MAX_ROUNDS { &mut self.dequeued } else { &mut self.skipped };
                 files.insert(name.to_owned());
-                self.archived = status.archived;
+                self.archived_count = status.archived_count;
                 self.failing = None;
-                ArchiveAction::Withdraw(name.to_owned())
+                ArchiveAction::Dequeue(name.to_owned())
             }
             _ => {
-                self.failing = Some((name.to_owned(), status.failed.saturating_sub(1)));
+                self.failing = Some((name.to_owned(), status.failed_count.saturating_sub(1)));
                 ArchiveAction::Nothing
             }
         }
     }
 
     /// Enqueues the files that the archive may lack, and saves the progress once it has them all.
-    fn fill_gap(&mut self, status: &ArchiverStatus, timeline: u32) -> ArchiveAction {
-        if status.gap.is_empty() {
+    fn archive_unconfirmed(&mut self, status: &ArchiverStatus, timeline: u32) -> ArchiveAction {
+        if status.unconfirmed_files.is_empty() {
             let is_current = status.last_archived.len() == 24 && status.last_archived.starts_with(&format!("{timeline:08X}"));
             let progress = ArchiveProgress { timeline, segment: Some(status.last_archived.clone()).filter(|_| is_current) };
             let is_new = is_current && status.confirmed.as_ref() != Some(&progress);
             return if is_new { ArchiveAction::SaveProgress(progress) } else { ArchiveAction::Nothing };
         }
-        if self.enqueued != status.gap {
-            self.enqueued.clone_from(&status.gap);
-            let missing: Vec<String> = status.gap.iter().filter(|name| !status.ready.contains(*name)).cloned().collect();
+        if self.enqueued != status.unconfirmed_files {
+            self.enqueued.clone_from(&status.unconfirmed_files);
+            let missing: Vec<String> =
+                status.unconfirmed_files.iter().filter(|name| !status.queued_files.contains(*name)).cloned().collect();
             if !missing.is_empty() {
                 return ArchiveAction::Enqueue(missing);
             }
         }
-        if !self.withdrawn.is_empty() || !status.ready.is_empty() {
+        if !self.dequeued.is_empty() || !status.queued_files.is_empty() {
             return ArchiveAction::Nothing;
         }
-        self.rounds.clear();
-        ArchiveAction::SaveProgress(status.after_gap.clone())
+        self.failed_rounds.clear();
+        ArchiveAction::SaveProgress(status.next_progress.clone())
     }
 
     /// Returns how many files `action` skipped permanently. `lost` lists WAL segments that no longer exist.
@@ -122,7 +125,7 @@ impl ArchiveState {
             tracing::error!(count = lost.len(), "the archive: {message}");
             self.alert = Some((message, Instant::now()));
         }
-        let ArchiveAction::Withdraw(name) = action else { return 0 };
+        let ArchiveAction::Dequeue(name) = action else { return 0 };
         if !self.skipped.contains(name) {
             return 0;
         }
@@ -135,20 +138,20 @@ impl ArchiveState {
     /// Handles an action that failed, entirely or in part.
     pub(super) fn on_failure(&mut self, action: ArchiveAction) {
         match action {
-            ArchiveAction::Enqueue(names) => self.withdrawn.extend(names),
-            ArchiveAction::Withdraw(name) => {
-                self.withdrawn.remove(&name);
+            ArchiveAction::Enqueue(names) => self.dequeued.extend(names),
+            ArchiveAction::Dequeue(name) => {
+                self.dequeued.remove(&name);
                 self.skipped.remove(&name);
-                self.rounds.remove(&name);
+                self.failed_rounds.remove(&name);
             }
             ArchiveAction::Nothing | ArchiveAction::SaveProgress(_) => {}
         }
     }
 
-    pub(super) fn problem(&mut self, status: &ArchiverStatus) -> Option<EngineError> {
-        let since = self.failing_since.filter(|_| status.failing.is_some());
-        self.failing_since = status.failing.as_ref().map(|_| since.unwrap_or_else(Instant::now));
-        let stuck = status.failing.as_ref().filter(|_| since.is_some_and(|since| since.elapsed() >= ALERT_PERIOD));
+    pub(super) fn error_to_report(&mut self, status: &ArchiverStatus) -> Option<EngineError> {
+        let since = self.failing_since.filter(|_| status.failing_file.is_some());
+        self.failing_since = status.failing_file.as_ref().map(|_| since.unwrap_or_else(Instant::now));
+        let stuck = status.failing_file.as_ref().filter(|_| since.is_some_and(|since| since.elapsed() >= ALERT_PERIOD));
         let alert = self.alert.as_ref().filter(|(_, at)| at.elapsed() < ALERT_PERIOD).map(|(message, _)| message.clone());
         let message = stuck.map(|file| format!("it does not accept {file}, and the backlog is filling pg_wal")).or(alert)?;
         Some(EngineError::new("archive the WAL", Fault::Archive, message))

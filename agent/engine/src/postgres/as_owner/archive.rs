@@ -13,12 +13,12 @@ use crate::postgres::directory::run_tool;
 use crate::postgres::session::{Call, SessionGuard, Target, literal};
 
 const ACTION: &str = "load the dump";
-/// The list must fit one request to the supervisor.
+/// Limits the entries per `pg_restore` run, because their list must fit one request to the supervisor.
 const ENTRIES_PER_JOB: usize = 50_000;
 
-/// See [`Owners`]. OID 10 is the bootstrap superuser. It creates the types and functions that hold no expression and may need
-/// its privileges.
-const OWNERS: &str = "\
+/// Finds the role that restores each object: see [`Owners`]. Types and functions without expressions go to the bootstrap
+/// superuser (OID 10), because creating them may need its privileges.
+const OWNERS_SQL: &str = "\
     WITH of_table (classid, objid, relid) AS (SELECT tableoid, oid, oid FROM pg_class \
         UNION ALL SELECT c.tableoid, oid, inhparent FROM pg_class c JOIN pg_inherits ON inhrelid = oid WHERE NOT relispartition \
         UNION ALL SELECT tableoid, oid, adrelid FROM pg_attrdef UNION ALL SELECT tableoid, oid, conrelid FROM pg_constraint \
@@ -36,7 +36,7 @@ const OWNERS: &str = "\
     JOIN pg_roles r ON r.oid = CASE roleid WHEN to_regrole('pg_database_owner')::oid THEN datdba ELSE roleid END \
     WHERE objid >= 16384";
 
-/// A fingerprint of the names of objects. A condition on `owner` follows.
+/// A checksum of the names of relations, functions and types. The caller appends a condition on `owner`.
 const NAMES_FINGERPRINT: &str = "SELECT sum(hashtextextended(concat(oid, ' ', name) COLLATE \"C\", 0))::text AS fingerprint FROM ( \
     SELECT oid, oid::regclass::text, relowner FROM pg_class UNION ALL SELECT oid, oid::regprocedure::text, proowner FROM pg_proc \
     UNION ALL SELECT oid, oid::regtype::text, typowner FROM pg_type) o (oid, name, owner) WHERE oid >= 16384 AND";
@@ -62,7 +62,8 @@ pub(crate) struct RestoreTarget {
 }
 
 impl<'a> Archive<'a> {
-    /// Lists `file`. Only the server's user may read the result, so `local`, a superuser session on that host, fetches it.
+    /// Reads the table of contents of `file`. Only the server's OS user may read the listing, so the superuser session `local`
+    /// fetches it.
     pub(crate) async fn open(
         (host, run_dir): (&'a dyn Host, &'a Path),
         local: &mut SessionGuard<'_>,
@@ -77,14 +78,14 @@ impl<'a> Archive<'a> {
     }
 
     /// The file for `--use-list`.
-    pub(crate) fn list(&self, entries: &[&Entry]) -> FileContent {
+    pub(crate) fn use_list_file(&self, entries: &[&Entry]) -> FileContent {
         let text = entries.iter().map(|entry| format!("{};\n", entry.number)).collect();
         FileContent { path: self.run_dir.join("restore.list"), text }
     }
 
     /// Creates the archive's database, empty. `source` is a session in the database that was dumped.
     pub(crate) async fn create_database(&self, source: &mut SessionGuard<'_>, admin: &Target) -> Result<(), EngineError> {
-        self.run(admin, &source.default_options().await?, "--create", &self.toc.database()).await
+        self.run_pg_restore(admin, &source.default_options().await?, "--create", &self.toc.database_entries()).await
     }
 
     /// Restores `entries`. `source` is a session in the database that was dumped.
@@ -98,7 +99,7 @@ impl<'a> Archive<'a> {
             return Ok(());
         }
         let mut owners = Owners::new();
-        for row in source.rows(OWNERS).await? {
+        for row in source.rows(OWNERS_SQL).await? {
             let id = ["classid", "objid"].map(|column| row.parse(column).unwrap_or(0)).into();
             owners.entry(id).or_default().push(row.optional("owner").map(str::to_owned));
         }
@@ -106,7 +107,7 @@ impl<'a> Archive<'a> {
         let mut admin = to.admin.connect(source.call()).await?;
         for batch in self.toc.batches(entries, &owners).map_err(unknown)? {
             if batch.owners.is_empty() {
-                self.run(&to.admin, &admin.default_options().await?, to.mode(), &batch.entries).await?;
+                self.run_pg_restore(&to.admin, &admin.default_options().await?, to.transaction_option(), &batch.entries).await?;
             } else {
                 self.restore_as_owner(source, &mut admin, to, &batch).await?;
             }
@@ -127,10 +128,18 @@ impl<'a> Archive<'a> {
         let options = admin.default_options().await?;
         let objects = batch.entries.iter().flat_map(|entry| self.toc.objects(entry)).collect();
         let login = OwnerLogin::create(source, admin, &batch.owners, &objects).await?;
-        let restored = self.run(&to.admin.unprivileged(&login.name, &login.password), &options, to.mode(), &batch.entries).await;
+        let restored = self
+            .run_pg_restore(
+                &to.admin.unprivileged(&login.name, &login.password),
+                &options,
+                to.transaction_option(),
+                &batch.entries,
+            )
+            .await;
         let dropped = drop_roles(&to.admin, Call::new(ACTION, self.timeout), &format!("^{}$", login.name)).await;
-        restored.and(dropped).map_err(|error| error.about(format!("with the privileges of {owners}")))?;
-        // The owner of a schema can replace any object in it. A later batch would then run that owner's code as another role.
+        restored.and(dropped).map_err(|error| error.with_object(format!("with the privileges of {owners}")))?;
+        // Fail if another role's object was replaced, as a schema's owner may do. A later batch would run the replacement as that
+        // role.
         if let Some(before) = before
             && admin.row(&of_others).await?.text("fingerprint") != before.text("fingerprint")
         {
@@ -140,11 +149,12 @@ impl<'a> Archive<'a> {
         Ok(())
     }
 
-    async fn run(&self, login: &Target, options: &str, mode: &str, entries: &[&Entry]) -> Result<(), EngineError> {
+    async fn run_pg_restore(&self, login: &Target, options: &str, mode: &str, entries: &[&Entry]) -> Result<(), EngineError> {
         for entries in entries.chunks(ENTRIES_PER_JOB) {
-            let (list, (env, password)) = (self.list(entries), login.for_tool(self.run_dir.join("restore.pgpass"), options));
+            let (list, (env, password)) =
+                (self.use_list_file(entries), login.for_tool(self.run_dir.join("restore.pgpass"), options));
             let use_list = format!("--use-list={}", list.path.display());
-            // PGDATABASE names the database, because this argument would be read as a connection string.
+            // Pass the database in PGDATABASE, because `--dbname` would parse its name as a connection string.
             let args = ["--no-password", "--dbname=application_name=regent", "--exit-on-error", mode, &use_list, &self.file];
             let args = args.into_iter().filter(|arg| !arg.is_empty()).map(str::to_owned).chain(self.options.iter().cloned());
             run_tool(self.host, ACTION, Tool::PgRestore, args.collect(), env, vec![list, password], self.timeout).await?;
@@ -154,8 +164,9 @@ impl<'a> Archive<'a> {
 }
 
 impl RestoreTarget {
-    /// A whole database may have more tables than one transaction can lock.
-    fn mode(&self) -> &'static str {
+    /// Uses a single transaction only in a live database. A whole-database restore may have more tables than one transaction can
+    /// lock.
+    fn transaction_option(&self) -> &'static str {
         if self.is_live { "--single-transaction" } else { "" }
     }
 }

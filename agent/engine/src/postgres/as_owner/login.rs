@@ -1,4 +1,4 @@
-//! Temporary logins that have the privileges of an owner, without the owner's password.
+//! Temporary login roles with the privileges of an object's owner, so that a restore does not need the owner's password.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ const CREATE_GROUP: &str = "DO $$ BEGIN IF to_regrole('regent_loaders') IS NULL 
 
 /// The privileges needed to create the objects in `wanted`. An owner may lack them, for example if a DBA created the objects.
 ///
-/// Any user can depend on any object through an OID literal. So only those dependencies count that needed the privilege.
+/// Any user can create a dependency on any object through an OID literal. So only dependencies that required a privilege count.
 const NEEDED_PRIVILEGES: &str = "\
     , parts (classid, objid) AS (TABLE wanted UNION SELECT d.classid, d.objid FROM pg_depend d \
         JOIN wanted w ON (refclassid, refobjid) = (w.classid, w.objid) WHERE deptype IN ('a', 'i')), \
@@ -39,7 +39,8 @@ const NEEDED_PRIVILEGES: &str = "\
 
 /// Grants `login` each of `needs` that one of `owners` lacks.
 ///
-/// `ALTER … OWNER TO` also checks that the owner may create in the schema. The login grants that, so the grant ends with the login.
+/// `ALTER … OWNER TO` also requires the new owner to have `CREATE` on the schema. The temporary login grants that itself, so
+/// dropping the login revokes it.
 const GRANT_MISSING: &str = "FOR need IN SELECT * FROM json_to_recordset(needs) n (privilege text, kind text, name text), unnest(owners) who \
     LOOP BEGIN \
         EXECUTE format('SELECT has_%s_privilege($1, $2, $3)', need.kind) INTO has USING need.who, \
@@ -51,7 +52,7 @@ const GRANT_MISSING: &str = "FOR need IN SELECT * FROM json_to_recordset(needs) 
         EXECUTE format('SET ROLE %I; GRANT CREATE ON SCHEMA %s TO %I; RESET ROLE', login, need.name, need.who); \
     EXCEPTION WHEN undefined_table OR undefined_function OR undefined_object OR invalid_schema_name THEN NULL; END; END LOOP;";
 
-/// An event trigger would write outside the restored objects.
+/// Disables event triggers for the login, because they could write outside the restored objects.
 const SKIP_EVENT_TRIGGERS: &str = "IF current_setting('event_triggers', true) IS NOT NULL THEN \
         EXECUTE format('ALTER ROLE %I SET event_triggers = off', login); \
     ELSIF EXISTS (SELECT FROM pg_event_trigger) THEN \
@@ -59,7 +60,8 @@ const SKIP_EVENT_TRIGGERS: &str = "IF current_setting('event_triggers', true) IS
 
 const RECORD_CREATOR: &str = "EXECUTE format('COMMENT ON ROLE %I IS %L', login, 'for backend ' || pg_backend_pid());";
 
-/// The logins of killed loads, as a pattern for [`drop_roles`]. The session that creates a login lasts as long as its load.
+/// Finds the logins left by killed loads, as a pattern for [`drop_roles`]. A load has ended if the session that created its login
+/// is gone.
 pub(crate) const ABANDONED_LOGINS: &str = "SELECT string_agg('^' || rolname || '$', '|') FROM pg_roles r \
     WHERE rolname ~ '^regent_load_[0-9a-f]{8}$' AND NOT pg_is_in_recovery() AND NOT EXISTS (SELECT FROM pg_stat_activity \
         WHERE usename = session_user AND 'for backend ' || pid = shobj_description(r.oid, 'pg_authid'))";
@@ -80,7 +82,7 @@ impl OwnerLogin {
         let wanted: String = objects.iter().map(|(catalog, oid)| format!("({catalog}::oid, {oid}::oid), ")).collect();
         let wanted = wanted.trim_end_matches(", ");
         let needs = source.row(&format!("WITH wanted (classid, objid) AS (VALUES {wanted}) {NEEDED_PRIVILEGES}")).await?;
-        // A role that cannot be dropped must not block the next restore.
+        // Use a random name, so that a leftover role that cannot be dropped does not block the next restore.
         let (name, password) = (format!("{LOADER_PREFIX}{}", &random_password().reveal()[..8]), random_password());
         let prepare = format!(
             "DECLARE login name := '{name}'; owners name[] := ARRAY[{}]; needs json := {}; need record; has boolean; \
@@ -88,14 +90,14 @@ impl OwnerLogin {
             owners.iter().map(|owner| literal(owner)).collect::<Vec<_>>().join(", "),
             literal(needs.text("needs"))
         );
-        let role = create_role(&name, &format!("PASSWORD {}", literal(password.reveal())), owners);
+        let role = create_role_sql(&name, &format!("PASSWORD {}", literal(password.reveal())), owners);
         admin.run(&format!("{role}; DO {}", literal(&prepare))).await?;
         Ok(Self { name, password })
     }
 }
 
-/// Statements that create a member of `owners`, which may connect to the current database.
-pub(crate) fn create_role(name: &str, options: &str, owners: &BTreeSet<String>) -> String {
+/// Statements that create a login role that is a member of `owners` and may connect to the current database.
+pub(crate) fn create_role_sql(name: &str, options: &str, owners: &BTreeSet<String>) -> String {
     let owners: String = owners.iter().map(|owner| format!(", {}", identifier(owner))).collect();
     format!(
         "{CREATE_GROUP}; CREATE ROLE {name} LOGIN {options} IN ROLE regent_loaders{owners}; ALTER ROLE {name} SET role = 'none'; \
@@ -120,7 +122,7 @@ pub(crate) async fn drop_roles(admin: &Target, call: Call, pattern: &str) -> Res
 
 async fn drop_role(admin: &Target, session: &mut SessionGuard<'_>, role: &Row) -> Result<(), EngineError> {
     let (oid, name) = (role.text("oid"), identifier(role.text("rolname")));
-    // A revocation cascades only if the role has the privilege through no other role.
+    // Revoke its memberships first, because revoking a privilege cascades only if the role has it through no other role.
     let revoke = role.optional("groups").map(|groups| format!("REVOKE {groups} FROM {name}")).unwrap_or_default();
     session.run(&format!("ALTER ROLE {name} NOLOGIN; {revoke}")).await?;
     session.run(&format!("SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE usesysid = '{oid}'")).await?;

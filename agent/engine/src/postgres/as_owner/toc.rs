@@ -1,4 +1,4 @@
-//! The table of contents of a `pg_dump` archive, and the role that restores each entry. Pure.
+//! The table of contents of a `pg_dump` archive, and the role that restores each entry. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,12 +8,11 @@ pub(crate) type Ids = BTreeSet<Id>;
 /// For each object that can hold an expression, the roles that restore it. `None` is a superuser.
 pub(super) type Owners = BTreeMap<Id, Vec<Option<String>>>;
 
-/// The OID of `pg_class`.
-pub(crate) const RELATIONS: u32 = 1259;
-const DATABASES: u32 = 1262;
+pub(crate) const PG_CLASS_OID: u32 = 1259;
+const PG_DATABASE_OID: u32 = 1262;
 /// The catalogs of types, functions, relations, defaults, constraints, rules, triggers, policies and statistics.
-const WITH_EXPRESSIONS: [u32; 9] = [1247, 1255, RELATIONS, 2604, 2606, 2618, 2620, 3256, 3381];
-/// No definition depends on these, and none runs code as the caller. They come last, which saves changes of role.
+const EXPRESSION_CATALOGS: [u32; 9] = [1247, 1255, PG_CLASS_OID, 2604, 2606, 2618, 2620, 3256, 3381];
+/// Entry kinds that are restored last, to save changes of role. No definition depends on them, and none runs code as the caller.
 const DEFERRED_KINDS: [&str; 8] = [
     "COMMENT ",
     "DEFAULT ACL ",
@@ -29,7 +28,7 @@ const DEFERRED_KINDS: [&str; 8] = [
 pub(crate) struct Entry {
     pub(crate) number: u32,
     pub(crate) id: Id,
-    /// The kind, followed by names that users choose.
+    /// The entry's kind, followed by user-chosen names.
     text: String,
     depends_on: Vec<u32>,
 }
@@ -89,9 +88,9 @@ impl Toc {
     }
 
     /// The entries that create the database itself.
-    pub(super) fn database(&self) -> Vec<&Entry> {
-        let mut entries = self.select(&self.ids.values().copied().filter(|id| id.0 == DATABASES).collect());
-        // `pg_restore --create` runs this entry even if it is not listed, and then before the database exists.
+    pub(super) fn database_entries(&self) -> Vec<&Entry> {
+        let mut entries = self.select(&self.ids.values().copied().filter(|id| id.0 == PG_DATABASE_OID).collect());
+        // List this entry explicitly. Otherwise `pg_restore --create` still runs it, but before the database exists.
         entries.extend(self.entries.iter().find(|entry| entry.id == (0, 0) && entry.text.starts_with("DATABASE PROPERTIES ")));
         entries
     }
@@ -102,11 +101,13 @@ impl Toc {
         for &entry in entries {
             if entry.is_acl() {
                 privileges.push(entry);
-            } else if !WITH_EXPRESSIONS.contains(&entry.id.0) && DEFERRED_KINDS.iter().any(|kind| entry.text.starts_with(kind)) {
+            } else if !EXPRESSION_CATALOGS.contains(&entry.id.0) && DEFERRED_KINDS.iter().any(|kind| entry.text.starts_with(kind))
+            {
                 last.push(entry);
             } else {
-                let roles = self.roles(entry, owners).ok_or(entry.text.as_str())?;
-                // A function is public until its privileges are restored, so that must precede another owner's code.
+                let roles = self.restoring_roles(entry, owners).ok_or(entry.text.as_str())?;
+                // Restore pending ACLs before switching owners, because anyone may call a function until its privileges are
+                // restored.
                 if batches.last().is_none_or(|batch| batch.owners != roles) {
                     append(&mut batches, BTreeSet::new(), std::mem::take(&mut privileges));
                 }
@@ -120,16 +121,19 @@ impl Toc {
     /// The objects whose expressions the entry may evaluate.
     pub(super) fn objects(&self, entry: &Entry) -> Vec<Id> {
         match entry.id {
-            (0, table) if entry.text.starts_with("TABLE DATA ") => vec![(RELATIONS, table)],
-            (0, _) => {
-                entry.depends_on.iter().filter_map(|other| self.ids.get(other).copied()).filter(|id| id.0 == RELATIONS).collect()
-            }
-            id if WITH_EXPRESSIONS.contains(&id.0) => vec![id],
+            (0, table) if entry.text.starts_with("TABLE DATA ") => vec![(PG_CLASS_OID, table)],
+            (0, _) => entry
+                .depends_on
+                .iter()
+                .filter_map(|other| self.ids.get(other).copied())
+                .filter(|id| id.0 == PG_CLASS_OID)
+                .collect(),
+            id if EXPRESSION_CATALOGS.contains(&id.0) => vec![id],
             _ => Vec::new(),
         }
     }
 
-    fn roles(&self, entry: &Entry, owners: &Owners) -> Option<BTreeSet<String>> {
+    fn restoring_roles(&self, entry: &Entry, owners: &Owners) -> Option<BTreeSet<String>> {
         let found: Vec<_> = self.objects(entry).iter().map(|id| owners.get(id)).collect::<Option<_>>()?;
         Some(found.into_iter().flatten().cloned().collect::<Option<_>>().unwrap_or_default())
     }
@@ -164,14 +168,14 @@ mod tests {
     #[test]
     fn batches_use_catalog_owners_and_restore_acls_between_owners() {
         let toc = Toc::parse(LISTING);
-        let owners = [((1255, 20001), "ops"), ((RELATIONS, 20002), "app"), ((RELATIONS, 20003), "app")];
+        let owners = [((1255, 20001), "ops"), ((PG_CLASS_OID, 20002), "app"), ((PG_CLASS_OID, 20003), "app")];
         let mut owners: Owners = owners.map(|(id, name)| (id, vec![Some(name.to_owned())])).into();
         let batches = toc.batches(&toc.all(), &owners).unwrap();
         let summary: Vec<String> =
             batches.iter().map(|batch| format!("{:?}{:?}", batch.owners, numbers(&batch.entries))).collect();
         assert_eq!(summary, [r#"{"ops"}[1]"#, "{}[2]", r#"{"app"}[3, 5]"#, "{}[4]"]);
 
-        owners.remove(&(RELATIONS, 20003));
+        owners.remove(&(PG_CLASS_OID, 20003));
         assert_eq!(toc.batches(&toc.all(), &owners).unwrap_err(), "TABLE DATA public u app");
     }
 }

@@ -24,7 +24,7 @@ pub(super) struct Facts {
     /// The superuser that `initdb` created.
     pub(super) superuser: String,
     pub(super) databases: Vec<String>,
-    pub(super) roles: u64,
+    pub(super) role_count: u64,
     pub(super) in_recovery: bool,
     pub(super) system_id: String,
     pub(super) position: Option<WalPosition>,
@@ -45,43 +45,43 @@ pub(super) struct Facts {
     pub(super) standbys: Vec<String>,
     /// Databases whose collation version has changed since their indexes were built.
     pub(super) stale_collations: Vec<String>,
-    pub(super) without_password: Vec<String>,
+    pub(super) roles_without_password: Vec<String>,
     pub(super) extensions: Vec<String>,
     /// Unlogged tables that have rows, or had some, and unlogged sequences that no unlogged table owns.
-    pub(super) unlogged: Vec<String>,
+    pub(super) unlogged_relations: Vec<String>,
     /// `pg_hba.conf` rules that require more than a password.
     pub(super) custom_rules: Vec<String>,
     /// Invalid lines in `pg_hba.conf` and `pg_ident.conf`.
     pub(super) rule_errors: Vec<String>,
-    /// The full contents of both files.
+    /// The full contents of `pg_hba.conf` and `pg_ident.conf`.
     pub(super) auth_files: ClientRules,
 }
 
-/// TLS files that may lie outside of the data directory.
-pub(super) const CERTIFICATES: [&str; 4] = ["ssl_cert_file", "ssl_key_file", "ssl_ca_file", "ssl_crl_file"];
+/// The parameters that name TLS files, which may lie outside the data directory.
+pub(super) const TLS_FILE_PARAMETERS: [&str; 4] = ["ssl_cert_file", "ssl_key_file", "ssl_ca_file", "ssl_crl_file"];
 
-const STATE: &str = "SELECT current_setting('server_version') AS version, pg_is_in_recovery()::text AS recovery, \
+const SERVER_STATE_SQL: &str = "SELECT current_setting('server_version') AS version, pg_is_in_recovery()::text AS recovery, \
     (SELECT sender_host || ':' || sender_port FROM pg_stat_wal_receiver WHERE status = 'streaming') AS upstream, \
     (SELECT rolname::text FROM pg_roles WHERE oid = 10) AS superuser, current_setting('data_checksums') AS checksums, \
     (SELECT setting FROM pg_settings WHERE name = 'wal_segment_size') AS segment, (SELECT count(*)::text FROM pg_prepared_xacts) AS prepared, \
     (SELECT count(*)::text FROM pg_roles WHERE rolname !~ '^pg_') AS roles, (SELECT rolsuper::text FROM pg_roles WHERE rolname = current_user) AS super, \
     (SELECT system_identifier::text FROM pg_control_system()) AS system_id";
 
-/// In order of increasing precedence. The server reports a changed value that needs a restart as an error.
+/// The settings in files, by increasing precedence. Includes values that await a restart, which the server reports as errors.
 const FILE_SETTINGS: &str = "SELECT name, setting AS value FROM pg_file_settings WHERE name IS NOT NULL \
     AND (error IS NULL OR error = 'setting could not be applied') ORDER BY seqno";
-const ON_COMMAND_LINE: &str = "SELECT name, current_setting(name) AS value FROM pg_settings WHERE source = 'command line'";
+const COMMAND_LINE_SETTINGS: &str = "SELECT name, current_setting(name) AS value FROM pg_settings WHERE source = 'command line'";
 
 const STALE_COLLATIONS: &str = "SELECT datname::text AS name FROM pg_database \
     WHERE datcollversion IS DISTINCT FROM pg_database_collation_actual_version(oid) AND datcollversion IS NOT NULL";
 
-const UNLOGGED: &str = "SELECT format('%s.%s', current_database(), oid::regclass) AS name FROM pg_class \
+const UNLOGGED_RELATIONS: &str = "SELECT format('%s.%s', current_database(), oid::regclass) AS name FROM pg_class \
     WHERE relpersistence = 'u' AND CASE relkind WHEN 'r' THEN pg_relation_size(oid) > 0 WHEN 'S' THEN NOT EXISTS ( \
     SELECT FROM pg_depend d JOIN pg_class t ON t.oid = refobjid WHERE classid = t.tableoid AND objid = pg_class.oid AND t.relpersistence = 'u') END";
 
 const STANDBYS: &str = "SELECT coalesce(nullif(application_name, ''), usename::text) || coalesce(' from ' || client_addr::text, '') AS name FROM pg_stat_replication";
 
-/// Omits plain password rules, which Regent's default covers. Includes invalid lines, whose meaning is unknown.
+/// Lists the `pg_hba.conf` rules that Regent's default password rule does not cover, and invalid lines, whose meaning is unknown.
 const CUSTOM_RULES: &str = "SELECT auth_method || ' for ' || array_to_string(user_name, ',') || ' in ' || array_to_string(database, ',') \
     || coalesce(' from ' || address, '') AS name FROM pg_hba_file_rules WHERE error IS NULL AND NOT ('replication' = ANY (database)) \
     AND (auth_method NOT IN ('scram-sha-256', 'md5', 'password', 'peer', 'trust', 'ident') \
@@ -102,7 +102,7 @@ impl Facts {
         let call = Call::new("query the old server", TIMEOUT);
         let port = access.socket.trim_start_matches(".s.PGSQL.").parse().unwrap_or(5432);
         let target = Target::new("localhost", port, &access.user, &access.password).with_socket(access.directory.clone());
-        let target = target.with("statement_timeout", "300000").with("lc_messages", "C");
+        let target = target.with_setting("statement_timeout", "300000").with_setting("lc_messages", "C");
         let session = target.connect(call).await.map_err(|error| explain_denied(error, &access.user))?;
         Self::query(&target, session, &access.user).await
     }
@@ -110,7 +110,7 @@ impl Facts {
     /// Runs the queries in an existing session. `target` opens the sessions in the other databases.
     pub(super) async fn query(target: &Target, mut session: SessionGuard<'_>, user: &str) -> Result<Self, EngineError> {
         let call = session.call();
-        let state = session.row(STATE).await?;
+        let state = session.row(SERVER_STATE_SQL).await?;
         if !state.flag("super") {
             let detail = format!(
                 "{user} is not a superuser: pass one, with its password; to migrate a managed database, set `logical: true`"
@@ -118,18 +118,18 @@ impl Facts {
             return Err(call.error(Fault::Refused, detail));
         }
         let position = position(&mut session).await;
-        let databases = names(
+        let databases = query_names(
             &mut session,
             "SELECT datname::text AS name FROM pg_database WHERE datallowconn AND datconnlimit <> -2 AND NOT datistemplate",
         )
         .await?;
-        let mut settings = pairs(&mut session, FILE_SETTINGS).await?;
-        settings.extend(pairs(&mut session, ON_COMMAND_LINE).await?);
+        let mut settings = query_settings(&mut session, FILE_SETTINGS).await?;
+        settings.extend(query_settings(&mut session, COMMAND_LINE_SETTINGS).await?);
         let slots = "SELECT slot_name::text AS name FROM pg_replication_slots WHERE NOT temporary AND slot_type = ";
         let mut facts = Self {
             version: state.text("version").to_owned(),
             superuser: state.text("superuser").to_owned(),
-            roles: state.parse("roles").unwrap_or(0),
+            role_count: state.parse("roles").unwrap_or(0),
             in_recovery: state.flag("recovery"),
             system_id: state.text("system_id").to_owned(),
             position,
@@ -138,28 +138,31 @@ impl Facts {
             segment_bytes: state.parse("segment").unwrap_or(0),
             prepared_xacts: state.parse("prepared").unwrap_or(0),
             settings,
-            pending_restart: names(&mut session, "SELECT name FROM pg_settings WHERE pending_restart").await?,
+            pending_restart: query_names(&mut session, "SELECT name FROM pg_settings WHERE pending_restart").await?,
             certificates: Vec::new(),
-            tablespaces: names(&mut session, "SELECT spcname::text AS name FROM pg_tablespace WHERE oid NOT IN (1663, 1664)")
-                .await?,
-            reserved_roles: names(&mut session, RESERVED_ROLES).await?,
-            logical_slots: names(&mut session, &format!("{slots}'logical'")).await?,
-            physical_slots: names(&mut session, &format!("{slots}'physical'")).await?,
-            standbys: names(&mut session, STANDBYS).await?,
-            stale_collations: names(&mut session, STALE_COLLATIONS).await?,
-            without_password: names(
+            tablespaces: query_names(
+                &mut session,
+                "SELECT spcname::text AS name FROM pg_tablespace WHERE oid NOT IN (1663, 1664)",
+            )
+            .await?,
+            reserved_roles: query_names(&mut session, RESERVED_ROLES).await?,
+            logical_slots: query_names(&mut session, &format!("{slots}'logical'")).await?,
+            physical_slots: query_names(&mut session, &format!("{slots}'physical'")).await?,
+            standbys: query_names(&mut session, STANDBYS).await?,
+            stale_collations: query_names(&mut session, STALE_COLLATIONS).await?,
+            roles_without_password: query_names(
                 &mut session,
                 "SELECT rolname::text AS name FROM pg_authid WHERE rolcanlogin AND rolpassword IS NULL",
             )
             .await?,
             extensions: Vec::new(),
-            unlogged: Vec::new(),
-            custom_rules: names(&mut session, CUSTOM_RULES).await?,
-            rule_errors: names(&mut session, RULE_ERRORS).await?,
+            unlogged_relations: Vec::new(),
+            custom_rules: query_names(&mut session, CUSTOM_RULES).await?,
+            rule_errors: query_names(&mut session, RULE_ERRORS).await?,
             auth_files: ClientRules::default(),
             databases,
         };
-        facts.certificates = certificates(&mut session).await?;
+        facts.certificates = read_tls_files(&mut session).await?;
         let auth_files = session.row(AUTH_FILES).await?;
         facts.auth_files = ClientRules { rules: file_text(&auth_files, "rules"), maps: file_text(&auth_files, "maps") };
         drop(session);
@@ -167,8 +170,8 @@ impl Facts {
             let target = target.clone().in_database(database);
             let mut session = target.connect(call).await?;
             let sql = "SELECT extname || ' ' || extversion AS name FROM pg_extension WHERE extname <> 'plpgsql'";
-            facts.extensions.extend(names(&mut session, sql).await?);
-            facts.unlogged.extend(names(&mut session, UNLOGGED).await?);
+            facts.extensions.extend(query_names(&mut session, sql).await?);
+            facts.unlogged_relations.extend(query_names(&mut session, UNLOGGED_RELATIONS).await?);
         }
         facts.extensions.sort();
         facts.extensions.dedup();
@@ -186,35 +189,35 @@ async fn position(session: &mut SessionGuard<'_>) -> Option<WalPosition> {
     let until = Instant::now() + REPLAY_TIMEOUT;
     while Instant::now() < until {
         let progress = wal::progress(session).await.ok()?;
-        if !progress.in_recovery || progress.exhausted || progress.receiver_exists {
-            return wal::reported(session, &progress).await.ok();
+        if !progress.in_recovery || progress.is_wal_exhausted || progress.receiver_exists {
+            return wal::reported_position(session, &progress).await.ok();
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     None
 }
 
-async fn names(session: &mut SessionGuard<'_>, sql: &str) -> Result<Vec<String>, EngineError> {
+async fn query_names(session: &mut SessionGuard<'_>, sql: &str) -> Result<Vec<String>, EngineError> {
     Ok(session.rows(sql).await?.iter().map(|row| row.text("name").to_owned()).collect())
 }
 
-async fn pairs(session: &mut SessionGuard<'_>, sql: &str) -> Result<Vec<(String, String)>, EngineError> {
+async fn query_settings(session: &mut SessionGuard<'_>, sql: &str) -> Result<Vec<(String, String)>, EngineError> {
     let rows = session.rows(sql).await?;
     Ok(rows.iter().map(|row| (row.text("name").to_lowercase(), row.text("value").to_owned())).collect())
 }
 
-/// Decodes a file that was read as hex. Its comments may not be valid text in the database's encoding.
+/// Decodes a file that was read as hex because its comments may not be valid text in the database's encoding.
 fn file_text(row: &Row, column: &str) -> String {
     String::from_utf8_lossy(&hex::decode(row.text(column)).unwrap_or_default()).into_owned()
 }
 
 /// Reads only the TLS files outside the data directory. The others are cloned with it.
-async fn certificates(session: &mut SessionGuard<'_>) -> Result<Vec<(String, String)>, EngineError> {
+async fn read_tls_files(session: &mut SessionGuard<'_>) -> Result<Vec<(String, String)>, EngineError> {
     let mut files = Vec::new();
     if session.row("SELECT current_setting('ssl') AS ssl").await?.text("ssl") != "on" {
         return Ok(files);
     }
-    for name in CERTIFICATES {
+    for name in TLS_FILE_PARAMETERS {
         let path = session.row(&format!("SELECT current_setting('{name}') AS path")).await?.text("path").to_owned();
         if path.starts_with('/') {
             let sql = format!("SELECT encode(pg_read_binary_file({}), 'hex') AS text", super::super::session::literal(&path));

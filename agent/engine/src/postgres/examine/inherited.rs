@@ -1,17 +1,17 @@
 //! Converts an adopted server's parameters to a `postgresql.conf` in the data directory, which is cloned to all members.
-//! Parameters that must be on the command line become server settings.
+//! Parameters that must be on the command line go into Regent's `server_settings`.
 
 use std::collections::BTreeMap;
 
 use regent_core::EngineKind;
 use regent_supervisor::protocol::FileContent;
 
-use super::super::settings::setting;
-use super::facts::{CERTIFICATES, Facts};
+use super::super::settings::config_line;
+use super::facts::{Facts, TLS_FILE_PARAMETERS};
 use crate::examine::is_managed;
 
 /// Regent passes these on the command line, which overrides every file.
-const ON_COMMAND_LINE: [&str; 6] = [
+const COMMAND_LINE_PARAMETERS: [&str; 6] = [
     "archive_cleanup_command",
     "idle_replication_slot_timeout",
     "log_min_messages",
@@ -20,8 +20,8 @@ const ON_COMMAND_LINE: [&str; 6] = [
     "sync_replication_slots",
 ];
 
-/// Parameters of the logging collector, which is off, and paths of the old installation.
-const DROPPED: [&str; 8] = [
+/// Parameters that are not kept: those of the logging collector, which Regent turns off, and paths of the old installation.
+const DROPPED_PARAMETERS: [&str; 8] = [
     "log_directory",
     "log_file_mode",
     "log_filename",
@@ -32,35 +32,39 @@ const DROPPED: [&str; 8] = [
     "stats_temp_directory",
 ];
 
-/// Returns the server settings and the new `postgresql.conf`.
+/// Returns the parameters for `server_settings`, and the new `postgresql.conf`.
 pub(super) fn settings(facts: &Facts) -> (BTreeMap<String, String>, FileContent) {
     // The last value of a name wins.
     let all: BTreeMap<&str, &str> = facts.settings.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
     let (mut args, mut lines) =
         (BTreeMap::new(), vec!["# People's settings, as the server had them when it was adopted.".to_owned()]);
     for (name, value) in all {
-        if is_managed(EngineKind::Postgres, name) || DROPPED.contains(&name) {
+        if is_managed(EngineKind::Postgres, name) || DROPPED_PARAMETERS.contains(&name) {
             continue;
         }
-        if ON_COMMAND_LINE.contains(&name) {
+        if COMMAND_LINE_PARAMETERS.contains(&name) {
             args.insert(name.to_owned(), value.to_owned());
             continue;
         }
         let copied = facts.certificates.iter().any(|(copied, _)| copied == name);
-        let value = if copied { adopted_name(name) } else { value.to_owned() };
-        lines.push(setting(name, &value.replace('\\', "\\\\")));
+        let value = if copied { copied_file_name(name) } else { value.to_owned() };
+        lines.push(config_line(name, &value.replace('\\', "\\\\")));
     }
-    // The TLS files default to names in the data directory, never to a compiled-in path.
+    // Unset TLS file parameters need no line, because they default to names in the data directory.
     (args, FileContent { path: "postgresql.conf".into(), text: lines.join("\n") + "\n" })
 }
 
-/// Certificates are cloned to all members with the data, because a server does not start without them.
+/// Copies of the external TLS files for the data directory, so that every clone has them. A server does not start without them.
 pub(super) fn certificates(facts: &Facts) -> Vec<FileContent> {
-    debug_assert!(facts.certificates.iter().all(|(name, _)| CERTIFICATES.contains(&name.as_str())));
-    facts.certificates.iter().map(|(name, text)| FileContent { path: adopted_name(name).into(), text: text.clone() }).collect()
+    debug_assert!(facts.certificates.iter().all(|(name, _)| TLS_FILE_PARAMETERS.contains(&name.as_str())));
+    facts
+        .certificates
+        .iter()
+        .map(|(name, text)| FileContent { path: copied_file_name(name).into(), text: text.clone() })
+        .collect()
 }
 
-fn adopted_name(name: &str) -> String {
+fn copied_file_name(name: &str) -> String {
     format!("adopted-{}.pem", name.trim_end_matches("_file").replace('_', "-"))
 }
 

@@ -18,14 +18,14 @@ use crate::external::SourceEndpoint;
 
 /// The minimum WAL, in MiB, that the source must retain while members are cloned.
 const MIN_WAL_KEEP_MB: u64 = 1024;
-/// A live server answers a startup message within this.
+/// How long the `pg_hba.conf` probe waits for a reply to its startup message.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Replication-related results, in addition to [`Facts`].
 #[derive(Clone, Debug, Default)]
 struct SourceFacts {
     wal_level: String,
-    free_senders: u64,
+    free_wal_senders: u64,
     wal_keep_mb: u64,
     hba_file: String,
     /// The source has `hostssl` rules, so a plaintext probe proves nothing.
@@ -34,9 +34,9 @@ struct SourceFacts {
     reserved_roles: Vec<String>,
     subscriptions: Vec<String>,
     standbys: Vec<String>,
-    unlogged: Vec<String>,
+    unlogged_relations: Vec<String>,
     /// Why `pg_hba.conf` rejects member connections from this machine.
-    rejection: Option<String>,
+    hba_error: Option<String>,
 }
 
 const SOURCE_SQL: &str = "SELECT current_setting('wal_level') AS wal_level, current_setting('hba_file') AS rules_file, \
@@ -52,7 +52,7 @@ pub(in crate::postgres) fn role_comment(cluster: &str) -> String {
     format!("Regent's, for the cluster {cluster}")
 }
 
-pub(in crate::postgres) async fn examine(
+pub(in crate::postgres) async fn run_preflight(
     target: &Target,
     mut session: SessionGuard<'_>,
     endpoint: &SourceEndpoint,
@@ -63,7 +63,7 @@ pub(in crate::postgres) async fn examine(
         wal_level: row.text("wal_level").to_owned(),
         hba_file: row.text("rules_file").to_owned(),
         has_tls_rules: row.flag("tls_rules"),
-        free_senders: row.parse("free_senders").unwrap_or(0),
+        free_wal_senders: row.parse("free_senders").unwrap_or(0),
         wal_keep_mb: row.parse("kept_mb").unwrap_or(0),
         standbys: row.optional("standbys").map(str::to_owned).into_iter().collect(),
         ..SourceFacts::default()
@@ -75,7 +75,7 @@ pub(in crate::postgres) async fn examine(
         source.reserved_roles.clone_from(&facts.reserved_roles);
     }
     if endpoint.is_site {
-        // On both sites, client rules come from the members' configuration.
+        // The source is another Regent site, so do not warn: each site takes its `pg_hba.conf` rules from its own configuration.
         facts.custom_rules.clear();
     }
     for database in &facts.databases {
@@ -85,21 +85,21 @@ pub(in crate::postgres) async fn examine(
              UNION ALL SELECT subname::text, 'subscription' FROM pg_subscription WHERE subenabled \
              AND subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())";
         for row in session.rows(sql).await? {
-            let list = if row.text("kind") == "table" { &mut source.unlogged } else { &mut source.subscriptions };
+            let list = if row.text("kind") == "table" { &mut source.unlogged_relations } else { &mut source.subscriptions };
             list.push(row.text("name").to_owned());
         }
     }
     let account = replication_account(members.first().copied().unwrap_or(MemberId(1)));
     for replication in [true, false] {
-        // Another site's rules match a group role, which this account joins only when it is created.
-        if !endpoint.is_site && !source.has_tls_rules && source.rejection.is_none() {
-            source.rejection = probe_hba(endpoint, &account, replication).await;
+        // Do not probe another Regent site: its rules match a group role, which this account joins only when it is created.
+        if !endpoint.is_site && !source.has_tls_rules && source.hba_error.is_none() {
+            source.hba_error = probe_hba(endpoint, &account, replication).await;
         }
     }
     let (settings, _file) = inherited::settings(&facts);
     let inherited = SourceProfile { version: facts.version.clone(), settings, ..SourceProfile::default() };
-    let summary = format!("{} databases, {} roles", facts.databases.len(), facts.roles);
-    Ok(PreflightReport { findings: evaluate(&facts, &source, members), holds: summary, heritage: inherited })
+    let summary = format!("{} databases, {} roles", facts.databases.len(), facts.role_count);
+    Ok(PreflightReport { findings: collect_findings(&facts, &source, members), holds: summary, heritage: inherited })
 }
 
 /// The source's parameters, as a `postgresql.conf` for the data directory.
@@ -110,14 +110,14 @@ pub(in crate::postgres) async fn settings(
 ) -> Result<FileContent, EngineError> {
     let is_fenced = session.row(crate::postgres::external::HBA_STATE).await?.flag("closed");
     let mut facts = Facts::query(target, session, &endpoint.login).await?;
-    // The source's certificates are for another host. Members have their own.
+    // Drop the TLS settings, whose certificates are for another host, and the read-only default if Regent's fence set it.
     facts.settings.retain(|(name, _)| !(name.starts_with("ssl") || is_fenced && name == "default_transaction_read_only"));
     facts.certificates.clear();
     Ok(inherited::settings(&facts).1)
 }
 
-fn evaluate(facts: &Facts, source: &SourceFacts, members: &[MemberId]) -> Vec<Finding> {
-    let about = Finding::about;
+fn collect_findings(facts: &Facts, source: &SourceFacts, members: &[MemberId]) -> Vec<Finding> {
+    let about = Finding::for_objects;
     let accounts = members.iter().map(|member| replication_account(*member)).collect::<Vec<_>>().join(",");
     let mut findings: Vec<Finding> = [
         about(
@@ -141,7 +141,7 @@ fn evaluate(facts: &Facts, source: &SourceFacts, members: &[MemberId]) -> Vec<Fi
         ),
         about(
             false,
-            &source.unlogged,
+            &source.unlogged_relations,
             "unlogged tables and sequences come without their contents",
             "ALTER TABLE … SET LOGGED where they matter",
         ),
@@ -180,8 +180,8 @@ fn evaluate(facts: &Facts, source: &SourceFacts, members: &[MemberId]) -> Vec<Fi
         "ALTER SYSTEM SET wal_level = 'replica', and restart it".into(),
     );
     refuse(
-        source.free_senders < members.len() as u64 + 1,
-        format!("{} WAL senders are free (max_wal_senders), and {} are needed", source.free_senders, members.len() + 1),
+        source.free_wal_senders < members.len() as u64 + 1,
+        format!("{} WAL senders are free (max_wal_senders), and {} are needed", source.free_wal_senders, members.len() + 1),
         "ALTER SYSTEM SET max_wal_senders = 20, and restart it".into(),
     );
     refuse(
@@ -196,7 +196,7 @@ fn evaluate(facts: &Facts, source: &SourceFacts, members: &[MemberId]) -> Vec<Fi
         format!("it retains {} MiB of WAL for replicas, which would be removed before a clone finishes", source.wal_keep_mb),
         "ALTER SYSTEM SET wal_keep_size = '4GB'; SELECT pg_reload_conf(): what it writes in an hour, 1 GB at least".into(),
     );
-    if let Some(reason) = &source.rejection {
+    if let Some(reason) = &source.hba_error {
         refuse(
             true,
             format!("it rejects member connections from this machine: {reason}"),
@@ -243,15 +243,18 @@ mod tests {
 
     fn healthy() -> (Facts, SourceFacts) {
         let facts = Facts { version: "17.2".to_owned(), checksums: true, segment_bytes: 16 << 20, ..Facts::default() };
-        (facts, SourceFacts { wal_level: "replica".to_owned(), free_senders: 10, wal_keep_mb: 4096, ..SourceFacts::default() })
+        (
+            facts,
+            SourceFacts { wal_level: "replica".to_owned(), free_wal_senders: 10, wal_keep_mb: 4096, ..SourceFacts::default() },
+        )
     }
 
     fn check(facts: &Facts, source: &SourceFacts) -> Vec<Finding> {
-        evaluate(facts, source, &[MemberId(1), MemberId(2), MemberId(3)])
+        collect_findings(facts, source, &[MemberId(1), MemberId(2), MemberId(3)])
     }
 
     #[test]
-    fn ordinary_source_passes() {
+    fn ordinary_source_has_no_preflight_findings() {
         let (facts, source) = healthy();
         assert_eq!(check(&facts, &source), []);
     }
@@ -266,9 +269,9 @@ mod tests {
             (Facts { segment_bytes: 64 << 20, ..facts.clone() }, source.clone(), "64 MiB"),
             (facts.clone(), SourceFacts { wal_level: "minimal".to_owned(), ..source.clone() }, "wal_level"),
             (facts.clone(), SourceFacts { wal_keep_mb: 0, ..source.clone() }, "0 MiB"),
-            (facts.clone(), SourceFacts { free_senders: 3, ..source.clone() }, "max_wal_senders"),
+            (facts.clone(), SourceFacts { free_wal_senders: 3, ..source.clone() }, "max_wal_senders"),
             (facts.clone(), SourceFacts { reserved_roles: names("regent_m1"), ..source.clone() }, "regent_m1"),
-            (facts, SourceFacts { rejection: Some("no entry".to_owned()), ..source }, "no entry"),
+            (facts, SourceFacts { hba_error: Some("no entry".to_owned()), ..source }, "no entry"),
         ];
         for (facts, source, expected) in cases {
             let findings = check(&facts, &source);
@@ -286,7 +289,7 @@ mod tests {
     fn objects_that_are_not_migrated_cause_warnings() {
         let (mut facts, mut source) = healthy();
         facts.logical_slots = vec!["debezium".to_owned()];
-        source.unlogged = vec!["shop.cache".to_owned()];
+        source.unlogged_relations = vec!["shop.cache".to_owned()];
         source.subscriptions = vec!["feed".to_owned()];
         source.standbys = vec!["spare".to_owned()];
         let findings = check(&facts, &source);

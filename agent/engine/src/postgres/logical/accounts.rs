@@ -1,5 +1,6 @@
-//! Copies roles and database-level properties, which neither a database's dump nor logical replication includes. Both servers
-//! describe theirs as statements. Those only on the source are applied, and those only on the cluster are undone.
+//! Copies roles and database-level properties, which neither a database's dump nor logical replication includes. Each server's
+//! properties are read as SQL statements. Statements found only on the source are applied, and those only on the cluster are
+//! undone.
 
 use std::collections::BTreeSet;
 
@@ -15,22 +16,22 @@ struct Property {
     kind: Kind,
     /// Empty for a property of a database.
     role: String,
-    apply: String,
-    undo: String,
+    apply_sql: String,
+    undo_sql: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
     Role,
     Superuser,
-    Ordinary,
+    NonSuperuser,
     Password,
     Other,
 }
 
 const USER_ROLES: &str = "WITH people AS (SELECT * FROM pg_roles WHERE rolname !~ '^(pg_|regent(_|$))')";
 
-/// Membership options are emitted only if they differ from the default, because older servers have none.
+/// Lists role and database properties as statements. Default membership options are omitted, because older servers lack them.
 const PROPERTIES: &str = "SELECT 'role' AS kind, rolname::text AS role, format('CREATE ROLE %I', rolname) AS make, '' AS undo FROM people \
     UNION ALL SELECT CASE WHEN rolsuper THEN 'superuser' ELSE 'ordinary' END, rolname, format('ALTER ROLE %I %s CONNECTION LIMIT %s', rolname, \
       (SELECT string_agg(CASE WHEN has THEN word ELSE 'NO' || word END, ' ' ORDER BY word COLLATE \"C\") FROM (VALUES (rolsuper, 'SUPERUSER'), \
@@ -56,7 +57,7 @@ const PROPERTIES: &str = "SELECT 'role' AS kind, rolname::text AS role, format('
 const PASSWORDS: &str = "SELECT 'password' AS kind, p.rolname::text AS role, format('ALTER ROLE %I PASSWORD %L', p.rolname, a.rolpassword) AS make, \
     format('ALTER ROLE %I PASSWORD NULL', p.rolname) AS undo FROM people p JOIN pg_authid a USING (oid) WHERE a.rolpassword IS NOT NULL";
 
-/// From PostgreSQL 15 on.
+/// Lists `GRANT … ON PARAMETER`, which exists from PostgreSQL 15 on.
 const PARAMETER_GRANTS: &str = "SELECT coalesce(rolname::text, '') AS role, format('GRANT %s ON PARAMETER %I TO %s%s', privilege_type, \
     parname, coalesce(quote_ident(rolname), 'PUBLIC'), CASE WHEN is_grantable THEN ' WITH GRANT OPTION' END) AS make \
     FROM pg_parameter_acl, aclexplode(paracl) LEFT JOIN people p ON p.oid = grantee WHERE grantee = 0 OR p.oid IS NOT NULL";
@@ -87,11 +88,11 @@ impl LogicalMigration {
         let (source, local) = (self.source(CONTROL_DB), self.local(DEFAULT_DB));
         let (mut source, mut local) = (source.connect(call).await?, local.connect(call).await?);
         let reads_passwords = source.row("SELECT has_table_privilege('pg_authid', 'SELECT')::text AS may").await?.flag("may");
-        let desired = properties(&mut source, &cte, reads_passwords).await?;
+        let desired = read_properties(&mut source, &cte, reads_passwords).await?;
         // Two passes, because changing a database's owner also changes its privileges.
         for _ in 0..2 {
-            let current = properties(&mut local, &cte, reads_passwords).await?;
-            let mut steps = difference(&desired, &current, &state.own_roles);
+            let current = read_properties(&mut local, &cte, reads_passwords).await?;
+            let mut steps = reconcile_statements(&desired, &current, &state.own_roles);
             let login = &self.endpoint.login;
             if !reads_passwords && !current.iter().any(|property| property.role == *login) {
                 steps.push(format!("ALTER ROLE {} PASSWORD {}", identifier(login), literal(self.endpoint.password.reveal())));
@@ -105,45 +106,47 @@ impl LogicalMigration {
     }
 }
 
-/// A `psql` script that creates this server's roles. It leaves every role that exists already as it is.
-pub(in crate::postgres) async fn script(session: &mut SessionGuard<'_>) -> Result<String, EngineError> {
-    // Regent's own roles come without any attribute, and only where objects can name them.
+/// A `psql` script that creates this server's roles, and leaves existing roles unchanged.
+pub(in crate::postgres) async fn create_roles_script(session: &mut SessionGuard<'_>) -> Result<String, EngineError> {
+    // Regent's own roles are created without attributes, and only if a dumped object may refer to them.
     let regent_sql = "SELECT rolname::text AS role, format('CREATE ROLE %I', rolname) AS make FROM pg_roles WHERE rolname ~ '^regent(_|$)' \
         AND (oid = 10 OR oid IN (SELECT refobjid FROM pg_shdepend UNION SELECT roleid FROM pg_auth_members))";
     let regent = session.rows(regent_sql).await?;
     let has_parameters = !session.rows("SELECT WHERE to_regclass('pg_catalog.pg_parameter_acl') IS NOT NULL").await?.is_empty();
     let parameters = if has_parameters { session.rows(&format!("{USER_ROLES} {PARAMETER_GRANTS}")).await? } else { Vec::new() };
     let properties =
-        properties(session, &format!("{USER_ROLES}, moved AS (SELECT * FROM pg_database WHERE false)"), true).await?;
+        read_properties(session, &format!("{USER_ROLES}, moved AS (SELECT * FROM pg_database WHERE false)"), true).await?;
     let [regent, parameters] = [&regent, &parameters].map(|rows| rows.iter().map(|row| (row.text("role"), row.text("make"))));
     let statements =
-        regent.chain(properties.iter().map(|property| (property.role.as_str(), property.apply.as_str()))).chain(parameters);
+        regent.chain(properties.iter().map(|property| (property.role.as_str(), property.apply_sql.as_str()))).chain(parameters);
     let if_new =
         |(role, apply)| format!("SELECT {} WHERE {} <> ALL (:'existing'::text[]) \\gexec\n", literal(apply), literal(role));
     Ok("SELECT array_agg(rolname) AS existing FROM pg_roles \\gset\n".to_owned() + &statements.map(if_new).collect::<String>())
 }
 
-async fn properties(session: &mut SessionGuard<'_>, cte: &str, passwords: bool) -> Result<BTreeSet<Property>, EngineError> {
+async fn read_properties(session: &mut SessionGuard<'_>, cte: &str, passwords: bool) -> Result<BTreeSet<Property>, EngineError> {
     let extra = if passwords { format!("UNION ALL {PASSWORDS}") } else { String::new() };
     let mut all = BTreeSet::new();
     for row in session.rows(&format!("{cte} {PROPERTIES} {extra}")).await? {
         let kind = match row.text("kind") {
             "role" => Kind::Role,
             "superuser" => Kind::Superuser,
-            "ordinary" => Kind::Ordinary,
+            "ordinary" => Kind::NonSuperuser,
             "password" => Kind::Password,
             _ => Kind::Other,
         };
         let [role, apply, undo] = ["role", "make", "undo"].map(|column| row.text(column).to_owned());
-        all.insert(Property { kind, role, apply, undo });
+        all.insert(Property { kind, role, apply_sql: apply, undo_sql: undo });
     }
     let settings = session.rows(&format!("{cte} {SETTINGS}")).await?;
-    all.extend(settings.iter().filter_map(|row| setting(row.text("role"), row.optional("database"), row.text("setting"))));
+    all.extend(
+        settings.iter().filter_map(|row| setting_property(row.text("role"), row.optional("database"), row.text("setting"))),
+    );
     Ok(all)
 }
 
-/// Converts a catalog entry `name=value`. Any role can write its own, so all of it is quoted.
-fn setting(role: &str, database: Option<&str>, text: &str) -> Option<Property> {
+/// Converts a `name=value` entry of `pg_db_role_setting`. Any role can write its own entries, so every part is quoted.
+fn setting_property(role: &str, database: Option<&str>, text: &str) -> Option<Property> {
     let (name, value) = text.split_once('=')?;
     let value = if LIST_SETTINGS.contains(&name) {
         split_list(value).iter().map(|part| literal(part)).collect::<Vec<_>>().join(", ")
@@ -156,8 +159,8 @@ fn setting(role: &str, database: Option<&str>, text: &str) -> Option<Property> {
     Some(Property {
         kind: Kind::Other,
         role: role.to_owned(),
-        apply: format!("{alter} SET {name} TO {value}"),
-        undo: format!("{alter} RESET {name}"),
+        apply_sql: format!("{alter} SET {name} TO {value}"),
+        undo_sql: format!("{alter} RESET {name}"),
     })
 }
 
@@ -174,16 +177,17 @@ fn split_list(list: &str) -> Vec<String> {
 }
 
 /// The statements that turn `current` into `desired`. The cluster's `initial` roles lose nothing, and its superusers stay
-/// superusers, because the source may have given users none.
-fn difference(desired: &BTreeSet<Property>, current: &BTreeSet<Property>, initial: &BTreeSet<String>) -> Vec<String> {
+/// superusers, because the source may give its users no superuser.
+fn reconcile_statements(desired: &BTreeSet<Property>, current: &BTreeSet<Property>, initial: &BTreeSet<String>) -> Vec<String> {
     let stays_superuser = |role: &String| {
         initial.contains(role) && current.iter().any(|property| property.kind == Kind::Superuser && property.role == *role)
     };
-    let undone = current.difference(desired).filter(|property| !initial.contains(&property.role)).map(|property| &property.undo);
+    let undone =
+        current.difference(desired).filter(|property| !initial.contains(&property.role)).map(|property| &property.undo_sql);
     let applied = desired
         .difference(current)
-        .filter(|property| !(property.kind == Kind::Ordinary && stays_superuser(&property.role)))
-        .map(|property| &property.apply);
+        .filter(|property| !(property.kind == Kind::NonSuperuser && stays_superuser(&property.role)))
+        .map(|property| &property.apply_sql);
     undone.chain(applied).filter(|statement| !statement.is_empty()).cloned().collect()
 }
 
@@ -192,28 +196,28 @@ mod tests {
     use super::*;
 
     fn property(kind: Kind, role: &str, apply: &str) -> Property {
-        Property { kind, role: role.to_owned(), apply: apply.to_owned(), undo: format!("not {apply}") }
+        Property { kind, role: role.to_owned(), apply_sql: apply.to_owned(), undo_sql: format!("not {apply}") }
     }
 
     #[test]
-    fn revocations_are_mirrored_except_for_initial_roles() {
+    fn revocations_are_copied_except_for_roles_that_predate_the_migration() {
         let current = [
             property(Kind::Other, "sales", "staff"),
             property(Kind::Superuser, "postgres", "super"),
             property(Kind::Other, "app", "x"),
         ];
         let desired = [
-            property(Kind::Ordinary, "postgres", "plain"),
+            property(Kind::NonSuperuser, "postgres", "plain"),
             property(Kind::Password, "postgres", "secret"),
             property(Kind::Role, "new", "create"),
         ];
         let initial = ["postgres", "app"].map(str::to_owned).into();
-        assert_eq!(difference(&desired.into(), &current.into(), &initial), ["not staff", "create", "secret"]);
+        assert_eq!(reconcile_statements(&desired.into(), &current.into(), &initial), ["not staff", "create", "secret"]);
     }
 
     #[test]
     fn role_settings_are_quoted() {
-        let apply = |text| setting("a\"b", Some("shop"), text).expect("a setting").apply;
+        let apply = |text| setting_property("a\"b", Some("shop"), text).expect("a setting").apply_sql;
         assert_eq!(apply("work_mem=9MB"), r#"ALTER ROLE "a""b" IN DATABASE "shop" SET "work_mem" TO '9MB'"#);
         assert!(apply(r#"search_path="$user", "a,""b", public"#).ends_with(r#"TO '$user', 'a,"b', 'public'"#));
         assert!(apply("search_path=x'; DROP ROLE y").ends_with("TO 'x''; DROP ROLE y'"));

@@ -1,4 +1,4 @@
-//! Finds blockers of a logical migration, and objects that it does not migrate. Pure.
+//! Finds blockers of a logical migration, and objects that it does not migrate. No I/O.
 
 use super::super::session::{Row, literal};
 use super::{DEFAULT_DB, object_checks};
@@ -21,10 +21,10 @@ pub(super) struct Server {
     /// The server accepts any password for the login.
     pub(super) trusts_login: bool,
     is_standby: bool,
-    is_logical: bool,
+    has_logical_wal: bool,
     free_slots: u64,
     free_senders: u64,
-    unlimited_wal: bool,
+    has_unlimited_retention: bool,
     is_superuser: bool,
     may_replicate: bool,
     may_end_sessions: bool,
@@ -36,14 +36,15 @@ pub(super) struct Server {
 pub(super) struct Database {
     pub(super) name: String,
     pub(super) locale: String,
-    pub(super) is_open: bool,
-    pub(super) is_owned: bool,
-    /// The results of [`traits::query`]: the index of the check, and the object's name.
-    pub(super) flagged: Vec<(usize, String)>,
-    /// See [`traits::incomparable`].
-    pub(super) incomparable: Vec<String>,
-    pub(super) fingerprint: String,
+    pub(super) allows_connections: bool,
+    pub(super) is_owned_by_login: bool,
+    /// The results of [`object_checks::query`]: the index of the check, and the object's name.
+    pub(super) flagged_objects: Vec<(usize, String)>,
+    /// Columns without an equality operator in tables with `REPLICA IDENTITY FULL`.
+    pub(super) incomparable_columns: Vec<String>,
+    pub(super) schema_fingerprint: String,
     pub(super) lag_bytes: Option<u64>,
+    /// The number of the last marker row, which the agent inserts to track replication progress.
     pub(super) last_mark: Option<u64>,
 }
 
@@ -55,11 +56,11 @@ pub(super) struct TargetServer {
     pub(super) workers: u64,
     pub(super) default_locale: String,
     /// Databases that already have user objects, which conflict with the migration.
-    pub(super) non_empty: Vec<String>,
+    pub(super) non_empty_databases: Vec<String>,
 }
 
 impl Server {
-    /// The slots of the migration `name` count as free, and so do table sync slots.
+    /// A query for the server's properties. The slots of the migration `name` count as free, and so do table sync slots.
     pub(super) fn query(name: &str) -> String {
         let pattern = literal(&format!("^({name}|pg_[0-9]+_sync_)"));
         format!(
@@ -80,10 +81,10 @@ impl Server {
             major: row.parse::<u32>("number").unwrap_or(0) / 10_000,
             system_id: row.text("system_id").to_owned(),
             is_standby: row.flag("standby"),
-            is_logical: row.text("level") == "logical",
+            has_logical_wal: row.text("level") == "logical",
             free_slots: row.parse("slots").unwrap_or(0),
             free_senders: row.parse("streams").unwrap_or(0),
-            unlimited_wal: row.text("keeps") == "-1",
+            has_unlimited_retention: row.text("keeps") == "-1",
             is_superuser: row.flag("super"),
             may_replicate: row.flag("replicates"),
             may_end_sessions: row.flag("ends"),
@@ -92,7 +93,7 @@ impl Server {
         }
     }
 
-    /// Such a server is not queried further.
+    /// Whether the major version is unsupported. Such a server is not queried further.
     pub(super) fn is_too_old(&self) -> bool {
         self.major < MIN_MAJOR
     }
@@ -106,7 +107,7 @@ pub(super) fn check_source(server: &Server, databases: &[Database]) -> Vec<Findi
     let refusals = [
         (server.is_too_old(), too_old.as_str(), "upgrade it first"),
         (server.is_standby, "it is a standby of another server", "set `move_in.from` to its primary, or promote it"),
-        (!server.is_logical, "its WAL level is too low for logical replication", "set wal_level to logical, and restart it"),
+        (!server.has_logical_wal, "its WAL level is too low for logical replication", "set wal_level to logical, and restart it"),
         (server.free_slots < slots, few_slots.as_str(), "raise max_replication_slots, and restart it"),
         (server.free_senders < senders, few_senders.as_str(), "raise max_wal_senders, and restart it"),
         (!server.may_replicate, "the login may not replicate", "ALTER ROLE login REPLICATION, or GRANT rds_replication TO login"),
@@ -122,8 +123,8 @@ pub(super) fn check_source(server: &Server, databases: &[Database]) -> Vec<Findi
         .filter(|(applies, ..)| *applies)
         .map(|(_, problem, remedy)| Finding::blocker(*problem, *remedy))
         .collect();
-    // Only a warning without a superuser, because not every managed service allows setting it.
-    findings.extend(server.unlimited_wal.then(|| Finding {
+    // Only warn if the login is no superuser, because not every managed service allows setting `max_slot_wal_keep_size`.
+    findings.extend(server.has_unlimited_retention.then(|| Finding {
         refuses: server.is_superuser,
         what: "its WAL would fill its disk while the cluster is down".to_owned(),
         remedy: "set max_slot_wal_keep_size to fit its free disk space; that needs no restart".to_owned(),
@@ -136,7 +137,7 @@ pub(super) fn check_source(server: &Server, databases: &[Database]) -> Vec<Findi
         |applies: fn(&Database) -> bool| databases.iter().filter(|db| applies(db)).map(|db| db.name.clone()).collect::<Vec<_>>();
     let lists = [
         (
-            databases.iter().flat_map(|db| db.incomparable.clone()).collect(),
+            databases.iter().flat_map(|db| db.incomparable_columns.clone()).collect(),
             "columns without an equality operator in tables with REPLICA IDENTITY FULL, whose updates no subscriber can apply",
             "ALTER TABLE … ADD PRIMARY KEY",
         ),
@@ -147,26 +148,30 @@ pub(super) fn check_source(server: &Server, databases: &[Database]) -> Vec<Findi
         ),
         (server.reserved_roles.clone(), "roles with names that Regent reserves", "ALTER ROLE … RENAME TO …, or drop them"),
         (
-            names_where(|db| !db.is_open),
+            names_where(|db| !db.allows_connections),
             "databases that allow no connections",
             "ALTER DATABASE … ALLOW_CONNECTIONS true, unless another cluster has taken over",
         ),
         (
-            names_where(|db| !db.is_owned),
+            names_where(|db| !db.is_owned_by_login),
             "databases to which the login may not block connections at the cutover",
             "GRANT owner TO login",
         ),
     ];
-    findings.extend(lists.iter().filter_map(|(names, problem, remedy)| Finding::about(true, names, problem, remedy)));
-    findings.extend(object_checks::findings(databases.iter().flat_map(|db| &db.flagged)));
+    findings.extend(lists.iter().filter_map(|(names, problem, remedy)| Finding::for_objects(true, names, problem, remedy)));
+    findings.extend(object_checks::findings(databases.iter().flat_map(|db| &db.flagged_objects)));
     findings
 }
 
 /// Checks the cluster's server against the source.
 pub(super) fn check_target(target: &TargetServer, server: &Server, databases: &[Database]) -> Vec<Finding> {
     let problem = "the cluster already has objects in the databases";
-    let mut findings =
-        Vec::from_iter(Finding::about(true, &target.non_empty, problem, "migrate into a new cluster, without bootstrap scripts"));
+    let mut findings = Vec::from_iter(Finding::for_objects(
+        true,
+        &target.non_empty_databases,
+        problem,
+        "migrate into a new cluster, without bootstrap scripts",
+    ));
     findings.extend((server.major > target.major).then(|| {
         Finding::blocker(
             format!("it is PostgreSQL {}, the members are {}", server.major, target.major),

@@ -4,10 +4,10 @@ use regent_core::logical::{MigrationRecord, Stage};
 
 use super::super::as_owner::drop_roles;
 use super::super::session::{Call, SessionGuard, identifier, literal};
-use super::fence::{check_system_id, end_sessions, fence_source, is_migrated};
+use super::fence::{check_system_id, end_sessions, fence_source, migrated_condition};
 use super::slots::{RESERVE_SUFFIX, drop_slots};
 use super::subscription::APPLIER_PREFIX;
-use super::{CONTROL_DB, DEFAULT_DB, LogicalMigration, PASS_FILE, SHORT_TIMEOUT, guard, names, query_once, settings};
+use super::{CONTROL_DB, DEFAULT_DB, LogicalMigration, PASS_FILE, SHORT_TIMEOUT, query_names, query_once, settings, write_guard};
 use crate::error::EngineError;
 use crate::host::Host;
 use crate::replication_tls;
@@ -72,16 +72,17 @@ impl LogicalMigration {
     /// A table is busy, so some objects remain.
     pub async fn clean_up_local(&self, host: &dyn Host, state: &MigrationRecord) -> Result<(), EngineError> {
         let (local, call) = (self.local(DEFAULT_DB), Call::new("remove the migration's triggers", SHORT_TIMEOUT));
-        let databases = format!("SELECT datname::text AS name FROM pg_database WHERE {}", is_migrated(state));
-        for database in names(&mut local.connect(call).await?, &databases).await? {
+        let databases = format!("SELECT datname::text AS name FROM pg_database WHERE {}", migrated_condition(state));
+        for database in query_names(&mut local.connect(call).await?, &databases).await? {
             self.unsubscribe(&database).await?;
-            // A blocking autovacuum is cancelled after `deadlock_timeout`.
-            let target = self.local(&database).with("deadlock_timeout", "20").with("lock_timeout", "100");
+            // A short `deadlock_timeout` cancels a blocking autovacuum before the lock wait times out.
+            let target = self.local(&database).with_setting("deadlock_timeout", "20").with_setting("lock_timeout", "100");
             let mut session = target.connect(call).await?;
-            let triggers = format!("SELECT tgrelid::regclass::text AS name FROM pg_trigger WHERE tgname = '{}'", guard::NAME);
+            let triggers =
+                format!("SELECT tgrelid::regclass::text AS name FROM pg_trigger WHERE tgname = '{}'", write_guard::TRIGGER_NAME);
             let mut result = Ok(());
-            for table in names(&mut session, &triggers).await? {
-                result = result.and(session.run(&format!("DROP TRIGGER {} ON {table}", guard::NAME)).await);
+            for table in query_names(&mut session, &triggers).await? {
+                result = result.and(session.run(&format!("DROP TRIGGER {} ON {table}", write_guard::TRIGGER_NAME)).await);
             }
             result?;
             session.run(&format!("DROP SCHEMA IF EXISTS {} CASCADE", self.name)).await?;
@@ -89,7 +90,7 @@ impl LogicalMigration {
         replication_tls::write(host, vec![settings::file(PASS_FILE, String::new())]).await
     }
 
-    /// Drops the cluster's slots on the source. Also fences the source if the cutover happened without it.
+    /// Drops the cluster's slots on the source. After a forced cutover without the source, also blocks connections to it.
     pub async fn clean_up_source(&self, state: &MigrationRecord) -> Result<(), EngineError> {
         let target = self.source(CONTROL_DB);
         let mut control = target.connect(Call::new("clean up the source server", SHORT_TIMEOUT)).await?;
@@ -97,7 +98,7 @@ impl LogicalMigration {
         if state.lost {
             fence_source(&mut control, state, &[]).await?;
         }
-        self.release_slots(&mut control, &is_migrated(state)).await
+        self.release_slots(&mut control, &migrated_condition(state)).await
     }
 
     pub(super) fn unpublish_sql(&self) -> String {

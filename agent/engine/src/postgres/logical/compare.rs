@@ -1,7 +1,7 @@
 //! Compares a copy with the source server while the source takes writes.
 //!
-//! A table without writes is equal in any two snapshots. For any other, writes are blocked until the subscription has caught up
-//! and both servers have a snapshot. The rows are read after that lock is released.
+//! A table is first compared without locking, which suffices if it has no writes. If it differs, its writes are blocked until the
+//! subscription has caught up and both servers have a snapshot. The rows are read after that lock is released.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,12 +18,12 @@ const ACTION: &str = "compare the copy with the source server";
 const SCAN_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// Writers of a table wait at most this long for its lock to be granted, and as long again for the subscription.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(300);
-const SNAPSHOT: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT";
+const BEGIN_SNAPSHOT_SQL: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT";
 
 /// The progress of comparing one database.
 #[derive(Debug, Default)]
 pub struct CompareProgress {
-    equal: BTreeSet<String>,
+    equal_tables: BTreeSet<String>,
     /// Every table and definition was equal.
     pub is_complete: bool,
     /// The first object that differs.
@@ -33,35 +33,35 @@ pub struct CompareProgress {
 struct Sessions<'a> {
     source: SessionGuard<'a>,
     local: SessionGuard<'a>,
-    /// Holds the lock on the source.
-    holder: SessionGuard<'a>,
+    /// Holds the table lock on the source.
+    lock_holder: SessionGuard<'a>,
 }
 
 impl LogicalMigration {
-    /// Compares the next tables of a database whose subscription has copied them all. Stops after the table that passes `until`.
+    /// Compares the next tables of a fully copied database. Starts no further table once `until` has passed.
     ///
     /// # Errors
     /// A query failed, or a table was too busy. The next call resumes the comparison.
     pub async fn compare(&self, database: &str, progress: &mut CompareProgress, until: Instant) -> Result<(), EngineError> {
-        let for_scan = |target: Target| with_timeout(compare::exact_output(target), SCAN_TIMEOUT);
+        let for_scan = |target: Target| with_timeout(compare::with_exact_output(target), SCAN_TIMEOUT);
         let (source, local) = (for_scan(self.source(database)), for_scan(self.local(database)));
-        // The source releases the lock by itself if this agent stalls.
-        let holder = with_timeout(self.source(database), LOCK_TIMEOUT).with("idle_in_transaction_session_timeout", "1s");
+        // The idle timeout makes the source release the lock if this agent stalls.
+        let holder = with_timeout(self.source(database), LOCK_TIMEOUT).with_setting("idle_in_transaction_session_timeout", "1s");
         let call = Call::new(ACTION, SHORT_TIMEOUT);
         let mut sessions = Sessions {
             source: source.connect(call).await?,
             local: local.connect(call).await?,
-            holder: holder.connect(call).await?,
+            lock_holder: holder.connect(call).await?,
         };
         progress.difference = compare::differing_definition(&mut sessions.source, &mut sessions.local).await?;
         for table in compare::relations(&mut sessions.source, "relkind = 'r' AND relpersistence = 'p'").await? {
             if progress.difference.is_some() {
                 break;
-            } else if progress.equal.contains(&table.name) {
+            } else if progress.equal_tables.contains(&table.name) {
                 continue;
             }
-            match self.is_equal(&mut sessions, &table).await.map_err(|error| error.about(&table.name))? {
-                true => drop(progress.equal.insert(table.name)),
+            match self.is_equal(&mut sessions, &table).await.map_err(|error| error.with_object(&table.name))? {
+                true => drop(progress.equal_tables.insert(table.name)),
                 false => progress.difference = Some(format!("the rows of {}", table.name)),
             }
             if Instant::now() > until {
@@ -77,13 +77,13 @@ impl LogicalMigration {
             return Ok(true);
         }
         sessions.set_timeout(SHORT_TIMEOUT);
-        self.catch_up(sessions).await?;
+        self.wait_for_subscription(sessions).await?;
         sessions.set_timeout(LOCK_TIMEOUT * 2);
         let aligned = async {
-            sessions.holder.run(&format!("BEGIN; LOCK TABLE ONLY {} IN SHARE MODE", table.name)).await?;
-            self.catch_up(sessions).await?;
-            tokio::try_join!(sessions.source.run(SNAPSHOT), sessions.local.run(SNAPSHOT))?;
-            sessions.holder.run("COMMIT").await
+            sessions.lock_holder.run(&format!("BEGIN; LOCK TABLE ONLY {} IN SHARE MODE", table.name)).await?;
+            self.wait_for_subscription(sessions).await?;
+            tokio::try_join!(sessions.source.run(BEGIN_SNAPSHOT_SQL), sessions.local.run(BEGIN_SNAPSHOT_SQL))?;
+            sessions.lock_holder.run("COMMIT").await
         };
         aligned.await.map_err(|error| {
             EngineError::new(ACTION, Fault::Timeout, format!("too busy, and tried again later: {}", error.detail))
@@ -91,8 +91,8 @@ impl LogicalMigration {
         sessions.have_same_rows(table).await
     }
 
-    async fn catch_up(&self, Sessions { source, local, .. }: &mut Sessions<'_>) -> Result<(), EngineError> {
-        let mark = self.write_mark(source).await?;
+    async fn wait_for_subscription(&self, Sessions { source, local, .. }: &mut Sessions<'_>) -> Result<(), EngineError> {
+        let mark = self.insert_marker(source).await?;
         while local.rows(&format!("SELECT FROM {}.marks WHERE number = {mark}", self.name)).await?.is_empty() {
             local.call().pause(POLL_INTERVAL, "the subscription to catch up").await?;
         }
@@ -102,12 +102,12 @@ impl LogicalMigration {
 
 impl Sessions<'_> {
     fn set_timeout(&mut self, time: Duration) {
-        [&mut self.source, &mut self.local, &mut self.holder]
+        [&mut self.source, &mut self.local, &mut self.lock_holder]
             .into_iter()
             .for_each(|session| session.set_call(Call::new(ACTION, time)));
     }
 
-    /// Also ends the transactions that hold the snapshots.
+    /// Compares the table's checksums, and ends the transactions that hold the snapshots.
     async fn have_same_rows(&mut self, table: &Relation) -> Result<bool, EngineError> {
         self.set_timeout(SCAN_TIMEOUT);
         let (expected, actual) = tokio::try_join!(table.digest(&mut self.source), table.digest(&mut self.local))?;

@@ -1,7 +1,7 @@
 //! Starts the copy of a database. Each attempt first cleans up after the previous one.
 //!
 //! ```text
-//!   source: publication, fingerprint ─► local: an empty database, roles ─► pg_dump ─► schema restored as its owners, guards
+//!   source: publication, fingerprint ─► local: an empty database, roles ─► pg_dump ─► schema restored as its owners, writes blocked
 //!           ─► source: slots ─► local: subscription, which copies the rows
 //! ```
 
@@ -11,9 +11,11 @@ use regent_supervisor::protocol::Tool;
 use super::super::as_owner::{Archive, LOADER_PREFIX, RestoreTarget, drop_roles};
 use super::super::directory::run_tool;
 use super::super::session::{Call, identifier};
-use super::definitions::{self, HAS_IDENTITY, LOGGED};
+use super::definitions::{self, HAS_REPLICA_IDENTITY, IS_LOGGED_TABLE};
 use super::examine::DATABASES;
-use super::{CONTROL_DB, DEFAULT_DB, LONG_TIMEOUT, LogicalMigration, SHORT_TIMEOUT, guard, names, query_once, with_timeout};
+use super::{
+    CONTROL_DB, DEFAULT_DB, LONG_TIMEOUT, LogicalMigration, SHORT_TIMEOUT, query_names, query_once, with_timeout, write_guard,
+};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
 
@@ -30,7 +32,7 @@ const RESET_DEFAULT_DB: &str = "DO $$ DECLARE step text; BEGIN FOR step IN \
      COMMENT ON SCHEMA public IS 'standard public schema'";
 
 impl LogicalMigration {
-    /// Recreates a database that `state` assigns to the migration, after its last copy was abandoned. Returns its schema
+    /// Drops and recreates a migrated database, and subscribes it. Any earlier copy must be abandoned first. Returns its schema
     /// fingerprint.
     ///
     /// # Errors
@@ -38,7 +40,7 @@ impl LogicalMigration {
     pub async fn copy(&self, host: &dyn Host, state: &MigrationRecord, database: &str) -> Result<String, EngineError> {
         self.remove(database).await?;
         let fingerprint = self.publish(database).await?;
-        self.create(database).await?;
+        self.create_database(database).await?;
         self.mirror_accounts(state, Some(database), Call::new("copy the roles", SHORT_TIMEOUT)).await?;
         Box::pin(self.copy_schema(host, database)).await?;
         self.subscribe(database).await?;
@@ -54,6 +56,7 @@ impl LogicalMigration {
             .await
     }
 
+    /// SQL that creates the table of marker rows, which the agent inserts on the source to track replication progress.
     fn create_marks_sql(&self) -> String {
         format!("CREATE SCHEMA {0}; CREATE TABLE {0}.marks (number bigint PRIMARY KEY)", self.name)
     }
@@ -61,7 +64,8 @@ impl LogicalMigration {
     async fn publish(&self, database: &str) -> Result<String, EngineError> {
         let (target, call) = (self.source(database), Call::new("publish the source server's tables", SHORT_TIMEOUT));
         let mut session = target.connect(call).await?;
-        let mut tables = names(&mut session, &definitions::names_sql(&format!("{LOGGED} AND {HAS_IDENTITY}"))).await?;
+        let mut tables =
+            query_names(&mut session, &definitions::names_sql(&format!("{IS_LOGGED_TABLE} AND {HAS_REPLICA_IDENTITY}"))).await?;
         tables.push(format!("{}.marks", self.name));
         session
             .run(&format!(
@@ -78,7 +82,7 @@ impl LogicalMigration {
         }
     }
 
-    async fn create(&self, database: &str) -> Result<(), EngineError> {
+    async fn create_database(&self, database: &str) -> Result<(), EngineError> {
         let call = Call::new("create the database", SHORT_TIMEOUT);
         let databases = query_once(self.source(CONTROL_DB), call, DATABASES).await?;
         let Some(row) = databases.iter().find(|row| row.text("name") == database && database != DEFAULT_DB) else {
@@ -101,8 +105,8 @@ impl LogicalMigration {
 
         let mut archive = Archive::open((host, &self.config.run_dir), &mut admin, file, LONG_TIMEOUT).await?;
         archive.options.push("--no-tablespaces".to_owned());
-        admin.run(&format!("{}; {}", self.create_marks_sql(), guard::block_ddl(&self.name))).await?;
+        admin.run(&format!("{}; {}", self.create_marks_sql(), write_guard::block_ddl_sql(&self.name))).await?;
         archive.restore(&mut source, &to, &archive.toc.all()).await?;
-        admin.run(&guard::block_writes(&self.name)).await
+        admin.run(&write_guard::block_writes_sql(&self.name)).await
     }
 }

@@ -1,4 +1,5 @@
-//! The cutover of a logical migration.
+//! The cutover of a logical migration. A marker is a row inserted on the source: once it has replicated, so have all earlier
+//! commits.
 //!
 //! ```text
 //!   a marker arrives in time ─► fence the source ─► same databases and schema, no prepared transactions
@@ -13,19 +14,19 @@ use tokio::time::Instant;
 use super::super::as_owner;
 use super::super::session::{Call, SessionGuard, Target, literal};
 use super::examine::DATABASES;
-use super::fence::{check_system_id, fence_source, is_migrated};
-use super::follow::copy_sequences;
-use super::{CONTROL_DB, DEFAULT_DB, LogicalMigration, POLL_INTERVAL, definitions, names, query_once, with_timeout};
+use super::fence::{check_system_id, fence_source, migrated_condition};
+use super::replicate::copy_sequences;
+use super::{CONTROL_DB, DEFAULT_DB, LogicalMigration, POLL_INTERVAL, definitions, query_names, query_once, with_timeout};
 use crate::error::{EngineError, Fault};
 
-/// The source is fenced only if a marker replicates within this.
+/// The source is fenced only if a marker row replicates within this time.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest write outage. After it, the source is unfenced.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// For finding the highest sequence values in the tables.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// For each ascending `sequence` and each column that it feeds: a query for the column's `highest` value.
+/// For each ascending `sequence` and each column that takes values from it: a query for the column's `highest` value.
 const SEQUENCE_COLUMNS: &str = "SELECT seqrelid::regclass AS sequence, \
      format('SELECT max(%I)::text FROM %s', attname, attrelid::regclass) AS highest FROM pg_sequence, LATERAL ( \
      SELECT refobjid, refobjsubid FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = seqrelid AND deptype IN ('a', 'i') \
@@ -33,8 +34,8 @@ const SEQUENCE_COLUMNS: &str = "SELECT seqrelid::regclass AS sequence, \
      AND refclassid = 'pg_class'::regclass AND refobjid = seqrelid) filled (rel, number) \
      JOIN pg_attribute ON attrelid = rel AND attnum = number WHERE seqincrement > 0 AND atttypid IN (20, 21, 23)";
 
-/// One database on both servers.
-struct Pair<'a> {
+/// Sessions in the same database on the source and on the local server.
+struct SessionPair<'a> {
     name: &'a str,
     source: SessionGuard<'a>,
     local: SessionGuard<'a>,
@@ -51,11 +52,11 @@ impl LogicalMigration {
             state.copies.keys().map(|name| (&**name, self.source(name), self.local(name))).collect();
         let (mut pairs, mut exempt) = (Vec::new(), Vec::new());
         for (name, source, local) in &targets {
-            let mut pair = Pair { name, source: source.connect(call).await?, local: local.connect(call).await? };
+            let mut pair = SessionPair { name, source: source.connect(call).await?, local: local.connect(call).await? };
             exempt.extend(pair.source.row("SELECT pg_backend_pid() AS pid").await?.parse::<u32>("pid"));
             pairs.push(pair);
         }
-        self.drain(&mut pairs).await?;
+        self.wait_until_applied(&mut pairs).await?;
         let target = self.source(CONTROL_DB);
         let mut control = target.connect(call).await?;
         check_system_id(&mut control, state).await?;
@@ -66,14 +67,14 @@ impl LogicalMigration {
         pairs.iter_mut().flat_map(|pair| [&mut pair.source, &mut pair.local]).for_each(|session| session.set_call(call));
         fence_source(&mut control, state, &exempt).await?;
         self.check_complete(&mut control, state).await?;
-        self.drain(&mut pairs).await?;
+        self.wait_until_applied(&mut pairs).await?;
         for pair in &mut pairs {
-            self.finish(pair, state).await?;
+            self.finish_database(pair, state).await?;
         }
         self.mirror_accounts(state, None, call).await?;
         let completed = self.swap(&fencing, state.with_stage(Stage::Taken)).await?;
         for pair in &mut pairs {
-            // This is the last chance, because the database accepts no new connections.
+            // Drop the publication through the open session, because the fenced database accepts no new connections.
             if let Err(error) = pair.source.run(&self.unpublish_sql()).await {
                 tracing::warn!(%error, database = pair.name, "the migration's publication and schema remain on the source server");
             }
@@ -84,13 +85,13 @@ impl LogicalMigration {
     /// Cuts over without the source. Changes that it has not sent are lost.
     ///
     /// # Errors
-    /// The outcome is unknown. The stored state shows it.
+    /// The cutover may have completed despite the error. The stored state shows whether it did.
     pub async fn force_cutover(&self, state: &MigrationRecord) -> Result<MigrationRecord, EngineError> {
         let call = Call::new("cut over without the source server", SCAN_TIMEOUT);
         for database in state.copies.keys() {
             let target = with_timeout(self.local(database), SCAN_TIMEOUT);
             let mut session = target.connect(call).await?;
-            self.stop(&mut session).await?;
+            self.stop_subscription(&mut session).await?;
             for row in session.rows(SEQUENCE_COLUMNS).await? {
                 let Ok(highest) = as_owner::read(&mut session, row.text("highest")).await?.parse::<i64>() else { continue };
                 let sequence = row.text("sequence");
@@ -116,16 +117,17 @@ impl LogicalMigration {
              AND last_msg_receipt_time > now() - interval '5 s'",
             self.name
         );
-        Ok(self.source.barrier(&call()).await.is_ok() || !query_once(self.local(DEFAULT_DB), call(), &recent).await?.is_empty())
+        Ok(self.source.wait_for_postmaster(&call()).await.is_ok()
+            || !query_once(self.local(DEFAULT_DB), call(), &recent).await?.is_empty())
     }
 
     /// Waits until all earlier commits on the source are applied locally.
-    async fn drain(&self, pairs: &mut [Pair<'_>]) -> Result<(), EngineError> {
+    async fn wait_until_applied(&self, pairs: &mut [SessionPair<'_>]) -> Result<(), EngineError> {
         let mut marks = Vec::new();
         for pair in pairs.iter_mut() {
-            marks.push(self.write_mark(&mut pair.source).await?);
+            marks.push(self.insert_marker(&mut pair.source).await?);
         }
-        for (Pair { name, local, .. }, mark) in pairs.iter_mut().zip(marks) {
+        for (SessionPair { name, local, .. }, mark) in pairs.iter_mut().zip(marks) {
             while local.rows(&format!("SELECT FROM {}.marks WHERE number = {mark}", self.name)).await?.is_empty() {
                 local.call().pause(POLL_INTERVAL, &format!("the changes of {name}: the cluster is too far behind")).await?;
             }
@@ -133,20 +135,25 @@ impl LogicalMigration {
         Ok(())
     }
 
-    /// Refuses if the source has a new database, or a prepared transaction, which only it could commit.
+    /// Refuses if the source has a new database, or a prepared transaction, which only the source could commit.
     async fn check_complete(&self, control: &mut SessionGuard<'_>, state: &MigrationRecord) -> Result<(), EngineError> {
         let call = control.call();
-        let prepared =
-            format!("SELECT gid AS name FROM pg_prepared_xacts p (xid, gid, at, who, datname) WHERE {}", is_migrated(state));
-        if let Some(gid) = names(control, &prepared).await?.first() {
+        let prepared = format!(
+            "SELECT gid AS name FROM pg_prepared_xacts p (xid, gid, at, who, datname) WHERE {}",
+            migrated_condition(state)
+        );
+        if let Some(gid) = query_names(control, &prepared).await?.first() {
             return Err(call.error(
                 Fault::Refused,
                 format!("the transaction '{gid}' is prepared on the source: commit it or roll it back first"),
             ));
         }
-        for name in names(control, DATABASES).await?.iter().filter(|name| !state.copies.contains_key(*name)) {
+        for name in query_names(control, DATABASES).await?.iter().filter(|name| !state.copies.contains_key(*name)) {
             if name != DEFAULT_DB
-                || query_once(self.source(DEFAULT_DB), call, &definitions::in_use_sql()).await?.iter().any(|row| row.flag("used"))
+                || query_once(self.source(DEFAULT_DB), call, &definitions::has_user_objects_sql())
+                    .await?
+                    .iter()
+                    .any(|row| row.flag("used"))
             {
                 return Err(
                     call.error(Fault::Refused, format!("the database {name} is new on the source, and must be copied first"))
@@ -156,7 +163,11 @@ impl LogicalMigration {
         Ok(())
     }
 
-    async fn finish(&self, Pair { name, source, local }: &mut Pair<'_>, state: &MigrationRecord) -> Result<(), EngineError> {
+    async fn finish_database(
+        &self,
+        SessionPair { name, source, local }: &mut SessionPair<'_>,
+        state: &MigrationRecord,
+    ) -> Result<(), EngineError> {
         let fingerprint = source.row(&definitions::fingerprint_sql(&self.name)).await?;
         let marks = local.row(&format!("SELECT (count(*) = max(number))::text AS whole FROM {}.marks", self.name)).await?;
         if state.copies.get(*name).and_then(Option::as_deref) != fingerprint.optional("print") || !marks.flag("whole") {
@@ -169,7 +180,7 @@ impl LogicalMigration {
     }
 
     /// Disables the database's subscription, and waits for its workers to exit.
-    async fn stop(&self, local: &mut SessionGuard<'_>) -> Result<(), EngineError> {
+    async fn stop_subscription(&self, local: &mut SessionGuard<'_>) -> Result<(), EngineError> {
         local.run(&format!("ALTER SUBSCRIPTION {} DISABLE", self.name)).await?;
         let workers = format!(
             "SELECT FROM pg_stat_subscription JOIN pg_stat_activity USING (pid) WHERE subname = '{}' AND datname = current_database()",

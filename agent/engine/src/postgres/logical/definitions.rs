@@ -1,4 +1,4 @@
-//! The user objects of a database and their schema fingerprint: one number, fast enough to compute while writes are blocked.
+//! Queries for a database's user objects and its schema fingerprint: a checksum fast enough to compute while writes are blocked.
 
 use super::super::session::literal;
 
@@ -7,14 +7,14 @@ const IS_USER_SCHEMA: &str = "!~ '^(pg_|information_schema$|regent_move_in)'";
 
 /// A condition on a table `c`: it has a usable replica identity. Otherwise the server rejects changes to its rows while it is
 /// published.
-pub(super) const HAS_IDENTITY: &str = "(c.relreplident = 'f' AND (current_setting('server_version_num')::int < 180000 \
+pub(super) const HAS_REPLICA_IDENTITY: &str = "(c.relreplident = 'f' AND (current_setting('server_version_num')::int < 180000 \
      OR NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attgenerated <> '')) \
      OR EXISTS (SELECT FROM pg_index i WHERE i.indrelid = c.oid AND i.indimmediate AND i.indisvalid \
      AND (c.relreplident = 'd' AND i.indisprimary OR c.relreplident = 'i' AND i.indisreplident) \
      AND NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attnum = ANY (i.indkey) AND attgenerated <> '')))";
 
 /// A condition on a relation `c`: it is a WAL-logged table.
-pub(super) const LOGGED: &str = "c.relkind = 'r' AND c.relpersistence = 'p'";
+pub(super) const IS_LOGGED_TABLE: &str = "c.relkind = 'r' AND c.relpersistence = 'p'";
 
 /// Each fingerprinted catalog, with its row filter and the columns to ignore because maintenance changes them.
 const CATALOGS: &[(&str, &str, &str)] = &[
@@ -54,7 +54,7 @@ const CATALOGS: &[(&str, &str, &str)] = &[
 ];
 
 /// A `FROM` clause for user relations `c` in schemas `n`. Callers append conditions with `AND`.
-pub(super) fn relations() -> String {
+pub(super) fn user_relations_sql() -> String {
     format!(
         "pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname {IS_USER_SCHEMA} AND NOT {}",
         in_extension("pg_class")
@@ -63,7 +63,7 @@ pub(super) fn relations() -> String {
 
 /// A query for the quoted names of the user relations that meet `condition`.
 pub(super) fn names_sql(condition: &str) -> String {
-    format!("SELECT format('%I.%I', n.nspname, c.relname) AS name FROM {} AND {condition} ORDER BY 1", relations())
+    format!("SELECT format('%I.%I', n.nspname, c.relname) AS name FROM {} AND {condition} ORDER BY 1", user_relations_sql())
 }
 
 fn in_extension(catalog: &str) -> String {
@@ -71,11 +71,11 @@ fn in_extension(catalog: &str) -> String {
 }
 
 /// A query whose column `used` tells whether the database has user objects.
-pub(super) fn in_use_sql() -> String {
+pub(super) fn has_user_objects_sql() -> String {
     format!(
         "SELECT (EXISTS (SELECT FROM {}) OR EXISTS (SELECT FROM pg_largeobject_metadata) OR EXISTS (SELECT FROM pg_proc c \
          JOIN pg_namespace n ON n.oid = c.pronamespace WHERE n.nspname {IS_USER_SCHEMA} AND NOT {}))::text AS used",
-        relations(),
+        user_relations_sql(),
         in_extension("pg_proc")
     )
 }
@@ -87,11 +87,11 @@ pub(super) fn fingerprint_sql(publication: &str) -> String {
     };
     let mut lines: Vec<String> = CATALOGS.iter().map(row).collect();
     let others = [
-        // `ALTER COLUMN … USING` can rewrite all rows without changing the definition, and logical decoding does not show it.
+        // Include `xmin`: `ALTER COLUMN … USING` can rewrite all rows without changing the definition, unseen by logical decoding.
         "SELECT concat_ws(' ', attrelid, attnum, xmin) FROM pg_attribute WHERE attrelid IN (TABLE rel) AND attnum > 0",
-        // A rebuilt index gets a new OID.
+        // Hash index definitions instead of catalog rows, because a rebuilt index gets a new OID.
         "SELECT pg_get_indexdef(indexrelid) || indisreplident FROM pg_index WHERE indrelid IN (TABLE rel) AND indisvalid",
-        // Catalogs refer to owners by OID, but the cluster matches them by name.
+        // Include owner names: catalogs refer to owners by OID, but the cluster matches them by name.
         "SELECT pg_get_userbyid(who)::text FROM (SELECT relowner FROM pg_class WHERE oid IN (TABLE rel) \
          UNION SELECT nspowner FROM pg_namespace WHERE oid IN (TABLE space) UNION SELECT proowner FROM pg_proc WHERE pronamespace IN (TABLE space) \
          UNION SELECT typowner FROM pg_type WHERE typnamespace IN (TABLE space) UNION SELECT defaclrole FROM pg_default_acl \
@@ -105,7 +105,9 @@ pub(super) fn fingerprint_sql(publication: &str) -> String {
          ours AS (SELECT oid FROM pg_publication WHERE pubname = {}) \
          SELECT sum(hashtextextended(line COLLATE \"C\", 0))::text AS print, ({} LIMIT 1) AS left_out FROM ({}) lines (line)",
         literal(publication),
-        names_sql(&format!("{LOGGED} AND c.oid NOT IN (SELECT prrelid FROM pg_publication_rel WHERE prpubid IN (TABLE ours))")),
+        names_sql(&format!(
+            "{IS_LOGGED_TABLE} AND c.oid NOT IN (SELECT prrelid FROM pg_publication_rel WHERE prpubid IN (TABLE ours))"
+        )),
         lines.join(" UNION ALL ")
     )
 }

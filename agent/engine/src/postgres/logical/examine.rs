@@ -7,7 +7,7 @@ use regent_core::logical::{MigrationRecord, SourceDatabase};
 
 use super::super::session::{Call, Row, identifier};
 use super::blockers::{self, Database, Server, TargetServer};
-use super::{CONTROL_DB, DEFAULT_DB, LogicalMigration, SHORT_TIMEOUT, definitions, names, object_checks, query_once};
+use super::{CONTROL_DB, DEFAULT_DB, LogicalMigration, SHORT_TIMEOUT, definitions, object_checks, query_names, query_once};
 use crate::config::Secret;
 use crate::error::{EngineError, Fault};
 use crate::examine::{Finding, PreflightReport, SourceProfile, is_managed};
@@ -24,8 +24,8 @@ pub struct Survey {
     pub seen: BTreeMap<String, SourceDatabase>,
 }
 
-/// All databases except closed templates and cloud providers' internal ones. `locale` is a `CREATE DATABASE` clause; older
-/// servers lack some of its columns.
+/// Lists all databases except templates that allow no connections and cloud providers' internal ones. `locale` is a `CREATE
+/// DATABASE` clause, built via JSON because older servers lack some columns.
 pub(super) const DATABASES: &str = "SELECT datname::text AS name, datallowconn::text AS open, pg_has_role(datdba, 'USAGE')::text AS owned, \
      format('ENCODING %L LC_COLLATE %L LC_CTYPE %L LOCALE_PROVIDER ', pg_encoding_to_char(encoding), datcollate, datctype) \
      || CASE j ->> 'datlocprovider' WHEN 'b' THEN format('builtin BUILTIN_LOCALE %L', j ->> 'datlocale') \
@@ -67,13 +67,13 @@ impl LogicalMigration {
         let mut findings = blockers::check_source(&server, &databases);
         findings.extend(blockers::check_target(&self.inspect_local(state, &databases).await?, &server, &databases));
         let mut observed = BTreeMap::new();
-        for database in databases.into_iter().filter(|database| database.is_open) {
+        for database in databases.into_iter().filter(|database| database.allows_connections) {
             let has_copy = state.and_then(|state| state.copies.get(&database.name)).is_some_and(Option::is_some);
             let local = if has_copy { self.progress(&database.name).await? } else { None };
             observed.insert(
                 database.name,
                 SourceDatabase {
-                    definitions: database.fingerprint,
+                    definitions: database.schema_fingerprint,
                     behind: database.lag_bytes,
                     last_mark: database.last_mark,
                     here: local,
@@ -83,19 +83,20 @@ impl LogicalMigration {
         Ok(Survey { system_id: server.system_id, findings, seen: observed })
     }
 
-    /// Tests for trust authentication with a wrong password only if `is_first`, because servers count failed logins.
+    /// Reads the source and its databases. Tries a wrong password to detect trust authentication only if `is_first`, because
+    /// servers count failed logins.
     async fn inspect_source(&self, call: Call, is_first: bool) -> Result<(Server, Vec<Database>), EngineError> {
         let control = self.source(CONTROL_DB);
         let address = format!("{}:{} as {}", self.endpoint.host, self.endpoint.port, self.endpoint.login);
         let with_context = |error: EngineError| EngineError { detail: format!("{address}: {}", error.detail), ..error };
         let mut session = control.connect(call).await.map_err(with_context)?;
         let mut server = Server::from_row(&session.row(&Server::query(&self.name)).await?);
-        server.reserved_roles = names(&mut session, RESERVED_ROLES).await?;
+        server.reserved_roles = query_names(&mut session, RESERVED_ROLES).await?;
         let others = format!(
             "SELECT slot_name::text AS name FROM pg_replication_slots WHERE slot_name ~ '^regent_move_in_' AND slot_name !~ '^{}'",
             self.name
         );
-        server.foreign_slots = names(&mut session, &others).await?;
+        server.foreign_slots = query_names(&mut session, &others).await?;
         let listed = if server.is_too_old() { Vec::new() } else { session.rows(DATABASES).await? };
         drop(session);
         let bad_login = control.clone().for_user(&self.endpoint.login, &Secret::new("regent asks whether any will do"));
@@ -110,25 +111,35 @@ impl LogicalMigration {
     /// Returns `None` for the `postgres` database if it has no user objects.
     async fn inspect_database(&self, call: Call, row: &Row) -> Result<Option<Database>, EngineError> {
         let (name, locale) = (row.text("name").to_owned(), row.text("locale").to_owned());
-        let mut database =
-            Database { name, locale, is_open: row.flag("open"), is_owned: row.flag("owned"), ..Database::default() };
-        if !database.is_open {
+        let mut database = Database {
+            name,
+            locale,
+            allows_connections: row.flag("open"),
+            is_owned_by_login: row.flag("owned"),
+            ..Database::default()
+        };
+        if !database.allows_connections {
             return Ok(Some(database));
         }
         let target = self.source(&database.name);
         let mut session = target.connect(call).await?;
-        if database.name == DEFAULT_DB && !session.row(&definitions::in_use_sql()).await?.flag("used") {
+        if database.name == DEFAULT_DB && !session.row(&definitions::has_user_objects_sql()).await?.flag("used") {
             return Ok(None);
         }
         for row in session.rows(&object_checks::query()).await? {
-            database.flagged.push((row.parse("kind").unwrap_or_default(), format!("{}: {}", database.name, row.text("name"))));
+            database
+                .flagged_objects
+                .push((row.parse("kind").unwrap_or_default(), format!("{}: {}", database.name, row.text("name"))));
         }
-        database.incomparable =
-            object_checks::incomparable(&mut session).await?.iter().map(|name| format!("{}: {name}", database.name)).collect();
-        database.fingerprint = session.row(&definitions::fingerprint_sql(&self.name)).await?.text("print").to_owned();
+        database.incomparable_columns = object_checks::incomparable_columns(&mut session)
+            .await?
+            .iter()
+            .map(|name| format!("{}: {name}", database.name))
+            .collect();
+        database.schema_fingerprint = session.row(&definitions::fingerprint_sql(&self.name)).await?.text("print").to_owned();
         database.lag_bytes = self.lag_bytes(&mut session).await?;
         let marks = format!("{}.marks", self.name);
-        // The owner of the database could have created a schema of that name.
+        // Read the marker table only if the login owns its schema: the database's owner could have created one of that name.
         let owned_sql = format!(
             "SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = to_regclass('{marks}') \
              AND pg_get_userbyid(nspowner) = current_user"
@@ -155,9 +166,12 @@ impl LogicalMigration {
             let is_claimed =
                 |state: &MigrationRecord| !state.copies.contains_key(name) && source.iter().any(|source| source.name == name);
             if state.is_none_or(is_claimed)
-                && query_once(self.local(name), call, &definitions::in_use_sql()).await?.iter().any(|row| row.flag("used"))
+                && query_once(self.local(name), call, &definitions::has_user_objects_sql())
+                    .await?
+                    .iter()
+                    .any(|row| row.flag("used"))
             {
-                local.non_empty.push(name.to_owned());
+                local.non_empty_databases.push(name.to_owned());
             }
         }
         Ok(local)

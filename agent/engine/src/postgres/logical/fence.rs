@@ -1,13 +1,13 @@
-//! Blocks and unblocks connections to the source's databases. Their owner may do that, it applies to superusers too, and it
-//! survives a restart. Existing sessions continue: the subscriptions' streams, and those for the final queries.
+//! Fences the source's databases with `ALLOW_CONNECTIONS false`. Their owner may set it, it applies to superusers too, and it
+//! survives a restart. Existing sessions continue: the subscriptions' streams, and the agent's sessions for the final queries.
 //!
 //! An agent first opens its session, then confirms the migration state, then ends all other agents' sessions. So an agent that
-//! was replaced without knowing it lacks either the session or the confirmation.
+//! was replaced without knowing it cannot change the fence: its session is ended, or its confirmation fails.
 
 use regent_core::logical::{MigrationRecord, Stage};
 
 use super::super::session::{Call, SessionGuard, literal};
-use super::{CONTROL_DB, LogicalMigration, POLL_INTERVAL, SHORT_TIMEOUT, names};
+use super::{CONTROL_DB, LogicalMigration, POLL_INTERVAL, SHORT_TIMEOUT, query_names};
 use crate::error::{EngineError, Fault};
 
 const IS_AGENT: &str = "application_name = 'regent' AND usename = current_user";
@@ -23,8 +23,7 @@ impl LogicalMigration {
         check_system_id(&mut control, state).await?;
         let opening = self.swap(state, state.with_stage(Stage::Opening)).await?;
         end_sessions(&mut control, IS_AGENT, &[]).await?;
-        // Without this cluster's slots the fence may be another cluster's, which can cut over only after an operator has dropped
-        // them.
+        // Unfence only if this cluster's slots still exist. Once an operator has dropped them, the fence may be another cluster's.
         if !control
             .rows(&format!("SELECT FROM pg_replication_slots WHERE starts_with(slot_name, '{}')", self.name))
             .await?
@@ -43,9 +42,9 @@ impl LogicalMigration {
         let target = self.source(CONTROL_DB);
         let mut control = target.connect(Call::new("inspect the source server", SHORT_TIMEOUT)).await?;
         check_system_id(&mut control, state).await?;
-        names(
+        query_names(
             &mut control,
-            &format!("SELECT datname::text AS name FROM pg_database WHERE datallowconn AND {}", is_migrated(state)),
+            &format!("SELECT datname::text AS name FROM pg_database WHERE datallowconn AND {}", migrated_condition(state)),
         )
         .await
     }
@@ -59,16 +58,16 @@ pub(super) async fn fence_source(
 ) -> Result<(), EngineError> {
     end_sessions(control, IS_AGENT, exempt).await?;
     allow_connections(control, state, false).await?;
-    // A login in progress is visible only by its lock on the database.
+    // Also wait for logins in progress, which are visible only by their lock on the database.
     let logins = format!(
         "SELECT FROM pg_locks WHERE locktype = 'object' AND classid = 'pg_database'::regclass \
          AND objid IN (SELECT oid FROM pg_database WHERE {})",
-        is_migrated(state)
+        migrated_condition(state)
     );
     // Excludes autovacuum, which has no user, and replication streams, which only read.
     let clients = format!(
         "{} AND usesysid IS NOT NULL AND pid NOT IN (SELECT pid FROM pg_stat_replication JOIN pg_replication_slots ON active_pid = pid)",
-        is_migrated(state)
+        migrated_condition(state)
     );
     loop {
         let is_last = control.rows(&logins).await?.is_empty();
@@ -87,8 +86,8 @@ pub(super) async fn check_system_id(control: &mut SessionGuard<'_>, state: &Migr
     Err(control.call().error(Fault::Foreign, "a different server now answers at the source's address: correct `move_in.from`"))
 }
 
-/// An SQL condition on `datname`.
-pub(super) fn is_migrated(state: &MigrationRecord) -> String {
+/// An SQL condition on `datname` that selects the migrated databases.
+pub(super) fn migrated_condition(state: &MigrationRecord) -> String {
     format!("datname = ANY (ARRAY[{}]::text[])", state.copies.keys().map(|name| literal(name)).collect::<Vec<_>>().join(", "))
 }
 
@@ -96,10 +95,10 @@ pub(super) fn is_migrated(state: &MigrationRecord) -> String {
 async fn allow_connections(control: &mut SessionGuard<'_>, state: &MigrationRecord, open: bool) -> Result<(), EngineError> {
     let steps = format!(
         "SELECT format('ALTER DATABASE %I ALLOW_CONNECTIONS {open}', datname) AS name FROM pg_database WHERE {}",
-        is_migrated(state)
+        migrated_condition(state)
     );
-    let steps = names(control, &steps).await?;
-    // The change must reach the source's standbys, in case one of them is promoted.
+    let steps = query_names(control, &steps).await?;
+    // Commit synchronously, so that the change survives a promotion of one of the source's standbys.
     control.run(&format!("SET LOCAL synchronous_commit = on; {}", steps.join("; "))).await
 }
 
@@ -108,7 +107,7 @@ pub(super) async fn end_sessions(control: &mut SessionGuard<'_>, condition: &str
     let from =
         format!("FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND pid <> ALL (ARRAY{exempt:?}::int[]) AND {condition}");
     loop {
-        let users = names(control, &format!("SELECT DISTINCT usename::text AS name {from}")).await?.join(", ");
+        let users = query_names(control, &format!("SELECT DISTINCT usename::text AS name {from}")).await?.join(", ");
         if users.is_empty() {
             return Ok(());
         }

@@ -1,8 +1,8 @@
 //! Database objects that logical replication omits or alters.
 
-use super::super::compare::REORDERED;
+use super::super::compare::REORDERED_TABLES_SQL;
 use super::super::session::SessionGuard;
-use super::definitions::{HAS_IDENTITY, LOGGED, names_sql, relations};
+use super::definitions::{HAS_REPLICA_IDENTITY, IS_LOGGED_TABLE, names_sql, user_relations_sql};
 use crate::error::EngineError;
 use crate::examine::Finding;
 
@@ -14,7 +14,7 @@ const CHECKS: &[ObjectCheck] = &[
         true,
         "tables without a primary key, whose rows could not be changed on the source while they are published",
         "ALTER TABLE … ADD PRIMARY KEY, or ALTER TABLE … REPLICA IDENTITY FULL; generated columns do not count",
-        || names_sql(&format!("{LOGGED} AND NOT {HAS_IDENTITY}")),
+        || names_sql(&format!("{IS_LOGGED_TABLE} AND NOT {HAS_REPLICA_IDENTITY}")),
     ),
     (true, "tables and sequences on which the login lacks owner privileges", "GRANT owner TO login", || {
         names_sql("c.relkind IN ('r', 'p', 'S') AND NOT pg_has_role(c.relowner, 'USAGE')")
@@ -43,7 +43,7 @@ const CHECKS: &[ObjectCheck] = &[
         names_sql("c.relkind = 'r' AND c.relpersistence = 'u'")
     }),
     (false, "child tables get their inherited columns first", "name the columns in each INSERT and SELECT on them", || {
-        names_sql(&format!("c.oid IN ({REORDERED})"))
+        names_sql(&format!("c.oid IN ({REORDERED_TABLES_SQL})"))
     }),
     (false, "invalid indexes of these tables are not copied", "REINDEX them first", || {
         names_sql("c.relkind = 'r' AND c.oid IN (SELECT indrelid FROM pg_index WHERE NOT indisvalid)")
@@ -75,17 +75,18 @@ pub(super) fn query() -> String {
     CHECKS.iter().enumerate().map(select).collect::<Vec<_>>().join(" UNION ALL ")
 }
 
-/// Columns that a subscriber must compare to find a row, and cannot. The server itself is asked about each type.
-pub(super) async fn incomparable(session: &mut SessionGuard<'_>) -> Result<Vec<String>, EngineError> {
+/// Finds columns without an equality operator that a subscriber needs to match rows under `REPLICA IDENTITY FULL`. Each type is
+/// tested on the server.
+pub(super) async fn incomparable_columns(session: &mut SessionGuard<'_>) -> Result<Vec<String>, EngineError> {
     let types = format!(
         "SELECT atttypid::regtype AS type, string_agg(format('%s.%I', attrelid::regclass, attname), ', ') AS columns FROM pg_attribute \
-         WHERE attnum > 0 AND NOT attisdropped AND attgenerated = '' AND attrelid IN (SELECT c.oid FROM {} AND {LOGGED} AND c.relreplident = 'f' \
+         WHERE attnum > 0 AND NOT attisdropped AND attgenerated = '' AND attrelid IN (SELECT c.oid FROM {} AND {IS_LOGGED_TABLE} AND c.relreplident = 'f' \
          AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisprimary AND indimmediate)) GROUP BY 1",
-        relations()
+        user_relations_sql()
     );
     let mut found = Vec::new();
     for row in session.rows(&types).await? {
-        // Planning the query would evaluate the checks of a domain.
+        // Only prepare the query, because planning it would evaluate the checks of a domain.
         match session.run(&format!("PREPARE probe AS SELECT DISTINCT NULL::{}; DEALLOCATE probe", row.text("type"))).await {
             Err(error) if error.sqlstate() == Some("42883") => found.push(row.text("columns").to_owned()),
             other => other?,
@@ -98,7 +99,7 @@ pub(super) async fn incomparable(session: &mut SessionGuard<'_>) -> Result<Vec<S
 pub(super) fn findings<'a>(found: impl Iterator<Item = &'a (usize, String)> + Clone) -> Vec<Finding> {
     let finding = |(kind, (blocks, problem, remedy, _)): (usize, &ObjectCheck)| {
         let names: Vec<String> = found.clone().filter(|(index, _)| *index == kind).map(|(_, name)| name.clone()).collect();
-        Finding::about(*blocks, &names, problem, remedy)
+        Finding::for_objects(*blocks, &names, problem, remedy)
     };
     CHECKS.iter().enumerate().filter_map(finding).collect()
 }

@@ -1,11 +1,12 @@
 //! The two replication slots per database on the source server.
 //!
 //! A subscription applies transactions serially. If each waited for a replica, it would never catch up with a busy source. So it
-//! commits asynchronously and confirms changes that a failover may lose, which the source would then silently skip. Hence:
+//! commits asynchronously, and confirms changes that a failover may lose and the source would not resend. A second slot therefore
+//! stays at a position that no failover can lose:
 //!
 //! ```text
-//!   NAME_<oid>        the active slot, read by the subscription; recreated from the other at each start of the local server
-//!   NAME_<oid>_kept   the reserve slot, never read; advanced to the subscription's position before an acknowledged commit
+//!   NAME_<oid>        the active slot, read by the subscription; copied from the reserve slot at each start of the local server
+//!   NAME_<oid>_kept   the reserve slot, never read; advanced only over changes that the local server's replicas have acknowledged
 //! ```
 //!
 //! The local server cannot log in to the source until the active slot is recreated, because each start removes its password file.
@@ -29,7 +30,8 @@ use crate::replication_tls;
 pub(super) const RESERVE_SUFFIX: &str = "_kept";
 
 impl LogicalMigration {
-    /// Gives the local server the source's password, so that it resumes from its own position. Does nothing if it has the password.
+    /// Resumes replication after a server start: recreates the active slots, then writes the source's password file. Does nothing
+    /// if that file is current.
     ///
     /// # Errors
     /// A query failed on either server. Replication then does not resume.
@@ -41,7 +43,7 @@ impl LogicalMigration {
             .await?
             .row(&format!("SELECT pg_read_file('{PASS_FILE}', 0, 65536, true) AS line"))
             .await?;
-        let line = settings::pass_line(&self.endpoint.login, &self.endpoint.password);
+        let line = settings::pgpass_line(&self.endpoint.login, &self.endpoint.password);
         if pass_file.optional("line") == Some(&line) {
             return Ok(());
         }
@@ -67,13 +69,13 @@ impl LogicalMigration {
         let (target, call) =
             (self.local(DEFAULT_DB), Call::new("confirm the cluster's position to the source server", LONG_TIMEOUT));
         let mut local = target.connect(call).await?;
-        let applied = local.rows(&self.applied_sql()).await?;
+        let applied = local.rows(&self.applied_lsn_sql()).await?;
         local.run("SELECT pg_logical_emit_message(true, 'regent', 'confirm')").await?;
         for (database, lsn) in applied.iter().filter_map(|row| Some((row.text("name"), literal(row.optional("lsn")?)))) {
             let advance = format!(
                 "SELECT pg_replication_slot_advance(slot_name, {lsn}) FROM pg_replication_slots WHERE slot_name = {} || '{RESERVE_SUFFIX}' \
                  AND confirmed_flush_lsn < {lsn}",
-                self.slot()
+                self.slot_name_sql()
             );
             query_once(with_timeout(self.source(database), LONG_TIMEOUT), call, &advance).await?;
         }
@@ -85,7 +87,10 @@ impl LogicalMigration {
         let target = with_timeout(self.source(database), LONG_TIMEOUT);
         let mut source = target.connect(Call::new("wait for running transactions on the source", LONG_TIMEOUT)).await?;
         source
-            .run(&format!("SELECT pg_create_logical_replication_slot({} || '{RESERVE_SUFFIX}', 'pgoutput')", self.slot()))
+            .run(&format!(
+                "SELECT pg_create_logical_replication_slot({} || '{RESERVE_SUFFIX}', 'pgoutput')",
+                self.slot_name_sql()
+            ))
             .await?;
         Ok(source.row(&self.copy_reserve_sql()).await?.text("name").to_owned())
     }
@@ -95,7 +100,7 @@ impl LogicalMigration {
         let sql = format!(
             "SELECT greatest(pg_current_wal_flush_lsn() - max(confirmed_flush_lsn), 0)::text AS behind FROM pg_replication_slots \
              WHERE slot_name IN ({0}, {0} || '{RESERVE_SUFFIX}') AND wal_status <> 'lost' HAVING count(*) = 2",
-            self.slot()
+            self.slot_name_sql()
         );
         Ok(source.rows(&sql).await?.first().and_then(|row| row.parse("behind")))
     }
@@ -116,22 +121,23 @@ impl LogicalMigration {
         }
         let target = self.source(database);
         let mut source = target.connect(call).await?;
-        drop_slots(&mut source, &format!("slot_name = {}", self.slot())).await?;
-        let applied = query_once(self.local(DEFAULT_DB), call, &self.applied_sql()).await?;
+        drop_slots(&mut source, &format!("slot_name = {}", self.slot_name_sql())).await?;
+        let applied = query_once(self.local(DEFAULT_DB), call, &self.applied_lsn_sql()).await?;
         let Some(applied) = applied.iter().find(|row| row.text("name") == database) else { return Ok(()) };
-        // A table that is catching up after its initial copy has its own slot, with no reserve slot.
+        // Give up if a table is still catching up after its initial copy: it has its own slot, with no reserve slot to restore it
+        // from.
         let catching_up = "SELECT FROM pg_subscription_rel WHERE srsubstate = 'f'";
         if after_restart && !query_once(self.local(database), call, catching_up).await?.is_empty() {
             return Ok(());
         }
-        // An operator may have advanced the slot to free disk space.
+        // Do not use a reserve slot that is ahead of the applied position: an operator may have advanced it to free disk space.
         let not_ahead =
             applied.optional("lsn").map(|lsn| format!("AND confirmed_flush_lsn <= {}", literal(lsn))).unwrap_or_default();
         source.run(&format!("{} {not_ahead}", self.copy_reserve_sql())).await
     }
 
     /// A query for the source `lsn` up to which each database (`name`) has applied changes. It is NULL before the first change.
-    fn applied_sql(&self) -> String {
+    fn applied_lsn_sql(&self) -> String {
         format!(
             "SELECT datname::text AS name, pg_replication_origin_progress('pg_' || s.oid, false)::text AS lsn FROM pg_subscription s \
              JOIN pg_database d ON d.oid = subdbid WHERE subname = '{}'",
@@ -143,12 +149,12 @@ impl LogicalMigration {
         format!(
             "SELECT (pg_copy_logical_replication_slot(slot_name, {0})).slot_name::text AS name FROM pg_replication_slots \
              WHERE slot_name = {0} || '{RESERVE_SUFFIX}' AND wal_status <> 'lost'",
-            self.slot()
+            self.slot_name_sql()
         )
     }
 
     /// An SQL expression for the active slot's name, in a session of its database.
-    fn slot(&self) -> String {
+    fn slot_name_sql(&self) -> String {
         format!("(SELECT '{}_' || oid FROM pg_database WHERE datname = current_database())", self.name)
     }
 }

@@ -1,20 +1,20 @@
-//! The migration state, stored as a role's comment. All databases see it, and it changes in one transaction with the session
-//! defaults.
+//! The migration state, stored as a role's comment. All databases see it, and it changes in one transaction with
+//! `default_transaction_read_only`.
 
 use regent_core::logical::{MigrationRecord, Stage};
 
 use super::super::session::{Call, SessionGuard, literal};
-use super::{DEFAULT_DB, LogicalMigration, SHORT_TIMEOUT, names};
+use super::{DEFAULT_DB, LogicalMigration, SHORT_TIMEOUT, query_names};
 use crate::error::{EngineError, Fault};
 
-/// A role without login.
+/// The `NOLOGIN` role whose comment holds the state.
 pub(super) const ROLE: &str = "regent_move_in";
 /// An SQL expression for the state as text, or NULL.
 pub(super) const STATE_SQL: &str = "shobj_description(to_regrole('regent_move_in'), 'pg_authid')";
 
-/// Multi-host drivers choose a server by this default. The actual fence is the triggers ([`super::guard`]).
-const READ_ONLY: &str = "ALTER ROLE ALL SET default_transaction_read_only = on";
-const WRITABLE: &str = "ALTER ROLE ALL RESET default_transaction_read_only";
+/// Steers multi-host drivers away from this server. Triggers ([`super::write_guard`]) are what actually reject writes.
+const SET_READ_ONLY: &str = "ALTER ROLE ALL SET default_transaction_read_only = on";
+const RESET_READ_ONLY: &str = "ALTER ROLE ALL RESET default_transaction_read_only";
 
 impl LogicalMigration {
     /// Returns `None` before the migration has started.
@@ -31,24 +31,25 @@ impl LogicalMigration {
         let target = self.local(DEFAULT_DB);
         let mut session = target.connect(Call::new("start the migration", SHORT_TIMEOUT)).await?;
         let initial_roles =
-            names(&mut session, "SELECT rolname::text AS name FROM pg_roles WHERE rolname !~ '^(pg_|regent(_|$))'").await?;
+            query_names(&mut session, "SELECT rolname::text AS name FROM pg_roles WHERE rolname !~ '^(pg_|regent(_|$))'").await?;
         let state = MigrationRecord { own_roles: initial_roles.into_iter().collect(), ..state };
-        session.run(&format!("CREATE ROLE {ROLE}; {}; {READ_ONLY}", write_sql(&state))).await
+        session.run(&format!("CREATE ROLE {ROLE}; {}; {SET_READ_ONLY}", write_sql(&state))).await
     }
 
-    /// Compare-and-swap of the state. It is acknowledged like any write, so success proves that the local server was the primary.
+    /// Compare-and-swap of the state. Replicas acknowledge it like any write, so success proves that the local server was the
+    /// primary.
     ///
     /// # Errors
     /// The state is no longer `old`, or the outcome of the write is unknown.
     pub async fn swap(&self, old: &MigrationRecord, new: MigrationRecord) -> Result<MigrationRecord, EngineError> {
         let (target, call) = (self.local(DEFAULT_DB), Call::new("record the migration state", SHORT_TIMEOUT));
         let mut session = target.connect(call).await?;
-        // Wait for an abandoned swap whose commit still waits for a replica.
+        // The lock waits for an earlier, abandoned update whose commit still waits for a replica.
         session.run("BEGIN; LOCK TABLE pg_shdescription IN EXCLUSIVE MODE").await?;
         if read(&mut session).await?.as_ref() != Some(old) {
             return Err(call.error(Fault::Refused, "it has changed meanwhile"));
         }
-        let enable_writes = if new.stage == Stage::Taken { WRITABLE } else { "" };
+        let enable_writes = if new.stage == Stage::Taken { RESET_READ_ONLY } else { "" };
         session.run(&format!("{}; {enable_writes}; COMMIT", write_sql(&new))).await?;
         Ok(new)
     }

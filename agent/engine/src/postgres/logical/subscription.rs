@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
-use super::super::as_owner::create_role;
+use super::super::as_owner::create_role_sql;
 use super::super::session::{Call, SessionGuard, literal};
-use super::{LogicalMigration, SHORT_TIMEOUT, definitions, names};
+use super::{LogicalMigration, SHORT_TIMEOUT, definitions, query_names};
 use crate::error::EngineError;
 
 /// The prefix of a subscription's own role. The database's OID follows.
 pub(super) const APPLIER_PREFIX: &str = "regent_apply_";
-const WRITES: &str = "SELECT,INSERT,UPDATE,DELETE,TRUNCATE";
+const WRITE_PRIVILEGES: &str = "SELECT,INSERT,UPDATE,DELETE,TRUNCATE";
 
 impl LogicalMigration {
     pub(super) async fn subscribe(&self, database: &str) -> Result<(), EngineError> {
@@ -17,9 +17,12 @@ impl LogicalMigration {
         let (source, local, call) =
             (self.source(database), self.local(database), Call::new("subscribe to the source server", SHORT_TIMEOUT));
         let (source_options, mut session) = (source.connect(call).await?.default_options().await?, local.connect(call).await?);
-        // From version 16 on, the worker becomes each table's owner. That fails if policies or privileges keep an owner out.
-        let restricted =
-            definitions::names_sql(&format!("c.relkind = 'r' AND (c.relforcerowsecurity OR {})", cannot_write("c.relowner")));
+        // From version 16 on, the apply worker switches to each table's owner. Use a dedicated role instead on older versions, or
+        // if policies or privileges restrict an owner.
+        let restricted = definitions::names_sql(&format!(
+            "c.relkind = 'r' AND (c.relforcerowsecurity OR {})",
+            lacks_write_privileges("c.relowner")
+        ));
         let can_switch = session.major() >= Some(16);
         let needs_role = !can_switch || !session.rows(&restricted).await?.is_empty();
         let as_role = if needs_role && can_switch { ", run_as_owner = true, password_required = false" } else { "" };
@@ -29,9 +32,12 @@ impl LogicalMigration {
         );
         // Paths are relative, because the subscription replicates to members with other data directories.
         let (name, conninfo) = (&self.name, literal(&self.conninfo(database, Path::new(""), &source_options)));
-        // A worker takes no startup options. The role's setting overrides that of the database.
-        let owner =
-            if needs_role { self.give_to_role(&mut session).await? } else { "ALTER ROLE regent SET role = 'none'".to_owned() };
+        // An apply worker takes no startup options, so override a database's `role` setting at the role level.
+        let owner = if needs_role {
+            self.applier_role_sql(&mut session).await?
+        } else {
+            "ALTER ROLE regent SET role = 'none'".to_owned()
+        };
         session
             .run(&format!(
                 "CREATE SUBSCRIPTION {name} CONNECTION {conninfo} PUBLICATION {name} WITH ({options}{as_role}); {owner}"
@@ -39,28 +45,29 @@ impl LogicalMigration {
             .await
     }
 
-    /// Statements that give the subscription to a role which has the ordinary owners' privileges and may write every table.
-    async fn give_to_role(&self, session: &mut SessionGuard<'_>) -> Result<String, EngineError> {
-        let oid = names(session, "SELECT oid AS name FROM pg_database WHERE datname = current_database()").await?.concat();
+    /// Statements that make a new role the subscription's owner. It has the non-superuser table owners' privileges, and may write
+    /// every table.
+    async fn applier_role_sql(&self, session: &mut SessionGuard<'_>) -> Result<String, EngineError> {
+        let oid = query_names(session, "SELECT oid AS name FROM pg_database WHERE datname = current_database()").await?.concat();
         let (role, name, tables) =
-            (format!("{APPLIER_PREFIX}{oid}"), &self.name, definitions::relations() + " AND c.relkind = 'r'");
+            (format!("{APPLIER_PREFIX}{oid}"), &self.name, definitions::user_relations_sql() + " AND c.relkind = 'r'");
         let owners = format!(
             "SELECT rolname AS name FROM pg_roles WHERE NOT rolsuper AND rolname !~ '^pg_' AND oid IN (SELECT relowner FROM {tables})"
         );
-        let create = create_role(&role, "BYPASSRLS", &names(session, &owners).await?.into_iter().collect());
-        // Version 15 gives a subscription only to a superuser.
+        let create = create_role_sql(&role, "BYPASSRLS", &query_names(session, &owners).await?.into_iter().collect());
+        // Make the role a superuser briefly, because version 15 transfers a subscription only to a superuser.
         Ok(format!(
             "{create}; ALTER ROLE {role} SUPERUSER; ALTER SUBSCRIPTION {name} OWNER TO {role}; ALTER ROLE {role} NOSUPERUSER; \
-             GRANT USAGE ON SCHEMA {name} TO {role}; GRANT {WRITES} ON {name}.marks TO {role}; \
-             DO $$ DECLARE what text; BEGIN FOR what IN SELECT '{WRITES} ON ' || c.oid::regclass FROM {tables} AND {} \
+             GRANT USAGE ON SCHEMA {name} TO {role}; GRANT {WRITE_PRIVILEGES} ON {name}.marks TO {role}; \
+             DO $$ DECLARE what text; BEGIN FOR what IN SELECT '{WRITE_PRIVILEGES} ON ' || c.oid::regclass FROM {tables} AND {} \
              UNION SELECT 'USAGE ON SCHEMA ' || n.oid::regnamespace FROM {tables} AND NOT has_schema_privilege('{role}', n.oid, 'USAGE') \
              LOOP EXECUTE format('GRANT %s TO {role}', what); END LOOP; END $$",
-            cannot_write(&literal(&role))
+            lacks_write_privileges(&literal(&role))
         ))
     }
 }
 
 /// A condition on a table `c`: `role` cannot apply every kind of change to it.
-fn cannot_write(role: &str) -> String {
-    format!("EXISTS (SELECT FROM unnest('{{{WRITES}}}'::text[]) may WHERE NOT has_table_privilege({role}, c.oid, may))")
+fn lacks_write_privileges(role: &str) -> String {
+    format!("EXISTS (SELECT FROM unnest('{{{WRITE_PRIVILEGES}}}'::text[]) may WHERE NOT has_table_privilege({role}, c.oid, may))")
 }

@@ -29,7 +29,7 @@ pub(super) fn id(row: &Row, prefix: &str) -> Id {
     ["classid", "objid"].map(|column| row.parse(&format!("{prefix}{column}")).unwrap_or(0)).into()
 }
 
-/// Takes no lock on any table.
+/// Lists the database's objects without locking any table.
 pub(super) async fn objects(session: &mut SessionGuard<'_>) -> Result<BTreeMap<Id, Object>, EngineError> {
     let object =
         |row: &Row| (id(row, ""), Object { kind: row.text("type").to_owned(), identity: row.text("identity").to_owned() });
@@ -37,7 +37,7 @@ pub(super) async fn objects(session: &mut SessionGuard<'_>) -> Result<BTreeMap<I
 }
 
 impl Object {
-    /// Whether it has rows, so that restoring it as a mere dependency would give an empty shell.
+    /// Whether the object stores rows, so that restoring only its definition as a dependency would leave it empty.
     pub(super) fn has_rows(&self) -> bool {
         matches!(self.kind.as_str(), "table" | "materialized view")
     }
@@ -63,31 +63,32 @@ impl Graph {
     }
 
     /// `tables` with their indexes, constraints, triggers, defaults and owned sequences.
-    pub(super) fn parts(&self, tables: &Ids) -> Ids {
-        closure(tables, |id| edges(&self.used_by, id, "ai").collect())
+    pub(super) fn with_attached_objects(&self, tables: &Ids) -> Ids {
+        transitive_closure(tables, |id| edges(&self.used_by, id, "ai").collect())
     }
 
-    /// Everything outside `parts` that `roots` need. The search ends at an object that `exists`.
-    pub(super) fn needs(&self, roots: &Ids, parts: &Ids, exists: impl Fn(&Object) -> bool) -> Ids {
+    /// The objects outside `parts` that `roots` depend on. The search stops at an object for which `exists` holds.
+    pub(super) fn dependencies_of(&self, roots: &Ids, parts: &Ids, exists: impl Fn(&Object) -> bool) -> Ids {
         let next = |id: Id| -> Vec<Id> {
             let object = &self.objects[&id];
             match object.kind.as_str() {
                 _ if roots.contains(&id) => edges(&self.uses, id, "nai").collect(),
                 _ if parts.contains(&id) || object.has_rows() => Vec::new(),
-                // The report names an array type by its element, and a member by its extension.
+                // Follow an array type to its element type, and an extension member to its extension, because the report names
+                // those.
                 _ if exists(object) => edges(&self.uses, id, "ie").filter(|owner| exists(&self.objects[owner])).collect(),
-                // It does not need the table that owns it.
+                // A sequence does not depend on the table that owns it.
                 "sequence" => edges(&self.uses, id, "n").collect(),
                 "schema" => Vec::new(),
                 _ => edges(&self.uses, id, "naie").chain(edges(&self.used_by, id, "ai")).collect(),
             }
         };
-        &closure(roots, next) - parts
+        &transitive_closure(roots, next) - parts
     }
 
     /// What `DROP … CASCADE` of `parts` removes besides them.
     pub(super) fn dependents(&self, parts: &Ids) -> Ids {
-        &closure(parts, |id| edges(&self.used_by, id, "ni").chain(edges(&self.uses, id, "i")).collect()) - parts
+        &transitive_closure(parts, |id| edges(&self.used_by, id, "ni").chain(edges(&self.uses, id, "i")).collect()) - parts
     }
 
     /// The objects that have a statement of their own: no row type, array type or member of an extension.
@@ -100,7 +101,7 @@ fn edges<'a>(all: &'a BTreeMap<Id, Vec<(Id, char)>>, id: Id, kinds: &'a str) -> 
     all.get(&id).into_iter().flatten().filter(|(_, kind)| kinds.contains(*kind)).map(|(other, _)| *other)
 }
 
-fn closure(start: &Ids, next: impl Fn(Id) -> Vec<Id>) -> Ids {
+fn transitive_closure(start: &Ids, next: impl Fn(Id) -> Vec<Id>) -> Ids {
     let (mut found, mut queue) = (start.clone(), Vec::from_iter(start.iter().copied()));
     while let Some(id) = queue.pop() {
         queue.extend(next(id).into_iter().filter(|other| found.insert(*other)));

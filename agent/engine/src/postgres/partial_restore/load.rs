@@ -1,4 +1,4 @@
-//! Loads a part into the primary, each object with the privileges of its owner.
+//! Loads a restored database or table into the primary, each object with the privileges of its owner.
 
 use std::collections::BTreeSet;
 
@@ -10,20 +10,20 @@ use crate::postgres::as_owner::{Archive, Ids, OwnerLogin, RestoreTarget};
 use crate::postgres::session::{Call, SessionGuard};
 use crate::postgres::{Postgres, compare};
 
-/// The work around the transaction that loads a table.
+/// The steps before and after the transaction that loads a table.
 #[derive(Default)]
 pub(super) struct TableLoad {
-    /// Empty for a superuser.
+    /// The tables' owner. Empty for a superuser.
     pub(super) owner: BTreeSet<String>,
     /// The tables with their indexes, constraints and sequences.
-    pub(super) parts: Ids,
+    pub(super) table_objects: Ids,
     pub(super) statistics: Ids,
     pub(super) create_schemas: String,
     /// What the tables need and the primary lacks. These objects may have other owners.
-    pub(super) missing: Ids,
+    pub(super) missing_dependencies: Ids,
     pub(super) set_sequences: String,
     /// Drops the schemas and the missing objects again, in no particular order.
-    pub(super) undo: Vec<String>,
+    pub(super) undo_statements: Vec<String>,
 }
 
 impl TableLoad {
@@ -34,16 +34,16 @@ impl TableLoad {
         live: &Postgres,
         primary: &Primary<'_>,
     ) -> Result<(), EngineError> {
-        let to = RestoreTarget { admin: live.admin_in(&plan.database), is_live: true };
-        let archive = source.archive(&plan.options, Contents::Schema).await?;
+        let to = RestoreTarget { admin: live.admin_target(&plan.database), is_live: true };
+        let archive = source.dump_to_archive(&plan.dump_options, Contents::Schema).await?;
         let mut admin = to.admin.connect(Call::new(ACTION, LONG_TIMEOUT)).await?;
         let loaded = async {
             admin.run(&self.create_schemas).await?;
-            archive.restore(&mut source.session, &to, &archive.toc.select(&self.missing)).await?;
+            archive.restore(&mut source.session, &to, &archive.toc.select(&self.missing_dependencies)).await?;
             admin.run(&self.set_sequences).await?;
             let mut login = to.admin.clone();
             if !self.owner.is_empty() {
-                let owner = OwnerLogin::create(&mut source.session, &mut admin, &self.owner, &self.parts).await?;
+                let owner = OwnerLogin::create(&mut source.session, &mut admin, &self.owner, &self.table_objects).await?;
                 login = login.unprivileged(&owner.name, &owner.password);
             }
             let login = login.for_tool(primary.loader_dir.join("part.pgpass"), &admin.default_options().await?);
@@ -54,20 +54,23 @@ impl TableLoad {
             return Err(error);
         }
         let finished = self.finish(&archive, &mut source.session, &to).await;
-        finished.map_err(|error| error.about("the table is restored and verified, but its privileges or statistics are not"))
+        finished
+            .map_err(|error| error.with_object("the table is restored and verified, but its privileges or statistics are not"))
     }
 
-    /// Only a superuser can repeat what another role has granted.
+    /// Restores privileges and extended statistics. This runs after the owner's load, because only a superuser can repeat another
+    /// role's grants.
     async fn finish(&self, archive: &Archive<'_>, source: &mut SessionGuard<'_>, to: &RestoreTarget) -> Result<(), EngineError> {
-        let mut entries = archive.toc.select(&self.parts);
+        let mut entries = archive.toc.select(&self.table_objects);
         entries.retain(|entry| entry.is_acl());
         entries.extend(archive.toc.select(&self.statistics));
         archive.restore(source, to, &entries).await
     }
 
-    /// Nothing cascades, so an object that a client has begun to use stays.
+    /// Drops what a failed load created, retrying while any drop succeeds. Without `CASCADE`, an object that a client already
+    /// uses stays.
     async fn undo(&self, admin: &mut SessionGuard<'_>) {
-        let mut pending: Vec<&String> = self.undo.iter().collect();
+        let mut pending: Vec<&String> = self.undo_statements.iter().collect();
         loop {
             let tried = pending.len();
             for statement in std::mem::take(&mut pending) {
@@ -80,20 +83,20 @@ impl TableLoad {
     }
 }
 
-/// Loads the staging database, compares it, and runs `publish`, which gives it its name.
-pub(super) async fn database(plan: &Plan, source: &mut Source<'_>, live: &Postgres, publish: &str) -> Result<(), EngineError> {
-    let (admin, call) = (live.admin_in("postgres").without("synchronous_commit"), Call::new(ACTION, LONG_TIMEOUT));
-    let to = RestoreTarget { admin: live.admin_in(STAGING), is_live: false };
-    let archive = source.archive(&plan.options, Contents::SchemaAndRows).await?;
+/// Loads the staging database, checks it against the backup, and runs `rename_sql` to give it its final name.
+pub(super) async fn database(plan: &Plan, source: &mut Source<'_>, live: &Postgres, rename_sql: &str) -> Result<(), EngineError> {
+    let (admin, call) = (live.admin_target("postgres").without_setting("synchronous_commit"), Call::new(ACTION, LONG_TIMEOUT));
+    let to = RestoreTarget { admin: live.admin_target(STAGING), is_live: false };
+    let archive = source.dump_to_archive(&plan.dump_options, Contents::SchemaAndRows).await?;
     archive.create_database(&mut source.session, &admin).await?;
     archive.restore(&mut source.session, &to, &archive.toc.all()).await?;
-    if let Some(object) = difference(plan, &mut source.session, to.admin.connect(call).await?).await? {
+    if let Some(object) = first_difference(plan, &mut source.session, to.admin.connect(call).await?).await? {
         return Err(call.error(Fault::Server, format!("the copy differs from the backup: {object}")));
     }
-    admin.connect(call).await?.run(publish).await
+    admin.connect(call).await?.run(rename_sql).await
 }
 
-async fn difference(
+async fn first_difference(
     plan: &Plan,
     source: &mut SessionGuard<'_>,
     mut copy: SessionGuard<'_>,

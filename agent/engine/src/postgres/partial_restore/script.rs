@@ -8,20 +8,20 @@ use regent_sys::fs::{OpenOptions, open_fifo};
 use tokio::net::unix::pipe;
 
 use super::load::TableLoad;
-use super::{ACTION, LONG_TIMEOUT, SHORT_TIMEOUT, names};
+use super::{ACTION, LONG_TIMEOUT, SHORT_TIMEOUT, query_names};
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
 use crate::partial_restore::{FIFO, Primary, Report, Script};
 use crate::postgres::as_owner::{Archive, Ids};
 use crate::postgres::compare;
-use crate::postgres::compare::{Relation, assertion, exact_script};
+use crate::postgres::compare::{Relation, assert_empty_sql, exact_output_sql};
 use crate::postgres::directory::run_job;
 use crate::postgres::session::{Call, SessionGuard, Target, ToolLogin, literal};
 
 const BUFFER_SIZE: usize = 256 << 10;
 
-/// What an archive holds.
+/// What a `pg_dump` archive holds.
 #[derive(Clone, Copy)]
 pub(super) enum Contents {
     Schema,
@@ -29,10 +29,10 @@ pub(super) enum Contents {
 }
 
 pub(super) struct Plan {
-    /// On the temporary server.
+    /// The database's name on the temporary server.
     pub(super) database: String,
     /// For every run of `pg_dump`.
-    pub(super) options: Vec<String>,
+    pub(super) dump_options: Vec<String>,
     pub(super) steps: Vec<Step>,
     /// The digest of each relation in the backup.
     pub(super) digests: Vec<(Relation, String)>,
@@ -40,12 +40,12 @@ pub(super) struct Plan {
     pub(super) report: Report,
 }
 
-/// How the part is loaded into the primary.
+/// How the database or table is loaded into the primary.
 pub(super) enum Load {
     /// By the script, in a session of the table's owner.
     Table(TableLoad),
-    /// From an archive. `publish` gives the database its name.
-    Database { publish: String },
+    /// From an archive into a staging database, which `rename_sql` then gives its final name.
+    Database { rename_sql: String },
 }
 
 pub(super) enum Step {
@@ -59,21 +59,28 @@ pub(super) enum Step {
 impl Plan {
     pub(super) fn new(database: &str, load: Load) -> Self {
         let options = ["--no-password", "--no-publications", "--no-subscriptions", "--strict-names"].map(str::to_owned).to_vec();
-        Self { database: database.to_owned(), options, steps: Vec::new(), digests: Vec::new(), load, report: Report::default() }
+        Self {
+            database: database.to_owned(),
+            dump_options: options,
+            steps: Vec::new(),
+            digests: Vec::new(),
+            load,
+            report: Report::default(),
+        }
     }
 
     /// Adds a check that the relations which meet `condition` have the same rows as in `session`.
-    pub(super) async fn check_rows(
+    pub(super) async fn add_row_check(
         &mut self,
         session: &mut SessionGuard<'_>,
         condition: &str,
         extra: Option<Relation>,
     ) -> Result<(), EngineError> {
-        let mut sql = exact_script();
+        let mut sql = exact_output_sql();
         for relation in compare::relations(session, condition).await?.into_iter().chain(extra) {
-            let Relation { name, query, .. } = &relation;
-            let digest = relation.digest(session).await.map_err(|error| error.about(name))?;
-            sql += &assertion(&format!(
+            let Relation { name, digest_sql: query, .. } = &relation;
+            let digest = relation.digest(session).await.map_err(|error| error.with_object(name))?;
+            sql += &assert_empty_sql(&format!(
                 "SELECT {} WHERE ({query}) <> {}",
                 literal(&format!("the rows of {name}")),
                 literal(&digest)
@@ -85,19 +92,26 @@ impl Plan {
             self.digests.push((relation, digest));
         }
         self.steps.push(Step::Sql(sql));
-        self.report.left_out.extend(names(session, &not_dumped(condition)).await?);
+        self.report.left_out.extend(query_names(session, &omitted_objects_sql(condition)).await?);
         Ok(())
     }
 
-    /// The same for definitions.
-    pub(super) async fn check_definitions(&mut self, session: &mut SessionGuard<'_>, condition: &str) -> Result<(), EngineError> {
-        let rows = session.rows(&compare::definitions(condition)).await?;
+    /// Adds a check that the objects which meet `condition` have the same definitions as in `session`.
+    pub(super) async fn add_definition_check(
+        &mut self,
+        session: &mut SessionGuard<'_>,
+        condition: &str,
+    ) -> Result<(), EngineError> {
+        let rows = session.rows(&compare::definitions_sql(condition)).await?;
         let expected: Vec<String> =
             rows.iter().map(|row| format!("({}, {})", literal(row.text("name")), literal(row.text("digest")))).collect();
         if !expected.is_empty() {
-            let lacking =
-                format!("SELECT column1 FROM (VALUES {} EXCEPT ({})) lacking", expected.join(", "), compare::definitions("true"));
-            self.steps.push(Step::Sql(exact_script() + &assertion(&lacking)));
+            let lacking = format!(
+                "SELECT column1 FROM (VALUES {} EXCEPT ({})) lacking",
+                expected.join(", "),
+                compare::definitions_sql("true")
+            );
+            self.steps.push(Step::Sql(exact_output_sql() + &assert_empty_sql(&lacking)));
         }
         Ok(())
     }
@@ -106,9 +120,9 @@ impl Plan {
         for step in &self.steps {
             match step {
                 Step::Sql(sql) => script.write(sql).await?,
-                Step::Dump(args) => source.run(Tool::PgDump, [&self.options[..], args].concat(), None, script).await?,
+                Step::Dump(args) => source.run(Tool::PgDump, [&self.dump_options[..], args].concat(), None, script).await?,
                 Step::Definitions(ids) if ids.is_empty() => {}
-                Step::Definitions(ids) => source.definitions(ids, script).await?,
+                Step::Definitions(ids) => source.write_definitions(ids, script).await?,
             }
         }
         Ok(())
@@ -135,26 +149,26 @@ impl Plan {
         let written = async {
             let mut script = Script(&mut pipe);
             self.write(source, &mut script).await?;
-            // The pipe stays open, so a script that breaks off never looks complete.
+            // End with `\quit` instead of closing the pipe, so that `psql` never takes a truncated script for a complete one.
             script.write("\\quit\n").await
         };
         let result = tokio::try_join!(loaded, written);
         if result.is_err() {
-            let _ended = primary.loader.ask(Rpc::CancelJob, SHORT_TIMEOUT).await;
+            let _ended = primary.loader.call_supervisor(Rpc::CancelJob, SHORT_TIMEOUT).await;
         }
         result.map(drop)
     }
 }
 
 /// A query for what a dump omits from the relations that meet `condition`.
-fn not_dumped(condition: &str) -> String {
+fn omitted_objects_sql(condition: &str) -> String {
     let kinds = [
         (
             "the contents of %s: no backup has those of an unlogged table or sequence",
             "relpersistence = 'u' AND relkind IN ('r', 'S')",
         ),
         ("index %s: it is invalid", "relkind = 'i' AND oid IN (SELECT indexrelid FROM pg_index WHERE NOT indisvalid)"),
-        ("the column order of %s: inherited columns come first", &format!("oid IN ({})", compare::REORDERED)),
+        ("the column order of %s: inherited columns come first", &format!("oid IN ({})", compare::REORDERED_TABLES_SQL)),
     ];
     kinds
         .map(|(text, filter)| {
@@ -178,8 +192,8 @@ impl<'a> Source<'a> {
         Ok(Self { host, config, login, session })
     }
 
-    /// Dumps the database into its own data directory.
-    pub(super) async fn archive(&mut self, options: &[String], contents: Contents) -> Result<Archive<'a>, EngineError> {
+    /// Dumps the database to an archive in the temporary server's data directory.
+    pub(super) async fn dump_to_archive(&mut self, options: &[String], contents: Contents) -> Result<Archive<'a>, EngineError> {
         let (name, option) = match contents {
             Contents::Schema => ("regent_schema.dump", "--schema-only"),
             Contents::SchemaAndRows => ("database.dump", "--compress=1"),
@@ -190,14 +204,14 @@ impl<'a> Source<'a> {
         let (env, secret) = self.login.clone();
         run_job(self.host, "dump the backup", job(Tool::PgDump, args, (env, vec![secret]), [None, None]), LONG_TIMEOUT).await?;
         let mut archive = Archive::open((self.host, &self.config.run_dir), &mut self.session, file, LONG_TIMEOUT).await?;
-        // `pg_dump` ignores this option for an archive.
+        // Pass `--no-tablespaces` on to `pg_restore`, because `pg_dump` ignores it for an archive.
         archive.options.extend(options.iter().find(|option| *option == "--no-tablespaces").cloned());
         Ok(archive)
     }
 
-    async fn definitions(&mut self, ids: &Ids, script: &mut Script<'_>) -> Result<(), EngineError> {
-        let archive = self.archive(&[], Contents::Schema).await?;
-        let list = archive.list(&archive.toc.select(ids));
+    async fn write_definitions(&mut self, ids: &Ids, script: &mut Script<'_>) -> Result<(), EngineError> {
+        let archive = self.dump_to_archive(&[], Contents::Schema).await?;
+        let list = archive.use_list_file(&archive.toc.select(ids));
         let args = ["--file=-", "--use-list", &list.path.to_string_lossy(), &archive.file].map(str::to_owned).into();
         self.run(Tool::PgRestore, args, Some(list), script).await
     }
@@ -211,7 +225,7 @@ impl<'a> Source<'a> {
         script: &mut Script<'_>,
     ) -> Result<(), EngineError> {
         let ((env, secret), fifo) = (self.login.clone(), self.config.run_dir.join(FIFO));
-        // Open for writing too, so that only the end of the job means that all was written.
+        // Open the pipe for writing too, so that it never reports EOF and only the job's exit ends the output.
         let pipe = open_fifo(&fifo, OpenOptions::new().read(true).write(true))
             .and_then(pipe::Receiver::from_file)
             .map_err(|error| pipe_error(&error))?;

@@ -1,4 +1,4 @@
-//! The plan for one table with its partitions and child tables.
+//! Plans the restore of one table with its partitions and child tables.
 //!
 //! The table is first detached from other objects on the temporary server, so that its dump refers to nothing that must not be
 //! restored on the primary.
@@ -8,26 +8,27 @@ use std::collections::BTreeSet;
 use super::dependencies::{self, Graph, Object};
 use super::load::TableLoad;
 use super::script::{Load, Plan, Step};
-use super::{ACTION, LONG_TIMEOUT, SHORT_TIMEOUT, check_roles, names, qualified};
+use super::{ACTION, LONG_TIMEOUT, SHORT_TIMEOUT, check_roles, qualified, query_names};
 use crate::error::{EngineError, Fault};
 use crate::partial_restore::Part;
-use crate::postgres::as_owner::{Ids, RELATIONS};
-use crate::postgres::compare::exact_script;
+use crate::postgres::as_owner::{Ids, PG_CLASS_OID};
+use crate::postgres::compare::exact_output_sql;
 use crate::postgres::session::{Call, SessionGuard, identifier, literal};
 use crate::postgres::{Postgres, user_code};
 
-/// The kinds of object that move with a copy into its schema.
-const MOVABLE: [&str; 8] =
+/// The kinds of object that move with a table that is restored into another schema.
+const MOVABLE_KINDS: [&str; 8] =
     ["aggregate", "collation", "function", "operator", "sequence", "text search configuration", "text search dictionary", "type"];
-const STATISTICS: &str = "statistics object";
+const STATISTICS_KIND: &str = "statistics object";
 
 struct Planner<'a> {
     session: SessionGuard<'a>,
     /// The primary's objects. `None` when writing a file, whose target server is assumed to have them all.
-    live: Option<BTreeSet<Object>>,
+    primary_objects: Option<BTreeSet<Object>>,
     tables: Ids,
-    /// Their OIDs as an SQL list.
+    /// The tables' OIDs as an SQL list.
     oids: String,
+    /// Whether the table is restored as a copy, into a schema other than its original one.
     is_copy: bool,
     plan: Plan,
 }
@@ -46,13 +47,13 @@ pub(super) async fn plan(
     (part, table): (&Part, &str),
     into: &str,
 ) -> Result<Plan, EngineError> {
-    let target = source.admin_in(&part.database);
+    let target = source.admin_target(&part.database);
     let mut session = target.connect(Call::new(ACTION, LONG_TIMEOUT)).await?;
-    let oids = names(&mut session, &hierarchy_sql(&part.schema, table)).await?;
-    let tables = oids.iter().filter_map(|oid| Some((RELATIONS, oid.parse().ok()?))).collect();
+    let oids = query_names(&mut session, &hierarchy_sql(&part.schema, table)).await?;
+    let tables = oids.iter().filter_map(|oid| Some((PG_CLASS_OID, oid.parse().ok()?))).collect();
     let mut planner = Planner {
         session,
-        live: None,
+        primary_objects: None,
         tables,
         oids: oids.join(", "),
         is_copy: into != part.schema,
@@ -60,25 +61,26 @@ pub(super) async fn plan(
     };
     if let Some(live) = live {
         let objects =
-            dependencies::objects(&mut live.admin_in(&part.database).connect(Call::new(ACTION, SHORT_TIMEOUT)).await?).await?;
-        planner.live = Some(objects.into_values().collect());
+            dependencies::objects(&mut live.admin_target(&part.database).connect(Call::new(ACTION, SHORT_TIMEOUT)).await?)
+                .await?;
+        planner.primary_objects = Some(objects.into_values().collect());
     }
     let owner = planner.owner().await?;
-    let resume_folding = user_code::stop_folding(&mut planner.session).await?;
-    let attach = planner.detach().await?;
-    planner.drop_links().await?;
+    let resume_folding = user_code::disable_constant_folding(&mut planner.session).await?;
+    let attach = planner.detach_from_parents().await?;
+    planner.drop_cross_references().await?;
     if planner.is_copy {
-        planner.create_schema_of_copy(into, &qualified(&part.schema, table)).await?;
-        planner.move_into(into).await?;
+        planner.create_target_schema(into, &qualified(&part.schema, table)).await?;
+        planner.move_to_schema(into).await?;
     }
     planner.session.run(&resume_folding).await?;
-    let restored = planner.write_steps(attach, owner).await?;
+    let restored = planner.add_steps(attach, owner).await?;
     let roles = format!(
         "SELECT DISTINCT pg_get_userbyid(refobjid) AS name FROM pg_shdepend JOIN pg_database d ON d.oid = dbid \
          WHERE datname = current_database() AND refclassid = 'pg_authid'::regclass AND objid IN ({})",
         oid_list(&restored)
     );
-    check_roles(live, names(&mut planner.session, &roles).await?).await?;
+    check_roles(live, query_names(&mut planner.session, &roles).await?).await?;
     Ok(planner.plan)
 }
 
@@ -95,8 +97,8 @@ fn schema_grants(schema: &str, privileges: &str) -> String {
 }
 
 impl Planner<'_> {
-    fn exists(&self, object: &Object) -> bool {
-        self.live.as_ref().is_none_or(|live| live.contains(object))
+    fn exists_on_primary(&self, object: &Object) -> bool {
+        self.primary_objects.as_ref().is_none_or(|live| live.contains(object))
     }
 
     /// See [`TableLoad::owner`]. One session loads the tables and links them to their parent, so they must have one owner.
@@ -107,8 +109,8 @@ impl Planner<'_> {
              WHERE c.oid IN ({0}) OR NOT {1} AND c.oid IN (SELECT inhparent FROM pg_inherits WHERE inhrelid IN ({0}))",
             self.oids, self.is_copy
         );
-        let owners = names(&mut self.session, &owners).await?;
-        if owners.len() > 1 && self.live.is_some() {
+        let owners = query_names(&mut self.session, &owners).await?;
+        if owners.len() > 1 && self.primary_objects.is_some() {
             let reason = "the table and its partitions or parent have different owners: restore the whole database, \
                 or each partition into another schema";
             return Err(EngineError::new(ACTION, Fault::Refused, reason));
@@ -117,8 +119,8 @@ impl Planner<'_> {
     }
 
     /// Runs the statements that a query returns as `name`.
-    async fn run_each(&mut self, query: &str) -> Result<(), EngineError> {
-        for statement in names(&mut self.session, query).await? {
+    async fn run_generated_sql(&mut self, query: &str) -> Result<(), EngineError> {
+        for statement in query_names(&mut self.session, query).await? {
             self.session.run(&statement).await?;
         }
         Ok(())
@@ -126,7 +128,7 @@ impl Planner<'_> {
 
     /// Detaches the tables from parents that are not restored. Returns the statement that reattaches a partition once it has its
     /// indexes.
-    async fn detach(&mut self) -> Result<String, EngineError> {
+    async fn detach_from_parents(&mut self) -> Result<String, EngineError> {
         let parents = format!(
             "SELECT inhparent::regclass AS parent, inhrelid::regclass AS child, pg_get_expr(relpartbound, oid) AS bound \
              FROM pg_inherits JOIN pg_class ON oid = inhrelid WHERE inhrelid IN ({0}) AND inhparent NOT IN ({0})",
@@ -135,15 +137,16 @@ impl Planner<'_> {
         let mut attach = String::new();
         for row in self.session.rows(&parents).await? {
             let (parent, child) = (row.text("parent"), row.text("child"));
-            let reattach = !self.is_copy && self.exists(&Object { kind: "table".to_owned(), identity: parent.to_owned() });
+            let reattach =
+                !self.is_copy && self.exists_on_primary(&Object { kind: "table".to_owned(), identity: parent.to_owned() });
             if let Some(bound) = row.optional("bound") {
-                // A partition whose rows are referenced cannot be detached.
+                // Drop the referencing foreign keys first, because a partition whose rows are referenced cannot be detached.
                 let keys = format!(
                     "SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', conrelid::regclass, conname) AS name FROM pg_constraint \
                      WHERE conparentid = 0 AND confrelid IN (SELECT pg_partition_ancestors({}))",
                     literal(parent)
                 );
-                self.run_each(&keys).await?;
+                self.run_generated_sql(&keys).await?;
                 self.session.run(&format!("ALTER TABLE {parent} DETACH PARTITION {child}")).await?;
                 attach.extend(reattach.then(|| format!("ALTER TABLE {parent} ATTACH PARTITION {child} {bound};\n")));
             } else if !reattach {
@@ -154,23 +157,24 @@ impl Planner<'_> {
         Ok(attach)
     }
 
-    /// Drops foreign keys, triggers and rules: all of them for a copy, otherwise those that need a table which is gone.
-    async fn drop_links(&mut self) -> Result<(), EngineError> {
+    /// Drops foreign keys, triggers and rules: all of them for a copy, otherwise those that need a table that the primary lacks.
+    async fn drop_cross_references(&mut self) -> Result<(), EngineError> {
         let graph = Graph::read(&mut self.session).await?;
-        let parts = graph.parts(&self.tables);
+        let parts = graph.with_attached_objects(&self.tables);
         let dependents = if self.is_copy { Ids::new() } else { graph.dependents(&parts) };
-        let lost = graph.top_level(&dependents).filter(|object| self.live.is_none() || !self.exists(object));
+        let lost =
+            graph.top_level(&dependents).filter(|object| self.primary_objects.is_none() || !self.exists_on_primary(object));
         let published = graph.top_level(&parts).filter(|object| object.kind == "publication relation");
         let left_out: Vec<String> = lost.chain(published).map(Object::to_string).collect();
         self.plan.report.left_out.extend(left_out);
-        // The catalog does not record that an OID in a row names a large object.
+        // Warn about every OID column, because the catalog does not record whether it refers to large objects.
         let large_objects = format!(
             "SELECT format('the large objects that %s.%I may refer to: restore the whole database for them', attrelid::regclass, attname) \
              AS name FROM pg_attribute JOIN pg_type t ON t.oid = atttypid WHERE attrelid IN ({}) AND attnum > 0 \
              AND 'oid'::regtype::oid IN (t.oid, typbasetype, typelem) AND EXISTS (SELECT FROM pg_largeobject_metadata)",
             self.oids
         );
-        self.plan.report.left_out.extend(super::names(&mut self.session, &large_objects).await?);
+        self.plan.report.left_out.extend(super::query_names(&mut self.session, &large_objects).await?);
         let links = format!(
             "SELECT tableoid AS classid, oid AS objid, format('ALTER TABLE %s DROP CONSTRAINT %I', conrelid::regclass, conname) AS cut \
                 FROM pg_constraint WHERE conrelid IN ({0}) AND contype = 'f' AND conparentid = 0 \
@@ -181,26 +185,26 @@ impl Planner<'_> {
         );
         for link in self.session.rows(&links).await? {
             let id = dependencies::id(&link, "");
-            let needs = graph.needs(&Ids::from([id]), &parts, |object| self.exists(object));
-            if self.is_copy || graph.top_level(&needs).any(|object| object.has_rows() && !self.exists(object)) {
+            let needs = graph.dependencies_of(&Ids::from([id]), &parts, |object| self.exists_on_primary(object));
+            if self.is_copy || graph.top_level(&needs).any(|object| object.has_rows() && !self.exists_on_primary(object)) {
                 self.session.run(link.text("cut")).await?;
                 self.plan.report.left_out.push(graph.objects[&id].to_string());
             }
         }
         // A sequence that another table owns is restored without that table.
-        self.run_each(&format!(
+        self.run_generated_sql(&format!(
             "SELECT format('ALTER SEQUENCE %s OWNED BY NONE', seqrelid::regclass) AS name FROM pg_sequence JOIN pg_depend ON objid = seqrelid \
-             WHERE classid = {RELATIONS} AND deptype = 'a' AND refobjid NOT IN ({})",
+             WHERE classid = {PG_CLASS_OID} AND deptype = 'a' AND refobjid NOT IN ({})",
             self.oids
         ))
         .await
     }
 
-    /// Only the roles that may use the schema of `table` may use the new one.
-    async fn create_schema_of_copy(&mut self, schema: &str, table: &str) -> Result<(), EngineError> {
+    /// Creates the target schema, with `USAGE` only for the roles that have it on the schema of `table`.
+    async fn create_target_schema(&mut self, schema: &str, table: &str) -> Result<(), EngineError> {
         let usage = "aclexplode(coalesce(nspacl, acldefault('n', nspowner))) WHERE privilege_type = 'USAGE'";
         let grants = schema_grants(&literal(schema), usage);
-        self.run_each(&format!(
+        self.run_generated_sql(&format!(
             "SELECT concat(format('CREATE SCHEMA %I AUTHORIZATION %s;', {0}, relowner::regrole), {grants}) AS name \
              FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
              WHERE c.oid = {1}::regclass AND NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = {0})",
@@ -210,10 +214,10 @@ impl Planner<'_> {
         .await
     }
 
-    /// Moves the tables into `schema`, with the sequences that they advance and with whatever the primary lacks.
-    async fn move_into(&mut self, schema: &str) -> Result<(), EngineError> {
+    /// Moves the tables into `schema`, with the sequences that they use and the dependencies that the primary lacks.
+    async fn move_to_schema(&mut self, schema: &str) -> Result<(), EngineError> {
         // The backup may hold an earlier copy. A child table of the same name is part of this restore, and must stay.
-        self.run_each(&format!(
+        self.run_generated_sql(&format!(
             "SELECT format('DROP TABLE IF EXISTS %I.%I CASCADE', {0}, relname) AS name FROM pg_class c \
                 JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid IN ({1}) AND nspname <> {0} \
                 AND to_regclass(format('%I.%I', {0}, relname))::oid NOT IN ({1})",
@@ -222,13 +226,14 @@ impl Planner<'_> {
         ))
         .await?;
         let graph = Graph::read(&mut self.session).await?;
-        let parts = graph.parts(&self.tables);
-        let stays = |object: &Object| object.kind != "sequence" && self.exists(object);
-        let needs = graph.needs(&parts, &parts, stays);
-        let own = graph.top_level(&parts).filter(|object| ["table", "foreign table", STATISTICS].contains(&object.kind.as_str()));
-        let needed = graph.top_level(&needs).filter(|object| !stays(object) && MOVABLE.contains(&object.kind.as_str()));
+        let parts = graph.with_attached_objects(&self.tables);
+        let stays = |object: &Object| object.kind != "sequence" && self.exists_on_primary(object);
+        let needs = graph.dependencies_of(&parts, &parts, stays);
+        let own =
+            graph.top_level(&parts).filter(|object| ["table", "foreign table", STATISTICS_KIND].contains(&object.kind.as_str()));
+        let needed = graph.top_level(&needs).filter(|object| !stays(object) && MOVABLE_KINDS.contains(&object.kind.as_str()));
         let mut moved: Vec<&Object> = own.chain(needed).collect();
-        // The identity of a function names its argument types.
+        // Move functions first, because their identities name argument types that may move too.
         moved.sort_by_key(|object| !object.identity.ends_with(')'));
         for Object { kind, identity } in moved {
             self.session
@@ -239,58 +244,68 @@ impl Planner<'_> {
     }
 
     /// The objects outside `parts` that the restore must create. Refuses what cannot be loaded.
-    fn missing(&mut self, graph: &Graph, parts: &Ids) -> Result<Ids, EngineError> {
-        // A file includes its sequences, and the schema of a copy.
-        let in_file =
-            |object: &Object| self.live.is_none() && self.is_copy && ["schema", "sequence"].contains(&object.kind.as_str());
-        let exists = |object: &Object| self.exists(object) && !in_file(object);
-        let (shared, missing): (Ids, Ids) = graph.needs(parts, parts, exists).iter().partition(|id| exists(&graph.objects[id]));
+    fn missing_dependencies(&mut self, graph: &Graph, parts: &Ids) -> Result<Ids, EngineError> {
+        // A copy that is written to a file must create its own schema and sequences.
+        let in_file = |object: &Object| {
+            self.primary_objects.is_none() && self.is_copy && ["schema", "sequence"].contains(&object.kind.as_str())
+        };
+        let exists = |object: &Object| self.exists_on_primary(object) && !in_file(object);
+        let (shared, missing): (Ids, Ids) =
+            graph.dependencies_of(parts, parts, exists).iter().partition(|id| exists(&graph.objects[id]));
         let refuse = |reason: String| Err(EngineError::new(ACTION, Fault::Refused, reason));
         if let Some(table) = graph.top_level(&missing).find(|object| object.has_rows()) {
             return refuse(format!("it depends on {table}, which the cluster lacks: restore that first, or the whole database"));
         }
-        let mut relations = parts.iter().filter(|id| id.0 == RELATIONS).map(|id| &graph.objects[id]);
-        if let Some(conflict) =
-            relations.find(|object| self.live.is_some() && self.exists(object) && !object.identity.starts_with("pg_toast."))
-        {
+        let mut relations = parts.iter().filter(|id| id.0 == PG_CLASS_OID).map(|id| &graph.objects[id]);
+        if let Some(conflict) = relations.find(|object| {
+            self.primary_objects.is_some() && self.exists_on_primary(object) && !object.identity.starts_with("pg_toast.")
+        }) {
             return refuse(format!("{conflict} exists already: rename it first, or name another schema by --as"));
         }
         let listed = |ids| graph.top_level(ids).filter(|object| object.kind != "schema").map(Object::to_string).collect();
         self.plan.report.also_restored = listed(&missing);
-        if self.is_copy || self.live.is_none() {
+        if self.is_copy || self.primary_objects.is_none() {
             self.plan.report.shared = listed(&shared);
         }
         Ok(missing)
     }
 
-    /// Returns all objects that the steps create.
-    async fn write_steps(&mut self, attach: String, owner: BTreeSet<String>) -> Result<Ids, EngineError> {
+    /// Adds the restore steps to the plan, and returns all objects that they create.
+    async fn add_steps(&mut self, attach: String, owner: BTreeSet<String>) -> Result<Ids, EngineError> {
         let graph = Graph::read(&mut self.session).await?;
-        let parts = graph.parts(&self.tables);
-        let missing = self.missing(&graph, &parts)?;
+        let parts = graph.with_attached_objects(&self.tables);
+        let missing = self.missing_dependencies(&graph, &parts)?;
         let of_kind =
             |ids: &Ids, kind: &str| -> Ids { ids.iter().copied().filter(|id| graph.objects[id].kind == kind).collect() };
         let (schemas, sequences) = (of_kind(&missing, "schema"), of_kind(&missing, "sequence"));
-        let (create_schemas, statistics) = (self.create_schemas(&schemas).await?, of_kind(&parts, STATISTICS));
+        let (create_schemas, statistics) = (self.create_schemas_sql(&schemas).await?, of_kind(&parts, STATISTICS_KIND));
         let restored = &parts | &missing;
-        if self.live.is_none() {
-            self.plan.steps.push(Step::Sql(format!("{}{create_schemas}", exact_script())));
+        if self.primary_objects.is_none() {
+            self.plan.steps.push(Step::Sql(format!("{}{create_schemas}", exact_output_sql())));
             self.plan.steps.push(Step::Definitions(&(&missing - &schemas) - &sequences));
             self.dump_tables(&graph, &parts, &sequences).await?;
-            self.plan.steps.extend([Step::Definitions(statistics), Step::Sql(format!("{}{attach}", exact_script()))]);
+            self.plan.steps.extend([Step::Definitions(statistics), Step::Sql(format!("{}{attach}", exact_output_sql()))]);
             return Ok(restored);
         }
-        self.plan.steps.push(Step::Sql(format!("BEGIN;\n{}", exact_script())));
+        self.plan.steps.push(Step::Sql(format!("BEGIN;\n{}", exact_output_sql())));
         self.dump_tables(&graph, &parts, &Ids::new()).await?;
-        self.plan.steps.push(Step::Sql(format!("{}{attach}COMMIT;\n", exact_script())));
+        self.plan.steps.push(Step::Sql(format!("{}{attach}COMMIT;\n", exact_output_sql())));
         let mut set_sequences = String::new();
         for Object { identity, .. } in sequences.iter().map(|id| &graph.objects[id]) {
             let set = format!("format('SELECT setval(%L, %L, %L);', {}, last_value, is_called)", literal(identity));
-            set_sequences.extend(names(&mut self.session, &format!("SELECT {set} AS name FROM {identity}")).await?);
+            set_sequences.extend(query_names(&mut self.session, &format!("SELECT {set} AS name FROM {identity}")).await?);
         }
         let undo = graph.top_level(&missing).map(|object| format!("DROP {object}")).collect();
         let missing = &missing - &schemas;
-        self.plan.load = Load::Table(TableLoad { owner, parts, statistics, create_schemas, missing, set_sequences, undo });
+        self.plan.load = Load::Table(TableLoad {
+            owner,
+            table_objects: parts,
+            statistics,
+            create_schemas,
+            missing_dependencies: missing,
+            set_sequences,
+            undo_statements: undo,
+        });
         Ok(restored)
     }
 
@@ -298,30 +313,30 @@ impl Planner<'_> {
     async fn dump_tables(&mut self, graph: &Graph, parts: &Ids, sequences: &Ids) -> Result<(), EngineError> {
         let mut args: Vec<String> =
             (&self.tables | sequences).iter().map(|id| format!("--table={}", graph.objects[id].identity)).collect();
-        // pg_dump reads its arguments in the encoding of the dump.
-        self.plan.options.extend(args.iter().any(|table| !table.is_ascii()).then(|| "--encoding=UTF8".to_owned()));
-        args.extend(self.live.is_some().then(|| "--no-privileges".to_owned()));
+        // Dump in UTF-8 if a table name is not ASCII, because pg_dump reads its arguments in the encoding of the dump.
+        self.plan.dump_options.extend(args.iter().any(|table| !table.is_ascii()).then(|| "--encoding=UTF8".to_owned()));
+        args.extend(self.primary_objects.is_some().then(|| "--no-privileges".to_owned()));
         let dump =
             |sections: &[&str]| Step::Dump(sections.iter().map(|name| format!("--section={name}")).chain(args.clone()).collect());
-        let compared = oid_list(&(parts | sequences).into_iter().filter(|id| id.0 == RELATIONS).collect());
+        let compared = oid_list(&(parts | sequences).into_iter().filter(|id| id.0 == PG_CLASS_OID).collect());
         self.plan.steps.push(dump(&["pre-data", "data"]));
-        // Before the foreign keys, which lock live tables until the commit.
-        self.plan.check_rows(&mut self.session, &format!("oid IN ({compared})"), None).await?;
+        // Check the rows before adding foreign keys, which lock live tables until the commit.
+        self.plan.add_row_check(&mut self.session, &format!("oid IN ({compared})"), None).await?;
         self.plan.steps.push(dump(&["post-data"]));
-        if self.live.is_some() {
-            self.plan.check_definitions(&mut self.session, &format!("relation IN ({compared}) AND relation <> 0")).await?;
+        if self.primary_objects.is_some() {
+            self.plan.add_definition_check(&mut self.session, &format!("relation IN ({compared}) AND relation <> 0")).await?;
         }
         Ok(())
     }
 
-    /// `pg_dump` would not create `public`.
-    async fn create_schemas(&mut self, schemas: &Ids) -> Result<String, EngineError> {
+    /// SQL that creates the schemas with their grants. It is generated here because `pg_dump` would not create `public`.
+    async fn create_schemas_sql(&mut self, schemas: &Ids) -> Result<String, EngineError> {
         let grants = schema_grants("nspname", "aclexplode(nspacl)");
         let statements = format!(
             "SELECT concat(format(E'CREATE SCHEMA IF NOT EXISTS %I AUTHORIZATION %s;\\n', nspname, nspowner::regrole), \
              {grants}) AS name FROM pg_namespace WHERE oid IN ({})",
             oid_list(schemas)
         );
-        Ok(names(&mut self.session, &statements).await?.concat())
+        Ok(query_names(&mut self.session, &statements).await?.concat())
     }
 }

@@ -3,14 +3,15 @@
 use super::SessionGuard;
 use crate::error::EngineError;
 
-/// Gives each such parameter its built-in default. `default_text_search_config` stays, because only users' code reads it.
+/// Resets each parameter set by `ALTER DATABASE` to its built-in default. `default_text_search_config` stays, because only users'
+/// code reads it.
 ///
 /// `EXISTS` spares most sessions the cost of `pg_settings`.
-pub(super) const RESET: &str = "SELECT set_config(name, boot_val, false) FROM pg_settings \
+pub(super) const RESET_SETTINGS_SQL: &str = "SELECT set_config(name, boot_val, false) FROM pg_settings \
     WHERE source = 'database' AND context = 'user' AND name <> 'default_text_search_config' AND EXISTS (SELECT FROM pg_db_role_setting \
     JOIN pg_database d ON d.oid = setdatabase WHERE setrole = 0 AND datname = current_database())";
 
-const OPTIONS: &str = "SELECT name, CASE name WHEN 'client_encoding' THEN getdatabaseencoding()::text ELSE boot_val END AS value \
+const DEFAULT_VALUES_SQL: &str = "SELECT name, CASE name WHEN 'client_encoding' THEN getdatabaseencoding()::text ELSE boot_val END AS value \
     FROM pg_db_role_setting JOIN pg_database d ON d.oid = setdatabase, unnest(setconfig) assigned \
     JOIN pg_settings ON name = split_part(assigned, '=', 1) WHERE setrole = 0 AND datname = current_database() \
     AND context = 'user' AND name <> 'default_text_search_config' AND boot_val IS NOT NULL";
@@ -21,9 +22,9 @@ pub(crate) const TOOL_OPTIONS: &str = "-c role=none -c statement_timeout=0 -c lo
     -c transform_null_equals=off -c quote_all_identifiers=off";
 
 impl SessionGuard<'_> {
-    /// The `PGOPTIONS` that do the same as [`RESET`] for a client program in this session's database.
+    /// The `PGOPTIONS` that do the same as [`RESET_SETTINGS_SQL`] for a client program in this session's database.
     pub(crate) async fn default_options(&mut self) -> Result<String, EngineError> {
-        let rows = self.rows(OPTIONS).await?;
+        let rows = self.rows(DEFAULT_VALUES_SQL).await?;
         Ok(rows.iter().map(|row| format!("-c {}={} ", row.text("name"), row.text("value").replace(' ', "\\ "))).collect())
     }
 }

@@ -1,5 +1,3 @@
-//! Rows as text.
-
 use sqlx::postgres::PgRow;
 use sqlx::{Column as _, Row as _};
 

@@ -14,8 +14,8 @@ use super::fault::from_sqlx;
 use super::{Call, TOOL_OPTIONS, defaults};
 use crate::config::{Config, Secret, replication_account};
 use crate::error::{EngineError, Fault};
-use crate::postgres::settings::pass_line;
-use crate::replication_tls::{POSTGRES_REQUEST, Tunnel, UNVERIFIED};
+use crate::postgres::settings::pgpass_line;
+use crate::replication_tls::{POSTGRES_SSL_REQUEST, Tunnel, UNVERIFIED_SERVER_MESSAGE};
 
 /// The environment and the password file of a client program.
 pub(crate) type ToolLogin = (Vec<(String, String)>, FileContent);
@@ -78,8 +78,9 @@ impl Target {
         }
     }
 
-    /// Another member's server, with this member's replication account. Its certificate is verified if possible. Otherwise it
-    /// must prove that it knows the password, except for an external server, whose authentication the user controls.
+    /// Another member's server, with this member's replication account. Its certificate is verified if possible. Otherwise the
+    /// server must prove through SCRAM that it knows the password, unless it is external and the user controls its
+    /// authentication.
     pub(crate) fn to_member(config: &Config, member: Option<MemberId>, host: &str, port: u16) -> Self {
         let tunnel = member.and_then(|member| {
             let verified = config.wire.tunnel(EngineKind::Postgres, member, host, port);
@@ -109,7 +110,8 @@ impl Target {
         &self.password
     }
 
-    /// The same login for a client program. `options` come from [`super::SessionGuard::default_options`].
+    /// This login as the environment and password file of a client program. `options` come from
+    /// [`super::SessionGuard::default_options`].
     pub(crate) fn for_tool(&self, pass_file: PathBuf, options: &str) -> ToolLogin {
         let inherited =
             self.settings.iter().filter(|(name, _)| matches!(*name, "idle_session_timeout" | "session_replication_role"));
@@ -123,7 +125,7 @@ impl Target {
             ("PGOPTIONS", format!("{options}{TOOL_OPTIONS}{inherited}")),
         ];
         let env = env.map(|(name, value)| (name.to_owned(), value)).into();
-        (env, FileContent { path: pass_file, text: pass_line(&self.user, &self.password) })
+        (env, FileContent { path: pass_file, text: pgpass_line(&self.user, &self.password) })
     }
 
     /// Over this unix socket when it exists.
@@ -138,32 +140,32 @@ impl Target {
     }
 
     /// Sets a session parameter.
-    pub(crate) fn with(self, name: &'static str, value: &str) -> Self {
-        let mut other = self.without(name);
+    pub(crate) fn with_setting(self, name: &'static str, value: &str) -> Self {
+        let mut other = self.without_setting(name);
         other.settings.push((name, value.to_owned()));
         other
     }
 
     /// Leaves a parameter at the server's value.
-    pub(crate) fn without(mut self, name: &str) -> Self {
+    pub(crate) fn without_setting(mut self, name: &str) -> Self {
         self.settings.retain(|(key, _)| *key != name);
         self
     }
 
     /// Adds superuser-only parameters, so that statements never wait for a replica and are never logged.
     pub(crate) fn for_superuser(self) -> Self {
-        self.with("synchronous_commit", "local")
-            .with("log_statement", "none")
-            .with("log_min_duration_statement", "-1")
-            .with("log_min_error_statement", "panic")
-            // Errors are also classified by their message.
-            .with("lc_messages", "C")
-            .with("session_preload_libraries", "")
-            .with("temp_file_limit", "-1")
+        self.with_setting("synchronous_commit", "local")
+            .with_setting("log_statement", "none")
+            .with_setting("log_min_duration_statement", "-1")
+            .with_setting("log_min_error_statement", "panic")
+            // Keep messages in English, because errors are also classified by their text.
+            .with_setting("lc_messages", "C")
+            .with_setting("session_preload_libraries", "")
+            .with_setting("temp_file_limit", "-1")
     }
 
     /// Uses only TCP, as a client does.
-    pub(crate) fn by_tcp(mut self) -> Self {
+    pub(crate) fn tcp_only(mut self) -> Self {
         self.socket = None;
         self
     }
@@ -194,9 +196,10 @@ impl Target {
     pub(super) async fn open(&self, call: &Call) -> Result<PgConnection, EngineError> {
         let open = |password: String| async move {
             match self.open_with(&password, call).await {
-                // `transaction_timeout` ended the session before it could be disabled, so this server has that parameter.
+                // `transaction_timeout` ended the session before it could be disabled. So this server has that parameter: retry
+                // with it off.
                 Err(error) if error.sqlstate() == Some("25P04") => {
-                    self.clone().with("transaction_timeout", "0").open_with(&password, call).await
+                    self.clone().with_setting("transaction_timeout", "0").open_with(&password, call).await
                 }
                 opened => opened,
             }
@@ -207,7 +210,7 @@ impl Target {
     async fn open_with(&self, password: &str, call: &Call) -> Result<PgConnection, EngineError> {
         let bridge = match &self.tunnel {
             Some(tunnel) => Some(tunnel.open().await.map_err(|error| call.error(Fault::Unreachable, error.to_string()))?),
-            None if self.must_verify => return Err(call.error(Fault::Refused, UNVERIFIED)),
+            None if self.must_verify => return Err(call.error(Fault::Refused, UNVERIFIED_SERVER_MESSAGE)),
             None => None,
         };
         let options = self.options(password);
@@ -230,11 +233,11 @@ impl Target {
                 None => Err(from_sqlx(call, &error)),
             },
             Ok(Ok(mut connection)) => {
-                // Not a startup option, because a server without this parameter would refuse the connection.
+                // Use `SET`, not a startup option, because a server without `transaction_timeout` would refuse the connection.
                 let no_timeout =
                     if connection.server_version_num() >= Some(170_000) { "SET transaction_timeout = 0;" } else { "" };
-                let setup =
-                    sqlx::raw_sql(sqlx::AssertSqlSafe(format!("{no_timeout}{}", defaults::RESET))).execute(&mut connection);
+                let setup = sqlx::raw_sql(sqlx::AssertSqlSafe(format!("{no_timeout}{}", defaults::RESET_SETTINGS_SQL)))
+                    .execute(&mut connection);
                 match timeout_at(call.deadline, setup).await {
                     Err(_) => Err(call.error(Fault::Timeout, "no answer in time")),
                     Ok(Err(error)) => Err(from_sqlx(call, &error)),
@@ -255,9 +258,10 @@ impl Target {
         }
     }
 
-    /// Waits until the postmaster has handled all signals sent before this call. It forks a backend for a new connection only
-    /// after that, and the backend answers a TLS request without authentication.
-    pub(crate) async fn barrier(&self, call: &Call) -> Result<(), EngineError> {
+    /// Waits until the postmaster has handled all signals sent before this call, such as a reload. It does so by opening a
+    /// connection: the postmaster forks a backend only after handling them, and the backend answers a TLS request without
+    /// authentication.
+    pub(crate) async fn wait_for_postmaster(&self, call: &Call) -> Result<(), EngineError> {
         let reply = async {
             match self.visible_socket() {
                 Some(socket) => request_tls(UnixStream::connect(socket.join(format!(".s.PGSQL.{}", self.port))).await?).await,
@@ -282,7 +286,7 @@ async fn is_asked_for_password(mut stream: TcpStream, target: &Target) -> std::i
 }
 
 async fn request_tls(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> std::io::Result<()> {
-    stream.write_all(&POSTGRES_REQUEST).await?;
+    stream.write_all(&POSTGRES_SSL_REQUEST).await?;
     let mut reply = [0];
     stream.read_exact(&mut reply).await.map(|_| ())
 }

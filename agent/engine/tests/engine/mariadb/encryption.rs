@@ -23,7 +23,7 @@ const KEYS: &str = "1;a7addd9adea9978fda19f21e6be987880e68ac92632ca052e5bb42b1a5
 async fn encrypted_tables_are_cloned() {
     let cluster = Cluster::empty(&ENCRYPTED, "mariadb-encrypted", 2);
     for member in &cluster.members {
-        let keys = member.host.real_path(Path::new(&member.host.expand("{volume}/keys")));
+        let keys = member.host.real_path(Path::new(&member.host.expand_dir_setting("{volume}/keys")));
         fs::remove_dir(&keys).and_then(|()| fs::write(&keys, KEYS)).expect("a file with keys");
     }
     cluster.bootstrap().await;

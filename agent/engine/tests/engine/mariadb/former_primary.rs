@@ -1,4 +1,4 @@
-//! A former primary that is ahead of its successor: when it can discard transactions, and when it needs a reclone.
+//! A former primary that is ahead of the new primary: when it can discard transactions, and when it needs a reclone.
 
 use std::fs::DirEntry;
 
@@ -9,13 +9,13 @@ use crate::support::cluster::Cluster;
 use crate::support::sql::{ids, insert, query_int, run, wait_for};
 use crate::support::wait::{TIMEOUT, until};
 
-/// The first member has one row that was acknowledged, and one whose commit waits.
+/// The primary has one acknowledged row, and one row whose commit still waits for a replica.
 async fn with_waiting_commit(name: &str) -> Cluster {
     let cluster = Cluster::serving(&MARIADB, name, 2).await;
-    cluster.semi_sync().await;
+    cluster.enable_semi_sync().await;
     run(&mut cluster.client(0).await, "CREATE TABLE u (id INT PRIMARY KEY)").await.expect("another table");
     insert(&mut cluster.client(0).await, 1).await.expect("an acknowledged write");
-    cluster.timed_freeze(1).await;
+    cluster.timed_freeze_receiver(1).await;
     let mut app = cluster.client(0).await;
     tokio::spawn(async move { insert(&mut app, 2).await });
     cluster.wait_blocked_commit(0).await;
@@ -61,7 +61,7 @@ async fn binlog_is_not_truncated_if_an_unacknowledged_row_was_committed() {
 }
 
 #[tokio::test]
-async fn unlogged_table_rename_is_rolled_back() {
+async fn table_rename_missing_from_the_binlog_is_rolled_back() {
     let cluster = with_waiting_commit("mariadb-renamed").await;
     let data = cluster.members[0].host.real_path(&cluster.members[0].host.data_dir());
     let logged = || std::fs::read_dir(&data).expect("list").flatten().filter(is_binlog).map(size).sum::<u64>();

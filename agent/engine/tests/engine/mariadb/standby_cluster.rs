@@ -21,17 +21,18 @@ async fn external(cluster: &Cluster, index: usize, other: usize) -> Box<dyn Exte
     member.engine.outside(&source).expect("an external primary")
 }
 
-/// Sync markers and replication accounts are logged as rows, and those rows differ between the sites.
+/// Regent's semi-sync marker writes and replication accounts are binlogged as rows. Those rows differ between the sites, which
+/// must not break replication.
 #[tokio::test]
 async fn internal_writes_replicate_between_sites() {
     let mut cluster = Cluster::serving(&MARIADB, "mariadb-site", 2).await;
-    cluster.semi_sync().await;
+    cluster.enable_semi_sync().await;
     let mut second = Cluster::empty(&MARIADB, "mariadb-site2", 3);
     cluster.members.push(second.members.pop().expect("m3"));
     let (first_site, second_site) = ([MemberId(1), MemberId(2)], [MemberId(3)]);
 
     let site = external(&cluster, 2, 0).await;
-    site.admit(&second_site).await.expect("admit m3");
+    site.create_member_accounts(&second_site).await.expect("admit m3");
     let copy = &cluster.members[2];
     assert!(site.copy(&copy.host, &second_site).await.expect("copy the first site"));
     copy.host.swap_in().await;
@@ -42,9 +43,9 @@ async fn internal_writes_replicate_between_sites() {
     wait_for(&mut cluster.admin(2).await, "SELECT COUNT(*) FROM app_db.t", 1).await;
 
     let Demoted::Fenced(position) = cluster.engine(0).demote(TIMEOUT).await.expect("demote") else { panic!("not fenced") };
-    cluster.freeze(2, Some(&position)).await;
+    cluster.freeze_receiver(2, Some(&position)).await;
     cluster.engine(2).promote(&SyncRule::none(), TIMEOUT).await.expect("promote m3");
-    external(&cluster, 0, 2).await.admit(&first_site).await.expect("admit the first site");
+    external(&cluster, 0, 2).await.create_member_accounts(&first_site).await.expect("admit the first site");
     cluster.follow(0, 2, false).await.expect("follow the second site");
     insert(&mut cluster.client(2).await, 2).await.expect("write at the second site");
     wait_for(&mut cluster.admin(0).await, "SELECT COUNT(*) FROM app_db.t", 2).await;

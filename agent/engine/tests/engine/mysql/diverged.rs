@@ -11,9 +11,9 @@ use crate::support::wait::TIMEOUT;
 #[tokio::test]
 async fn former_primary_discards_unacknowledged_writes_and_follows_without_reclone() {
     let cluster = Cluster::serving(&MYSQL, "mysql-unacknowledged", 2).await;
-    cluster.semi_sync().await;
+    cluster.enable_semi_sync().await;
     insert(&mut cluster.client(0).await, 1).await.expect("an acknowledged write");
-    cluster.freeze(1, None).await;
+    cluster.freeze_receiver(1, None).await;
     for id in 2..5 {
         let mut app = cluster.client(0).await;
         tokio::spawn(async move { insert(&mut app, id).await });
@@ -38,7 +38,7 @@ async fn former_primary_discards_unacknowledged_writes_and_follows_without_reclo
 #[tokio::test]
 async fn errant_transaction_is_reported_as_divergence() {
     let cluster = Cluster::serving(&MYSQL, "mysql-errant", 2).await;
-    cluster.freeze(1, None).await;
+    cluster.freeze_receiver(1, None).await;
     let mut admin = cluster.admin(1).await;
     run(&mut admin, "SET GLOBAL super_read_only = OFF; CREATE TABLE app_db.errant (id INT); SET GLOBAL super_read_only = ON")
         .await
@@ -51,9 +51,9 @@ async fn errant_transaction_is_reported_as_divergence() {
     cluster.reclone(1, 0).await;
     cluster.engine(1).follow(&stale, TIMEOUT).await.expect("follow with a stale report");
     // The primary has purged binlogs that the replica needs.
-    cluster.freeze(1, None).await;
+    cluster.freeze_receiver(1, None).await;
     insert(&mut cluster.client(0).await, 1).await.expect("write");
-    // A log that a stream still has open is not purged.
+    // Wait for the binlog dump thread to end, because a binlog that it has open is not purged.
     let mut admin = cluster.admin(0).await;
     wait_for(&mut admin, "SELECT COUNT(*) FROM performance_schema.processlist WHERE command LIKE 'Binlog Dump%'", 0).await;
     run(&mut admin, "FLUSH BINARY LOGS; PURGE BINARY LOGS BEFORE NOW() + INTERVAL 1 DAY").await.expect("purge");

@@ -11,9 +11,9 @@ use crate::support::cluster::Cluster;
 use crate::support::sql::{query_int, run, wait_for};
 use crate::support::wait::TIMEOUT;
 
-const ROWS: &str = "SELECT COUNT(*) FROM app_db.secret WHERE v = 'known to few'";
+const COUNT_SECRET_ROWS: &str = "SELECT COUNT(*) FROM app_db.secret WHERE v = 'known to few'";
 
-/// Configures the component as the manual says, next to the binary and the plugins. Each machine has its own key file.
+/// Configures the keyring component as MySQL's manual says, next to the binary and the plugins. Each machine has its own key file.
 fn install_keyring(machine: &TestDir) {
     let real = |path: &str| machine.real_path(Path::new(path));
     let layouts = [("/usr/sbin", "/usr/lib/mysql/plugin"), ("/opt/servers/bin", "/opt/servers/lib/plugin")];
@@ -35,7 +35,7 @@ async fn encrypted_tables_are_included_in_clones_and_base_backups() {
     let replica = &cluster.members[1];
     let is_encrypted =
         "SELECT COUNT(*) FROM information_schema.INNODB_TABLESPACES WHERE NAME = 'app_db/secret' AND ENCRYPTION = 'Y'";
-    // The member's own server runs the first clone, and a scratch server the second.
+    // The first clone is received by the member's own server. The second, without a data directory, needs a temporary server.
     for has_data in [true, false] {
         replica.host.kill9();
         if !has_data {
@@ -44,7 +44,7 @@ async fn encrypted_tables_are_included_in_clones_and_base_backups() {
         cluster.reclone(1, 0).await;
         cluster.follow(1, 0, true).await.expect("follow");
         let mut reader = cluster.admin(1).await;
-        wait_for(&mut reader, ROWS, 1).await;
+        wait_for(&mut reader, COUNT_SECRET_ROWS, 1).await;
         assert_eq!(query_int(&mut reader, is_encrypted).await, 1);
     }
 
@@ -54,15 +54,15 @@ async fn encrypted_tables_are_included_in_clones_and_base_backups() {
     let config = Config { data_dir: host.data_dir(), run_dir: host.run_dir(), port, admin_port, ..replica.config.clone() };
     let server = Mysql::new(config).expect("an engine");
     let temporary = server.alone().expect("backups");
-    temporary.copy(&host, &cluster.donor(1)).await.expect("copy the replica");
+    temporary.copy_for_backup(&host, &cluster.donor(1)).await.expect("copy the replica");
     host.swap_in().await;
     host.start(&server).await;
     temporary.detach(TIMEOUT).await.expect("detach from the primary");
-    assert!(temporary.read_all(TIMEOUT).await.expect("read all") > 1);
+    assert!(temporary.scan_all_tables(TIMEOUT).await.expect("read all") > 1);
     host.kill9();
 
     // The replica must still start after both servers have written to the keyring file.
     replica.host.kill9();
     cluster.start(1).await;
-    assert_eq!(query_int(&mut cluster.admin(1).await, ROWS).await, 1);
+    assert_eq!(query_int(&mut cluster.admin(1).await, COUNT_SECRET_ROWS).await, 1);
 }

@@ -11,7 +11,7 @@ use crate::support::cluster::Cluster;
 use crate::support::wait::{TIMEOUT, until};
 
 #[tokio::test]
-async fn faults_are_classified() {
+async fn server_errors_map_to_the_right_fault_kind() {
     let cluster = Cluster::serving(&MYSQL, "mysql-faults", 1).await;
     let member = &cluster.members[0];
     let wrong = Config { admin_password: Secret::new("wrong"), ..member.config.clone() };
@@ -19,8 +19,8 @@ async fn faults_are_classified() {
     assert_eq!(wrong.status(TIMEOUT).await.expect_err("a wrong password").fault, Fault::Denied);
     assert_eq!(wrong.probe_connect(TIMEOUT).await.expect_err("a wrong password").fault, Fault::Denied);
 
-    // 20 clients, and one more that only an administrator gets.
-    let mut clients = cluster.all_connections(0).await;
+    // Take all 20 client connections, and then the extra connection reserved for administrators.
+    let mut clients = cluster.exhaust_connections(0).await;
     until("the agent's own connection", async || match member.engine.probe_connect(TIMEOUT).await {
         Err(error) if error.fault == Fault::TooManyConnections => Err(error.to_string()),
         other => other.map_err(|error| panic!("the reserved connection: {error}")),
@@ -48,7 +48,8 @@ async fn faults_are_classified() {
     assert_eq!(member.engine.status(TIMEOUT).await.expect_err("no server").fault, Fault::Unreachable);
     assert_eq!(member.engine.probe_connect(TIMEOUT).await.expect_err("no server").fault, Fault::Unreachable);
 
-    // Following MySQL's manual, some OpenSSL versions create X.509 v1 certificates. Key and certificate are in one file.
+    // The agent must still connect with an X.509 v1 certificate, which some OpenSSL versions create from MySQL's manual. The
+    // fixture holds both key and certificate.
     for file in ["server-cert.pem", "server-key.pem"] {
         let path = member.host.real_path(&member.host.data_dir()).join(file);
         std::fs::write(path, include_str!("../support/x509v1.pem")).expect("another certificate");

@@ -5,13 +5,14 @@ use crate::support::cluster::Cluster;
 use crate::support::sql::{insert, query_int, run};
 use crate::support::wait::{TIMEOUT, until};
 
-/// A common way to audit logins. Replication accounts may not write, and the server closes a session whose `init_connect` fails.
+/// An `INSERT` in `init_connect` is a common login audit. It fails for replication accounts, which may not write, and the server
+/// then closes their sessions.
 #[tokio::test]
 async fn login_audit_does_not_lock_out_replicas() {
     let cluster = Cluster::serving(&MYSQL, "mysql-init-connect", 2).await;
-    cluster.semi_sync().await;
+    cluster.enable_semi_sync().await;
     let (primary, mut admin) = (cluster.engine(0), cluster.admin(0).await);
-    cluster.freeze(1, None).await;
+    cluster.freeze_receiver(1, None).await;
     cluster.wait_attached(0, &[]).await;
     run(&mut admin, "SET GLOBAL init_connect = 'INSERT INTO app_db.t (id) VALUES (CONNECTION_ID())'").await.expect("an audit");
     let attempt = cluster.follow(1, 0, true).await;

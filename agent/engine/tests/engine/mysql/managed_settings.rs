@@ -40,7 +40,7 @@ async fn persisted_values_do_not_override_managed_settings() {
     assert!(before.len() > 40, "{before:?}");
     host.kill9();
 
-    // Write the file in the server's format, including names that the server refuses to persist.
+    // Write `mysqld-auto.cnf` directly, including settings that the server refuses to persist.
     let mut settings = before.iter().map(|(name, value)| (name.as_str(), different_value(value))).collect::<Vec<_>>();
     settings.push(("long_query_time", "3".to_owned()));
     let settings: Vec<String> = settings.iter().map(|(name, value)| format!(r#""{name}": {{"Value": "{value}"}}"#)).collect();

@@ -28,11 +28,11 @@ async fn clone_of_a_replica_starts_detached_and_follows_the_primary() {
     cluster.engine(1).admit_clients(true, TIMEOUT).await.expect("open the donor to the clone");
     insert(&mut cluster.client(0).await, 1).await.expect("write");
     wait_for(&mut cluster.admin(1).await, "SELECT COUNT(*) FROM app_db.t", 1).await;
-    // The local data directory is corrupt, so a scratch server runs the clone.
+    // The local data directory is corrupt, so a temporary server receives the clone.
     let broken = &cluster.members[2];
     let origin = broken.engine.status(TIMEOUT).await.expect("status").origin;
     broken.host.kill9();
-    let volume = |name: &str| broken.host.real_path(Path::new(&broken.host.expand(&format!("{{volume}}/{name}"))));
+    let volume = |name: &str| broken.host.real_path(Path::new(&broken.host.expand_dir_setting(&format!("{{volume}}/{name}"))));
     std::fs::write(volume("system").join("ibdata1"), b"nothing").expect("break the data");
     let reports = broken.host.progress_log().len();
     cluster.reclone(2, 1).await;
@@ -50,7 +50,7 @@ async fn clone_of_a_replica_starts_detached_and_follows_the_primary() {
     cluster.follow(2, 0, true).await.expect("follow the primary");
     insert(&mut cluster.client(0).await, 2).await.expect("write");
     wait_for(&mut cluster.admin(2).await, "SELECT COUNT(*) FROM app_db.t", 2).await;
-    // A copy that cannot fit is refused before anything is touched.
+    // A clone that does not fit on the disk is refused before anything is changed.
     let huge = Donor { bytes: Some(u64::MAX / 2), ..cluster.donor(0) };
     broken.host.kill9();
     let error = broken.engine.reclone(&broken.host, &huge).await.expect_err("a clone without enough disk space");

@@ -8,11 +8,12 @@ use crate::support::sql::{insert, query_int, run, run_within, wait_for};
 use crate::support::tear_last_relay_log;
 use crate::support::wait::{BULK_TIMEOUT, TIMEOUT, until_within};
 
-/// Kills the primary while it sends a 192 MB transaction, and freezes m2 and m3. Both have only a part of it, unless `m2_has_all`.
+/// Kills the primary while it sends a 192 MB transaction, and stops the receivers of m2 and m3. Both have only part of the
+/// transaction, unless `m2_has_all`.
 async fn kill_mid_transaction(test: &str, m2_has_all: bool) -> (Cluster, [FrozenState; 2]) {
     for _ in 0..5 {
         let cluster = Cluster::serving(&MYSQL, test, 3).await;
-        cluster.semi_sync().await;
+        cluster.enable_semi_sync().await;
         // Compression would pack the transaction into one event.
         run(&mut cluster.admin(0).await, "SET GLOBAL binlog_transaction_compression = OFF").await.expect("set");
         let mut client = cluster.client(0).await;
@@ -42,7 +43,7 @@ async fn kill_mid_transaction(test: &str, m2_has_all: bool) -> (Cluster, [Frozen
             cluster.members[0].host.kill9();
             commit.await
         };
-        let frozen = [cluster.freeze(1, None).await, cluster.freeze(2, None).await];
+        let frozen = [cluster.freeze_receiver(1, None).await, cluster.freeze_receiver(2, None).await];
         let complete = frozen.each_ref().map(|frozen| !before.contains(&frozen.position));
         if complete == [m2_has_all, false] {
             assert_eq!(committed.expect("the client's task").is_ok(), m2_has_all, "acknowledged without a replica");
@@ -56,8 +57,8 @@ async fn kill_mid_transaction(test: &str, m2_has_all: bool) -> (Cluster, [Frozen
 #[tokio::test]
 async fn promotion_does_not_wait_for_a_partial_transaction() {
     let (cluster, [frozen, _]) = kill_mid_transaction("mysql-torn", false).await;
-    // The server itself would wait for a minute; the deadline is shorter.
-    cluster.engine(1).promote(&SyncRule { required_acks: 0, ..cluster.rule(1) }, TIMEOUT).await.expect("promote");
+    // MySQL itself would wait a minute for the rest of the transaction, which would exceed this deadline.
+    cluster.engine(1).promote(&SyncRule { required_acks: 0, ..cluster.sync_rule(1) }, TIMEOUT).await.expect("promote");
     let mut app = cluster.client(1).await;
     insert(&mut app, 2).await.expect("a write on the new primary");
     assert_eq!(query_int(&mut app, "SELECT COUNT(*) FROM big").await, 0, "the transaction is partly applied");
@@ -76,19 +77,19 @@ async fn promotion_does_not_wait_for_a_partial_transaction() {
 
     // The applier that the promotion interrupted can start again.
     let Demoted::Fenced(position) = cluster.engine(1).demote(TIMEOUT).await.expect("demote") else { panic!("not fenced") };
-    cluster.freeze(0, Some(&position)).await;
-    cluster.engine(0).promote(&SyncRule { required_acks: 0, ..cluster.rule(0) }, TIMEOUT).await.expect("promote m1");
+    cluster.freeze_receiver(0, Some(&position)).await;
+    cluster.engine(0).promote(&SyncRule { required_acks: 0, ..cluster.sync_rule(0) }, TIMEOUT).await.expect("promote m1");
     cluster.follow(1, 0, true).await.expect("follow m1 again");
     insert(&mut cluster.client(0).await, 3).await.expect("write");
     wait_for(&mut cluster.admin(1).await, "SELECT COUNT(*) FROM app_db.t", 3).await;
 }
 
 #[tokio::test]
-async fn transaction_complete_on_only_one_replica_reaches_both() {
+async fn transaction_fully_received_by_one_replica_reaches_the_other_after_failover() {
     let (cluster, [first, second]) = kill_mid_transaction("mysql-half", true).await;
     assert!(first.position.contains(&second.position));
     let upstream = Upstream { primary_position: Some(first.position.clone()), ..cluster.upstream(1, true) };
-    let (rule, follow) = (cluster.rule(1), cluster.engine(2).follow(&upstream, TIMEOUT));
+    let (rule, follow) = (cluster.sync_rule(1), cluster.engine(2).follow(&upstream, TIMEOUT));
     let (promoted, followed) = tokio::join!(cluster.engine(1).promote(&rule, BULK_TIMEOUT), follow);
     promoted.expect("promote");
     followed.expect("follow");
@@ -103,8 +104,8 @@ async fn transaction_complete_on_only_one_replica_reaches_both() {
 #[tokio::test]
 async fn an_acknowledged_transaction_survives_unapplied_in_the_relay_log() {
     let cluster = Cluster::serving(&MYSQL, "mysql-relay", 3).await;
-    cluster.semi_sync().await;
-    cluster.freeze(2, None).await;
+    cluster.enable_semi_sync().await;
+    cluster.freeze_receiver(2, None).await;
     let mut admin = cluster.admin(1).await;
     run(&mut admin, "STOP REPLICA SQL_THREAD").await.expect("stop the applier");
     let mut app = cluster.client(0).await;
@@ -118,7 +119,7 @@ async fn an_acknowledged_transaction_survives_unapplied_in_the_relay_log() {
     tear_last_relay_log(&cluster.members[1].host.real_path(&cluster.members[1].host.data_dir()));
     cluster.start(1).await;
 
-    let (frozen, _) = cluster.timed_freeze(1).await;
+    let (frozen, _) = cluster.timed_freeze_receiver(1).await;
     assert!(frozen.position.contains(&written), "{} lacks some of {written}", frozen.position);
     let status = cluster.status(1).await;
     assert!(!status.receiver.expect("a channel").connected, "a frozen replica received after its restart");
@@ -126,7 +127,7 @@ async fn an_acknowledged_transaction_survives_unapplied_in_the_relay_log() {
     cluster.engine(1).promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     assert_eq!(query_int(&mut cluster.client(1).await, "SELECT COUNT(*) FROM t").await, 3);
 
-    // A change of source while transactions are received and not applied keeps them too.
+    // Changing the replication source also keeps received but unapplied transactions.
     cluster.follow(2, 1, true).await.expect("m3 follows m2");
     let mut locker = cluster.admin(2).await;
     wait_for(&mut locker, "SELECT COUNT(*) FROM app_db.t", 3).await;
@@ -151,7 +152,7 @@ async fn an_acknowledged_transaction_survives_unapplied_in_the_relay_log() {
 async fn a_replay_is_not_over_while_its_last_transaction_is_being_applied() {
     let cluster = Cluster::serving(&MYSQL, "mysql-last", 2).await;
     let (engine, host) = (cluster.engine(1), &cluster.members[1].host);
-    let poll = async || engine.alone().expect("temporary server operations").replayed(host, TIMEOUT).await.expect("poll");
+    let poll = async || engine.alone().expect("temporary server operations").replay_progress(host, TIMEOUT).await.expect("poll");
     let (mut locker, mut replica) = (cluster.admin(1).await, cluster.admin(1).await);
     let mut client = cluster.client(0).await;
     insert(&mut client, 1).await.expect("write");

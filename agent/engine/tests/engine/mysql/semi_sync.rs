@@ -8,18 +8,18 @@ use regent_testkit::InTime as _;
 
 use super::{MYSQL, SECOND};
 use crate::support::cluster::Cluster;
-use crate::support::sql::{hangs, insert, query_int, run, wait_for};
+use crate::support::sql::{insert, insert_blocks, query_int, run, wait_for};
 use crate::support::wait::TIMEOUT;
 
 #[tokio::test]
 async fn fence_closes_sessions_and_releases_no_waiting_commit() {
     let cluster = Cluster::serving(&MYSQL, "mysql-fence", 2).await;
-    cluster.semi_sync().await;
+    cluster.enable_semi_sync().await;
     let mut idle = cluster.client(0).await;
     let mut app = cluster.client(0).await;
     insert(&mut app, 1).await.expect("write");
-    cluster.freeze(1, None).await;
-    assert!(hangs(&mut app, 2).await, "a commit that nobody acknowledged returned");
+    cluster.freeze_receiver(1, None).await;
+    assert!(insert_blocks(&mut app, 2).await, "a commit that nobody acknowledged returned");
     cluster.wait_blocked_commit(0).await;
     let write = Instant::now();
     cluster.engine(0).probe_write(TIMEOUT).await.expect("a local write while commits wait");
@@ -45,11 +45,11 @@ async fn fence_closes_sessions_and_releases_no_waiting_commit() {
 }
 
 #[tokio::test]
-async fn degrading_releases_commits_and_return_to_sync_needs_an_acknowledged_marker() {
+async fn async_fallback_releases_commits_and_return_to_sync_needs_an_acknowledged_write() {
     let cluster = Cluster::serving(&MYSQL, "mysql-degrade", 2).await;
     let primary = cluster.engine(0);
-    cluster.semi_sync().await;
-    cluster.freeze(1, None).await;
+    cluster.enable_semi_sync().await;
+    cluster.freeze_receiver(1, None).await;
     let mut app = cluster.client(0).await;
     let waiting = tokio::spawn(async move { insert(&mut app, 1).await });
     let mut admin = cluster.admin(0).await;
@@ -70,10 +70,10 @@ async fn degrading_releases_commits_and_return_to_sync_needs_an_acknowledged_mar
     tokio::time::timeout(TIMEOUT, waiting).await.in_time("released").expect("task").expect("committed");
 
     cluster.follow(1, 0, true).await.expect("follow");
-    primary.set_rule(&cluster.rule(0), TIMEOUT).await.expect("rule");
+    primary.set_rule(&cluster.sync_rule(0), TIMEOUT).await.expect("rule");
     let min_position = primary.confirm_rule(TIMEOUT).await.expect("confirm");
     assert!(cluster.position(1).await.contains(&min_position), "the replica lacks the minimum position");
-    // Leave and rejoin the sync set. The flag is in effect when `follow` returns.
+    // Turn the replica's acknowledgements off and on. Each change is in effect when `follow` returns.
     for acknowledges in [false, true] {
         cluster.follow(1, 0, acknowledges).await.expect("follow");
         let receiver = cluster.status(1).await.receiver.expect("a receiver");
@@ -92,14 +92,14 @@ async fn degrading_releases_commits_and_return_to_sync_needs_an_acknowledged_mar
 #[tokio::test]
 async fn an_excluded_member_cannot_acknowledge_until_it_is_included() {
     let cluster = Cluster::serving(&MYSQL, "mysql-exclude", 2).await;
-    cluster.semi_sync().await;
+    cluster.enable_semi_sync().await;
     let primary = cluster.engine(0);
     let before = cluster.position(0).await;
     primary.exclude(MemberId(2), TIMEOUT).await.expect("exclude");
     primary.exclude(MemberId(2), TIMEOUT).await.expect("exclude twice");
     primary.exclude(MemberId(9), TIMEOUT).await.expect("exclude a member without an account");
     assert!(primary.attached(TIMEOUT).await.expect("attached").is_empty());
-    assert!(hangs(&mut cluster.client(0).await, 1).await, "an excluded member acknowledged");
+    assert!(insert_blocks(&mut cluster.client(0).await, 1).await, "an excluded member acknowledged");
     tokio::time::sleep(Duration::from_millis(1500)).await;
     assert!(primary.attached(TIMEOUT).await.expect("attached").is_empty(), "the excluded member reconnected");
 
@@ -115,7 +115,7 @@ async fn an_excluded_member_cannot_acknowledge_until_it_is_included() {
     assert_eq!(before.missing_from(&cluster.position(0).await), Some(2), "account changes reached the binlog");
     // The new member's account was created outside the binlog, so the other server creates it on promotion.
     cluster.members[0].host.kill9();
-    cluster.freeze(1, None).await;
+    cluster.freeze_receiver(1, None).await;
     let rule = SyncRule { required_acks: 0, others: vec![MemberId(1), MemberId(3)] };
     cluster.engine(1).promote(&rule, TIMEOUT).await.expect("promote");
     let sql = "SELECT COUNT(*) FROM mysql.user WHERE user = 'regent_m3'";

@@ -34,7 +34,7 @@ SYNC(fsync)
 SYNC(fdatasync)
 "#;
 
-fn slow_down(machine: &TestDir) {
+fn install_slow_fsync(machine: &TestDir) {
     let real = |path: &str| machine.real_path(Path::new(path));
     let source = real("/slow.c");
     fs::write(&source, SLOW_FSYNC_C).expect("write");
@@ -49,7 +49,7 @@ fn slow_down(machine: &TestDir) {
 #[tokio::test]
 #[ignore = "takes some minutes: make patience"]
 async fn clone_of_many_tables_does_not_time_out_while_syncing() {
-    let cluster = Cluster::multi_machine(&MYSQL, "mysql-slow-volume", 2, slow_down);
+    let cluster = Cluster::multi_machine(&MYSQL, "mysql-slow-volume", 2, install_slow_fsync);
     cluster.bootstrap().await;
     let mut app = cluster.client(0).await;
     for table in 0..150 {

@@ -10,11 +10,11 @@ use regent_engine::{Engine as _, Postgres};
 use rustix::process::Signal;
 use sqlx::Row as _;
 
-use super::cluster::{Cluster, Writers, app, config, login, superuser};
+use super::cluster::{Cluster, Writers, config, connect_app, login, superuser};
 use crate::support::wait::{TIMEOUT, until};
 
-const FAILOVER_SLOT: &str = "SELECT pg_create_logical_replication_slot('reader', 'test_decoding', false, false, true)";
-const LOCAL_SLOT: &str = "SELECT pg_create_logical_replication_slot('short', 'test_decoding')";
+const CREATE_FAILOVER_SLOT: &str = "SELECT pg_create_logical_replication_slot('reader', 'test_decoding', false, false, true)";
+const CREATE_LOCAL_SLOT: &str = "SELECT pg_create_logical_replication_slot('short', 'test_decoding')";
 
 /// `pg_recvlogical`, restarted against the current primary when it exits.
 struct Consumer {
@@ -69,7 +69,7 @@ impl Drop for Consumer {
 }
 
 /// Enables CDC by a rolling restart: the replicas first, then the primary with a failover.
-async fn restart_all(cluster: &mut Cluster) {
+async fn restart_with_cdc(cluster: &mut Cluster) {
     for member in &cluster.members {
         member.engine.want_changes(true);
     }
@@ -86,7 +86,7 @@ async fn restart_all(cluster: &mut Cluster) {
     cluster.wait_attached(0).await;
 }
 
-/// Replaces the engines while their servers keep running.
+/// Simulates agent restarts by recreating the engine objects while the servers keep running.
 async fn restart_agents(cluster: &mut Cluster) {
     for member in &mut cluster.members {
         member.engine = Postgres::new(config(&member.host, member.id, member.port)).expect("an engine");
@@ -137,7 +137,7 @@ async fn replace_primary(cluster: &mut Cluster, round: usize) {
         }
         _ => {
             let mut admin = superuser(cluster.members[old].port).await;
-            sqlx::raw_sql(LOCAL_SLOT).execute(&mut admin).await.expect("a slot that ends with its primary");
+            sqlx::raw_sql(CREATE_LOCAL_SLOT).execute(&mut admin).await.expect("a slot that ends with its primary");
             cluster.members[old].engine.demote(TIMEOUT).await.expect("demote");
             cluster.members[old].stop().await;
             cluster.fail_over().await;
@@ -148,9 +148,9 @@ async fn replace_primary(cluster: &mut Cluster, round: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cdc_consumer_gets_exactly_the_committed_rows_across_failovers() {
     let mut cluster = Cluster::new("pg-cdc", 3).await;
-    restart_all(&mut cluster).await;
+    restart_with_cdc(&mut cluster).await;
     let mut admin = login(cluster.members[cluster.primary].port, "regent", "ad'min\\1").await.expect("as the superuser");
-    sqlx::raw_sql(FAILOVER_SLOT).execute(&mut admin).await.expect("a slot that survives");
+    sqlx::raw_sql(CREATE_FAILOVER_SLOT).execute(&mut admin).await.expect("a slot that survives");
     restart_agents(&mut cluster).await;
     wait_for_value(&cluster, "SELECT count(*)::text FROM pg_replication_slots WHERE active AND slot_name ~ '^regent_m'", "2")
         .await;
@@ -158,7 +158,7 @@ async fn cdc_consumer_gets_exactly_the_committed_rows_across_failovers() {
     let mut consumer = Consumer::start(&cluster, &received);
     let writers = Writers::new(cluster.members[cluster.primary].port, 3);
     for round in 0..3 {
-        writers.progress(200, "before the kill").await;
+        writers.wait_for_writes(200, "before the kill").await;
         for index in cluster.replicas() {
             let port = cluster.members[index].port;
             until("a copy of the slot", async || {
@@ -182,10 +182,10 @@ async fn cdc_consumer_gets_exactly_the_committed_rows_across_failovers() {
         assert_eq!(left, 0, "an unused slot is left on a former primary");
     }
     let acknowledged = Arc::clone(&writers.acknowledged);
-    writers.verify().await;
+    writers.stop_and_verify().await;
     let written = acknowledged.lock().expect("lock").clone();
     consumer.wait_for(&cluster, &written).await;
-    let mut client = app(cluster.members[cluster.primary].port).await.expect("connect");
+    let mut client = connect_app(cluster.members[cluster.primary].port).await.expect("connect");
     let rows = sqlx::raw_sql("SELECT n FROM t").fetch_all(&mut client).await.expect("the table");
     let stored: BTreeSet<i64> = rows.iter().map(|row| row.get_unchecked(0)).collect();
     let phantoms = received.lock().expect("lock").difference(&stored).count();

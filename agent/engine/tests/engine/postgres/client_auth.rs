@@ -9,19 +9,19 @@ use regent_supervisor::protocol::{Rpc, StopMode};
 use sqlx::ConnectOptions as _;
 use sqlx::postgres::{PgConnectOptions, PgConnection, PgSslMode};
 
-use super::cluster::{app, config, login, superuser};
+use super::cluster::{config, connect_app, login, superuser};
 use crate::support::ports::Ports;
 use crate::support::wait::{TIMEOUT, until};
 use crate::support::{TestDir, TestHost};
 
-const RULES: &str = "\
+const HBA_RULES: &str = "\
 hostssl  app  alice   all  cert map=names
 host     app  legacy  all  md5
 host     app  app     all  scram-sha-256
 ";
 
 /// The account `legacy` has the password `oldpw` as an MD5 hash, as on old servers.
-const ROLES: &str = "DO $$ BEGIN EXECUTE format('CREATE ROLE legacy LOGIN PASSWORD %L', 'md5' || md5('oldpwlegacy')); END $$; \
+const CREATE_ROLES: &str = "DO $$ BEGIN EXECUTE format('CREATE ROLE legacy LOGIN PASSWORD %L', 'md5' || md5('oldpwlegacy')); END $$; \
     CREATE ROLE alice LOGIN; CREATE ROLE bob LOGIN PASSWORD 'bob'";
 
 /// A new CA, a client certificate for `name`, and its key, all PEM.
@@ -45,12 +45,12 @@ async fn cert_login(port: u16, [_, certificate, key]: &[String; 3]) -> Result<Pg
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn user_rules_apply_only_if_valid_and_the_server_is_open() {
+async fn user_hba_rules_apply_only_if_valid_and_the_server_admits_clients() {
     let (dir, ports, files) =
         (TestDir::new(EngineKind::Postgres, "pg-client-auth"), Ports::reserve(), tempfile::tempdir().expect("files"));
     let (host, port, file) = (TestHost::new(&dir, "m1"), ports.server(0), files.path().join("rules"));
     let write_rules = |rules: &str| std::fs::write(&file, rules).expect("the rules");
-    write_rules(RULES);
+    write_rules(HBA_RULES);
     let (alice, ca) = (certificate("alice@example.org"), host.data_dir().with_file_name("people.pem"));
     std::fs::write(host.real_path(&ca), &alice[0]).expect("the CA");
     let maps = Some(TextSource::Text("names /^(.*)@example\\.org$ \\1".to_owned()));
@@ -65,9 +65,9 @@ async fn user_rules_apply_only_if_valid_and_the_server_is_open() {
         engine.recover(&host, TIMEOUT).await.expect("recover");
         engine.shown(&host, TIMEOUT).await.expect("offer TLS");
         engine.freeze(&host, None, TIMEOUT).await.expect("freeze");
-        assert!(app(port).await.is_err(), "a closed server admitted a client");
+        assert!(connect_app(port).await.is_err(), "a closed server admitted a client");
         engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
-        app(port).await.expect("log in once the server is open");
+        connect_app(port).await.expect("log in once the server is open");
     };
     let poll =
         async |engine: &Postgres| engine.tend_clients(&host, TIMEOUT).await.expect("poll").trouble.map(|error| error.to_string());
@@ -85,27 +85,27 @@ async fn user_rules_apply_only_if_valid_and_the_server_is_open() {
     engine.initialise(&host, &[MemberId(1)]).await.expect("initialise");
     serve(&engine).await;
     assert_eq!(problem().await, None);
-    sqlx::raw_sql(ROLES).execute(&mut superuser(port).await).await.expect("accounts");
+    sqlx::raw_sql(CREATE_ROLES).execute(&mut superuser(port).await).await.expect("accounts");
     cert_login(port, &alice).await.expect("log in with a client certificate");
     assert!(cert_login(port, &certificate("alice@example.org")).await.is_err(), "a certificate from an unknown CA");
     login(port, "legacy", "oldpw").await.expect("log in with an MD5 password");
     assert!(login(port, "bob", "bob").await.is_err(), "no rule matches the user");
     engine.demand_tls(&host, true, TIMEOUT).await.expect("require TLS for members");
-    app(port).await.expect("the login still works");
+    connect_app(port).await.expect("the login still works");
 
-    // The first line alone would admit every account.
+    // The second line is invalid, so the first line, which admits every account, must not apply either.
     write_rules("host all all all md5\nhost all all nowhere//1 md5\n");
     let message = until("the wrong line", async || problem().await.ok_or_else(|| "no error".to_owned())).await;
     assert!(message.contains("line 2: ") && message.contains("previous rules"), "{message}");
     assert!(new_agent().await.contains("previous rules"));
     cert_login(port, &alice).await.expect("the login still works");
     assert!(login(port, "bob", "bob").await.is_err(), "an invalid file was applied");
-    host.ask(Rpc::Stop { how: StopMode::Fast, kill_after_ms: 20_000 }, TIMEOUT).await.expect("stop");
+    host.call_supervisor(Rpc::Stop { how: StopMode::Fast, kill_after_ms: 20_000 }, TIMEOUT).await.expect("stop");
     serve(&engine).await;
     assert!(login(port, "bob", "bob").await.is_err(), "an invalid file was applied");
     std::fs::remove_file(&file).expect("remove");
     assert!(problem().await.is_some_and(|message| message.contains("cannot be read")));
-    app(port).await.expect("the login still works");
+    connect_app(port).await.expect("the login still works");
 
     write_rules("host all all all md5\n");
     until("the new rules", async || {
@@ -116,8 +116,8 @@ async fn user_rules_apply_only_if_valid_and_the_server_is_open() {
     engine.admit_clients(false, TIMEOUT).await.expect("close");
     assert!(login(port, "bob", "bob").await.is_err(), "the server is closed");
 
-    // The user had no rules so far, and the first ones are invalid.
-    host.ask(Rpc::Stop { how: StopMode::Fast, kill_after_ms: 20_000 }, TIMEOUT).await.expect("stop");
+    // If the user's very first rules are invalid, the default rules stay in effect.
+    host.call_supervisor(Rpc::Stop { how: StopMode::Fast, kill_after_ms: 20_000 }, TIMEOUT).await.expect("stop");
     serve(&Postgres::new(Config { client_rules: None, ..config.clone() }).expect("an engine")).await;
     write_rules("host all all nowhere//1 md5\n");
     assert!(new_agent().await.contains("any client with a password"));

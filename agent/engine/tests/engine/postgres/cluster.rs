@@ -52,7 +52,7 @@ pub(crate) fn config(host: &TestHost, id: MemberId, port: u16) -> Config {
     }
 }
 
-pub(crate) async fn app(port: u16) -> Result<PgConnection, sqlx::Error> {
+pub(crate) async fn connect_app(port: u16) -> Result<PgConnection, sqlx::Error> {
     login(port, "app", "app3").await
 }
 
@@ -62,7 +62,7 @@ pub(crate) async fn login(port: u16, user: &str, password: &str) -> Result<PgCon
     tokio::time::timeout(TIMEOUT, options.connect()).await.unwrap_or(Err(sqlx::Error::PoolTimedOut))
 }
 
-/// Regent's own account.
+/// Connects with Regent's own account.
 pub(crate) async fn superuser(port: u16) -> PgConnection {
     let options = PgConnectOptions::new_without_pgpass().host("127.0.0.1").port(port).username("regent").password("ad'min\\1");
     let overrides = [("statement_timeout", "0"), ("idle_session_timeout", "0"), ("work_mem", "4MB")];
@@ -70,21 +70,21 @@ pub(crate) async fn superuser(port: u16) -> PgConnection {
     options.database("postgres").ssl_mode(PgSslMode::Disable).connect().await.expect("connect as the superuser")
 }
 
-pub(crate) async fn count(port: u16) -> i64 {
-    let mut connection = app(port).await.expect("connect as the application");
+pub(crate) async fn count_rows(port: u16) -> i64 {
+    let mut connection = connect_app(port).await.expect("connect as the application");
     sqlx::raw_sql("SELECT count(*) FROM t").fetch_one(&mut connection).await.expect("count").get_unchecked::<i64, _>(0)
 }
 
-/// Writes long WAL records, so that the stream breaks inside one. Stops when the server dies, or after two seconds.
+/// Writes long WAL records, so that a kill cuts replication mid-record. Stops when the server dies, or after two seconds.
 pub(crate) async fn bulk_write(port: u16) {
-    let Ok(mut connection) = app(port).await else { return };
+    let Ok(mut connection) = connect_app(port).await else { return };
     let sql = "CREATE TABLE IF NOT EXISTS bulk (x text); ALTER TABLE bulk ALTER x SET STORAGE external; \
                INSERT INTO bulk SELECT repeat(md5(random()::text), 200) FROM generate_series(1, 200)";
     let started = Instant::now();
     while started.elapsed() < SECOND * 2 && sqlx::raw_sql(sql).execute(&mut connection).await.is_ok() {}
 }
 
-/// Neither gone nor a zombie.
+/// Whether the process exists and is not a zombie.
 pub(crate) fn is_alive(pid: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with(['Z', 'X']))
@@ -95,8 +95,8 @@ pub(crate) fn lsn(position: &Position) -> u64 {
 }
 
 impl Member {
-    pub(crate) fn rule(&self, acks: u32, size: u64) -> SyncRule {
-        SyncRule { required_acks: acks, others: (1..=size).map(MemberId).filter(|id| *id != self.id).collect() }
+    pub(crate) fn sync_rule(&self, acks: u32, member_count: u64) -> SyncRule {
+        SyncRule { required_acks: acks, others: (1..=member_count).map(MemberId).filter(|id| *id != self.id).collect() }
     }
 
     /// Signals the postmaster, and then its children.
@@ -118,11 +118,11 @@ impl Member {
         pids
     }
 
-    /// Kills the server's whole tree, as the supervisor does.
+    /// Kills the server's whole process tree, as the supervisor does.
     pub(crate) fn kill_tree(&self) {
         let pids = self.signal_tree(Signal::KILL);
         self.host.kill9();
-        // A process that is writing exits only after the write, and holds the shared memory until then.
+        // Wait for every process: one that is writing exits only after the write, and holds the shared memory until then.
         let started = Instant::now();
         while pids.iter().any(|pid| is_alive(*pid)) {
             assert_in_time!(started.elapsed() < TIMEOUT, "a process of the server does not end");
@@ -131,23 +131,24 @@ impl Member {
     }
 
     pub(crate) async fn stop(&self) {
-        let done = self.host.ask(Rpc::Stop { how: StopMode::Fast, kill_after_ms: 20_000 }, TIMEOUT).await.expect("stop");
+        let done =
+            self.host.call_supervisor(Rpc::Stop { how: StopMode::Fast, kill_after_ms: 20_000 }, TIMEOUT).await.expect("stop");
         assert!(matches!(&done, RpcReply::Stopped(Some(exit)) if exit.code == Some(0)), "{done:?}");
     }
 
-    pub(crate) async fn freeze(&self) -> FrozenState {
+    pub(crate) async fn freeze_receiver(&self) -> FrozenState {
         self.engine.freeze(&self.host, None, TIMEOUT).await.expect("freeze")
     }
 }
 
 impl Cluster {
-    /// Starts `size` members. The first is the primary, and its commits wait for one of the others.
+    /// Starts `size` members. The first is the primary, and its commits wait for one replica.
     pub(crate) async fn new(name: &str, size: u64) -> Self {
-        Self::with(name, size, |_| Vec::new()).await
+        Self::with_settings(name, size, |_| Vec::new()).await
     }
 
     /// Like `new`, with additional database parameters.
-    pub(crate) async fn with(name: &str, size: u64, settings: impl Fn(&TestHost) -> Vec<(String, String)>) -> Self {
+    pub(crate) async fn with_settings(name: &str, size: u64, settings: impl Fn(&TestHost) -> Vec<(String, String)>) -> Self {
         let (dir, ports) = (TestDir::new(EngineKind::Postgres, name), Ports::reserve());
         let member = |index| {
             Member::new(&dir, index, Postgres::new, |host, id| {
@@ -160,7 +161,7 @@ impl Cluster {
         let cluster = Self { members, primary: 0, ports, dir };
         let first = &cluster.members[0];
         first.bootstrap(&cluster.members).await;
-        first.freeze().await;
+        first.freeze_receiver().await;
         first.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote m1");
         for id in 1..cluster.members.len() {
             cluster.reclone(id).await;
@@ -169,10 +170,10 @@ impl Cluster {
         cluster.wait_attached(0).await;
         first
             .engine
-            .set_rule(&first.rule(1.min(u32::try_from(size).expect("small") - 1), size), TIMEOUT)
+            .set_rule(&first.sync_rule(1.min(u32::try_from(size).expect("small") - 1), size), TIMEOUT)
             .await
             .expect("set the rule");
-        let mut connection = app(first.port).await.expect("connect as the application");
+        let mut connection = connect_app(first.port).await.expect("connect as the application");
         sqlx::raw_sql("CREATE TABLE t (n bigint PRIMARY KEY)").execute(&mut connection).await.expect("create the table");
         cluster
     }
@@ -220,11 +221,12 @@ impl Cluster {
         self.members.len() as u64
     }
 
-    /// Freezes the replicas, promotes the most advanced one and repoints the rest. Returns the milliseconds until it was writable.
+    /// Stops the replicas' receivers, promotes the most advanced replica and repoints the rest. Returns the milliseconds until it
+    /// was writable.
     pub(crate) async fn fail_over(&mut self) -> f64 {
         let started = Instant::now();
         let others = self.replicas();
-        let states = futures_util::future::join_all(others.iter().map(|index| self.members[*index].freeze())).await;
+        let states = futures_util::future::join_all(others.iter().map(|index| self.members[*index].freeze_receiver())).await;
         let best = (0..states.len()).max_by_key(|index| lsn(&states[*index].position)).expect("a replica");
         for state in &states {
             assert!(states[best].position.contains(&state.position), "{states:?}");
@@ -232,7 +234,7 @@ impl Cluster {
         let frozen = started.elapsed();
         self.primary = others[best];
         let member = &self.members[self.primary];
-        member.engine.promote(&member.rule(1, self.size()), TIMEOUT).await.expect("promote");
+        member.engine.promote(&member.sync_rule(1, self.size()), TIMEOUT).await.expect("promote");
         let writable = started.elapsed();
         let now = member.engine.status(TIMEOUT).await.expect("status").position;
         for state in &states {
@@ -279,7 +281,7 @@ impl Writers {
                     let mut number = first + writer;
                     while !stop.load(Ordering::Relaxed) {
                         let port = u16::try_from(port.load(Ordering::Relaxed)).expect("a port");
-                        let Ok(mut connection) = app(port).await else {
+                        let Ok(mut connection) = connect_app(port).await else {
                             tokio::time::sleep(Duration::from_millis(5)).await;
                             continue;
                         };
@@ -304,7 +306,7 @@ impl Writers {
     }
 
     /// Waits for `more` acknowledged writes.
-    pub(crate) async fn progress(&self, more: usize, what: &str) {
+    pub(crate) async fn wait_for_writes(&self, more: usize, what: &str) {
         let start = self.count();
         until(what, async || match self.count() - start {
             written if written >= more => Ok(()),
@@ -314,12 +316,13 @@ impl Writers {
     }
 
     /// Stops the writers, and asserts that every acknowledged number is in the database.
-    pub(crate) async fn verify(self) -> usize {
+    pub(crate) async fn stop_and_verify(self) -> usize {
         self.stop.store(true, Ordering::Relaxed);
         for task in self.tasks {
             task.await.expect("a writer");
         }
-        let mut connection = app(u16::try_from(self.port.load(Ordering::Relaxed)).expect("a port")).await.expect("connect");
+        let mut connection =
+            connect_app(u16::try_from(self.port.load(Ordering::Relaxed)).expect("a port")).await.expect("connect");
         let rows = sqlx::raw_sql("SELECT n FROM t").fetch_all(&mut connection).await.expect("read");
         let stored: BTreeSet<i64> = rows.iter().map(|row| row.get_unchecked::<i64, _>(0)).collect();
         let acknowledged = self.acknowledged.lock().expect("lock");

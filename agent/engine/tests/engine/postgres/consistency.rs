@@ -5,13 +5,13 @@ use std::time::Duration;
 use regent_engine::Engine as _;
 use sqlx::Row as _;
 
-use super::cluster::{Cluster, app, superuser};
+use super::cluster::{Cluster, connect_app, superuser};
 use crate::support::checksums::{compare, row_count};
 use crate::support::wait::{TIMEOUT, until};
 
 /// Covers many data types, odd names and unreplicated tables. Autovacuum is off for `ids`, because it would resend the corrupted
 /// page.
-const TABLES: &str = r#"
+const CREATE_TABLES: &str = r#"
     CREATE SCHEMA "a "" b";
     CREATE TYPE mood AS ENUM ('sad', 'ok'); CREATE DOMAIN small AS int CHECK (VALUE < 10); CREATE TYPE pair AS (a int, b text);
     CREATE TABLE "a "" b"."t '; --" (v text, "c "" d" float8, m mood, s small, p pair, j jsonb, r int4range, x xml, y bytea,
@@ -36,8 +36,8 @@ async fn consistency_check_finds_a_corrupt_byte_without_false_alarms() {
     let (primary, replica) = (&cluster.members[0], &cluster.members[1]);
     let mut admin = superuser(primary.port).await;
     sqlx::raw_sql("CREATE DATABASE other").execute(&mut admin).await.expect("another database");
-    let mut client = app(primary.port).await.expect("connect as the application");
-    sqlx::raw_sql(TABLES).execute(&mut client).await.expect("the tables");
+    let mut client = connect_app(primary.port).await.expect("connect as the application");
+    sqlx::raw_sql(CREATE_TABLES).execute(&mut client).await.expect("the tables");
     let readers = [primary, replica].map(|member| member.engine.contents().expect("a reader"));
     let [on_primary, on_replica] = [&*readers[0], &*readers[1]];
     let writer = tokio::spawn(async move {
@@ -61,7 +61,7 @@ async fn consistency_check_finds_a_corrupt_byte_without_false_alarms() {
     sqlx::raw_sql("DROP DATABASE other").execute(&mut admin).await.expect("no session stays connected to the database");
     sqlx::raw_sql("CHECKPOINT").execute(&mut admin).await.expect("a checkpoint");
     let path = "SELECT pg_relation_filepath('ids'), pg_current_wal_insert_lsn() - '0/0'";
-    let mut client = app(primary.port).await.expect("connect as the application");
+    let mut client = connect_app(primary.port).await.expect("connect as the application");
     let path: String = sqlx::raw_sql(path).fetch_one(&mut client).await.expect("a path").get_unchecked(0);
     until("everything applied", async || match replica.engine.status(TIMEOUT).await.expect("status").position {
         lsn if lsn.contains(&primary.engine.status(TIMEOUT).await.expect("status").position) => Ok(()),

@@ -7,11 +7,11 @@ use regent_engine::Engine as _;
 use sqlx::Row as _;
 use sqlx::postgres::PgConnection;
 
-use super::cluster::{Cluster, Member, app, superuser};
+use super::cluster::{Cluster, Member, connect_app, superuser};
 use crate::support::wait::{TIMEOUT, until};
 
 /// Restrictions for all roles. Regent's accounts must keep working.
-const HARDENING: &str = "
+const HARDENING_SQL: &str = "
     REVOKE CONNECT ON DATABASE postgres FROM PUBLIC;
     ALTER ROLE ALL SET default_transaction_isolation = 'serializable';
     ALTER ROLE ALL SET default_transaction_read_only = on;
@@ -37,7 +37,7 @@ async fn replica_tolerates_hardening_a_bad_config_file_and_a_busy_primary() {
     let cluster = Cluster::new("pg-routine", 2).await;
     let (primary, replica) = (&cluster.members[0], &cluster.members[1]);
     let mut admin = superuser(primary.port).await;
-    sqlx::raw_sql(HARDENING).execute(&mut admin).await.expect("the rules");
+    sqlx::raw_sql(HARDENING_SQL).execute(&mut admin).await.expect("the rules");
     replica.stop().await;
 
     // The primary keeps only 64 MiB of WAL, so without a slot it would remove WAL that the clone needs.
@@ -45,18 +45,18 @@ async fn replica_tolerates_hardening_a_bad_config_file_and_a_busy_primary() {
     // Add the slot of a removed member.
     let orphan = "SELECT pg_create_physical_replication_slot('regent_m9_copy', true)";
     sqlx::raw_sql(orphan).execute(&mut admin).await.expect("another slot");
-    primary.engine.set_rule(&primary.rule(1, 2), TIMEOUT).await.expect("the unchanged rule");
+    primary.engine.set_rule(&primary.sync_rule(1, 2), TIMEOUT).await.expect("the unchanged rule");
     let write = "SELECT count(pg_logical_emit_message(false, 'x', repeat('x', 1000000))) FROM generate_series(1, 200)";
     for sql in [write, "CHECKPOINT", write, "CHECKPOINT"] {
         sqlx::raw_sql(sql).execute(&mut admin).await.expect(sql);
     }
-    // The retained WAL still fits on the volume.
+    // With enough free space for the retained WAL, the clone's slot is kept.
     primary.engine.note_room(1 << 30);
     primary.engine.attached(TIMEOUT).await.expect("attached");
     cluster.follow(1, true).await;
     cluster.wait_attached(0).await;
     wait_no_slots(primary, &mut admin).await;
-    // Another member's clone never finishes, and retains more WAL than there is free space.
+    // The slot of a clone that never finishes is dropped once it retains more WAL than there is free space.
     let stuck = "SELECT pg_create_physical_replication_slot('regent_m8_copy', true), pg_logical_emit_message(false, 'x', repeat('x', 99999))";
     sqlx::raw_sql(stuck).execute(&mut admin).await.expect("a slot");
     primary.engine.note_room(9999);
@@ -67,10 +67,10 @@ async fn replica_tolerates_hardening_a_bad_config_file_and_a_busy_primary() {
     file.write_all(b"\nstatement_timeout = 55s\nhouse.rule = quiet\nwork_memm = 8MB\n").expect("a misspelt name");
     replica.engine.probe_connect(TIMEOUT).await.expect("a new session");
     primary.kill_tree();
-    replica.freeze().await;
-    replica.engine.promote(&replica.rule(0, 2), TIMEOUT).await.expect("promote");
+    replica.freeze_receiver().await;
+    replica.engine.promote(&replica.sync_rule(0, 2), TIMEOUT).await.expect("promote");
     assert!(replica.engine.status(TIMEOUT).await.expect("status").open);
-    let mut client = app(replica.port).await.expect("an admitted client");
+    let mut client = connect_app(replica.port).await.expect("an admitted client");
     // The file's valid settings apply too, even those that Regent's own sessions do not see.
     let sql = "SELECT current_setting('statement_timeout') || ' ' || current_setting('house.rule')";
     let settings = sqlx::raw_sql(sql).fetch_one(&mut client).await.expect("the settings");
@@ -85,11 +85,12 @@ async fn replica_tolerates_hardening_a_bad_config_file_and_a_busy_primary() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clone_that_lost_its_wal_reports_max_slot_wal_keep_size() {
-    let cluster = Cluster::with("pg-limited", 2, |_| vec![("max_slot_wal_keep_size".to_owned(), "32MB".to_owned())]).await;
+    let cluster =
+        Cluster::with_settings("pg-limited", 2, |_| vec![("max_slot_wal_keep_size".to_owned(), "32MB".to_owned())]).await;
     let (primary, replica) = (&cluster.members[0], &cluster.members[1]);
     replica.stop().await;
     cluster.reclone(1).await;
-    // Beyond the 64 MiB that are kept without any slot, too.
+    // Write more than the slot limit, and more than the 64 MiB that `wal_keep_size` retains without a slot.
     let write = "SELECT count(pg_logical_emit_message(false, 'x', repeat('x', 1000000))) FROM generate_series(1, 100)";
     let mut admin = superuser(primary.port).await;
     for sql in [write, "CHECKPOINT"] {

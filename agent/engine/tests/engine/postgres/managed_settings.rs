@@ -9,15 +9,15 @@ use regent_engine::{Engine as _, SyncRule};
 use sqlx::postgres::PgConnection;
 use sqlx::{AssertSqlSafe, Row as _};
 
-use super::cluster::{Cluster, app, login, superuser};
+use super::cluster::{Cluster, connect_app, login, superuser};
 use crate::support::wait::TIMEOUT;
 
-/// Server-wide, so they would apply to Regent too.
+/// Server-wide limits, which Regent's sessions must override.
 const STRICT_LIMITS: &str = "idle_session_timeout = 200ms\nidle_in_transaction_session_timeout = 1ms\nstatement_timeout = 1ms\nlock_timeout = 1ms\n\
      exit_on_error = on\ndefault_transaction_read_only = on\njit_above_cost = 0\narchive_cleanup_command = 'false'\n\
      work_mem = 64kB\ntemp_file_limit = 0\nhot_standby_feedback = off\n";
 
-/// PostgreSQL 17 and later. It also applies to a login, and is shorter than Regent's lock timeout.
+/// PostgreSQL 17 and later. This timeout also applies to a login, and is shorter than Regent's lock timeout.
 const STRICT_LIMITS_17: &str = "transaction_timeout = 1500ms\n";
 
 /// The managed settings: name, type, value, and the enum values or the maximum.
@@ -68,7 +68,7 @@ async fn postgresql_conf_does_not_affect_managed_settings_or_agent_sessions() {
     let mut file = fs::OpenOptions::new().append(true).open(path).expect("the settings file");
     file.write_all(format!("\n{lines}{STRICT_LIMITS}{extra}").as_bytes()).expect("write");
     member.host.start(&member.engine).await;
-    member.freeze().await;
+    member.freeze_receiver().await;
     member.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
 
     let mut admin = superuser(member.port).await;
@@ -86,7 +86,7 @@ async fn postgresql_conf_does_not_affect_managed_settings_or_agent_sessions() {
          EXECUTE format('CREATE ROLE legacy LOGIN PASSWORD %L', 'md5' || md5('oldpwlegacy')); END $$";
     sqlx::raw_sql(create).execute(&mut admin).await.expect("an old account");
     member.engine.probe_write(TIMEOUT).await.expect("a write");
-    app(member.port).await.expect("a new account");
+    connect_app(member.port).await.expect("a new account");
     login(member.port, "legacy", "oldpw").await.expect("an old account");
 
     // A blocked statement of the agent ends by the agent's own timeout.

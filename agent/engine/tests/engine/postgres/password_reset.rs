@@ -44,7 +44,7 @@ async fn lost_passwords_are_reset_and_servers_resume() {
         let reset = Config { admin_password: Secret::new("an'other"), replication_password: Secret::new("third"), ..before };
         member.engine = Postgres::new(reset).expect("an engine");
         let renewal = member.engine.renew(&Secret::new("made"));
-        member.host.ask(Rpc::Start(renewal.start), TIMEOUT).await.expect("start the server");
+        member.host.call_supervisor(Rpc::Start(renewal.start), TIMEOUT).await.expect("start the server");
         member.host.wait_ready(&member.engine).await;
     }
     let primary = &cluster.members[0].engine;
@@ -52,7 +52,7 @@ async fn lost_passwords_are_reset_and_servers_resume() {
     primary.probe_connect(TIMEOUT).await.expect("the agent's new password");
     cluster.follow(1, true).await;
     cluster.wait_attached(0).await;
-    super::app(cluster.members[0].port).await.expect("the application's own password");
+    super::connect_app(cluster.members[0].port).await.expect("the application's own password");
     // The new passwords have replicated, so the replica now starts normally.
     cluster.members[1].stop().await;
     cluster.members[1].host.start(&cluster.members[1].engine).await;

@@ -4,21 +4,21 @@ use regent_core::Position;
 use regent_engine::{Donor, Engine as _, Fault, Host as _, SyncRule};
 use regent_supervisor::protocol::{Job, Rpc, RpcReply};
 
-use super::{Cluster, app, count};
+use super::{Cluster, connect_app, count_rows};
 use crate::support::wait::{TIMEOUT, until};
 
 async fn write(port: u16, first: i64) {
-    let mut connection = app(port).await.expect("connect as the application");
+    let mut connection = connect_app(port).await.expect("connect as the application");
     let sql = format!("INSERT INTO t SELECT generate_series({first}, {first} + 99)");
     sqlx::raw_sql(sqlx::AssertSqlSafe(sql)).execute(&mut connection).await.expect("write");
 }
 
 /// Three members that each wrote different rows as an isolated primary. The second one remains the primary.
-async fn diverged(name: &str) -> Cluster {
+async fn diverged_cluster(name: &str) -> Cluster {
     let mut cluster = Cluster::new(name, 3).await;
     let written = cluster.members[0].engine.status(TIMEOUT).await.expect("the primary's position").position;
     for replica in &cluster.members[1..] {
-        // Commits wait for only one replica, so the other may not have the table yet.
+        // Commits wait for only one replica, so let each replica catch up to be sure that it has the table.
         replica.engine.freeze(&replica.host, Some(&written), TIMEOUT).await.expect("freeze");
     }
     cluster.members[0].engine.set_rule(&SyncRule::none(), TIMEOUT).await.expect("release");
@@ -35,7 +35,7 @@ async fn diverged(name: &str) -> Cluster {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn diverged_members_are_rewound_and_unreachable_donor_changes_nothing() {
-    let cluster = diverged("pg-rewound").await;
+    let cluster = diverged_cluster("pg-rewound").await;
     let donor = cluster.donor();
     let old = &cluster.members[0];
     old.host.start(&old.engine).await;
@@ -43,7 +43,7 @@ async fn diverged_members_are_rewound_and_unreachable_donor_changes_nothing() {
 
     let unreachable = Donor { port: 1, ..donor.clone() };
     old.engine.rewind(&old.host, &unreachable).await.expect_err("an unreachable donor");
-    let untouched = old.host.ask(Rpc::Run(Job::Inspect), TIMEOUT).await.expect("inspect");
+    let untouched = old.host.call_supervisor(Rpc::Run(Job::Inspect), TIMEOUT).await.expect("inspect");
     assert!(matches!(untouched, RpcReply::Inspected { empty: false, .. }), "{untouched:?}");
 
     old.engine.rewind(&old.host, &donor).await.unwrap_or_else(|error| panic!("{error}\n{}", cluster.logs()));
@@ -52,9 +52,13 @@ async fn diverged_members_are_rewound_and_unreachable_donor_changes_nothing() {
     cluster.wait_attached(1).await;
     old.engine.admit_clients(true, TIMEOUT).await.expect("admit");
     let primary = &cluster.members[1];
-    primary.engine.set_rule(&primary.rule(1, 3), TIMEOUT).await.expect("wait for it");
+    primary.engine.set_rule(&primary.sync_rule(1, 3), TIMEOUT).await.expect("wait for it");
     write(primary.port, 4000).await;
-    assert_eq!((count(old.port).await, count(primary.port).await), (200, 200), "its own rows are gone, the primary's are there");
+    assert_eq!(
+        (count_rows(old.port).await, count_rows(primary.port).await),
+        (200, 200),
+        "its own rows are gone, the primary's are there"
+    );
 
     // The third member forked from the same timeline at the same LSN as the primary.
     let third = &cluster.members[2];
@@ -63,13 +67,14 @@ async fn diverged_members_are_rewound_and_unreachable_donor_changes_nothing() {
     third.host.start(&third.engine).await;
     cluster.follow(2, true).await;
     cluster.wait_attached(0).await;
-    assert_eq!(count(primary.port).await, 200);
+    assert_eq!(count_rows(primary.port).await, 200);
 }
 
-/// Kills the primary and freezes both replicas. Returns their indexes, the more advanced one first.
+/// Kills the primary and stops both replicas' receivers. Returns their indexes, the more advanced replica first.
 async fn kill_and_freeze(cluster: &Cluster) -> (usize, usize) {
     cluster.members[0].kill_tree();
-    let (second, third) = (cluster.members[1].freeze().await.position, cluster.members[2].freeze().await.position);
+    let (second, third) =
+        (cluster.members[1].freeze_receiver().await.position, cluster.members[2].freeze_receiver().await.position);
     if second.contains(&third) { (1, 2) } else { (2, 1) }
 }
 
@@ -79,8 +84,8 @@ async fn replicas_follow_across_skipped_timeline_ids() {
     let (next, other) = kill_and_freeze(&cluster).await;
     let primary = &cluster.members[next];
     primary.engine.pass_timelines(&primary.host, 6, TIMEOUT).await.expect("skip three timelines");
-    // The startup process keeps polling for newer timelines, and must not switch to a placeholder.
-    primary.freeze().await;
+    // The startup process keeps polling for newer timelines, and must ignore the placeholder history files of the skipped IDs.
+    primary.freeze_receiver().await;
     primary.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     cluster.primary = next;
     assert_eq!(timeline(&cluster, next).await, 6);
@@ -95,15 +100,15 @@ async fn replicas_follow_across_skipped_timeline_ids() {
     cluster.follow(other, true).await;
     cluster.wait_attached(1).await;
     // A promotion that is abandoned after skipping timelines must not prevent a start either.
-    let frozen = replica.freeze().await;
+    let frozen = replica.freeze_receiver().await;
     replica.engine.pass_timelines(&replica.host, 9, TIMEOUT).await.expect("skip two timelines");
     replica.kill_tree();
     replica.host.start(&replica.engine).await;
-    assert_eq!(replica.freeze().await.position, frozen.position);
+    assert_eq!(replica.freeze_receiver().await.position, frozen.position);
     cluster.follow(other, true).await;
     cluster.wait_attached(1).await;
     replica.engine.admit_clients(true, TIMEOUT).await.expect("admit");
-    assert_eq!(count(replica.port).await, 100);
+    assert_eq!(count_rows(replica.port).await, 100);
 }
 
 async fn timeline(cluster: &Cluster, member: usize) -> u32 {
@@ -121,7 +126,7 @@ async fn replica_waiting_for_a_lost_timeline_is_detected_and_rewound() {
     let (next, other) = kill_and_freeze(&cluster).await;
     let third = &cluster.members[other];
     let wal_dir = third.host.real_path(&third.host.data_dir()).join("pg_wal");
-    let Position::Postgres(at) = third.freeze().await.position else { panic!("a position in the WAL") };
+    let Position::Postgres(at) = third.freeze_receiver().await.position else { panic!("a position in the WAL") };
     std::fs::write(wal_dir.join("00000003.history"), format!("{}\t{}\tx\n", at.timeline, at.lsn)).expect("a history file");
     std::os::unix::fs::chown(wal_dir.join("00000003.history"), Some(999), Some(999)).expect("change the file's owner");
     until("the new target", async || {
@@ -148,15 +153,15 @@ async fn replica_waiting_for_a_lost_timeline_is_detected_and_rewound() {
     cluster.wait_attached(1).await;
 }
 
-/// No member still has the WAL that it would need after the rewind.
+/// No member still has the WAL that the former primary would need after the rewind.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rewind_is_refused_if_the_primary_was_cloned_after_the_fork() {
-    let mut cluster = diverged("pg-younger").await;
+    let mut cluster = diverged_cluster("pg-younger").await;
     cluster.members[2].stop().await;
     cluster.reclone(2).await;
     cluster.members[1].kill_tree();
     let third = &cluster.members[2];
-    third.freeze().await;
+    third.freeze_receiver().await;
     third.engine.pass_timelines(&third.host, 5, TIMEOUT).await.expect("a new timeline");
     third.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     cluster.primary = 2;
@@ -166,6 +171,6 @@ async fn rewind_is_refused_if_the_primary_was_cloned_after_the_fork() {
     old.stop().await;
     let refused = old.engine.rewind(&old.host, &cluster.donor()).await.expect_err("it would wait for ever");
     assert_eq!(refused.fault, Fault::Diverged, "{refused}");
-    let untouched = old.host.ask(Rpc::Run(Job::Inspect), TIMEOUT).await.expect("inspect");
+    let untouched = old.host.call_supervisor(Rpc::Run(Job::Inspect), TIMEOUT).await.expect("inspect");
     assert!(matches!(untouched, RpcReply::Inspected { empty: false, .. }), "{untouched:?}");
 }

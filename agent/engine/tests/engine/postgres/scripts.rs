@@ -6,7 +6,7 @@ use regent_testkit::InTime as _;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use sqlx::{ConnectOptions as _, Row as _};
 
-use super::{app, config};
+use super::{config, connect_app};
 use crate::support::ports::Ports;
 use crate::support::wait::TIMEOUT;
 use crate::support::{TestDir, TestHost, scripts};
@@ -39,7 +39,7 @@ async fn init_scripts_run_as_the_application_with_superuser_privileges() {
     host.start(&engine).await;
     engine.freeze(&host, None, TIMEOUT).await.expect("freeze");
     engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
-    let mut client = app(ports.server(0)).await.expect("connect as the application");
+    let mut client = connect_app(ports.server(0)).await.expect("connect as the application");
     let sql = "SELECT sum(n)::bigint, (SELECT tableowner::text FROM pg_tables WHERE tablename = 'made'), \
                (SELECT rolsuper FROM pg_roles WHERE rolname = 'app'), (SELECT rolsuper FROM pg_roles WHERE rolname = 'postgres') \
                FROM made";

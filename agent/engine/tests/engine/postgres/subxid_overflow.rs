@@ -8,29 +8,29 @@ use sqlx::postgres::PgConnection;
 use sqlx::{AssertSqlSafe, Row as _};
 
 use super::cluster::{Member, superuser};
-use super::{Cluster, app, count};
+use super::{Cluster, connect_app, count_rows};
 use crate::support::wait::{TIMEOUT, until};
 
-const REDO_LSN: &str = "SELECT redo_lsn::text FROM pg_control_checkpoint()";
+const REDO_LSN_SQL: &str = "SELECT redo_lsn::text FROM pg_control_checkpoint()";
 
 /// Runs a checkpoint, and returns its redo LSN.
 async fn checkpoint(port: u16) -> String {
     let mut session = superuser(port).await;
     sqlx::raw_sql("CHECKPOINT").execute(&mut session).await.expect("checkpoint");
-    sqlx::raw_sql(REDO_LSN).fetch_one(&mut session).await.expect("the control file").get_unchecked(0)
+    sqlx::raw_sql(REDO_LSN_SQL).fetch_one(&mut session).await.expect("the control file").get_unchecked(0)
 }
 
 /// A transaction with 70 subtransactions, and a checkpoint in the middle of it.
-async fn huge_transaction(port: u16) -> (PgConnection, String) {
-    let mut job = app(port).await.expect("connect");
+async fn begin_overflowed_transaction(port: u16) -> (PgConnection, String) {
+    let mut job = connect_app(port).await.expect("connect");
     let steps: String = (0..70).map(|n| format!("SAVEPOINT s{n}; INSERT INTO t VALUES ({n});")).collect();
     sqlx::raw_sql(AssertSqlSafe(format!("BEGIN; {steps}"))).execute(&mut job).await.expect("a long job");
     let redo = checkpoint(port).await;
     (job, redo)
 }
 
-/// Assists a server that accepts no connections, as the agent does, until it waits for more WAL or fails.
-async fn assist(member: &Member, source: Option<u16>) -> Result<(), EngineError> {
+/// Drives the recovery of a server that accepts no connections, as the agent does, until it waits for more WAL or fails.
+async fn assist_recovery(member: &Member, source: Option<u16>) -> Result<(), EngineError> {
     until("the server to replay all its WAL", async || {
         member.engine.status(TIMEOUT).await.expect_err("the server refuses connections");
         match member.engine.assist(&member.host, source.map(|port| ("127.0.0.1", port))).await {
@@ -43,10 +43,10 @@ async fn assist(member: &Member, source: Option<u16>) -> Result<(), EngineError>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replica_restarted_during_overflow_streams_and_opens_after_the_commit() {
+async fn replica_restarted_during_subxid_overflow_streams_and_accepts_clients_after_commit() {
     let cluster = Cluster::new("pg-overflowed", 2).await;
     let (primary, replica) = (&cluster.members[0], &cluster.members[1]);
-    let (mut job, redo) = huge_transaction(primary.port).await;
+    let (mut job, redo) = begin_overflowed_transaction(primary.port).await;
     until("the replica's checkpoint", async || match checkpoint(replica.port).await {
         at if at == redo => Ok(()),
         at => Err(format!("{at}, not {redo}")),
@@ -54,7 +54,7 @@ async fn replica_restarted_during_overflow_streams_and_opens_after_the_commit() 
     .await;
     replica.kill_tree();
     replica.host.launch(&replica.engine).await;
-    assist(replica, None).await.expect("its history is the primary's");
+    assist_recovery(replica, None).await.expect("its history is the primary's");
 
     let source = Some(("127.0.0.1", primary.port));
     assert!(!replica.engine.assist(&replica.host, source).await.expect("receive"));
@@ -74,26 +74,26 @@ async fn replica_restarted_during_overflow_streams_and_opens_after_the_commit() 
     cluster.follow(1, true).await;
     cluster.wait_attached(0).await;
     replica.engine.admit_clients(true, TIMEOUT).await.expect("admit");
-    assert_eq!(count(replica.port).await, 70);
+    assert_eq!(count_rows(replica.port).await, 70);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn primary_that_crashed_during_overflow_ends_recovery_without_a_source() {
     let cluster = Cluster::new("pg-overflowed-alone", 1).await;
     let member = &cluster.members[0];
-    let _job = huge_transaction(member.port).await;
-    let mut client = app(member.port).await.expect("connect");
+    let _job = begin_overflowed_transaction(member.port).await;
+    let mut client = connect_app(member.port).await.expect("connect");
     sqlx::raw_sql("INSERT INTO t VALUES (1000)").execute(&mut client).await.expect("a committed write");
     member.kill_tree();
     member.host.launch(&member.engine).await;
-    assist(member, None).await.expect("no receiver runs");
+    assist_recovery(member, None).await.expect("no receiver runs");
 
     member.kill_tree();
     member.engine.end_recovery(&member.host).await.unwrap_or_else(|error| panic!("{error}\n{}", cluster.logs()));
     member.host.start(&member.engine).await;
-    member.freeze().await;
+    member.freeze_receiver().await;
     member.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
-    assert_eq!(count(member.port).await, 1);
+    assert_eq!(count_rows(member.port).await, 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -101,23 +101,24 @@ async fn primary_that_crashed_during_overflow_is_rewound_if_it_diverged() {
     let mut cluster = Cluster::new("pg-overflowed-rewound", 2).await;
     let (old, next) = (&cluster.members[0], &cluster.members[1]);
     old.engine.set_rule(&SyncRule::none(), TIMEOUT).await.expect("disable synchronous replication");
-    let _job = huge_transaction(old.port).await;
-    next.freeze().await;
-    let mut client = app(old.port).await.expect("connect");
+    let _job = begin_overflowed_transaction(old.port).await;
+    next.freeze_receiver().await;
+    let mut client = connect_app(old.port).await.expect("connect");
     sqlx::raw_sql("INSERT INTO t VALUES (1000)").execute(&mut client).await.expect("an unreplicated write");
     old.kill_tree();
     next.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
-    let mut client = app(next.port).await.expect("connect");
+    let mut client = connect_app(next.port).await.expect("connect");
     sqlx::raw_sql("INSERT INTO t VALUES (2000), (2001)").execute(&mut client).await.expect("write");
 
     old.host.launch(&old.engine).await;
-    let error = assist(old, Some(next.port)).await.expect_err("the member has diverged");
+    let error = assist_recovery(old, Some(next.port)).await.expect_err("the member has diverged");
     assert_eq!(error.fault, Fault::Diverged, "{error}");
     old.stop().await;
     cluster.primary = 1;
     let (old, next) = (&cluster.members[0], &cluster.members[1]);
     old.engine.rewind(&old.host, &cluster.donor()).await.unwrap_or_else(|error| panic!("{error}\n{}", cluster.logs()));
-    // Its last checkpoint is the one inside the huge transaction.
+    // The rewound server's last checkpoint is inside the overflowed transaction, so it needs more WAL before it accepts
+    // connections.
     old.host.launch(&old.engine).await;
     until("the server to become consistent through its source", async || {
         old.engine.assist(&old.host, Some(("127.0.0.1", next.port))).await.expect("its history is the primary's now");
@@ -127,5 +128,5 @@ async fn primary_that_crashed_during_overflow_is_rewound_if_it_diverged() {
     cluster.follow(0, true).await;
     cluster.wait_attached(0).await;
     old.engine.admit_clients(true, TIMEOUT).await.expect("admit");
-    assert_eq!((count(old.port).await, count(next.port).await), (2, 2));
+    assert_eq!((count_rows(old.port).await, count_rows(next.port).await), (2, 2));
 }

@@ -5,7 +5,7 @@ use regent_supervisor::protocol::{Job, Rpc};
 use sqlx::postgres::PgConnection;
 use sqlx::{AssertSqlSafe, Row as _};
 
-use super::cluster::{Cluster, Member, app, config, superuser};
+use super::cluster::{Cluster, Member, config, connect_app, superuser};
 use crate::support::wait::{TIMEOUT, until};
 
 /// Two members on one machine share a tablespace directory, so a clone would overwrite the primary's files.
@@ -47,7 +47,7 @@ async fn clone_includes_tablespaces_and_replaces_existing_ones() {
     {
         sqlx::raw_sql(AssertSqlSafe(sql)).execute(&mut admin).await.expect("a tablespace");
     }
-    let mut writer = app(primary.port).await.expect("connect as the application");
+    let mut writer = connect_app(primary.port).await.expect("connect as the application");
     sqlx::raw_sql("CREATE TABLE spaced (n int) TABLESPACE fast").execute(&mut writer).await.expect("a table in it");
 
     let port = cluster.members[1].port;
@@ -60,10 +60,10 @@ async fn clone_includes_tablespaces_and_replaces_existing_ones() {
         cluster.wait_attached(0).await;
         let replica = &cluster.members[1];
         replica.engine.admit_clients(true, TIMEOUT).await.expect("admit");
-        let mut reader = app(port).await.expect("connect to the replica");
+        let mut reader = connect_app(port).await.expect("connect to the replica");
         let row = sqlx::raw_sql("SELECT count(*) FROM spaced").fetch_one(&mut reader).await.expect("count");
         assert_eq!(row.get_unchecked::<i64, _>(0), 1000 * round);
-        replica.host.ask(Rpc::Run(Job::RemoveOld), TIMEOUT).await.expect("remove the old data");
+        replica.host.call_supervisor(Rpc::Run(Job::RemoveOld), TIMEOUT).await.expect("remove the old data");
         let left = std::fs::read_dir(other.real_path(&space)).expect("the tablespace").count();
         assert_eq!(left, 2, "the server's directory and the owner marker");
         replica.stop().await;

@@ -7,13 +7,13 @@ use regent_engine::{Engine as _, Upstream};
 use sqlx::postgres::{PgConnectOptions, PgConnection, PgSslMode};
 use sqlx::{ConnectOptions as _, Executor as _};
 
-use super::cluster::{Cluster, app, superuser};
-use crate::support::tls::{SECRET, Tap};
+use super::cluster::{Cluster, connect_app, superuser};
+use crate::support::tls::{RecordingProxy, SECRET};
 use crate::support::wait::{TIMEOUT, until};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// m2's account, without TLS.
+/// Logs in with the replication account of member m2, without TLS.
 pub(super) async fn plain_login(port: u16) -> Result<PgConnection, sqlx::Error> {
     let options =
         PgConnectOptions::new_without_pgpass().host("127.0.0.1").port(port).username("regent_m2").password("re:pl\\i'2");
@@ -37,14 +37,14 @@ async fn replication_is_encrypted_and_rejects_an_impostor_primary() {
     let attached = async || {
         until("the stream", async || if is_streaming(&cluster, 1).await { Ok(()) } else { Err(second.host.log_tail()) }).await;
     };
-    let mut client = app(first.port).await.expect("connect");
+    let mut client = connect_app(first.port).await.expect("connect");
     client.execute("CREATE TABLE words (word text)").await.expect("a table");
 
-    let tap = Tap::in_front_of(first.port, None).await;
+    let tap = RecordingProxy::in_front_of(first.port, None).await;
     follow(tap.port).await;
     attached().await;
     client.execute(sqlx::AssertSqlSafe(format!("INSERT INTO words VALUES ('{SECRET}')"))).await.expect("an acknowledged write");
-    assert!(tap.received() > 1000 && !tap.has_captured(SECRET), "the row was sent in plain text");
+    assert!(tap.received_bytes() > 1000 && !tap.has_captured(SECRET), "the row was sent in plain text");
 
     // A renewed certificate takes effect without interrupting a connection.
     let new = first.host.authority().issue(&["127.0.0.1".to_owned()], 10 * DAY).expect("a certificate");
@@ -65,16 +65,19 @@ async fn replication_is_encrypted_and_rejects_an_impostor_primary() {
         other => Err(format!("{other:?}")),
     })
     .await;
-    app(first.port).await.expect("a client without TLS");
+    connect_app(first.port).await.expect("a client without TLS");
     follow(first.port).await;
     attached().await;
 
     // An impostor at m1's address learns nothing, with or without TLS.
     for strip_tls in [None, Some(EngineKind::Postgres)] {
-        let impostor = Tap::in_front_of(cluster.members[2].port, strip_tls).await;
+        let impostor = RecordingProxy::in_front_of(cluster.members[2].port, strip_tls).await;
         follow(impostor.port).await;
-        until("an attempt", async || if impostor.received() > 0 { Ok(()) } else { Err("no connection attempt".to_owned()) })
-            .await;
+        until(
+            "an attempt",
+            async || if impostor.received_bytes() > 0 { Ok(()) } else { Err("no connection attempt".to_owned()) },
+        )
+        .await;
         tokio::time::sleep(Duration::from_millis(500)).await;
         assert!(!is_streaming(&cluster, 1).await, "the replica streams from an impostor");
         assert!(!impostor.has_captured("regent_m2"), "the impostor learned the account name");
@@ -92,7 +95,7 @@ async fn replication_is_encrypted_and_rejects_an_impostor_primary() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn user_can_disable_tls() {
-    let cluster = Cluster::with("pg-own-tls", 1, |_| vec![("ssl".to_owned(), "off".to_owned())]).await;
+    let cluster = Cluster::with_settings("pg-own-tls", 1, |_| vec![("ssl".to_owned(), "off".to_owned())]).await;
     let member = &cluster.members[0];
     let tls = member.engine.shown(&member.host, TIMEOUT).await.expect("poll").identity("127.0.0.1");
     assert!(!tls.speaks && tls.trouble.contains("ssl"), "{tls:?}");
@@ -104,7 +107,7 @@ async fn a_replica_starts_to_follow_while_its_certificate_is_renewed() {
     let replica = &cluster.members[1];
     let follow = async {
         for _ in 0..10 {
-            replica.freeze().await;
+            replica.freeze_receiver().await;
             cluster.follow(1, true).await;
         }
     };

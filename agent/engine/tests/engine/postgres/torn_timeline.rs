@@ -7,7 +7,7 @@ use regent_core::Position;
 use regent_engine::{Engine as _, SyncRule};
 
 use super::cluster::{lsn, superuser};
-use super::{Cluster, Member, app, count};
+use super::{Cluster, Member, connect_app, count_rows};
 use crate::support::wait::{TIMEOUT, until};
 
 const SEGMENT_SIZE: u64 = 4 << 20;
@@ -36,7 +36,7 @@ async fn server_killed_during_promotion_starts_and_is_promoted_again() {
     member.kill_tree();
     fake_torn_promotion(member);
     member.host.start(&member.engine).await;
-    let end = member.freeze().await.position;
+    let end = member.freeze_receiver().await.position;
     assert!(end.contains(&before), "{end} is on no timeline of {before}");
     member.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     let after = member.engine.status(TIMEOUT).await.expect("status");
@@ -68,7 +68,7 @@ fn fake_partial_timeline(member: &Member, end: &Position, pages: usize) {
 /// Kills the primary after its standby has acknowledged all rows. Also returns the row count.
 async fn with_dead_primary(name: &str) -> (Cluster, i64) {
     let cluster = Cluster::new(name, 2).await;
-    let mut connection = app(cluster.members[0].port).await.expect("connect");
+    let mut connection = connect_app(cluster.members[0].port).await.expect("connect");
     for first in [0, 500, 1000] {
         let rows = format!("INSERT INTO t SELECT generate_series({first}, {first} + 499)");
         sqlx::raw_sql(sqlx::AssertSqlSafe(rows)).execute(&mut connection).await.expect("write");
@@ -81,39 +81,39 @@ async fn with_dead_primary(name: &str) -> (Cluster, i64) {
 async fn standby_with_a_partial_timeline_is_promoted_without_data_loss() {
     let (cluster, rows) = with_dead_primary("pg-torn-stream").await;
     let member = &cluster.members[1];
-    let end = member.freeze().await.position;
+    let end = member.freeze_receiver().await.position;
     fake_partial_timeline(member, &end, 3);
-    assert_eq!(member.freeze().await.position, end);
+    assert_eq!(member.freeze_receiver().await.position, end);
     if let Err(error) = member.engine.promote(&SyncRule::none(), TIMEOUT).await {
         panic!("promote: {error}\n{}", member.host.log_tail());
     }
     assert!(member.engine.status(TIMEOUT).await.expect("status").position.contains(&end));
-    assert_eq!(count(member.port).await, rows);
+    assert_eq!(count_rows(member.port).await, rows);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restart_with_a_partial_timeline_loses_no_acknowledged_write() {
     let (cluster, rows) = with_dead_primary("pg-torn-restart").await;
     let member = &cluster.members[1];
-    let end = member.freeze().await.position;
+    let end = member.freeze_receiver().await.position;
     member.kill_tree();
     fake_partial_timeline(member, &end, 3);
     member.host.start(&member.engine).await;
-    assert_eq!(member.freeze().await.position, end, "{}", member.host.log_tail());
+    assert_eq!(member.freeze_receiver().await.position, end, "{}", member.host.log_tail());
     member.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
-    assert_eq!(count(member.port).await, rows);
+    assert_eq!(count_rows(member.port).await, rows);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lagging_replica_needs_reclone_if_primary_lacks_an_intermediate_timeline() {
     let mut cluster = Cluster::new("pg-torn-laggard", 3).await;
-    cluster.members[2].freeze().await;
-    let mut connection = app(cluster.members[0].port).await.expect("connect");
+    cluster.members[2].freeze_receiver().await;
+    let mut connection = connect_app(cluster.members[0].port).await.expect("connect");
     sqlx::raw_sql("INSERT INTO t SELECT generate_series(1, 500)").execute(&mut connection).await.expect("write");
     cluster.members[0].kill_tree();
-    let end = cluster.members[1].freeze().await.position;
+    let end = cluster.members[1].freeze_receiver().await.position;
     fake_partial_timeline(&cluster.members[1], &end, 0);
-    cluster.members[1].freeze().await;
+    cluster.members[1].freeze_receiver().await;
     cluster.members[1].engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     cluster.primary = 1;
     cluster.follow(2, true).await;
@@ -125,10 +125,10 @@ async fn lagging_replica_needs_reclone_if_primary_lacks_an_intermediate_timeline
     .await;
 }
 
-/// Kills the primary when both replicas have a record only up to a segment boundary. With its background writers stopped, it
-/// flushes only full segments.
-async fn torn_between_segments(name: &str) -> Cluster {
-    let cluster = Cluster::with(name, 3, |_| vec![("wal_buffers".to_owned(), "64kB".to_owned())]).await;
+/// Kills the primary when both replicas have a WAL record only up to a segment boundary. The primary's background writers are
+/// stopped first, so that it flushes only full segments.
+async fn cluster_with_torn_record(name: &str) -> Cluster {
+    let cluster = Cluster::with_settings(name, 3, |_| vec![("wal_buffers".to_owned(), "64kB".to_owned())]).await;
     let tear = "DO $$ BEGIN EXECUTE format('COPY (SELECT WHERE false) TO PROGRAM %L', 'kill -STOP ' || \
         (SELECT string_agg(pid::text, ' ') FROM pg_stat_activity \
          WHERE backend_type IN ('walwriter', 'checkpointer', 'background writer'))); END $$; \
@@ -149,16 +149,16 @@ async fn torn_between_segments(name: &str) -> Cluster {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_follow_although_their_last_record_is_torn_between_segments() {
-    let mut cluster = torn_between_segments("pg-torn-record").await;
+    let mut cluster = cluster_with_torn_record("pg-torn-record").await;
     cluster.fail_over().await;
     assert!(cluster.rejoin(0).await, "the former primary was recloned");
     cluster.wait_attached(0).await;
-    let mut connection = app(cluster.members[cluster.primary].port).await.expect("connect");
+    let mut connection = connect_app(cluster.members[cluster.primary].port).await.expect("connect");
     sqlx::raw_sql("INSERT INTO t SELECT generate_series(1, 100000)").execute(&mut connection).await.expect("write beyond it");
     for follower in cluster.replicas().into_iter().map(|index| &cluster.members[index]) {
         follower.engine.admit_clients(true, TIMEOUT).await.expect("admit");
         let has_all =
-            async || Some(count(follower.port).await).filter(|rows| *rows == 100_000).ok_or_else(|| "too few".to_owned());
+            async || Some(count_rows(follower.port).await).filter(|rows| *rows == 100_000).ok_or_else(|| "too few".to_owned());
         until("all rows to be replayed", has_all).await;
     }
 }

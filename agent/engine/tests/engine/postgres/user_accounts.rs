@@ -13,11 +13,11 @@ use crate::support::{TestDir, TestHost, scripts};
 
 const NOW: u64 = 1_800_000_000;
 
-async fn text(client: &mut PgConnection, sql: &str) -> String {
+async fn query_text(client: &mut PgConnection, sql: &str) -> String {
     sqlx::raw_sql(AssertSqlSafe(sql)).fetch_one(client).await.expect("a row").get_unchecked::<String, _>(0)
 }
 
-async fn works(client: &mut PgConnection, sql: &str) -> bool {
+async fn sql_succeeds(client: &mut PgConnection, sql: &str) -> bool {
     sqlx::raw_sql(AssertSqlSafe(sql)).execute(client).await.is_ok()
 }
 
@@ -34,7 +34,8 @@ async fn old_password_works_until_expiry_across_failover() {
     let [first, second] = [0, 1].map(|index| (&cluster.members[index].engine, cluster.members[index].port));
     let mut app = login(first.1, "app", "app3").await.expect("the first password");
     assert!(
-        works(&mut app, "ALTER ROLE app SET work_mem = '7MB'; ALTER ROLE app SET search_path = \"$user\", public, 'a,b'").await
+        sql_succeeds(&mut app, "ALTER ROLE app SET work_mem = '7MB'; ALTER ROLE app SET search_path = \"$user\", public, 'a,b'")
+            .await
     );
     let result = first.0.renew_password(&change("it's-new.1", Some(3600)), TIMEOUT).await.expect("a new password");
     assert_eq!((result.user.as_str(), result.old_until), ("app_2", Some(now + 3600)));
@@ -47,16 +48,16 @@ async fn old_password_works_until_expiry_across_failover() {
     assert_eq!(third.fault, Fault::Refused, "{third}");
 
     cluster.members[0].kill_tree();
-    cluster.members[1].freeze().await;
+    cluster.members[1].freeze_receiver().await;
     second.0.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     login(second.1, "app", "app3").await.expect("the old password after a failover");
     let mut app = login(second.1, "app_2", "it's-new.1").await.expect("the new one after a failover");
     let session =
         "SELECT concat_ws(' ', session_user, current_user, current_setting('work_mem'), current_setting('search_path'))";
-    assert_eq!(text(&mut app, session).await, "app_2 app 7MB \"$user\", public, \"a,b\"");
-    assert!(works(&mut app, "DISCARD ALL").await, "as poolers do");
-    assert!(works(&mut app, "INSERT INTO t VALUES (1); CREATE TABLE made (n int)").await);
-    assert_eq!(text(&mut app, "SELECT tableowner::text FROM pg_tables WHERE tablename = 'made'").await, "app");
+    assert_eq!(query_text(&mut app, session).await, "app_2 app 7MB \"$user\", public, \"a,b\"");
+    assert!(sql_succeeds(&mut app, "DISCARD ALL").await, "as poolers do");
+    assert!(sql_succeeds(&mut app, "INSERT INTO t VALUES (1); CREATE TABLE made (n int)").await);
+    assert_eq!(query_text(&mut app, "SELECT tableowner::text FROM pg_tables WHERE tablename = 'made'").await, "app");
 
     let result =
         second.0.renew_password(&NewPassword { account: "app_2".to_owned(), ..change("third-one", None) }, TIMEOUT).await;
@@ -98,12 +99,15 @@ async fn owner_runs_ddl_and_application_can_use_new_tables() {
     let port = ports.server(0);
     let (mut app, mut owner) =
         (login(port, "app", "app3").await.expect("the application"), login(port, "owner", "it's own").await.expect("the owner"));
-    assert!(works(&mut app, "INSERT INTO sales.orders (x) VALUES (1)").await, "the objects of the init scripts");
-    assert!(works(&mut owner, "CREATE TABLE later (n int)").await && works(&mut app, "INSERT INTO later VALUES (1)").await);
-    assert!(!works(&mut app, "CREATE TABLE more (n int)").await && !works(&mut app, "DROP TABLE later").await);
-    assert!(!works(&mut owner, "CREATE ROLE another").await, "a superuser for the scripts only");
+    assert!(sql_succeeds(&mut app, "INSERT INTO sales.orders (x) VALUES (1)").await, "the objects of the init scripts");
+    assert!(
+        sql_succeeds(&mut owner, "CREATE TABLE later (n int)").await
+            && sql_succeeds(&mut app, "INSERT INTO later VALUES (1)").await
+    );
+    assert!(!sql_succeeds(&mut app, "CREATE TABLE more (n int)").await && !sql_succeeds(&mut app, "DROP TABLE later").await);
+    assert!(!sql_succeeds(&mut owner, "CREATE ROLE another").await, "a superuser for the scripts only");
     let owners = "SELECT string_agg(DISTINCT tableowner, ',') FROM pg_tables WHERE tablename IN ('orders', 'later')";
-    assert_eq!(text(&mut owner, owners).await, "owner");
+    assert_eq!(query_text(&mut owner, owners).await, "owner");
 
     assert!(login(port, "reader", "").await.is_err(), "the account has no password");
     let change =
@@ -111,6 +115,9 @@ async fn owner_runs_ddl_and_application_can_use_new_tables() {
     let result = engine.renew_password(&change, TIMEOUT).await.expect("a first password");
     assert_eq!((result.user.as_str(), result.old_until), ("reader", None));
     let mut reader = login(port, "reader", "told-now").await.expect("the read-only account");
-    assert!(works(&mut reader, "SELECT * FROM sales.orders, later").await && !works(&mut reader, "DELETE FROM later").await);
-    assert!(!works(&mut reader, "SELECT rolpassword FROM pg_authid").await, "password hashes are unreadable");
+    assert!(
+        sql_succeeds(&mut reader, "SELECT * FROM sales.orders, later").await
+            && !sql_succeeds(&mut reader, "DELETE FROM later").await
+    );
+    assert!(!sql_succeeds(&mut reader, "SELECT rolpassword FROM pg_authid").await, "password hashes are unreadable");
 }

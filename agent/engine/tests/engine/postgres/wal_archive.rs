@@ -19,9 +19,9 @@ fn archive_dir(host: &TestHost) -> PathBuf {
 
 /// The archive command is slow, fails while a file `away` exists, and overwrites nothing.
 ///
-/// A primary can die just after it has archived a file, which its successor then offers again. So an identical file is accepted, as
-/// PostgreSQL's manual asks of an archive command.
-fn settings(host: &TestHost) -> Vec<(String, String)> {
+/// A primary can die just after archiving a file, which the next primary then archives again. So an identical file is accepted,
+/// as PostgreSQL's manual asks of an archive command.
+fn archive_settings(host: &TestHost) -> Vec<(String, String)> {
     let dir = archive_dir(host).display().to_string();
     let is_same = format!(r#"test "$(cksum < %p)" = "$(cksum < {dir}/%f)""#);
     let store = format!("if test -f {dir}/%f; then {is_same}; else cp %p {dir}/%f.$$ && mv {dir}/%f.$$ {dir}/%f; fi");
@@ -32,23 +32,23 @@ fn settings(host: &TestHost) -> Vec<(String, String)> {
 struct Scenario {
     cluster: Cluster,
     dir: PathBuf,
-    rows: i64,
-    skipped: Vec<String>,
+    rows_written: i64,
+    skip_reasons: Vec<String>,
 }
 
 impl Scenario {
     /// Commits 100 more rows.
     async fn write(&mut self) {
-        let mut connection = cluster::app(self.cluster.members[self.cluster.primary].port).await.expect("connect");
-        let sql = format!("INSERT INTO t SELECT generate_series({}, {} + 99)", self.rows, self.rows);
+        let mut connection = cluster::connect_app(self.cluster.members[self.cluster.primary].port).await.expect("connect");
+        let sql = format!("INSERT INTO t SELECT generate_series({}, {} + 99)", self.rows_written, self.rows_written);
         sqlx::raw_sql(sqlx::AssertSqlSafe(sql)).execute(&mut connection).await.expect("write");
-        self.rows += 100;
+        self.rows_written += 100;
     }
 
     /// Maintains the archive as the agent does, until it is complete up to the `wanted` timeline or segment.
     async fn wait_archived(&mut self, wanted: &str) {
         let primary = &self.cluster.members[self.cluster.primary];
-        let skipped = &mut self.skipped;
+        let skipped = &mut self.skip_reasons;
         until_within(3 * TIMEOUT, "a complete archive", async || {
             let archiving = primary.engine.tend_archive(&primary.host, TIMEOUT).await.expect("maintain the archive");
             skipped.extend((0..archiving.left_out).map(|_| format!("{:?}", archiving.trouble)));
@@ -67,7 +67,7 @@ impl Scenario {
     /// Promotes the member without synchronous replicas.
     async fn promote(&mut self, member: usize) {
         let next = &self.cluster.members[member];
-        next.freeze().await;
+        next.freeze_receiver().await;
         next.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
         self.cluster.primary = member;
     }
@@ -85,7 +85,7 @@ impl Scenario {
     }
 }
 
-/// Counts as the superuser, because a restored server is closed to clients. Returns -1 during recovery.
+/// Counts rows as the superuser, because a restored server is closed to clients. Returns -1 during recovery.
 async fn restored_rows(port: u16) -> Result<i64, sqlx::Error> {
     let options = PgConnectOptions::new_without_pgpass().host("127.0.0.1").port(port).username("regent").password("ad'min\\1");
     let mut session = options.database("app").ssl_mode(PgSslMode::Disable).connect().await?;
@@ -104,7 +104,7 @@ async fn restore(member: &cluster::Member, dir: &Path) -> i64 {
     start.remove.push("standby.signal".into());
     start.files.push(FileContent { path: "recovery.signal".into(), text: String::new() });
     start.args.extend(["-c".to_owned(), format!("restore_command=cp {}/%f %p", dir.display())]);
-    member.host.ask(Rpc::Start(start), TIMEOUT).await.expect("start");
+    member.host.call_supervisor(Rpc::Start(start), TIMEOUT).await.expect("start");
     until("the end of the recovery", async || match restored_rows(member.port).await {
         Ok(rows) if rows >= 0 => Ok(rows),
         other => Err(format!("{other:?}\n{}", member.host.log_tail())),
@@ -114,10 +114,10 @@ async fn restore(member: &cluster::Member, dir: &Path) -> i64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restore_reaches_newest_timeline_although_primaries_died_before_archiving() {
-    let cluster = Cluster::with("pg-archived", 3, settings).await;
+    let cluster = Cluster::with_settings("pg-archived", 3, archive_settings).await;
     let chroot_dir = archive_dir(&cluster.members[0].host);
     let dir = cluster.members[0].host.real_path(&chroot_dir);
-    let mut scenario = Scenario { cluster, dir, rows: 0, skipped: Vec::new() };
+    let mut scenario = Scenario { cluster, dir, rows_written: 0, skip_reasons: Vec::new() };
     scenario.write().await;
     let before = scenario.switch_wal().await;
     scenario.wait_archived(&format!("2 {before}")).await;
@@ -129,7 +129,7 @@ async fn restore_reaches_newest_timeline_although_primaries_died_before_archivin
     scenario.cluster.follow(2, true).await;
     scenario.cluster.wait_attached(0).await;
 
-    // The archive is down during the next primary's term, so only its successor can archive its WAL.
+    // The archive is down for as long as the second primary serves, so only the third primary can archive that WAL.
     scenario.set_outage(true);
     scenario.cluster.members[0].kill_tree();
     scenario.cluster.fail_over().await;
@@ -143,7 +143,7 @@ async fn restore_reaches_newest_timeline_although_primaries_died_before_archivin
     scenario.write().await;
     scenario.wait_archived("4 ").await;
 
-    // Simulate an unknown primary that forked here too, archived its history file and a partial segment, and died.
+    // Simulate an unknown primary that forked at the same segment, archived its history file and a partial segment, and died.
     let fork = scenario.switch_wal().await;
     scenario.write().await;
     scenario.wait_archived(&format!("4 {fork}")).await;
@@ -154,7 +154,7 @@ async fn restore_reaches_newest_timeline_although_primaries_died_before_archivin
     let last = &scenario.cluster.members[third];
     last.kill_tree();
     last.host.start(&last.engine).await;
-    last.freeze().await;
+    last.freeze_receiver().await;
     last.engine.pass_timelines(&last.host, 6, TIMEOUT).await.expect("a new timeline");
     scenario.promote(third).await;
     scenario.write().await;
@@ -162,6 +162,6 @@ async fn restore_reaches_newest_timeline_although_primaries_died_before_archivin
     let segment = scenario.dir.join(scenario.switch_wal().await);
     until("the last rows in the archive", async || if segment.exists() { Ok(()) } else { Err(String::new()) }).await;
     let rows = restore(&scenario.cluster.members[2], &chroot_dir).await;
-    assert_eq!(rows, scenario.rows, "acknowledged rows are missing after the restore");
-    assert_eq!(scenario.skipped.len(), 2, "only the foreign files are refused: {:#?}", scenario.skipped);
+    assert_eq!(rows, scenario.rows_written, "acknowledged rows are missing after the restore");
+    assert_eq!(scenario.skip_reasons.len(), 2, "only the foreign files are refused: {:#?}", scenario.skip_reasons);
 }

@@ -7,13 +7,13 @@ use regent_engine::{Config, Donor, Engine as _, Host as _, Postgres, Secret, Tem
 use regent_supervisor::protocol::Rpc;
 use sqlx::Row as _;
 
-use super::cluster::{Cluster, app, config, superuser};
+use super::cluster::{Cluster, config, connect_app, superuser};
 use super::password_reset::SocketLink;
 use crate::support::TestHost;
 use crate::support::wait::{TIMEOUT, until};
 
 async fn write(port: u16, from: i64, to: i64) {
-    let mut client = app(port).await.expect("connect as the application");
+    let mut client = connect_app(port).await.expect("connect as the application");
     let sql = format!("INSERT INTO t SELECT generate_series({from}, {to})");
     sqlx::raw_sql(sqlx::AssertSqlSafe(sql)).execute(&mut client).await.expect("write");
 }
@@ -45,11 +45,13 @@ async fn base_backup_replays_later_wal() {
         keeps_log: true,
         stream: None,
     };
-    copier.copy(&host, &donor).await.expect("copy the replica");
+    copier.copy_for_backup(&host, &donor).await.expect("copy the replica");
     host.swap_in().await;
     host.start(&copier).await;
-    assert!(copier.read_all(TIMEOUT).await.expect("read all") > 100, "the server's own tables, too");
-    host.ask(Rpc::Stop { how: copier.stop_mode(), kill_after_ms: 20_000 }, TIMEOUT).await.expect("stop the base backup's server");
+    assert!(copier.scan_all_tables(TIMEOUT).await.expect("read all") > 100, "the server's own tables, too");
+    host.call_supervisor(Rpc::Stop { how: copier.stop_mode(), kill_after_ms: 20_000 }, TIMEOUT)
+        .await
+        .expect("stop the base backup's server");
     let mut client = superuser(replica.port).await;
     let slots = sqlx::raw_sql("SELECT count(*) FROM pg_replication_slots").fetch_one(&mut client).await.expect("slots");
     assert_eq!(slots.get_unchecked::<i64, _>(0), 0, "nothing on the donor waits for a copy that never follows");
@@ -64,20 +66,20 @@ async fn base_backup_replays_later_wal() {
     let server = Postgres::new(current).expect("an engine");
     let renewal = server.renew(&Secret::new("made"));
     server.prepare_start(&host).await.expect("prepare the start");
-    let start = server.replay(renewal.start, &end);
-    host.ask(Rpc::Start(start), TIMEOUT).await.expect("start the server");
+    let start = server.configure_replay(renewal.start, &end);
+    host.call_supervisor(Rpc::Start(start), TIMEOUT).await.expect("start the server");
     host.wait_ready(&server).await;
-    let reached = until("the end of the WAL", async || match server.replayed(&host, TIMEOUT).await.expect("poll") {
+    let reached = until("the end of the WAL", async || match server.replay_progress(&host, TIMEOUT).await.expect("poll") {
         replayed if replayed.is_over && replayed.position.contains(&end) => Ok(replayed),
         replayed => Err(format!("{replayed:?}\n{}", host.log_tail())),
     })
     .await;
-    server.finish(&host, &end, TIMEOUT).await.expect("a new data incarnation");
-    server.try_out(TIMEOUT).await.expect("write and read");
+    server.finish_replay(&host, &end, TIMEOUT).await.expect("a new data incarnation");
+    server.smoke_test(TIMEOUT).await.expect("write and read");
     let status = server.status(TIMEOUT).await.expect("status");
     assert!(status.writable && status.position.contains(&reached.position), "{status:?}, {reached:?}");
     assert!(status.position.timeline() > end.timeline(), "a number above all others");
-    let mut client = app(settings.port).await.expect("the application's own password");
+    let mut client = connect_app(settings.port).await.expect("the application's own password");
     let row = sqlx::raw_sql("SELECT count(*), max(n) FROM t").fetch_one(&mut client).await.expect("read");
     assert_eq!((row.get_unchecked::<i64, _>(0), row.get_unchecked::<i64, _>(1)), (300, 300));
 }

@@ -1,4 +1,4 @@
-//! A comparison of two servers, as the agents do it.
+//! Compares the table checksums of two servers, as the agents do.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use regent_testkit::assert_in_time;
 
 use super::wait::TIMEOUT;
 
-/// Runs one pass. Returns the tables that differ, and the final progress.
+/// Compares all tables once. Returns the tables that differ, and the final progress.
 pub(crate) async fn compare(primary: &dyn Contents, replica: &dyn Contents) -> (Vec<String>, PassCursor) {
     let started = Instant::now();
     let mut pass = Pass::new(PassCursor::default(), 50.0, 7);
@@ -27,7 +27,7 @@ pub(crate) async fn compare(primary: &dyn Contents, replica: &dyn Contents) -> (
             }
             PassStep::Primary { piece, settled } => {
                 if settled {
-                    primary.settle(TIMEOUT).await.expect("no commit waits for ever");
+                    primary.wait_commits_visible(TIMEOUT).await.expect("no commit waits for ever");
                 }
                 read_chunk(primary, &piece).await
             }
@@ -51,7 +51,7 @@ pub(crate) async fn compare(primary: &dyn Contents, replica: &dyn Contents) -> (
 
 async fn read_chunk(server: &dyn Contents, chunk: &TableChunk) -> StepResult {
     let started = Instant::now();
-    match server.look(chunk, TIMEOUT).await {
+    match server.checksum_chunk(chunk, TIMEOUT).await {
         Ok(mut read) => {
             if read.took_us == 0 {
                 read.took_us = u64::try_from(started.elapsed().as_micros()).expect("a short time");
@@ -67,7 +67,7 @@ async fn read_chunk(server: &dyn Contents, chunk: &TableChunk) -> StepResult {
 pub(crate) async fn row_count(server: &dyn Contents, database: &str, schema: &str, name: &str) -> Option<u64> {
     let table = Table { database: database.to_owned(), schema: schema.to_owned(), name: name.to_owned() };
     let chunk = TableChunk { table, after: None, until: regent_core::verify::ChunkEnd::End };
-    match server.look(&chunk, TIMEOUT).await.expect("poll").seen {
+    match server.checksum_chunk(&chunk, TIMEOUT).await.expect("poll").seen {
         ChunkDigest::Rows { rows, .. } => Some(rows),
         ChunkDigest::Gone | ChunkDigest::Damaged => None,
     }

@@ -22,7 +22,7 @@ use super::wait::{TIMEOUT, until};
 /// The engine and the server configuration under test.
 pub(crate) struct ServerSpec {
     pub(crate) kind: EngineKind,
-    pub(crate) engine: fn(Config) -> Result<Arc<dyn Engine>, EngineError>,
+    pub(crate) new_engine: fn(Config) -> Result<Arc<dyn Engine>, EngineError>,
     pub(crate) admin_password: &'static str,
     pub(crate) replication_password: &'static str,
     pub(crate) ssl: MySqlSslMode,
@@ -86,7 +86,7 @@ impl Cluster {
     fn with_machines(spec: &'static ServerSpec, test: &str, machines: Vec<Arc<TestDir>>) -> Self {
         let ports = Ports::reserve();
         let member = |(index, dir): (usize, Arc<TestDir>)| {
-            Member::new(&dir, index, spec.engine, |host, id| Config {
+            Member::new(&dir, index, spec.new_engine, |host, id| Config {
                 cluster: test.to_owned(),
                 admin_port: ports.admin(index),
                 application: Some(Application {
@@ -96,7 +96,11 @@ impl Cluster {
                     owner: None,
                     reader: None,
                 }),
-                server_settings: spec.server_settings.iter().map(|(name, value)| ((*name).into(), host.expand(value))).collect(),
+                server_settings: spec
+                    .server_settings
+                    .iter()
+                    .map(|(name, value)| ((*name).into(), host.expand_dir_setting(value)))
+                    .collect(),
                 ..host.config(id, ports.server(index), [spec.admin_password, spec.replication_password])
             })
         };
@@ -107,24 +111,24 @@ impl Cluster {
         &*self.members[index].engine
     }
 
-    /// Stops receiving once `target` is reached.
-    pub(crate) async fn freeze(&self, index: usize, target: Option<&Position>) -> FrozenState {
+    /// Stops the replica's receiver as for a failover, after it has reached `target`.
+    pub(crate) async fn freeze_receiver(&self, index: usize, target: Option<&Position>) -> FrozenState {
         let member = &self.members[index];
         member.engine.freeze(&member.host, target, TIMEOUT).await.expect("freeze")
     }
 
-    /// Repeats the freeze until the replica has applied its relay log and can be promoted.
+    /// Stops the receiver, and waits until the replica has applied its relay log and can be promoted.
     pub(crate) async fn wait_promotable(&self, index: usize) {
-        until("a replica that has applied everything", async || match self.freeze(index, None).await.unfit {
+        until("a replica that has applied everything", async || match self.freeze_receiver(index, None).await.unfit {
             None => Ok(()),
             Some(unfit) => Err(format!("{unfit:?}")),
         })
         .await;
     }
 
-    pub(crate) async fn timed_freeze(&self, index: usize) -> (FrozenState, Duration) {
+    pub(crate) async fn timed_freeze_receiver(&self, index: usize) -> (FrozenState, Duration) {
         let started = Instant::now();
-        let frozen = self.freeze(index, None).await;
+        let frozen = self.freeze_receiver(index, None).await;
         (frozen, started.elapsed())
     }
 
@@ -157,7 +161,7 @@ impl Cluster {
                     assert!(Command::new("mkfifo").args(["-m", "666"]).arg(&path).status().expect("mkfifo").success());
                 }
                 source.stream = Some(fifo);
-                let donation = from.host.ask(Rpc::Run(job), TIMEOUT * 4);
+                let donation = from.host.call_supervisor(Rpc::Run(job), TIMEOUT * 4);
                 let (sent, received) = tokio::join!(donation, member.engine.reclone(&member.host, &source));
                 match sent.expect("donate") {
                     RpcReply::JobDone { code: 0, .. } => {}
@@ -180,8 +184,8 @@ impl Cluster {
         self.members[primary].as_upstream(&self.members, 1, acknowledges)
     }
 
-    /// Commits on `primary` wait for one of the others.
-    pub(crate) fn rule(&self, primary: usize) -> SyncRule {
+    /// Commits on `primary` wait for one replica.
+    pub(crate) fn sync_rule(&self, primary: usize) -> SyncRule {
         let others = self.members.iter().map(|member| member.config.member).filter(|id| id.0 != primary as u64 + 1).collect();
         SyncRule { required_acks: 1, others }
     }
@@ -195,8 +199,8 @@ impl Cluster {
     }
 
     /// Makes commits on m1 wait for one replica, and waits until every replica can acknowledge.
-    pub(crate) async fn semi_sync(&self) {
-        self.engine(0).set_rule(&self.rule(0), TIMEOUT).await.expect("set the rule");
+    pub(crate) async fn enable_semi_sync(&self) {
+        self.engine(0).set_rule(&self.sync_rule(0), TIMEOUT).await.expect("set the rule");
         self.engine(0).confirm_rule(TIMEOUT).await.expect("confirm the rule");
         let replicas: Vec<MemberId> = self.members[1..].iter().map(|member| member.config.member).collect();
         self.wait_attached(0, &replicas.iter().map(|id| (id.0, true)).collect::<Vec<_>>()).await;
@@ -235,7 +239,8 @@ impl Cluster {
         .await;
     }
 
-    /// Waits until exactly these (member, acknowledges) stream from `primary`. A server briefly still lists a closed stream.
+    /// Waits until exactly these replicas (member ID, acknowledges) stream from `primary`, which briefly still lists a closed
+    /// stream.
     pub(crate) async fn wait_attached(&self, primary: usize, wanted: &[(u64, bool)]) {
         let stream = |(id, acknowledges): &(u64, bool)| Attached {
             member: MemberId(*id),
@@ -294,7 +299,7 @@ impl Cluster {
     }
 
     /// Opens connections until the server refuses.
-    pub(crate) async fn all_connections(&self, index: usize) -> Vec<MySqlConnection> {
+    pub(crate) async fn exhaust_connections(&self, index: usize) -> Vec<MySqlConnection> {
         let mut clients = Vec::new();
         loop {
             match self.try_client(index).await {

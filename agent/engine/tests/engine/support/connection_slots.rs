@@ -7,17 +7,17 @@ use super::wait::{TIMEOUT, until};
 /// A disconnected replica can reconnect. Afterwards the user's limit is restored, and no client has lost its connection.
 pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
     let cluster = Cluster::serving(spec, test, 2).await;
-    cluster.semi_sync().await;
+    cluster.enable_semi_sync().await;
     let primary = cluster.engine(0);
     let mut admin = cluster.admin(0).await;
     let limit = "SELECT @@GLOBAL.max_connections";
     let user_limit = query_int(&mut admin, limit).await;
-    let mut clients = cluster.all_connections(0).await;
-    cluster.freeze(1, None).await;
+    let mut clients = cluster.exhaust_connections(0).await;
+    cluster.freeze_receiver(1, None).await;
     cluster.wait_attached(0, &[]).await;
     let before = clients.len();
     until("a client in the replica's connection slot", async || {
-        clients.extend(cluster.all_connections(0).await);
+        clients.extend(cluster.exhaust_connections(0).await);
         if clients.len() > before { Ok(()) } else { Err("it is not free yet".to_owned()) }
     })
     .await;

@@ -11,7 +11,7 @@ use super::sql::{run, wait_for};
 use super::wait::TIMEOUT;
 
 /// Covers many key types, data types and odd names, and tables that cannot be scanned by key.
-const TABLES: &str = "
+const CREATE_TABLES: &str = "
     CREATE TABLE `a ``b'\"` (`k ``'` VARCHAR(20) CHARACTER SET latin1, n INT, v TEXT, PRIMARY KEY (`k ``'`, n));
     INSERT INTO `a ``b'\"` VALUES ('ä', 1, 'x'), ('A', 1, NULL), ('a''; --', 2, ''), ('b', 1, 'y');
     CREATE TABLE many (id INT PRIMARY KEY, e ENUM('x', 'y'), s SET('a', 'b'), b BIT(9), f FLOAT, d DOUBLE, m DECIMAL(20, 5),
@@ -33,8 +33,8 @@ const TABLES: &str = "
     INSERT INTO ids WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 900) SELECT i, REPEAT('v', i MOD 90) FROM n;
     INSERT INTO ids SELECT id + 1000, v FROM ids; INSERT INTO ids SELECT id + 2000, v FROM ids; INSERT INTO ids SELECT id + 4000, v FROM ids";
 
-/// With and without a key.
-const NON_TRANSACTIONAL: &str = "
+/// One table with a key and one without.
+const NON_TRANSACTIONAL_TABLES: &str = "
     CREATE TABLE bare (id INT PRIMARY KEY, v INT) ENGINE=MyISAM;
     INSERT INTO bare VALUES (1, 1), (2, 2), (3, 3);
     CREATE TABLE aria (v INT) ENGINE=Aria;
@@ -44,12 +44,12 @@ const NON_TRANSACTIONAL: &str = "
 /// write protection.
 pub(crate) async fn check(spec: &'static ServerSpec, test: &str, [unlock, lock]: [&str; 2]) {
     let cluster = Cluster::serving(spec, test, 2).await;
-    cluster.semi_sync().await;
+    cluster.enable_semi_sync().await;
     let mut app = cluster.client(0).await;
-    run(&mut app, TABLES).await.expect("the tables");
+    run(&mut app, CREATE_TABLES).await.expect("the tables");
     let is_mariadb = spec.kind == EngineKind::Mariadb;
     if is_mariadb {
-        run(&mut app, NON_TRANSACTIONAL).await.expect("tables without transactions");
+        run(&mut app, NON_TRANSACTIONAL_TABLES).await.expect("tables without transactions");
         let error = cluster.engine(0).review(TIMEOUT).await.expect_err("tables that are not crash-safe");
         assert!(error.fault == Fault::CrashUnsafe && error.detail.contains("app_db.bare (MyISAM)"), "{error}");
     }

@@ -10,13 +10,13 @@ use super::wait::TIMEOUT;
 
 pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
     let cluster = Cluster::serving(spec, test, 3).await;
-    cluster.semi_sync().await;
+    cluster.enable_semi_sync().await;
     let writers = cluster.writers(0, 4);
-    writers.progress(200).await;
+    writers.wait_for_writes(200).await;
     cluster.members[0].host.kill9();
     let acknowledged = writers.join().await;
 
-    let ((second, freeze2), (third, freeze3)) = tokio::join!(cluster.timed_freeze(1), cluster.timed_freeze(2));
+    let ((second, freeze2), (third, freeze3)) = tokio::join!(cluster.timed_freeze_receiver(1), cluster.timed_freeze_receiver(2));
     let (best, other) = if second.position.contains(&third.position) { (1, 2) } else { (2, 1) };
     let (chosen, rest) = if best == 1 { (&second, &third) } else { (&third, &second) };
     assert!(chosen.position.contains(&rest.position), "{chosen:?} {rest:?}");
@@ -24,7 +24,7 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
 
     let started = Instant::now();
     let upstream = Upstream { primary_position: Some(chosen.position.clone()), ..cluster.upstream(best, true) };
-    let rule = cluster.rule(best);
+    let rule = cluster.sync_rule(best);
     let follow = async {
         let started = Instant::now();
         cluster.engine(other).follow(&upstream, TIMEOUT).await.expect("follow the new primary");

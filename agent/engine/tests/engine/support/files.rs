@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 
-/// The database server's user and group ID in the root file systems.
+/// The database server's user and group ID inside the test chroots.
 pub(super) const UID: u32 = 999;
 
 pub(super) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {

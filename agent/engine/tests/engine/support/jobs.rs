@@ -1,4 +1,4 @@
-//! Jobs on a data directory, as the supervisor does them.
+//! Runs jobs on a data directory, standing in for the supervisor.
 
 use std::fs;
 use std::path::PathBuf;

@@ -13,7 +13,7 @@ const PASSWORD: &str = r"new'\pass";
 
 pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
     let mut cluster = Cluster::serving(spec, test, 2).await;
-    cluster.semi_sync().await;
+    cluster.enable_semi_sync().await;
     insert(&mut cluster.client(0).await, 1).await.expect("write");
     let written = cluster.position(0).await;
     cluster.wait_position(1, &written).await;
@@ -33,10 +33,10 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
             application: Some(application),
             ..member.config.clone()
         };
-        member.engine = (spec.engine)(config.clone()).expect("an engine");
+        member.engine = (spec.new_engine)(config.clone()).expect("an engine");
         member.config = config;
         let renewal = member.engine.renew(&Secret::new(PASSWORD));
-        member.host.ask(Rpc::Start(renewal.start), TIMEOUT).await.expect("start the server");
+        member.host.call_supervisor(Rpc::Start(renewal.start), TIMEOUT).await.expect("start the server");
         member.host.wait_ready(&*member.engine).await;
         member.engine.recover(&member.host, TIMEOUT).await.expect("recover");
         let status = member.engine.status(TIMEOUT).await.expect("the agent logs in");
@@ -45,7 +45,7 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
     }
     cluster.engine(0).promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     cluster.follow(1, 0, true).await.expect("the replica follows");
-    cluster.semi_sync().await;
+    cluster.enable_semi_sync().await;
     let mut app =
         connect(&cluster.members[0].config, spec.ssl, "app", PASSWORD, true).await.expect("the application's new password");
     insert(&mut app, 2).await.expect("an acknowledged write");

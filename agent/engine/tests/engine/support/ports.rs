@@ -31,20 +31,20 @@ impl Ports {
 
     /// The server's port of a member; `index` counts from 0.
     pub(crate) fn server(&self, index: usize) -> u16 {
-        self.at(index)
+        self.port_at(index)
     }
 
     /// The admin port of a member.
     pub(crate) fn admin(&self, index: usize) -> u16 {
-        self.at(usize::from(BLOCK_SIZE / 2) + index)
+        self.port_at(usize::from(BLOCK_SIZE / 2) + index)
     }
 
     /// A port without a listener.
     pub(crate) fn unused(&self) -> u16 {
-        self.at(usize::from(BLOCK_SIZE - 1))
+        self.port_at(usize::from(BLOCK_SIZE - 1))
     }
 
-    fn at(&self, offset: usize) -> u16 {
+    fn port_at(&self, offset: usize) -> u16 {
         assert!(offset < usize::from(BLOCK_SIZE));
         self.first + u16::try_from(offset).expect("small")
     }

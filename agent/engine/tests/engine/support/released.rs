@@ -1,4 +1,4 @@
-//! A program written against release `2485ba03`.
+//! Uses the partial restore API of release `2485ba03`, to check that code written against it still works.
 
 use regent_core::EngineKind;
 use regent_engine::{Engine, Host as _, Part};
@@ -9,18 +9,18 @@ use super::cluster::{Cluster, ServerSpec};
 use super::sql::{insert, wait_for};
 use super::wait::TIMEOUT;
 
-/// Copies `table` into the database or schema `copied`. `between` runs after the dump.
+/// Copies `table` into the database or schema `copied`. `after_dump` runs between the dump and the load.
 #[expect(deprecated)]
-pub(crate) async fn copy_table(engine: &dyn Engine, host: &TestHost, table: &str, between: impl Future) {
+pub(crate) async fn copy_table(engine: &dyn Engine, host: &TestHost, table: &str, after_dump: impl Future) {
     let (parts, part) = (engine.parts(), Part::read(engine.kind(), table).expect("a name"));
     let file = host.run_dir().join("part.sql");
     let run = async |job| {
-        let done = host.ask(Rpc::Run(job), TIMEOUT).await.expect("the tool runs");
+        let done = host.call_supervisor(Rpc::Run(job), TIMEOUT).await.expect("the tool runs");
         assert!(matches!(done, RpcReply::JobDone { code: 0, .. }), "{done:?}");
     };
     assert!(parts.size(&part, TIMEOUT).await.expect("size") > 0);
     run(parts.take_out(&part, "copied", &file, TIMEOUT).await.expect("the dump")).await;
-    between.await;
+    after_dump.await;
     let load = parts.put_in(&part, "copied", &file, TIMEOUT).await.expect("the load");
     if engine.kind() == EngineKind::Mariadb {
         let is_limited = matches!(&load, Job::Tool { secrets, .. } if secrets[0].text.contains("user=\"restore_part\""));

@@ -15,7 +15,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 const ENABLED_EVENTS: &str = "SELECT COUNT(*) FROM information_schema.events WHERE status = 'ENABLED' AND definer LIKE 'app@%' \
      AND sql_mode LIKE '%ANSI_QUOTES%' AND character_set_client = 'latin1'";
 
-/// Operators monitor `Aborted_clients`, and MariaDB logs a warning for each aborted connection.
+/// Probes must close cleanly: operators monitor `Aborted_clients`, and MariaDB logs a warning for each aborted connection.
 async fn probes_abort_no_connection(cluster: &Cluster) {
     let mut admin = cluster.admin(0).await;
     let version = "SELECT VERSION() LIKE '%MariaDB%'";
@@ -33,9 +33,9 @@ async fn probes_abort_no_connection(cluster: &Cluster) {
 
 /// A backup lock on the primary is not taken for a failure. A reader's lock on a replica delays its promotion only briefly.
 /// Scheduled events survive a failover.
-pub(crate) async fn locks_and_events(spec: &'static ServerSpec, test: &str) {
+pub(crate) async fn check_locks_and_events(spec: &'static ServerSpec, test: &str) {
     let cluster = Cluster::serving(spec, test, 2).await;
-    cluster.semi_sync().await;
+    cluster.enable_semi_sync().await;
     probes_abort_no_connection(&cluster).await;
     let (primary, replica) = (cluster.engine(0), cluster.engine(1));
     let mut app = cluster.client(0).await;
@@ -51,7 +51,7 @@ pub(crate) async fn locks_and_events(spec: &'static ServerSpec, test: &str) {
     run(&mut backup, "UNLOCK TABLES").await.expect("the backup's end");
     primary.probe_write(TIMEOUT).await.expect("writes resume");
 
-    // First row locks, then a table lock.
+    // A reader on the replica blocks the applier, first with row locks and then with a table lock.
     replica.admit_clients(true, TIMEOUT).await.expect("open the replica to readers");
     let mut reader = cluster.client(1).await;
     wait_for(&mut reader, "SELECT COUNT(*) FROM t", 1).await;
@@ -68,7 +68,7 @@ pub(crate) async fn locks_and_events(spec: &'static ServerSpec, test: &str) {
     insert(&mut app, 2).await.expect("acknowledged, and not applied there");
     let written = cluster.position(0).await;
     cluster.members[0].host.kill9();
-    let frozen = cluster.freeze(1, None).await;
+    let frozen = cluster.freeze_receiver(1, None).await;
     assert!(frozen.position.contains(&written), "{frozen:?}");
     assert_eq!(frozen.unfit, Some(Ineligible::Applies), "it could not be promoted at once");
     cluster.wait_promotable(1).await;
@@ -78,34 +78,34 @@ pub(crate) async fn locks_and_events(spec: &'static ServerSpec, test: &str) {
     wait_for(&mut cluster.admin(1).await, ENABLED_EVENTS, 1).await;
 }
 
-/// Reverts the primary's volume to an older snapshot and promotes another member, which alone has the later writes. Returns the
-/// result of following it.
-pub(crate) async fn old_snapshot(spec: &'static ServerSpec, test: &str) -> (Cluster, Result<(), EngineError>) {
+/// Reverts m1's volume to an older snapshot and promotes m2, which alone has the later writes. Returns the result of m1 following
+/// m2.
+pub(crate) async fn follow_from_old_snapshot(spec: &'static ServerSpec, test: &str) -> (Cluster, Result<(), EngineError>) {
     let cluster = Cluster::serving(spec, test, 2).await;
-    cluster.semi_sync().await;
+    cluster.enable_semi_sync().await;
     insert(&mut cluster.client(0).await, 1).await.expect("write");
     let machine = &cluster.members[0].host;
     machine.kill9();
     machine.snapshot(false);
     cluster.start(0).await;
-    cluster.engine(0).promote(&cluster.rule(0), TIMEOUT).await.expect("promote m1 in place");
+    cluster.engine(0).promote(&cluster.sync_rule(0), TIMEOUT).await.expect("promote m1 in place");
     cluster.follow(1, 0, true).await.expect("m2 follows again");
     insert(&mut cluster.client(0).await, 2).await.expect("a write after the snapshot");
     machine.kill9();
     machine.snapshot(true);
-    cluster.engine(1).promote(&cluster.rule(1), TIMEOUT).await.expect("promote m2");
+    cluster.engine(1).promote(&cluster.sync_rule(1), TIMEOUT).await.expect("promote m2");
     cluster.start(0).await;
     let followed = cluster.follow(0, 1, true).await;
     (cluster, followed)
 }
 
 /// A stopped applier is restarted, with a live primary and with a dead one. No acknowledged write is lost.
-pub(crate) async fn stopped_applier(spec: &'static ServerSpec, test: &str, stop: &str) {
+pub(crate) async fn check_stopped_applier(spec: &'static ServerSpec, test: &str, stop_sql: &str) {
     let cluster = Cluster::serving(spec, test, 2).await;
-    cluster.semi_sync().await;
+    cluster.enable_semi_sync().await;
     let mut app = cluster.client(0).await;
     let mut replica = cluster.admin(1).await;
-    run(&mut replica, stop).await.expect("stop the applier");
+    run(&mut replica, stop_sql).await.expect("stop the applier");
     for id in 1..=20 {
         insert(&mut app, id).await.expect("an acknowledged write");
     }
@@ -113,7 +113,7 @@ pub(crate) async fn stopped_applier(spec: &'static ServerSpec, test: &str, stop:
     cluster.follow(1, 0, true).await.expect("resume");
     wait_for(&mut replica, "SELECT COUNT(*) FROM t", 20).await;
 
-    run(&mut replica, stop).await.expect("stop the applier");
+    run(&mut replica, stop_sql).await.expect("stop the applier");
     for id in 21..=40 {
         insert(&mut app, id).await.expect("an acknowledged write");
     }

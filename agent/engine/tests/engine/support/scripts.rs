@@ -29,7 +29,7 @@ pub(crate) fn script_dir(host: &TestHost, scripts: &[(&str, &str)]) -> PathBuf {
     dir
 }
 
-/// A time zone `Test/Zone`, an hour east of Greenwich, among the zones of the host's system. The format is that of RFC 8536.
+/// Adds `Test/Zone` (UTC+1) to the host's time zone files, in the format of RFC 8536.
 fn add_time_zone(host: &TestHost) {
     let dir = host.real_path(&host.run_dir().join("zones/Test"));
     fs::create_dir_all(&dir).expect("create the directory");
@@ -40,7 +40,7 @@ fn add_time_zone(host: &TestHost) {
 }
 
 /// Each kind of script runs once. A failure names the script, and the next attempt starts over. The usual `root` account exists,
-/// but cannot write past a fence.
+/// but cannot write on a fenced server.
 pub(crate) async fn check_mysql_family(spec: &'static ServerSpec, test: &str) {
     let cluster = Cluster::empty(spec, test, 1);
     let host = &cluster.members[0].host;
@@ -52,7 +52,7 @@ pub(crate) async fn check_mysql_family(spec: &'static ServerSpec, test: &str) {
     // Even in this mode, passwords must be stored as given.
     config.server_settings.push(("sql-mode".to_owned(), "NO_BACKSLASH_ESCAPES".to_owned()));
     add_time_zone(host);
-    let engine: Arc<dyn Engine> = (spec.engine)(config.clone()).expect("an engine");
+    let engine: Arc<dyn Engine> = (spec.new_engine)(config.clone()).expect("an engine");
     let failed = engine.initialise(host, &[MemberId(1)]).await.expect_err("a script fails");
     assert!(failed.fault == Fault::Tool && failed.detail.contains("20-bad.sql"), "{failed}");
     assert!(!failed.detail.contains("NONSENSE"), "{failed}");

@@ -23,7 +23,7 @@ impl TestHost {
     /// Starts the server without waiting.
     pub(crate) async fn launch(&self, engine: &dyn Engine) {
         engine.prepare_start(self).await.expect("prepare the start");
-        self.ask(Rpc::Start(engine.start()), wait::TIMEOUT).await.expect("start the server");
+        self.call_supervisor(Rpc::Start(engine.start()), wait::TIMEOUT).await.expect("start the server");
     }
 
     /// Waits until the server answers; fails with its log when it does not.
@@ -65,7 +65,7 @@ impl TestHost {
         self.signal(Signal::CONT);
     }
 
-    /// SIGKILL; returns when it is reaped.
+    /// Sends SIGKILL to the server and waits until it is reaped.
     pub(crate) fn kill9(&self) -> Option<ExitStatus> {
         let mut child = self.server.lock().expect("lock").take()?;
         let _ = child.kill();
@@ -143,7 +143,7 @@ impl TestHost {
         let child = command.spawn().map_err(|e| e.to_string())?;
         let pid = child.id();
         *self.server.lock().expect("lock") = Some(child);
-        let mut runs = self.runs.lock().expect("lock");
+        let mut runs = self.start_count.lock().expect("lock");
         *runs += 1;
         Ok(RpcReply::Started { run: *runs, pid })
     }
@@ -170,7 +170,7 @@ impl TestHost {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         let status = self.kill9();
-        let run = *self.runs.lock().expect("lock");
+        let run = *self.start_count.lock().expect("lock");
         let code = status.and_then(|status| status.code());
         RpcReply::Stopped(Some(Exited { run, code, signal: None, by_switch: false, epoch: None, tail: self.log_tail() }))
     }

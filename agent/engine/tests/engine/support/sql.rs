@@ -26,7 +26,7 @@ impl Writers {
     }
 
     /// Waits until `wanted` writes are acknowledged.
-    pub(crate) async fn progress(&self, wanted: u64) {
+    pub(crate) async fn wait_for_writes(&self, wanted: u64) {
         until("acknowledged writes", async || match self.count.load(Ordering::Relaxed) {
             count if count >= wanted => Ok(()),
             count => Err(format!("{count} of {wanted}")),
@@ -106,13 +106,13 @@ pub(crate) async fn wait_for(client: &mut MySqlConnection, sql: &str, wanted: i6
     }
 }
 
-/// All ids of the table.
+/// All ids in table `t`.
 pub(crate) async fn ids(client: &mut MySqlConnection) -> std::collections::HashSet<u64> {
     let rows = sqlx::raw_sql("SELECT id FROM t").fetch_all(client).await.expect("rows");
     rows.iter().map(|row| row.try_get_unchecked::<String, _>(0).expect("id").parse().expect("id")).collect()
 }
 
 /// Whether an insert blocks for 400 ms.
-pub(crate) async fn hangs(client: &mut MySqlConnection, id: u64) -> bool {
+pub(crate) async fn insert_blocks(client: &mut MySqlConnection, id: u64) -> bool {
     tokio::time::timeout(Duration::from_millis(400), insert(client, id)).await.is_err()
 }

@@ -13,7 +13,7 @@ use super::wait::TIMEOUT;
 /// the latency of the first write.
 pub(crate) async fn check(spec: &'static ServerSpec, test: &str) -> (Cluster, EngineError, Duration) {
     let cluster = Cluster::serving(spec, test, 2).await;
-    cluster.semi_sync().await;
+    cluster.enable_semi_sync().await;
     let (old, new) = (cluster.engine(0), cluster.engine(1));
     let mut app = cluster.client(0).await;
     insert(&mut app, 1).await.expect("write");
@@ -37,12 +37,12 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) -> (Cluster, En
     assert!(cluster.try_client(0).await.is_err(), "the former primary admits clients");
     assert_eq!(old.attached(TIMEOUT).await.expect("attached").len(), 1, "replicas stay attached");
 
-    let frozen = cluster.freeze(1, Some(&position)).await;
+    let frozen = cluster.freeze_receiver(1, Some(&position)).await;
     assert_eq!(frozen.position, position);
     let promote = Instant::now();
-    new.promote(&cluster.rule(1), TIMEOUT).await.expect("promote");
+    new.promote(&cluster.sync_rule(1), TIMEOUT).await.expect("promote");
     let promote = promote.elapsed();
-    let (_, write) = first_write(&cluster, 0, 1, 5).await;
+    let (_, write) = time_first_write(&cluster, 0, 1, 5).await;
     println!("switchover: demote {demote:.1?}, promote {promote:.1?}, first write {write:.1?}, all {:.1?}", started.elapsed());
     old.admit_clients(true, TIMEOUT).await.expect("admit clients");
     let mut reader = cluster.client(0).await;
@@ -50,20 +50,20 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) -> (Cluster, En
 
     // Roll back a demotion by promoting the same member again.
     let Demoted::Fenced(_) = new.demote(TIMEOUT).await.expect("demote") else { panic!("not fenced") };
-    new.promote(&cluster.rule(1), TIMEOUT).await.expect("promote again");
+    new.promote(&cluster.sync_rule(1), TIMEOUT).await.expect("promote again");
     let mut app = cluster.client(1).await;
     new.close_clients(TIMEOUT).await.expect("a late call closes nothing on a primary");
     insert(&mut app, 6).await.expect("write after the undo");
-    // A retry of everything changes nothing.
-    new.promote(&cluster.rule(1), TIMEOUT).await.expect("promote twice");
+    // Repeating the promotion and the `follow` call changes nothing.
+    new.promote(&cluster.sync_rule(1), TIMEOUT).await.expect("promote twice");
     cluster.follow(0, 1, true).await.expect("follow twice");
     insert(&mut app, 7).await.expect("write after the retries");
     (cluster, refused, write)
 }
 
-/// Times a write on the new primary while the former one becomes a replica. That server takes a second to leave its source role,
-/// but already acknowledges meanwhile.
-pub(crate) async fn first_write(cluster: &Cluster, old: usize, new: usize, id: u64) -> (MySqlConnection, Duration) {
+/// Times a write on the new primary while the former primary becomes a replica. The former primary takes a second to leave its
+/// source role, but already acknowledges meanwhile.
+pub(crate) async fn time_first_write(cluster: &Cluster, old: usize, new: usize, id: u64) -> (MySqlConnection, Duration) {
     let started = Instant::now();
     let write = async {
         let mut app = cluster.client(new).await;
@@ -79,13 +79,13 @@ pub(crate) async fn first_write(cluster: &Cluster, old: usize, new: usize, id: u
 /// No write is acknowledged after the position that a demotion returns.
 pub(crate) async fn check_final_position(spec: &'static ServerSpec, test: &str) {
     let cluster = Cluster::serving(spec, test, 1).await;
-    late_ddl(&cluster).await;
+    check_late_ddl(&cluster).await;
     cluster.engine(0).promote(&SyncRule::none(), TIMEOUT).await.expect("promote again");
-    late_xa(&cluster).await;
+    check_late_xa(&cluster).await;
 }
 
 /// The DDL arrives while the demotion waits for a slow write. MariaDB admits it before it becomes read-only.
-async fn late_ddl(cluster: &Cluster) {
+async fn check_late_ddl(cluster: &Cluster) {
     let (mut slow, mut late) = (cluster.client(0).await, cluster.client(0).await);
     let (mut admin, mut monitor) = (cluster.admin(0).await, cluster.admin(0).await);
     let running = |text: &str| format!("SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE '{text}%'");
@@ -105,8 +105,8 @@ async fn late_ddl(cluster: &Cluster) {
     assert_eq!(cluster.position(0).await, last);
 }
 
-/// Even when read-only, both servers allow XA PREPARE, and MySQL allows XA COMMIT.
-async fn late_xa(cluster: &Cluster) {
+/// XA statements must fail after a demotion, although `read_only` allows XA PREPARE on both engines, and XA COMMIT on MySQL.
+async fn check_late_xa(cluster: &Cluster) {
     let begin = |id: u64| format!("XA START '{id}'; INSERT INTO t (id) VALUES ({id}); XA END '{id}'");
     let (mut prepared, mut started) = (cluster.client(0).await, cluster.client(0).await);
     run(&mut prepared, &format!("{}; XA PREPARE '2'", begin(2))).await.expect("prepare");

@@ -40,7 +40,7 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
     assert_eq!(settings().await, (6, 700));
 
     delay(DELAY).await;
-    let restarted = (spec.engine)(cluster.members[0].config.clone()).expect("an engine");
+    let restarted = (spec.new_engine)(cluster.members[0].config.clone()).expect("an engine");
     restarted.delay_commits(Duration::ZERO, TIMEOUT).await.expect("end the delay");
     assert_eq!(settings().await, defaults);
 }

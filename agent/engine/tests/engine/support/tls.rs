@@ -23,14 +23,14 @@ pub(crate) const SECRET: &str = "nobody-reads-this-on-the-way";
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// A TCP proxy that records the traffic to and from a server.
-pub(crate) struct Tap {
+pub(crate) struct RecordingProxy {
     pub(crate) port: u16,
     sent: Arc<Mutex<Vec<u8>>>,
     received: Arc<Mutex<Vec<u8>>>,
     task: AbortHandle,
 }
 
-impl Tap {
+impl RecordingProxy {
     /// With `strip_tls`, it tells clients that the server does not support TLS.
     pub(crate) async fn in_front_of(port: u16, strip_tls: Option<EngineKind>) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("listen");
@@ -57,17 +57,17 @@ impl Tap {
     }
 
     /// Bytes that the client received.
-    pub(crate) fn received(&self) -> usize {
+    pub(crate) fn received_bytes(&self) -> usize {
         self.received.lock().expect("lock").len()
     }
 
     /// Bytes that the client sent.
-    pub(crate) fn sent(&self) -> usize {
+    pub(crate) fn sent_bytes(&self) -> usize {
         self.sent.lock().expect("lock").len()
     }
 }
 
-impl Drop for Tap {
+impl Drop for RecordingProxy {
     fn drop(&mut self) {
         self.task.abort();
     }
@@ -108,8 +108,8 @@ pub(crate) async fn share_certificate<'a>(
 }
 
 /// For MySQL and MariaDB. m3 is the impostor: it has all accounts and passwords, but not m1's certificate.
-pub(crate) async fn check_replication_tls(recipe: &'static ServerSpec, test: &str) {
-    let cluster = Cluster::serving(recipe, test, 3).await;
+pub(crate) async fn check_replication_tls(spec: &'static ServerSpec, test: &str) {
+    let cluster = Cluster::serving(spec, test, 3).await;
     let mut app = cluster.client(0).await;
     run(&mut app, "CREATE TABLE words (word VARCHAR(60))").await.expect("a table");
     let follow = async |port: u16| {
@@ -117,19 +117,19 @@ pub(crate) async fn check_replication_tls(recipe: &'static ServerSpec, test: &st
         cluster.engine(1).follow(&upstream, TIMEOUT).await
     };
 
-    let tap = Tap::in_front_of(cluster.members[0].config.port, None).await;
+    let tap = RecordingProxy::in_front_of(cluster.members[0].config.port, None).await;
     follow(tap.port).await.expect("follow m1");
     cluster.wait_receiver(1, |receiver| receiver.is_some_and(|receiver| receiver.connected)).await;
     run(&mut app, &format!("INSERT INTO words VALUES ('{SECRET}')")).await.expect("write");
     wait_for(&mut cluster.admin(1).await, "SELECT COUNT(*) FROM app_db.words", 1).await;
-    assert!(tap.received() > 1000 && !tap.has_captured(SECRET), "the row was sent in plain text");
+    assert!(tap.received_bytes() > 1000 && !tap.has_captured(SECRET), "the row was sent in plain text");
 
     // A renewed certificate takes effect without interrupting any connection.
-    let sent_before = tap.sent();
+    let sent_before = tap.sent_bytes();
     let first = &cluster.members[0];
     let authority = first.host.authority();
     let new = authority.issue(&["127.0.0.1".to_owned()], 10 * DAY).expect("a certificate");
-    if recipe.kind == EngineKind::Mysql {
+    if spec.kind == EngineKind::Mysql {
         // MySQL generates its own certificates, so replace them as an operator would.
         let file = |path: &str, text: &str| FileContent { path: path.into(), text: text.to_owned() };
         let files = vec![
@@ -137,7 +137,7 @@ pub(crate) async fn check_replication_tls(recipe: &'static ServerSpec, test: &st
             file("server-key.pem", new.key.reveal()),
             file("ca.pem", authority.certificate()),
         ];
-        first.host.ask(Rpc::Write { files }, TIMEOUT).await.expect("write");
+        first.host.call_supervisor(Rpc::Write { files }, TIMEOUT).await.expect("write");
         run(&mut cluster.admin(0).await, "ALTER INSTANCE RELOAD TLS").await.expect("reload");
         share_certificate_with(&cluster, 0, 1).await;
     } else {
@@ -147,7 +147,7 @@ pub(crate) async fn check_replication_tls(recipe: &'static ServerSpec, test: &st
     assert!(presented.expires_within(11 * DAY) && !presented.expires_within(9 * DAY), "the server presents the old certificate");
     run(&mut app, "INSERT INTO words VALUES ('after')").await.expect("the session survives");
     wait_for(&mut cluster.admin(1).await, "SELECT COUNT(*) FROM app_db.words", 2).await;
-    assert!(tap.sent() - sent_before < 1000, "the stream restarted");
+    assert!(tap.sent_bytes() - sent_before < 1000, "the stream restarted");
     follow(cluster.members[0].config.port).await.expect("a new session connects");
     cluster.wait_receiver(1, |receiver| receiver.is_some_and(|receiver| receiver.connected)).await;
 
@@ -159,20 +159,20 @@ pub(crate) async fn check_replication_tls(recipe: &'static ServerSpec, test: &st
     cluster.wait_receiver(1, |receiver| receiver.is_some_and(|receiver| receiver.connected)).await;
 
     // An impostor at m1's address learns nothing, with or without TLS.
-    for strip_tls in [None, Some(recipe.kind)] {
-        let impostor = Tap::in_front_of(cluster.members[2].config.port, strip_tls).await;
+    for strip_tls in [None, Some(spec.kind)] {
+        let impostor = RecordingProxy::in_front_of(cluster.members[2].config.port, strip_tls).await;
         let _refused = follow(impostor.port).await;
         cluster
             .wait_receiver(1, |receiver| receiver.is_some_and(|receiver| receiver.error.contains("SSL connection error")))
             .await;
-        assert!(impostor.received() > 0, "the impostor was not contacted");
+        assert!(impostor.received_bytes() > 0, "the impostor was not contacted");
         assert!(!impostor.has_captured("regent_m2"), "the impostor learned the account name");
     }
     follow(cluster.members[0].config.port).await.expect("back to m1");
     insert(&mut app, 1).await.expect("write");
     wait_for(&mut cluster.admin(1).await, "SELECT COUNT(*) FROM app_db.t", 1).await;
-    if recipe.kind != EngineKind::Mariadb {
-        // MySQL reloads a certificate only together with the CA that signed it.
+    if spec.kind != EngineKind::Mariadb {
+        // Skip the remaining checks, because MySQL reloads a certificate only together with the CA that signed it.
         return;
     }
     check_pinned_certificate(&cluster, &mut app, &follow).await;
@@ -184,21 +184,21 @@ pub(crate) async fn check_replication_tls(recipe: &'static ServerSpec, test: &st
     assert!(server_tls.named && !server_tls.numbered, "{server_tls:?}");
     let tls = cluster.engine(1).wire();
     tls.set_peer(MemberId(1), Some(server_tls));
-    // The replica verifies its local agent with its own member's CA.
+    // The replica connects through its local agent's tunnel, and verifies that tunnel with its own member's CA.
     let second = &cluster.members[1].host;
     let own_tls = ServerTls { known: true, anchors: second.authority().certificate().to_owned(), ..ServerTls::default() };
     tls.set_peer(MemberId(2), Some(own_tls));
     tls.write_anchors(second).await.expect("write the certificate");
     tls.set_ip_fallback(Some(MemberId(1)));
-    let tap = Tap::in_front_of(cluster.members[0].config.port, None).await;
+    let tap = RecordingProxy::in_front_of(cluster.members[0].config.port, None).await;
     follow(tap.port).await.expect("follow by IP address");
     cluster.wait_receiver(1, |receiver| receiver.is_some_and(|receiver| receiver.connected)).await;
     insert(&mut app, 2).await.expect("write");
     wait_for(&mut cluster.admin(1).await, "SELECT COUNT(*) FROM app_db.t", 3).await;
-    let impostor = Tap::in_front_of(cluster.members[2].config.port, None).await;
+    let impostor = RecordingProxy::in_front_of(cluster.members[2].config.port, None).await;
     let _refused = follow(impostor.port).await;
     cluster.wait_receiver(1, |receiver| receiver.is_some_and(|receiver| !receiver.connected && !receiver.error.is_empty())).await;
-    assert!(impostor.received() > 0 && !impostor.has_captured("regent_m2"), "the impostor learned the account name");
+    assert!(impostor.received_bytes() > 0 && !impostor.has_captured("regent_m2"), "the impostor learned the account name");
     tls.set_ip_fallback(None);
     assert!(tls.is_outdated(), "with DNS back, the receiver should connect directly");
 }
@@ -227,10 +227,10 @@ async fn check_pinned_certificate(
     cluster.wait_receiver(1, |receiver| receiver.is_some_and(|receiver| receiver.connected)).await;
     insert(app, 10).await.expect("write");
     wait_for(&mut cluster.admin(1).await, "SELECT COUNT(*) FROM app_db.t WHERE id = 10", 1).await;
-    let impostor = Tap::in_front_of(cluster.members[2].config.port, None).await;
+    let impostor = RecordingProxy::in_front_of(cluster.members[2].config.port, None).await;
     let _refused = follow(impostor.port).await;
     cluster.wait_receiver(1, |receiver| receiver.is_some_and(|receiver| !receiver.connected && !receiver.error.is_empty())).await;
-    assert!(impostor.received() > 0 && !impostor.has_captured("regent_m2"), "the impostor learned the account name");
+    assert!(impostor.received_bytes() > 0 && !impostor.has_captured("regent_m2"), "the impostor learned the account name");
 }
 
 async fn share_certificate_with(cluster: &Cluster, from: usize, to: usize) {

@@ -36,7 +36,7 @@ impl TestHost {
             command.args(["-c", COPY_BY_SQL, "regent"]).env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
         }
         if tool == Tool::InitScripts {
-            // Not the wrapper in /usr/bin, which takes the version from the first argument.
+            // Use the real `psql`, because the wrapper in /usr/bin takes the version from the first argument.
             let psql = self.dir.newest("usr/lib/postgresql").map(|version| format!("/usr/lib/postgresql/{version}/bin:"));
             command.args(["-c", INIT_SCRIPTS, "regent"]);
             command.env("PATH", psql.unwrap_or_default() + "/usr/sbin:/usr/bin:/sbin:/bin");

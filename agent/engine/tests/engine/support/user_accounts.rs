@@ -14,7 +14,7 @@ use super::wait::TIMEOUT;
 
 const NOW: u64 = 1_800_000_000;
 
-fn change(password: &str, keep_until: Option<u64>) -> NewPassword {
+fn password_change(password: &str, keep_until: Option<u64>) -> NewPassword {
     NewPassword { account: "app".to_owned(), password: Secret::new(password), keep_until, now: NOW }
 }
 
@@ -36,11 +36,11 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
         ];
         let init_scripts = Some(script_dir(&member.host, &scripts));
         let config = Config { application: Some(application), init_scripts, ..member.config.clone() };
-        member.engine = (spec.engine)(config.clone()).expect("an engine");
+        member.engine = (spec.new_engine)(config.clone()).expect("an engine");
         member.config = config;
     }
     cluster.bootstrap().await;
-    cluster.semi_sync().await;
+    cluster.enable_semi_sync().await;
     let client = async |index: usize, user: &str, password: &str| {
         connect(&cluster.members[index].config, spec.ssl, user, password, true).await
     };
@@ -60,19 +60,19 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
     assert!(run(&mut reader, "INSERT INTO t VALUES (2)").await.is_err());
 
     let users = cluster.engine(0).people();
-    let login = users.renew_password(&change("it's-New.1", Some(NOW + 60)), TIMEOUT).await.expect("a new password");
+    let login = users.renew_password(&password_change("it's-New.1", Some(NOW + 60)), TIMEOUT).await.expect("a new password");
     assert_eq!((login.user.as_str(), login.old_until), ("app", Some(NOW + 60)));
     assert_eq!(
-        users.renew_password(&change("it's-New.1", Some(NOW + 90)), TIMEOUT).await.expect("repeat the change"),
+        users.renew_password(&password_change("it's-New.1", Some(NOW + 90)), TIMEOUT).await.expect("repeat the change"),
         Login { is_new: false, ..login }
     );
     let third = users
-        .renew_password(&change("Third.123", Some(NOW + 60)), TIMEOUT)
+        .renew_password(&password_change("Third.123", Some(NOW + 60)), TIMEOUT)
         .await
         .expect_err("the first password is still in use");
     assert_eq!(third.fault, Fault::Refused, "{third}");
     assert_eq!(users.end_old_passwords(NOW + 59, TIMEOUT).await.expect("poll"), Some(NOW + 60));
-    let unknown = NewPassword { account: "nobody".to_owned(), ..change("Third.123", None) };
+    let unknown = NewPassword { account: "nobody".to_owned(), ..password_change("Third.123", None) };
     assert_eq!(users.renew_password(&unknown, TIMEOUT).await.expect_err("no account").fault, Fault::Missing);
 
     cluster.members[0].host.kill9();
@@ -85,16 +85,18 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
     assert_eq!(users.end_old_passwords(NOW + 60, TIMEOUT).await.expect("the end"), None);
     assert!(client(1, "app", "app").await.is_err(), "the old password has expired");
     client(1, "app", "it's-New.1").await.expect("the new one stays");
-    users.renew_password(&change("Third.123", Some(NOW + 60)), TIMEOUT).await.expect("a third one");
-    let login =
-        users.renew_password(&change("Fourth.123", None), TIMEOUT).await.expect("a change that revokes all other passwords");
+    users.renew_password(&password_change("Third.123", Some(NOW + 60)), TIMEOUT).await.expect("a third one");
+    let login = users
+        .renew_password(&password_change("Fourth.123", None), TIMEOUT)
+        .await
+        .expect("a change that revokes all other passwords");
     assert_eq!(login.old_until, None);
     for (password, is_valid) in [("it's-New.1", false), ("Third.123", false), ("Fourth.123", true)] {
         assert_eq!(client(1, "app", password).await.is_ok(), is_valid, "{password}");
     }
     if spec.kind == EngineKind::Mysql {
-        cluster.engine(1).set_rule(&cluster.rule(1), TIMEOUT).await.expect("the rule");
-        let fifth = users.renew_password(&change("Fifth.123", None), Duration::from_secs(2)).await;
+        cluster.engine(1).set_rule(&cluster.sync_rule(1), TIMEOUT).await.expect("the rule");
+        let fifth = users.renew_password(&password_change("Fifth.123", None), Duration::from_secs(2)).await;
         assert!(fifth.is_err(), "nobody acknowledges it: {fifth:?}");
         client(1, "app", "Fourth.123").await.expect("accounts are not locked, so a replica can come back");
     }

@@ -6,7 +6,7 @@ use regent_core::MemberId;
 use regent_engine::{Demoted, SyncRule};
 
 use super::cluster::{Cluster, ServerSpec};
-use super::sql::{hangs, insert, run, wait_for};
+use super::sql::{insert, insert_blocks, run, wait_for};
 use super::wait::TIMEOUT;
 
 /// Unusual session defaults for MySQL and MariaDB, which Regent's sessions must ignore.
@@ -21,11 +21,11 @@ pub(crate) const SESSION_DEFAULTS: [(&str, &str); 8] = [
     ("group_concat_max_len", "8"),
 ];
 
-/// A switchover and a failover back, under a new password policy and with a member's account missing. `policy` installs the
+/// Runs a switchover and then fails back, under a new password policy and with a member's account missing. `policy` installs the
 /// policy. `unlock` and `lock` toggle a replica's write protection.
 pub(crate) async fn check(spec: &'static ServerSpec, test: &str, policy: &str, [unlock, lock]: [&str; 2]) -> Cluster {
     let cluster = Cluster::serving(spec, test, 2).await;
-    cluster.semi_sync().await;
+    cluster.enable_semi_sync().await;
     let (first, second) = (cluster.engine(0), cluster.engine(1));
     let mut app = cluster.client(0).await;
     for id in 1..=3 {
@@ -38,13 +38,13 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str, policy: &str, [
 
     run(&mut cluster.admin(0).await, &format!("SET sql_log_bin = 0; {policy}")).await.expect("a policy for passwords");
     first.include(MemberId(7), TIMEOUT).await.expect("include a new member");
-    // As if m2 had been copied before m1 joined.
+    // Drop m1's account on m2, as if m2 had been cloned before m1 joined.
     let sql = format!("{unlock}; SET sql_log_bin = 0; {policy}; DROP USER regent_m1; {lock}");
     run(&mut cluster.admin(1).await, &sql).await.expect("the policy there, and no account of m1");
 
     let Demoted::Fenced(position) = first.demote(TIMEOUT).await.expect("demote") else { panic!("not fenced") };
-    cluster.freeze(1, Some(&position)).await;
-    second.promote(&cluster.rule(1), TIMEOUT).await.expect("promote");
+    cluster.freeze_receiver(1, Some(&position)).await;
+    second.promote(&cluster.sync_rule(1), TIMEOUT).await.expect("promote");
     second.include(MemberId(1), TIMEOUT).await.expect("admit m1");
     cluster.follow(0, 1, true).await.expect("the former primary follows");
     insert(&mut cluster.client(1).await, 10).await.expect("an acknowledged write");
@@ -60,9 +60,9 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str, policy: &str, [
 }
 
 /// Privileged accounts and scheduled events can bypass `read_only`. None of their writes is acknowledged during a switchover.
-pub(crate) async fn read_only_bypass(spec: &'static ServerSpec, test: &str) {
+pub(crate) async fn check_read_only_bypass(spec: &'static ServerSpec, test: &str) {
     let cluster = Cluster::serving(spec, test, 2).await;
-    cluster.semi_sync().await;
+    cluster.enable_semi_sync().await;
     let mut admin = cluster.admin(0).await;
     let event = "CREATE EVENT app_db.tick ON SCHEDULE EVERY 1 SECOND DO REPLACE INTO app_db.t (id) VALUES (100); \
          CREATE USER almighty IDENTIFIED BY 'almighty'; GRANT ALL ON *.* TO almighty";
@@ -75,16 +75,16 @@ pub(crate) async fn read_only_bypass(spec: &'static ServerSpec, test: &str) {
     run(&mut idle, "BEGIN; INSERT INTO t (id) VALUES (1)").await.expect("a transaction that is open");
 
     let Demoted::Fenced(position) = cluster.engine(0).demote(TIMEOUT).await.expect("demote") else { panic!("not fenced") };
-    // Such an account is exempt from `init_connect`.
+    // A privileged account is exempt from `init_connect`, so it can still connect after the demotion.
     let mut late = connect().await;
     cluster.engine(0).close_clients(TIMEOUT).await.expect("close sessions");
     run(&mut late, "SELECT 1").await.expect_err("a privileged session outlived the drain");
     let mut busy = connect().await;
-    assert!(hangs(&mut busy, 2).await, "a write after the final position was acknowledged");
+    assert!(insert_blocks(&mut busy, 2).await, "a write after the final position was acknowledged");
     tokio::time::sleep(Duration::from_millis(1100)).await;
-    assert_eq!(cluster.freeze(0, None).await.position, position, "an event has run after the final position");
-    cluster.freeze(1, Some(&position)).await;
-    cluster.engine(1).promote(&cluster.rule(1), TIMEOUT).await.expect("promote");
+    assert_eq!(cluster.freeze_receiver(0, None).await.position, position, "an event has run after the final position");
+    cluster.freeze_receiver(1, Some(&position)).await;
+    cluster.engine(1).promote(&cluster.sync_rule(1), TIMEOUT).await.expect("promote");
     cluster.follow(0, 1, true).await.expect("follow");
     assert!(run(&mut idle, "COMMIT").await.is_err(), "a commit on a former primary was acknowledged");
     // The event now runs on the new primary, and its rows replicate to the former one.
@@ -93,7 +93,7 @@ pub(crate) async fn read_only_bypass(spec: &'static ServerSpec, test: &str) {
     cluster.wait_position(0, &written).await;
     // After a demotion is rolled back, writes and events resume.
     cluster.engine(1).demote(TIMEOUT).await.expect("demote");
-    cluster.engine(1).promote(&cluster.rule(1), TIMEOUT).await.expect("promote again");
+    cluster.engine(1).promote(&cluster.sync_rule(1), TIMEOUT).await.expect("promote again");
     insert(&mut cluster.client(1).await, 3).await.expect("write");
     wait_for(&mut cluster.admin(1).await, ticks, 1).await;
 }

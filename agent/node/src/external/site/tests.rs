@@ -2,7 +2,7 @@ use super::*;
 
 #[test]
 fn long_contact_gap_breaks_continuity() {
-    let site = Site { api: Vec::new(), token_file: PathBuf::new(), tls: None, state: RwLock::default() };
+    let site = Site { api_addresses: Vec::new(), token_file: PathBuf::new(), tls: None, state: RwLock::default() };
     let reply_at = |second, from_leader| {
         let mut state = site.write();
         state.from_leader = from_leader;

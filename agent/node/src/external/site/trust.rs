@@ -1,4 +1,5 @@
-//! Trust anchors for the other site's database servers. Its agents supply them, so trusting the agents is sufficient.
+//! Trust anchors for the database servers of the other site, the cluster that this one replicates from. Its agents supply them,
+//! so trusting the agents is sufficient.
 //!
 //! A replica has one trust file for the whole site, so it accepts the certificate of any of those servers at all their addresses.
 //! For MySQL the file covers only one server: the self-generated CAs share one name, and OpenSSL picks any of them.
@@ -14,9 +15,9 @@ use tokio::time::{Instant, timeout};
 
 use super::{REPLY_TIMEOUT, Site};
 
-/// `RETRY` applies instead while a server's certificate is unknown.
-const REFRESH: Duration = Duration::from_secs(30);
-const RETRY: Duration = Duration::from_secs(1);
+/// `RETRY_INTERVAL` applies instead while a server's certificate is unknown.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The last published TLS details, by server address.
 #[derive(Default)]
@@ -24,10 +25,10 @@ pub(super) struct SiteTrust {
     published: BTreeMap<String, ServerTls>,
     fetched_at: Option<Instant>,
     /// Why the last fetch returned nothing.
-    failure: String,
+    fetch_error: String,
 }
 
-/// IPv6 addresses appear with and without brackets.
+/// Removes brackets, because IPv6 addresses are reported both with and without them.
 fn normalize(address: &str) -> String {
     address.replace(['[', ']'], "")
 }
@@ -55,40 +56,40 @@ fn merge(replies: impl Iterator<Item = BTreeMap<String, ServerTls>>) -> BTreeMap
 }
 
 impl SiteTrust {
-    fn is_due(&self, wanted: &BTreeSet<String>) -> bool {
-        // A pinned certificate is usable only inside its own cluster, and retrying would not change that.
+    fn is_refresh_due(&self, wanted: &BTreeSet<String>) -> bool {
+        // Count a pinned certificate as known. It is unusable outside its own cluster, but retrying would not change that.
         let is_known =
             |address: &String| self.published.get(address).is_some_and(|tls| !tls.anchors.is_empty() || !tls.pin.is_empty());
-        let pause = if !wanted.is_empty() && wanted.iter().all(is_known) { REFRESH } else { RETRY };
+        let pause = if !wanted.is_empty() && wanted.iter().all(is_known) { REFRESH_INTERVAL } else { RETRY_INTERVAL };
         self.fetched_at.is_none_or(|at| at.elapsed() >= pause)
     }
 
     /// Whether members can replicate from this server. MariaDB also needs its address in the certificate.
     pub(super) fn can_be_upstream(&self, address: &str, engine: Option<EngineKind>) -> bool {
         let is_named = || self.published.get(&normalize(address)).is_some_and(|tls| tls.named);
-        self.trust(address).is_ok() && (engine != Some(EngineKind::Mariadb) || is_named())
+        self.site_anchors(address).is_ok() && (engine != Some(EngineKind::Mariadb) || is_named())
     }
 
     /// The trust anchors of this server only.
-    fn trust_one(&self, address: &str) -> Result<ServerTls, String> {
-        let all = self.trust(address)?;
+    fn server_anchors(&self, address: &str) -> Result<ServerTls, String> {
+        let all = self.site_anchors(address)?;
         let anchors = self.published.get(&normalize(address)).map(|tls| tls.anchors.clone()).unwrap_or_default();
         Ok(ServerTls { anchors, ..all })
     }
 
     /// The trust anchors of all servers. Fails unless the one at `address` can be verified.
-    fn trust(&self, address: &str) -> Result<ServerTls, String> {
+    fn site_anchors(&self, address: &str) -> Result<ServerTls, String> {
         match self.published.get(&normalize(address)) {
             Some(tls) if !tls.anchors.is_empty() => {}
             Some(tls) if !tls.trouble.is_empty() => return Err(format!("{address} of the other site: {}", tls.trouble)),
-            _ if self.failure.is_empty() => {
+            _ if self.fetch_error.is_empty() => {
                 return Err(format!("the other site has not yet published the certificate that verifies {address}"));
             }
             _ => {
                 return Err(format!(
                     "the other site publishes no certificate that verifies {address}: upgrade its agents, or specify the CA of \
                      its servers in `source.ca_file` ({})",
-                    self.failure
+                    self.fetch_error
                 ));
             }
         }
@@ -97,7 +98,7 @@ impl SiteTrust {
             known: true,
             speaks: true,
             anchors: bundle(known().map(|tls| tls.anchors.as_str())),
-            // Servers whose certificate lacks their address are not chosen as upstream.
+            // `any` suffices, because a server whose certificate lacks its address is not chosen as upstream.
             named: known().any(|tls| tls.named),
             binds: known().all(|tls| tls.binds),
             ..ServerTls::default()
@@ -113,10 +114,10 @@ impl Site {
             let members = seen.view.iter().flat_map(|view| &view.members).filter(|member| member.server != ServerStatus::Witness);
             let addresses = members.map(|member| normalize(&member.database_address));
             let wanted: BTreeSet<String> = addresses.filter(|address| !address.is_empty()).collect();
-            if !seen.servers.is_due(&wanted) {
+            if !seen.server_trust.is_refresh_due(&wanted) {
                 return;
             }
-            seen.servers.fetched_at = Some(Instant::now());
+            seen.server_trust.fetched_at = Some(Instant::now());
         }
         let replies = self.fetch_all().await;
         let failure = replies.iter().find_map(|answer| answer.as_ref().err().cloned()).unwrap_or_default();
@@ -124,14 +125,14 @@ impl Site {
         let mut seen = self.write();
         if fetched.is_empty() {
             // The previous anchors stay valid until new ones arrive.
-            seen.servers.failure = failure;
+            seen.server_trust.fetch_error = failure;
         } else {
-            (seen.servers.published, seen.servers.failure) = (fetched, String::new());
+            (seen.server_trust.published, seen.server_trust.fetch_error) = (fetched, String::new());
         }
     }
 
     async fn fetch_all(&self) -> Vec<Result<SiteView, String>> {
-        let requests = self.api.iter().map(|api| async move {
+        let requests = self.api_addresses.iter().map(|api| async move {
             let reply = timeout(REPLY_TIMEOUT, self.get(api, "/site")).await.map_err(|_| "no answer".to_owned())?;
             reply.and_then(|reply| Ok(serde_json::from_value::<SiteView>(reply)?)).map_err(|error| format!("{error:#}"))
         });
@@ -149,12 +150,12 @@ impl Site {
     /// # Errors
     /// The server at `address` cannot be verified, so it must not be sent a password. Includes the remedy.
     pub fn trust(&self, address: &str) -> Result<ServerTls, String> {
-        self.read().servers.trust(address)
+        self.read().server_trust.site_anchors(address)
     }
 
-    /// The same for this server only.
-    pub(crate) fn trust_one(&self, address: &str) -> Result<ServerTls, String> {
-        self.read().servers.trust_one(address)
+    /// Like [`Self::trust`], but returns only the anchors of the server at `address`.
+    pub(crate) fn server_anchors(&self, address: &str) -> Result<ServerTls, String> {
+        self.read().server_trust.server_anchors(address)
     }
 }
 
@@ -182,36 +183,36 @@ mod tests {
         let (a, b, new) = (certificate("a"), certificate("b"), certificate("new"));
         let replies = [reply(&[("a:1", &a), ("b:1", &b)]), reply(&[("a:1", &format!("{a}{new}"))])];
         let mut servers = SiteTrust { published: merge(replies.into_iter()), ..SiteTrust::default() };
-        let trusted = servers.trust("a:1").expect("known");
+        let trusted = servers.site_anchors("a:1").expect("known");
         assert_eq!(trusted.anchors, format!("{a}{b}{new}"), "each once");
         assert!(trusted.speaks && trusted.named && !trusted.binds);
-        assert_eq!(servers.trust_one("a:1").expect("known").anchors, format!("{a}{new}"), "nothing of the others");
-        assert!(servers.trust("c:1").expect_err("a stranger").contains("c:1"));
+        assert_eq!(servers.server_anchors("a:1").expect("known").anchors, format!("{a}{new}"), "nothing of the others");
+        assert!(servers.site_anchors("c:1").expect_err("a stranger").contains("c:1"));
         let no_tls = ServerTls { known: true, trouble: "it speaks no TLS".to_owned(), ..ServerTls::default() };
         servers.published.insert("c:1".to_owned(), no_tls);
-        assert!(servers.trust("c:1").expect_err("no TLS").contains("speaks no TLS"));
+        assert!(servers.site_anchors("c:1").expect_err("no TLS").contains("speaks no TLS"));
         servers.published.get_mut("b:1").expect("known").named = false;
         let eligible = |engine| ["a:1", "b:1", "c:1"].map(|address| servers.can_be_upstream(address, Some(engine)));
         assert_eq!(eligible(EngineKind::Mysql), [true, true, false]);
         assert_eq!(eligible(EngineKind::Mariadb), [true, false, false]);
-        assert!(servers.trust("a:1").expect("known").named, "one without its address is no hindrance to the others");
+        assert!(servers.site_anchors("a:1").expect("known").named, "one without its address is no hindrance to the others");
     }
 
     #[test]
     fn missing_anchors_endpoint_suggests_an_upgrade() {
-        let servers = SiteTrust { failure: "no such path".to_owned(), ..SiteTrust::default() };
-        let error = servers.trust("a:1").expect_err("nothing is known");
+        let servers = SiteTrust { fetch_error: "no such path".to_owned(), ..SiteTrust::default() };
+        let error = servers.site_anchors("a:1").expect_err("nothing is known");
         assert!(error.contains("upgrade") && error.contains("source.ca_file"), "{error}");
     }
 
     #[test]
     fn fetch_is_retried_soon_while_a_certificate_is_unknown() {
-        let fetched_at = Instant::now().checked_sub(RETRY * 2);
+        let fetched_at = Instant::now().checked_sub(RETRY_INTERVAL * 2);
         let mut servers = SiteTrust { published: reply(&[("a:1", &certificate("a"))]), fetched_at, ..SiteTrust::default() };
         let wanted = |addresses: &[&str]| addresses.iter().map(|address| (*address).to_owned()).collect();
-        assert!(!servers.is_due(&wanted(&["a:1"])));
-        assert!(servers.is_due(&wanted(&["a:1", "b:1"])));
+        assert!(!servers.is_refresh_due(&wanted(&["a:1"])));
+        assert!(servers.is_refresh_due(&wanted(&["a:1", "b:1"])));
         servers.published.insert("b:1".to_owned(), ServerTls { known: true, pin: certificate("b"), ..ServerTls::default() });
-        assert!(!servers.is_due(&wanted(&["a:1", "b:1"])), "it will not be known otherwise");
+        assert!(!servers.is_refresh_due(&wanted(&["a:1", "b:1"])), "it will not be known otherwise");
     }
 }

@@ -7,14 +7,14 @@ use regent_engine::Secret;
 use regent_sys::file::write_private;
 
 use super::Environment;
-use super::reader::Reader;
+use super::reader::EnvReader;
 
 /// The accounts and database to create at bootstrap, as the image's own variables name them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Accounts {
     pub(super) application: Option<Application>,
     /// Password of the administrator account.
-    root: Option<Password>,
+    root_password: Option<Password>,
     /// The database to create if there is no application account.
     pub(super) database: Option<String>,
 }
@@ -53,12 +53,12 @@ pub(crate) struct PasswordFiles {
 
 impl Accounts {
     /// Only the `postgres` superuser, whose database of the same name always exists.
-    fn of_postgres(root: Option<Password>, database: Option<String>) -> Self {
-        Self { application: None, root, database: database.filter(|name| name != "postgres") }
+    fn postgres_superuser_only(root: Option<Password>, database: Option<String>) -> Self {
+        Self { application: None, root_password: root, database: database.filter(|name| name != "postgres") }
     }
 }
 
-impl Reader<'_> {
+impl EnvReader<'_> {
     /// Reads the variable `name`, or else `<name>_FILE`.
     fn given_password(&self, name: &str) -> Option<Password> {
         let text = self.optional(name).map(|text| Password::Text(Secret::new(text)));
@@ -72,11 +72,11 @@ impl Reader<'_> {
         let generated = || Password::File(self.path(pod_env::SECRET_DIR, "/etc/regent/secret").join("application"));
         match user {
             // In PostgreSQL images, the password belongs to the superuser unless another user is named.
-            None if engine == EngineKind::Postgres => Accounts::of_postgres(given.or(root), database),
+            None if engine == EngineKind::Postgres => Accounts::postgres_superuser_only(given.or(root), database),
             Some(user) if engine == EngineKind::Postgres && user == "postgres" => {
-                Accounts::of_postgres(Some(given.or(root).unwrap_or_else(generated)), database)
+                Accounts::postgres_superuser_only(Some(given.or(root).unwrap_or_else(generated)), database)
             }
-            None => Accounts { application: None, root, database },
+            None => Accounts { application: None, root_password: root, database },
             Some(user) => {
                 let database = database.unwrap_or_else(|| user.clone());
                 let password = given.unwrap_or_else(generated);
@@ -85,7 +85,11 @@ impl Reader<'_> {
                     self.optional(name).map(|user| ExtraAccount { user, password })
                 };
                 let (owner, reader) = (other(pod_env::APP_OWNER), other(pod_env::APP_READER));
-                Accounts { application: Some(Application { user, database, password, owner, reader }), root, database: None }
+                Accounts {
+                    application: Some(Application { user, database, password, owner, reader }),
+                    root_password: root,
+                    database: None,
+                }
             }
         }
     }
@@ -102,7 +106,7 @@ impl Environment {
             application: self.password_file(application.map(|application| &application.password), "application-password")?,
             owner: self.password_file(password_of(|application| &application.owner), "owner-password")?,
             reader: self.password_file(password_of(|application| &application.reader), "reader-password")?,
-            root: self.password_file(self.accounts.root.as_ref(), "root-password")?,
+            root: self.password_file(self.accounts.root_password.as_ref(), "root-password")?,
         })
     }
 
@@ -111,8 +115,9 @@ impl Environment {
             None => Ok(None),
             Some(Password::File(path)) => Ok(Some(path.clone())),
             Some(Password::Text(password)) => {
-                let path = self.socket.with_file_name(name);
-                // The reader strips one newline. A newline in the password itself must survive, as clients of the Secret send it.
+                let path = self.supervisor_socket.with_file_name(name);
+                // Append a newline, because reading strips one. A trailing newline of the password must survive, as clients of
+                // the Secret send it.
                 let written = write_private(&path, format!("{}\n", password.reveal())).map(|()| path.clone());
                 written.map(Some).map_err(|error| anyhow::anyhow!("cannot write {}: {error}", path.display()))
             }

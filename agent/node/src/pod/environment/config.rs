@@ -14,16 +14,16 @@ const CACHE_MB: u64 = 64;
 /// How long the router holds a new connection while the primary changes, ms.
 const ROUTER_HOLD_MS: u64 = 10_000;
 
-/// Deleting a pod changes the EndpointSlices of its Services one by one. kube-proxy applies the first change at once and the rest
-/// one `minSyncPeriod` later. After a second period it applies a switchover immediately. The default period of one second gives
-/// 2200 ms.
+/// Waits two kube-proxy sync periods, so that kube-proxy applies the switchover immediately. Deleting a pod changes its
+/// EndpointSlices one by one: kube-proxy applies the first change at once, the rest one `minSyncPeriod` later, and is idle after
+/// another. The default period of one second gives 2200 ms.
 fn switchover_delay_ms(period_seconds: u16) -> u64 {
     u64::from(period_seconds) * 2_000 + 200
 }
 
-/// The default drain period allows for a kube-proxy period of one second.
+/// Extends the default drain period, which assumes a kube-proxy sync period of one second.
 fn drain_ms(period_seconds: u16) -> u64 {
-    crate::config::default_drain() + u64::from(period_seconds.saturating_sub(1)) * 1_000
+    crate::config::default_drain_ms() + u64::from(period_seconds.saturating_sub(1)) * 1_000
 }
 
 impl Environment {
@@ -31,7 +31,7 @@ impl Environment {
     pub(crate) fn config(self, bootstraps: bool, passwords: PasswordFiles) -> Config {
         let own = |port: u16| format!("{}.{}.{}.svc:{port}", self.pod.name, self.subdomain, self.pod.namespace);
         let (peer, api, database) = (own(PEER_PORT), own(API_PORT), own(self.port));
-        let id = bootstraps.then_some(self.first_id);
+        let id = bootstraps.then_some(self.first_member_id);
         let own_entry = id.map(|id| PeerConfig {
             id,
             name: self.pod.name.clone(),
@@ -42,8 +42,8 @@ impl Environment {
             tags: Tags::default(),
         });
         let member = Me { id, name: self.pod.name.clone(), peer: Some(peer), api: Some(api), database: Some(database) };
-        let secret = |name: &str| self.secrets.join(name);
-        // Rejecting unsupported options would break clusters that were created while the options were ignored.
+        let secret = |name: &str| self.secrets_dir.join(name);
+        // Only warn: rejecting unsupported options would break clusters that were created while all options were ignored.
         let initdb = InitdbArgs::read(&self.initdb_args);
         if bootstraps && !initdb.refused.is_empty() {
             tracing::warn!(
@@ -62,9 +62,9 @@ impl Environment {
             engine: self.engine,
             member,
             directory: self.state_dir.clone(),
-            exchange: self.exchange.clone(),
+            exchange: self.exchange_dir.clone(),
             listen: Listen {
-                host: self.wildcard(),
+                host: self.wildcard_address(),
                 peer: PEER_PORT,
                 api: API_PORT,
                 read_write: READ_WRITE_PORT,
@@ -91,27 +91,36 @@ impl Environment {
                 server_settings: self.server_settings.clone(),
                 server_settings_file: None,
                 client_rules: None,
-                client_rules_file: self.client_rules.as_ref().map(|dir| dir.join("pg_hba.conf")),
+                client_rules_file: self.client_rules_dir.as_ref().map(|dir| dir.join("pg_hba.conf")),
                 client_maps: None,
-                client_maps_file: self.client_rules.as_ref().map(|dir| dir.join("pg_ident.conf")).filter(|file| file.exists()),
+                client_maps_file: self
+                    .client_rules_dir
+                    .as_ref()
+                    .map(|dir| dir.join("pg_ident.conf"))
+                    .filter(|file| file.exists()),
             }),
-            supervisor: Some(Supervisor { socket: self.socket.clone(), command: self.command.clone(), user: None, root: None }),
+            supervisor: Some(Supervisor {
+                socket: self.supervisor_socket.clone(),
+                command: self.server_command.clone(),
+                user: None,
+                root: None,
+            }),
             tls: TlsFiles::Authority { ca: secret("ca.crt"), ca_key: secret("ca.key") },
             token_file: Some(secret("token")),
             named_tokens_file: None,
             proxy_token_file: Some(secret("proxy-token")),
             notifications: self.notifications.clone(),
-            performance: self.performance,
+            performance: self.performance_sampling,
             namespace: Some(self.pod.namespace.clone()),
             token_needs_tls: self.token_needs_tls,
             settings: self.settings.clone(),
             tags: Tags::default(),
             witness: false,
-            router_allow: regent_access::Network::everywhere(),
+            router_allow: regent_access::Network::all_addresses(),
             router_hold_ms: ROUTER_HOLD_MS,
-            drain_ms: drain_ms(self.proxies_sync_seconds),
+            drain_ms: drain_ms(self.kube_proxy_sync_seconds),
             tell_client_addresses: false,
-            hand_over_delay_ms: switchover_delay_ms(self.proxies_sync_seconds),
+            hand_over_delay_ms: switchover_delay_ms(self.kube_proxy_sync_seconds),
             grace_ms: self.grace_seconds.saturating_mul(1000),
             verify_percent: self.verify_percent,
             move_in: None,
@@ -129,7 +138,8 @@ impl Environment {
         Config { witness: true, database: None, supervisor: None, join_remedy: None, hand_over_delay_ms: 0, ..config }
     }
 
-    /// Pod 0 joins only if the bootstrap record is claimed. The record outlives the StatefulSet and its volumes.
+    /// The hint for a pod 0 that cannot join. It joins only if the ConfigMap records a bootstrap, and that record outlives the
+    /// volumes.
     fn stale_record_hint(&self) -> String {
         format!(
             "ConfigMap {0}-regent shows that the cluster is already bootstrapped: if all its volumes are gone, delete Service \
@@ -138,8 +148,8 @@ impl Environment {
         )
     }
 
-    /// `kubectl port-forward` connects through loopback, and all other clients through the pod's address.
-    fn wildcard(&self) -> IpAddr {
+    /// The agent listens on all addresses, because `kubectl port-forward` uses loopback and other clients use the pod's address.
+    fn wildcard_address(&self) -> IpAddr {
         match self.pod.addresses.iter().any(IpAddr::is_ipv6) {
             true => Ipv6Addr::UNSPECIFIED.into(),
             false => Ipv4Addr::UNSPECIFIED.into(),

@@ -9,14 +9,14 @@ use regent_kube::Pod;
 
 use super::READ_WRITE_PORT;
 
-pub(super) struct Reader<'a> {
-    pub(super) get: &'a dyn Fn(&str) -> Option<String>,
+pub(super) struct EnvReader<'a> {
+    pub(super) lookup: &'a dyn Fn(&str) -> Option<String>,
     pub(super) problems: Vec<String>,
 }
 
-impl Reader<'_> {
+impl EnvReader<'_> {
     pub(super) fn optional(&self, name: &str) -> Option<String> {
-        (self.get)(name).filter(|value| !value.is_empty())
+        (self.lookup)(name).filter(|value| !value.is_empty())
     }
 
     pub(super) fn required(&mut self, name: &str) -> String {

@@ -1,7 +1,7 @@
 //! Keeps a temporary server away from the live data and the network.
 //!
-//! Every start passes through [`IsolatedHost`]. It first redirects or refuses paths in the copy that point outside, which needs
-//! no kernel support. The supervisor then starts the server in a [`Sandbox`], which also blocks unforeseen access.
+//! Every start passes through [`IsolatedHost`]. It first redirects or refuses links that lead out of the copied data directory,
+//! which needs no kernel support. The supervisor then starts the server in a [`Sandbox`], which also blocks unforeseen access.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -45,9 +45,9 @@ pub(super) struct IsolatedHost {
 #[derive(Clone)]
 pub(super) struct Isolation {
     engine: EngineKind,
-    data: PathBuf,
+    data_dir: PathBuf,
     /// The copy will become this member's data, so it may write to the targets of its links.
-    owns_links: bool,
+    allows_external_links: bool,
     sandbox: Sandbox,
 }
 
@@ -62,18 +62,18 @@ impl Isolation {
         let is_key_service = |name: &str| KEY_SERVICES.iter().any(|service| variable_name(name).starts_with(service));
         let needs_network = member.sandbox.network || server.server_settings.iter().any(|(name, _)| is_key_service(name));
         let network = if needs_network { Network::Open } else { Network::AcceptOnly };
-        Self { engine, owns_links: data == member.data_dir, data, sandbox: Sandbox { writable, network } }
+        Self { engine, allows_external_links: data == member.data_dir, data_dir: data, sandbox: Sandbox { writable, network } }
     }
 
-    /// Blocks.
+    /// Adds the sandbox and the parameter overrides to `start`, and checks the data directory's links. Blocking I/O.
     fn confine_start(mut self, mut start: Start) -> anyhow::Result<Start> {
         match self.engine {
             EngineKind::Postgres => {
-                tablespaces::move_inside(&self.data)?;
+                tablespaces::move_inside(&self.data_dir)?;
                 start.args.extend(POSTGRES_OVERRIDES.iter().flat_map(|setting| ["-c", setting]).map(str::to_owned));
             }
             EngineKind::Mysql => {
-                let (tmp, owner) = (with_suffix(&self.data, ".tmp"), fs::metadata(&self.data)?);
+                let (tmp, owner) = (with_suffix(&self.data_dir, ".tmp"), fs::metadata(&self.data_dir)?);
                 fs::create_dir_all(&tmp).and_then(|()| fs::lchown(&tmp, Some(owner.uid()), Some(owner.gid())))?;
                 start
                     .args
@@ -81,18 +81,18 @@ impl Isolation {
                 start.args.push("--event-scheduler=OFF".to_owned());
             }
             EngineKind::Mariadb => {
-                start.args.push(format!("--innodb-tmpdir={}", with_suffix(&self.data, ".tmp").display()));
-                // A compressed statement in the binlog may still name a DATA DIRECTORY.
+                start.args.push(format!("--innodb-tmpdir={}", with_suffix(&self.data_dir, ".tmp").display()));
+                // Make the server ignore DATA DIRECTORY clauses, which a compressed statement in the binlog may still contain.
                 start.args.push("--skip-symbolic-links".to_owned());
             }
         }
-        for (link, target) in external_links(&self.data)? {
-            ensure!(self.owns_links, "{} leads to {}, which may hold live data", link.display(), target.display());
+        for (link, target) in external_links(&self.data_dir)? {
+            ensure!(self.allows_external_links, "{} leads to {}, which may hold live data", link.display(), target.display());
             self.sandbox.writable.push(target);
         }
         if self.engine == EngineKind::Postgres {
-            // Only now is `pg_wal` known to be the copy's own.
-            tablespaces::redirect_wal(&self.data)?;
+            // Edit the WAL only after the link check above, which ensures that `pg_wal` is not the live server's.
+            tablespaces::redirect_wal(&self.data_dir)?;
         }
         start.env.push(self.sandbox.variable());
         Ok(start)
@@ -115,7 +115,7 @@ impl Isolation {
 
 #[async_trait]
 impl Host for IsolatedHost {
-    async fn ask(&self, mut rpc: Rpc, deadline: Duration) -> Result<RpcReply, EngineError> {
+    async fn call_supervisor(&self, mut rpc: Rpc, deadline: Duration) -> Result<RpcReply, EngineError> {
         match (&mut rpc, self.isolation.clone()) {
             (Rpc::Start(start), Some(isolation)) => {
                 let original = std::mem::take(start);
@@ -130,11 +130,11 @@ impl Host for IsolatedHost {
             }
             _ => {}
         }
-        Host::ask(&self.link, rpc, deadline).await
+        Host::call_supervisor(&self.link, rpc, deadline).await
     }
 
-    fn progress(&self, fraction: f64, step: &str) {
-        self.link.progress(fraction, step);
+    fn report_progress(&self, fraction: f64, step: &str) {
+        self.link.report_progress(fraction, step);
     }
 }
 
@@ -151,7 +151,8 @@ fn external_links(data: &Path) -> anyhow::Result<Vec<(PathBuf, PathBuf)>> {
                     fs::canonicalize(&path).is_ok_and(|to| fs::canonicalize(data).is_ok_and(|data| to.starts_with(data)));
                 links.extend((!is_inside).then_some((path.clone(), dir.join(fs::read_link(&path)?))));
             } else if path.extension().is_some_and(|ext| ext == "isl") {
-                // InnoDB's link to a table with a DATA DIRECTORY. `mariadb-backup` puts the table itself beside it.
+                // An `.isl` file links to a table with a DATA DIRECTORY. Remove it if `mariadb-backup` has put the table next to
+                // it.
                 match path.with_extension("ibd").exists() {
                     true => fs::remove_file(&path)?,
                     false => links.push((path.clone(), Path::new(fs::read_to_string(&path)?.trim_end()).with_file_name(""))),
@@ -162,7 +163,7 @@ fn external_links(data: &Path) -> anyhow::Result<Vec<(PathBuf, PathBuf)>> {
     Ok(links)
 }
 
-/// Users also link certificates, settings and log directories into a data directory. No temporary server writes to those.
+/// Whether `path` holds database files, as opposed to linked certificates, settings or logs, to which no temporary server writes.
 pub fn holds_data(path: &Path) -> bool {
     let top = path.iter().next().and_then(|top| top.to_str()).unwrap_or_default();
     let is_table = path.extension().is_some_and(|ext| ["ibd", "MYD", "MYI", "MAD", "MAI"].iter().any(|known| ext == *known));
@@ -176,10 +177,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn copy_linking_to_live_files_is_refused_without_kernel_support() {
+    fn copy_with_a_symlink_to_live_data_is_refused_before_the_server_starts() {
         let [copy, live] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
         let sandbox = Sandbox { writable: Vec::new(), network: Network::AcceptOnly };
-        let isolation = Isolation { engine: EngineKind::Postgres, data: copy.path().to_owned(), owns_links: false, sandbox };
+        let isolation =
+            Isolation { engine: EngineKind::Postgres, data_dir: copy.path().to_owned(), allows_external_links: false, sandbox };
         ["pg_tblspc", "pg_wal"].iter().for_each(|name| fs::create_dir(copy.path().join(name)).expect("a directory"));
         symlink(live.path(), copy.path().join("log")).expect("a link");
         let start = isolation.clone().confine_start(Start::default()).expect("a log directory holds no data");

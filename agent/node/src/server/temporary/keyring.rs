@@ -9,7 +9,7 @@ use regent_sys::fs;
 
 use crate::config::Supervisor;
 
-const KINDS: [&str; 2] = ["keyring_file", "keyring_encrypted_file"];
+const KEYRING_KINDS: [&str; 2] = ["keyring_file", "keyring_encrypted_file"];
 const BASE_DIRS: [&str; 2] = ["/usr", "/usr/local/mysql"];
 const PLUGIN_DIRS: [&str; 3] = ["lib/plugin", "lib/mysql/plugin", "lib64/mysql/plugin"];
 
@@ -20,12 +20,12 @@ pub(super) fn directories(settings: &[(String, String)], supervisor: &Supervisor
     files(settings, supervisor, data).iter().filter_map(|file| file.parent()).map(PathBuf::from).collect()
 }
 
-/// The keyring files in those directories.
+/// The configured keyring files, except those whose directory also holds the live `data`.
 pub fn files(settings: &[(String, String)], supervisor: &Supervisor, data: &Path) -> Vec<PathBuf> {
     let settings: Settings<'_> = settings.iter().map(|(name, value)| (variable_name(name), Path::new(value))).collect();
     let (mut dirs, mut files) = (plugin_dirs(&settings, supervisor), Vec::new());
     dirs.push(data.to_owned());
-    for kind in KINDS {
+    for kind in KEYRING_KINDS {
         files.extend(settings.get(&format!("{kind}_data")).map(PathBuf::from));
         files.extend(dirs.iter().filter_map(|dir| keyring_path(&dir.join(format!("component_{kind}.cnf")))));
     }

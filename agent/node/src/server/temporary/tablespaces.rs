@@ -12,7 +12,7 @@ use regent_supervisor::external_dirs::{ORIGINAL_LOCATIONS, original_locations};
 use regent_sys::fs::{self, OpenOptions};
 use rustix::fs::OFlags;
 
-/// Without it a standby refuses a directory in `pg_tblspc`. In `postgresql.conf` it is copied to every replica.
+/// Without this setting, a standby refuses a directory in `pg_tblspc`. It goes into `postgresql.conf`, which every replica clones.
 const ALLOW_IN_PLACE: &str = "\n# Added by Regent: restored tablespaces lie in pg_tblspc.\nallow_in_place_tablespaces = on\n";
 
 /// Replaces the tablespace links of a fresh `pg_basebackup` with the tablespaces themselves.
@@ -25,13 +25,13 @@ pub(super) fn move_inside(data: &Path) -> anyhow::Result<()> {
     for entry in fs::read_dir(data.join("pg_tblspc"))?.collect::<Result<Vec<_>, _>>()? {
         let (link, oid) = (entry.path(), entry.file_name().to_string_lossy().parse());
         let (Ok(target), Ok(oid)) = (fs::read_link(&link), oid) else { continue };
-        // The copy had another name when the link was made.
+        // Ignore the start of the link's target, because the copy has been renamed since the link was made.
         let original: PathBuf = target.iter().skip_while(|name| *name != COPIED_TABLESPACES).skip(1).collect();
         anyhow::ensure!(original.iter().all(|name| name != ".."), "{} leads out of the copy", link.display());
         anyhow::ensure!(!original.as_os_str().is_empty(), "tablespace {} was created during the copy", target.display());
         locations.insert(original, (oid, link));
     }
-    // One location may lie inside another.
+    // Move the deepest locations first, because one may lie inside another.
     for (original, (_, link)) in locations.iter().rev() {
         let moved = fs::remove_file(link).and_then(|()| fs::rename(copied.join(original), link));
         moved.with_context(|| format!("cannot relocate tablespace /{}", original.display()))?;

@@ -13,17 +13,17 @@ impl MysqlTracker {
     /// Returns what the server and the client receive.
     fn exchange(&mut self, requests: &[&[u8]], replies: &[&[u8]]) -> (BytesMut, BytesMut) {
         let (mut to_server, mut to_client) = Default::default();
-        self.client_data(&mut packets(requests), &mut to_server, Gate::Open).unwrap();
-        self.server_data(&mut packets(replies), &mut to_client).unwrap();
+        self.forward_client_data(&mut packets(requests), &mut to_server, Gate::Open).unwrap();
+        self.forward_server_data(&mut packets(replies), &mut to_client).unwrap();
         (to_server, to_client)
     }
 }
 
 #[test]
-fn a_moved_statement_gets_its_new_id_and_its_types_once() {
+fn reprepared_statement_uses_its_new_server_id_and_resends_parameter_types_once() {
     let mut tracker = MysqlTracker::default();
     let (_, prepared) = tracker.exchange(&[b"\x16DO ?"], &[b"\0\x07\0\0\0\0\0\x01\0\0\0\0", b"\x03def", EOF_PACKET]);
-    assert_eq!(prepared[HEADER..][ID_RANGE], [1, 0, 0, 0]);
+    assert_eq!(prepared[HEADER_LEN..][ID_RANGE], [1, 0, 0, 0]);
     let execute = |id: u8, rest: &[u8]| [&[COM_STMT_EXECUTE, id, 0, 0, 0, 0, 1, 0, 0, 0, 0], rest].concat();
     let (typed, untyped) = (b"\x01\x01\0*", b"\0*");
     assert_eq!(tracker.exchange(&[&execute(1, typed)], &[OK_PACKET]).0, packets(&[&execute(7, typed)]));
@@ -56,6 +56,6 @@ fn lock_blocks_a_move_only_if_it_was_granted() {
     for (row, obstacle) in [(b"\x010", None), (b"\x011", Some(Cause::Lock))] {
         let mut tracker = MysqlTracker::default();
         tracker.exchange(&[b"\x03SELECT GET_LOCK('a', 0)"], &[b"\x01", b"\x03def", EOF_PACKET, row, EOF_PACKET]);
-        assert_eq!(tracker.obstacle(), obstacle);
+        assert_eq!(tracker.move_blocker(), obstacle);
     }
 }

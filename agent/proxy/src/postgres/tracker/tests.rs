@@ -12,19 +12,19 @@ impl PostgresTracker {
     /// Returns the messages that the gate has held back.
     fn send(&mut self, script: &str, gate: Gate) -> BytesMut {
         let mut input = messages(script);
-        self.client_data(&mut input, &mut BytesMut::new(), gate).unwrap();
+        self.forward_client_data(&mut input, &mut BytesMut::new(), gate).unwrap();
         input
     }
 
     fn exchange(&mut self, requests: &str, replies: &str) -> Phase {
         self.send(requests, Gate::Open);
-        self.server_data(&mut messages(replies), &mut BytesMut::new()).unwrap();
+        self.forward_server_data(&mut messages(replies), &mut BytesMut::new()).unwrap();
         self.phase()
     }
 }
 
 #[test]
-fn a_pipeline_stops_after_its_next_sync() {
+fn drain_holds_a_pipeline_after_its_next_sync() {
     let mut tracker = PostgresTracker::default();
     assert_eq!(tracker.exchange("B E S B E", "2 C ZI"), Phase::Busy);
     assert_eq!(tracker.send("B E S B E S", Gate::FinishTransaction), messages("B E S"));
@@ -32,7 +32,7 @@ fn a_pipeline_stops_after_its_next_sync() {
 }
 
 #[test]
-fn a_transaction_may_finish_until_the_gate_closes() {
+fn commit_passes_the_finish_transaction_gate_but_not_the_finish_request_gate() {
     let mut tracker = PostgresTracker::default();
     assert_eq!(tracker.exchange("QBEGIN", "C ZT"), Phase::InTransaction);
     assert_eq!(tracker.send("QCOMMIT", Gate::FinishRequest), messages("QCOMMIT"));
@@ -40,7 +40,7 @@ fn a_transaction_may_finish_until_the_gate_closes() {
 }
 
 #[test]
-fn every_copy_sequence_ends_idle() {
+fn session_is_idle_after_each_variant_of_copy_from_stdin() {
     for (start, started, end, ended) in [
         ("Q", "G", "d c", "C ZI"),
         ("P B E S", "1 2 G", "d c S", "C ZI"),
@@ -69,7 +69,7 @@ fn a_setting_at_the_end_of_a_long_statement_is_found_with_a_bounded_buffer() {
     let query = messages(&format!("Q{};SET\tapp.tenant=1", "-".repeat(HEAD_MAX + 9)));
     for piece in query.chunks(7) {
         input.extend_from_slice(piece);
-        tracker.client_data(&mut input, &mut BytesMut::new(), Gate::Open).unwrap();
+        tracker.forward_client_data(&mut input, &mut BytesMut::new(), Gate::Open).unwrap();
         assert!(input.len() < HEAD_MAX);
     }
     assert!(tracker.ledger.names.known.contains(&b"app.tenant"[..]));

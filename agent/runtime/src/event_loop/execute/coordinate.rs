@@ -12,12 +12,12 @@ use tokio::time::timeout;
 use super::{PROPOSE_TIMEOUT, RPC_TIMEOUT, log_outcome, spawn};
 use crate::event_loop::{Event, OrderCaller, Runtime};
 
-/// Includes the catch-up of a switchover.
+/// Time for a replica to stop receiving and report its position. Includes the catch-up of a switchover.
 const FREEZE_TIMEOUT: Duration = Duration::from_millis(3500);
 const DEMOTE_TIMEOUT: Duration = Duration::from_secs(8);
 
 impl Runtime {
-    pub(crate) fn coordinate(&mut self, term: u64, output: coordinator::Output) {
+    pub(crate) fn execute_coordinator_output(&mut self, term: u64, output: coordinator::Output) {
         let shared = Arc::clone(&self.shared);
         let to_event = move |input: coordinator::Input| Event::Coordinator { term, input: Box::new(input) };
         match output {
@@ -90,11 +90,11 @@ impl Runtime {
     /// Proposes the cluster's first Raft entry, from the first leader's configuration file.
     pub(crate) fn propose_bootstrap(&mut self) {
         let now = clock::now();
-        let is_pending = self.create_proposed.is_some_and(|at| now.at_least_since(at) < PROPOSE_TIMEOUT);
+        let is_pending = self.bootstrap_proposed_at.is_some_and(|at| now.at_least_since(at) < PROPOSE_TIMEOUT);
         if self.member.state().created.is_some() || is_pending {
             return;
         }
-        self.create_proposed = Some(now);
+        self.bootstrap_proposed_at = Some(now);
         let created = ClusterIdentity {
             name: self.config.cluster.clone(),
             cluster_id: regent_node::random::uuid(),

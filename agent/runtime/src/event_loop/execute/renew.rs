@@ -1,4 +1,4 @@
-//! Lease renewals: sends this member's to the Raft leader and, on the leader, answers them.
+//! Sends this member's lease renewals to the Raft leader and, on the leader, answers all members' renewals.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -16,7 +16,7 @@ const EARLY_RENEWALS_MAX: usize = 32;
 impl Runtime {
     /// Sends a renewal to the Raft leader, which may be this agent.
     pub(super) fn send_renewal(&mut self, mut renew: Box<Renew>) {
-        renew.report.rejoin = self.shared.rejoin();
+        renew.report.rejoin = self.shared.rejoin_method();
         renew.report.election_max_ms = self.shared.consensus().timings().election_max_ms;
         renew.report.wall_ms = clock::wall_ms();
         self.complete_report(&mut renew.report);
@@ -26,7 +26,7 @@ impl Runtime {
         }
         let Some(leader) = self.leadership.borrow().leader.filter(|leader| *leader != self.shared.me) else {
             if renew.lease_for.is_some() {
-                self.metrics.renew_failed("no_leader");
+                self.metrics.record_renewal_failure("no_leader");
             }
             return;
         };
@@ -39,7 +39,7 @@ impl Runtime {
             let reply = shared.consensus().call(leader, PeerRequest::Renew(renew), timeout).await;
             let Ok(PeerReply::Renew(reply)) = reply else {
                 if wants_lease {
-                    metrics.renew_failed("timeout");
+                    metrics.record_renewal_failure("timeout");
                 }
                 tracing::debug!(?reply, "Renewal not answered");
                 return;
@@ -48,25 +48,25 @@ impl Runtime {
                 tracing::debug!(reason, "Renewal denied");
             }
             if let Some(age_ms) = quorum_age(&reply) {
-                shared.send(Event::Quorum(age_ms)).await;
+                shared.send(Event::QuorumAge(age_ms)).await;
             }
-            metrics.renewed(&reply, started.elapsed());
+            metrics.record_renewal(&reply, started.elapsed());
             shared.send(Event::Member(Box::new(member::Input::Renewed(reply)))).await;
         });
     }
 
     pub(in crate::event_loop) fn on_renewal(&mut self, mut renew: Box<Renew>, reply: RenewCaller) {
-        renew.report.clock_ahead_ms = ahead_ms(renew.report.wall_ms, clock::wall_ms());
+        renew.report.clock_ahead_ms = clock_ahead_ms(renew.report.wall_ms, clock::wall_ms());
         if self.coordinator.is_none() {
-            // A new leader starts its coordinator once an entry of its term is applied. On a follower, dropping the sender
-            // replies "not leader".
+            // A new leader queues renewals until an entry of its term is applied and its coordinator starts. On a follower,
+            // dropping the sender replies "not leader".
             if self.leadership.borrow().leader == Some(self.shared.me) && self.early_renewals.len() < EARLY_RENEWALS_MAX {
                 self.early_renewals.push((renew, reply));
             }
             return;
         }
         let token = self.new_token();
-        self.renewals.insert(token, reply);
+        self.pending_renewals.insert(token, reply);
         self.coordinator_step(coordinator::Input::Renew { token, renew });
     }
 
@@ -76,7 +76,7 @@ impl Runtime {
             let is_single = self.member.state().members.len() == 1;
             *quorum_age_ms = if is_single { Some(0) } else { self.leadership.borrow().last_quorum_acked_ms() };
         }
-        match self.renewals.remove(&token) {
+        match self.pending_renewals.remove(&token) {
             Some(RenewCaller::Peer(sender)) => {
                 let _sent = sender.send(reply);
             }
@@ -84,7 +84,7 @@ impl Runtime {
                 if let Some(age_ms) = quorum_age(&reply) {
                     self.routing.on_quorum(clock::now(), age_ms);
                 }
-                self.metrics.renewed(&reply, started.elapsed());
+                self.metrics.record_renewal(&reply, started.elapsed());
                 self.local_events.push_back(Event::Member(Box::new(member::Input::Renewed(reply))));
             }
             None => {}
@@ -93,7 +93,7 @@ impl Runtime {
 }
 
 /// How far a peer's clock is ahead of the local one. 0 if the peer reported no time.
-fn ahead_ms(peer: u64, local: u64) -> i64 {
+fn clock_ahead_ms(peer: u64, local: u64) -> i64 {
     let ms = |time: u64| i64::try_from(time).unwrap_or(i64::MAX);
     if peer == 0 { 0 } else { ms(peer).saturating_sub(ms(local)) }
 }

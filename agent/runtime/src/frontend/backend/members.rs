@@ -21,12 +21,12 @@ use crate::membership::quorum_loss::LostMembers;
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl AgentBackend {
-    pub(super) async fn remove(&self, member: MemberId, force: bool, dry_run: bool) -> Result<Value, ActError> {
+    pub(super) async fn remove_member(&self, member: MemberId, force: bool, dry_run: bool) -> Result<Value, ActError> {
         let deadline = Instant::now() + LEADER_WAIT;
         let (leader, reply) = loop {
-            let leader = self.leader().await?;
+            let leader = self.await_leader().await?;
             let reply = if leader == self.shared.me {
-                Ok(members::retire(&self.shared, member, force, dry_run).await)
+                Ok(members::mark_for_removal(&self.shared, member, force, dry_run).await)
             } else {
                 self.shared.consensus().call(leader, PeerRequest::Retire { member, force, dry_run }, ACTION_TIMEOUT).await
             };
@@ -50,7 +50,12 @@ impl AgentBackend {
         }
     }
 
-    pub(super) async fn recover(&self, member: MemberId, lost: BTreeSet<MemberId>, dry_run: bool) -> Result<Value, ActError> {
+    pub(super) async fn recover_quorum(
+        &self,
+        member: MemberId,
+        lost: BTreeSet<MemberId>,
+        dry_run: bool,
+    ) -> Result<Value, ActError> {
         let me = self.shared.me;
         if member != me {
             return Err(ActError::Unavailable(format!("this is {me}: send the recovery request to {member} itself")));
@@ -66,7 +71,7 @@ impl AgentBackend {
     }
 
     /// Starts a consistency check on `member` or on all replicas. The reply lists those that failed to start it.
-    pub(super) async fn verify(&self, member: Option<MemberId>) -> Result<Value, ActError> {
+    pub(super) async fn start_consistency_check(&self, member: Option<MemberId>) -> Result<Value, ActError> {
         let cluster = self.told_cluster().await;
         if member.is_some() && member == cluster.primary {
             return Err(ActError::Conflict("that member is the primary: the others are compared with it".to_owned()));
@@ -96,7 +101,7 @@ impl AgentBackend {
     }
 
     /// Requests a base backup from the local archiver.
-    pub(super) async fn backup(&self) -> Result<Value, ActError> {
+    pub(super) async fn request_backup(&self) -> Result<Value, ActError> {
         if let Some(reason) = &self.base_backup_refusal {
             return Err(ActError::Conflict(Reason::WrongMember.tag(reason)));
         }
@@ -108,7 +113,7 @@ impl AgentBackend {
         if !status.doing.is_empty() {
             return Err(ActError::Conflict(status.doing));
         }
-        let path = self.shared.exchange.join(backup_status::REQUEST_FILE);
+        let path = self.shared.exchange_dir.join(backup_status::REQUEST_FILE);
         create_shared(&path).map_err(|error| ActError::Conflict(format!("cannot write {}: {error}", path.display())))?;
         Ok(json!({ "result": "backup started: GET /backups shows when it is complete" }))
     }

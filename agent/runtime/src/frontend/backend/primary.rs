@@ -14,26 +14,30 @@ use super::AgentBackend;
 
 /// How long a switchover target may appear ineligible before it is refused.
 const TARGET_GRACE: Duration = Duration::from_secs(2);
-const STARTED: &str = "started: GET /history shows the result";
+const STARTED_MESSAGE: &str = "started: GET /history shows the result";
 /// The refusal of a switchover or failover while a source server or another site accepts the writes.
 const STANDBY_REFUSAL: &str = "this cluster replicates from a source server or another site, and this request would block writes \
      there: to do that, run `regentctl take-over` (upgrade regentctl if it lacks the command)";
 
 impl AgentBackend {
     /// Whether a switchover is allowed and, with `preflight`, whether it would be quick.
-    async fn check(&self, to: Option<MemberId>, preflight: bool) -> Result<(), ActError> {
-        if preflight && let Some(blocker) = self.preflight.blocker(to).await {
+    async fn check_switchover(&self, to: Option<MemberId>, preflight: bool) -> Result<(), ActError> {
+        if preflight && let Some(blocker) = self.preflight.stall_reason(to).await {
             return Err(ActError::NotReady(blocker));
         }
-        self.preflight.obstacle(self.leader().await?, to).await?.map_or(Ok(()), |obstacle| Err(ActError::Conflict(obstacle)))
+        self.preflight
+            .refusal_reason(self.await_leader().await?, to)
+            .await?
+            .map_or(Ok(()), |obstacle| Err(ActError::Conflict(obstacle)))
     }
 
-    /// Reports lag, so a replica that has just returned or caught up briefly appears ineligible to the leader.
+    /// Retries briefly, because reports arrive late: a replica that has just returned or caught up still looks ineligible to the
+    /// leader.
     async fn check_with_retry(&self, to: Option<MemberId>, preflight: bool) -> Result<(), ActError> {
         let deadline = Instant::now() + TARGET_GRACE;
         let mut was_behind = false;
         loop {
-            match self.check(to, preflight).await {
+            match self.check_switchover(to, preflight).await {
                 Err(error) if Instant::now() < deadline => was_behind |= matches!(error, ActError::NotReady(_)),
                 Err(ActError::Conflict(obstacle)) if was_behind => return Err(ActError::NotReady(obstacle)),
                 result => return result,
@@ -42,8 +46,9 @@ impl AgentBackend {
         }
     }
 
-    /// The current epoch. Fails unless `cutover` is set exactly on a standby cluster, so that a cutover is always explicit.
-    fn epoch_for(&self, cutover: bool) -> Result<Epoch, ActError> {
+    /// The current epoch. Requires `cutover` on a standby cluster and rejects it on any other, so that a cutover is always
+    /// explicit.
+    fn checked_epoch(&self, cutover: bool) -> Result<Epoch, ActError> {
         let state = self.shared.state();
         match (state.is_standby(), cutover) {
             (true, false) => Err(ActError::Conflict(STANDBY_REFUSAL.to_owned())),
@@ -59,13 +64,13 @@ impl AgentBackend {
         cutover: bool,
         dry_run: bool,
     ) -> Result<Value, ActError> {
-        self.epoch_for(cutover)?;
+        self.checked_epoch(cutover)?;
         self.check_with_retry(to, !force).await?;
-        if !force && let Some(behind) = self.told_cluster().await.version_obstacle(to) {
+        if !force && let Some(behind) = self.told_cluster().await.version_conflict(to) {
             return Err(ActError::Conflict(format!("{behind}, or use --force")));
         }
-        // The epoch may have changed during the checks.
-        let epoch = self.epoch_for(cutover)?;
+        // Read the epoch again, because it may have changed during the checks.
+        let epoch = self.checked_epoch(cutover)?;
         let state = self.shared.state();
         let name = |id: MemberId| state.members.get(&id).map_or_else(|| id.to_string(), |member| member.name.clone());
         let target = to.map_or_else(|| "the best candidate".to_owned(), name);
@@ -80,7 +85,7 @@ impl AgentBackend {
         }
         let reason = "requested through the API".to_owned();
         let mut reply = self.propose(Command::RequestSwitchover { epoch, to, allow_data_loss: false, reason }).await?;
-        reply["message"] = json!(STARTED);
+        reply["message"] = json!(STARTED_MESSAGE);
         Ok(reply)
     }
 
@@ -112,7 +117,7 @@ impl AgentBackend {
             return Ok(json!({ "dry_run": true, "message": "would stop all writes here", "epoch": state.epoch }));
         }
         let mut reply = self.propose(command).await?;
-        reply["message"] = json!(STARTED);
+        reply["message"] = json!(STARTED_MESSAGE);
         reply["epoch"] = json!(state.epoch);
         Ok(reply)
     }
@@ -136,8 +141,8 @@ impl AgentBackend {
             // A lossless failover is automatic, so this request is a switchover.
             return self.switchover(to, false, cutover, dry_run).await;
         }
-        self.leader().await?;
-        let (epoch, snapshot) = (self.epoch_for(cutover)?, self.snapshot());
+        self.await_leader().await?;
+        let (epoch, snapshot) = (self.checked_epoch(cutover)?, self.snapshot());
         if to.is_some() && to == snapshot.1.primary {
             return Err(ActError::Conflict("that member is the primary: it accepts writes again as soon as it can".to_owned()));
         }
@@ -148,7 +153,7 @@ impl AgentBackend {
         }
         let reason = "forced by the API, loss of data accepted".to_owned();
         let mut reply = self.propose(Command::RequestSwitchover { epoch, to, allow_data_loss: true, reason }).await?;
-        reply["message"] = json!(STARTED);
+        reply["message"] = json!(STARTED_MESSAGE);
         Ok(reply)
     }
 }

@@ -10,9 +10,9 @@ use crate::shared::Shared;
 
 const TIMEOUT: Duration = Duration::from_millis(250);
 
-/// A new primary reports before its replicas connect. Without this, a check right after a switchover would fail until the next
-/// report.
-pub(super) async fn primary(shared: &Shared, mut view: ClusterView) -> ClusterView {
+/// Refreshes the status of a primary that is reported as not writable. A new primary reports before its replicas connect, so a
+/// check right after a switchover would otherwise fail until the next report.
+pub(super) async fn refresh_primary(shared: &Shared, mut view: ClusterView) -> ClusterView {
     let id = view.primary.filter(|id| *id != shared.me);
     if let Some(primary) = view.members.iter_mut().find(|member| Some(member.id) == id)
         && primary.write_obstacle.is_some()

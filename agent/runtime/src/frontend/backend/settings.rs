@@ -2,7 +2,7 @@
 
 use regent_api::{ActError, Backend as _};
 use regent_core::EngineKind;
-use regent_core::capture::{ServerCdc, disable_obstacle};
+use regent_core::capture::{ServerCdc, disable_refusal_reason};
 use regent_core::message::AckedWrites;
 use regent_core::settings::THROTTLE_UNSUPPORTED;
 use regent_core::view::MemberView;
@@ -10,7 +10,7 @@ use regent_core::view::MemberView;
 use super::AgentBackend;
 
 impl AgentBackend {
-    /// Agents that do not support `acknowledge` could no longer read the Raft log.
+    /// Checks that `acknowledge` can be set to `memory`. An agent that does not support it could no longer read the Raft log.
     pub(super) async fn check_memory_ack(&self) -> Result<(), ActError> {
         if self.shared.consensus().state().borrow().state.engine() == Some(EngineKind::Postgres) {
             let reason = "acknowledge is for MySQL and MariaDB: PostgreSQL syncs for many commits at once";
@@ -47,12 +47,12 @@ impl AgentBackend {
         Err(ActError::Conflict(format!("an older agent cannot read this setting: start or upgrade the agents of {names} first")))
     }
 
-    /// Checks that `change_data_capture` can be disabled. Copies of consumers' slots would stay on the replicas, where they
-    /// cannot be dropped, and retain WAL forever.
+    /// Checks that no CDC consumer's slot remains before `change_data_capture` is disabled. Its copies on the replicas could not
+    /// be dropped, and would retain WAL forever.
     pub(super) async fn check_cdc_off(&self) -> Result<(), ActError> {
         let members = self.told_cluster().await.members;
         let captures: Vec<(&str, &ServerCdc)> =
             members.iter().filter_map(|view| Some((view.name.as_str(), view.capture.as_deref()?))).collect();
-        disable_obstacle(&captures).map_or(Ok(()), |reason| Err(ActError::Conflict(reason)))
+        disable_refusal_reason(&captures).map_or(Ok(()), |reason| Err(ActError::Conflict(reason)))
     }
 }

@@ -8,27 +8,28 @@ use serde_json::{Value, json};
 
 use super::AgentBackend;
 
-/// A StatefulSet may not replace a lost pod while the others are unready, and then no quorum could start the cluster.
-const ON_KUBERNETES: &str =
+/// A stop is refused on Kubernetes: a StatefulSet may not replace a lost pod while the others are unready, leaving no quorum for
+/// a start.
+const KUBERNETES_REFUSAL: &str =
     "on Kubernetes, stop the pods instead: set `running: false` on a Database, or scale a StatefulSet to 0";
 
 impl AgentBackend {
     pub(super) async fn set_stopped(&self, stopped: bool, dry_run: bool) -> Result<Value, ActError> {
         if stopped && self.shared.stateful_set.is_some() {
-            return Err(ActError::Conflict(ON_KUBERNETES.to_owned()));
+            return Err(ActError::Conflict(KUBERNETES_REFUSAL.to_owned()));
         }
-        self.leader().await?;
+        self.await_leader().await?;
         let view = self.told_cluster().await;
         if view.leader.is_none() {
             return Err(ActError::Unavailable(view.status));
         }
-        // Not proposed: even a command without effect would be unreadable for an older agent.
+        // Propose nothing if the state already matches, because an older agent cannot read this command even if it has no effect.
         if view.stopped == stopped {
             return Ok(json!({ "dry_run": dry_run, "result": "unchanged" }));
         }
         if stopped {
-            // A new leader may not have heard from every member yet.
-            let peers = crate::shutdown::peers(&self.shared).await;
+            // Query the peers directly, because a new leader may not have heard from every member yet.
+            let peers = crate::shutdown::peer_statuses(&self.shared).await;
             let mut members = view.members;
             members.retain(|member| peers.iter().all(|peer| peer.id != member.id));
             members.extend(peers);

@@ -25,7 +25,7 @@ impl Executor {
         split_address(state.members.get(&member).map_or("", |info| &info.database_address))
     }
 
-    /// A standby cannot be the source of a rewind, so for another site this is its primary.
+    /// The server to rewind against. For another site this is that site's primary, because a standby cannot be the source.
     pub(super) fn rewind_source(&self, primary: MemberId) -> Result<(String, u16), EngineError> {
         match self.site().filter(|_| primary.is_source()) {
             Some(site) => site.trusted_endpoint(&*self.engine).map(|server| (server.host, server.port)),

@@ -11,16 +11,20 @@ use tokio_util::sync::CancellationToken;
 use super::{Executor, TIMEOUT};
 use crate::server::errant::{self, INSPECT_TIMEOUT, REPAIR_TIMEOUT};
 
-/// Scripts run such statements in a row. A binlog is reset only after this long without one.
+/// Scripts issue statements such as `FLUSH` in bursts, so the binlog is reset only after this long without a new one.
 const QUIET_PERIOD: Duration = Duration::from_millis(100);
 
 impl Executor {
     /// MySQL: the primary's position `base`, plus this replica's harmless errant transactions.
     ///
-    /// The replica must attach before the primary can cover them, because that commit may need its acknowledgement.
-    pub(super) async fn with_harmless(&self, base: &Position, superseded: &CancellationToken) -> Result<Position, EngineError> {
+    /// They must be tolerated at first: the primary's empty commits for those GTIDs may need this replica's acknowledgement.
+    pub(super) async fn with_harmless_errant(
+        &self,
+        base: &Position,
+        superseded: &CancellationToken,
+    ) -> Result<Position, EngineError> {
         let Position::Mysql(gtids) = base else { return Ok(base.clone()) };
-        match self.inspect(base, INSPECT_TIMEOUT, superseded).await? {
+        match self.find_harmless_errant(base, INSPECT_TIMEOUT, superseded).await? {
             Some(Position::Mysql(found)) => Ok(Position::Mysql(gtids.union(&found))),
             _ => Ok(base.clone()),
         }
@@ -28,20 +32,23 @@ impl Executor {
 
     /// MariaDB: removes harmless errant transactions. Returns whether there were any.
     pub(super) async fn remove_errant(&self, deadline: Duration, superseded: &CancellationToken) -> Result<bool, EngineError> {
-        let Some((errant, began_at)) = errant::support(&*self.engine).zip(self.mariadb_began_at()) else { return Ok(false) };
-        let Some(found) = self.inspect(&began_at, deadline, superseded).await? else { return Ok(false) };
+        let Some((errant, began_at)) = errant::errant_handler(&*self.engine).zip(self.mariadb_promotion_position()) else {
+            return Ok(false);
+        };
+        let Some(found) = self.find_harmless_errant(&began_at, deadline, superseded).await? else { return Ok(false) };
         sleep(QUIET_PERIOD).await;
         errant.repair(&found, &began_at, REPAIR_TIMEOUT).await?;
-        // Not `found`, which includes the removed transactions: the archive of an idle primary would never reach it.
+        // Prefer the new position to `found`, which counts the removed transactions: an idle primary's archive would never reach
+        // it.
         let amount = self.engine.status(TIMEOUT).await.map_or_else(|_| found.amount(), |status| status.position.amount());
         self.shared.binlog_reset_at.store(amount, Ordering::Relaxed);
         tracing::warn!(%found, "Reset the binlog to remove errant transactions that changed no data. Use FLUSH LOCAL on a replica");
         Ok(true)
     }
 
-    /// The same for a replica that is already attached. It is not recloned while it can still apply.
-    pub(super) async fn remove_suspects(&self, superseded: &CancellationToken) -> Result<(), EngineError> {
-        if self.shared.errant.borrow().is_none() {
+    /// MariaDB: removes harmless errant transactions from a running replica. Reports divergence only if its applier is blocked.
+    pub(super) async fn repair_running_replica(&self, superseded: &CancellationToken) -> Result<(), EngineError> {
+        if self.shared.errant_suspects.borrow().is_none() {
             return Ok(());
         }
         match self.remove_errant(INSPECT_TIMEOUT, superseded).await {
@@ -57,8 +64,8 @@ impl Executor {
         }
     }
 
-    /// MariaDB: a client may log a statement after the histories were compared. If that explains `error`, the next attempt will succeed.
-    pub(super) async fn unless_errant(&self, error: EngineError, superseded: &CancellationToken) -> EngineError {
+    /// MariaDB: makes a divergence `error` retryable if its cause is a harmless statement logged after the histories were compared.
+    pub(super) async fn recheck_divergence(&self, error: EngineError, superseded: &CancellationToken) -> EngineError {
         if error.fault != Fault::Diverged {
             return error;
         }
@@ -69,17 +76,19 @@ impl Executor {
         }
     }
 
-    fn mariadb_began_at(&self) -> Option<Position> {
-        errant::primary(&self.shared)?.began_at.filter(|_| self.engine.kind() == EngineKind::Mariadb)
+    fn mariadb_promotion_position(&self) -> Option<Position> {
+        errant::remote_primary(&self.shared)?.began_at.filter(|_| self.engine.kind() == EngineKind::Mariadb)
     }
 
-    async fn inspect(
+    async fn find_harmless_errant(
         &self,
         base: &Position,
         deadline: Duration,
         superseded: &CancellationToken,
     ) -> Result<Option<Position>, EngineError> {
-        let Some((errant, primary)) = errant::support(&*self.engine).zip(errant::primary(&self.shared)) else { return Ok(None) };
+        let Some((errant, primary)) = errant::errant_handler(&*self.engine).zip(errant::remote_primary(&self.shared)) else {
+            return Ok(None);
+        };
         match superseded.run_until_cancelled(errant.inspect(base, &primary.origin, deadline)).await {
             None => Err(EngineError::new("follow", Fault::Refused, "a newer command is pending")),
             // Without a readable binlog, the transactions cannot be shown to be harmless.

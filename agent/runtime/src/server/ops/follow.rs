@@ -16,15 +16,15 @@ use super::{Executor, PEER_TIMEOUT, TIMEOUT, host_for_replication};
 use crate::security::replication_tls;
 use crate::server::errant::INSPECT_TIMEOUT;
 
-/// For removing the data directory that a reclone has replaced.
+/// The timeout for removing the data directory that a reclone has replaced.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a replica may appear ahead of its primary before it counts as diverged. The primary's reported position can be one
 /// status interval old.
 const DIVERGENCE_GRACE: Duration = Duration::from_secs(3);
 /// MySQL's `START REPLICA` starts the applier workers one by one, which takes seconds on a busy machine.
-const MYSQL_START_REPLICA: Duration = Duration::from_secs(30);
-/// The same step on any engine, while the server is overloaded or its disk is stalled.
-const SLOW_START_REPLICA: Duration = Duration::from_secs(600);
+const MYSQL_START_TIMEOUT: Duration = Duration::from_secs(30);
+/// The timeout for starting replication on any engine while the server is overloaded or its disk is stalled.
+const SLOW_START_TIMEOUT: Duration = Duration::from_secs(600);
 
 impl Executor {
     pub(super) async fn follow(
@@ -41,13 +41,13 @@ impl Executor {
             self.check_lineage(site).await?;
         }
         let (host, port) = self.address_of(primary)?;
-        // Writes that only this member may have must be verified to exist at the other site before its data count as a copy. This
-        // applies even if no leader has reported that site's position.
+        // If this member may hold writes that the other site lacks, compare positions even if no leader has reported that site's
+        // position.
         let must_verify = site.is_some_and(|site| !site.may_replace(&self.state.borrow()));
         let compared = async {
             match reported {
-                None if !must_verify => self.remove_suspects(&superseded).await.map(|()| None),
-                reported => self.compare(primary, reported, local, &superseded).await.map(Some),
+                None if !must_verify => self.repair_running_replica(&superseded).await.map(|()| None),
+                reported => self.verify_primary_position(primary, reported, local, &superseded).await.map(Some),
             }
         };
         let trusted = replication_tls::ensure_trust(&self.shared, &*self.engine, primary);
@@ -61,8 +61,8 @@ impl Executor {
             host,
             port,
             acknowledges,
-            // An external primary does not wait for this replica. A cutover target first applies everything, which makes it
-            // durable.
+            // No sync is needed for an external primary, which does not wait for this replica. A cutover first applies everything
+            // durably.
             unsynced: unsynced || primary.is_source(),
             members: state.databases().map(|(id, _)| id).collect(),
             required_acks: state.wanted_acks(),
@@ -70,27 +70,27 @@ impl Executor {
             heartbeat_ms: state.settings.replication_heartbeat_ms(),
             superseded,
         };
-        self.engine.wire().set_ip_fallback(by_ip.then_some(primary));
+        self.engine.replication_tls().set_ip_fallback(by_ip.then_some(primary));
         if let Some(site) = site {
-            self.change_source(site, &upstream).await?;
+            self.await_new_upstream(site, &upstream).await?;
         }
         if let Err(error) = self.start_replication(&upstream).await {
-            return Err(self.unless_errant(error, &upstream.superseded).await);
+            return Err(self.recheck_divergence(error, &upstream.superseded).await);
         }
         if let Some((site, site_state)) = site.zip(site_state) {
             site.set_followed(site_state, &state).await;
         }
-        self.shared.followed();
-        self.claim();
+        self.shared.record_plain_rejoin();
+        self.mark_data_dir();
         self.remove_old_data();
         Ok(OpOutcome::Done)
     }
 
-    /// After a timeout the agent kills the server, and a restarted server is no faster. A slow one therefore gets time.
+    /// Gives a slow server a longer timeout: a timeout makes the agent kill the server, and a restart would not speed it up.
     async fn start_replication(&self, upstream: &Upstream) -> Result<(), EngineError> {
         let deadline = match self.engine.kind() {
-            _ if self.shared.saturation.is_server_slow() => SLOW_START_REPLICA,
-            EngineKind::Mysql => MYSQL_START_REPLICA,
+            _ if self.shared.saturation.is_server_slow() => SLOW_START_TIMEOUT,
+            EngineKind::Mysql => MYSQL_START_TIMEOUT,
             _ => return self.engine.follow(upstream, TIMEOUT).await,
         };
         until_superseded(self.engine.follow(upstream, deadline), &upstream.superseded, TIMEOUT).await
@@ -101,16 +101,16 @@ impl Executor {
         if self.shared.take_old_data() {
             let shared = Arc::clone(&self.shared);
             tokio::spawn(async move {
-                if let Err(error) = shared.host().ask(Rpc::Run(Job::RemoveOld), REMOVE_TIMEOUT).await {
+                if let Err(error) = shared.host().call_supervisor(Rpc::Run(Job::RemoveOld), REMOVE_TIMEOUT).await {
                     tracing::warn!(%error, "The replaced data directory was not removed");
                 }
             });
         }
     }
 
-    /// The primary's position, verified to contain the local one. The coordinator's value is usually enough. Otherwise the
+    /// Returns the primary's position, verified to contain the local one. The `known` position is usually enough. Otherwise the
     /// primary is queried *after* the local position was read, until its reply is certainly newer.
-    async fn compare(
+    async fn verify_primary_position(
         &self,
         primary: MemberId,
         known: Option<Position>,
@@ -134,17 +134,18 @@ impl Executor {
             () = superseded.cancelled() => Err(EngineError::new("follow", Fault::Refused, "a newer command is pending".to_owned())),
         };
         match result {
-            Err(error) => Err(self.unless_errant(error, superseded).await),
+            Err(error) => Err(self.recheck_divergence(error, superseded).await),
             result => result,
         }
     }
 
-    /// Call it after reading `local`. A replica can receive a transaction just before its primary's position includes it.
+    /// Polls the external primary until it contains `local`, which must be read first. A replica can receive a transaction just
+    /// before its primary's position includes it.
     async fn poll_source(&self, local: &Position) -> Result<Position, EngineError> {
-        let source = self.source()?;
+        let source = self.external_primary()?;
         let deadline = Instant::now() + DIVERGENCE_GRACE;
         loop {
-            let remote = source.look(TIMEOUT).await?.position;
+            let remote = source.source_status(TIMEOUT).await?.position;
             if remote.contains(local) {
                 return Ok(remote);
             }
@@ -177,14 +178,14 @@ impl Executor {
                     return Ok(remote);
                 }
                 if may_be_harmless {
-                    match self.with_harmless(&remote, superseded).await {
+                    match self.with_harmless_errant(&remote, superseded).await {
                         Ok(tolerated) if tolerated.contains(&local) => return Ok(tolerated),
                         Ok(_) => {}
                         Err(error) if error.fault == Fault::Diverged => may_be_harmless = false,
                         Err(error) => return Err(error),
                     }
                 }
-                // A stale report cannot explain a timeline fork.
+                // Stop polling at a timeline fork, which a stale report cannot explain.
                 let forked = matches!((&remote, &local), (Position::Postgres(remote), Position::Postgres(local)) if remote.has_diverged_from(local));
                 newest = Some(remote);
                 if forked {
@@ -205,7 +206,7 @@ impl Executor {
     }
 }
 
-/// Abandons `work` once it has had `grace` and a newer order waits. That order may be part of a failover.
+/// Abandons `work` once `grace` has passed and a newer command is pending, because that command may be part of a failover.
 async fn until_superseded(
     work: impl Future<Output = Result<(), EngineError>>,
     superseded: &CancellationToken,
@@ -230,7 +231,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_slow_start_is_abandoned_only_after_its_grace_and_for_a_newer_order() {
+    async fn slow_replication_start_is_abandoned_only_if_superseded_after_the_grace_period() {
         let superseded = CancellationToken::new();
         assert!(until_superseded(slow_start(), &superseded, Duration::ZERO).await.is_ok());
         superseded.cancel();

@@ -11,30 +11,32 @@ use crate::server::reachability;
 
 impl Executor {
     /// `target` is the old primary's final position, which only a switchover has.
-    pub(super) async fn freeze(&self, target: Option<&Position>) -> Result<OpOutcome, EngineError> {
-        let (frozen, unreachable) = tokio::join!(self.stop_receiving(target), self.unreachable(target.is_some()));
+    pub(super) async fn stop_replication(&self, target: Option<&Position>) -> Result<OpOutcome, EngineError> {
+        let (frozen, unreachable) = tokio::join!(self.stop_receiving(target), self.reachability_problem(target.is_some()));
         let frozen = frozen?;
         let unfit = unreachable.map(Ineligible::For).or(frozen.unfit);
         Ok(OpOutcome::Held { position: frozen.position, origin: frozen.origin, system_id: String::new(), unfit })
     }
 
-    /// An errant transaction may keep a MariaDB replica from applying what only it has acknowledged.
+    /// If a MariaDB replica is ineligible, removes errant transactions and retries: they may block commits that only it has
+    /// acknowledged.
     async fn stop_receiving(&self, target: Option<&Position>) -> Result<FrozenState, EngineError> {
-        let freeze = || self.engine.freeze(self.shared.host(), target, TIMEOUT);
+        let freeze = || self.engine.freeze_receiver(self.shared.host(), target, TIMEOUT);
         let frozen = freeze().await;
         if frozen.as_ref().is_ok_and(|frozen| !matches!(frozen.unfit, Some(Ineligible::For(_)))) {
             return frozen;
         }
         match self.remove_errant(TIMEOUT, &CancellationToken::new()).await {
             Ok(true) => freeze().await,
-            // The position may have changed.
+            // The repair may have changed the position, so the earlier result is invalid.
             Err(error) if error.fault == Fault::Timeout => Err(error),
             _ => frozen,
         }
     }
 
-    /// This is the last moment for a rollback. After the promotion, no replica could fetch what an unreachable primary has written.
-    async fn unreachable(&self, is_switchover: bool) -> Option<String> {
+    /// In a switchover, returns why the old primary cannot connect to this server. This is the last chance to roll back: no
+    /// replica could fetch an unreachable new primary's writes.
+    async fn reachability_problem(&self, is_switchover: bool) -> Option<String> {
         let former = self.state.borrow().primary.as_ref()?.member;
         if !is_switchover || former.is_source() {
             return None;

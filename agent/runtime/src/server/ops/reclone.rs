@@ -10,7 +10,7 @@ use super::{Executor, SWAP_TIMEOUT, TIMEOUT};
 use crate::security::replication_tls;
 use crate::server::clone_stream::fetch;
 
-/// For the checkpoint before a rewind.
+/// The timeout for the checkpoint before a rewind.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Executor {
@@ -21,13 +21,13 @@ impl Executor {
     /// transactions that no binlog resolves (MDEV-36025).
     pub(super) async fn reclone(&self, primary: MemberId, rewind: bool) -> Result<(), EngineError> {
         let host = self.shared.host();
-        if let Some(cluster) = self.established_id()
-            && let Err(error) = host.ask(Rpc::Claim { cluster, proven: false }, TIMEOUT).await
+        if let Some(cluster) = self.established_cluster_id()
+            && let Err(error) = host.call_supervisor(Rpc::Claim { cluster, proven: false }, TIMEOUT).await
             && error.fault == Fault::Foreign
         {
             return Err(error);
         }
-        if rewind && self.is_other_incarnation() {
+        if rewind && self.has_different_lineage() {
             let reason = "the other site was restored to another point in time: a full reclone is required";
             return Err(EngineError::new("rewind", Fault::Diverged, reason));
         }
@@ -57,13 +57,13 @@ impl Executor {
             tracing::info!(donor = %donor.member, "Rewinding the data to the primary's history");
             self.wal_recovery()?.rewind(host, &donor).await?;
             if primary.is_source() {
-                self.claim_copy().await?;
+                self.replace_cluster_marker().await?;
             }
-            self.shared.rejoined_by("rewind");
+            self.shared.record_rejoin("rewind");
             return Ok(());
         }
         let copied = match &external {
-            Some(external) => external.copy(host, &self.databases()).await?,
+            Some(external) => external.copy(host, &self.database_members()).await?,
             None => false,
         };
         if !copied {
@@ -74,25 +74,25 @@ impl Executor {
             drop(pump);
             copied?;
         }
-        // While the lineage is unknown, positions are compared instead.
+        // Clear the lineage (which cluster and restore the data come from) during the swap. Without it, positions are compared.
         self.save_lineage(None).await;
-        match host.ask(Rpc::Run(Job::SwapIn), SWAP_TIMEOUT).await? {
+        match host.call_supervisor(Rpc::Run(Job::SwapIn), SWAP_TIMEOUT).await? {
             RpcReply::Ok => {}
             other => return Err(EngineError::new("swap the copy in", Fault::Tool, format!("unexpected reply {other:?}"))),
         }
         if let Some(external) = external {
-            external.inherit(host).await?;
-            self.claim_copy().await?;
+            external.import_settings(host).await?;
+            self.replace_cluster_marker().await?;
         }
         self.save_lineage(lineage).await;
-        self.shared.recloned();
+        self.shared.record_reclone();
         tracing::info!("The copy is in place");
         Ok(())
     }
 
     /// Replaces the other cluster's ID marker, which was copied with its data.
-    async fn claim_copy(&self) -> Result<(), EngineError> {
-        let Some(cluster) = self.established_id() else { return Ok(()) };
-        self.shared.host().ask(Rpc::Claim { cluster, proven: true }, TIMEOUT).await.map(drop)
+    async fn replace_cluster_marker(&self) -> Result<(), EngineError> {
+        let Some(cluster) = self.established_cluster_id() else { return Ok(()) };
+        self.shared.host().call_supervisor(Rpc::Claim { cluster, proven: true }, TIMEOUT).await.map(drop)
     }
 }

@@ -11,11 +11,11 @@ use regent_node::clock;
 use regent_node::state::final_position::{self, FinalPosition};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::stop::DEMOTE_MIN;
+use super::stop::MIN_DEMOTE_TIMEOUT;
 use super::{DEMOTE_TIMEOUT, Executor, TIMEOUT};
-use crate::shutdown::{POLL, peers};
+use crate::shutdown::{POLL, peer_statuses};
 
-/// How long replicas get to receive the last transactions. The others receive them after the next start.
+/// How long replicas get to receive the last transactions. Slower replicas receive them after the next start.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Executor {
@@ -43,7 +43,7 @@ impl Executor {
             None
         });
         if let Some(Position::Postgres(wal)) = &mut position {
-            // It is one byte into the shutdown checkpoint. A restore can only reach the end of a whole record.
+            // The position is one byte into the shutdown checkpoint. Step back, because a restore can only reach a record boundary.
             wal.lsn.0 -= 1;
         }
         Ok(position)
@@ -52,7 +52,7 @@ impl Executor {
     /// MySQL and MariaDB become read-only only after every running commit, so success proves that none waits for a replica.
     async fn make_read_only(&self, epoch: Epoch) -> Result<Position, EngineError> {
         let until = Instant::now() + self.stop_timeout / 3;
-        let mut deadline = DEMOTE_MIN;
+        let mut deadline = MIN_DEMOTE_TIMEOUT;
         loop {
             let error = match self.engine.demote(deadline).await {
                 Ok(Demoted::Fenced(position)) => return Ok(position),
@@ -62,7 +62,7 @@ impl Executor {
             let queried_ms = clock::wall_ms();
             let status = self.engine.status(TIMEOUT).await?;
             let acknowledges = |peer: &MemberView| peer.role == Role::Replica && peer.in_sync_set;
-            let is_stuck = status.waiting_commits > 0 && !peers(&self.shared).await.iter().any(acknowledges);
+            let is_stuck = status.waiting_commits > 0 && !peer_statuses(&self.shared).await.iter().any(acknowledges);
             if is_stuck || Instant::now() >= until {
                 self.notify_archiver(epoch, status.position, queried_ms).await;
                 return Err(if is_stuck {
@@ -81,14 +81,15 @@ impl Executor {
     async fn await_replicas(&self, position: &Position) {
         let is_behind =
             |peer: &MemberView| peer.role == Role::Replica && peer.held.as_ref().is_some_and(|pos| !pos.contains(position));
-        while peers(&self.shared).await.iter().any(is_behind) {
+        while peer_statuses(&self.shared).await.iter().any(is_behind) {
             sleep(POLL).await;
         }
     }
 
     async fn notify_archiver(&self, epoch: Epoch, position: Position, at_ms: u64) {
-        let (cluster_id, incarnation) = (self.established_id().unwrap_or_default(), self.state.borrow().life);
-        let (end, directory) = (FinalPosition { cluster_id, incarnation, epoch, position, at_ms }, self.shared.exchange.clone());
+        let (cluster_id, incarnation) = (self.established_cluster_id().unwrap_or_default(), self.state.borrow().life);
+        let (end, directory) =
+            (FinalPosition { cluster_id, incarnation, epoch, position, at_ms }, self.shared.exchange_dir.clone());
         let written = timeout(TIMEOUT, tokio::task::spawn_blocking(move || final_position::write(&directory, &end))).await;
         if !matches!(written, Ok(Ok(Ok(())))) {
             tracing::warn!(

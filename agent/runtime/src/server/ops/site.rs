@@ -1,4 +1,5 @@
-//! Replication from another site, whose servers and data may have changed.
+//! Replication from another site, whose servers and data may have changed. A lineage identifies the cluster that data come from,
+//! and which restore of it.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Executor, PEER_TIMEOUT, TIMEOUT};
 
-const FOLLOW: &str = "follow";
+const FOLLOW_OP: &str = "follow";
 /// The error on a member whose site was declared lost or served on its own, and was fenced when the sites reconnected.
 const UNREPLICATED_WRITES: &str = "it may hold acknowledged writes that the other site never received: nothing was changed. To \
      discard them: `regentctl reinit MEMBER`. To keep them: stop the other site permanently, then `regentctl cutover --lost \
@@ -25,7 +26,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 const LOSS_GRACE: Duration = Duration::from_secs(20);
 
 impl Executor {
-    /// The other site, while this cluster follows one.
+    /// The other site, while this cluster is its standby.
     pub(super) fn site(&self) -> Option<&ExternalPrimary> {
         self.shared.external.as_ref().filter(|source| source.is_site() && self.state.borrow().is_standby())
     }
@@ -36,29 +37,29 @@ impl Executor {
     }
 
     /// How this member's data relate to the other site's.
-    fn relation(&self, site: &ExternalPrimary) -> LineageRelation {
+    fn lineage_relation(&self, site: &ExternalPrimary) -> LineageRelation {
         site.lineage_relation(&self.state.borrow())
     }
 
     /// Fails unless the lineages show that the local data are a prefix of the site's. It runs before positions are compared.
     pub(super) async fn check_lineage(&self, site: &ExternalPrimary) -> Result<(), EngineError> {
-        let relation = self.relation(site);
+        let relation = self.lineage_relation(site);
         if relation == LineageRelation::Near && self.history_survived(site).await? {
             return Ok(());
         }
         let diverged = match relation {
             LineageRelation::Near => {
                 let reason = "its data have diverged from a later primary of the other site";
-                EngineError::new(FOLLOW, Fault::Diverged, reason)
+                EngineError::new(FOLLOW_OP, Fault::Diverged, reason)
             }
             LineageRelation::Past => {
                 let reason = "the other site was restored to another point in time: recloning from it";
-                EngineError::new(FOLLOW, Fault::Diverged, reason)
+                EngineError::new(FOLLOW_OP, Fault::Diverged, reason)
             }
-            LineageRelation::Strange => foreign_site(FOLLOW),
+            LineageRelation::Strange => foreign_site_error(FOLLOW_OP),
         };
-        // The receiver may have reconnected to that site automatically.
-        if let Err(error) = self.engine.freeze(self.shared.host(), None, TIMEOUT).await {
+        // Stop the receiver, which may have reconnected to that site automatically.
+        if let Err(error) = self.engine.freeze_receiver(self.shared.host(), None, TIMEOUT).await {
             tracing::warn!(%error, "The server may still be replicating from the other site");
         }
         Err(diverged)
@@ -66,30 +67,32 @@ impl Executor {
 
     /// Waits until a new upstream at the other site has all transactions received from the previous one. Otherwise the histories
     /// would appear diverged.
-    pub(super) async fn change_source(&self, site: &ExternalPrimary, upstream: &Upstream) -> Result<(), EngineError> {
-        // PostgreSQL's receiver waits for a source that is behind it.
+    pub(super) async fn await_new_upstream(&self, site: &ExternalPrimary, upstream: &Upstream) -> Result<(), EngineError> {
+        // PostgreSQL needs no wait here: its receiver itself waits for a source that is behind.
         if site.is_followed() || self.engine.kind() == EngineKind::Postgres {
             return Ok(());
         }
-        let local = self.engine.freeze(self.shared.host(), None, TIMEOUT).await?.position;
+        let local = self.engine.freeze_receiver(self.shared.host(), None, TIMEOUT).await?.position;
         let address = format!("{}:{}", upstream.host, upstream.port);
-        let Some(source) = self.engine.outside(&site.trusted_endpoint_at(&*self.engine, &address)?) else { return Ok(()) };
+        let Some(source) = self.engine.external_server(&site.trusted_endpoint_at(&*self.engine, &address)?) else {
+            return Ok(());
+        };
         let deadline = Instant::now() + TIMEOUT;
-        while !source.look(TIMEOUT).await?.position.contains(&local) {
+        while !source.source_status(TIMEOUT).await?.position.contains(&local) {
             if Instant::now() < deadline {
                 sleep(POLL_INTERVAL).await;
                 continue;
             }
-            let is_lost = !self.source()?.look(TIMEOUT).await?.position.contains(&local);
+            let is_lost = !self.external_primary()?.source_status(TIMEOUT).await?.position.contains(&local);
             return Err(if site.track_behind(is_lost) > LOSS_GRACE {
                 EngineError::new(
-                    FOLLOW,
+                    FOLLOW_OP,
                     Fault::Diverged,
                     format!("the other site has lost a part of {local}, which this member holds"),
                 )
             } else {
                 let detail = format!("{address} lacks transactions received from the previous upstream server: retrying shortly");
-                EngineError::new(FOLLOW, Fault::Refused, detail)
+                EngineError::new(FOLLOW_OP, Fault::Refused, detail)
             });
         }
         site.track_behind(false);
@@ -110,21 +113,21 @@ impl Executor {
         }
         let position = self.engine.status(TIMEOUT).await?.position;
         let promotions = site.branch_points().await;
-        let no_reply = || EngineError::new(FOLLOW, Fault::Refused, "no agent of the other site reports its promotion history");
-        Ok(promotions.ok_or_else(no_reply)?.survived(before, &position))
+        let no_reply = || EngineError::new(FOLLOW_OP, Fault::Refused, "no agent of the other site reports its promotion history");
+        Ok(promotions.ok_or_else(no_reply)?.survived_failovers(before, &position))
     }
 
     /// The external server to clone from. At another site this is the replica that members replicate from, because the primary is
     /// ahead of it. It must have everything that this member ever wrote, because MySQL and MariaDB skip events with their own
     /// server ID.
     pub(super) async fn external_donor(&self, (host, port): (&str, u16)) -> Result<Box<dyn ExternalServer>, EngineError> {
-        let primary = self.source()?;
+        let primary = self.external_primary()?;
         let Some(site) = self.site().filter(|_| self.engine.kind() != EngineKind::Postgres) else { return Ok(primary) };
-        let target = primary.look(TIMEOUT).await?.position;
+        let target = primary.source_status(TIMEOUT).await?.position;
         let endpoint = site.trusted_endpoint_at(&*self.engine, &format!("{host}:{port}"))?;
-        let Some(donor) = self.engine.outside(&endpoint) else { return Ok(primary) };
+        let Some(donor) = self.engine.external_server(&endpoint) else { return Ok(primary) };
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-        while !donor.look(TIMEOUT).await?.position.contains(&target) {
+        while !donor.source_status(TIMEOUT).await?.position.contains(&target) {
             if Instant::now() > deadline {
                 let reason = format!("{host}:{port} of the other site lags behind its primary: retrying shortly");
                 return Err(EngineError::new("copy", Fault::Refused, reason));
@@ -134,11 +137,11 @@ impl Executor {
         Ok(donor)
     }
 
-    /// A PostgreSQL clone includes the other cluster's ID marker. An older supervisor leaves it until this agent claims the data.
-    /// If the agent were killed before that, every start and every reclone would be refused.
+    /// Refuses to clone PostgreSQL from another site with an older supervisor, which keeps the other cluster's ID marker. If the
+    /// agent were killed before replacing the marker, every start and reclone would be refused.
     pub(super) fn check_supervisor(&self, donor: MemberId) -> Result<(), EngineError> {
         let is_marked = donor.is_source() && self.site().is_some() && self.engine.kind() == EngineKind::Postgres;
-        if !is_marked || self.shared.clears_marker.load(Ordering::Relaxed) {
+        if !is_marked || self.shared.clears_cluster_marker.load(Ordering::Relaxed) {
             return Ok(());
         }
         let reason = "the supervisor of this member is older than its agent, and cannot clone from another site: restart it first (on \
@@ -152,11 +155,11 @@ impl Executor {
     /// The donor is a member with obsolete data, or the site is an unrelated cluster whose data must not replace a member's.
     pub(super) async fn donor_lineage(&self, donor: MemberId) -> Result<Option<Lineage>, EngineError> {
         let Some(site) = self.site() else { return Ok(None) };
-        if self.relation(site) == LineageRelation::Strange {
-            return Err(foreign_site("copy"));
+        if self.lineage_relation(site) == LineageRelation::Strange {
+            return Err(foreign_site_error("copy"));
         }
         let may_replace = site.may_replace(&self.state.borrow());
-        if !may_replace && !self.is_empty().await {
+        if !may_replace && !self.is_data_dir_empty().await {
             return Err(EngineError::new("copy", Fault::Foreign, UNREPLICATED_WRITES));
         }
         let remote = self.site_lineage(site);
@@ -174,16 +177,16 @@ impl Executor {
     }
 
     /// Whether the data directory is empty. It is not inspected while a server runs.
-    async fn is_empty(&self) -> bool {
-        let found = self.shared.host().ask(Rpc::Run(Job::Inspect), TIMEOUT).await;
+    async fn is_data_dir_empty(&self) -> bool {
+        let found = self.shared.host().call_supervisor(Rpc::Run(Job::Inspect), TIMEOUT).await;
         matches!(found, Ok(RpcReply::Inspected { empty: true, .. }))
     }
 
     /// Turns a divergence from the other site into a refusal if the reclone would discard writes that users may rely on.
-    pub(super) fn protect_writes(&self, primary: MemberId, error: EngineError) -> EngineError {
+    pub(super) fn protect_unreplicated_writes(&self, primary: MemberId, error: EngineError) -> EngineError {
         let diverged = error.fault == Fault::Diverged && primary.is_source();
         match self.site().is_some_and(|site| diverged && !site.may_replace(&self.state.borrow())) {
-            true => EngineError::new(FOLLOW, Fault::Foreign, format!("{UNREPLICATED_WRITES} ({})", error.detail)),
+            true => EngineError::new(FOLLOW_OP, Fault::Foreign, format!("{UNREPLICATED_WRITES} ({})", error.detail)),
             false => error,
         }
     }
@@ -194,14 +197,14 @@ impl Executor {
         }
     }
 
-    /// Whether the local data are of another incarnation than the site's. A rewind cannot fix that.
-    pub(super) fn is_other_incarnation(&self) -> bool {
-        self.site().is_some_and(|site| self.relation(site) != LineageRelation::Near)
+    /// Whether the local data predate a restore of the other site, or belong to another cluster. A rewind cannot fix that.
+    pub(super) fn has_different_lineage(&self) -> bool {
+        self.site().is_some_and(|site| self.lineage_relation(site) != LineageRelation::Near)
     }
 }
 
-/// The local data are kept, because they may be the last copy.
-fn foreign_site(op: &'static str) -> EngineError {
+/// The error for an unrelated cluster at the site's address. The local data are kept, because they may be the last copy.
+fn foreign_site_error(op: &'static str) -> EngineError {
     let reason = "another cluster answers at the address of the source site: nothing was changed. Correct `move_in.site`, or run \
          `regentctl reinit MEMBER` to use that cluster's data";
     EngineError::new(op, Fault::Foreign, reason)

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use regent_core::member::{Input, OpOutcome, StartupAid};
+use regent_core::member::{Input, OpOutcome, StartupAction};
 use regent_core::message::{PeerReply, PeerRequest};
 use regent_core::state::{Phase, Primary, SyncMode};
 use regent_core::{EngineKind, MemberId, Position, versions};
@@ -23,10 +23,10 @@ const START_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// The minimum and maximum delay between attempts to reach a starting server.
 const POLL_DELAY: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(300));
-/// How often startup recovery is assisted while the server accepts no connections.
+/// How often to check whether a server that accepts no connections yet needs WAL to finish its recovery.
 const ASSIST_INTERVAL: Duration = Duration::from_millis(1500);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-/// For a newly promoted primary to report its position.
+/// How long to wait for a newly promoted primary to report its position.
 const SUCCESSOR_WAIT: Duration = Duration::from_millis(1500);
 
 impl Executor {
@@ -39,15 +39,15 @@ impl Executor {
     async fn start_server(&self) -> Result<OpOutcome, EngineError> {
         disk_reserve::check_start(*self.shared.volume.borrow())?;
         let host = self.shared.host();
-        let cluster = self.established_id();
+        let cluster = self.established_cluster_id();
         self.engine.prepare_start(host).await?;
-        self.engine.note_acknowledge(self.state.borrow().settings.acknowledge);
-        let reset = self.shared.passwords.take_reset(&*self.engine);
-        let start = reset.as_ref().map_or_else(|| self.engine.start(), |reset| reset.start.clone());
+        self.engine.set_ack_mode(self.state.borrow().settings.acknowledge);
+        let reset = self.shared.password_recovery.take_reset(&*self.engine);
+        let start = reset.as_ref().map_or_else(|| self.engine.start_request(), |reset| reset.start.clone());
         let start = Start { cluster: cluster.clone(), ..start };
         match self.successor_position().await {
-            Some(position) => self.engine.start_behind(host, start, &position).await?,
-            None => drop(host.ask(Rpc::Start(start), TIMEOUT * 2).await?),
+            Some(position) => self.engine.start_as_former_primary(host, start, &position).await?,
+            None => drop(host.call_supervisor(Rpc::Start(start), TIMEOUT * 2).await?),
         }
         let started = Instant::now();
         let deadline = started + START_TIMEOUT;
@@ -63,17 +63,18 @@ impl Executor {
                     }
                     if error.fault == Fault::Unreachable && assisted.elapsed() > ASSIST_INTERVAL {
                         assisted = Instant::now();
-                        if self.assist().await? {
+                        if self.assist_recovery().await? {
                             return Ok(OpOutcome::Waits);
                         }
                     }
-                    // Each attempt is a line in the server's log.
+                    // Back off, because each attempt adds a line to the server's log.
                     sleep((started.elapsed() / 50).clamp(POLL_DELAY.0, POLL_DELAY.1)).await;
                 }
                 // A server that rejects the agent is not killed. It serves no clients, and its data may belong to another cluster.
                 Err(error) if error.fault == Fault::Denied && Instant::now() < deadline => {
                     // Resets the passwords only once, and only for data that are known to be this cluster's.
-                    if reset.is_none() && self.established_id().is_some() && self.shared.passwords.request_reset() {
+                    if reset.is_none() && self.established_cluster_id().is_some() && self.shared.password_recovery.request_reset()
+                    {
                         self.stop().await?;
                         return Err(error);
                     }
@@ -85,7 +86,7 @@ impl Executor {
         };
         self.shared.conditions.record(Source::Account, None);
         if let Some(files) = reset.map(|reset| reset.after).filter(|files| !files.is_empty())
-            && let Err(error) = host.ask(Rpc::Write { files }, TIMEOUT).await
+            && let Err(error) = host.call_supervisor(Rpc::Write { files }, TIMEOUT).await
         {
             tracing::warn!(%error, "A file with passwords stays in the data directory until the next start");
         }
@@ -113,7 +114,7 @@ impl Executor {
         let state = self.state.borrow().clone();
         let serving = |primary: &&Primary| primary.member != self.shared.me && primary.phase == Phase::Serving;
         let primary = state.primary.as_ref().filter(serving)?.member;
-        // A replica has no transactions of its own, and does not wait for a primary that may be dead.
+        // Only a former primary waits. A replica has no transactions of its own, and the primary may be dead.
         let wrote_last = self.shared.wrote_last.load(Ordering::Relaxed);
         if !wrote_last || self.engine.kind() == EngineKind::Postgres || state.sync.mode == SyncMode::Async {
             return None;
@@ -134,29 +135,29 @@ impl Executor {
         }
     }
 
-    /// Assists the recovery of a server that accepts no connections yet. Returns whether it waits for WAL that no member can send.
-    async fn assist(&self) -> Result<bool, EngineError> {
+    /// Points a server in startup recovery at a WAL source. Returns whether it waits for WAL that no member can send.
+    async fn assist_recovery(&self) -> Result<bool, EngineError> {
         let aid = *self.shared.startup_aid.borrow();
         let source = match aid {
-            // The state with the primary's address may arrive just after the order.
-            StartupAid::Receive(primary) => {
+            // The primary's address may still be unknown: the cluster state can arrive just after the command.
+            StartupAction::Receive(primary) => {
                 if replication_tls::ensure_trust(&self.shared, &*self.engine, primary).await.is_err() {
                     return Ok(false);
                 }
-                self.engine.wire().set_source(primary);
+                self.engine.replication_tls().set_source(primary);
                 self.address_of(primary).ok()
             }
-            StartupAid::Find(_) | StartupAid::EndRecovery | StartupAid::None => None,
+            StartupAction::Find(_) | StartupAction::EndRecovery | StartupAction::None => None,
         };
         let source = source.as_ref().map(|(host, port)| (host.as_str(), *port));
         let Some(recovery) = self.engine.wal_recovery() else { return Ok(false) };
-        match recovery.assist(self.shared.host(), source).await {
+        match recovery.assist_recovery(self.shared.host(), source).await {
             Ok(true) => match aid {
-                StartupAid::Find(primary) if self.is_writable(primary).await => {
+                StartupAction::Find(primary) if self.is_writable(primary).await => {
                     self.shared.send(Event::Member(Box::new(Input::Serves(primary)))).await;
                     Ok(false)
                 }
-                aid => Ok(aid == StartupAid::EndRecovery),
+                aid => Ok(aid == StartupAction::EndRecovery),
             },
             Ok(false) => Ok(false),
             Err(error) if error.fault == Fault::Diverged => Err(error),

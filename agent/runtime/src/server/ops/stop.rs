@@ -16,32 +16,34 @@ use crate::shared::Shared;
 
 /// How often the agent closes its own connections while the server stops.
 const DISCONNECT_INTERVAL: Duration = Duration::from_millis(200);
-/// The coordinator turns a switchover into a failover after 5 s. A refusal must reach it before that.
-const REFUSE_WITHIN: Duration = Duration::from_millis(4500);
+/// The Raft leader turns a switchover into a failover after 5 s, so a refused demotion must be reported before that.
+const REFUSAL_DEADLINE: Duration = Duration::from_millis(4500);
 /// MySQL waits at least a second for locks. A demotion that misses its deadline ends with a killed server.
-pub(super) const DEMOTE_MIN: Duration = Duration::from_secs(2);
+pub(super) const MIN_DEMOTE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Executor {
-    /// No fence waits for the drain: the member kills the server without waiting for an operation, and the exit cancels this one.
+    /// Prepares the server for demotion, and drains the proxies. This never delays fencing, which kills the server and thereby
+    /// cancels it.
     pub(super) async fn prepare_stop(&self) -> Result<OpOutcome, EngineError> {
         let started = Instant::now();
         // The demotion follows even if this fails.
         let prepared = self.engine.prepare_stop(DEMOTE_TIMEOUT).await;
         let has_proxies = self.shared.proxies.drain(drain_budget(started.elapsed())).await;
-        self.shared.prepare_time.send_replace(if has_proxies { started.elapsed() } else { Duration::ZERO });
+        self.shared.demotion_prepare_time.send_replace(if has_proxies { started.elapsed() } else { Duration::ZERO });
         prepared.map(|()| OpOutcome::Done)
     }
 
     pub(super) async fn demote(&self) -> Result<OpOutcome, EngineError> {
         let waits_for_locks = self.engine.kind() != EngineKind::Postgres;
-        let deadline = if waits_for_locks { demotion_deadline(*self.shared.prepare_time.borrow()) } else { DEMOTE_TIMEOUT };
+        let deadline =
+            if waits_for_locks { demotion_deadline(*self.shared.demotion_prepare_time.borrow()) } else { DEMOTE_TIMEOUT };
         match self.engine.demote(deadline).await? {
             Demoted::Fenced(position) => Ok(OpOutcome::Final { position: Some(position), stopped: false }),
             Demoted::StopIt => {
                 let host = self.shared.host();
                 let mode = self.engine.stop_mode();
                 let kill_after_ms = millis(DEMOTE_TIMEOUT);
-                host.ask(Rpc::Stop { how: mode, kill_after_ms }, DEMOTE_TIMEOUT + TIMEOUT).await?;
+                host.call_supervisor(Rpc::Stop { how: mode, kill_after_ms }, DEMOTE_TIMEOUT + TIMEOUT).await?;
                 let position = self.engine.stopped_position(host).await.unwrap_or_else(|error| {
                     tracing::warn!(%error, "The final position cannot be read");
                     None
@@ -61,12 +63,12 @@ impl Executor {
     /// reboot.
     pub(super) async fn apply_and_stop(&self) -> Result<OpOutcome, EngineError> {
         if let Some(binlog) = self.engine.binlog_replication()
-            && let Err(error) = binlog.hand_on(false, TIMEOUT).await
+            && let Err(error) = binlog.prepare_agent_handover(false, TIMEOUT).await
         {
             tracing::debug!(%error, "An older agent might not recover this server automatically");
         }
         let unsynced = self.state.borrow().settings.acknowledge == Acknowledge::Memory;
-        let applied = if unsynced { self.freeze(None).await.ok() } else { None };
+        let applied = if unsynced { self.stop_replication(None).await.ok() } else { None };
         if let RpcReply::Stopped(Some(Exited { signal: Some(signal), .. })) = self.request_stop().await? {
             let detail = format!("the server ended by signal {signal}, and will run crash recovery");
             return Err(EngineError::new("shut down", Fault::Server, detail));
@@ -81,9 +83,10 @@ impl Executor {
     async fn request_stop(&self) -> Result<RpcReply, EngineError> {
         let mode = self.engine.stop_mode();
         let kill_after_ms = millis(self.stop_timeout);
-        let mut stopped = pin!(self.shared.host().ask(Rpc::Stop { how: mode, kill_after_ms }, self.stop_timeout + TIMEOUT));
+        let mut stopped =
+            pin!(self.shared.host().call_supervisor(Rpc::Stop { how: mode, kill_after_ms }, self.stop_timeout + TIMEOUT));
         loop {
-            // Repeated, because a probe may reconnect before the server stops listening.
+            // Close the agent's connections repeatedly, because a probe may reconnect before the server stops listening.
             match timeout(DISCONNECT_INTERVAL, &mut stopped).await {
                 Ok(result) => return result,
                 Err(_) => {
@@ -100,7 +103,7 @@ impl Executor {
 pub(crate) async fn kill(shared: &Shared) -> Option<bool> {
     let mut pause = Duration::from_millis(20);
     for _ in 0..20 {
-        match timeout(TIMEOUT, shared.host().ask(Rpc::Kill, TIMEOUT)).await {
+        match timeout(TIMEOUT, shared.host().call_supervisor(Rpc::Kill, TIMEOUT)).await {
             Ok(Ok(RpcReply::Stopped(exited))) => return Some(exited.is_some()),
             Ok(Ok(_)) => return Some(true),
             Ok(Err(error)) => tracing::error!(%error, "The supervisor failed to kill the server"),
@@ -112,14 +115,14 @@ pub(crate) async fn kill(shared: &Shared) -> Option<bool> {
     None
 }
 
-/// Half of the time left after the checkpoint. The rest is for the demotion and for the target to catch up.
+/// Proxies get at most half the time left after the checkpoint. The rest is for the demotion and the target's catch-up.
 fn drain_budget(spent: Duration) -> Duration {
     DRAIN_BUDGET.min(DEMOTE_TIMEOUT.saturating_sub(spent) / 2)
 }
 
-/// In whole seconds like MySQL's lock wait, so that a full second remains after that wait.
+/// Rounds down to whole seconds, the unit of MySQL's lock timeout, so that a full second remains after the lock wait.
 fn demotion_deadline(spent: Duration) -> Duration {
-    Duration::from_secs(REFUSE_WITHIN.saturating_sub(spent).as_secs()).clamp(DEMOTE_MIN, DEMOTE_TIMEOUT)
+    Duration::from_secs(REFUSAL_DEADLINE.saturating_sub(spent).as_secs()).clamp(MIN_DEMOTE_TIMEOUT, DEMOTE_TIMEOUT)
 }
 
 fn millis(time: Duration) -> u64 {
@@ -131,12 +134,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mysql_refuses_in_time_after_a_slow_preparation_and_a_full_drain() {
+    fn mysql_lock_wait_ends_before_the_refusal_deadline_after_a_full_proxy_drain() {
         assert_eq!((drain_budget(Duration::ZERO), demotion_deadline(Duration::ZERO)), (DRAIN_BUDGET, DEMOTE_TIMEOUT));
         for preparation in (0..=3000).step_by(100).map(Duration::from_millis) {
             let spent = preparation + drain_budget(preparation);
             let lock_wait = demotion_deadline(spent) - Duration::from_secs(1);
-            assert!(spent + lock_wait <= REFUSE_WITHIN, "{preparation:?}");
+            assert!(spent + lock_wait <= REFUSAL_DEADLINE, "{preparation:?}");
         }
     }
 }

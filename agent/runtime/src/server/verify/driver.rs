@@ -1,4 +1,4 @@
-//! Runs the passes that compare a replica with its primary.
+//! Runs the passes that compare a replica with its primary. One pass covers all tables, chunk by chunk.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,7 +24,7 @@ use super::responder::{QUERY_TIMEOUT, TABLES_MAX, await_applied, digest_mismatch
 use crate::event_loop::Event;
 use crate::shared::Shared;
 
-/// From the end of a pass to the next one.
+/// The time from the end of one pass to the start of the next.
 const PASS_INTERVAL: Duration = Duration::from_secs(3600);
 /// The interval while a difference is unrepaired, because whatever prevented the reclone may have cleared.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(600);
@@ -40,26 +40,26 @@ const PEER_ATTEMPTS: u32 = 5;
 
 struct Driver {
     shared: Arc<Shared>,
-    contents: Arc<dyn Contents>,
+    verifier: Arc<dyn Contents>,
     state: watch::Receiver<Arc<ClusterState>>,
     file: ProgressFile,
-    saved: SavedProgress,
+    progress: SavedProgress,
     saved_at: Instant,
     /// The server has restarted since the last pass began, so the data that it reads from disk need a check.
-    restarted: bool,
+    server_restarted: bool,
 }
 
 /// Starts the driver, and enables replies to other members.
 pub(crate) fn start(shared: &Arc<Shared>, engine: &dyn DatabaseEngine, state: watch::Receiver<Arc<ClusterState>>) {
-    let Some(contents) = engine.contents().map(Arc::from) else { return };
-    let contents: Arc<dyn Contents> = Arc::clone(shared.verify.contents.get_or_init(|| contents));
-    if shared.verify.percent <= 0.0 {
+    let Some(verifier) = engine.checksum_reader().map(Arc::from) else { return };
+    let verifier: Arc<dyn Contents> = Arc::clone(shared.verify.verifier.get_or_init(|| verifier));
+    if shared.verify.cpu_percent <= 0.0 {
         shared.verify.publish(VerifyView { waits: "switched off (verify_percent: 0)".to_owned(), ..VerifyView::default() });
         return;
     }
     let file = ProgressFile::new(&shared.agent_dir);
     let (saved, shared, saved_at) = (file.read(), Arc::clone(shared), Instant::now());
-    let driver = Driver { shared, contents, state, file, saved, saved_at, restarted: true };
+    let driver = Driver { shared, verifier, state, file, progress: saved, saved_at, server_restarted: true };
     tokio::spawn(driver.run());
 }
 
@@ -67,7 +67,7 @@ impl Driver {
     async fn run(mut self) {
         loop {
             self.reset_if_invalid().await;
-            self.restarted |= !self.is_running();
+            self.server_restarted |= !self.is_running();
             self.publish(None, "");
             if !self.is_due() {
                 let _woken = timeout(IDLE_POLL, self.shared.verify.wake.notified()).await;
@@ -81,17 +81,20 @@ impl Driver {
     }
 
     fn is_due(&self) -> bool {
-        let interval = if self.saved.differences.is_empty() { PASS_INTERVAL } else { RECHECK_INTERVAL };
+        let interval = if self.progress.differences.is_empty() { PASS_INTERVAL } else { RECHECK_INTERVAL };
         let age = |at| clock::wall_ms().saturating_sub(at);
-        let is_stale = self.saved.ended_at_ms.is_none_or(|at| u128::from(age(at)) >= interval.as_millis());
-        self.saved.cursor.is_some() || is_stale || self.restarted || self.shared.verify.requested.load(Ordering::Relaxed)
+        let is_stale = self.progress.ended_at_ms.is_none_or(|at| u128::from(age(at)) >= interval.as_millis());
+        self.progress.cursor.is_some()
+            || is_stale
+            || self.server_restarted
+            || self.shared.verify.pass_requested.load(Ordering::Relaxed)
     }
 
     /// Discards the results after a reclone or rewind.
     async fn reset_if_invalid(&mut self) {
         if self.shared.verify.invalidated.swap(false, Ordering::Relaxed) {
-            self.saved = SavedProgress { recloned: self.saved.recloning, ..SavedProgress::default() };
-            self.file.write(&self.saved).await;
+            self.progress = SavedProgress { recloned: self.progress.recloning, ..SavedProgress::default() };
+            self.file.write(&self.progress).await;
         }
     }
 
@@ -113,15 +116,15 @@ impl Driver {
 
     fn publish(&self, pass: Option<&Pass>, blocker: &str) {
         let cursor = pass.map(Pass::cursor);
-        let mut unverified = self.saved.unverified.clone();
+        let mut unverified = self.progress.unverified.clone();
         if let Some(cursor) = cursor {
             unverified.clone_from(&cursor.unproven);
         }
         self.shared.verify.publish(VerifyView {
-            proven_at_ms: self.saved.verified_at_ms,
+            proven_at_ms: self.progress.verified_at_ms,
             progress: cursor.map(regent_core::verify::PassCursor::progress),
             table: cursor.and_then(|cursor| cursor.table.as_ref()).map(ToString::to_string),
-            differences: self.saved.differences.clone(),
+            differences: self.progress.differences.clone(),
             unproven: unverified,
             waits: pass.map_or(blocker, Pass::wait_reason).to_owned(),
         });
@@ -130,23 +133,23 @@ impl Driver {
     /// Runs one pass, until it completes or this member stops replicating from this primary.
     async fn run_pass(&mut self) {
         let Some((primary, epoch)) = self.primary() else { return };
-        if self.shared.verify.requested.swap(false, Ordering::Relaxed) {
-            self.saved.cursor = None;
+        if self.shared.verify.pass_requested.swap(false, Ordering::Relaxed) {
+            self.progress.cursor = None;
         }
-        // An interrupted pass resumes, and a full one follows.
-        self.restarted &= self.saved.cursor.is_some();
-        let cursor = self.saved.cursor.take().unwrap_or_default();
-        let mut pass = Pass::new(cursor, self.shared.verify.percent, regent_node::random::number());
+        // Keep the flag while resuming an interrupted pass, so that a full pass follows.
+        self.server_restarted &= self.progress.cursor.is_some();
+        let cursor = self.progress.cursor.take().unwrap_or_default();
+        let mut pass = Pass::new(cursor, self.shared.verify.cpu_percent, regent_node::random::number());
         loop {
             self.publish(Some(&pass), "");
-            self.saved.cursor = Some(pass.cursor().clone());
+            self.progress.cursor = Some(pass.cursor().clone());
             let invalid = self.shared.verify.invalidated.load(Ordering::Relaxed);
-            if invalid || self.primary() != Some((primary, epoch)) || self.shared.verify.requested.load(Ordering::Relaxed) {
+            if invalid || self.primary() != Some((primary, epoch)) || self.shared.verify.pass_requested.load(Ordering::Relaxed) {
                 return;
             }
             if self.saved_at.elapsed() >= SAVE_INTERVAL {
                 self.saved_at = Instant::now();
-                self.file.write(&self.saved).await;
+                self.file.write(&self.progress).await;
             }
             let result = match pass.next(clock::now().raw) {
                 PassStep::Pause(time) => {
@@ -167,23 +170,23 @@ impl Driver {
 
     async fn finish_pass(&mut self, pass: &Pass) {
         let (cursor, now) = (pass.cursor(), clock::wall_ms());
-        self.saved.cursor = None;
-        self.saved.ended_at_ms = Some(now);
-        self.saved.unverified.clone_from(&cursor.unproven);
-        self.saved.differences.retain(|known| cursor.differs.contains(&known.table));
+        self.progress.cursor = None;
+        self.progress.ended_at_ms = Some(now);
+        self.progress.unverified.clone_from(&cursor.unproven);
+        self.progress.differences.retain(|known| cursor.differs.contains(&known.table));
         if cursor.differs.is_empty() {
-            self.saved.verified_at_ms = Some(now);
-            (self.saved.recloning, self.saved.recloned) = (false, false);
+            self.progress.verified_at_ms = Some(now);
+            (self.progress.recloning, self.progress.recloned) = (false, false);
         }
         tracing::info!(tables = cursor.done, differs = ?cursor.differs, unproven = ?cursor.unproven, "Compared with the primary");
-        self.file.write(&self.saved).await;
+        self.file.write(&self.progress).await;
     }
 
     async fn execute(&self, primary: MemberId, step: PassStep) -> StepResult {
         match step {
-            // The primary comes first, because its answer creates the account that this replica reads with.
+            // Ask the primary first: in handling the request, it creates the account that this replica reads with.
             PassStep::Tables(after) => match self.call(primary, VerifyRequest::Tables(after.clone())).await {
-                Reply::Tables(remote) => match self.contents.tables(after.as_ref(), TABLES_MAX, QUERY_TIMEOUT).await {
+                Reply::Tables(remote) => match self.verifier.tables(after.as_ref(), TABLES_MAX, QUERY_TIMEOUT).await {
                     Ok(local) => StepResult::Tables(remote, local),
                     Err(error) => StepResult::Not(error.to_string()),
                 },
@@ -193,8 +196,8 @@ impl Driver {
                 to_result(self.call(primary, self.chunk_request(chunk, settled, None)).await)
             }
             PassStep::Own { piece: chunk, reach: target } => {
-                match await_applied(self.contents.as_ref(), &target, CATCH_UP_TIMEOUT).await {
-                    Ok(()) => to_result(read_chunk(self.contents.as_ref(), &chunk).await.0),
+                match await_applied(self.verifier.as_ref(), &target, CATCH_UP_TIMEOUT).await {
+                    Ok(()) => to_result(read_chunk(self.verifier.as_ref(), &chunk).await.0),
                     Err(reply) => to_result(reply),
                 }
             }
@@ -206,13 +209,13 @@ impl Driver {
     }
 
     fn chunk_request(&self, chunk: TableChunk, settled: bool, target: Option<String>) -> VerifyRequest {
-        VerifyRequest::Look { piece: chunk, settled, reach: target, digest_version: self.contents.digest_version() }
+        VerifyRequest::Look { piece: chunk, settled, reach: target, digest_version: self.verifier.digest_version() }
     }
 
     async fn call(&self, to: MemberId, request: VerifyRequest) -> Reply {
         match self.shared.consensus().call(to, PeerRequest::Verify(Box::new(request)), RPC_TIMEOUT).await {
             Ok(PeerReply::Verify(reply)) => match *reply {
-                Reply::Look(read) if read.digest_version != self.contents.digest_version() => digest_mismatch(to),
+                Reply::Look(read) if read.digest_version != self.verifier.digest_version() => digest_mismatch(to),
                 reply => reply,
             },
             Ok(other) => Reply::Not(format!("{to} answered {other:?}")),
@@ -266,7 +269,7 @@ impl Driver {
             Verdict::Unknown => {
                 (false, format!("no other replica can confirm which copy is correct, so nothing is changed; {hint}"))
             }
-            Verdict::Replica(_) if self.saved.recloned => {
+            Verdict::Replica(_) if self.progress.recloned => {
                 let reason = "it differed before and was recloned, which did not help";
                 (
                     false,
@@ -281,11 +284,11 @@ impl Driver {
         };
         tracing::error!(%table, ?primary, ?own, ?others, action, "The data differ from the primary's");
         let name = table.to_string();
-        self.saved.differences.retain(|known| known.table != name);
-        self.saved.differences.insert(0, Difference { table: name.clone(), at_ms: clock::wall_ms(), then: action, wrong });
-        self.saved.differences.truncate(10);
-        self.saved.recloning |= reclone;
-        self.file.write(&self.saved).await;
+        self.progress.differences.retain(|known| known.table != name);
+        self.progress.differences.insert(0, Difference { table: name.clone(), at_ms: clock::wall_ms(), then: action, wrong });
+        self.progress.differences.truncate(10);
+        self.progress.recloning |= reclone;
+        self.file.write(&self.progress).await;
         if reclone {
             self.shared.send(Event::Member(Box::new(Input::Differs { table: name }))).await;
         }

@@ -1,5 +1,5 @@
-//! Stores the progress of the current pass and the result of the last in `verify.json`, next to the member's record. A damaged or
-//! missing file only restarts the pass.
+//! Stores the consistency check's current progress and last result in `verify.json`, in the agent directory. A damaged or missing
+//! file only restarts the check.
 
 use std::path::{Path, PathBuf};
 
@@ -24,7 +24,7 @@ pub(super) struct SavedProgress {
     /// A reclone was requested because of a difference.
     #[serde(rename = "copying")]
     pub(super) recloning: bool,
-    /// That reclone is done, but no pass has verified it yet.
+    /// The requested reclone is done, but no pass has verified the new data yet.
     #[serde(rename = "copied")]
     pub(super) recloned: bool,
 }

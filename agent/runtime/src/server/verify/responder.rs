@@ -16,15 +16,15 @@ use crate::shared::Shared;
 /// The most tables in one reply.
 pub(super) const TABLES_MAX: usize = 500;
 pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest wait for pending commits, or for a position.
+/// The longest wait for pending commits to finish, or for a position to be applied.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl VerifyState {
     pub(crate) async fn handle(&self, shared: &Shared, request: VerifyRequest) -> Reply {
         let me = shared.me;
-        let Some(contents) = self.contents.get() else { return Reply::Not(format!("{me} has no data")) };
-        if self.percent <= 0.0 {
+        let Some(verifier) = self.verifier.get() else { return Reply::Not(format!("{me} has no data")) };
+        if self.cpu_percent <= 0.0 {
             return Reply::Not(format!("consistency checks are switched off on {me} (verify_percent: 0)"));
         }
         match request {
@@ -32,36 +32,36 @@ impl VerifyState {
                 self.request_pass();
                 Reply::Begun
             }
-            // Only requests for a replica carry a position.
+            // Requests without a target position are meant for the primary.
             VerifyRequest::Tables(_) | VerifyRequest::Look { reach: None, .. } if !shared.serving.load(Ordering::Relaxed) => {
                 Reply::Not(format!("{me} is not a writable primary"))
             }
-            VerifyRequest::Tables(after) => match contents.tables(after.as_ref(), TABLES_MAX, QUERY_TIMEOUT).await {
+            VerifyRequest::Tables(after) => match verifier.tables(after.as_ref(), TABLES_MAX, QUERY_TIMEOUT).await {
                 Ok(tables) => Reply::Tables(tables),
                 Err(error) => error_reply(&error),
             },
-            VerifyRequest::Look { digest_version, .. } if digest_version != contents.digest_version() => digest_mismatch(me),
+            VerifyRequest::Look { digest_version, .. } if digest_version != verifier.digest_version() => digest_mismatch(me),
             VerifyRequest::Look { piece: chunk, settled, reach: target, .. } => {
-                self.serve_chunk(contents.as_ref(), &chunk, settled, target).await
+                self.serve_chunk(verifier.as_ref(), &chunk, settled, target).await
             }
         }
     }
 
-    async fn serve_chunk(&self, contents: &dyn Contents, chunk: &TableChunk, settled: bool, target: Option<String>) -> Reply {
+    async fn serve_chunk(&self, verifier: &dyn Contents, chunk: &TableChunk, settled: bool, target: Option<String>) -> Reply {
         let Ok(_guard) = self.query_lock.try_lock() else { return retry_later(POLL_INTERVAL * 2) };
         let wait = self.budget.lock().unwrap_or_else(PoisonError::into_inner).wait(clock::now().raw);
         if wait > Duration::ZERO {
             return retry_later(wait);
         }
         if let Some(position) = &target
-            && let Err(refused) = await_applied(contents, position, WAIT_TIMEOUT).await
+            && let Err(refused) = await_applied(verifier, position, WAIT_TIMEOUT).await
         {
             return refused;
         }
-        if settled && let Err(error) = contents.settle(WAIT_TIMEOUT).await {
+        if settled && let Err(error) = verifier.wait_commits_visible(WAIT_TIMEOUT).await {
             return Reply::Not(error.to_string());
         }
-        let (reply, took) = read_chunk(contents, chunk).await;
+        let (reply, took) = read_chunk(verifier, chunk).await;
         self.budget.lock().unwrap_or_else(PoisonError::into_inner).charge(clock::now().raw, took);
         reply
     }
@@ -78,9 +78,9 @@ fn retry_later(wait: Duration) -> Reply {
 }
 
 /// Computes a chunk's digest on the local server, and returns how long that took.
-pub(super) async fn read_chunk(contents: &dyn Contents, chunk: &TableChunk) -> (Reply, Duration) {
+pub(super) async fn read_chunk(verifier: &dyn Contents, chunk: &TableChunk) -> (Reply, Duration) {
     let started = Instant::now();
-    let result = contents.look(chunk, QUERY_TIMEOUT).await;
+    let result = verifier.checksum_chunk(chunk, QUERY_TIMEOUT).await;
     let elapsed = started.elapsed();
     match result {
         Ok(read) if read.took_us > 0 => {
@@ -93,10 +93,10 @@ pub(super) async fn read_chunk(contents: &dyn Contents, chunk: &TableChunk) -> (
 }
 
 /// Waits until the local server has applied `position`.
-pub(super) async fn await_applied(contents: &dyn Contents, position: &str, timeout: Duration) -> Result<(), Reply> {
+pub(super) async fn await_applied(verifier: &dyn Contents, position: &str, timeout: Duration) -> Result<(), Reply> {
     let deadline = Instant::now() + timeout;
     loop {
-        match contents.has_applied(position, QUERY_TIMEOUT).await {
+        match verifier.has_applied(position, QUERY_TIMEOUT).await {
             Ok(true) => return Ok(()),
             Ok(false) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
             Ok(false) => return Err(Reply::Not("it has not caught up with the primary yet".to_owned())),

@@ -15,12 +15,12 @@ use tokio::time::timeout;
 use super::migration::{CopyState, Migration};
 use crate::shared::Shared;
 
-/// A running round ends within this time, unless it copies a database.
+/// How long to wait for the running migration round, which takes longer only if it copies a database.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 /// Slightly shorter than the API's request timeout.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(9);
 
-/// With `lost`, abandons the source server. The cutover runs to completion even if the caller stops waiting.
+/// Cuts over to this cluster. With `lost`, abandons the source instead of fencing it. Completes even if the caller stops waiting.
 pub(crate) async fn cut_over(shared: &Arc<Shared>, lost: bool, dry_run: bool) -> Result<Value, ActError> {
     if !shared.serving.load(Relaxed) {
         return Err(ActError::Unavailable("this member is not the primary: send the request to the primary".to_owned()));
@@ -34,13 +34,13 @@ pub(crate) async fn cut_over(shared: &Arc<Shared>, lost: bool, dry_run: bool) ->
         let locked = timeout(ROUND_TIMEOUT, migration.lock()).await;
         shared.migration.cutover_pending.send_replace(false);
         let migration = locked.map_err(|_| busy())?;
-        let (logical, record) = migration.claim_record(&shared).await.map_err(refused)?;
+        let (logical, record) = migration.claim_record(&shared).await.map_err(conflict_error)?;
         let record = record.ok_or_else(busy)?;
         check_ready(&shared, &migration, &logical, &record, lost).await.inspect_err(|_| shared.migration.wake.notify_one())?;
         if dry_run {
             let action = if lost { "would abandon" } else { "would fence" };
             return Ok(
-                json!({ "dry_run": true, "message": format!("{action} {}, and accept writes in its place", migration.address()) }),
+                json!({ "dry_run": true, "message": format!("{action} {}, and accept writes in its place", migration.source_address()) }),
             );
         }
         let result = execute(&shared, &migration, &logical, &record, lost).await;
@@ -52,7 +52,7 @@ pub(crate) async fn cut_over(shared: &Arc<Shared>, lost: bool, dry_run: bool) ->
     timeout(REPLY_TIMEOUT, task).await.ok().and_then(Result::ok).unwrap_or_else(|| Err(unknown()))
 }
 
-fn refused(error: EngineError) -> ActError {
+fn conflict_error(error: EngineError) -> ActError {
     ActError::Conflict(error.to_string())
 }
 
@@ -63,19 +63,19 @@ async fn check_ready(
     record: &MigrationRecord,
     lost: bool,
 ) -> Result<(), ActError> {
-    let obstacle = match cutover::obstacle(record.stage, lost) {
+    let blocker = match cutover::obstacle(record.stage, lost) {
         Some(reason) => Some(reason),
-        None if lost => lost_obstacle(logical, record).await.map_err(refused)?,
-        None => match migration.copy_state(shared, logical, record).await.map_err(refused)? {
+        None if lost => forced_cutover_blocker(logical, record).await.map_err(conflict_error)?,
+        None => match migration.copy_state(shared, logical, record).await.map_err(conflict_error)? {
             CopyState::NeedsStep(step) => Some(step.to_string()),
             CopyState::Stopped(_, message) | CopyState::Unverified(message) | CopyState::Blocked(message) => Some(message),
             CopyState::Streaming(_) => None,
         },
     };
-    obstacle.map_or(Ok(()), |reason| Err(ActError::Conflict(reason)))
+    blocker.map_or(Ok(()), |reason| Err(ActError::Conflict(reason)))
 }
 
-async fn lost_obstacle(logical: &LogicalMigration, record: &MigrationRecord) -> Result<Option<String>, EngineError> {
+async fn forced_cutover_blocker(logical: &LogicalMigration, record: &MigrationRecord) -> Result<Option<String>, EngineError> {
     let (is_reachable, mut progress) = (logical.is_source_alive().await?, BTreeMap::new());
     for database in record.copies.keys().filter(|_| !is_reachable) {
         progress.extend(logical.progress(database).await?.map(|local| (database.as_str(), local)));
@@ -90,7 +90,7 @@ async fn execute(
     record: &MigrationRecord,
     lost: bool,
 ) -> Result<Value, ActError> {
-    let address = migration.address();
+    let address = migration.source_address();
     tracing::info!(address, lost, "Starting the cutover");
     let switched = match lost {
         true => logical.force_cutover(record).await.map(|record| (record, None)),
@@ -115,7 +115,7 @@ async fn execute(
     Ok(json!({ "message": message, "gap_ms": gap_ms, "from": address }))
 }
 
-/// Runs immediately, because neither side accepts writes meanwhile. If it fails, the next round retries.
+/// Rolls back a failed cutover at once, because neither side accepts writes meanwhile. If that fails, the next round retries.
 async fn roll_back(logical: &LogicalMigration, cause: &EngineError) -> ActError {
     tracing::warn!(error = %cause, "Cutover failed");
     let is_writable = match logical.state().await {

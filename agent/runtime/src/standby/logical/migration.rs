@@ -15,9 +15,9 @@ use crate::shared::Shared;
 
 /// Time between rounds while a user waits for progress.
 const BUSY_INTERVAL: Duration = Duration::from_secs(2);
-/// Longer, because each round reads the whole schema of the source server.
+/// Time between rounds when idle. It is long, because each round reads the whole schema of the source server.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
-/// A round starts no further table after this time, so that the source can release its WAL.
+/// After this time, a round starts comparing no further table, so that the source can release its WAL.
 const COMPARE_BUDGET: Duration = Duration::from_secs(30);
 
 pub(super) struct Migration {
@@ -25,11 +25,11 @@ pub(super) struct Migration {
     source: SourceEndpoint,
     /// A copy job may be running in the supervisor.
     pub(super) is_copying: bool,
-    backoff: CopyBackoff,
-    /// Separate, because an interrupted cutover stops the subscriptions, and that must not delay the comparison.
+    copy_backoff: CopyBackoff,
+    /// For restarting subscriptions. It is separate, so that a cutover that stopped them does not delay the data comparison.
     resume_backoff: CopyBackoff,
-    /// By database, for the copies that this primary has now.
-    compared: BTreeMap<String, CompareProgress>,
+    /// The progress of comparing each copied database with the source, since this member's promotion.
+    compare_progress: BTreeMap<String, CompareProgress>,
     /// The last round left nothing to do.
     is_ready: bool,
 }
@@ -47,13 +47,13 @@ pub(super) enum CopyState {
     Streaming(String),
 }
 
-fn refusals(survey: &Survey) -> Option<String> {
+fn refusal_reasons(survey: &Survey) -> Option<String> {
     let reasons: Vec<String> = survey.findings.iter().filter(|finding| finding.refuses).map(Finding::to_string).collect();
     (!reasons.is_empty()).then(|| reasons.join(". "))
 }
 
-/// Why a copy does not count as equal to its source.
-fn unverified(database: &str, compared: Option<&CompareProgress>) -> Option<String> {
+/// Why a copied database is not yet known to equal its source.
+fn unverified_reason(database: &str, compared: Option<&CompareProgress>) -> Option<String> {
     match compared {
         Some(CompareProgress { is_complete: true, .. }) => None,
         Some(CompareProgress { difference: Some(difference), .. }) => {
@@ -69,20 +69,20 @@ impl Migration {
             engine: Arc::clone(engine),
             source,
             is_copying: false,
-            backoff: CopyBackoff::default(),
+            copy_backoff: CopyBackoff::default(),
             resume_backoff: CopyBackoff::default(),
-            compared: BTreeMap::new(),
+            compare_progress: BTreeMap::new(),
             is_ready: false,
         }
     }
 
     /// Another primary may have replaced the copies, so earlier comparisons and backoffs no longer apply.
     pub(super) fn reset_after_promotion(&mut self) {
-        self.compared.clear();
-        (self.backoff, self.resume_backoff) = Default::default();
+        self.compare_progress.clear();
+        (self.copy_backoff, self.resume_backoff) = Default::default();
     }
 
-    pub(super) fn address(&self) -> String {
+    pub(super) fn source_address(&self) -> String {
         format!("{}:{}", self.source.host, self.source.port)
     }
 
@@ -91,10 +91,10 @@ impl Migration {
         let (logical, record) = self.claim_record(shared).await?;
         let Some(record) = record else { return self.begin(shared, &logical).await };
         match record.stage {
-            Stage::Following => return self.follow(shared, &logical, &record).await,
+            Stage::Following => return self.copy_and_replicate(shared, &logical, &record).await,
             Stage::Closing | Stage::Opening => {
                 logical.abort_cutover(&record).await?;
-                tracing::warn!(address = self.address(), "Cutover rolled back: the source server accepts writes again");
+                tracing::warn!(address = self.source_address(), "Cutover rolled back: the source server accepts writes again");
             }
             Stage::Taken => drop(logical.end_old_sessions(&record).await?),
             Stage::Tidying => {
@@ -109,7 +109,7 @@ impl Migration {
                     format!(
                         "the former source server {} accepts writes again, which this cluster never receives: stop it \
                          permanently",
-                        self.address()
+                        self.source_address()
                     )
                 };
                 shared.migration.set_message((!writable.is_empty()).then(message));
@@ -123,14 +123,15 @@ impl Migration {
     pub(super) async fn claim_record(&self, shared: &Shared) -> Result<(LogicalMigration, Option<MigrationRecord>), EngineError> {
         let state = shared.state();
         let unsupported = || EngineError::new("migrate", Fault::Refused, "logical replication is supported only for PostgreSQL");
-        let logical = self.engine.logical(&self.source, &PrimaryStamp::of(&state).cluster_id).ok_or_else(unsupported)?;
+        let logical =
+            self.engine.logical_migration(&self.source, &PrimaryStamp::of(&state).cluster_id).ok_or_else(unsupported)?;
         let Some(stored) = logical.state().await? else { return Ok((logical, None)) };
         let record = stored.resumed(&state);
         let record = if record == stored { record } else { logical.swap(&stored, record).await? };
         Ok((logical, Some(record)))
     }
 
-    /// Changes no user data.
+    /// Inspects both servers, and returns the state of the copied databases. Changes no user data.
     pub(super) async fn copy_state(
         &self,
         shared: &Shared,
@@ -139,7 +140,7 @@ impl Migration {
     ) -> Result<CopyState, EngineError> {
         logical.connect(shared.host(), record).await?;
         let survey = logical.survey(Some(record)).await?;
-        let refused = refusals(&survey);
+        let refused = refusal_reasons(&survey);
         match (next_step(record, &survey.seen, refused.is_some()), refused) {
             (Some(step), _) => return Ok(CopyState::NeedsStep(step)),
             (None, Some(reason)) => return Ok(CopyState::Blocked(reason)),
@@ -159,15 +160,15 @@ impl Migration {
         for database in record.copies.keys() {
             logical.refresh_views(database).await?;
         }
-        let reason = record.copies.keys().find_map(|database| unverified(database, self.compared.get(database)));
+        let reason = record.copies.keys().find_map(|database| unverified_reason(database, self.compare_progress.get(database)));
         Ok(reason.map_or_else(|| CopyState::Streaming(describe_lag(&survey.seen)), CopyState::Unverified))
     }
 
-    /// Creates nothing on either server until all checks have passed.
+    /// Starts the migration. Creates nothing on either server until all checks have passed.
     async fn begin(&self, shared: &Shared, logical: &LogicalMigration) -> Result<Duration, EngineError> {
         let survey = logical.survey(None).await?;
-        if let Some(reason) = refusals(&survey) {
-            shared.migration.set_message(Some(format!("cannot migrate from {}: {reason}", self.address())));
+        if let Some(reason) = refusal_reasons(&survey) {
+            shared.migration.set_message(Some(format!("cannot migrate from {}: {reason}", self.source_address())));
             return Ok(IDLE_INTERVAL);
         }
         let stamp = PrimaryStamp::of(&shared.consensus().state().borrow().state);
@@ -178,26 +179,27 @@ impl Migration {
         Ok(Duration::ZERO)
     }
 
-    async fn follow(
+    async fn copy_and_replicate(
         &mut self,
         shared: &Shared,
         logical: &LogicalMigration,
         record: &MigrationRecord,
     ) -> Result<Duration, EngineError> {
-        let address = self.address();
+        let address = self.source_address();
         let report = |detail: &str| shared.migration.set_message(Some(format!("migrating from {address}, read-only: {detail}")));
-        // A cutover interrupts a routine survey and runs its own. It cannot interrupt the next one, so retries cannot starve it.
+        // A cutover may interrupt this inspection to run its own, but not twice in a row, so that retries cannot starve the
+        // migration.
         let (may_yield, mut cutover) = (std::mem::take(&mut self.is_ready), shared.migration.cutover_pending.subscribe());
         let state = tokio::select! {
             state = self.copy_state(shared, logical, record) => state?,
             _ = cutover.wait_for(|pending| *pending), if may_yield => return Ok(BUSY_INTERVAL),
         };
         let (message, pause) = match state {
-            // Keeps the message of the last failure.
-            CopyState::NeedsStep(Step::Copy(_)) if self.backoff.is_active() => return Ok(BUSY_INTERVAL),
+            // Return early, so that the status keeps the last failure's message.
+            CopyState::NeedsStep(Step::Copy(_)) if self.copy_backoff.is_active() => return Ok(BUSY_INTERVAL),
             CopyState::Stopped(databases, reason) => {
                 if !self.resume_backoff.is_active() {
-                    self.resume_backoff.begin();
+                    self.resume_backoff.start_next_delay();
                     for database in &databases {
                         logical.resume(database).await?;
                     }
@@ -209,14 +211,14 @@ impl Migration {
                 tracing::info!(%step, "Migrating");
                 return self.run_step(shared, logical, record, step).await.map(|()| Duration::ZERO);
             }
-            CopyState::Unverified(..) if self.backoff.is_active() => return logical.confirm().await.map(|()| BUSY_INTERVAL),
+            CopyState::Unverified(..) if self.copy_backoff.is_active() => return logical.confirm().await.map(|()| BUSY_INTERVAL),
             CopyState::Unverified(reason) => {
                 report(&reason);
                 (self.compare(logical, record).await?.unwrap_or(reason), Duration::ZERO)
             }
             CopyState::Blocked(detail) => (detail, BUSY_INTERVAL),
             CopyState::Streaming(lag) => {
-                (self.backoff, self.resume_backoff) = Default::default();
+                (self.copy_backoff, self.resume_backoff) = Default::default();
                 self.is_ready = true;
                 (lag, IDLE_INTERVAL)
             }
@@ -230,16 +232,16 @@ impl Migration {
     async fn compare(&mut self, logical: &LogicalMigration, record: &MigrationRecord) -> Result<Option<String>, EngineError> {
         let deadline = Instant::now() + COMPARE_BUDGET;
         for database in record.copies.keys() {
-            let compared = self.compared.entry(database.clone()).or_default();
+            let compared = self.compare_progress.entry(database.clone()).or_default();
             if !compared.is_complete {
                 let result = logical.compare(database, compared, deadline).await;
-                // Each attempt may hold up the writers of a table.
+                // Back off, because each comparison may block the writers of a table.
                 if result.is_err() || compared.difference.is_some() {
-                    self.backoff.begin();
+                    self.copy_backoff.start_next_delay();
                 }
                 result?;
             }
-            if let Some(reason) = unverified(database, Some(compared)) {
+            if let Some(reason) = unverified_reason(database, Some(compared)) {
                 return Ok(Some(reason));
             }
         }
@@ -247,7 +249,8 @@ impl Migration {
         Ok(None)
     }
 
-    /// The record lists a database from before its first change until it is completely removed.
+    /// Copies, removes or abandons a database. The migration record lists it from before its first change until it is fully
+    /// removed.
     async fn run_step(
         &mut self,
         shared: &Shared,
@@ -256,7 +259,7 @@ impl Migration {
         step: Step,
     ) -> Result<(), EngineError> {
         let (Step::GiveUp(database, _) | Step::Remove(database) | Step::Copy(database)) = &step;
-        self.compared.remove(database);
+        self.compare_progress.remove(database);
         let mut next = record.clone();
         next.copies.insert(database.clone(), None);
         let claimed = logical.swap(record, next.clone()).await?;
@@ -272,8 +275,8 @@ impl Migration {
                 let fingerprint = logical.copy(shared.host(), &claimed, database).await;
                 self.is_copying = false;
                 if fingerprint.is_err() {
-                    self.backoff.begin();
-                    // An unused replication slot would retain WAL on the source server.
+                    self.copy_backoff.start_next_delay();
+                    // Abandon the failed copy, because its replication slot would retain WAL on the source server.
                     let _retried_later = logical.abandon(database).await;
                 }
                 next.copies.insert(database.clone(), Some(fingerprint?));

@@ -21,7 +21,7 @@ fn database() -> Database {
     database
 }
 
-fn base(id: &str, age_s: u64) -> BaseStatus {
+fn base_backup(id: &str, age_s: u64) -> BaseStatus {
     BaseStatus { id: id.to_owned(), at_ms: ms_ago(age_s), member: "shop-2".to_owned(), stored: 3 << 30, ..BaseStatus::default() }
 }
 
@@ -53,7 +53,7 @@ fn observed(bases: Vec<BaseStatus>, records: Vec<Backup>) -> ObservedState {
     }
 }
 
-fn record(name: &str, state: Option<BackupState>) -> Backup {
+fn backup_record(name: &str, state: Option<BackupState>) -> Backup {
     let mut backup = Backup::new(name, BackupSpec { database: "shop".to_owned(), ..BackupSpec::default() });
     backup.status = state;
     backup
@@ -72,44 +72,44 @@ fn describe(steps: &[Step]) -> Vec<String> {
 
 #[test]
 fn backup_objects_mirror_the_base_backups_in_the_repository() {
-    let gone = record("shop-a", Some(BackupState { id: "A".to_owned(), ..BackupState::default() }));
-    let steps = steps(&database(), &observed(vec![base("B", 100)], vec![gone.clone()]), now());
+    let gone = backup_record("shop-a", Some(BackupState { id: "A".to_owned(), ..BackupState::default() }));
+    let steps = steps(&database(), &observed(vec![base_backup("B", 100)], vec![gone.clone()]), now());
     assert_eq!(describe(&steps), ["forget shop-a", "apply shop-b", "shop-b is Ready B"]);
     let Step::Note { state, .. } = &steps[2] else { panic!("{steps:?}") };
-    let existing = record("shop-b", Some(state.clone()));
-    assert_eq!(super::steps(&database(), &observed(vec![base("B", 100)], vec![existing]), now()), []);
-    // A repository that was not read yet lists nothing.
+    let existing = backup_record("shop-b", Some(state.clone()));
+    assert_eq!(super::steps(&database(), &observed(vec![base_backup("B", 100)], vec![existing]), now()), []);
+    // A repository that was not read yet lists nothing, so an empty listing deletes no Backup.
     assert_eq!(super::steps(&database(), &observed(vec![], vec![gone]), now()), []);
-    let replaced = BaseStatus { founding: "4f0c".to_owned(), ..base("C", 200) };
+    let replaced = BaseStatus { founding: "4f0c".to_owned(), ..base_backup("C", 200) };
     assert_eq!(super::steps(&database(), &observed(vec![replaced.clone()], vec![]), now()), []);
-    let before = record("shop-c", Some(state_of(&base("C", 200))));
-    let kept = super::steps(&database(), &observed(vec![replaced, base("B", 100)], vec![before]), now());
+    let before = backup_record("shop-c", Some(state_of(&base_backup("C", 200))));
+    let kept = super::steps(&database(), &observed(vec![replaced, base_backup("B", 100)], vec![before]), now());
     assert_eq!(describe(&kept), ["shop-c is Ready C", "apply shop-b", "shop-b is Ready B"]);
     assert!(matches!(&kept[0], Step::Note { state, .. } if state.founding == "4f0c"), "{kept:?}");
 }
 
 #[test]
 fn requested_backup_is_matched_to_the_next_base_backup() {
-    let request = record("before-the-upgrade", None);
+    let request = backup_record("before-the-upgrade", None);
     assert_eq!(describe(&steps(&database(), &observed(vec![], vec![request]), now())), ["shop-2 makes before-the-upgrade"]);
     let running = BackupState { state: "Making".to_owned(), asked: "2026-01-01T11:59:00Z".to_owned(), ..BackupState::default() };
-    let running = record("before-the-upgrade", Some(running));
-    let old = record("shop-a", Some(state_of(&base("A", 7200))));
-    let pending = steps(&database(), &observed(vec![base("A", 7200)], vec![running.clone(), old.clone()]), now());
+    let running = backup_record("before-the-upgrade", Some(running));
+    let old = backup_record("shop-a", Some(state_of(&base_backup("A", 7200))));
+    let pending = steps(&database(), &observed(vec![base_backup("A", 7200)], vec![running.clone(), old.clone()]), now());
     assert_eq!(pending, [], "an earlier backup does not satisfy the request");
-    let earlier = steps(&database(), &observed(vec![base("C", 64)], vec![running.clone()]), now());
+    let earlier = steps(&database(), &observed(vec![base_backup("C", 64)], vec![running.clone()]), now());
     assert_eq!(describe(&earlier), ["apply shop-c", "shop-c is Ready C"], "it ended just before the request, and is listed late");
-    let done = steps(&database(), &observed(vec![base("A", 7200), base("B", 10)], vec![running, old]), now());
+    let done = steps(&database(), &observed(vec![base_backup("A", 7200), base_backup("B", 10)], vec![running, old]), now());
     assert_eq!(describe(&done), ["before-the-upgrade is Ready B"]);
     let mut without = database();
     without.spec.backup = None;
-    let refused = steps(&without, &ObservedState { backups: None, ..observed(vec![], vec![record("b", None)]) }, now());
+    let refused = steps(&without, &ObservedState { backups: None, ..observed(vec![], vec![backup_record("b", None)]) }, now());
     assert!(matches!(&refused[..], [Step::Note { state, .. }] if state.says.contains("has no backup repository")), "{refused:?}");
 }
 
 #[test]
 fn two_requests_run_two_backups_and_a_failed_one_is_retried() {
-    let (first, second) = (record("a", None), record("b", None));
+    let (first, second) = (backup_record("a", None), backup_record("b", None));
     let both = steps(&database(), &observed(vec![], vec![first, second]), now());
     assert_eq!(describe(&both), ["shop-2 makes a", "b is Waiting "]);
     let since = |time: &str| BackupState {
@@ -118,7 +118,7 @@ fn two_requests_run_two_backups_and_a_failed_one_is_retried() {
         by: "shop-2".to_owned(),
         ..BackupState::default()
     };
-    let failed = record("a", Some(since("2026-01-01T11:50:00Z")));
+    let failed = backup_record("a", Some(since("2026-01-01T11:50:00Z")));
     let mut observed = observed(vec![], vec![failed]);
     observed.maker = Some(BackupStatus { doing: "a backup is made here".to_owned(), ..BackupStatus::default() });
     assert_eq!(describe(&steps(&database(), &observed, now())), ["a is Making "], "a slow backup keeps running");

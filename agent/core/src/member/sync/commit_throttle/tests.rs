@@ -4,7 +4,7 @@ use super::*;
 
 const LIMIT: Duration = Duration::from_secs(1);
 /// The simulation's time step, in seconds.
-const STEP: f64 = 0.01;
+const STEP_SECONDS: f64 = 0.01;
 
 /// The number of clients, the unthrottled commit time in seconds, and the replica's apply rate per second.
 #[derive(Clone, Copy, Debug)]
@@ -13,7 +13,7 @@ struct Load(f64, f64, f64);
 #[derive(Default)]
 struct Simulation {
     throttle: CommitThrottle,
-    /// Written and applied, at each step.
+    /// The numbers of written and applied transactions at each step.
     history: Vec<(f64, f64)>,
 }
 
@@ -23,8 +23,8 @@ impl Simulation {
         let start = self.history.last().copied().unwrap_or_default();
         let ((mut written, mut applied), mut longest) = (start, 0.0_f64);
         for _ in 0..seconds * 100 {
-            written += clients / (commit + self.throttle.delay.as_secs_f64()) * STEP;
-            applied = written.min(applied + apply_rate * STEP);
+            written += clients / (commit + self.throttle.delay.as_secs_f64()) * STEP_SECONDS;
+            applied = written.min(applied + apply_rate * STEP_SECONDS);
             longest = longest.max((written - applied) / apply_rate);
             self.history.push((written, applied));
             if self.history.len().is_multiple_of(50) {
@@ -38,7 +38,8 @@ impl Simulation {
     fn sample(&self) -> BacklogSample {
         let now = self.history.len() - 1;
         let (received, applied) = self.history[now - 30 - now / 50 * 7 % 20];
-        let count = |step: usize, amount: f64| Count { at: Duration::from_millis(step as u64 * 10), amount: amount as u64 };
+        let count =
+            |step: usize, amount: f64| TimedCount { sampled_at: Duration::from_millis(step as u64 * 10), amount: amount as u64 };
         BacklogSample {
             written: count(now, self.history[now].0),
             applied: count(now - 30, applied),

@@ -30,22 +30,22 @@ impl SimulatedArchive {
     fn step(&mut self) {
         let current = self.status.timeline.unwrap();
         let next = self.ready.iter().min_by_key(|name| (name.len(), *name)).cloned();
-        let next = next.unwrap_or_else(|| format!("{current:08X}00000000{:08X}", self.status.archived));
+        let next = next.unwrap_or_else(|| format!("{current:08X}00000000{:08X}", self.status.archived_count));
         if self.is_down || self.archive.contains(&next) {
-            self.status.failed += 1;
-            self.status.failing = Some(next);
+            self.status.failed_count += 1;
+            self.status.failing_file = Some(next);
         } else {
-            self.status.archived += 1;
-            self.status.failing = None;
+            self.status.archived_count += 1;
+            self.status.failing_file = None;
             self.ready.remove(&next);
             self.archive.insert(next);
         }
-        self.status.gap.clear();
+        self.status.unconfirmed_files.clear();
         if self.status.confirmed.as_ref().is_none_or(|confirmed| confirmed.timeline != current) {
-            self.status.find_gap(current, &self.ancestors, 1 << 24);
+            self.status.find_unconfirmed_files(current, &self.ancestors, 1 << 24);
         }
-        let candidates = self.status.gap.iter().chain(&self.status.failing);
-        self.status.ready = candidates.filter(|name| self.ready.contains(*name)).cloned().collect();
+        let candidates = self.status.unconfirmed_files.iter().chain(&self.status.failing_file);
+        self.status.queued_files = candidates.filter(|name| self.ready.contains(*name)).cloned().collect();
         let action = self.state.decide(&self.status);
         match &action {
             ArchiveAction::Nothing => {}
@@ -53,11 +53,11 @@ impl SimulatedArchive {
                 let is_done = |name: &String| *name == history(current) && self.archive.contains(name);
                 self.ready.extend(names.iter().filter(|name| !is_done(name)).cloned());
             }
-            ArchiveAction::Withdraw(name) => _ = self.ready.remove(name),
+            ArchiveAction::Dequeue(name) => _ = self.ready.remove(name),
             ArchiveAction::SaveProgress(confirmed) => self.status.confirmed = Some(confirmed.clone()),
         }
         if self.state.on_success(&action, &[]) > 0
-            && let ArchiveAction::Withdraw(name) = action
+            && let ArchiveAction::Dequeue(name) = action
         {
             self.skipped.push(name);
         }
@@ -118,9 +118,9 @@ fn nothing_is_skipped_during_an_archive_outage() {
 }
 
 #[test]
-fn progress_round_trips() {
+fn archive_progress_is_saved_and_parsed_back() {
     let confirmed = ArchiveProgress { timeline: 7, segment: Some("00000007000000000000000A".to_owned()) };
-    assert!(confirmed.sql().contains("'7 00000007000000000000000A@'"));
+    assert!(confirmed.save_sql().contains("'7 00000007000000000000000A@'"));
     assert_eq!(ArchiveProgress::parse("7 00000007000000000000000A@123"), Some(confirmed));
     assert_eq!(ArchiveProgress::parse("7 @123"), Some(ArchiveProgress { timeline: 7, segment: None }));
     assert_eq!(ArchiveProgress::parse(""), None);

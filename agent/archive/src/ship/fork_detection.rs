@@ -11,11 +11,11 @@ use crate::fork::Fork;
 use crate::layout::{EpochId, EpochStart, Piece};
 use crate::lineage::has_reached;
 
-/// A failover discards commits that were never acknowledged. They are not older than this, unless the replicas were down.
+/// The maximum age of the unacknowledged commits that a failover discards, unless the replicas were down.
 const UNACKED_AGE_MAX: SignedDuration = SignedDuration::from_mins(2);
 
 impl Shipper {
-    /// Looks for a later epoch, and stores this epoch's record again if it was deleted. Returns whether it was.
+    /// Fails if the repository has a later epoch. Stores this epoch's record again if it was deleted, and then returns true.
     ///
     /// # Errors
     ///
@@ -24,7 +24,7 @@ impl Shipper {
         let Some(run) = self.run.as_ref().filter(|run| run.epoch == primary.reign) else { return Ok(false) };
         let recorded = self.history.recorded_epochs().await?;
         if let Some(later) = recorded.iter().find(|epoch| **epoch > run.epoch) {
-            return Err(fork_error(primary, run.last_stored(), foreign_epoch(*later)));
+            return Err(fork_error(primary, run.last_stored(), foreign_epoch_message(*later)));
         }
         let Some(deleted) = run.epoch_start.as_ref().filter(|_| !recorded.contains(&run.epoch)) else { return Ok(false) };
         self.history.begin_epoch(deleted).await.map(|()| true)
@@ -34,16 +34,16 @@ impl Shipper {
     pub(super) async fn check_no_fork(&self, primary: &PrimaryInfo, epochs: &BTreeMap<EpochId, EpochStart>) -> Result<(), Error> {
         let own = epochs.values().take_while(|start| !is_foreign(start, primary)).last();
         let reason = match (epochs.values().find(|start| is_foreign(start, primary)), own) {
-            (Some(foreign), _) => foreign_epoch(foreign.reign),
+            (Some(foreign), _) => foreign_epoch_message(foreign.reign),
             (None, Some(own)) if own.reign < primary.reign && self.continued_elsewhere(own, primary).await? => {
                 format!("epoch {} continued with transactions that this server never had", own.reign.epoch)
             }
             (None, _) => return Ok(()),
         };
         let mut last = None;
-        if let Some((own, archived)) = own.zip(primary.archived) {
-            // The status has whole milliseconds.
-            let piece = self.newest_where(own.reign, |piece| piece.complete.as_millisecond() <= archived.as_millisecond());
+        if let Some((own, archived)) = own.zip(primary.archived_until) {
+            // Compare in milliseconds, the precision of the backup status.
+            let piece = self.last_piece_where(own.reign, |piece| piece.complete.as_millisecond() <= archived.as_millisecond());
             last = piece.await?.map(|piece| piece.id()).or(own.follows);
         }
         Err(fork_error(primary, last, reason))
@@ -53,8 +53,8 @@ impl Shipper {
     async fn continued_elsewhere(&self, previous: &EpochStart, primary: &PrimaryInfo) -> Result<bool, Error> {
         let is_explained =
             previous.reign.generation != primary.reign.generation || primary.last_loss > Some(previous.reign.epoch);
-        let Some(archived) = primary.archived.filter(|_| !is_explained) else { return Ok(false) };
-        let Some(last) = self.newest_where(previous.reign, |_| true).await? else { return Ok(false) };
+        let Some(archived) = primary.archived_until.filter(|_| !is_explained) else { return Ok(false) };
+        let Some(last) = self.last_piece_where(previous.reign, |_| true).await? else { return Ok(false) };
         let is_missing = |mut piece: Piece| {
             piece.add_ancestors(&previous.position);
             piece.complete.as_millisecond() > archived.as_millisecond() && !has_reached(&primary.held, &piece.reaches)
@@ -63,14 +63,14 @@ impl Shipper {
             return Ok(false);
         }
         let only_restarted = primary.appointed.range(previous.reign.epoch..).all(|(_, member)| *member == primary.member);
-        // A crash can tear the last record, so the last piece proves nothing.
+        // A crash can tear the last record, so require that the server also lacks an older piece (archived log chunk).
         let margin = if only_restarted { SignedDuration::ZERO } else { UNACKED_AGE_MAX };
-        let older = self.newest_where(previous.reign, |piece| last.complete.duration_since(piece.complete) > margin).await?;
+        let older = self.last_piece_where(previous.reign, |piece| last.complete.duration_since(piece.complete) > margin).await?;
         Ok(older.is_some_and(is_missing))
     }
 
-    /// Searches an epoch for the last piece that `is_early`. Pieces that have expired count as early.
-    async fn newest_where(&self, epoch: EpochId, is_early: impl Fn(&Piece) -> bool) -> Result<Option<Piece>, Error> {
+    /// Binary-searches an epoch for the last piece that satisfies `is_early`. Expired pieces count as early.
+    async fn last_piece_where(&self, epoch: EpochId, is_early: impl Fn(&Piece) -> bool) -> Result<Option<Piece>, Error> {
         let last = self.history.last_piece(epoch).await?.unwrap_or(0);
         let (mut low, mut high, mut probe, mut found) = (0, last + 1, last, None);
         while probe > low {
@@ -89,7 +89,7 @@ fn is_foreign(start: &EpochStart, primary: &PrimaryInfo) -> bool {
     start.reign > primary.reign || ours.zip(start.promoted_ms).is_some_and(|(ours, recorded)| ours != recorded)
 }
 
-fn foreign_epoch(epoch_id: EpochId) -> String {
+fn foreign_epoch_message(epoch_id: EpochId) -> String {
     format!("another copy of the cluster began epoch {}", epoch_id.epoch)
 }
 
@@ -109,7 +109,7 @@ mod tests {
     use crate::{BackupHistory, Repository};
 
     /// Two archivers of one history, whose servers have the same WAL.
-    fn pair() -> (tempfile::TempDir, [Shipper; 2]) {
+    fn shipper_pair() -> (tempfile::TempDir, [Shipper; 2]) {
         let data = tempfile::tempdir().unwrap();
         std::fs::create_dir(data.path().join("pg_wal")).unwrap();
         std::fs::write(data.path().join("pg_wal/000000010000000000000000"), vec![0; 1 << 20]).unwrap();
@@ -129,12 +129,12 @@ mod tests {
             appointed: BTreeMap::new(),
             promotions: vec![Promotion::new(epoch_id, promoted_ms)],
             last_loss: None,
-            archived: None,
+            archived_until: None,
         }
     }
 
     /// The number of the last piece before the fork. `None` without a fork.
-    fn fork_after<T>(result: Result<T, Error>) -> Option<u64> {
+    fn fork_point<T>(result: Result<T, Error>) -> Option<u64> {
         if let Err(Error::Forked(fork)) = result {
             Some(fork.last.map_or(0, |(_, number)| number))
         } else {
@@ -143,14 +143,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn live_clone_is_detected_by_piece_and_restarted_clone_by_epoch() {
-        let (_data, [mut production, mut clone]) = pair();
+    async fn cloned_cluster_is_detected_by_a_conflicting_log_chunk_or_epoch_record() {
+        let (_data, [mut production, mut clone]) = shipper_pair();
         production.round(&primary(1, 7, 100)).await.unwrap();
-        assert_eq!(fork_after(clone.round(&primary(1, 8, 200)).await), Some(0));
+        assert_eq!(fork_point(clone.round(&primary(1, 8, 200)).await), Some(0));
         clone.round(&primary(1, 7, 200)).await.unwrap();
-        assert_eq!(fork_after(production.round(&primary(1, 7, 300)).await), Some(1));
+        assert_eq!(fork_point(production.round(&primary(1, 7, 300)).await), Some(1));
         clone.round(&primary(2, 9, 200)).await.unwrap();
-        assert_eq!(fork_after(production.check_epochs(&primary(1, 7, 300)).await), Some(1));
+        assert_eq!(fork_point(production.check_epochs(&primary(1, 7, 300)).await), Some(1));
     }
 
     #[tokio::test]
@@ -158,12 +158,13 @@ mod tests {
         for (lsn, known, last_loss, expected) in
             [(100, 100, None, Some(1)), (290, 100, None, None), (100, 300, None, None), (100, 100, Some(Epoch(2)), None)]
         {
-            let (_data, [mut before, mut after]) = pair();
+            let (_data, [mut before, mut after]) = shipper_pair();
             for lsn in [100, 200, 300] {
                 before.round(&primary(1, 7, lsn)).await.unwrap();
             }
-            let restarted = PrimaryInfo { archived: jiff::Timestamp::from_second(known).ok(), last_loss, ..primary(2, 9, lsn) };
-            assert_eq!(fork_after(after.round(&restarted).await), expected, "{restarted:?}");
+            let restarted =
+                PrimaryInfo { archived_until: jiff::Timestamp::from_second(known).ok(), last_loss, ..primary(2, 9, lsn) };
+            assert_eq!(fork_point(after.round(&restarted).await), expected, "{restarted:?}");
         }
     }
 }

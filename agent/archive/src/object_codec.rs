@@ -43,7 +43,7 @@ impl Key {
             return Err(invalid("there is no key in it"));
         }
         // X25519 and post-quantum keys cannot be mixed.
-        seal(&[], Some(&key)).map_err(|error| invalid(&format!("its keys cannot be used together ({error})")))?;
+        encode(&[], Some(&key)).map_err(|error| invalid(&format!("its keys cannot be used together ({error})")))?;
         Ok(key)
     }
 
@@ -81,8 +81,8 @@ impl std::fmt::Debug for Key {
     }
 }
 
-/// Compresses, then encrypts if there is a key. Blocks.
-pub(crate) fn seal(bytes: &[u8], key: Option<&Key>) -> io::Result<Vec<u8>> {
+/// Compresses, then encrypts if there is a key. Blocks the thread.
+pub(crate) fn encode(bytes: &[u8], key: Option<&Key>) -> io::Result<Vec<u8>> {
     if bytes.len() as u64 > OBJECT_MAX {
         return Err(io::Error::other(format!("{} MiB are too much for one object", bytes.len() >> 20)));
     }
@@ -92,24 +92,24 @@ pub(crate) fn seal(bytes: &[u8], key: Option<&Key>) -> io::Result<Vec<u8>> {
     let Some(key) = key else { return Ok(compressed) };
     let recipients = key.recipients.iter().map(|recipient| recipient.as_ref() as &dyn age::Recipient);
     let encryptor = age::Encryptor::with_recipients(recipients).map_err(io::Error::other)?;
-    let mut sealed = encryptor.wrap_output(Vec::with_capacity(compressed.len() + 4096))?;
-    sealed.write_all(&compressed)?;
-    sealed.finish()
+    let mut encoded = encryptor.wrap_output(Vec::with_capacity(compressed.len() + 4096))?;
+    encoded.write_all(&compressed)?;
+    encoded.finish()
 }
 
-/// The inverse of [`seal`]. The error is a message for users.
-pub(crate) fn open(sealed: &[u8], key: Option<&Key>) -> Result<Vec<u8>, String> {
-    let opened = if sealed.starts_with(AGE_MAGIC) {
-        let mut compressed = Vec::with_capacity(sealed.len());
-        decrypt(sealed, key)?.read_to_end(&mut compressed).and_then(|_| decompress(&compressed))
+/// The inverse of [`encode`]. The error is a message for users.
+pub(crate) fn decode(encoded: &[u8], key: Option<&Key>) -> Result<Vec<u8>, String> {
+    let opened = if encoded.starts_with(AGE_MAGIC) {
+        let mut compressed = Vec::with_capacity(encoded.len());
+        decrypt(encoded, key)?.read_to_end(&mut compressed).and_then(|_| decompress(&compressed))
     } else {
-        decompress(sealed)
+        decompress(encoded)
     };
     opened.map_err(|error| format!("it is damaged ({error})"))
 }
 
 fn decompress(compressed: &[u8]) -> io::Result<Vec<u8>> {
-    // A known size saves two copies. Objects of earlier releases do not state theirs.
+    // Decompress in one step if the frame states its size, which saves two copies. Objects of earlier releases do not.
     if let Ok(Some(size @ ..=OBJECT_MAX)) = zstd::zstd_safe::get_frame_content_size(compressed) {
         return zstd::bulk::decompress(compressed, usize::try_from(size).map_err(io::Error::other)?);
     }
@@ -122,11 +122,11 @@ pub(crate) fn check_key(prefix: &[u8], key: Option<&Key>) -> Result<(), String> 
     if prefix.starts_with(AGE_MAGIC) { decrypt(prefix, key).map(drop) } else { Ok(()) }
 }
 
-fn decrypt(sealed: &[u8], key: Option<&Key>) -> Result<impl Read, String> {
+fn decrypt(encoded: &[u8], key: Option<&Key>) -> Result<impl Read, String> {
     let Some(key) = key.filter(|key| key.can_decrypt()) else {
         return Err(Reason::BackupKeyInvalid.tag("it is encrypted: specify the secret key file (`key_file` or --key)"));
     };
-    let decryptor = age::Decryptor::new_buffered(sealed).map_err(|error| format!("it is damaged ({error})"))?;
+    let decryptor = age::Decryptor::new_buffered(encoded).map_err(|error| format!("it is damaged ({error})"))?;
     let identities = key.identities.iter().map(|identity| identity.as_ref() as &dyn age::Identity);
     decryptor.decrypt(identities).map_err(|error| match error {
         age::DecryptError::NoMatchingKeys => {
@@ -160,16 +160,16 @@ mod tests {
             (classic.to_string().expose_secret().to_owned(), classic.to_public().to_string()),
         ] {
             let (secret, public) = (key(&secret).expect("a key"), key(&public).expect("a key"));
-            let sealed = seal(b"rows", Some(&public)).expect("sealed");
-            assert_eq!(open(&sealed, Some(&secret)).as_deref(), Ok(&b"rows"[..]));
-            assert!(open(&sealed, Some(&public)).expect_err("public").contains("secret key file"));
-            assert!(open(&sealed, None).expect_err("no key").contains("key_file"));
+            let encoded = encode(b"rows", Some(&public)).expect("sealed");
+            assert_eq!(decode(&encoded, Some(&secret)).as_deref(), Ok(&b"rows"[..]));
+            assert!(decode(&encoded, Some(&public)).expect_err("public").contains("secret key file"));
+            assert!(decode(&encoded, None).expect_err("no key").contains("key_file"));
             let other = key(age::x25519::Identity::generate().to_string().expose_secret()).expect("a key");
-            assert!(open(&sealed, Some(&other)).expect_err("another").contains("another key"));
+            assert!(decode(&encoded, Some(&other)).expect_err("another").contains("another key"));
             // A prefix is enough to check the key, long before a restore.
             let noise: Vec<u8> =
                 (0..200_000_u32).map(|n| n.wrapping_mul(n).wrapping_mul(2_654_435_761).to_le_bytes()[3]).collect();
-            let large = seal(&noise, Some(&public)).expect("sealed");
+            let large = encode(&noise, Some(&public)).expect("sealed");
             let start = &large[..8 << 10];
             assert_eq!(check_key(start, Some(&secret)), Ok(()));
             assert!(check_key(start, Some(&public)).expect_err("public").contains("secret key file"));

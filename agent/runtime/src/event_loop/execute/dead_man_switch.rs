@@ -1,4 +1,4 @@
-//! Sends deadlines to the supervisor's dead-man's switch, in order.
+//! Sends lease deadlines, in order, to the supervisor's dead-man's switch, which fences the server when a deadline passes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ impl Runtime {
         let kill_budget_ms = self.member.state().settings.kill_budget_ms;
         let ns = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         let Deadline(Clocks { boot, raw }) = deadline;
-        let expiry = match self.member.fence() {
+        let expiry = match self.member.fence_action() {
             Fence::Never => Expiry::Ignore,
             Fence::Suspend => Expiry::Suspend { limit_ms: SUSPENSION_LIMIT.as_secs() * 1000 },
             _ => Expiry::Kill,
@@ -34,9 +34,10 @@ impl Runtime {
         self.send_to_switch(SwitchRequest::Arm { epoch, deadline, request: Box::new(request) });
     }
 
-    /// Requests are queued in order, because an `Arm` that overtook a `Disarm` would kill the next run at the old deadline.
+    /// Requests are queued in order, because an `Arm` that overtook a `Disarm` would kill the next server process at the old
+    /// deadline.
     pub(super) fn send_to_switch(&mut self, request: SwitchRequest) {
-        if let Err(error) = self.switch.try_send(request) {
+        if let Err(error) = self.dead_man_tx.try_send(request) {
             tracing::error!(%error, "Cannot send a lease deadline: the supervisor is too slow");
         }
     }
@@ -45,13 +46,13 @@ impl Runtime {
 /// Sends the queued requests to the supervisor, one at a time.
 pub(crate) async fn drive_switch(shared: Arc<Shared>, mut requests: mpsc::Receiver<SwitchRequest>) {
     while let Some(request) = requests.recv().await {
-        // A slow supervisor must get the newest deadline next, not a backlog of old ones.
+        // Skip a deadline that has newer requests behind it, so that a slow supervisor gets the newest one next.
         if matches!(request, SwitchRequest::Arm { .. }) && !requests.is_empty() {
             continue;
         }
         match request {
             SwitchRequest::Arm { epoch, deadline, request } => {
-                let result = shared.host().ask(*request, RPC_TIMEOUT).await;
+                let result = shared.host().call_supervisor(*request, RPC_TIMEOUT).await;
                 if let Err(error) = &result {
                     tracing::warn!(%epoch, %error, "The supervisor did not accept the lease deadline");
                 }
@@ -60,12 +61,12 @@ pub(crate) async fn drive_switch(shared: Arc<Shared>, mut requests: mpsc::Receiv
             }
             SwitchRequest::Suspend(epoch) => {
                 tracing::warn!(%epoch, "Suspending the server: its lease was not renewed");
-                if let Err(error) = shared.host().ask(Rpc::Suspend { epoch: epoch.0 }, RPC_TIMEOUT).await {
+                if let Err(error) = shared.host().call_supervisor(Rpc::Suspend { epoch: epoch.0 }, RPC_TIMEOUT).await {
                     tracing::warn!(%epoch, %error, "The supervisor did not suspend the server. It fences it at the lease deadline");
                 }
             }
             SwitchRequest::Disarm(epoch) => {
-                if let Err(error) = shared.host().ask(Rpc::Disarm { epoch: epoch.0 }, RPC_TIMEOUT).await {
+                if let Err(error) = shared.host().call_supervisor(Rpc::Disarm { epoch: epoch.0 }, RPC_TIMEOUT).await {
                     tracing::warn!(%epoch, %error, "The supervisor did not disarm the dead-man's switch");
                 }
             }

@@ -21,7 +21,7 @@ fn is_host_name(host: &str) -> bool {
 
 impl CertIssuer {
     /// Whether the certificate names all hosts and chains to the database CA.
-    pub(super) fn suits_clients(&self, presented: &ServerChain) -> bool {
+    pub(super) fn is_client_verifiable(&self, presented: &ServerChain) -> bool {
         let is_named = self.hosts.iter().filter(|host| is_host_name(host)).all(|host| presented.matches_host(host));
         is_named && self.database_ca.as_ref().is_none_or(|ca| ca.verifies(presented))
     }
@@ -29,7 +29,7 @@ impl CertIssuer {
 
 impl TlsManager {
     /// Gets the database CA and the hosts of all members, since any member's router may lead to this server.
-    pub(super) async fn prepare_for_clients(&mut self) {
+    pub(super) async fn refresh_ca_and_hosts(&mut self) {
         let issuer = &mut self.issuer;
         let before = (issuer.hosts.len(), issuer.database_ca.is_some());
         let state = self.state.borrow().clone();
@@ -48,13 +48,14 @@ impl TlsManager {
         if before != (issuer.hosts.len(), issuer.database_ca.is_some()) {
             // A stopped server starts with this certificate. A running one gets a new one at the next check.
             if let Ok(certificate) = issuer.issue() {
-                self.engine.wire().set_certificate(certificate);
+                self.engine.replication_tls().set_certificate(certificate);
             }
-            self.checked = None;
+            self.last_check = None;
         }
     }
 
-    /// MySQL keeps the certificate that it has generated, so clients that trust its `ca.pem` keep working.
+    /// Chains MySQL's auto-generated certificate to the database CA. It is not replaced, so clients that trust `ca.pem` keep
+    /// working.
     pub(super) async fn endorse_generated(&mut self, presented: &ServerChain) {
         let ca = self.issuer.database_ca.as_ref().filter(|ca| !ca.verifies(presented));
         let Some(chain) = ca.and_then(|ca| ca.endorse_generated(presented)) else { return };

@@ -2,13 +2,13 @@
 //!
 //! ```text
 //!   before receiving without fsync  ──► record.unsynced = this boot
-//!   the agent starts after a reboot ──► record.lost = a new loss ID; it is reported, and freeze answers do not count
+//!   the agent starts after a reboot ──► record.lost = a new loss ID; it is reported, and its failover answers do not count
 //!   the primary learns of the loss  ──► it reads its position ──► SetSync{floor: that position, recalled: the loss ID}
 //!   the replica reaches `floor`     ──► its answers count again
 //! ```
 //!
-//! The primary had everything that the replica acknowledged before the loss was reported. So `floor`, the minimum promotion
-//! position of every later candidate, covers it.
+//! When the loss is reported, the primary has every write that the replica acknowledged. So `floor`, the position that every
+//! later promotion candidate must have, includes the lost writes.
 
 use super::{Member, Record, Server, ServerFacts, ServerMode};
 use crate::ids::{EngineKind, Epoch};
@@ -16,22 +16,22 @@ use crate::message::AckedWrites;
 use crate::settings::Acknowledge;
 
 impl Record {
-    /// Runs when the agent starts. Its `incarnation` becomes the unique ID of a possible loss.
-    pub(super) fn detect_reboot(&mut self, boot: u64, incarnation: u64) {
+    /// Runs when the agent starts. The random ID of this agent run becomes the unique ID of a possible loss.
+    pub(super) fn detect_reboot(&mut self, boot: u64, run_id: u64) {
         if self.unsynced.take_if(|recorded| *recorded != boot).is_some() {
-            self.lost = Some(incarnation);
+            self.lost = Some(run_id);
         }
     }
 
     /// Whether acknowledged writes may have been lost.
-    pub(super) fn memory(&self) -> AckedWrites {
+    pub(super) fn acked_writes(&self) -> AckedWrites {
         self.lost.map_or(AckedWrites::Whole, AckedWrites::Lost)
     }
 }
 
 impl Member {
     /// Whether the server may acknowledge without fsync. The settings must allow it. `None` until the boot ID is durably recorded.
-    pub(super) fn may_be_unsynced(&mut self) -> Option<bool> {
+    pub(super) fn may_skip_fsync(&mut self) -> Option<bool> {
         let boot = self.config.boot;
         let enabled = self.state.settings.acknowledge == Acknowledge::Memory;
         if !enabled || boot == 0 || self.config.engine == EngineKind::Postgres {
@@ -43,9 +43,9 @@ impl Member {
         self.is_durable(self.unsynced_seq).then_some(true)
     }
 
-    /// Detects that the server syncs what it receives again, and has applied everything from before.
+    /// Clears the unsynced marker once the receiver uses fsync again and the server has applied everything received earlier.
     pub(super) fn check_synced(&mut self, facts: &ServerFacts) {
-        let syncs = matches!(self.server, Server::Up(ServerMode::Following { unsynced: false, .. })) && self.op.is_none();
+        let syncs = matches!(self.server, Server::Up(ServerMode::Following { unsynced: false, .. })) && self.running_op.is_none();
         if syncs && facts.streams() && facts.lag_ms == 0 {
             self.mark_synced();
         }
@@ -58,8 +58,8 @@ impl Member {
         }
     }
 
-    /// Clears the loss once the server has a minimum promotion position read after the loss was reported, which covers all lost
-    /// writes. Until then, it could still be selected on the basis of its pre-reboot position.
+    /// Clears the loss once the server reaches a minimum promotion position that was read after the loss was reported, and so
+    /// includes all lost writes. Until then, the member could still be selected on the basis of its pre-reboot position.
     pub(super) fn clear_recovered_loss(&mut self) {
         let sync = &self.state.sync;
         let is_covered = self.record.lost.is_some() && sync.recalled.get(&self.config.id) == self.record.lost.as_ref();

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_exact_name_confirms() {
+    fn confirmation_requires_the_exact_statefulset_name() {
         assert!(is_confirmed("shop\n", "shop"));
         for input in ["\n", "y\n", "yes\n", "shop2\n", ""] {
             assert!(!is_confirmed(input, "shop"), "{input:?}");

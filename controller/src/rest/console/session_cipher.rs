@@ -1,4 +1,4 @@
-//! Encrypts what the browser holds for the server. So replicas share no state, and the page stores no Kubernetes token.
+//! Encrypts the session state that the browser stores. So replicas share no state, and the page holds no readable Kubernetes token.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -19,12 +19,12 @@ pub(super) const PREFIX: &str = "regent~";
 pub(super) enum Purpose {
     Session = 0,
     Renewal = 1,
-    Flow = 2,
+    LoginAttempt = 2,
 }
 
-pub(super) struct Seal(LessSafeKey);
+pub(super) struct SessionCipher(LessSafeKey);
 
-impl Seal {
+impl SessionCipher {
     pub(super) fn derive(secret: &[u8]) -> Self {
         let extracted = Salt::new(HKDF_SHA256, b"regent console session").extract(secret);
         Self(LessSafeKey::new(extracted.expand(&[], &CHACHA20_POLY1305).expect("HKDF can produce one key").into()))
@@ -38,8 +38,13 @@ impl Seal {
         format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode([&nonce[..], &bytes].concat()))
     }
 
-    /// The value and its expiry.
-    pub(super) fn open<T: DeserializeOwned>(&self, purpose: Purpose, text: &str, now_ms: u64) -> Result<(T, u64), Problem> {
+    /// Returns the value and its expiry in Unix milliseconds.
+    pub(super) fn decrypt_unexpired<T: DeserializeOwned>(
+        &self,
+        purpose: Purpose,
+        text: &str,
+        now_ms: u64,
+    ) -> Result<(T, u64), Problem> {
         let valid = self.decrypt(purpose, text).filter(|(_, expires_ms)| now_ms < *expires_ms);
         valid.ok_or_else(|| Problem::new(StatusCode::UNAUTHORIZED, "the login has expired", "log in again"))
     }
@@ -57,9 +62,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn value_opens_only_if_intact_unexpired_and_with_its_key_and_purpose() {
-        let sealed = Seal::derive(b"a").encrypt(Purpose::Session, &7, 100);
-        let open = |key: &[u8], purpose, text: &str, now_ms| Seal::derive(key).open::<u8>(purpose, text, now_ms).ok();
+    fn value_decrypts_only_if_intact_unexpired_and_with_its_key_and_purpose() {
+        let sealed = SessionCipher::derive(b"a").encrypt(Purpose::Session, &7, 100);
+        let open = |key: &[u8], purpose, text: &str, now_ms| {
+            SessionCipher::derive(key).decrypt_unexpired::<u8>(purpose, text, now_ms).ok()
+        };
         assert_eq!(open(b"a", Purpose::Session, &sealed, 99), Some((7, 100)));
         assert_eq!(open(b"a", Purpose::Session, &sealed, 100), None);
         assert_eq!(open(b"a", Purpose::Renewal, &sealed, 0), None);

@@ -1,4 +1,4 @@
-//! Periodic checks for latent problems that need an operator's decision.
+//! Periodic checks for outdated system tables and for tables that are not crash-safe. Both need an operator's decision.
 
 use std::sync::atomic::Ordering;
 use std::sync::{MutexGuard, PoisonError};
@@ -16,36 +16,35 @@ const UNSAFE_TABLES: &str = "\
     AND TABLE_TYPE IN ('BASE TABLE', 'SYSTEM VERSIONED') AND ENGINE IN ('Aria', 'MyISAM', 'ARCHIVE', 'CSV') \
     ORDER BY name LIMIT 4";
 const MAX_LISTED: usize = 3;
-/// The query reads every table's definition, so it may run for only a thousandth of the time.
+/// The scan reads every table's definition, so the pause after it is this many times its duration.
 const PAUSE_FACTOR: u32 = 1000;
 const MIN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The results of earlier checks.
 #[derive(Default)]
-pub(super) struct ReviewState {
+pub(super) struct TableCheckState {
     /// Why the system tables do not match the server's version.
-    pub(super) outdated: Option<EngineError>,
+    pub(super) upgrade_error: Option<EngineError>,
     unsafe_tables: Vec<String>,
     next_scan: Option<Instant>,
 }
 
 impl Mariadb {
-    /// See [`crate::traits::Health::review`].
-    pub(super) async fn run_review(&self, call: Call) -> Result<(), EngineError> {
-        // Uses a separate session, because a client may have locked these tables and persistent connections must never wait for
-        // that.
-        let mut sql = self.logged.connect(&call).await?;
-        if let Some(version) = upgrade::newer_schema(&mut sql, &call, &self.config).await? {
+    /// See [`crate::traits::Health::check_latent_faults`].
+    pub(super) async fn run_table_checks(&self, call: Call) -> Result<(), EngineError> {
+        // Use a separate session: a client may have locked the tables, and the persistent connections must never wait for a lock.
+        let mut sql = self.binlog_target.connect(&call).await?;
+        if let Some(version) = upgrade::newer_schema_version(&mut sql, &call, &self.config).await? {
             return Err(call.error(Fault::Diverged, format!("its system schema, which MariaDB {version} has changed,")));
         }
-        let outdated = self.review_state().outdated.clone();
-        // An agent that started after its server does not know the outcome of the upgrade.
+        let outdated = self.table_check_state().upgrade_error.clone();
+        // An agent that started after its server does not know the outcome of `mariadb-upgrade`, so it checks too.
         if outdated.is_some() || !self.upgrade_checked.load(Ordering::Relaxed) {
             if upgrade::is_needed(&mut sql, &call, &self.config).await? {
                 return Err(outdated.unwrap_or_else(upgrade::outdated_error));
             }
-            // An operator has run the upgrade.
-            self.review_state().outdated = None;
+            // The system tables are current, for example after a manual upgrade, so clear the error.
+            self.table_check_state().upgrade_error = None;
         }
         // Only the primary reports unsafe tables, because that is where users convert them.
         if !sql.is_writable(&call).await? {
@@ -63,20 +62,20 @@ impl Mariadb {
     async fn unsafe_tables(&self, sql: &mut Session, call: &Call) -> Result<Vec<String>, EngineError> {
         let started = Instant::now();
         {
-            let state = self.review_state();
+            let state = self.table_check_state();
             if state.next_scan.is_some_and(|next| started < next) {
                 return Ok(state.unsafe_tables.clone());
             }
         }
         let rows = sql.rows(call, UNSAFE_TABLES).await;
-        let mut state = self.review_state();
-        // Pauses after a failure too, because the query ran out of time.
+        let mut state = self.table_check_state();
+        // Pause after a failure too, because the query may have hit its time limit.
         state.next_scan = Some(Instant::now() + (started.elapsed() * PAUSE_FACTOR).max(MIN_INTERVAL));
         state.unsafe_tables = rows?.iter().map(|row| row.text("name").to_owned()).collect();
         Ok(state.unsafe_tables.clone())
     }
 
-    pub(super) fn review_state(&self) -> MutexGuard<'_, ReviewState> {
-        self.review_state.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn table_check_state(&self) -> MutexGuard<'_, TableCheckState> {
+        self.table_check_state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -9,14 +9,19 @@ use super::session::{Call, PersistentConnection, Row};
 use crate::error::{EngineError, Fault};
 use crate::verify;
 
-/// The query must not use up the next probe's time.
+/// Short, so that reading the process list does not delay the next probe.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(300);
 
-const MAX_SUSPECTS: usize = 3;
+const MAX_LISTED_HOLDERS: usize = 3;
 
 /// Adds the cause from the process list to the `error` of a slow `probe`. Returns [`Fault::Locked`] if it waits for a lock.
-pub(crate) async fn explain(error: EngineError, probe: &str, sessions: &PersistentConnection, list: &str) -> EngineError {
-    // A lock causes either the probe's timeout or the session's lock wait timeout.
+pub(crate) async fn explain_slow_probe(
+    error: EngineError,
+    probe: &str,
+    sessions: &PersistentConnection,
+    list: &str,
+) -> EngineError {
+    // A lock shows only as the probe's timeout or as a lock wait timeout, so other errors are returned unchanged.
     if !matches!(error.fault, Fault::Timeout | Fault::Refused) {
         return error;
     }
@@ -42,7 +47,7 @@ fn diagnose(error: EngineError, probe: &str, sessions: &[Row]) -> EngineError {
     }
     let mut suspects: Vec<&Row> = sessions.iter().filter(|session| may_hold_lock(session)).collect();
     suspects.sort_by_key(|session| std::cmp::Reverse(session.number("time")));
-    let names: Vec<String> = suspects.into_iter().take(MAX_SUSPECTS).map(describe).collect();
+    let names: Vec<String> = suspects.into_iter().take(MAX_LISTED_HOLDERS).map(describe).collect();
     let holders = if names.is_empty() { "a session that has ended".to_owned() } else { names.join(", or ") };
     EngineError { fault: Fault::Locked, detail: format!("writes are locked ({state}), probably by {holders}"), ..error }
 }

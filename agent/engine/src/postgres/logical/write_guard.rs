@@ -3,14 +3,14 @@
 
 use regent_core::logical::Stage;
 
-use super::definitions::relations;
+use super::definitions::user_relations_sql;
 use super::state::STATE_SQL;
 
 /// The name of the triggers and of the event trigger.
-pub(super) const NAME: &str = "regent_move_in";
+pub(super) const TRIGGER_NAME: &str = "regent_move_in";
 
-/// Statements that reject DDL in an empty database. `schema` must exist.
-pub(super) fn block_ddl(schema: &str) -> String {
+/// SQL that installs the event trigger that rejects DDL, in a still empty database. `schema` must exist.
+pub(super) fn block_ddl_sql(schema: &str) -> String {
     let refusal = format!(
         "IF {STATE_SQL}::jsonb -> 'stage' <@ '{}' THEN RAISE read_only_sql_transaction USING \
          MESSAGE = 'this cluster moves in, and the old server takes the writes', HINT = 'regentctl take-over ends that.'; END IF",
@@ -20,16 +20,16 @@ pub(super) fn block_ddl(schema: &str) -> String {
     format!(
         "CREATE FUNCTION {schema}.no_rows() RETURNS trigger {plpgsql} AS $$ BEGIN {refusal}; RETURN NULL; END $$; \
          CREATE FUNCTION {schema}.no_definitions() RETURNS event_trigger {plpgsql} AS $$ BEGIN {refusal}; END $$; \
-         CREATE EVENT TRIGGER {NAME} ON ddl_command_start EXECUTE FUNCTION {schema}.no_definitions()"
+         CREATE EVENT TRIGGER {TRIGGER_NAME} ON ddl_command_start EXECUTE FUNCTION {schema}.no_definitions()"
     )
 }
 
-/// A statement that rejects writes to the tables, once they exist.
-pub(super) fn block_writes(schema: &str) -> String {
+/// SQL that installs the trigger that rejects writes on every existing user table.
+pub(super) fn block_writes_sql(schema: &str) -> String {
     format!(
         "DO $$ DECLARE t regclass; BEGIN FOR t IN SELECT c.oid FROM {} AND c.relkind IN ('r', 'p') LOOP \
-         EXECUTE format('CREATE TRIGGER {NAME} BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON %s \
+         EXECUTE format('CREATE TRIGGER {TRIGGER_NAME} BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON %s \
          EXECUTE FUNCTION {schema}.no_rows()', t); END LOOP; END $$",
-        relations()
+        user_relations_sql()
     )
 }

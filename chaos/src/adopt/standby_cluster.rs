@@ -1,4 +1,4 @@
-//! Standby clusters: site b replicates from site a, is promoted, and a becomes its standby.
+//! The standby cluster scenario: site `b` replicates from site `a` and is promoted, and `a` becomes its standby.
 //!
 //! ```text
 //!   a is active, b standby ─► primaries of a and members of b are killed in turn ─► cutover to b, a becomes standby
@@ -17,21 +17,21 @@ use regent_core::view::{ClusterView, MemberView};
 use regent_core::{EngineKind, MemberId};
 use serde_json::json;
 
-use super::ledger::ROW_COUNTS;
+use super::ledger::ROW_COUNTS_QUERY;
 use super::migration::{Writers, check_rows, edit_configs, output_text, regentctl};
 use super::postgres;
 use super::snapshot::Connector;
 use crate::cluster::Cluster;
 use crate::ensure_in_time;
 use crate::options::ClusterOptions;
-use crate::verdict::{Verdict, worst};
-use pitr::restore;
+use crate::verdict::{Verdict, worst_result};
+use pitr::restore_active_site;
 
 /// Time for all members of a cluster to be cloned, or to become healthy again.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(180);
 /// Longest write outage that a planned cutover may cause. On an idle machine it takes a tenth of this.
-const MAX_GAP: Duration = Duration::from_secs(10);
-/// Only writes this recent may be lost with a site.
+const MAX_WRITE_OUTAGE: Duration = Duration::from_secs(10);
+/// When a site is lost, only the writes sent within this time before the loss may be missing.
 const LOSS_WINDOW: Duration = Duration::from_secs(3);
 
 /// Options of `regent-chaos second-site`.
@@ -61,14 +61,15 @@ pub enum Stage {
 }
 
 pub async fn run(options: &Options) -> Result<Verdict> {
-    let first = options.cluster.builder()?.idle(true).start().await.context("prepare the first site")?;
-    let second = options.cluster.builder()?.idle(true).sibling_of(&first).start().await.context("prepare the second site")?;
+    let first = options.cluster.builder()?.manual_start(true).start().await.context("prepare the first site")?;
+    let second =
+        options.cluster.builder()?.manual_start(true).second_site_of(&first).start().await.context("prepare the second site")?;
     let result = run_steps(&first, &second, options).await;
     if result.is_err() {
         eprintln!("{}", second.log_tails(40));
     }
     let shutdown = second.shut_down().await;
-    first.conclude(worst(result, shutdown)).await
+    first.finish_scenario(worst_result(result, shutdown)).await
 }
 
 async fn run_steps(first: &Cluster, second: &Cluster, options: &Options) -> Result<()> {
@@ -83,16 +84,20 @@ async fn run_steps(first: &Cluster, second: &Cluster, options: &Options) -> Resu
             }
         })?;
     }
-    start(first)?;
+    start_all_members(first)?;
     first.wait_healthy(HEALTH_TIMEOUT).await.context("the first site")?;
-    let db = Connector::application(first, routers(first)[0]);
+    let db = Connector::application(first, router_ports(first)[0]);
     db.query("CREATE TABLE moved (writer int, number int)").await.context("create a table")?;
     log("the first site serves");
 
     set_source(second, first)?;
-    start(second)?;
-    let writers = Writers::start(first, &[routers(first), routers(second)].concat());
-    second.wait_until("the second site follows", HEALTH_TIMEOUT, |view| replicates(view, second.databases().count())).await?;
+    start_all_members(second)?;
+    let writers = Writers::start(first, &[router_ports(first), router_ports(second)].concat());
+    second
+        .wait_until("the second site follows", HEALTH_TIMEOUT, |view| {
+            is_replicating_standby(view, second.database_members().count())
+        })
+        .await?;
     log("the second site follows it, and accepts no writes");
     ensure!(
         Connector::application(second, second.members()[0].ports.database)
@@ -104,7 +109,7 @@ async fn run_steps(first: &Cluster, second: &Cluster, options: &Options) -> Resu
         let refused = regentctl(second, args)?;
         ensure!(!refused.status.success() && output_text(&refused).contains("take-over"), "{args:?}: {}", output_text(&refused));
     }
-    // The first site needs this to become a standby later.
+    // Configure the reverse direction and restart the agents, so that the first site can become a standby later.
     set_source(first, second)?;
     for member in first.members() {
         first.kill_agent(member.id)?;
@@ -115,13 +120,15 @@ async fn run_steps(first: &Cluster, second: &Cluster, options: &Options) -> Resu
     for number in 0..options.kills {
         let (view, primary) = (first.view().await?, first.primary().await?);
         first.kill_server(primary)?;
-        first.wait_served_after(view.epoch, HEALTH_TIMEOUT).await?;
+        first.wait_primary_after(view.epoch, HEALTH_TIMEOUT).await?;
         let other = second.members()[number as usize % second.members().len()].id;
         second.kill_member(other, Duration::from_secs(1))?;
         writers.wait_progress().await?;
         first.wait_healthy(HEALTH_TIMEOUT).await?;
         second
-            .wait_until("the second site keeps replicating", HEALTH_TIMEOUT, |view| replicates(view, second.databases().count()))
+            .wait_until("the second site keeps replicating", HEALTH_TIMEOUT, |view| {
+                is_replicating_standby(view, second.database_members().count())
+            })
             .await?;
         log(&format!("{primary} and {other} of the second site were killed: both sites recovered"));
     }
@@ -135,48 +142,51 @@ async fn run_steps(first: &Cluster, second: &Cluster, options: &Options) -> Resu
         }
         Some(Stage::Meeting) => {
             writers.stop().await?;
-            split_brain(second, first, &log).await
+            check_split_brain(second, first, &log).await
         }
         Some(Stage::Restore) => {
             writers.stop().await?;
-            restore(first, second, &log).await
+            restore_active_site(first, second, &log).await
         }
         None => {
             swap_roles(second, first, writers, &log).await?;
             lose_site(first, second, &log).await?;
             lose_site(second, first, &log).await?;
-            split_brain(first, second, &log).await?;
+            check_split_brain(first, second, &log).await?;
             let writers = restart_writers(second, first).await?;
             swap_roles(first, second, writers, &log).await?;
-            restore(first, second, &log).await
+            restore_active_site(first, second, &log).await
         }
     }
 }
 
-fn routers(cluster: &Cluster) -> Vec<u16> {
-    cluster.databases().map(|member| member.ports.read_write).collect()
+fn router_ports(cluster: &Cluster) -> Vec<u16> {
+    cluster.database_members().map(|member| member.ports.read_write).collect()
 }
 
 /// Empties the table on `active`, and starts writers that count from 1 again.
 async fn restart_writers(active: &Cluster, standby: &Cluster) -> Result<Writers> {
-    Connector::application(active, routers(active)[0]).query("TRUNCATE TABLE moved").await?;
-    let writers = Writers::start(active, &[routers(active), routers(standby)].concat());
+    Connector::application(active, router_ports(active)[0]).query("TRUNCATE TABLE moved").await?;
+    let writers = Writers::start(active, &[router_ports(active), router_ports(standby)].concat());
     writers.wait_progress().await?;
     Ok(writers)
 }
 
 /// Planned cutover from `old` to `new`. `old` becomes the standby.
 async fn swap_roles(new: &Cluster, old: &Cluster, writers: Writers, log: &impl Fn(&str)) -> Result<()> {
-    writers.take_longest_gap();
+    writers.take_longest_outage();
     retry_regentctl(new, "take-over", &["take-over", "--yes"]).await?;
     writers.wait_progress().await.context("at the other site")?;
-    let gap = writers.take_longest_gap();
+    let gap = writers.take_longest_outage();
     new.wait_healthy(HEALTH_TIMEOUT).await?;
-    old.wait_until("the site that served follows", HEALTH_TIMEOUT, |view| replicates(view, old.databases().count())).await?;
+    old.wait_until("the site that served follows", HEALTH_TIMEOUT, |view| {
+        is_replicating_standby(view, old.database_members().count())
+    })
+    .await?;
     log(&format!("the sites have swapped roles; no writer waited longer than {:.2} s", gap.as_secs_f64()));
     let ledger = writers.stop().await?;
-    log(&check_rows(&Connector::application(new, routers(new)[0]), &ledger).await?);
-    ensure_in_time!(gap < MAX_GAP, "no client could write for {gap:?}");
+    log(&check_rows(&Connector::application(new, router_ports(new)[0]), &ledger).await?);
+    ensure_in_time!(gap < MAX_WRITE_OUTAGE, "no client could write for {gap:?}");
     Ok(())
 }
 
@@ -185,7 +195,7 @@ async fn lose_site(new: &Cluster, old: &Cluster, log: &impl Fn(&str)) -> Result<
     let writers = restart_writers(old, new).await?;
     let refused = regentctl(new, &["take-over", "--lost", "--yes"])?;
     ensure!(!refused.status.success(), "a reachable site was abandoned: {}", output_text(&refused));
-    // Some rows must be too old to be lost, or the check below could not fail.
+    // Keep writing until some rows are older than the loss window, or the row check below could never fail.
     tokio::time::sleep(2 * LOSS_WINDOW).await;
     let unreplicated_since = Instant::now() - LOSS_WINDOW;
     for member in old.members() {
@@ -196,10 +206,11 @@ async fn lose_site(new: &Cluster, old: &Cluster, log: &impl Fn(&str)) -> Result<
     writers.wait_progress().await.context("at the first site")?;
     log(&format!("the site that served was lost, and the other one serves after {:.1} s", lost_at.elapsed().as_secs_f64()));
     let copies = count_clones(old);
-    start(old)?;
+    start_all_members(old)?;
     let diverged = |member: &&MemberView| member.why_not.contains("regentctl reinit");
-    let is_settled =
-        |view: &ClusterView| replicates(view, old.databases().count() - view.members.iter().filter(diverged).count());
+    let is_settled = |view: &ClusterView| {
+        is_replicating_standby(view, old.database_members().count() - view.members.iter().filter(diverged).count())
+    };
     let view = old.wait_until("each member of the lost site follows, or keeps its data", HEALTH_TIMEOUT, is_settled).await?;
     ensure!(count_clones(old) == copies, "unreplicated writes were discarded without a command");
     for member in view.members.iter().filter(diverged) {
@@ -207,11 +218,12 @@ async fn lose_site(new: &Cluster, old: &Cluster, log: &impl Fn(&str)) -> Result<
         ensure!(reclone.status.success(), "regentctl reinit {}: {}", member.id, output_text(&reclone));
         log(&format!("{} kept its unreplicated writes until `regentctl reinit`", member.id));
     }
-    old.wait_until("the lost site follows", HEALTH_TIMEOUT, |view| replicates(view, old.databases().count())).await?;
+    old.wait_until("the lost site follows", HEALTH_TIMEOUT, |view| is_replicating_standby(view, old.database_members().count()))
+        .await?;
     new.wait_healthy(HEALTH_TIMEOUT).await?;
     let ledger = writers.stop().await?;
-    let db = Connector::application(new, routers(new)[0]);
-    let lost = ledger.check(&db.query(ROW_COUNTS).await?, Some(unreplicated_since..lost_at))?;
+    let db = Connector::application(new, router_ports(new)[0]);
+    let lost = ledger.check(&db.query(ROW_COUNTS_QUERY).await?, Some(unreplicated_since..lost_at))?;
     log(&format!(
         "the lost site rejoined as standby: {lost} of {} acknowledged rows were lost with it",
         ledger.acknowledged.len()
@@ -222,8 +234,8 @@ async fn lose_site(new: &Cluster, old: &Cluster, log: &impl Fn(&str)) -> Result<
 /// Waits until every member of `standby` has the same rows as `active`.
 async fn wait_same_rows(active: &Cluster, standby: &Cluster) -> Result<()> {
     let sum = "SELECT writer, count(*), sum(number) FROM moved GROUP BY writer ORDER BY writer";
-    let (db, deadline) = (Connector::application(active, routers(active)[0]), Instant::now() + HEALTH_TIMEOUT);
-    for member in standby.databases() {
+    let (db, deadline) = (Connector::application(active, router_ports(active)[0]), Instant::now() + HEALTH_TIMEOUT);
+    for member in standby.database_members() {
         let replica = Connector::application(standby, member.ports.database);
         while replica.query(sum).await.ok() != Some(db.query(sum).await?) {
             ensure!(Instant::now() < deadline, "the two sites hold different rows: see {}", member.id);
@@ -235,35 +247,36 @@ async fn wait_same_rows(active: &Cluster, standby: &Cluster) -> Result<()> {
 
 /// `active`, then `standby`, then `active` again take writes, each while the other is down. When `standby` returns, it must
 /// refuse writes and keep its data until an operator reclones it.
-async fn split_brain(standby: &Cluster, active: &Cluster, log: &impl Fn(&str)) -> Result<()> {
+async fn check_split_brain(standby: &Cluster, active: &Cluster, log: &impl Fn(&str)) -> Result<()> {
     let stop = |cluster: &Cluster| cluster.members().iter().try_for_each(|member| cluster.stop_member(member.id).map(drop));
     stop(active)?;
     retry_regentctl(standby, "take-over --lost", &["take-over", "--lost", "--yes"]).await?;
     insert_row(standby, 1001).await?;
     stop(standby)?;
-    start(active)?;
+    start_all_members(active)?;
     active.wait_healthy(HEALTH_TIMEOUT).await.context("the abandoned site, in isolation")?;
     insert_row(active, 1002).await?;
     let copies = count_clones(standby);
-    start(standby)?;
+    start_all_members(standby)?;
     let all_diverged = |view: &ClusterView| {
         let diverged = view.members.iter().filter(|member| member.why_not.contains("regentctl reinit")).count();
-        view.primary.is_some_and(MemberId::is_source) && diverged >= standby.databases().count()
+        view.primary.is_some_and(MemberId::is_source) && diverged >= standby.database_members().count()
     };
     standby.wait_until("the last site to return blocks writes and keeps its data", HEALTH_TIMEOUT, all_diverged).await?;
     ensure!(count_clones(standby) == copies, "the users' writes on that site were discarded");
     log("split brain: the last site to return blocks writes and keeps its data");
-    for member in standby.databases() {
+    for member in standby.database_members() {
         let reclone = regentctl(standby, &["reinit", &member.id.to_string(), "--force", "--yes"])?;
         ensure!(reclone.status.success(), "regentctl reinit {}: {}", member.id, output_text(&reclone));
     }
     standby
         .wait_until("the site replicates after the operator's command", HEALTH_TIMEOUT, |view| {
-            replicates(view, standby.databases().count())
+            is_replicating_standby(view, standby.database_members().count())
         })
         .await?;
-    let rows =
-        Connector::application(active, routers(active)[0]).query("SELECT DISTINCT writer FROM moved WHERE writer > 1000").await?;
+    let rows = Connector::application(active, router_ports(active)[0])
+        .query("SELECT DISTINCT writer FROM moved WHERE writer > 1000")
+        .await?;
     ensure!(rows == ["1002"], "the surviving site has {rows:?}");
     log("the site is a standby again, as the operator requested");
     Ok(())
@@ -271,7 +284,7 @@ async fn split_brain(standby: &Cluster, active: &Cluster, log: &impl Fn(&str)) -
 
 /// Retries, because the routers may not know the primary yet. A duplicate row is harmless here.
 async fn insert_row(cluster: &Cluster, writer: u32) -> Result<()> {
-    let (db, deadline) = (Connector::application(cluster, routers(cluster)[0]), Instant::now() + MAX_GAP);
+    let (db, deadline) = (Connector::application(cluster, router_ports(cluster)[0]), Instant::now() + MAX_WRITE_OUTAGE);
     let insert = format!("INSERT INTO moved VALUES ({writer}, 1)");
     while let Err(error) = db.query(&insert).await {
         ensure_in_time!(Instant::now() < deadline, "write to the site that is left: {error:#}");
@@ -292,7 +305,7 @@ fn set_source(cluster: &Cluster, source: &Cluster) -> Result<()> {
     edit_configs(cluster, |settings| settings["move_in"] = move_in.clone())
 }
 
-fn start(cluster: &Cluster) -> Result<()> {
+fn start_all_members(cluster: &Cluster) -> Result<()> {
     cluster.members().iter().try_for_each(|member| cluster.start_member(member.id))
 }
 
@@ -311,7 +324,7 @@ async fn retry_regentctl(cluster: &Cluster, label: &str, args: &[&str]) -> Resul
     }
 }
 
-fn replicates(view: &ClusterView, min_replicas: usize) -> bool {
+fn is_replicating_standby(view: &ClusterView, min_replicas: usize) -> bool {
     let is_replica = |member: &&regent_core::view::MemberView| {
         !member.id.is_source() && member.role == Role::Replica && member.lag.is_some() && member.why_not.is_empty()
     };

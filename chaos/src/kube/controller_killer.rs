@@ -14,7 +14,7 @@ const POD_SELECTOR: &str = "app.kubernetes.io/part-of=regent";
 
 /// Kills controller pods until dropped.
 pub(super) struct ControllerKiller {
-    killed: tokio::sync::watch::Receiver<u32>,
+    kill_count: tokio::sync::watch::Receiver<u32>,
     task: JoinHandle<()>,
 }
 
@@ -26,19 +26,19 @@ impl ControllerKiller {
             let mut random = StdRng::seed_from_u64(seed);
             loop {
                 sleep(Duration::from_millis(random.random_range(5000..15000))).await;
-                match kill(&kubectl, &mut random).await {
+                match kill_random_controller(&kubectl, &mut random).await {
                     Ok(()) => counter.send_modify(|count| *count += 1),
-                    // The current fault may have stopped the API server.
+                    // Only log the error, because the current fault may have stopped the API server.
                     Err(error) => tracing::debug!(%error, "no controller was killed"),
                 }
             }
         });
-        Self { killed, task }
+        Self { kill_count: killed, task }
     }
 
     /// Number of kills so far.
     pub(super) fn count(&self) -> u32 {
-        *self.killed.borrow()
+        *self.kill_count.borrow()
     }
 }
 
@@ -48,7 +48,7 @@ impl Drop for ControllerKiller {
     }
 }
 
-async fn kill(kubectl: &Kubectl, random: &mut StdRng) -> Result<()> {
+async fn kill_random_controller(kubectl: &Kubectl, random: &mut StdRng) -> Result<()> {
     let pods = kubectl.get(&["pods", "-l", POD_SELECTOR]).await?;
     let names: Vec<&str> =
         pods["items"].as_array().into_iter().flatten().filter_map(|pod| pod["metadata"]["name"].as_str()).collect();

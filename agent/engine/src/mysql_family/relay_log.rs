@@ -2,7 +2,7 @@
 
 use super::session::Row;
 
-/// From a row of `SHOW REPLICA STATUS`, whose columns call the primary `source`: `Source` on MySQL, `Master` on MariaDB.
+/// Reads a row of `SHOW REPLICA STATUS`. `source` is the word in its column names: `Source` on MySQL, `Master` on MariaDB.
 pub(crate) fn unapplied_bytes(status: &Row, source: &str) -> Option<u64> {
     let difference = |end: &str, start: &str| Some(status.number(end)?.saturating_sub(status.number(start)?));
     if status.text(&format!("{source}_Log_File")) == status.text(&format!("Relay_{source}_Log_File")) {

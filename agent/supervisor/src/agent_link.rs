@@ -15,12 +15,12 @@ const BACKLOG_MAX: usize = 1 << 20;
 const PROGRESS_MAX: usize = 64 << 10;
 
 #[derive(Debug)]
-pub(crate) struct Link {
+pub(crate) struct AgentLink {
     stream: UnixStream,
     /// Unique among the connections of this supervisor.
     pub(crate) number: u64,
     /// Whether the agent has sent a hello with the right protocol version.
-    pub(crate) greeted: bool,
+    pub(crate) hello_received: bool,
     input: Vec<u8>,
     output: Vec<u8>,
     written: usize,
@@ -29,14 +29,14 @@ pub(crate) struct Link {
 /// Identifies a request that awaits its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ticket {
-    pub(crate) link: u64,
-    pub(crate) id: u64,
+    pub(crate) link_number: u64,
+    pub(crate) request_id: u64,
 }
 
-impl Link {
+impl AgentLink {
     pub(crate) fn new(stream: UnixStream, number: u64) -> Result<Self, Error> {
         stream.set_nonblocking(true).map_err(Error::system("make the connection non-blocking"))?;
-        Ok(Self { stream, number, greeted: false, input: Vec::new(), output: Vec::new(), written: 0 })
+        Ok(Self { stream, number, hello_received: false, input: Vec::new(), output: Vec::new(), written: 0 })
     }
 
     /// Reads the available input, up to one buffer. An error ends the connection.
@@ -54,7 +54,7 @@ impl Link {
     }
 
     /// The next complete request, if one has arrived.
-    pub(crate) fn next(&mut self) -> Result<Option<Request>, Error> {
+    pub(crate) fn next_request(&mut self) -> Result<Option<Request>, Error> {
         let Some(end) = self.input.iter().position(|byte| *byte == b'\n') else {
             return if self.input.len() > LINE_MAX {
                 Err(Error::Refused(format!("the agent sent a line of more than {LINE_MAX} bytes")))
@@ -104,7 +104,7 @@ impl Link {
     }
 }
 
-impl AsFd for Link {
+impl AsFd for AgentLink {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.stream.as_fd()
     }

@@ -1,4 +1,5 @@
-//! MySQL's JSON values that do not survive being printed and parsed: decimals, dates, binary strings and some doubles. Pure.
+//! Builds SQL that exactly copies the MySQL JSON values that change when printed and parsed: decimals, dates, binary strings and
+//! some doubles. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,26 +10,26 @@ use super::session::literal;
 /// The types that print as strings.
 const STRING_LIKE_TYPES: &str = "'DATE', 'TIME', 'DATETIME', 'TIMESTAMP', 'BIT', 'BLOB', 'OPAQUE'";
 
-/// An expression for a checksum of the text, and of the types that print as strings.
+/// An expression for a checksum of a document's text, and of the types of its values that print as strings.
 ///
-/// The condition only saves time. It must not change the result, because server versions parse doubles differently.
+/// The `IF` only skips the slow type scan. It must not affect the checksum, because server versions parse doubles differently.
 pub(crate) fn digest(column: &str) -> String {
-    let types = types(column, STRING_LIKE_TYPES);
+    let types = types_by_position(column, STRING_LIKE_TYPES);
     format!("CRC32({column}) + IF({column} <> CAST(CAST({column} AS CHAR) AS JSON), CRC32({types}), CRC32('[null, null]'))")
 }
 
 /// An expression that is NULL if the text of `column` is exact. Otherwise it gives the types for [`rebuild`].
-pub(crate) fn hints(column: &str) -> String {
+pub(crate) fn type_hints_sql(column: &str) -> String {
     let text = format!("CAST({column} AS CHAR)");
     let parsed = format!("CAST({text} AS JSON)");
     format!(
         "IF({column} <> {parsed} OR JSON_STORAGE_SIZE({column}) <> JSON_STORAGE_SIZE({text}) OR {text} <> CAST({parsed} AS CHAR), {}, NULL)",
-        types(column, &format!("'DECIMAL', {STRING_LIKE_TYPES}"))
+        types_by_position(column, &format!("'DECIMAL', {STRING_LIKE_TYPES}"))
     )
 }
 
 /// An expression for the `wanted` types in a document, by position: among all array items, and among all object members.
-fn types(column: &str, wanted: &str) -> String {
+fn types_by_position(column: &str, wanted: &str) -> String {
     let [items, members] = ["$**[*]", "$**.*"].map(|path| {
         format!(
             "(SELECT JSON_OBJECTAGG(regent_place, JSON_TYPE(regent_leaf)) FROM JSON_TABLE(JSON_EXTRACT(JSON_ARRAY({column}), '{path}'), \
@@ -42,52 +43,56 @@ fn types(column: &str, wanted: &str) -> String {
 /// An expression that builds the document from typed values.
 pub(crate) fn rebuild(document: &[u8], hints: &[u8]) -> Option<String> {
     let hints: [Option<BTreeMap<usize, String>>; 2] = serde_json::from_slice(hints).ok()?;
-    let [items, members] = hints.map(|types| Positions { types: types.unwrap_or_default(), taken: 0 });
-    let mut builder = Builder { items, members, special: 0, through_columns: Vec::new() };
+    let [items, members] = hints.map(|types| TypeHints { types: types.unwrap_or_default(), consumed_count: 0 });
+    let mut builder = Builder { items, members, typed_scalar_count: 0, column_conversions: Vec::new() };
     let value = format!("JSON_EXTRACT({}, '$[0]')", builder.array(&[serde_json::from_slice(document).ok()?])?);
-    Some(if builder.through_columns.is_empty() { value } else { format!("(SELECT {value} FROM {})", builder.columns()) })
+    Some(if builder.column_conversions.is_empty() {
+        value
+    } else {
+        format!("(SELECT {value} FROM {})", builder.conversion_table_sql())
+    })
 }
 
-/// Whether the server needs temporary tables for this result of [`rebuild`]. It keeps them until the statement ends.
-pub(crate) fn needs_tables(expression: &str) -> bool {
+/// Whether the server needs temporary tables, kept until the statement ends, to evaluate this result of [`rebuild`].
+pub(crate) fn needs_temporary_tables(expression: &str) -> bool {
     expression.starts_with("(SELECT ")
 }
 
-/// One of the two lists of [`types`].
-struct Positions {
+/// The type hints of either the array items or the object members, by position.
+struct TypeHints {
     types: BTreeMap<usize, String>,
-    taken: usize,
+    consumed_count: usize,
 }
 
-impl Positions {
+impl TypeHints {
     fn take(&mut self, count: usize) -> Vec<String> {
-        let first = self.taken + 1;
-        self.taken += count;
-        (first..=self.taken).map(|position| self.types.remove(&position).unwrap_or_default()).collect()
+        let first = self.consumed_count + 1;
+        self.consumed_count += count;
+        (first..=self.consumed_count).map(|position| self.types.remove(&position).unwrap_or_default()).collect()
     }
 }
 
 /// Walks a document as the server does: it numbers all children of a container before it enters the first.
 struct Builder {
-    items: Positions,
-    members: Positions,
+    items: TypeHints,
+    members: TypeHints,
     /// How many scalars so far cannot be given as JSON text.
-    special: usize,
-    /// Column type and value, for the types that no `CAST` gives.
-    through_columns: Vec<(String, String)>,
+    typed_scalar_count: usize,
+    /// Column type and value of each scalar whose type no `CAST` produces. A `JSON_TABLE` column converts these.
+    column_conversions: Vec<(String, String)>,
 }
 
 impl Builder {
     fn value(&mut self, value: &RawValue, json_type: &str) -> Option<String> {
-        let (text, before) = (value.get(), self.special);
+        let (text, before) = (value.get(), self.typed_scalar_count);
         let built = match text.chars().next()? {
             '{' => self.object(serde_json::from_str(text).ok()?)?,
             '[' => self.array(&serde_json::from_str::<Vec<&RawValue>>(text).ok()?)?,
             _ if json_type.is_empty() && !is_long_double(text) => String::new(),
             _ => self.scalar(text, json_type)?,
         };
-        // Text costs the server far less memory than an expression.
-        Some(if self.special == before { format!("CAST({} AS JSON)", literal(text)) } else { built })
+        // Use plain JSON text where it is exact, because it costs the server far less memory than an expression.
+        Some(if self.typed_scalar_count == before { format!("CAST({} AS JSON)", literal(text)) } else { built })
     }
 
     fn array(&mut self, items: &[&RawValue]) -> Option<String> {
@@ -105,7 +110,7 @@ impl Builder {
     }
 
     fn scalar(&mut self, text: &str, json_type: &str) -> Option<String> {
-        self.special += 1;
+        self.typed_scalar_count += 1;
         let string = serde_json::from_str::<String>(text).unwrap_or_default();
         Some(match json_type {
             "DECIMAL" => {
@@ -113,40 +118,42 @@ impl Builder {
             }
             "DATE" => format!("CAST({} AS DATE)", literal(&string)),
             "TIME" | "DATETIME" => format!("CAST({} AS {json_type}(6))", literal(&string)),
-            "TIMESTAMP" => self.through_column("TIMESTAMP(6)", literal(&string)),
+            "TIMESTAMP" => self.convert_via_column("TIMESTAMP(6)", literal(&string)),
             "" => format!("{}*1e0", literal(text)),
-            _ => self.binary(&string)?,
+            _ => self.binary_value(&string)?,
         })
     }
 
-    /// The server prints a binary value with the protocol's number for the column type that it came from.
-    fn binary(&mut self, printed: &str) -> Option<String> {
+    /// Rebuilds a binary value from `base64:type<N>:<data>`, where N is the protocol's number for its original column type.
+    fn binary_value(&mut self, printed: &str) -> Option<String> {
         let (number, encoded) = printed.strip_prefix("base64:type")?.split_once(':')?;
         let bytes = format!("FROM_BASE64({})", literal(encoded));
         let length = encoded.replace(['=', '\n'], "").len() * 3 / 4;
         Some(match number {
             "15" => bytes,
-            "16" => self.through_column(&format!("BIT({})", length * 8), format!("CAST(CONV(HEX({bytes}), 16, 10) AS UNSIGNED)")),
-            "249" => self.through_column("TINYBLOB", bytes),
-            "250" => self.through_column("MEDIUMBLOB", bytes),
-            "251" => self.through_column("LONGBLOB", bytes),
-            "252" => self.through_column("BLOB", bytes),
-            "254" => self.through_column(&format!("BINARY({length})"), bytes),
+            "16" => {
+                self.convert_via_column(&format!("BIT({})", length * 8), format!("CAST(CONV(HEX({bytes}), 16, 10) AS UNSIGNED)"))
+            }
+            "249" => self.convert_via_column("TINYBLOB", bytes),
+            "250" => self.convert_via_column("MEDIUMBLOB", bytes),
+            "251" => self.convert_via_column("LONGBLOB", bytes),
+            "252" => self.convert_via_column("BLOB", bytes),
+            "254" => self.convert_via_column(&format!("BINARY({length})"), bytes),
             _ => return None,
         })
     }
 
-    fn through_column(&mut self, column_type: &str, value: String) -> String {
-        self.through_columns.push((column_type.to_owned(), value));
-        format!("`{column_type}`->'$[{}]'", self.through_columns.len() - 1)
+    fn convert_via_column(&mut self, column_type: &str, value: String) -> String {
+        self.column_conversions.push((column_type.to_owned(), value));
+        format!("`{column_type}`->'$[{}]'", self.column_conversions.len() - 1)
     }
 
-    /// One row with an array for each column type. A single `JSON_TABLE` converts all values of the document.
-    fn columns(&self) -> String {
-        let types: BTreeSet<&str> = self.through_columns.iter().map(|(name, _)| name.as_str()).collect();
+    /// A one-row derived table with an array of converted values for each column type, from a single `JSON_TABLE`.
+    fn conversion_table_sql(&self) -> String {
+        let types: BTreeSet<&str> = self.column_conversions.iter().map(|(name, _)| name.as_str()).collect();
         let list = |item: fn(&str) -> String| types.iter().copied().map(item).collect::<Vec<_>>().join(",");
         let rows: Vec<String> =
-            self.through_columns.iter().map(|(name, value)| format!("JSON_OBJECT('{name}',{value})")).collect();
+            self.column_conversions.iter().map(|(name, value)| format!("JSON_OBJECT('{name}',{value})")).collect();
         format!(
             "(SELECT {} FROM JSON_TABLE(JSON_ARRAY({}), '$[*]' COLUMNS ({})) converted) typed",
             list(|name| format!("JSON_ARRAYAGG(`{name}`) AS `{name}`")),
@@ -156,7 +163,7 @@ impl Builder {
     }
 }
 
-/// The SQL parser reads every double exactly, the JSON parser only a short one.
+/// Whether `text` is a double too long for the JSON parser to read exactly, so that the SQL parser must read it.
 fn is_long_double(text: &str) -> bool {
     (text.contains('e') || (text.contains('.') && text.len() > 15)) && text.parse::<f64>().is_ok()
 }

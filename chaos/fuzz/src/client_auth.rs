@@ -15,7 +15,7 @@ pub(crate) fn run(bytes: &[u8]) {
 }
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    super::texts([
+    super::text_seeds([
         "local all all peer map=ops # people\nhost all all 127.0.0.1/32 trust\nhost all all 10.0.0.0 255.0.0.0 md5\n\nops root app\n",
         "hostssl shop,crm \"Sales Team\" 10.1.0.0/16 cert clientcert=verify-full map=names\nhost all old all reject\n",
         "host shop +\"the staff\" samenet ldap ldapserver=l \"ldapbinddn=cn=a, dc=b\"\nho\\\nst all /^a\\.b$ all md5\n",

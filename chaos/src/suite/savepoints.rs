@@ -8,30 +8,30 @@ use regent_core::{EngineKind, MemberId};
 use super::Round;
 use crate::workload::Session;
 
-/// PostgreSQL tells standbys of up to 64 subtransactions per transaction. A server that restarts and lacks some refuses
-/// connections.
+/// More than the 64 subtransactions per transaction that PostgreSQL reports to standbys. A restarted standby whose list is
+/// incomplete refuses connections.
 const SAVEPOINTS: u32 = 100;
 
 /// Only the primary's server is killed. It rejoins as a replica.
-pub(super) async fn killed(round: &mut Round<'_>) -> Result<()> {
+pub(super) async fn primary_killed(round: &mut Round<'_>) -> Result<()> {
     let primary = round.primary()?;
     let _job = open_transaction(round, primary).await?;
     let killed = round.cluster.kill_server(primary)?;
-    round.mark_fault(primary, killed.at);
+    round.mark_fault(primary, killed.signalled_at);
     round.wait_failover(primary).await.map(drop)
 }
 
 /// All members lose power.
-pub(super) async fn all_lost(round: &mut Round<'_>) -> Result<()> {
+pub(super) async fn all_power_cycled(round: &mut Round<'_>) -> Result<()> {
     let primary = round.primary()?;
     let _job = open_transaction(round, primary).await?;
     let killed = round.cluster.power_cycle_all(Duration::from_millis(500))?;
-    round.mark_fault(primary, killed.first().map_or(round.at, |killed| killed.at));
-    round.gap_counts = false;
+    round.mark_fault(primary, killed.first().map_or(round.fault_at, |killed| killed.signalled_at));
+    round.gap_in_stats = false;
     round.wait_for_write(Duration::from_secs(60)).await.map(drop)
 }
 
-/// Leaves a transaction open, such that any recovery starts after its savepoints.
+/// Leaves a transaction with many savepoints open. On PostgreSQL, a checkpoint then makes any recovery start after the savepoints.
 async fn open_transaction(round: &Round<'_>, primary: MemberId) -> Result<Session> {
     let mut job = round.session(primary).await?;
     job.execute("CREATE TABLE IF NOT EXISTS batch (n int PRIMARY KEY)".to_owned()).await.context("create a table")?;

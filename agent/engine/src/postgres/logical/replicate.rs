@@ -6,7 +6,7 @@ use regent_core::logical::{MigrationRecord, Progress};
 use regent_supervisor::protocol::{Rpc, RpcReply};
 
 use super::super::session::{Call, SessionGuard, literal};
-use super::{DEFAULT_DB, LogicalMigration, SHORT_TIMEOUT, definitions, names, query_once, with_timeout};
+use super::{DEFAULT_DB, LogicalMigration, SHORT_TIMEOUT, definitions, query_names, query_once, with_timeout};
 use crate::error::{EngineError, Fault};
 use crate::error_text::without_values;
 use crate::host::Host;
@@ -14,10 +14,10 @@ use crate::host::Host;
 /// For refreshing all materialized views of a database.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// The server's log message for a failed subscription.
-const DISABLED: &str = "has been disabled because of an error";
+const DISABLED_MESSAGE: &str = "has been disabled because of an error";
 
 impl LogicalMigration {
-    /// Returns `None` if the database has no subscription.
+    /// The database's copy and replication progress, or `None` if it has no subscription.
     pub async fn progress(&self, database: &str) -> Result<Option<Progress>, EngineError> {
         let call = Call::new("inspect a copy", SHORT_TIMEOUT);
         let Some(subscription) = query_once(self.local(DEFAULT_DB), call, &self.subscription_sql(database)).await?.pop() else {
@@ -35,13 +35,13 @@ impl LogicalMigration {
         Ok(Some(Progress { tables, copied, last_mark, has_gap: marks != last_mark, has_stopped: !subscription.flag("enabled") }))
     }
 
-    /// Copies what subscriptions omit (sequence values and roles), and writes a marker row in each database.
+    /// Copies what subscriptions omit (sequence values and roles), and inserts a marker row in each database to track progress.
     pub async fn follow(&self, state: &MigrationRecord) -> Result<(), EngineError> {
         for database in state.copies.keys() {
             let (source, local, call) =
                 (self.source(database), self.local(database), Call::new("replicate from the source server", SHORT_TIMEOUT));
             let (mut source, mut local) = (source.connect(call).await?, local.connect(call).await?);
-            self.write_mark(&mut source).await?;
+            self.insert_marker(&mut source).await?;
             copy_used_sequences(&mut source, &mut local).await?;
         }
         self.mirror_accounts(state, None, Call::new("copy the roles", SHORT_TIMEOUT)).await
@@ -49,7 +49,7 @@ impl LogicalMigration {
 
     /// The last error that disabled a subscription, if it is still in the local server's log tail.
     pub async fn last_error(&self, host: &dyn Host) -> Option<String> {
-        let Ok(RpcReply::Said { words: log_tail }) = host.ask(Rpc::Listen, SHORT_TIMEOUT).await else { return None };
+        let Ok(RpcReply::Said { words: log_tail }) = host.call_supervisor(Rpc::Listen, SHORT_TIMEOUT).await else { return None };
         subscription_error(&log_tail).map(without_values)
     }
 
@@ -61,9 +61,10 @@ impl LogicalMigration {
             Call::new("refresh a materialized view", REFRESH_TIMEOUT),
         );
         let populated =
-            names(&mut source.connect(call).await?, &definitions::names_sql("c.relkind = 'm' AND c.relispopulated")).await?;
+            query_names(&mut source.connect(call).await?, &definitions::names_sql("c.relkind = 'm' AND c.relispopulated"))
+                .await?;
         let mut session = local.connect(call).await?;
-        let mut pending = names(&mut session, &definitions::names_sql("c.relkind = 'm' AND NOT c.relispopulated")).await?;
+        let mut pending = query_names(&mut session, &definitions::names_sql("c.relkind = 'm' AND NOT c.relispopulated")).await?;
         pending.retain(|view| populated.contains(view));
         // Retry while there is progress, because a view may depend on another.
         loop {
@@ -91,24 +92,25 @@ impl LogicalMigration {
     }
 
     /// Inserts the next marker row on the source. Once it has replicated, so have all earlier commits.
-    pub(super) async fn write_mark(&self, source: &mut SessionGuard<'_>) -> Result<u64, EngineError> {
+    pub(super) async fn insert_marker(&self, source: &mut SessionGuard<'_>) -> Result<u64, EngineError> {
         let sql = format!("INSERT INTO {0}.marks SELECT coalesce(max(number), 0) + 1 FROM {0}.marks RETURNING number", self.name);
         Ok(source.row(&sql).await?.parse("number").unwrap_or(u64::MAX))
     }
 }
 
-/// Reads them by OID, because a client of the source can put a view under a sequence's name.
+/// Copies the values of sequences that have been used. Reads them by OID, because a client of the source can put a view under a
+/// sequence's name.
 async fn copy_used_sequences(source: &mut SessionGuard<'_>, local: &mut SessionGuard<'_>) -> Result<(), EngineError> {
     let steps = format!(
         "SELECT format('SELECT setval(%L, %L);', c.oid::regclass, pg_sequence_last_value(c.oid)) AS name FROM {} AND c.relkind = 'S'",
-        definitions::relations()
+        definitions::user_relations_sql()
     );
-    local.run(&names(source, &steps).await?.concat()).await
+    local.run(&query_names(source, &steps).await?.concat()).await
 }
 
 /// Reads each sequence directly, the only way to see a value that was set but never used. The source must be fenced.
 pub(super) async fn copy_sequences(source: &mut SessionGuard<'_>, local: &mut SessionGuard<'_>) -> Result<(), EngineError> {
-    let sequences = names(source, &definitions::names_sql("c.relkind = 'S'")).await?;
+    let sequences = query_names(source, &definitions::names_sql("c.relkind = 'S'")).await?;
     if sequences.is_empty() {
         return Ok(());
     }
@@ -126,7 +128,7 @@ pub(super) async fn copy_sequences(source: &mut SessionGuard<'_>, local: &mut Se
 
 /// The last error in the log before the subscription was disabled.
 fn subscription_error(log_tail: &str) -> Option<&str> {
-    let mut before = log_tail.lines().rev().skip_while(|line| !line.contains(DISABLED));
+    let mut before = log_tail.lines().rev().skip_while(|line| !line.contains(DISABLED_MESSAGE));
     before.find_map(|line| Some(line.split_once("ERROR:")?.1.trim()))
 }
 

@@ -91,7 +91,7 @@ pub(crate) fn kill_observed(process: proc_fs::ObservedProcess) -> bool {
     let Ok(pidfd) = rustix::process::pidfd_open(process.pid, PidfdFlags::empty()) else { return false };
     let current = proc_fs::observe(process.pid.as_raw_nonzero().get());
     let own = rustix::process::getpid().as_raw_nonzero().get();
-    // An orphan has been reparented to the supervisor meanwhile.
+    // It is the same process if its parent is unchanged, or if it was orphaned and reparented to the supervisor.
     let same = current.is_some_and(|now| now.parent == process.parent || now.parent == own);
     same && rustix::process::pidfd_send_signal(&pidfd, Signal::KILL).is_ok()
 }

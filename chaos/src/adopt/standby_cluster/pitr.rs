@@ -7,8 +7,8 @@ use jiff::Timestamp;
 use tokio::time::sleep;
 
 use super::{
-    Connector, HEALTH_TIMEOUT, count_clones, insert_row, output_text, regentctl, replicates, retry_regentctl, routers,
-    wait_same_rows,
+    Connector, HEALTH_TIMEOUT, count_clones, insert_row, is_replicating_standby, output_text, regentctl, retry_regentctl,
+    router_ports, wait_same_rows,
 };
 use crate::cluster::Cluster;
 use crate::ensure_in_time;
@@ -16,7 +16,7 @@ use crate::restore::archivers::{Archivers, Repository};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(super) async fn restore(active: &Cluster, standby: &Cluster, log: &impl Fn(&str)) -> Result<()> {
+pub(super) async fn restore_active_site(active: &Cluster, standby: &Cluster, log: &impl Fn(&str)) -> Result<()> {
     let _archivers = Archivers::start(active, &Repository::new(active, None)?, 1)?;
     let deadline = Instant::now() + HEALTH_TIMEOUT;
     loop {
@@ -29,7 +29,7 @@ pub(super) async fn restore(active: &Cluster, standby: &Cluster, log: &impl Fn(&
     }
     log("the primary site has a backup");
     insert_row(active, 2001).await?;
-    // A whole second, so that timestamps without fractions agree on the recovery target.
+    // Round the recovery target up to a whole second, so that timestamps without fractions compare correctly with it.
     let target = Timestamp::from_second(Timestamp::now().as_second() + 1)?;
     sleep(Duration::from_secs(2)).await;
     insert_row(active, 2002).await?;
@@ -41,12 +41,14 @@ pub(super) async fn restore(active: &Cluster, standby: &Cluster, log: &impl Fn(&
     insert_row(active, 2003).await?;
     wait_same_rows(active, standby).await.context("after the restore")?;
     standby
-        .wait_until("the other site keeps replicating", HEALTH_TIMEOUT, |view| replicates(view, standby.databases().count()))
+        .wait_until("the other site keeps replicating", HEALTH_TIMEOUT, |view| {
+            is_replicating_standby(view, standby.database_members().count())
+        })
         .await?;
-    let rows = Connector::application(active, routers(active)[0]);
+    let rows = Connector::application(active, router_ports(active)[0]);
     let rows = rows.query("SELECT DISTINCT writer FROM moved WHERE writer > 2000 ORDER BY writer").await?;
     ensure!(rows == ["2001", "2003"], "the restored site has {rows:?}");
-    ensure!(count_clones(standby) >= copies + standby.databases().count(), "a member of the other site was not recloned");
+    ensure!(count_clones(standby) >= copies + standby.database_members().count(), "a member of the other site was not recloned");
     log("the primary site was restored to an earlier time, and the standby recloned");
     Ok(())
 }

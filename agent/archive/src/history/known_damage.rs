@@ -1,4 +1,4 @@
-//! Reads the catalog despite damaged objects. A [`BackupHistory`] and its clones remember each one that they find.
+//! Reads the catalog despite damaged objects. A [`BackupHistory`] and its clones remember each damaged object that they find.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,7 +11,7 @@ use crate::damage::Damage;
 use crate::error::Error;
 use crate::layout::name;
 
-/// By object name.
+/// The damaged objects found so far, by name.
 #[derive(Clone, Debug, Default)]
 pub(super) struct KnownDamage(Arc<Mutex<BTreeMap<String, Damage>>>);
 
@@ -36,12 +36,12 @@ impl BackupHistory {
     }
 
     /// The same history, without the damage that was noted so far.
-    pub(crate) fn reopened(&self) -> Self {
+    pub(crate) fn without_known_damage(&self) -> Self {
         Self { damage: KnownDamage::default(), ..self.clone() }
     }
 
-    /// `None` for a damaged object, which is noted, and for a missing one, which may have expired.
-    pub(crate) fn tolerate<T>(&self, result: Result<T, Error>) -> Result<Option<T>, Error> {
+    /// Returns `None` for a damaged object, and records the damage. Also `None` for a missing object, which may just have expired.
+    pub(crate) fn tolerate_unreadable<T>(&self, result: Result<T, Error>) -> Result<Option<T>, Error> {
         match result {
             Err(Error::Missing { .. }) => Ok(None),
             Err(Error::Damaged { name, why }) => {
@@ -53,7 +53,7 @@ impl BackupHistory {
     }
 
     pub(crate) async fn find_record<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, Error> {
-        self.tolerate(self.repo.get_json(name).await)
+        self.tolerate_unreadable(self.repo.get_json(name).await)
     }
 
     /// Fails if objects were denied because the credentials can read nothing. That is not damage: a new backup would not help.

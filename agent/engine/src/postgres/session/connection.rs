@@ -73,25 +73,25 @@ impl SessionGuard<'_> {
         self.query(sql, QueryProtocol::Simple).await
     }
 
-    /// The same with a prepared statement, for a frequent query whose planning costs far more than its execution. Its text must
-    /// be constant, and all its columns must have the type `text`.
+    /// Like [`Self::rows`] with a prepared statement, for a frequent query whose planning costs far more than its execution. Its
+    /// text must be constant, and all its columns must have the type `text`.
     pub(crate) async fn rows_prepared(&mut self, sql: &str) -> Result<Vec<Row>, EngineError> {
         self.query(sql, QueryProtocol::Prepared).await
     }
 
     async fn query(&mut self, sql: &str, protocol: QueryProtocol) -> Result<Vec<Row>, EngineError> {
         let may_be_stale = std::mem::take(&mut self.may_be_stale);
-        match self.attempt(sql, protocol).await {
+        match self.try_query(sql, protocol).await {
             Err(error) if may_be_stale && error.fault == Fault::Unreachable => {
                 let fresh = self.target.open(&self.call).await?;
                 *self.slot.get() = Some(fresh);
-                self.attempt(sql, protocol).await
+                self.try_query(sql, protocol).await
             }
             result => result,
         }
     }
 
-    async fn attempt(&mut self, sql: &str, protocol: QueryProtocol) -> Result<Vec<Row>, EngineError> {
+    async fn try_query(&mut self, sql: &str, protocol: QueryProtocol) -> Result<Vec<Row>, EngineError> {
         let Some(mut connection) = self.slot.get().take() else {
             return Err(self.call.error(Fault::Unreachable, "the connection was abandoned"));
         };
@@ -121,7 +121,7 @@ impl SessionGuard<'_> {
         self.rows(sql).await.map(|_| ())
     }
 
-    /// Exactly one row.
+    /// The first row of a statement. Fails if there is none.
     pub(crate) async fn row(&mut self, sql: &str) -> Result<Row, EngineError> {
         let rows = self.rows(sql).await?;
         self.first(rows)
