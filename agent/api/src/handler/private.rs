@@ -44,10 +44,10 @@ impl Handler {
                     audit::add_parameters(&mut record, path, &body);
                     // Record the request before running it, in case the caller disconnects or the agent dies.
                     self.record(record.clone());
-                    match path {
-                        _ if let Err(error) = actions::check_dry_run(path, query, &body) => result_reply(Err(error)),
-                        "/notifications/test" => result_reply(self.test_notifications(&record).await),
-                        _ => self.apply_change(&head.method, path, &body, query).await,
+                    match actions::check_dry_run(path, query, &body) {
+                        Err(error) => result_reply(Err(error)),
+                        Ok(()) if path == "/notifications/test" => result_reply(self.test_notifications(&record).await),
+                        Ok(()) => self.apply_change(&head.method, path, &body, query).await,
                     }
                 }
             },
