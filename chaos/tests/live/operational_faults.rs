@@ -19,7 +19,7 @@ use regent_chaos::cluster::{Binaries, Cluster, find_member};
 use regent_chaos::ensure_in_time;
 use regent_chaos::record::WriteLog;
 use regent_chaos::suite::{change_settings, force_failover, switch_over};
-use regent_chaos::verdict::{Timeout, Verdict, worst_result};
+use regent_chaos::verdict::{Verdict, worst_result};
 use regent_chaos::workload::{
     Load, Session, TABLE_TIMEOUT, Targets, Workload, check_after_timeout, install_logging, prepare_table, verify,
 };
@@ -107,7 +107,7 @@ impl Harness {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         let status = self.cluster.view().await.map(|view| view.status);
-        Err(Timeout(format!("no write was acknowledged within 10 s: {status:?}")).into())
+        anyhow::bail!("no write was acknowledged within 10 s: {status:?}")
     }
 
     async fn wait_recovered(&self) -> Result<()> {
