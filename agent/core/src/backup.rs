@@ -211,7 +211,7 @@ pub struct BaseStatus {
     /// Whether it was tested after the upload.
     pub verified: bool,
     pub encrypted: bool,
-    /// The backup history ID (`--founding`) if a restore has replaced these data. Empty for the current data.
+    /// The backup history ID (`--backup-history`) if a restore has replaced these data. Empty for the current data.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub founding: String,
     /// The version of the server that was backed up. Empty from an older agent.

@@ -73,13 +73,13 @@ reasons! {
     DataTooNew: "A newer server version has changed the data directory.",
         "Run the newer version again, or reclone the member.";
     DataMismatch: "A table on this replica differs from the primary's.",
-        "Run `regentctl verify`, then `regentctl reinit` if the replica does not reclone itself.";
+        "Run `regentctl verify`, then `regentctl reclone` if the replica does not reclone itself.";
     PasswordRotationPending: "A rotation of Regent's own passwords has not finished.",
         "Copy the password files to every member.";
     SiteSuperseded: "The other site was promoted after this one.",
         "Wait for it to fence this site, or stop this site.";
     SiteForeign: "Another cluster answers at the address of the other site.",
-        "Correct `move_in.site`.";
+        "Correct `source.site`.";
     SiteSteppedDown: "The other site had a primary while this one was down, so this one stops taking writes.",
         "Save the rows that only this site holds before you reclone it.";
     SiteSplitBrain: "Both sites accept writes. Regent does not merge them.",
@@ -174,7 +174,7 @@ reasons! {
         "Remove the cause that the message names, and retry.";
     RestoreFailed: "A restore or a snapshot verification failed, and no more specific code applies.",
         "Remove the cause that the message names, and retry.";
-    MigrationFailed: "`regent adopt` or `regent move-in` failed, and no more specific code applies.",
+    MigrationFailed: "`regent adopt` or `regent migrate` failed, and no more specific code applies.",
         "Remove the cause that the message names, and retry.";
     UpgradeFailed: "`regent upgrade` failed, and no more specific code applies.",
         "Remove the cause that the message names, and retry.";

@@ -105,9 +105,9 @@ pub(crate) enum Command {
     ///
     /// Regent fences the source, receives its remaining transactions and promotes a member. If a step times out, the source
     /// resumes writes. The command waits for the result.
-    #[command(visible_alias = "cutover")]
+    #[command(name = "cutover", visible_alias = "take-over")]
     #[command(after_help = "Examples:
-  regentctl take-over --dry-run
+  regentctl cutover --dry-run
   regentctl cutover --when-possible")]
     TakeOver {
         #[command(flatten)]
@@ -148,9 +148,9 @@ pub(crate) enum Command {
         command: ConfigCommand,
     },
     /// Reclone a replica, replacing its data with a fresh copy.
-    #[command(visible_alias = "reclone")]
+    #[command(name = "reclone", visible_alias = "reinit")]
     #[command(after_help = "Examples:
-  regentctl reinit m3
+  regentctl reclone m3
   regentctl reclone m3 --force")]
     Reinit {
         /// Reclone this member (name or ID).
@@ -400,7 +400,7 @@ pub(crate) struct Restore {
     pub(crate) to: RestoreTo,
     /// Restore from this backup history: that of an earlier cluster with the same name, or one that a restore replaced. A refused
     /// restore lists the IDs.
-    #[arg(long, value_name = "ID", visible_alias = "backup-history")]
+    #[arg(long = "backup-history", value_name = "ID", visible_alias = "founding")]
     pub(crate) founding: Option<String>,
     /// Start from this base backup instead of the newest that fits. `regentctl backup list` shows the IDs.
     #[arg(long, value_name = "ID", conflicts_with_all = ["done", "undo"])]

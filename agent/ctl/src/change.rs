@@ -85,7 +85,7 @@ pub(crate) async fn cutover(
         };
         println!(
             "{source} {fence_note}. Next: point clients to this cluster's routers, stop {source} permanently, and remove \
-             `move_in` from the configuration."
+             `source` from the configuration."
         );
     }
     Ok(())
@@ -115,7 +115,7 @@ async fn logical_cutover(
         wait_until_ready(client, args).await?;
     }
     let reply = client.send_change(Method::POST, path, &failover_body(args, args.dry_run, lost)).await?;
-    let next = ". Next: point clients to this cluster's routers, stop the source permanently, and remove `move_in` from the \
+    let next = ". Next: point clients to this cluster's routers, stop the source permanently, and remove `source` from the \
          configuration.";
     crate::print(output, &reply, || {
         format!("{}{}", reply["message"].as_str().unwrap_or_default(), if args.dry_run { "" } else { next })

@@ -54,7 +54,7 @@ impl ExternalPrimary {
         Ok(external)
     }
 
-    /// Returns `None` if the files that `move_in` names are unreadable. Deleting them after the cutover must not stop the database.
+    /// Returns `None` if the files that `source` names are unreadable. Deleting them after the cutover must not stop the database.
     pub fn new(move_in: &MoveIn, directory: &Path) -> Option<Self> {
         let warn = |why: &String| {
             tracing::warn!(

@@ -160,7 +160,7 @@ impl Scenario<'_> {
 
     fn cut_over(&self) -> Result<String> {
         let output = regentctl(self.cluster, &["take-over", "--yes"])?;
-        ensure!(output.status.success(), "regentctl take-over: {}", output_text(&output));
+        ensure!(output.status.success(), "regentctl cutover: {}", output_text(&output));
         Ok(output_text(&output).lines().next().unwrap_or_default().to_owned())
     }
 

@@ -191,7 +191,7 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
     }
     writers.take_longest_outage();
     let cutover = if manual { manual_cutover(&old, options).await? } else { regentctl(cluster, &["take-over", "--yes"])? };
-    ensure!(cutover.status.success(), "regentctl take-over: {}", output_text(&cutover));
+    ensure!(cutover.status.success(), "regentctl cutover: {}", output_text(&cutover));
     writers.wait_progress().await.context("after the cutover")?;
     log(output_text(&cutover).trim());
     let late_write = Connector::application(cluster, port).query("INSERT INTO moved VALUES (0, 0)").await;
@@ -261,7 +261,7 @@ async fn lose_source(cluster: &Cluster, old: &mut OldServer<'_>, port: u16) -> R
     ensure!(!refused.status.success(), "a reachable server was abandoned: {}", output_text(&refused));
     old.kill();
     let cutover = regentctl(cluster, &["take-over", "--lost", "--yes"])?;
-    ensure!(cutover.status.success(), "regentctl take-over --lost: {}", output_text(&cutover));
+    ensure!(cutover.status.success(), "regentctl cutover --lost: {}", output_text(&cutover));
     // Ignore the result, because the cluster may fence the server before the startup check can connect.
     let _maybe_fenced = tokio::time::timeout(Duration::from_secs(10), old.start()).await;
     ensure!(old.is_running()?, "the old server did not come back");
@@ -314,7 +314,7 @@ pub(super) fn edit_configs(cluster: &Cluster, change: impl Fn(&mut Value)) -> Re
     Ok(())
 }
 
-/// Checks that `regent move-in` reports the blockers, then fixes them.
+/// Checks that `regent migrate` reports the blockers, then fixes them.
 async fn fix_blockers(old: &OldServer<'_>, options: &Options) -> Result<()> {
     let is_postgres = old.cluster.engine() == EngineKind::Postgres;
     let db = if is_postgres { Connector::postgres(old.port(), "postgres") } else { old.admin() };

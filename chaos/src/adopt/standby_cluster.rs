@@ -107,7 +107,11 @@ async fn run_steps(first: &Cluster, second: &Cluster, options: &Options) -> Resu
     );
     for args in [&["switchover", "--yes"][..], &["failover", "--allow-data-loss", "--yes"]] {
         let refused = regentctl(second, args)?;
-        ensure!(!refused.status.success() && output_text(&refused).contains("take-over"), "{args:?}: {}", output_text(&refused));
+        ensure!(
+            !refused.status.success() && output_text(&refused).contains("regentctl cutover"),
+            "{args:?}: {}",
+            output_text(&refused)
+        );
     }
     // Configure the reverse direction and restart the agents, so that the first site can become a standby later.
     set_source(first, second)?;
@@ -207,7 +211,7 @@ async fn lose_site(new: &Cluster, old: &Cluster, log: &impl Fn(&str)) -> Result<
     log(&format!("the site that served was lost, and the other one serves after {:.1} s", lost_at.elapsed().as_secs_f64()));
     let copies = count_clones(old);
     start_all_members(old)?;
-    let diverged = |member: &&MemberView| member.why_not.contains("regentctl reinit");
+    let diverged = |member: &&MemberView| member.why_not.contains("regentctl reclone");
     let is_settled = |view: &ClusterView| {
         is_replicating_standby(view, old.database_members().count() - view.members.iter().filter(diverged).count())
     };
@@ -215,8 +219,8 @@ async fn lose_site(new: &Cluster, old: &Cluster, log: &impl Fn(&str)) -> Result<
     ensure!(count_clones(old) == copies, "unreplicated writes were discarded without a command");
     for member in view.members.iter().filter(diverged) {
         let reclone = regentctl(old, &["reinit", &member.id.to_string(), "--force", "--yes"])?;
-        ensure!(reclone.status.success(), "regentctl reinit {}: {}", member.id, output_text(&reclone));
-        log(&format!("{} kept its unreplicated writes until `regentctl reinit`", member.id));
+        ensure!(reclone.status.success(), "regentctl reclone {}: {}", member.id, output_text(&reclone));
+        log(&format!("{} kept its unreplicated writes until `regentctl reclone`", member.id));
     }
     old.wait_until("the lost site follows", HEALTH_TIMEOUT, |view| is_replicating_standby(view, old.database_members().count()))
         .await?;
@@ -259,7 +263,7 @@ async fn check_split_brain(standby: &Cluster, active: &Cluster, log: &impl Fn(&s
     let copies = count_clones(standby);
     start_all_members(standby)?;
     let all_diverged = |view: &ClusterView| {
-        let diverged = view.members.iter().filter(|member| member.why_not.contains("regentctl reinit")).count();
+        let diverged = view.members.iter().filter(|member| member.why_not.contains("regentctl reclone")).count();
         view.primary.is_some_and(MemberId::is_source) && diverged >= standby.database_members().count()
     };
     standby.wait_until("the last site to return blocks writes and keeps its data", HEALTH_TIMEOUT, all_diverged).await?;
@@ -267,7 +271,7 @@ async fn check_split_brain(standby: &Cluster, active: &Cluster, log: &impl Fn(&s
     log("split brain: the last site to return blocks writes and keeps its data");
     for member in standby.database_members() {
         let reclone = regentctl(standby, &["reinit", &member.id.to_string(), "--force", "--yes"])?;
-        ensure!(reclone.status.success(), "regentctl reinit {}: {}", member.id, output_text(&reclone));
+        ensure!(reclone.status.success(), "regentctl reclone {}: {}", member.id, output_text(&reclone));
     }
     standby
         .wait_until("the site replicates after the operator's command", HEALTH_TIMEOUT, |view| {

@@ -132,7 +132,7 @@ impl Coordinator {
         let problem = report.map_or("its status is not known yet", |report| report.trouble.as_str());
         self.status = match (&primary.phase, problem) {
             (Phase::Appointed, _) => "re-enabling writes on the source server".to_owned(),
-            (_, "") => "standby of the source server: regentctl take-over promotes this cluster".to_owned(),
+            (_, "") => "standby of the source server: regentctl cutover promotes this cluster".to_owned(),
             (_, problem) => format!("standby of the source server: {problem}"),
         };
         let just_sent = self.promote_sent.is_some_and(|at| now.at_least_since(at) < PROMOTE_RETRY);

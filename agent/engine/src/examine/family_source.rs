@@ -94,7 +94,7 @@ fn check_managed_database(manually_fenced: bool) -> Finding {
         ),
         false => Finding::blocker(
             format!("{problem}, and cannot block writes"),
-            "set `closed_by_hand: true` in `move_in`, or use a login with all privileges",
+            "set `manual_fencing: true` in `source`, or use a login with all privileges",
         ),
     }
 }
@@ -130,14 +130,14 @@ fn collect_findings(kind: EngineKind, facts: &Facts, config: &Config, members: &
             _ => "SET PERSIST binlog_format = ROW, and reconnect its clients",
         },
     );
-    refuse(facts.is_on("read_only"), "it is not writable (read_only)".into(), "set `move_in.from` to the writable server");
+    refuse(facts.is_on("read_only"), "it is not writable (read_only)".into(), "set `source.from` to the writable server");
     // An inactive receiver may just be waiting for its source. Allow it only if applied changes are binlogged, so that members
     // get them.
     let logs_updates = facts.is_on("log_slave_updates") || facts.is_on("log_replica_updates");
     refuse(
         !facts.active_sources.is_empty() || (!facts.sources.is_empty() && !logs_updates),
         format!("it replicates from another server ({}), and members would miss those changes", facts.sources.join(", ")),
-        "set `move_in.from` to that server, or end the replication: STOP REPLICA; RESET REPLICA ALL (MariaDB: STOP ALL \
+        "set `source.from` to that server, or end the replication: STOP REPLICA; RESET REPLICA ALL (MariaDB: STOP ALL \
          SLAVES; RESET SLAVE ALL)",
     );
     match kind {
@@ -145,7 +145,7 @@ fn collect_findings(kind: EngineKind, facts: &Facts, config: &Config, members: &
             let reported = facts.variable("version");
             let is_foreign = !reported.contains("MariaDB");
             let is_old = !is_foreign && Version::of(reported).is_some_and(|version| version < MIN_MARIADB_SOURCE);
-            refuse(is_foreign, format!("it is not a MariaDB server ({reported})"), "correct `engine`, or `move_in.from`");
+            refuse(is_foreign, format!("it is not a MariaDB server ({reported})"), "correct `engine`, or `source.from`");
             refuse(is_old, format!("members cannot load a dump of {reported}"), "upgrade it to 10.6 first");
         }
         _ => {

@@ -46,7 +46,7 @@ const UNLOCK_ACCOUNTS: &str = "UPDATE mysql.global_priv p JOIN regent.closed c O
     SET p.Priv = JSON_REMOVE(p.Priv, '$.account_locked'); FLUSH PRIVILEGES; SET GLOBAL read_only = OFF";
 const DROP_MARKER: &str = "DROP TABLE IF EXISTS regent.closed_events; DROP TABLE IF EXISTS regent.closed";
 
-const MANUAL_STEPS: &str = "block writes manually (`move_in.closed_by_hand`): SET GLOBAL read_only = ON, GLOBAL \
+const MANUAL_STEPS: &str = "block writes manually (`source.manual_fencing`): SET GLOBAL read_only = ON, GLOBAL \
      event_scheduler = OFF (or through its provider), disconnect all clients, then repeat the cutover";
 
 /// Matches unlocked accounts, but no roles.
@@ -204,7 +204,7 @@ impl ExternalServer for SourceServer {
         let mut session = self.monitor.lock(&call).await.map_err(|failed| self.with_address(failed))?;
         let row = session.row(&call, STATUS_SQL).await?.unwrap_or_default();
         let (read_only, closed, by_hand) = (row.flag("shut"), row.flag("closed"), self.endpoint.closed_by_hand);
-        let problem = "it is not writable (read_only): set `move_in.from` to the writable server";
+        let problem = "it is not writable (read_only): set `source.from` to the writable server";
         let to_do = match by_hand {
             true if !read_only || row.flag("events") => MANUAL_STEPS.to_owned(),
             true => {

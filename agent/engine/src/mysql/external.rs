@@ -39,9 +39,9 @@ const CAN_CLONE: &str =
 
 /// Asks for `super_read_only`, because `read_only` does not stop privileged accounts.
 const MANUAL_STEPS: &str =
-    "block writes manually (`move_in.closed_by_hand`): SET PERSIST super_read_only = ON, then repeat the cutover";
+    "block writes manually (`source.manual_fencing`): SET PERSIST super_read_only = ON, then repeat the cutover";
 
-const PROVIDER_STEPS: &str = "block writes manually (`move_in.closed_by_hand`): have its provider set read_only or super_read_only, then repeat \
+const PROVIDER_STEPS: &str = "block writes manually (`source.manual_fencing`): have its provider set read_only or super_read_only, then repeat \
      the cutover";
 
 /// The comment that identifies this cluster's accounts on the source. It also records that replication uses binlog file and
@@ -223,7 +223,7 @@ impl ExternalServer for SourceServer {
         let mut session = self.monitor.lock(&call).await.map_err(|failed| self.with_address(failed))?;
         let row = session.row(&call, STATUS_SQL).await?.unwrap_or_default();
         let (closed, by_hand) = (row.flag("closed"), self.endpoint.closed_by_hand);
-        let problem = "it is not writable (read_only): set `move_in.from` to the writable server";
+        let problem = "it is not writable (read_only): set `source.from` to the writable server";
         let to_do = if by_hand { Self::manual_steps(&row, &mut session, &call).await? } else { None };
         Ok(SourceStatus {
             position: self.position(&row, &mut session, &call).await?,

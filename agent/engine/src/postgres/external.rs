@@ -130,7 +130,7 @@ impl Server {
         let position = wal::reported_position(&mut session, &progress).await?;
         let facts = "SELECT (SELECT system_identifier::text FROM pg_control_system()) AS system_id, current_setting('server_version') AS version";
         let (facts, rules) = (session.row(facts).await?, session.row(HBA_STATE).await?);
-        let standby = "it is a standby of another server: set `move_in.from` to its primary, or promote it";
+        let standby = "it is a standby of another server: set `source.from` to its primary, or promote it";
         Ok(SourceStatus {
             position: Position::Postgres(position),
             system_id: facts.text("system_id").to_owned(),

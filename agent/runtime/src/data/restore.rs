@@ -132,7 +132,7 @@ pub(crate) async fn start(
         && (is_done_or_undo || matches!(target, RestoreAction::Upgrade(_)))
     {
         return Err(ActError::Invalid(
-            "--done, --undo and an upgrade do not read the backup repository: omit --backup-history (--founding), --backup and \
+            "--done, --undo and an upgrade do not read the backup repository: omit --backup-history, --backup and \
              --hold-events"
                 .to_owned(),
         ));

@@ -1,5 +1,5 @@
 //! Detects which MariaDB servers accept the PROXY protocol from the router. The user must set both `proxy_protocol_networks` and
-//! `tell_client_addresses`, because the former alone may be meant for a load balancer in front of the routers.
+//! `proxy_protocol`, because the former alone may be meant for a load balancer in front of the routers.
 //!
 //! The probe takes the same path as clients. The result can change with each server start, and a server that does not expect the
 //! header closes the session.

@@ -33,7 +33,7 @@ impl Standby {
                 "the other site was promoted after this one, and {address} takes the writes: let it fence this site, or stop this site"
             ))),
             Verdict::Foreign => Some(Reason::SiteForeign.tag(format!(
-                "another cluster serves at {address}, in place of the other site: correct `move_in.site`"
+                "another cluster serves at {address}, in place of the other site: correct `source.site`"
             ))),
             Verdict::StepDown => Some(Reason::SiteSteppedDown.tag(self.step_down(state, &other.view, &address).await)),
             Verdict::Fence if self.fence_site(state, &address).await => None,
@@ -98,7 +98,7 @@ impl Standby {
         let warning = || {
             format!(
                 "the former source server {address} accepts writes again, which this cluster never receives: stop it \
-                 permanently, and remove `move_in` from the configuration"
+                 permanently, and remove `source` from the configuration"
             )
         };
         if let Some(external) = &self.shared.external {

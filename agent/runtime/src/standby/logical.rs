@@ -22,7 +22,7 @@ use crate::shared::Shared;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_DELAY: Duration = Duration::from_secs(3);
 
-/// Idle unless `move_in.logical` is set.
+/// Idle unless `source.logical` is set.
 #[derive(Default)]
 pub(crate) struct MigrationHandle {
     /// Locked during a round and during a cutover.
@@ -35,13 +35,13 @@ pub(crate) struct MigrationHandle {
     cutover_pending: watch::Sender<bool>,
 }
 
-/// Starts the migration task. A missing `move_in` file only causes a warning: it may be removed long after the cutover, and that
+/// Starts the migration task. A missing `source` file only causes a warning: it may be removed long after the cutover, and that
 /// must not stop the database.
 pub(crate) fn spawn(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, move_in: &MoveIn) {
     let source = match move_in.trust_anchors().and_then(|_| move_in.endpoint()) {
         Ok(source) => source,
         Err(reason) => {
-            return shared.migration.set_message(Some(format!("{reason}: fix that and restart the agent, or remove `move_in`")));
+            return shared.migration.set_message(Some(format!("{reason}: fix that and restart the agent, or remove `source`")));
         }
     };
     let _first = shared.migration.migration.set(Mutex::new(Migration::new(engine, source)));

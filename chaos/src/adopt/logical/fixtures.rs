@@ -119,7 +119,7 @@ impl Scenario<'_> {
         Connector::application(self.cluster, self.source.port()).query(create_table).await.map(drop)
     }
 
-    /// Checks that `regent move-in` reports every blocker, then fixes them.
+    /// Checks that `regent migrate` reports every blocker, then fixes them.
     pub(super) async fn fix_blockers(&mut self) -> Result<()> {
         let refused = run_preflight(self.cluster, &[])?;
         let output = output_text(&refused);

@@ -26,7 +26,7 @@ const REFRESH_PERIOD: SignedDuration = SignedDuration::from_secs(50);
 /// The steps that sync the `Backup` objects with the repository.
 pub(crate) fn steps(database: &Database, observed: &ObservedState, now: Timestamp) -> Vec<Step> {
     let report = observed.backups.as_ref().filter(|report| report.archives);
-    // Skip backup histories that a restore or upgrade replaced. Restoring them needs the history ID (`--founding`) as well as a
+    // Skip backup histories that a restore or upgrade replaced. Restoring them needs the history ID (`--backup-history`) as well as a
     // time.
     let current = report.into_iter().flat_map(|report| &report.bases).filter(|base| base.founding.is_empty());
     let all: Vec<&BaseStatus> = current.collect();

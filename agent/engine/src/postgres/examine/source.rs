@@ -172,7 +172,7 @@ fn collect_findings(facts: &Facts, source: &SourceFacts, members: &[MemberId]) -
     refuse(
         facts.in_recovery,
         "it is a standby of another server".into(),
-        "set `move_in.from` to its primary, or promote it".into(),
+        "set `source.from` to its primary, or promote it".into(),
     );
     refuse(
         source.wal_level == "minimal",

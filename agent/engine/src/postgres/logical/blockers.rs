@@ -106,7 +106,7 @@ pub(super) fn check_source(server: &Server, databases: &[Database]) -> Vec<Findi
     let few_senders = format!("{} WAL senders are free, and {senders} are needed", server.free_senders);
     let refusals = [
         (server.is_too_old(), too_old.as_str(), "upgrade it first"),
-        (server.is_standby, "it is a standby of another server", "set `move_in.from` to its primary, or promote it"),
+        (server.is_standby, "it is a standby of another server", "set `source.from` to its primary, or promote it"),
         (!server.has_logical_wal, "its WAL level is too low for logical replication", "set wal_level to logical, and restart it"),
         (server.free_slots < slots, few_slots.as_str(), "raise max_replication_slots, and restart it"),
         (server.free_senders < senders, few_senders.as_str(), "raise max_wal_senders, and restart it"),

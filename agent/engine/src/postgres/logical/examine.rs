@@ -61,7 +61,7 @@ impl LogicalMigration {
         let call = Call::new("inspect the source server", SHORT_TIMEOUT);
         let (server, databases) = self.inspect_source(call, state.is_none()).await?;
         if state.is_some_and(|state| state.system_id != server.system_id) {
-            let reason = "a different server now answers at the source's address: correct `move_in.from`";
+            let reason = "a different server now answers at the source's address: correct `source.from`";
             return Err(call.error(Fault::Foreign, reason));
         }
         let mut findings = blockers::check_source(&server, &databases);

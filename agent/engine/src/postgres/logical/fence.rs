@@ -83,7 +83,7 @@ pub(super) async fn check_system_id(control: &mut SessionGuard<'_>, state: &Migr
     if control.row("SELECT system_identifier::text AS id FROM pg_control_system()").await?.text("id") == state.system_id {
         return Ok(());
     }
-    Err(control.call().error(Fault::Foreign, "a different server now answers at the source's address: correct `move_in.from`"))
+    Err(control.call().error(Fault::Foreign, "a different server now answers at the source's address: correct `source.from`"))
 }
 
 /// An SQL condition on `datname` that selects the migrated databases.

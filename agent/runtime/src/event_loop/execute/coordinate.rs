@@ -107,7 +107,7 @@ impl Runtime {
             (Some(_), Some(_)) => Command::CreateStandby { created, settings, members },
             (Some(_), None) => {
                 tracing::error!(
-                    "Cannot bootstrap the cluster: a file named in `move_in` cannot be read. Fix it and restart this agent"
+                    "Cannot bootstrap the cluster: a file named in `source` cannot be read. Fix it and restart this agent"
                 );
                 return;
             }

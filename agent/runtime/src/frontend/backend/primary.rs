@@ -17,7 +17,7 @@ const TARGET_GRACE: Duration = Duration::from_secs(2);
 const STARTED_MESSAGE: &str = "started: GET /history shows the result";
 /// The refusal of a switchover or failover while a source server or another site accepts the writes.
 const STANDBY_REFUSAL: &str = "this cluster replicates from a source server or another site, and this request would block writes \
-     there: to do that, run `regentctl take-over` (upgrade regentctl if it lacks the command)";
+     there: to do that, run `regentctl cutover` (upgrade regentctl if it lacks the command)";
 
 impl AgentBackend {
     /// Whether a switchover is allowed and, with `preflight`, whether it would be quick.

@@ -17,7 +17,7 @@ impl Executor {
     pub(super) fn address_of(&self, member: MemberId) -> Result<(String, u16), EngineError> {
         if member.is_source() {
             let refused = |reason| EngineError::new("find the source server", Fault::Refused, reason);
-            let missing = "this member's configuration lacks `move_in`: copy that section from another member";
+            let missing = "this member's configuration lacks `source`: copy that section from another member";
             let external = self.shared.external.as_ref().ok_or_else(|| refused(missing))?;
             return split_address(&external.source().ok_or_else(|| refused("the other site has no writable primary yet"))?);
         }

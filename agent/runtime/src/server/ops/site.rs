@@ -17,7 +17,7 @@ use super::{Executor, PEER_TIMEOUT, TIMEOUT};
 const FOLLOW_OP: &str = "follow";
 /// The error on a member whose site was declared lost or served on its own, and was fenced when the sites reconnected.
 const UNREPLICATED_WRITES: &str = "it may hold acknowledged writes that the other site never received: nothing was changed. To \
-     discard them: `regentctl reinit MEMBER`. To keep them: stop the other site permanently, then `regentctl cutover --lost \
+     discard them: `regentctl reclone MEMBER`. To keep them: stop the other site permanently, then `regentctl cutover --lost \
      --to MEMBER`";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time for a replica of the other site to reach its primary's position.
@@ -205,7 +205,7 @@ impl Executor {
 
 /// The error for an unrelated cluster at the site's address. The local data are kept, because they may be the last copy.
 fn foreign_site_error(op: &'static str) -> EngineError {
-    let reason = "another cluster answers at the address of the source site: nothing was changed. Correct `move_in.site`, or run \
-         `regentctl reinit MEMBER` to use that cluster's data";
+    let reason = "another cluster answers at the address of the source site: nothing was changed. Correct `source.site`, or run \
+         `regentctl reclone MEMBER` to use that cluster's data";
     EngineError::new(op, Fault::Foreign, reason)
 }
