@@ -130,7 +130,7 @@ mod tests {
         let before = cpu_time(pid, "").expect("readable");
         let deadline = Instant::now() + Duration::from_secs(10);
         while cpu_time(pid, "").expect("readable") <= before {
-            assert!(Instant::now() < deadline, "ten seconds of work are no time");
+            assert!(Instant::now() < deadline, "CPU time did not increase in ten seconds");
         }
     }
 }

@@ -135,10 +135,10 @@ pub const FAULTS: &[Fault] = &[
 
 /// The faults that `--power` runs.
 pub const POWER_FAULTS: &[Fault] = &[
-    power_fault("power cut of a replica", |round| Box::pin(power::cut_replica(round))),
-    power_fault("power cut of the primary and a replica", |round| Box::pin(power::cut_primary_and_replica(round))),
-    power_fault("power cut of all members", |round| Box::pin(power::cut_all_members(round))),
-    power_fault("power cut of the only copy, then the primary lost", |round| Box::pin(power::cut_acking_replica(round))),
+    power_fault("power cut of a replica", |round| Box::pin(power::power_off_replica(round))),
+    power_fault("power cut of the primary and a replica", |round| Box::pin(power::power_off_primary_and_replica(round))),
+    power_fault("power cut of all members", |round| Box::pin(power::power_off_all_members(round))),
+    power_fault("power cut of the only copy, then the primary lost", |round| Box::pin(power::power_off_acking_replica(round))),
 ];
 
 /// A single switchover under light load, for benchmarks. Unlike the suite's switchover fault, it does not switch back.

@@ -198,7 +198,8 @@ mod tests {
                 .await
                 .is_ok()
         );
-        let (status, reason) = auth.authenticate(Peer::default(), &HeaderMap::new()).await.expect_err("nothing was shown");
+        let (status, reason) =
+            auth.authenticate(Peer::default(), &HeaderMap::new()).await.expect_err("authenticate without credentials");
         assert_eq!(status, StatusCode::FORBIDDEN, "{reason}");
     }
 }

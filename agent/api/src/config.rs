@@ -158,7 +158,11 @@ mod tests {
         };
         assert_eq!(acknowledge(json!({ "required_acks": 1 }), &disk, EngineKind::Mysql, true), "disk");
         assert_eq!(acknowledge(json!({ "required_acks": 1 }), &disk, EngineKind::Mysql, false), "disk");
-        assert_eq!(acknowledge(json!({ "acknowledge": null }), &disk, EngineKind::Mysql, true), "memory", "the default");
+        assert_eq!(
+            acknowledge(json!({ "acknowledge": null }), &disk, EngineKind::Mysql, true),
+            "memory",
+            "null resets to the default"
+        );
         assert_eq!(acknowledge(json!({ "acknowledge": null }), &disk, EngineKind::Postgres, true), "disk");
         let memory = Settings { acknowledge: Acknowledge::Memory, ..disk };
         assert_eq!(acknowledge(json!({ "acknowledge": "disk" }), &memory, EngineKind::Mariadb, true), "disk");
@@ -168,8 +172,8 @@ mod tests {
     #[test]
     fn a_value_of_the_wrong_type_is_reported_with_its_key() {
         for key in [STALL_TOLERANCE, "required_acks", "durability"] {
-            let error =
-                apply(json!({ key: "5s" }), &settings_with_tolerance(5000), EngineKind::Mysql, true).expect_err("a wrong type");
+            let error = apply(json!({ key: "5s" }), &settings_with_tolerance(5000), EngineKind::Mysql, true)
+                .expect_err("apply a value of the wrong type");
             assert!(error.to_string().starts_with(key), "{error}");
         }
     }

@@ -42,7 +42,7 @@ async fn scrape(stream: &mut TcpStream) -> String {
 #[tokio::test]
 async fn idle_connection_flood_does_not_block_probes_or_scrapes() {
     let limit = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).expect("more open files");
+    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).expect("raise the open file limit");
     let registry = Metrics::registry("shop", "db-1").expect("labels");
     let metrics = Arc::new(Metrics::register(&registry).expect("figures"));
     let options = ApiOptions::new("127.0.0.1:0".parse().expect("address"));
@@ -66,7 +66,7 @@ async fn idle_connection_flood_does_not_block_probes_or_scrapes() {
         }
     }
     assert_in_time!(longest < PROBE_TIMEOUT, "a probe took {longest:?}");
-    assert!(scrape(&mut scraper).await.contains("200 OK"), "the scraper's connection is as it was");
+    assert!(scrape(&mut scraper).await.contains("200 OK"), "the scraper's connection stays open");
     assert!(metrics.port.open.get() <= slots, "{} connections are open", metrics.port.open.get());
     assert!(metrics.port.sent_away.get() > 0);
     println!("longest probe during {FLOOD_SIZE} idle connections: {longest:?}");

@@ -91,7 +91,7 @@ mod tests {
         assert!(!has_reached(&mariadb_position("0-2-110"), &mariadb_position("0-1-104,0-2-111")));
         assert!(
             !has_reached(&mariadb_position("0-1-105"), &mariadb_position("0-1-104,0-2-105")),
-            "another transaction of that number"
+            "same sequence number, different transaction"
         );
         assert!(!has_reached(&mariadb_position("0-2-110"), &mariadb_position("0-2-110,7-1-1")));
     }

@@ -415,7 +415,7 @@ mod tests {
         };
         for (target, timeline) in [(RecoveryTarget::Before("705".to_owned()), 1), (RecoveryTarget::Latest, 2)] {
             let dest = dir.path().join(timeline.to_string());
-            fs::create_dir(&dest).expect("made");
+            fs::create_dir(&dest).expect("create the directory");
             let mut files = LogAssembler::new(&dest, plan(target));
             files.add_piece(&piece, &log).expect("written");
             let log = files.finish().expect("cut");

@@ -208,7 +208,7 @@ mod tests {
     fn directory_round_trips_with_parts_in_any_order() {
         let (from, to) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
         let large: Vec<u8> = (0..PART_SIZE + 70_000).map(|number| u8::try_from(number % 251).expect("small")).collect();
-        std::fs::create_dir_all(from.path().join("a/empty")).expect("made");
+        std::fs::create_dir_all(from.path().join("a/empty")).expect("create the directory");
         std::fs::write(from.path().join("a/large"), &large).expect("written");
         std::fs::write(from.path().join("nothing"), "").expect("written");
         std::fs::write(from.path().join("holes"), vec![0; 200_000]).expect("written");

@@ -134,8 +134,8 @@ mod tests {
     fn segments_are_padded_and_missing_timeline_histories_are_written() {
         let dir = tempfile::tempdir().expect("a directory");
         let (log, wal) = (dir.path().join("log"), dir.path().join("data/pg_wal"));
-        fs::create_dir_all(&log).expect("made");
-        fs::create_dir_all(&wal).expect("made");
+        fs::create_dir_all(&log).expect("create the directory");
+        fs::create_dir_all(&wal).expect("create the directory");
         let mut header = vec![7; 100];
         header[32..36].copy_from_slice(&(4_u32 << 20).to_le_bytes());
         let names = ["000000050000000000000007", "00000004.history"];

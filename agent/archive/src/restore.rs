@@ -55,7 +55,7 @@ mod tests {
         let check = |actual: &str| check_position(&at("0-1-5,0-2-9"), &at(actual));
         assert_eq!(check("0-2-9"), Ok(()));
         assert!(check("0-2-8").is_err_and(|error| error.contains("(1 transactions): up to 0-2-9")));
-        assert!(check("0-1-9").is_err(), "another transaction of that number");
+        assert!(check("0-1-9").is_err(), "same sequence number, different transaction");
         assert!(check("0-2-10").is_err_and(|error| error.contains("past the recovery target")));
     }
 }

@@ -139,7 +139,7 @@ mod tests {
         let schedule = Schedule::parse(Some("02:00"), "shop").expect("a plan");
         let at = |day: u8, hour: u8| format!("2026-11-{day:02}T{hour:02}:10:00Z").parse::<Timestamp>().expect("an instant");
         let bases = [at(2, 2), at(2, 15), at(4, 2)];
-        assert_eq!(schedule.adherence(at(1, 12), at(5, 3), &bases), (3, 2), "that of the 5th may be in the making");
+        assert_eq!(schedule.adherence(at(1, 12), at(5, 3), &bases), (3, 2), "the backup of the 5th may still be running");
         assert_eq!(schedule.adherence(at(1, 12), at(5, 12), &bases), (4, 2));
     }
 }

@@ -258,7 +258,7 @@ mod tests {
         assert_eq!(
             chosen_history_id(&before, &selector, &RecoveryTarget::At(timestamp(50))).as_deref(),
             Ok(OWN_CLUSTER_ID),
-            "an older life goes further back"
+            "an older incarnation covers earlier targets"
         );
         // Two incarnations cover that time, because one of them was undone.
         let histories = [(OWN_CLUSTER_ID, 0, (0, 300)), (OWN_CLUSTER_ID, 1, (110, 200)), (OWN_CLUSTER_ID, 2, (310, 400))];
@@ -276,7 +276,7 @@ mod tests {
         assert_eq!(
             chosen_history_id(&concurrent, &HistorySelector::Named, &RecoveryTarget::At(timestamp(100))).as_deref(),
             Ok(OWN_CLUSTER_ID),
-            "only one has it"
+            "only one history covers the target"
         );
         for target in [RecoveryTarget::Latest, RecoveryTarget::At(timestamp(250))] {
             let error = chosen_history_id(&concurrent, &HistorySelector::Named, &target).expect_err("ambiguous");

@@ -179,7 +179,7 @@ mod tests {
     fn tablespace_record_is_relocated_when_split_across_segments() {
         let create = |path: &[u8]| record(CREATE_TABLESPACE, &[&16_400_u32.to_le_bytes(), path].concat());
         for before in [8, 16, 24, 32, 40] {
-            let dir = tempfile::tempdir().expect("a folder");
+            let dir = tempfile::tempdir().expect("create a temporary directory");
             let files = [0, 1].map(|number| dir.path().join(format!("00000001{number:016X}")));
             for (file, bytes) in files.iter().zip(segments(&create(b"/mnt/fast\0"), before).chunks(SEGMENT_SIZE as usize)) {
                 fs::write(file, bytes).expect("a segment");

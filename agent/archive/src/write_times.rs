@@ -135,7 +135,7 @@ mod tests {
         let mut bounds = TargetBounds::new(second(100));
         [(100, 50), (200, 55), (300, 55), (400, 102)].into_iter().for_each(|(end, at)| bounds.add_piece((0, end), second(at)));
         assert!(bounds.includes((0, 150), second(101)));
-        assert!(!bounds.includes((0, 250), second(101)), "its piece has no time of its own");
+        assert!(!bounds.includes((0, 250), second(101)), "its chunk has the same archive time as the previous one");
         assert!(bounds.includes((0, 350), second(9999)) && bounds.is_unsampled((0, 350)));
     }
 }

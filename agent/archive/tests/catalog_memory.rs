@@ -58,7 +58,7 @@ fn piece(number: u64) -> Piece {
 
 /// In bytes.
 fn peak_memory() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").expect("the kernel tells");
+    let status = std::fs::read_to_string("/proc/self/status").expect("read /proc/self/status");
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("its peak");
     line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") << 10
 }
@@ -102,11 +102,11 @@ async fn catalog_of_eight_busy_days_fits_a_small_container() {
         let check = |catalogue: &Catalogue| {
             assert_eq!((catalogue.lineage().len() as u64, catalogue.newest()), (PIECES + 1, Some(piece_time(PIECES + 1))));
             let plan = catalogue.plan_restore(&RecoveryTarget::At(piece_time(7))).expect("possible");
-            assert!(plan.pieces.len() < 10, "{} pieces", plan.pieces.len());
+            assert!(plan.pieces.len() < 10, "the plan has {} log chunks", plan.pieces.len());
         };
         assert!(incarnation.inspect(&periods, is_current, check).await.expect("read").bases.is_empty());
         growth.push(peak_memory() - before);
     }
     assert!(growth[1] < MEMORY_LIMIT, "{} MiB", growth[1] >> 20);
-    assert!(growth[1] < growth[0] / 2 * 3, "one life takes {} MiB, and two {}", growth[0] >> 20, growth[1] >> 20);
+    assert!(growth[1] < growth[0] / 2 * 3, "one incarnation takes {} MiB, and two take {}", growth[0] >> 20, growth[1] >> 20);
 }

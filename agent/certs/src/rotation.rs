@@ -239,8 +239,8 @@ mod tests {
 
         finish_rotation(dir.path()).unwrap();
         let new = read(&dir.path().join("ca.pem")).unwrap();
-        assert!(trusts(&new, &new_leaf) && !trusts(&new, &old_leaf), "whoever has only the old CA's is out");
-        assert_eq!(renew(dir.path()).unwrap(), Vec::<PathBuf>::new(), "nothing is left to do");
+        assert!(trusts(&new, &new_leaf) && !trusts(&new, &old_leaf), "only certificates of the new CA are trusted");
+        assert_eq!(renew(dir.path()).unwrap(), Vec::<PathBuf>::new(), "nothing is left to renew");
         // The new CA signs for members that join later.
         create(dir.path(), "shop", &[(3, String::new())]).unwrap();
         assert!(trusts(&new, &dir.path().join("m3.pem")));

@@ -130,7 +130,7 @@ mod tests {
         assert!(second.crowded && !first.crowded);
         assert!(second.try_set_active() && !first.try_set_active());
         drop(first);
-        assert!(limiter.acquire(address).is_none(), "it is at work");
+        assert!(limiter.acquire(address).is_none(), "an active connection is not evicted");
         drop(second);
         assert!(!limiter.acquire(address).unwrap().crowded);
     }

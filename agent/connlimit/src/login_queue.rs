@@ -170,7 +170,7 @@ mod tests {
         let mut queue = LoginQueue::new(2);
         let (slow, _) = queue.enqueue(v4(1), "slow");
         let (quick, _) = queue.enqueue(v4(1), "quick");
-        assert!(queue.mark_overdue(slow).is_empty() && queue.has_slot(slow), "nobody waits");
+        assert!(queue.mark_overdue(slow).is_empty() && queue.has_slot(slow), "no eviction without a waiter");
         let (third, woken) = queue.enqueue(v4(1), "third");
         assert!(woken == ["slow", "third"] && queue.has_slot(third) && queue.has_slot(quick));
         let (fourth, woken) = queue.enqueue(v4(1), "fourth");
@@ -195,13 +195,16 @@ mod tests {
         let mut queue = LoginQueue::new(4);
         let (slow, _) = queue.enqueue(v4(2), "slow");
         let flood: Vec<u64> = (0..5).map(|_| queue.enqueue(v4(1), "flood").0).collect();
-        assert!(queue.mark_overdue(slow).is_empty() && queue.has_slot(slow), "a flood does not take it");
+        assert!(queue.mark_overdue(slow).is_empty() && queue.has_slot(slow), "a flood does not evict another network's client");
         assert_eq!(queue.mark_overdue(flood[0]), ["flood", "flood"]);
         queue.mark_overdue(flood[1]);
-        assert!(!queue.has_slot(flood[1]) && queue.has_slot(slow), "the flood makes room for its own");
+        assert!(!queue.has_slot(flood[1]) && queue.has_slot(slow), "the flooding network evicts its own connection");
         queue.mark_overdue(flood[2]);
         let (other, _) = queue.enqueue(v4(3), "other");
-        assert!(queue.has_slot(other) && queue.has_slot(slow) && !queue.has_slot(flood[2]), "and for others");
+        assert!(
+            queue.has_slot(other) && queue.has_slot(slow) && !queue.has_slot(flood[2]),
+            "the flooding network also yields a slot to other networks"
+        );
     }
 
     #[test]
@@ -231,8 +234,11 @@ mod tests {
                 assert!(queue.holders.values().all(|holder| queue.held_by(holder.network) <= 3), "{seed}");
                 assert!(queue.turns.iter().all(|(turn, from)| queue.waiting_networks[from].turn == *turn), "{seed}");
                 for from in queue.waiting_networks.keys() {
-                    assert!(queue.holders.len() == 4 || queue.held_by(*from) == 3, "{seed}: there was a seat: {queue:?}");
-                    assert_eq!(queue.victim_for(*from), None, "{seed}: somebody gives way: {queue:?}");
+                    assert!(
+                        queue.holders.len() == 4 || queue.held_by(*from) == 3,
+                        "{seed}: a client waits despite a free slot: {queue:?}"
+                    );
+                    assert_eq!(queue.victim_for(*from), None, "{seed}: a client waits despite an evictable holder: {queue:?}");
                 }
             }
             for (id, from) in &all {

@@ -209,7 +209,7 @@ mod tests {
         assert!(table.acquire(v4(1), "e").is_none());
         assert_eq!(table.acquire(v4(2), "f").unwrap().1, Some("a"));
         assert_eq!(table.acquire(v4(2), "g").unwrap().1, Some("b"));
-        assert!(table.acquire(v4(2), "h").is_none(), "two each");
+        assert!(table.acquire(v4(2), "h").is_none(), "no eviction when both networks hold two slots");
     }
 
     #[test]

@@ -149,7 +149,7 @@ mod tests {
             [1, 2, 3].map(|id| next_step(m(id), &all))
         };
         assert_eq!(steps([false; 3], true), [Step::Wait(vec![m(2), m(3)]), Step::Restart, Step::Wait(vec![m(2)])]);
-        assert_eq!(steps([false, true, false], false)[2], Step::Wait(vec![m(2)]), "it has not come back yet");
+        assert_eq!(steps([false, true, false], false)[2], Step::Wait(vec![m(2)]), "m2 has not finished restarting");
         assert_eq!(steps([false, true, false], true), [Step::Wait(vec![m(3)]), Step::Done, Step::Restart]);
         assert_eq!(steps([false, true, true], true), [Step::HandOver, Step::Done, Step::Done]);
         let single = RolloutState { member: m(1), serves: true, well: true, logical: false };
@@ -161,11 +161,11 @@ mod tests {
         let all = [m(2), m(3), m(4)];
         let at = |member, mib: u64| (m(member), Lsn(mib << 20));
         assert_eq!(awaited_replicas(1, &[], &[at(2, 100), at(3, 101)], &all), [m(3)]);
-        assert_eq!(awaited_replicas(1, &[m(2)], &[at(2, 100), at(3, 101)], &all), [m(2)], "it keeps up");
-        assert_eq!(awaited_replicas(1, &[m(2)], &[at(2, 100), at(3, 200)], &all), [m(3)], "it does not");
-        assert_eq!(awaited_replicas(1, &[m(2)], &[at(3, 90)], &all), [m(3)], "it is gone");
+        assert_eq!(awaited_replicas(1, &[m(2)], &[at(2, 100), at(3, 101)], &all), [m(2)], "m2 is kept while it keeps up");
+        assert_eq!(awaited_replicas(1, &[m(2)], &[at(2, 100), at(3, 200)], &all), [m(3)], "m2 is replaced when it lags");
+        assert_eq!(awaited_replicas(1, &[m(2)], &[at(3, 90)], &all), [m(3)], "m2 is replaced when it disconnects");
         assert_eq!(awaited_replicas(2, &[], &[at(4, 9), at(3, 9)], &all), [m(3), m(4)]);
-        assert_eq!(awaited_replicas(1, &[m(2)], &[], &all), [m(2)], "commits wait, too");
+        assert_eq!(awaited_replicas(1, &[m(2)], &[], &all), [m(2)], "with no replica, consumers wait as commits do");
         assert_eq!(awaited_replicas(2, &[], &[at(4, 9)], &all), [m(2), m(4)]);
         assert_eq!(awaited_replicas(0, &[m(2)], &[at(2, 9)], &all), []);
     }

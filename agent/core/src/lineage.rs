@@ -153,29 +153,32 @@ mod tests {
         let state = |history: &[HistoryEntry]| ClusterState { history: history.to_vec().into(), ..ClusterState::default() };
         let replaceable = |own: &[HistoryEntry], remote: &[HistoryEntry]| may_be_replaced(&state(own), None, remote);
         let cutover = promotion(7, 0, 20);
-        assert!(replaceable(&[], &[]), "it never served");
-        assert!(replaceable(&[promotion(1, 2, 10), promotion(0, 1, 19)], from_ref(&cutover)), "a planned change");
+        assert!(replaceable(&[], &[]), "the site never had a primary");
+        assert!(
+            replaceable(&[promotion(1, 2, 10), promotion(0, 1, 19)], from_ref(&cutover)),
+            "a planned cutover leaves no unreplicated writes"
+        );
         let forced = HistoryEntry { reason: PromotionReason::Forced, ..cutover.clone() };
         assert!(
             !replaceable(&[promotion(1, 2, 10), promotion(1, 1, 30), promotion(0, 1, 31)], &[forced]),
-            "it was lost with its last writes"
+            "the lost site may have unreplicated writes"
         );
         let sole_primary = [promotion(1, 2, 10), promotion(1, 1, 30), promotion(1, 1, 50), promotion(0, 1, 51)];
         assert!(
             !replaceable(&sole_primary, &[cutover.clone(), promotion(7, 7, 40)]),
-            "it served alone until the other one came back"
+            "the site had the only primary until the other returned"
         );
         assert!(
             !replaceable(
                 &[cutover.clone(), promotion(7, 7, 40), promotion(0, 7, 41)],
                 &[promotion(1, 2, 10), promotion(1, 1, 30)]
             ),
-            "it has stepped aside"
+            "the site's writes are kept after it steps down"
         );
         let discarded = Lineage::discarded().in_cluster(&state(&sole_primary));
         assert!(
             may_be_replaced(&state(&sole_primary), Some(&discarded), &[cutover, promotion(7, 7, 40)]),
-            "a person has said so"
+            "an operator chose to discard the writes"
         );
     }
 }

@@ -228,7 +228,7 @@ mod tests {
         }
         assert!(
             is_rejected_as_managed(EngineKind::Mysql, "sync_bin") && is_rejected_as_managed(EngineKind::Mariadb, "relay"),
-            "a short beginning"
+            "an abbreviated name is rejected"
         );
         assert!(
             is_rejected_as_managed(EngineKind::Postgres, "Fsync") && is_rejected_as_managed(EngineKind::Postgres, "wal-level")
@@ -246,9 +246,9 @@ mod tests {
             assert_eq!(check_value(EngineKind::Mariadb, name, value), Ok(()), "{name}");
             assert!(is_ignored(EngineKind::Mariadb, name) && is_rejected_as_managed(EngineKind::Mariadb, name), "{name}");
         }
-        assert!(!is_ignored(EngineKind::Mysql, "innodb_doublewrite"), "refused");
+        assert!(!is_ignored(EngineKind::Mysql, "innodb_doublewrite"), "this setting is rejected, not ignored");
         assert_eq!(check_value(EngineKind::Postgres, "log_error_verbosity", "terse"), Ok(()));
-        assert_eq!(check(EngineKind::Mysql, "log_error_verbosity"), Ok(()), "another one");
+        assert_eq!(check(EngineKind::Mysql, "log_error_verbosity"), Ok(()), "a different setting with a similar name is allowed");
         assert!(!is_ignored(EngineKind::Mysql, "sync_binlog") && !is_ignored(EngineKind::Mariadb, "sql_mode"));
     }
 

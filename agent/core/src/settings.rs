@@ -393,11 +393,11 @@ mod tests {
     #[test]
     fn shorter_lease_is_rejected_while_agents_run_with_the_old_election_timeout() {
         let (old, new) = (Settings::default(), Settings::fast());
-        assert_eq!(new.check(), Ok(()), "safe once Raft has its timings");
-        let error = new.check_running(old.election_max_ms()).expect_err("unsafe until then").to_string();
+        assert_eq!(new.check(), Ok(()), "safe once Raft uses the new timeouts");
+        let error = new.check_running(old.election_max_ms()).expect_err("check against the old election timeout").to_string();
         assert!(error.contains("2 x 600 + renew interval 166") && error.contains("restart the agents one by one"), "{error}");
         assert_eq!(new.check_running(new.election_max_ms()), Ok(()));
-        assert_eq!(Settings::with_lease(10_000).check_running(old.election_max_ms()), Ok(()), "a longer one does not");
+        assert_eq!(Settings::with_lease(10_000).check_running(old.election_max_ms()), Ok(()), "a longer lease needs no restart");
     }
 
     #[test]

@@ -110,7 +110,10 @@ mod tests {
         let (args, target) = try_parse("kubectl-regent config set shop durability=strict paused=false").unwrap();
         assert!(matches!(args.command, CtlCommand::Config { .. }) && target.database.as_deref() == Some("shop"));
         assert_eq!(try_parse("kubectl-regent list").unwrap().1, KubeTarget::default());
-        assert!(try_parse("kubectl-regent config set durability=strict").is_err(), "a setting is no database");
+        assert!(
+            try_parse("kubectl-regent config set durability=strict").is_err(),
+            "a setting is not accepted as a database name"
+        );
     }
 
     #[test]

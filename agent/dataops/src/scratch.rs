@@ -195,7 +195,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let (data, base) = (dir.path().join("data"), dir.path().join("data.base"));
         for path in [&data, &with_suffix(&base, ".new")] {
-            fs::create_dir(path).expect("made");
+            fs::create_dir(path).expect("create the directory");
             fs::write(path.join("table"), "rows").expect("written");
         }
         let held_lock = File::create(with_suffix(&base, LOCK_SUFFIX)).expect("a lock");

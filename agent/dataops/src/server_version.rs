@@ -138,8 +138,8 @@ mod tests {
                 .map(|finding| finding.refuses)
                 .collect::<Vec<_>>()
         };
-        assert_eq!(mysql("mysqld  Ver 8.4.5", true), Vec::<bool>::new(), "a clone rounds nothing");
-        assert_eq!(mysql("mysqld  Ver 8.4.5", false), [false], "it may lack the plugin");
+        assert_eq!(mysql("mysqld  Ver 8.4.5", true), Vec::<bool>::new(), "a clone needs no rounding warning");
+        assert_eq!(mysql("mysqld  Ver 8.4.5", false), [false], "a warning is given if the clone plugin may be missing");
         assert_eq!(mysql("mysqld  Ver 9.7.0", true), [true]);
     }
 

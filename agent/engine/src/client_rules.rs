@@ -164,14 +164,20 @@ mod tests {
         ] {
             assert!(read(bytes).is_err_and(|error| error.contains(expected)), "{expected}");
         }
-        assert_eq!(read("\u{feff}host all all all md5\r\n".as_bytes()).expect("good").rules, "host all all all md5\r\n");
+        assert_eq!(
+            read("\u{feff}host all all all md5\r\n".as_bytes()).expect("read the rules").rules,
+            "host all all all md5\r\n"
+        );
     }
 
     #[test]
     fn inline_text_needs_no_newline_and_fingerprint_covers_maps() {
         let text = |text: &str| Some(TextSource::Text(text.to_owned()));
         let source = |maps| RulesSource { rules: TextSource::Text("local all all peer map=x".to_owned()), maps };
-        let (with, without) = (source(text("x root app")).read().expect("good"), source(None).read().expect("good"));
+        let (with, without) = (
+            source(text("x root app")).read().expect("read the rules with maps"),
+            source(None).read().expect("read the rules without maps"),
+        );
         assert_ne!(with.fingerprint(), without.fingerprint());
         assert!(source(text("x root regent")).read().is_err_and(|error| error.starts_with("database.client_maps: line 1")));
     }

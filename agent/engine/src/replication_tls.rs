@@ -400,20 +400,20 @@ mod tests {
         registry.set_source(MemberId(1));
         assert!(!registry.is_outdated());
         registry.set_peer(MemberId(1), Some(ServerTls::default()));
-        assert!(!registry.is_outdated(), "its server was not asked yet");
+        assert!(!registry.is_outdated(), "the peer's TLS settings are not known yet");
         registry.set_peer(MemberId(1), identity("a"));
         assert!(registry.is_outdated());
         registry.set_source(MemberId(1));
         registry.set_peer(MemberId(1), identity("b"));
         assert!(!registry.is_outdated(), "the receiver reads the file when it connects again");
         registry.set_peer(MemberId(1), None);
-        assert!(registry.is_outdated(), "its agent went back to an older version");
+        assert!(registry.is_outdated(), "the peer's agent was downgraded");
     }
 
     #[test]
     fn certificate_without_ip_address_needs_a_tunnel_only_while_dns_is_down() {
         let registry = ReplicationTls::default();
-        let tls = |has_ip| Some(ServerTls { named: true, numbered: has_ip, ..identity("a").expect("told") });
+        let tls = |has_ip| Some(ServerTls { named: true, numbered: has_ip, ..identity("a").expect("build the TLS identity") });
         for (has_ip, by_ip, tunneled) in
             [(false, None, false), (false, Some(1), true), (true, Some(1), false), (false, Some(2), false)]
         {
@@ -428,7 +428,7 @@ mod tests {
         registry.set_source(MemberId(1));
         assert!(!registry.is_outdated());
         registry.set_ip_fallback(None);
-        assert!(registry.is_outdated(), "the receiver can go by itself again");
+        assert!(registry.is_outdated(), "the receiver can connect directly again");
     }
 
     #[test]
@@ -445,6 +445,6 @@ mod tests {
         for name in ["ssl_cert", "ssl-key", "loose-ssl-ca", "ssl_ce"] {
             assert_eq!(arguments(&[(name, "x")]), Vec::<String>::new(), "{name}");
         }
-        assert_eq!(mariadb_arguments(&config(&[])), Vec::<String>::new(), "a private server has none");
+        assert_eq!(mariadb_arguments(&config(&[])), Vec::<String>::new(), "a temporary server gets no TLS arguments");
     }
 }

@@ -179,7 +179,7 @@ mod tests {
         assert_eq!(
             AdoptedConfig::from_record(&json!({ "data": { "server-settings": "" } })),
             Some(AdoptedConfig::default()),
-            "an older agent's"
+            "an older agent's record parses as the default"
         );
     }
 

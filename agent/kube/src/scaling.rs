@@ -38,7 +38,10 @@ mod tests {
         assert!(is_surplus(&set(json!({ "replicas": 2 })), 2));
         assert!(!is_surplus(&set(json!({ "replicas": 2 })), 1));
         assert!(!is_surplus(&set(json!({ "replicas": 2, "ordinals": { "start": 1 } })), 2));
-        assert!(is_surplus(&set(json!({ "replicas": 2, "ordinals": { "start": 1 } })), 0), "the numbers have moved on");
+        assert!(
+            is_surplus(&set(json!({ "replicas": 2, "ordinals": { "start": 1 } })), 0),
+            "ordinal 0 is below the start ordinal"
+        );
         assert!(is_surplus(&set(json!({})), 1));
     }
 

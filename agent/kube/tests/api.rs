@@ -45,10 +45,10 @@ async fn service_follows_each_new_primary() {
         assert_eq!(server.slice_state().await, (epoch.to_string(), new.pod.name.clone(), vec![new.pod.name.clone()]));
     }
     times.sort();
-    let max = times.last().expect("one that was written in time");
+    let max = times.last().expect("at least one timely update");
     println!("writable to published, n = {}: p50 {:?}, max {max:?}", times.len(), times[times.len() / 2]);
     agents[0].wait_metric("regent_published_epoch", None, 19.0).await;
-    assert_eq!(agents[0].metric("regent_published", None), None, "no primary, no figure");
+    assert_eq!(agents[0].metric("regent_published", None), None, "the metric is absent without a primary");
     assert_eq!(agents[1].metric("regent_published", None), Some(1.0));
 }
 
@@ -76,7 +76,7 @@ async fn newer_epoch_wins_a_race_between_two_agents() {
     }
     let errors = |reason| agents[0].metric("regent_publish_errors_total", Some(reason)).unwrap_or(0.0);
     println!("of 20 races: {} conflicts, gave up {} times", errors("conflict"), errors("newer_epoch"));
-    assert!(errors("newer_epoch") > 0.0, "no race was one");
+    assert!(errors("newer_epoch") > 0.0, "the agents never actually raced");
 }
 
 #[tokio::test]
@@ -172,7 +172,7 @@ async fn the_newest_epoch_is_published_when_the_api_server_is_back() {
         agent.promote(epoch - 1, LEASE);
         agent.wait_metric("regent_publish_errors_total", Some(reason), 1.0).await;
         agent.promote(epoch, LEASE);
-        assert_eq!(server.slice_state().await.0, (epoch - 2).to_string(), "nothing is written while it is away");
+        assert_eq!(server.slice_state().await.0, (epoch - 2).to_string(), "nothing is written while the API server is down");
         proxy.set(Link::Open);
         let restored = tokio::time::Instant::now();
         agent.wait_published(epoch).await;
@@ -462,7 +462,7 @@ async fn agent_detects_that_its_pod_was_scaled_down() {
     let account = kube_client(&server.create_account("agent", rules(Repoint::EndpointSlice)).await);
     let last = pod(&server.namespace, 2);
     wait_for("the Role is in force", || async { regent_kube::is_scaled_down(&account, &last).await.ok() }).await;
-    assert_eq!(regent_kube::is_scaled_down(&account, &last).await, Ok(false), "there is no set");
+    assert_eq!(regent_kube::is_scaled_down(&account, &last).await, Ok(false), "the StatefulSet does not exist");
     let template =
         json!({ "metadata": { "labels": { "a": "b" } }, "spec": { "containers": [{ "name": "x", "image": "none" }] } });
     let spec = json!({ "replicas": 3, "serviceName": "db", "selector": { "matchLabels": { "a": "b" } }, "template": template });

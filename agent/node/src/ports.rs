@@ -63,8 +63,8 @@ mod tests {
         // Test an even port, because Linux gives outgoing connections even port numbers.
         let port = (33_062..34_000).step_by(2).find_map(|number| Port::bind(number).ok()).expect("a free port");
         let address = (Ipv4Addr::LOCALHOST, port.number);
-        assert_eq!((0..ATTEMPTS).find(|_| TcpStream::connect(address).is_ok()), None, "a knock was connected to itself");
+        assert_eq!((0..ATTEMPTS).find(|_| TcpStream::connect(address).is_ok()), None, "a probe made a TCP self-connection");
         let _server = TcpListener::bind(address).expect("the server listens");
-        TcpStream::connect(address).expect("it is reached");
+        TcpStream::connect(address).expect("connect to the server");
     }
 }

@@ -165,10 +165,10 @@ mod tests {
 
     #[test]
     fn first_message_length_is_read_from_its_header() {
-        assert_eq!(message_len([0, 0, 0, 8, 4, 210, 22, 47]), 8, "a question for TLS");
-        assert_eq!(message_len([0, 0, 0, 84, 0, 3, 0, 0]), 84, "a login");
-        assert_eq!(message_len([0x16, 3, 1, 2, 0, 1, 0, 1]), 517, "TLS at once");
-        assert_eq!(message_len(*b"GET / HT"), 5, "something else");
+        assert_eq!(message_len([0, 0, 0, 8, 4, 210, 22, 47]), 8, "an SSLRequest");
+        assert_eq!(message_len([0, 0, 0, 84, 0, 3, 0, 0]), 84, "a StartupMessage");
+        assert_eq!(message_len([0x16, 3, 1, 2, 0, 1, 0, 1]), 517, "a direct TLS handshake");
+        assert_eq!(message_len(*b"GET / HT"), 5, "an unknown protocol");
     }
 
     #[test]

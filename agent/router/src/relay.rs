@@ -134,8 +134,8 @@ mod tests {
         let expected = sent.clone();
         let serve = async {
             let mut received = Vec::new();
-            server.read_to_end(&mut received).await.expect("read until the client's end");
-            server.write_all(&received[..50_000]).await.expect("answer after it");
+            server.read_to_end(&mut received).await.expect("read until the client's EOF");
+            server.write_all(&received[..50_000]).await.expect("reply after the EOF");
             server.shutdown().await.expect("end");
             received
         };
@@ -148,6 +148,6 @@ mod tests {
         };
         let (received, reply) = tokio::join!(serve, request);
         assert!(received == expected && reply == expected[..50_000]);
-        relayed.await.expect("the task").expect("a clean end");
+        relayed.await.expect("the task").expect("the relay closes cleanly");
     }
 }

@@ -12,8 +12,8 @@ use tokio::net::{TcpListener, TcpStream};
 const SESSIONS: usize = 200;
 
 fn resident_kib() -> usize {
-    let status = std::fs::read_to_string("/proc/self/status").expect("the process's status");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("its resident memory");
+    let status = std::fs::read_to_string("/proc/self/status").expect("read /proc/self/status");
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("find VmRSS");
     line.trim().trim_end_matches(" kB").parse().expect("a number")
 }
 
@@ -60,7 +60,7 @@ async fn wait_for_workers(wanted: usize) {
         if workers == wanted {
             return;
         }
-        assert_in_time!(Instant::now() < deadline, "{workers} lanes, not {wanted}");
+        assert_in_time!(Instant::now() < deadline, "{workers} worker threads, expected {wanted}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

@@ -263,8 +263,8 @@ mod tests {
         };
         let (other, member) = (server(own + 77, gid + 77), server(own + 77, gid));
         assert_eq!(with(0o755, &other), None);
-        assert_eq!(with(0o755, &server(own, gid + 77)), Some(run.clone()), "his own directory");
-        assert_eq!(with(0o775, &member), Some(run.clone()), "by its group");
+        assert_eq!(with(0o755, &server(own, gid + 77)), Some(run.clone()), "the server's user owns the directory");
+        assert_eq!(with(0o775, &member), Some(run.clone()), "the server's group can write to the directory");
         assert_eq!((with(0o775, &other), with(0o1777, &other)), (None, None));
         assert_eq!(with(0o777, &other), Some(run.clone()));
     }

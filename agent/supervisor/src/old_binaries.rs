@@ -41,7 +41,7 @@ mod tests {
         let (dir, mut options) = data_dirs(&[("", "data")], false);
         let older = dir.path().join("regent-older");
         options.root = Some(dir.path().to_owned());
-        assert_eq!(bin_dir(&options), None, "there are none");
+        assert_eq!(bin_dir(&options), None, "no old binaries are installed");
         fs::create_dir(&older).unwrap();
         fs::write(older.join("version"), "17\n").unwrap();
         for (version, is_old) in [("17\n", true), ("18\n", false)] {

@@ -108,8 +108,8 @@ mod tests {
         }
         fs::write(at(INFO_FILE), format!("5\n./{current}\n4\n\n4\n0\n")).unwrap();
         let count = repair(dir.path()).unwrap();
-        assert_eq!(repair(dir.path()).unwrap(), 0, "once is enough");
-        assert!(files.iter().all(|name| at(name).exists()), "no log is removed");
+        assert_eq!(repair(dir.path()).unwrap(), 0, "a second repair changes nothing");
+        assert!(files.iter().all(|name| at(name).exists()), "no relay log is removed");
         (count, fs::read_to_string(at("relay.index")).unwrap_or_default(), at(INFO_FILE).exists())
     }
 

@@ -163,20 +163,20 @@ mod tests {
         fs::write(pg_wal.join("00000005.history"), "4\t0/3000000\tx\n").unwrap();
         // Left by a promotion that was interrupted before it wrote its history file.
         fs::write(pg_wal.join("000000060000000000000003"), "").unwrap();
-        assert_eq!(skip_to(pg_wal, 6, false).unwrap(), 0, "it is the next one");
+        assert_eq!(skip_to(pg_wal, 6, false).unwrap(), 0, "the next timeline needs no placeholder");
         assert_eq!(skip_to(pg_wal, 8, false).unwrap(), 2);
-        assert_eq!(skip_to(pg_wal, 8, false).unwrap(), 0, "once is enough");
+        assert_eq!(skip_to(pg_wal, 8, false).unwrap(), 0, "a second call changes nothing");
         assert_eq!(crate::wal::parse_history(&fs::read_to_string(path_of(pg_wal, 7)).unwrap()), Ok(vec![(1, 1)]));
 
         fs::write(path_of(pg_wal, 8), "5\t0/3000060\tx\n").unwrap();
         fs::write(pg_wal.join("000000080000000000000003"), "").unwrap();
-        assert_eq!(remove_unused(pg_wal).unwrap(), 0, "timeline 8 could not be found without them");
+        assert_eq!(remove_unused(pg_wal).unwrap(), 0, "placeholders needed to find timeline 8 are kept");
         assert_eq!(skip_to(pg_wal, 11, false).unwrap(), 2);
         assert_eq!(remove_unused(pg_wal).unwrap(), 2);
         assert_eq!(names(pg_wal).len(), 6);
 
         fs::write(path_of(pg_wal, 9), "8\t0/3000090\tx\n").unwrap();
-        assert_eq!(remove_unused(pg_wal).unwrap(), 1, "it was heard of and never received");
+        assert_eq!(remove_unused(pg_wal).unwrap(), 1, "a history file without WAL is removed");
         skip_to(pg_wal, u32::MAX, false).unwrap_err();
         assert_eq!(names(pg_wal).len(), 6);
     }

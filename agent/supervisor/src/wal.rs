@@ -312,7 +312,7 @@ mod tests {
 
     fn run_repair(dir: &tempfile::TempDir) -> (usize, Vec<u8>) {
         let pages = repair(dir.path()).unwrap();
-        assert_eq!(repair(dir.path()).unwrap(), 0, "once is enough");
+        assert_eq!(repair(dir.path()).unwrap(), 0, "a second repair changes nothing");
         (pages, fs::read(dir.path().join(name(8))).unwrap())
     }
 

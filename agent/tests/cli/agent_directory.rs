@@ -27,18 +27,18 @@ impl Volume {
         let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_regent")).arg(&binary).status().expect("cp");
         assert!(copied.success());
         let volume = Self { dir, binary };
-        fs::set_permissions(volume.dir.path(), Permissions::from_mode(0o755)).expect("open to all");
+        fs::set_permissions(volume.dir.path(), Permissions::from_mode(0o755)).expect("make the directory world-readable");
         for (path, user, mode) in [("", 0, 0o2775), ("regent-agent", DB_UID, 0o2755), ("regent-agent/raft", DB_UID, 0o700)] {
             let path = volume.path(path);
-            fs::create_dir(&path).expect("a folder");
-            chown(&path, Some(user), Some(GROUP)).expect("root gives it away");
+            fs::create_dir(&path).expect("create the directory");
+            chown(&path, Some(user), Some(GROUP)).expect("chown as root");
             fs::set_permissions(&path, Permissions::from_mode(mode)).expect("its mode");
         }
         for name in ["record.json", "raft/log"] {
             let path = volume.path("regent-agent").join(name);
             fs::write(&path, name).expect("a file");
             fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("its mode");
-            chown(&path, Some(DB_UID), Some(GROUP)).expect("root gives it away");
+            chown(&path, Some(DB_UID), Some(GROUP)).expect("chown as root");
         }
         volume
     }
@@ -62,7 +62,7 @@ impl Volume {
     /// Asserts that the agent directory is complete, exists only once, and is owned by `user`.
     fn assert_owner(&self, user: u32) {
         let dir = self.path("regent-agent");
-        assert_eq!(fs::metadata(&dir).expect("a folder").uid(), user);
+        assert_eq!(fs::metadata(&dir).expect("stat the directory").uid(), user);
         for name in ["record.json", "raft/log"] {
             assert_eq!(fs::read_to_string(dir.join(name)).expect("a file"), name);
         }
@@ -80,7 +80,7 @@ fn stderr(output: &Output) -> String {
 }
 
 fn mode(path: &Path) -> u32 {
-    fs::metadata(path).expect("it is there").mode() & 0o777
+    fs::metadata(path).expect("stat the path").mode() & 0o777
 }
 
 #[test]
@@ -93,12 +93,12 @@ fn agent_directory_moves_to_a_dedicated_user_and_back_without_duplicates() {
     assert_ok(&volume.install(&["--share"]));
     assert_ok(&volume.run(AGENT_UID, &["folder", "--early", "FOLDER"]));
     volume.assert_owner(AGENT_UID);
-    assert_eq!(mode(&volume.path("regent-agent")), 0o770, "who founds a cluster cannot see that there is none");
+    assert_eq!(mode(&volume.path("regent-agent")), 0o770, "bootstrap needs group access to check for an existing cluster");
     // The next start of the pod.
     assert_ok(&volume.install(&["--share"]));
     assert_ok(&volume.run(AGENT_UID, &["folder", "FOLDER"]));
     volume.assert_owner(AGENT_UID);
-    assert_eq!(mode(&volume.path("regent-agent")), 0o700, "the database's user looks into it");
+    assert_eq!(mode(&volume.path("regent-agent")), 0o700, "the database user must have no access");
 
     // An agent that runs as the database user must not start with an empty directory.
     let refused = volume.install(&[]);
@@ -123,7 +123,7 @@ fn or_group_flag_falls_back_to_group_access_if_the_directory_swap_fails() {
         assert_ok(&shared);
         assert!(stderr(&shared).contains("the database's user keeps access"), "{}", stderr(&shared));
         volume.assert_owner(DB_UID);
-        assert_eq!(mode(&volume.path("regent-agent")) & 0o070, 0o070, "the agent has no way in");
+        assert_eq!(mode(&volume.path("regent-agent")) & 0o070, 0o070, "the agent needs group access");
         assert_ok(&volume.install(&["--share"]));
     }
 }

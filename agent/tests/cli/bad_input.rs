@@ -86,7 +86,7 @@ impl Member {
         regent.args([command, "--config"]).arg(&file).env("RUST_LOG", "off").stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = regent.spawn().expect("regent starts");
         let started = Instant::now();
-        while child.try_wait().expect("look at regent").is_none() {
+        while child.try_wait().expect("poll the regent process").is_none() {
             if started.elapsed() > TIMEOUT {
                 let _ = child.kill();
                 regent_testkit::timed_out(format!("regent {command} did not refuse: {:?}", child.wait_with_output()));
@@ -119,7 +119,7 @@ impl Member {
             }
             assert!(!lines.any(|line| line.contains("regent:")), "{command}: more than one message: {stderr}");
         }
-        assert!(!self.path("agent/raft.redb").exists(), "nothing was begun");
+        assert!(!self.path("agent/raft.redb").exists(), "no Raft log is created");
     }
 }
 
@@ -309,7 +309,7 @@ fn wait_for(expected: &str, poll: impl Fn() -> String) -> String {
         if response.contains(expected) {
             return response;
         }
-        assert_in_time!(started.elapsed() < TIMEOUT, "'{expected}' does not come: {response}");
+        assert_in_time!(started.elapsed() < TIMEOUT, "timed out waiting for '{expected}': {response}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
@@ -321,10 +321,10 @@ fn missing_server_binary_is_reported_while_the_agent_keeps_running() {
     let response = wait_for("the tool mysqld is missing; looked in /nonexistent", || get(api, "/cluster"));
     assert!(response.contains("correct `supervisor.command`"), "no remedy: {response}");
     wait_for("regent_errors{what=\"missing_program\"", || get(api, "/metrics"));
-    assert!(get(api, "/primary").starts_with("HTTP/1.1 503"), "nobody is primary");
-    assert!(get(api, "/liveness").starts_with("HTTP/1.1 200"), "the agent itself is well: a restart would not help");
+    assert!(get(api, "/primary").starts_with("HTTP/1.1 503"), "there is no primary");
+    assert!(get(api, "/liveness").starts_with("HTTP/1.1 200"), "the agent stays live: a restart would not help");
     let entries = fs::read_dir(member.path("data/db")).map_or(0, Iterator::count);
-    assert_eq!(entries, 0, "nothing was made but the directory");
+    assert_eq!(entries, 0, "the directory stays empty");
 }
 
 #[test]
@@ -335,8 +335,8 @@ fn port_of_a_stopped_server_stays_reserved() {
     let (_member, _running) = start_single_with(member, api);
     wait_for("HTTP/1.1 200", || get(api, "/liveness"));
     let outgoing = tokio::net::TcpSocket::new_v4().expect("a socket");
-    outgoing.bind(([127, 0, 0, 1], admin).into()).expect_err("no connection gets it");
-    TcpListener::bind(("127.0.0.1", admin)).expect("a server gets it");
+    outgoing.bind(([127, 0, 0, 1], admin).into()).expect_err("bind an outgoing socket to the reserved port");
+    TcpListener::bind(("127.0.0.1", admin)).expect("listen on the reserved port");
 }
 
 #[test]

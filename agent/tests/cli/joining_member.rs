@@ -56,7 +56,7 @@ fn wait_for(port: u16, path: &str, expected: &str) {
         if response.contains(expected) {
             return;
         }
-        assert_in_time!(started.elapsed() < TIMEOUT, "{path} does not say '{expected}': {response}");
+        assert_in_time!(started.elapsed() < TIMEOUT, "{path} does not return '{expected}': {response}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }

@@ -51,7 +51,7 @@ impl Fixture {
         let repo = Repository::open(&StoreSettings { store: url, key_file, ..StoreSettings::default() }).expect("a store");
         let history = BackupHistory::open(&repo, "shop", id);
         let header = HistoryRecord { cluster: "shop".into(), id: id.into(), engine: EngineKind::Mariadb, at: self.backup_time };
-        history.initialize(&header).await.expect("founded");
+        history.initialize(&header).await.expect("initialize the backup history");
         self.upload_backup(&history).await;
     }
 
@@ -150,7 +150,7 @@ fn restore_request_is_validated_before_anything_is_changed() {
     }
     let (ok, text) = fixture.run("postgres", &["--latest"]);
     assert!(!ok && text.contains("are of mariadb") && text.contains("engine: postgres"), "{text}");
-    assert_eq!(file_names(&fixture.path("data")), [""; 0], "something was made in the data directory's place");
+    assert_eq!(file_names(&fixture.path("data")), [""; 0], "files were created at the data directory's location");
     fs::create_dir(fixture.path("data/db")).expect("a data directory");
     fs::write(fixture.path("data/db/orders"), "somebody's data").expect("data");
     fixture.assert_refused(&["--latest"], &["data/db is not empty", "[DataDirectoryNotEmpty]", "--in-place"]);

@@ -78,8 +78,8 @@ mod tests {
     #[test]
     fn only_rows_sent_within_the_loss_window_may_be_lost() {
         assert_eq!(check(&[1, 3], Some(2..3)).ok(), Some(1));
-        assert!(check(&[2, 3], Some(2..3)).is_err(), "a row from long before the loss");
-        assert!(check(&[1, 2], Some(2..3)).is_err(), "a row of the promoted site");
+        assert!(check(&[2, 3], Some(2..3)).is_err(), "a row from before the loss window must not be lost");
+        assert!(check(&[1, 2], Some(2..3)).is_err(), "a row of the promoted site must not be lost");
     }
 
     #[test]

@@ -80,7 +80,7 @@ mod tests {
             "age_ms": null, "why_not": "", "reclone_progress": null, "rejoin": "", "database_address": "",
             "api_address": "", "probes": {},
         }))
-        .expect("a member as agents send it")
+        .expect("parse the member status")
     }
 
     fn view() -> ClusterView {

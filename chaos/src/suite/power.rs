@@ -13,7 +13,7 @@ use crate::cluster::Component;
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// One replica loses power. The other keeps acknowledging, and the first rejoins without a reclone.
-pub(super) async fn cut_replica(round: &mut Round<'_>) -> Result<()> {
+pub(super) async fn power_off_replica(round: &mut Round<'_>) -> Result<()> {
     let replicas = round.replicas()?;
     let replica = round.random_member(&replicas)?;
     cut_power(round, &[replica])?;
@@ -22,7 +22,7 @@ pub(super) async fn cut_replica(round: &mut Round<'_>) -> Result<()> {
 }
 
 /// The primary and a replica lose power. Writes that only these two had survive on the primary's disk.
-pub(super) async fn cut_primary_and_replica(round: &mut Round<'_>) -> Result<()> {
+pub(super) async fn power_off_primary_and_replica(round: &mut Round<'_>) -> Result<()> {
     let (primary, replicas) = (round.primary()?, round.replicas()?);
     let replica = round.random_member(&replicas)?;
     cut_power(round, &[primary, replica])?;
@@ -35,7 +35,7 @@ pub(super) async fn cut_primary_and_replica(round: &mut Round<'_>) -> Result<()>
 }
 
 /// All machines lose power.
-pub(super) async fn cut_all_members(round: &mut Round<'_>) -> Result<()> {
+pub(super) async fn power_off_all_members(round: &mut Round<'_>) -> Result<()> {
     let all: Vec<MemberId> = round.cluster.members().iter().map(|member| member.id).collect();
     cut_power(round, &all)?;
     round.gap_in_stats = false;
@@ -45,7 +45,7 @@ pub(super) async fn cut_all_members(round: &mut Round<'_>) -> Result<()> {
 
 /// One replica is suspended, so only the other acknowledges. That one loses power, and the primary stops. Both replicas then lack
 /// acknowledged writes, so neither may be promoted until the primary is back.
-pub(super) async fn cut_acking_replica(round: &mut Round<'_>) -> Result<()> {
+pub(super) async fn power_off_acking_replica(round: &mut Round<'_>) -> Result<()> {
     let (primary, replicas) = (round.primary()?, round.replicas()?);
     let acking = round.random_member(&replicas)?;
     let others: Vec<MemberId> = replicas.into_iter().filter(|id| *id != acking).collect();

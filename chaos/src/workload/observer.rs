@@ -163,6 +163,6 @@ mod tests {
         samples.add(1, None);
         samples.add(2, Some((12, 13)));
         samples.add(1, Some((14, 15)));
-        assert!(samples.overlaps.is_empty(), "m1 said no in between");
+        assert!(samples.overlaps.is_empty(), "m1 was read-only in between");
     }
 }

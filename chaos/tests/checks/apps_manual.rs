@@ -47,6 +47,6 @@ fn every_documented_driver_timeout_is_used_in_a_code_example() {
     let settings: Vec<&str> = rows.flat_map(|row| row.split('`').skip(1).step_by(2)).collect();
     assert!(!settings.is_empty());
     for setting in settings {
-        assert!(recipes(PAGE).iter().any(|(_, code)| code.contains(setting)), "no recipe uses {setting}");
+        assert!(recipes(PAGE).iter().any(|(_, code)| code.contains(setting)), "no code example uses {setting}");
     }
 }

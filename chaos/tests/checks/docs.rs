@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 /// The repository root.
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize().expect("the project's folder")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize().expect("resolve the repository root")
 }
 
 /// The Markdown pages, by path.
@@ -14,7 +14,7 @@ fn pages(root: &Path) -> BTreeMap<PathBuf, String> {
     let sections = fs::read_dir(root.join("docs")).expect("the manual").flatten().map(|entry| entry.path());
     let others = ["", "docs", "charts/regent", "charts/regent-database"].map(|dir| root.join(dir));
     let dirs = sections.filter(|path| path.is_dir()).chain(others);
-    let files = dirs.flat_map(|dir| fs::read_dir(dir).expect("a folder with pages"));
+    let files = dirs.flat_map(|dir| fs::read_dir(dir).expect("list a docs directory"));
     let pages = files.flatten().map(|entry| entry.path()).filter(|path| path.extension().is_some_and(|ext| ext == "md"));
     pages.map(|path| (path.clone(), fs::read_to_string(path).expect("a page"))).collect()
 }
@@ -45,7 +45,7 @@ fn manual_has_no_broken_links() {
     for (path, text) in &pages {
         for link in links(text) {
             let (file, heading) = link.split_once('#').unwrap_or((link, ""));
-            let dir = path.parent().expect("a page lies in a folder");
+            let dir = path.parent().expect("get the page's directory");
             let target = if file.is_empty() { Ok(path.clone()) } else { dir.join(file).canonicalize() };
             let exists = target
                 .is_ok_and(|target| heading.is_empty() || pages.get(&target).is_some_and(|page| anchors(page).contains(heading)));

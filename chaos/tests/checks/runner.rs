@@ -166,7 +166,7 @@ async fn partitions_block_only_the_named_traffic_and_heal() {
     assert!(can_reach(&cluster, "m1", M2));
     cluster.heal_partitions().expect("heal");
 
-    cluster.partition(&[M1], &[M2], Direction::OneWay).expect("cut one way");
+    cluster.partition(&[M1], &[M2], Direction::OneWay).expect("create a one-way partition");
     assert!(!can_reach(&cluster, "m1", M2));
     assert!(can_reach(&cluster, "m1", M3));
 }
@@ -183,7 +183,7 @@ async fn dropping_a_cluster_removes_its_network_namespaces_and_links() {
     drop(cluster);
     assert!(!Path::new(&format!("/run/netns/rg{slot}m1")).exists());
     for link in [format!("rg{slot}"), format!("rg{slot}v1"), format!("rg{slot}v3")] {
-        assert!(!Path::new("/sys/class/net").join(&link).exists(), "{link} is left");
+        assert!(!Path::new("/sys/class/net").join(&link).exists(), "{link} was not removed");
     }
 }
 

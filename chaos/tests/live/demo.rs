@@ -42,8 +42,8 @@ impl ChaosCli {
         let (mut output, mut byte) = (Vec::new(), [0]);
         let out = self.child.stdout.as_mut().expect("its output");
         while !output.ends_with(wanted.as_bytes()) {
-            let read = out.read(&mut byte).expect("read what it prints");
-            assert_eq!(read, 1, "it ended without '{wanted}': {}", String::from_utf8_lossy(&output));
+            let read = out.read(&mut byte).expect("read the program's output");
+            assert_eq!(read, 1, "the output ended without '{wanted}': {}", String::from_utf8_lossy(&output));
             output.push(byte[0]);
         }
         String::from_utf8(output).expect("text")
@@ -120,8 +120,8 @@ fn wait_for(what: &str, mut accept: impl FnMut() -> bool) {
 fn assert_gone(processes: &[Process], dir: &Path) {
     let is_alive = |one: &&Process| read_process(one.pid).is_some_and(|now| now.start_ticks == one.start_ticks);
     let survivors: Vec<u32> = processes.iter().filter(is_alive).map(|one| one.pid).collect();
-    assert!(survivors.is_empty(), "still run: {survivors:?}");
-    assert!(!dir.exists(), "{} is left", dir.display());
+    assert!(survivors.is_empty(), "processes still running: {survivors:?}");
+    assert!(!dir.exists(), "{} was not removed", dir.display());
 }
 
 /// The first engine that this machine has.
@@ -157,7 +157,7 @@ fn up_prints_runnable_hint_and_is_cleaned_up_by_ctrl_c_or_down() {
     let mut up = ChaosCli::start(&["up"], engine);
     let (processes, dir) = up.wait_for_cluster();
     let hints = up.read_until("make down");
-    let line = hints.lines().find_map(|line| line.split_once("break it")).expect("how to break it").1.trim();
+    let line = hints.lines().find_map(|line| line.split_once("break it")).expect("find the 'break it' hint").1.trim();
     let pasted = Command::new("bash").args(["-c", line]).status().expect("run bash");
     assert!(pasted.success(), "{line}");
     let down = Command::new(env!("CARGO_BIN_EXE_regent-chaos")).arg("down").output().expect("run down");

@@ -54,7 +54,7 @@ mod tests {
         };
         let warned =
             |view: Option<&View>| warning(&pods, view, now).map(|note| note.text.split(" ready").next().unwrap().to_owned());
-        assert_eq!(warned(Some(&view(&["db-0", "db-1"]))), None, "the third is new");
+        assert_eq!(warned(Some(&view(&["db-0", "db-1"]))), None, "the third pod still has time to join");
         assert_eq!(warned(Some(&view(&["db-0"]))).as_deref(), Some("db-1"));
         assert_eq!(warned(None).as_deref(), Some("db-0, db-1"));
     }

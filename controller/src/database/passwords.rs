@@ -308,7 +308,7 @@ mod tests {
         let accounts = [("app_owner".to_owned(), "Secret shop-owner".to_owned())].into();
         database.status = Some(DatabaseStatus { accounts, ..DatabaseStatus::default() });
         let steps = steps_of(&database, &observed);
-        assert!(matches!(&steps[..], [Step::Publish(_), Step::Publish(_)]), "its Secret has gone: {steps:?}");
+        assert!(matches!(&steps[..], [Step::Publish(_), Step::Publish(_)]), "a deleted Secret is published again: {steps:?}");
         let accounts = [("app_owner".to_owned(), "there is no such account in the data".to_owned())].into();
         database.status = Some(DatabaseStatus { accounts, ..DatabaseStatus::default() });
         assert!(matches!(&steps_of(&database, &observed)[..], [Step::Publish(_)]));

@@ -318,7 +318,7 @@ mod tests {
         assert_eq!(steps, [("shop-2".to_owned(), RestoreAction::Done)]);
         database.status = Some(DatabaseStatus { restore: Some(done), ..DatabaseStatus::default() });
         let (steps, repeat) = submit(&mut database, &observed, at);
-        assert!(steps.is_empty() && repeat.over && repeat.says.starts_with("refused"), "an old manifest: {repeat:?}");
+        assert!(steps.is_empty() && repeat.over && repeat.says.starts_with("refused"), "an old manifest is refused: {repeat:?}");
         assert_eq!(
             submit(&mut database, &observed, &format!("{at}/2")).0,
             [("shop-2".to_owned(), RestoreAction::At(at.to_owned()))]
@@ -400,6 +400,6 @@ mod tests {
         annotate(&mut database, "2026-11-21T09:00:00Z");
         assert_eq!([reconcile(&mut database), reconcile(&mut database)], [1, 0], "the field's request is not repeated");
         database.spec.restore_to = Some("latest".to_owned());
-        assert_eq!([reconcile(&mut database), reconcile(&mut database)], [0, 0], "an old manifest");
+        assert_eq!([reconcile(&mut database), reconcile(&mut database)], [0, 0], "an old manifest triggers no restore");
     }
 }

@@ -65,7 +65,7 @@ mod tests {
             planned.status.says
         );
         (observed.view, database.spec.running) = (None, false);
-        assert_eq!(pod_count(&database, &observed), 3, "asleep");
+        assert_eq!(pod_count(&database, &observed), 3, "a stopped database is not scaled down");
         database.spec.members = 5;
         assert_eq!(pod_count(&database, &observed), 5);
     }

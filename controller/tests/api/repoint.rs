@@ -41,7 +41,11 @@ async fn only_the_newest_primary_is_routed_and_labeled_after_each_mode_change() 
 
     set_routing_mode(&world, "serviceSelector").await;
     reconciler.reconcile(&key, Depth::Objects).await.unwrap();
-    assert_eq!(world.endpoint_slice("db-primary-v4").await.endpoints.len(), 1, "its pods have not changed yet");
+    assert_eq!(
+        world.endpoint_slice("db-primary-v4").await.endpoints.len(),
+        1,
+        "the slice is kept until the pods use the new mode"
+    );
     select_primary_pod(&world, "8", "db-1").await;
     reconciler.reconcile(&key, Depth::Objects).await.unwrap();
     assert!(world.endpoint_slice("db-primary-v4").await.endpoints.is_empty());

@@ -119,7 +119,7 @@ async fn only_authorized_callers_can_manage_databases_over_http() {
     assert_eq!((status, &changed["members"]), (200, &json!(5)));
     let secret = json!({ "metadata": { "name": "shop-app" }, "stringData": { "password": "p" } });
     world.api::<Secret>().create(&PostParams::default(), &from_json(secret)).await.unwrap();
-    assert_eq!(user.call("GET", &format!("{item}/connection"), "").await.0, 403, "that needs the right to read Secrets");
+    assert_eq!(user.call("GET", &format!("{item}/connection"), "").await.0, 403, "this requires permission to read Secrets");
     let (status, reply) = user.call("POST", &format!("{item}/switchover"), json!({ "to": "shop-1" })).await;
     let shop = world.api::<Database>().get("shop").await.unwrap();
     assert_eq!((status, reply["asked"].as_str()), (202, shop.annotations().get(SWITCHOVER).map(String::as_str)));

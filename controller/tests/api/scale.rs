@@ -133,7 +133,7 @@ async fn members_are_removed_one_at_a_time_after_a_scale_down() {
     let smaller = Patch::Merge(json!({ "spec": { "replicas": 3 } }));
     world.api::<k8s_openapi::api::apps::v1::StatefulSet>().patch("db", &PatchParams::default(), &smaller).await.unwrap();
     reconciler.reconcile(&key, Depth::Objects).await.unwrap();
-    assert_eq!(*agents.members.lock().unwrap(), [1, 2, 3, 4, 5], "the pods run: they leave by themselves");
+    assert_eq!(*agents.members.lock().unwrap(), [1, 2, 3, 4, 5], "members with running pods remove themselves");
     for number in 2..5 {
         world.api::<Pod>().delete(&format!("db-{number}"), &DeleteParams::default().grace_period(0)).await.unwrap();
     }
@@ -161,8 +161,11 @@ async fn agent_reports_whether_a_deleted_pod_is_still_the_primary() {
     let served = tokio::spawn(port.serve(Some(config), agents, stop.clone()));
     let trust = Trust::from_pem(Some(&ca));
     assert!(is_primary(host, number, &trust, "shop", "db-0").await);
-    assert!(!is_primary(host, number, &trust, "shop", "db-1").await, "the address is another pod's by now");
-    assert!(!is_primary(host, number, &trust, "office", "db-0").await, "that pod is of a namesake in another namespace");
+    assert!(!is_primary(host, number, &trust, "shop", "db-1").await, "the address now belongs to another pod");
+    assert!(
+        !is_primary(host, number, &trust, "office", "db-0").await,
+        "the pod belongs to a same-named cluster in another namespace"
+    );
     stop.cancel();
     served.await.unwrap();
     assert!(!is_primary(host, number, &trust, "shop", "db-0").await);

@@ -35,7 +35,7 @@ struct Agent {
 fn start_agent(fake: &FakeAgent, member: &str) -> Agent {
     let registry = Metrics::registry("shop", member).expect("labels");
     let metrics = Arc::new(Metrics::register(&registry).expect("figures"));
-    KubeMetrics::register(&registry).expect("figures of Kubernetes");
+    KubeMetrics::register(&registry).expect("register the Kubernetes metrics");
     let any: SocketAddr = "127.0.0.1:0".parse().expect("address");
     let router = Router::start(RouterOptions { read_only: Some(any), ..RouterOptions::new(any) }, &registry).expect("router");
     metrics.probes.failed("write", "timeout");
@@ -197,7 +197,7 @@ async fn panels_show_the_values_that_agents_report() {
     assert_eq!(value(poll_query(address, &query_of("Epoch"), false).await.expect("an answer")), "7");
     let started = Instant::now();
     while value(poll_query(address, &query_of("Agents heard"), false).await.expect("an answer")) != "2" {
-        assert_in_time!(started.elapsed() < TIMEOUT, "not both agents are heard");
+        assert_in_time!(started.elapsed() < TIMEOUT, "the panel does not count both agents");
         sleep(Duration::from_millis(200)).await;
     }
 }

@@ -27,7 +27,7 @@ fn start(fake: &FakeAgent, member: &str) -> (Api, Arc<Metrics>) {
     let metrics = Arc::new(Metrics::register(&registry).expect("figures"));
     let any: SocketAddr = "127.0.0.1:0".parse().expect("address");
     // An agent also registers the Kubernetes and router metrics. They stay registered after the router is dropped.
-    KubeMetrics::register(&registry).expect("figures of Kubernetes");
+    KubeMetrics::register(&registry).expect("register the Kubernetes metrics");
     Router::start(RouterOptions { read_only: Some(any), ..RouterOptions::new(any) }, &registry).expect("router");
     let options = ApiOptions::new(any);
     (Api::start(options, Arc::new(fake.clone()), Arc::clone(&metrics)).expect("the API starts"), metrics)
@@ -91,7 +91,7 @@ async fn wait_for_letter(port: u16, expected: char) -> Duration {
         } else {
             since = None;
         }
-        assert_in_time!(started.elapsed() < TIMEOUT, "HAProxy leads to {actual:?} instead of {expected}");
+        assert_in_time!(started.elapsed() < TIMEOUT, "HAProxy routes to {actual:?} instead of {expected}");
         sleep(Duration::from_millis(20)).await;
     }
 }
@@ -106,7 +106,7 @@ async fn metrics_pass_promtool_and_are_all_documented() {
     assert!(clean && output.trim().is_empty(), "promtool check metrics:\n{output}");
     let page = include_str!("../../../../docs/reference/metrics.md");
     let names = reply.body.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_whitespace().next());
-    assert!(reply.body.contains("\nregent_router_connections{"), "the router's figures are missing");
+    assert!(reply.body.contains("\nregent_router_connections{"), "the router's metrics are missing");
     let missing: Vec<_> = names.filter(|name| !page.contains(&format!("`{name}`"))).collect();
     assert!(missing.is_empty(), "docs/reference/metrics.md lacks {missing:?}");
     for (name, label, value) in [
@@ -148,7 +148,7 @@ async fn haproxy_with_the_usual_configuration_follows_the_primary() {
     }
     let file = tempfile::NamedTempFile::new().expect("file");
     std::fs::write(file.path(), text).expect("written");
-    let _haproxy = Program::start("haproxy", "haproxy", &["-db", "-f", file.path().to_str().expect("a plain path")]);
+    let _haproxy = Program::start("haproxy", "haproxy", &["-db", "-f", file.path().to_str().expect("a UTF-8 path")]);
     wait_for_letter(writes, 'A').await;
     wait_for_letter(reads, 'B').await;
     let mut session = TcpStream::connect(("127.0.0.1", writes)).await.expect("connect");

@@ -193,7 +193,7 @@ async fn status_json_is_compatible_with_patroni() {
     assert_eq!(cluster["members"][0]["host"], "127.0.0.1");
     assert_eq!(cluster["members"][1]["state"], "streaming");
     assert_eq!(cluster["members"][1]["lag"], 1000);
-    let view: regent_core::view::ClusterView = serde_json::from_value(cluster).expect("still a ClusterView");
+    let view: regent_core::view::ClusterView = serde_json::from_value(cluster).expect("parse as a ClusterView");
     fake.with_state(|state| state.cluster.status = "details withheld".to_owned());
     assert_eq!(view, fake.with_state(|state| state.cluster.clone()));
 }
@@ -265,7 +265,7 @@ async fn actions_reach_the_backend_and_errors_map_to_status_codes() {
     for (method, path) in [("POST", "/pause"), ("POST", "/backups"), ("DELETE", "/members/db-3")] {
         assert_eq!(send(api.address(), method, path, &[BEARER], r#"{"dry_run":true}"#).await.status, 422, "{path}");
     }
-    assert_eq!(fake.with_state(|state| state.actions.len()), expected.len(), "a question is no order");
+    assert_eq!(fake.with_state(|state| state.actions.len()), expected.len(), "a dry run triggers no action");
     for (path, body, status) in [
         ("/switchover", r#"{"to":"db-9"}"#, 422),
         ("/switchover", r#"{"leader":"db-2"}"#, 409),
@@ -335,7 +335,7 @@ async fn idle_connection_is_evicted_and_shutdown_closes_the_port() {
     let mut idle = TcpStream::connect(api.address()).await.expect("connect");
     assert_eq!(status(api.address(), "/primary").await, 200, "served at once");
     let ended = tokio::time::timeout(Duration::from_secs(3), idle.read(&mut [0])).await;
-    assert_in_time!(ended.is_ok(), "closed for the one that asked");
+    assert_in_time!(ended.is_ok(), "the idle connection is evicted for the new one");
     let address = api.address();
     api.shutdown().await;
     assert!(TcpStream::connect(address).await.is_err());

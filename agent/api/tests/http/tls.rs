@@ -91,22 +91,26 @@ async fn only_privileged_certificates_of_the_cluster_ca_allow_changes() {
     let actions = env.fake.with_state(|env| env.actions.len());
 
     assert_eq!(env.post(None, &[]).await, Ok(401), "no certificate");
-    assert_eq!(env.post(Some(&env.unprivileged_client), &[]).await, Ok(401), "a certificate that gives no right");
+    assert_eq!(env.post(Some(&env.unprivileged_client), &[]).await, Ok(401), "an unprivileged certificate is rejected");
     let foreign = Authority::new().issue("operator", EXPIRY_YEAR);
     assert!(env.post(Some(&foreign), &[]).await.is_err(), "signed by another authority");
     assert!(env.post(Some(&foreign), &[BEARER]).await.is_err(), "a token does not make it trusted");
     let expired = env.ca.issue("operator", 2021);
     assert!(env.post(Some(&expired), &[]).await.is_err(), "expired");
-    assert_eq!(env.fake.with_state(|env| env.actions.len()), actions, "nothing was asked of the agent");
+    assert_eq!(env.fake.with_state(|env| env.actions.len()), actions, "no action reaches the agent");
 
-    assert_eq!(env.post(None, &[BEARER]).await, Ok(200), "the token");
-    assert_eq!(env.post(Some(&env.unprivileged_client), &[BEARER]).await, Ok(200), "the token beside a powerless certificate");
+    assert_eq!(env.post(None, &[BEARER]).await, Ok(200), "a token alone is accepted");
+    assert_eq!(
+        env.post(Some(&env.unprivileged_client), &[BEARER]).await,
+        Ok(200),
+        "a token is accepted with an unprivileged certificate"
+    );
 }
 
 #[tokio::test]
 async fn client_that_trusts_another_ca_fails_the_handshake() {
     let env = Fixture::new(Duration::from_secs(20));
-    let error = connect(env.address(), &Authority::new(), None).await.expect_err("a foreign certificate");
+    let error = connect(env.address(), &Authority::new(), None).await.expect_err("connect while trusting another CA");
     assert!(error.contains("certificate"), "{error}");
 }
 
@@ -117,7 +121,11 @@ async fn plain_http_allows_reads_and_needs_a_token_for_changes() {
     assert_eq!(get(env.address(), "/cluster").await.status, 200);
     assert_eq!(send(env.address(), "POST", "/pause", &[], "").await.status, 401);
     assert!(env.fake.with_state(|env| env.actions.is_empty()));
-    assert_eq!(send(env.address(), "POST", "/pause", &[BEARER], "").await.status, 200, "from this very machine");
+    assert_eq!(
+        send(env.address(), "POST", "/pause", &[BEARER], "").await.status,
+        200,
+        "a plaintext token is accepted from localhost"
+    );
     let stream = connect(env.address(), &env.ca, None).await.expect("TLS");
     assert_eq!(send_over(stream, "GET", "/primary", &[], "").await.status, 200);
 }
@@ -130,11 +138,11 @@ async fn idle_and_stalled_handshakes_release_their_slots() {
     let mut stalled = TcpStream::connect(env.address()).await.expect("connect");
     stalled.write_all(&[0x16, 0x03, 0x01]).await.expect("sent");
     let started = Instant::now();
-    assert_eq!(get(env.address(), "/primary").await.status, 200, "served when a place was given back");
+    assert_eq!(get(env.address(), "/primary").await.status, 200, "served once a slot is released");
     for stream in [&mut idle, &mut stalled] {
         let mut rest = Vec::new();
         let ended = tokio::time::timeout(Duration::from_secs(20), stream.read_to_end(&mut rest)).await;
-        assert_in_time!(ended.is_ok(), "dropped");
+        assert_in_time!(ended.is_ok(), "the stalled connection is closed");
     }
     println!("dropped after {:?}", started.elapsed());
 }
@@ -144,7 +152,7 @@ async fn renewed_certificates_apply_to_the_next_connection() {
     let env = Fixture::new(Duration::from_secs(20));
     let renewed = Authority::new();
     let operator = renewed.issue("operator", EXPIRY_YEAR);
-    assert!(connect(env.address(), &renewed, Some(&operator)).await.is_err(), "not yet");
+    assert!(connect(env.address(), &renewed, Some(&operator)).await.is_err(), "the renewed certificate is not loaded yet");
     env.certs.renew(renewed.server_config(&renewed.issue("localhost", EXPIRY_YEAR)));
     let stream = connect(env.address(), &renewed, Some(&operator)).await.expect("trusted now");
     assert_eq!(send_over(stream, "POST", "/pause", &[], "").await.status, 200);
@@ -159,5 +167,5 @@ async fn shutdown_does_not_wait_for_an_idle_client() {
     env.api.shutdown().await;
     let mut rest = Vec::new();
     let ended = tokio::time::timeout(Duration::from_secs(20), idle.read_to_end(&mut rest)).await;
-    assert_in_time!(ended.is_ok(), "dropped at the stop");
+    assert_in_time!(ended.is_ok(), "the idle client is disconnected at shutdown");
 }

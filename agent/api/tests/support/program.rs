@@ -52,7 +52,7 @@ pub(crate) fn run_with_input(name: &str, package: &str, arguments: &[&str], inpu
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap_or_else(|error| panic!("start {name}: {error}"));
     child.stdin.take().expect("piped").write_all(input.as_bytes()).expect("the program reads its input");
-    let output = child.wait_with_output().expect("the program ends");
+    let output = child.wait_with_output().expect("wait for the program to exit");
     let text = [output.stdout, output.stderr].concat();
     (output.status.success(), String::from_utf8_lossy(&text).into_owned())
 }

@@ -39,11 +39,11 @@ fn scan_is_independent_of_buffer_size() {
                     gtids.push(start.gtid.to_string());
                     true
                 })
-                .expect("good");
+                .expect("scan the binlog");
             from += consumed;
         }
         assert_eq!((from, gtids.len()), (log.len(), 2), "buffers of {size}");
-        assert_eq!(scanner.position(), &position("1-7"), "8 may go on");
+        assert_eq!(scanner.position(), &position("1-7"), "transaction 8 may be incomplete");
         scanner.finish_txn();
         assert_eq!(scanner.position(), &position("1-8"));
     }
@@ -64,7 +64,7 @@ fn scan_stops_before_a_rejected_transaction() {
     let log = sample_binlog();
     let mut scanner = Scanner::new(EngineKind::Mysql, Position::empty(EngineKind::Mysql));
     let acknowledged = position("1-7");
-    let (consumed, stop) = scanner.scan(&log, &mut |start| start.gtid.is_in(&acknowledged)).expect("good");
+    let (consumed, stop) = scanner.scan(&log, &mut |start| start.gtid.is_in(&acknowledged)).expect("scan the binlog");
     assert_eq!((stop, &log[consumed..consumed + 40]), (StopReason::Rejected, &gtid(8)[..40]));
     assert_eq!(scanner.position(), &acknowledged);
 }

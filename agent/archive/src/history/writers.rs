@@ -56,7 +56,7 @@ mod tests {
         });
         start_rx.recv().expect("begun");
         drop(writers);
-        assert!(wrote.load(Ordering::SeqCst), "it was still writing");
+        assert!(wrote.load(Ordering::SeqCst), "drop returned before the writer finished");
         assert!(late.run(|| Ok(())).is_err());
         writer.join().expect("ended").expect("whole");
     }

@@ -193,6 +193,6 @@ mod tests {
         std::fs::set_permissions(&file, PermissionsExt::from_mode(0o600)).expect("a mode");
         let options = read(&file).expect("read");
         assert_eq!((options["aws_access_key_id"].as_str(), options["aws_secret_access_key"].as_str()), ("a=b", "c"));
-        assert_eq!(read(dir.path()).expect("a folder").len(), 1);
+        assert_eq!(read(dir.path()).expect("read options from a directory path").len(), 1);
     }
 }

@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn writes_are_dated_across_a_rotation() {
-        let data = tempfile::tempdir().expect("a folder");
+        let data = tempfile::tempdir().expect("create a temporary directory");
         let write = |name: &str, text: &str| std::fs::write(data.path().join(name), text).expect("a file");
         write("binlog.index", "./binlog.000007\n");
         write("binlog.000007", "old");

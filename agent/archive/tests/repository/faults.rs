@@ -145,7 +145,7 @@ async fn cancelled_upload_can_be_deleted() {
 async fn history_rejects_a_cluster_with_another_engine() {
     let history = faulty_history(Fault::Fails, 2);
     let record = |engine| HistoryRecord { cluster: "shop".to_owned(), id: "1".to_owned(), engine, at: Timestamp::UNIX_EPOCH };
-    history.initialize(&record(EngineKind::Mysql)).await.expect("founded");
+    history.initialize(&record(EngineKind::Mysql)).await.expect("initialize the backup history");
     history.initialize(&record(EngineKind::Mysql)).await.expect("known");
     let error = history.initialize(&record(EngineKind::Postgres)).await.expect_err("another engine");
     assert!(error.to_string().contains("holds backups of mysql, not of postgres"), "{error}");

@@ -210,12 +210,12 @@ proptest! {
             Ok(plan) => {
                 prop_assert!(possible, "{target}: {plan:?}");
                 let starts = plan.pieces.first().is_none_or(|piece| piece.extents[0].offset == 0);
-                prop_assert!(starts, "a log file begins in its middle: {plan:?}");
+                prop_assert!(starts, "the plan lacks the start of a log file: {plan:?}");
             }
             Err(refusal) => {
                 prop_assert!(!possible, "{target}: {refusal}; {:?}", model.windows);
                 for nearest in [refusal.before, refusal.after].into_iter().flatten() {
-                    prop_assert!(catalogue.plan_restore(&RecoveryTarget::At(nearest)).is_ok(), "{nearest} was offered");
+                    prop_assert!(catalogue.plan_restore(&RecoveryTarget::At(nearest)).is_ok(), "the suggested target {nearest} is not restorable");
                 }
             }
         }
@@ -267,7 +267,7 @@ proptest! {
             let old = model.bases.iter().zip(&model.diverged);
             let old = old.filter(|(base, diverged)| !**diverged && base.manifest.at <= timestamp(begin));
             prop_assert!(old.rev().skip(1).all(|(base, _)| expired.bases.contains(&base.id)), "an old backup is retained");
-            prop_assert!(model.bases.is_empty() || expired.bases.len() < model.bases.len(), "the last good base is gone");
+            prop_assert!(model.bases.is_empty() || expired.bases.len() < model.bases.len(), "the last good base backup was expired");
             let bases = model.bases.iter().filter(|base| !expired.bases.contains(&base.id)).cloned().collect();
             let mut pieces = model.pieces.clone();
             if let Some((from, number)) = expired.log_before {
@@ -308,5 +308,5 @@ fn archive_awaiting_its_first_backup_is_kept_even_if_not_known_as_current() {
         RetentionPolicy::default().periods(new.bases(), timestamp(model.now + days * 86_400)).expired(&new, &[], false).log_before
     };
     assert_eq!(log_before(1), None);
-    assert!(log_before(8).is_some(), "nothing is kept for ever");
+    assert!(log_before(8).is_some(), "the archive must expire eventually");
 }

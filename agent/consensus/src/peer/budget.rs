@@ -64,9 +64,12 @@ mod tests {
         let (budgets, faulty, other) = (Budgets::default(), MemberId(1), MemberId(2));
         let first = budgets.reserve(faulty, TOTAL_BODY_MAX).await;
         assert!(first.is_some() && budgets.reserve(faulty, SMALL_BODY + 1).now_or_never().is_none());
-        assert!(budgets.reserve(faulty, 200).now_or_never().is_some(), "a heartbeat");
-        assert!(budgets.reserve(other, TOTAL_BODY_MAX).now_or_never().is_some(), "another member");
+        assert!(budgets.reserve(faulty, 200).now_or_never().is_some(), "a heartbeat does not wait");
+        assert!(budgets.reserve(other, TOTAL_BODY_MAX).now_or_never().is_some(), "another member does not wait");
         drop(first);
-        assert!(budgets.reserve(faulty, 2 * TOTAL_BODY_MAX).now_or_never().is_some(), "it is refused later, when it is read");
+        assert!(
+            budgets.reserve(faulty, 2 * TOTAL_BODY_MAX).now_or_never().is_some(),
+            "an oversized body is rejected only when it is read"
+        );
     }
 }

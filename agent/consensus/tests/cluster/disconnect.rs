@@ -53,6 +53,6 @@ async fn donor_cleans_up_when_the_receiver_disconnects_during_preparation() {
     // Opening a new connection takes long enough for the donor to see the old one close.
     cluster.member(2).call(MemberId(3), PeerRequest::MemberStatus, TIMEOUT).await.unwrap();
     donor.prepared.notify_one();
-    timeout(TIMEOUT, donor.may_clean_up.notified()).await.in_time("the donor learns that nobody reads");
+    timeout(TIMEOUT, donor.may_clean_up.notified()).await.in_time("the donor detects the disconnect");
     cluster.shutdown().await;
 }

@@ -263,7 +263,7 @@ impl Cluster {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        tokio::time::timeout(TIMEOUT, agreed).await.in_time("a leader that all know")
+        tokio::time::timeout(TIMEOUT, agreed).await.in_time("all members agree on a leader")
     }
 
     /// Waits for a leader that a majority confirms, and that therefore has the newest state.

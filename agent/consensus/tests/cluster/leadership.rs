@@ -141,7 +141,9 @@ async fn proposal_is_applied_or_unknown_when_the_leader_stops() {
         let next = cluster.confirmed_leader().await;
         let paused = cluster.member(next).state().borrow().state.paused;
         match &outcome {
-            Ok(applied) => assert!(applied.is_done() && paused == wanted, "said {applied}, state {paused}"),
+            Ok(applied) => {
+                assert!(applied.is_done() && paused == wanted, "the proposal returned {applied}, but paused is {paused}")
+            }
             Err(error) => assert!(matches!(error, ProposeError::Unknown(_) | ProposeError::Timeout(_)), "{error}"),
         }
         println!("leader stopped during a proposal: {outcome:?}, state has it: {}", paused == wanted);
@@ -187,6 +189,6 @@ async fn new_leader_gets_a_quorum_when_handshakes_exceed_the_heartbeat_timeout()
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(TIMEOUT, reads).await.in_time("a round that a majority answers");
+    tokio::time::timeout(TIMEOUT, reads).await.in_time("a read confirmed by a quorum");
     cluster.shutdown().await;
 }

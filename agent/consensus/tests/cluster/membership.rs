@@ -95,10 +95,7 @@ async fn proposals_succeed_while_voters_scale_from_three_to_five_and_back() {
         let mut stopped = stopped;
         let mut done = 0_u64;
         while stopped.try_recv().is_err() {
-            proposer
-                .propose(pause_command(done.is_multiple_of(2)), TIMEOUT)
-                .await
-                .expect("a proposal under a change of the membership");
+            proposer.propose(pause_command(done.is_multiple_of(2)), TIMEOUT).await.expect("propose during a membership change");
             done += 1;
         }
         done

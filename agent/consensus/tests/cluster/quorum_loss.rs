@@ -22,7 +22,7 @@ async fn survivor_keeps_its_log_when_the_lost_majority_returns() {
     cluster.start(2).await;
     wait_leadership(cluster.member(2), |view| view.is_leader).await;
     let survivor = wait_state(cluster.member(2), |applied| applied.state.is_declared_lost(MemberId(1))).await;
-    assert!(survivor.state.paused, "what was agreed on before stays");
+    assert!(survivor.state.paused, "previously committed state is kept");
     assert_eq!(survivor.state.created.as_ref().unwrap().generation, 3);
 
     cluster.start(1).await;
@@ -32,6 +32,6 @@ async fn survivor_keeps_its_log_when_the_lost_majority_returns() {
     tokio::time::sleep(Duration::from_millis(3 * cluster.timings.election_max_ms)).await;
     let view = *cluster.member(2).leadership().borrow();
     assert!(view.is_leader && cluster.member(2).state().borrow().state.paused, "{view:?}");
-    assert!(cluster.member(2).read_index(TIMEOUT).await.is_ok(), "alone it is a majority");
+    assert!(cluster.member(2).read_index(TIMEOUT).await.is_ok(), "the survivor alone forms a quorum");
     cluster.shutdown().await;
 }

@@ -67,7 +67,7 @@ fn databases_copied_with_async_durability_are_invalid_after_failover() {
     let mut state = state_after(&[PromotionReason::Bootstrap]);
     state.settings.durability = Durability::Async;
     let record = following_record().resumed(&state);
-    assert!(record.copies["shop"].is_some(), "it has lost nothing itself");
+    assert!(record.copies["shop"].is_some(), "the copy stays valid until a failover");
     assert!(record.resumed(&state_after_crash()).copies["shop"].is_none());
 }
 

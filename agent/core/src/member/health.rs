@@ -208,7 +208,7 @@ mod tests {
         time_out(&mut health, ProbeKind::Kept, 500);
         health.mark_overloaded(clocks_at(5000), BUDGET);
         assert_eq!(health.overdue(clocks_at(8000), BUDGET), None);
-        assert!(health.overdue(clocks_at(8001), BUDGET).is_some(), "it is gone, and the server does not answer still");
+        assert!(health.overdue(clocks_at(8001), BUDGET).is_some(), "still unresponsive after the overload has ended");
         health.mark_overloaded(clocks_at(23_900), BUDGET);
         assert_eq!(health.overdue(clocks_at(24_000), BUDGET), None);
         assert!(health.overdue(clocks_at(24_001), BUDGET).is_some());

@@ -50,20 +50,24 @@ fn standby_prefers_a_replica_and_keeps_its_current_upstream() {
     assert_eq!(
         chosen_upstream(&cluster_view([9, 7, 7]), Some("a1:3306"), 8).as_deref(),
         Some("a1:3306"),
-        "commits wait for nobody else"
+        "the primary stays upstream if commits need no acknowledgement"
     );
     let sync = SyncView { required_acks: 1, ..SyncView::default() };
     assert_eq!(
         chosen_upstream(&ClusterView { sync, ..cluster_view([9, 7, 7]) }, Some("a1:3306"), 8),
         None,
-        "who holds as much will be there soon"
+        "the standby waits for a sync replica to catch up"
     );
     let mut async_view = cluster_view([9, 9, 8]);
     async_view.sync.mode = SyncMode::Async;
     for member in &mut async_view.members {
         member.in_sync_set = false;
     }
-    assert_eq!(chosen_upstream(&async_view, None, 0).as_deref(), Some("a2:3306"), "in async mode members leave the set for good");
+    assert_eq!(
+        chosen_upstream(&async_view, None, 0).as_deref(),
+        Some("a2:3306"),
+        "in async mode, replicas outside the sync set are eligible"
+    );
 }
 
 #[test]
@@ -74,7 +78,7 @@ fn replica_with_incorrect_rows_is_not_chosen_as_upstream() {
     remote.members[2].verify.clone_from(&wrong);
     assert_eq!(chosen_upstream(&remote, Some("a3:3306"), 0).as_deref(), Some("a2:3306"));
     remote.members[1].verify = wrong;
-    assert_eq!(chosen_upstream(&remote, Some("a3:3306"), 0).as_deref(), Some("a1:3306"), "only the primary's are right");
+    assert_eq!(chosen_upstream(&remote, Some("a3:3306"), 0).as_deref(), Some("a1:3306"), "only the primary has correct rows");
 }
 
 #[test]
@@ -90,8 +94,11 @@ fn server_with_unverifiable_certificate_is_not_chosen_as_upstream() {
 fn other_site_counts_as_promoted_later_only_after_a_more_recent_cutover() {
     let remote = |history| ClusterView { history, ..cluster_view([9, 9, 9]) };
     let local = history_entry(MemberId::SOURCE, 4, 50);
-    assert!(!promoted_later(&remote(Vec::new()), Some(&local)), "it only served on");
-    assert!(!promoted_later(&remote(vec![history_entry(MemberId(2), 1, 90)]), Some(&local)), "a failover of its own");
+    assert!(!promoted_later(&remote(Vec::new()), Some(&local)), "the other site had no new promotion");
+    assert!(
+        !promoted_later(&remote(vec![history_entry(MemberId(2), 1, 90)]), Some(&local)),
+        "a failover within the other site is not a cutover"
+    );
     assert!(!promoted_later(&remote(vec![history_entry(MemberId::SOURCE, 1, 40)]), Some(&local)));
     assert!(promoted_later(&remote(vec![history_entry(MemberId::SOURCE, 1, 60)]), Some(&local)));
 }
@@ -106,21 +113,24 @@ fn restarted_site_steps_down_if_the_other_site_served_while_it_was_down() {
     let remote = |at_ms| ClusterView { history: vec![history_entry(MemberId(2), 1, at_ms)], ..cluster_view([9, 9, 9]) };
     let local = state(&[(0, 4, 50), (4, 4, 90_000)]);
     assert!(just_restarted(&remote(70), &local, 89_000, 91_000));
-    assert!(!just_restarted(&remote(70), &local, 60, 91_000), "its agent was there all the time: only a line was down");
-    assert!(!just_restarted(&remote(70), &local, 89_000, 191_000), "people rely on it by now");
-    assert!(!just_restarted(&remote(90_500), &local, 89_000, 91_000), "the other one came later, and is closed");
+    assert!(!just_restarted(&remote(70), &local, 60, 91_000), "the agent never restarted: only the network was down");
+    assert!(!just_restarted(&remote(70), &local, 89_000, 191_000), "the site has served clients too long to step down");
+    assert!(
+        !just_restarted(&remote(90_500), &local, 89_000, 91_000),
+        "the other site was promoted later, so it is the one fenced"
+    );
     let mut late = state(&[(0, 4, 50), (4, 5, 900_000)]);
-    assert!(!just_restarted(&remote(70), &late, 89_000, 901_000), "a failover, and its agent was there long before");
+    assert!(!just_restarted(&remote(70), &late, 89_000, 901_000), "a failover long after the agent started is not a restart");
     late.history[1].phases_ms = std::collections::BTreeMap::from([("freeze".to_owned(), 800_000.0)]);
-    assert!(just_restarted(&remote(70), &late, 89_000, 901_000), "its server had much to recover");
+    assert!(just_restarted(&remote(70), &late, 89_000, 901_000), "a long crash recovery still counts as a restart");
     let mut planned = state(&[(0, 4, 50), (4, 5, 90_000)]);
     planned.history[1].reason = PromotionReason::Switchover;
-    assert!(!just_restarted(&remote(70), &planned, 89_000, 91_000), "it was served all the time");
+    assert!(!just_restarted(&remote(70), &planned, 89_000, 91_000), "a switchover means that the site was never down");
 }
 
 #[test]
 fn remote_write_stop_counts_only_if_the_handover_names_this_cluster() {
-    let position: crate::Position = crate::Position::Mysql("".parse().expect("an empty set"));
+    let position: crate::Position = crate::Position::Mysql("".parse().expect("parse an empty GTID set"));
     let to = Some(HandedOver { heir: "b".to_owned(), held: position });
     let stopped = ClusterView { primary: Some(MemberId::SOURCE), epoch: Epoch(4), handed_over: to, ..cluster_view([9, 9, 9]) };
     assert_eq!(stopped_for(&stopped, "b"), Some(Epoch(4)));

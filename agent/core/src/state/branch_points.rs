@@ -70,7 +70,10 @@ mod tests {
         let mut points = BranchPoints::default();
         points.record(Epoch(2), gtids("0-1-104"));
         points.record(Epoch(3), gtids("0-1-104,0-2-106"));
-        assert!(!points.survived_failovers(Epoch(1), &gtids("0-1-108")), "109 of server 1 may be there by now");
+        assert!(
+            !points.survived_failovers(Epoch(1), &gtids("0-1-108")),
+            "0-1-108 is lost even if server 1 has since written 109"
+        );
         assert!(points.survived_failovers(Epoch(1), &gtids("0-1-103")));
         assert!(points.survived_failovers(Epoch(2), &gtids("0-1-104,0-2-105")));
     }

@@ -75,7 +75,7 @@ mod tests {
                 assert_eq!(rebuilt, (behind < TAIL_LEN).then(|| leader.history.into()), "{own} entries, {behind} behind");
             }
         }
-        assert_eq!(state_with(3).history_with_tail(Vec::new()), None, "a leader that tells none");
+        assert_eq!(state_with(3).history_with_tail(Vec::new()), None, "the leader sent no history entries");
     }
 
     #[test]

@@ -42,7 +42,7 @@ impl Failover {
 fn applying_replica_is_not_polled_again_once_another_is_selected() {
     let outputs = Failover::new(serving_cluster()).reply(15, B, 9, Some(Ineligible::Applies));
     assert_eq!(promotions(&outputs), [(C, PromotionReason::Crash)]);
-    assert!(freeze_orders(&outputs).is_empty(), "C's commits would wait for its end");
+    assert!(freeze_orders(&outputs).is_empty(), "another freeze of B would block C's commits");
 }
 
 #[test]

@@ -92,7 +92,7 @@ fn replica_with_wrong_rows_is_chosen_only_if_no_other_has_all_writes() {
     assert_eq!(chosen_member(&serving_cluster(), &[(B, wrong(9)), (C, candidate(8))]), Some(B), "only B has the last write");
     let mut narrow = serving_cluster();
     narrow.sync.members.remove(&B);
-    assert_eq!(chosen_member(&narrow, &[(B, wrong(9)), (C, candidate(8))]), Some(C), "nobody was told of the last one");
+    assert_eq!(chosen_member(&narrow, &[(B, wrong(9)), (C, candidate(8))]), Some(C), "the last write was never acknowledged");
 }
 
 #[test]
@@ -149,7 +149,7 @@ proptest! {
                 let (count, fit) = if member == B { (b, fits.0) } else { (c, fits.1) };
                 prop_assert!(eligible(count, fit));
             }
-            None => prop_assert!(!eligible(b, fits.0) && !eligible(c, fits.1), "somebody was eligible"),
+            None => prop_assert!(!eligible(b, fits.0) && !eligible(c, fits.1), "an eligible candidate was not chosen"),
         }
     }
 }

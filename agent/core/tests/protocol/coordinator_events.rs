@@ -49,8 +49,11 @@ fn freeze_reply(from: MemberId, ballot: Ballot) -> Input {
 /// A's server has exited, and B has replied to the freeze.
 fn failing_over() -> (Coordinator, Ballot) {
     let mut coordinator = elected_coordinator(C);
-    let ballot =
-        coordinator.step(clock_at(1), step_down_notice()).iter().find_map(sent_freeze_ballot).expect("it freezes the replicas");
+    let ballot = coordinator
+        .step(clock_at(1), step_down_notice())
+        .iter()
+        .find_map(sent_freeze_ballot)
+        .expect("the coordinator freezes the replicas");
     coordinator.step(clock_at(2), freeze_reply(B, ballot));
     (coordinator, ballot)
 }

@@ -86,7 +86,7 @@ fn primary_with_reverted_data_is_not_restarted_if_a_replica_is_ahead() {
             }
             selected.extend(promotions(&outputs));
         }
-        assert_eq!(selected.first(), expected, "holding {count}: {}", coordinator.status());
+        assert_eq!(selected.first(), expected, "with {count} transactions: {}", coordinator.status());
         assert_eq!(coordinator.status().contains("holds transactions that it lacks"), expected.is_none());
     }
 }
@@ -163,7 +163,7 @@ fn switchover_requires_the_old_primarys_final_position_even_if_it_arrives_late()
             })
         });
     }
-    assert!(!late, "nobody was asked to freeze: {}", coordinator.status());
+    assert!(!late, "no freeze order was sent: {}", coordinator.status());
     assert_eq!(selected.first(), Some(&(A, PromotionReason::Restart)), "{}", coordinator.status());
     let reason = reason.expect("an appointment");
     assert!(reason.starts_with("asked; ") && reason.contains("m2: did not reach the old primary's last write"), "{reason}");
@@ -176,7 +176,7 @@ fn reason_for_an_abandoned_switchover_is_recorded_in_the_history() {
     assert_eq!(state.apply(switchover_request()), Applied::Changed);
     let mut coordinator = Coordinator::new(B, 5, Arc::new(state.clone()), clock_at(0));
     let early = coordinator.step(clock_at(100), Input::Tick { wall_ms: 1200 });
-    assert_eq!(proposals(&early).next(), None, "a replica that has just come back is known by its next report");
+    assert_eq!(proposals(&early).next(), None, "the switchover waits for a reconnected replica's next report");
     let mut outputs = Vec::new();
     for ms in (200..2_300).step_by(100) {
         let renew = Box::new(healthy_renewal(A, Epoch(0)));
@@ -186,16 +186,20 @@ fn reason_for_an_abandoned_switchover_is_recorded_in_the_history() {
         }
         outputs.extend(coordinator.step(clock_at(ms), Input::Tick { wall_ms: 1234 }));
     }
-    let end = proposals(&outputs).next().cloned().expect("no replica has reported: it is given up");
+    let end = proposals(&outputs).next().cloned().expect("the switchover is aborted if no replica reports");
     assert_eq!(state.apply(end.clone()), Applied::Changed);
-    assert_eq!(state.apply(end), Applied::Unchanged, "once");
+    assert_eq!(state.apply(end), Applied::Unchanged, "repeating the command changes nothing");
     assert_eq!((state.switchover.is_none(), state.epoch, state.history.len()), (true, Epoch(1), 2));
     let entry = state.history.back().expect("an entry").clone();
     assert_eq!((entry.member, entry.outcome, entry.at_ms), (A, Outcome::GivenUp, 1234));
     assert!(entry.why.contains("no healthy replica"), "{}", entry.why);
     let published = BTreeMap::from([("publish".to_owned(), 4.0)]);
     assert_eq!(state.apply(Command::Serving { member: A, epoch: Epoch(1), phases_ms: published }), Applied::Changed);
-    assert!(state.history[0].phases_ms.contains_key("publish"), "phases belong to the appointment: {:?}", state.history);
+    assert!(
+        state.history[0].phases_ms.contains_key("publish"),
+        "phase timings belong to the promotion entry: {:?}",
+        state.history
+    );
 }
 
 /// `min_interval_ms` delays the failover after a server crash, but not after the loss of a machine or container.
@@ -342,7 +346,7 @@ fn applying_replicas_are_polled_and_promoted_once_done() {
             let answer = Some(Answer::Frozen(Box::new(FrozenAnswer { unfit: unfit.clone(), ..frozen_answer(ballot) })));
             outputs.extend(coordinator.step(clock_at(ms), Input::Answered { from: to, ballot, answer }));
         }
-        assert!(unfit.is_none() || promotions(&outputs).is_empty(), "it would be killed before it serves");
+        assert!(unfit.is_none() || promotions(&outputs).is_empty(), "a replica is not promoted while it is still applying");
         selected.extend(promotions(&outputs));
     }
     assert!(!selected.is_empty(), "{}", coordinator.status());
@@ -376,8 +380,8 @@ fn failover_ignores_discarded_writes_from_an_earlier_epoch_of_the_same_primary()
         selected.first().copied()
     };
     assert_eq!(winner(Some(Epoch(0))), Some(B));
-    assert_eq!(winner(Some(Epoch(1))), None, "it may have been acknowledged");
-    assert_eq!(winner(None), None, "an older agent does not say");
+    assert_eq!(winner(Some(Epoch(1))), None, "the write may have been acknowledged");
+    assert_eq!(winner(None), None, "an older agent does not report the epoch");
 }
 
 /// MariaDB, after an upgrade was rolled back on one member.
@@ -402,7 +406,7 @@ fn server_older_than_its_system_tables_is_promoted_only_as_a_last_resort() {
         selected.first().copied()
     };
     assert_eq!(winner(9), Some((C, false)));
-    assert_eq!(winner(12), Some((B, true)), "it alone has what was acknowledged last");
+    assert_eq!(winner(12), Some((B, true)), "only B has the last acknowledged write");
 }
 
 /// A replica whose position goes back has lost acknowledged writes, for example because an operator purged its relay logs.
@@ -444,7 +448,7 @@ fn switchover_to_a_replica_with_a_long_apply_lag_is_refused() {
         coordinator.switchover_obstacle(clock_at(ms), Some(B))
     };
     assert_eq!(obstacle(100, 0), None);
-    assert_eq!(obstacle(200, 3_600_000), None, "the first write after a long pause");
+    assert_eq!(obstacle(200, 3_600_000), None, "the first write after a long idle period is not lag");
     assert!(obstacle(300, 40_000).is_some_and(|reason| reason.contains("40 s behind")));
     assert_eq!(obstacle(400, 10), None);
 }
@@ -470,9 +474,9 @@ fn refused_demotion_is_retried_only_after_a_delay() {
         let answer = Some(Answer::Refused { reason: "does not serve".to_owned() });
         Some(demoted(coordinator.step(clock_at(ms), Input::Answered { from: A, ballot, answer })).is_some())
     };
-    assert_eq!(try_leave(100), Some(false), "asked, and not again upon the refusal");
+    assert_eq!(try_leave(100), Some(false), "a refused demotion is not retried at once");
     assert_eq!(try_leave(150), None);
-    assert_eq!(try_leave(400), Some(false), "asked again a little later");
+    assert_eq!(try_leave(400), Some(false), "the demotion is retried after a delay");
 }
 
 fn switchover_request() -> Command {

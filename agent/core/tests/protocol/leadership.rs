@@ -24,7 +24,7 @@ fn transfer_target(b_until_ms: u64, leaving: bool) -> Option<MemberId> {
 
 #[test]
 fn leadership_goes_to_the_member_that_reported_last() {
-    assert_eq!(transfer_target(u64::MAX, false), Some(B), "of equals the first");
+    assert_eq!(transfer_target(u64::MAX, false), Some(B), "a tie goes to the first member");
     assert_eq!(transfer_target(700, false), Some(C), "B may have died a moment ago");
 }
 

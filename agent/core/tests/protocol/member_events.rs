@@ -81,7 +81,7 @@ fn unlocking_primary() -> (Harness, u64) {
 
 /// Grants B a lease for epoch 2, and returns the deadline with which it arms the dead-man's switch.
 fn grant_lease(b: &mut Harness) -> Deadline {
-    let grant = lease_grant(b).expect("it asks for a lease");
+    let grant = lease_grant(b).expect("the member requests a lease");
     armed_deadline(&b.step(grant)).map(|(_, deadline)| deadline).expect("it arms")
 }
 
@@ -289,7 +289,7 @@ const ROWS: &[Row] = &[
         given: || {
             let mut b = idle_replica();
             let outputs = b.step(freeze_order(3));
-            let (id, _) = op(&outputs).expect("it stops receiving");
+            let (id, _) = op(&outputs).expect("the member stops its receiver");
             b.step(Input::OpDone { id, outcome: freeze_outcome() });
             (b, persisted_input(&outputs))
         },
@@ -299,7 +299,7 @@ const ROWS: &[Row] = &[
         description: "a grant arms the switch before anything else",
         given: || {
             let mut b = idle_replica();
-            let grant = lease_grant(&mut b).expect("it asks for a lease");
+            let grant = lease_grant(&mut b).expect("the member requests a lease");
             (b, grant)
         },
         then: |output| matches!(output, Output::Arm { epoch: Epoch(2), .. }),
@@ -338,7 +338,11 @@ const ROWS: &[Row] = &[
             let facts = ServerFacts { writable: false, receiver, acknowledges: true, outdated: true, ..server_facts(5) };
             let mut b = following_replica(&serving_cluster());
             let lags = ServerFacts { lag_ms: 60_000, ..facts.clone() };
-            assert_eq!(op(&b.step(Input::Status(Box::new(lags)))), None, "it would receive nothing until all is applied");
+            assert_eq!(
+                op(&b.step(Input::Status(Box::new(lags)))),
+                None,
+                "reconnecting would stop receiving until the backlog is applied"
+            );
             (b, Input::Status(Box::new(facts)))
         },
         then: |output| matches!(output, Output::Op { op: Op::Follow { primary_holds: None, .. }, .. }),
@@ -349,7 +353,7 @@ const ROWS: &[Row] = &[
             let mut b = following_replica(&serving_cluster());
             let stopped = || Input::Status(Box::new(ServerFacts { writable: false, ..server_facts(5) }));
             for _ in 0..10 {
-                assert_eq!(op(&b.step(stopped())), None, "it may come back by itself");
+                assert_eq!(op(&b.step(stopped())), None, "replication may resume by itself");
                 b.now += 990;
             }
             b.now += 100;
@@ -508,7 +512,7 @@ const ROWS: &[Row] = &[
 /// The input that confirms the newest record in `outputs` as durable.
 fn persisted_input(outputs: &[Output]) -> Input {
     let seq = |output: &Output| if let Output::Persist { seq, .. } = output { Some(*seq) } else { None };
-    Input::Persisted { seq: outputs.iter().rev().find_map(seq).expect("something to write") }
+    Input::Persisted { seq: outputs.iter().rev().find_map(seq).expect("find a Persist output") }
 }
 
 #[test]

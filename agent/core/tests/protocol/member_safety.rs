@@ -64,14 +64,14 @@ fn follow_order_with_a_newer_ballot_resumes_replication_after_a_freeze() {
 fn replication_setup_is_interrupted_only_by_a_different_accepted_order() {
     let supersedes = |outputs: &[Output]| outputs.iter().any(|output| matches!(output, Output::Supersede));
     let mut b = Harness::start(Record::default(), &serving_cluster());
-    assert!(op(&b.order(follow(ballot(2, 2), Epoch(1), A))).is_some(), "it asks A, and A may be dead");
-    assert!(!supersedes(&b.order(follow(ballot(2, 3), Epoch(1), A))), "the same again");
+    assert!(op(&b.order(follow(ballot(2, 2), Epoch(1), A))).is_some(), "replication setup starts although A may be dead");
+    assert!(!supersedes(&b.order(follow(ballot(2, 3), Epoch(1), A))), "a repeated order does not interrupt setup");
     let freeze = |attempt| Order::Freeze { ballot: attempt, epoch: Epoch(1), reach: None, forced: false };
-    assert!(!supersedes(&b.order(freeze(ballot(2, 1)))), "refused");
+    assert!(!supersedes(&b.order(freeze(ballot(2, 1)))), "a refused order does not interrupt setup");
     assert!(supersedes(&b.order(freeze(ballot(3, 1)))));
     let mut b = Harness::start(Record::default(), &serving_cluster());
     b.order(follow(ballot(2, 2), Epoch(1), A));
-    assert!(supersedes(&b.order(follow(ballot(3, 1), Epoch(2), C))), "another primary");
+    assert!(supersedes(&b.order(follow(ballot(3, 1), Epoch(2), C))), "an order to follow another primary interrupts setup");
 }
 
 #[test]
@@ -100,10 +100,10 @@ fn promotion_waits_until_the_dead_mans_switch_is_armed() {
     let mut outputs = b.order(promote(3, Epoch(2)));
     outputs.extend(b.step(Input::Tick));
     assert!(op(&outputs).is_none(), "there is no lease");
-    let request = lease_request_id(&outputs).expect("it asks for a lease");
+    let request = lease_request_id(&outputs).expect("the member requests a lease");
     let granted = RenewReply::Granted { request, epoch: Epoch(2), lease_ms: 1000, peers: Vec::new(), sole_voter: false };
     let outputs = b.step(Input::Renewed(granted));
-    assert!(op(&outputs).is_none(), "the switch has not taken the deadline");
+    assert!(op(&outputs).is_none(), "the dead-man's switch is not armed yet");
     let (epoch, deadline) = armed_deadline(&outputs).expect("it arms");
     let outputs = b.step(Input::Armed { epoch, deadline, ok: true });
     assert!(matches!(op(&outputs), Some((_, Op::Promote { .. }))));
@@ -144,7 +144,7 @@ fn killed_primary_steps_down_only_after_its_server_exits() {
     assert!(killed.iter().any(|output| matches!(output, Output::Kill { .. })));
     b.now += 20_000;
     b.step(Input::Tick);
-    assert_eq!(b.member.record().vacated, Epoch(0), "it may be writable until its end is told");
+    assert_eq!(b.member.record().vacated, Epoch(0), "the server may be writable until its exit is reported");
     b.step(Input::Exited { reason: "killed".to_owned() });
     assert_eq!(b.member.record().vacated, Epoch(2));
 }
@@ -156,15 +156,15 @@ fn dying_primary_is_reported_at_once_but_steps_down_only_after_it_exits() {
     let sent = b.step(Input::Dying);
     assert!(sent.iter().any(|output| matches!(output, Output::Announce(announce) if !announce.writable)), "{sent:?}");
     assert!(sent.iter().any(|output| matches!(output, Output::Notice(notice) if notice.epoch == Epoch(2))), "{sent:?}");
-    assert!(!b.member.may_write(clock_at(b.now)), "health checks say so before the lease ends");
-    assert!(b.step(Input::Dying).is_empty(), "once is enough");
+    assert!(!b.member.may_write(clock_at(b.now)), "health checks fail before the lease expires");
+    assert!(b.step(Input::Dying).is_empty(), "a repeated Dying event is ignored");
     b.now += 500;
     let renews = b.step(Input::Tick);
     assert!(renews.iter().any(|output| matches!(output, Output::Renew(renew) if renew.lease_for.is_none())), "{renews:?}");
-    assert_eq!(b.member.record().vacated, Epoch(0), "it may be writable until its end is told");
+    assert_eq!(b.member.record().vacated, Epoch(0), "the server may be writable until its exit is reported");
     let started = b.step(Input::Exited { reason: "killed".to_owned() });
     assert_eq!(b.member.record().vacated, Epoch(2));
-    assert!(matches!(op(&started), Some((_, Op::Start))), "a death in service is no failed start: {started:?}");
+    assert!(matches!(op(&started), Some((_, Op::Start))), "a crash while serving is not a failed start: {started:?}");
 }
 
 #[test]
@@ -235,7 +235,7 @@ fn rebooted_former_primary_starts_once_its_successor_serves_or_on_timeout() {
     assert_eq!(replaced.apply(Command::Appoint(successor)), Applied::Changed);
     assert!(
         !starts(&reboot().step(Input::State(Arc::new(replaced.clone())))),
-        "what that one holds is not known before it serves"
+        "the successor's position is unknown until it serves"
     );
     assert_eq!(replaced.apply(Command::Serving { member: C, epoch: Epoch(3), phases_ms: BTreeMap::new() }), Applied::Changed);
     assert!(starts(&reboot().step(Input::State(Arc::new(replaced)))));
@@ -249,9 +249,9 @@ fn supervisor_exit_is_reported_at_once_because_the_server_dies_with_it() {
     let mut b = promoted_primary();
     let sent = b.step(Input::SupervisorDown);
     assert!(sent.iter().any(|output| matches!(output, Output::Notice(notice) if notice.epoch == Epoch(2))), "{sent:?}");
-    assert_eq!(b.member.record().vacated, Epoch(0), "nobody has seen the server's end");
+    assert_eq!(b.member.record().vacated, Epoch(0), "the server's exit is not confirmed yet");
     let next = b.step(Input::SupervisorUp { nonce: Nonce(NONCE.0 + 1), running: false, armed: None, empty: false });
-    assert_eq!(b.member.record().vacated, Epoch(2), "the next supervisor has: {next:?}");
+    assert_eq!(b.member.record().vacated, Epoch(2), "the next supervisor confirms the exit: {next:?}");
 }
 
 #[test]

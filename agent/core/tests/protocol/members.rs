@@ -83,7 +83,7 @@ fn joining_member_becomes_a_learner_then_a_voter() {
     let mut state = cluster();
     assert_eq!(next(&state, &roster(&[A, B, C], &[])), Next::Settled);
     state.apply(add(D, "db-4", None));
-    assert_eq!(next(&state, &roster(&[A, B, C], &[])), Next::Settled, "not bound to its directory yet");
+    assert_eq!(next(&state, &roster(&[A, B, C], &[])), Next::Settled, "the member is not bound to its agent directory yet");
     state.apply(add(D, "db-4", Some(400)));
     assert_eq!(next(&state, &roster(&[A, B, C], &[])), Next::Do(Step::AddLearner(D)));
     let mut behind = roster(&[A, B, C], &[D]);
@@ -186,12 +186,12 @@ fn long_absent_voter_is_reported_but_not_removed() {
     let mut missing = InactiveVoters::default();
     assert_eq!(missing.check(clock_at(0), &state, &down), None);
     assert_eq!(missing.check(clock_at(599_999), &state, &behind), None);
-    let warning = missing.check(clock_at(600_000), &state, &down).expect("ten minutes are over");
+    let warning = missing.check(clock_at(600_000), &state, &down).expect("a warning after ten minutes");
     assert!(
         warning.contains("2 of 3 voters are active, and a quorum needs 2") && warning.ends_with("member remove m3"),
         "{warning}"
     );
     assert_eq!(next(&state, &down), Next::Settled);
     assert_eq!(missing.check(clock_at(600_001), &state, &healthy), None);
-    assert_eq!(missing.check(clock_at(600_002), &state, &down), None, "it was back meanwhile");
+    assert_eq!(missing.check(clock_at(600_002), &state, &down), None, "the voter's return resets the timer");
 }

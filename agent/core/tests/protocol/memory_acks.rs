@@ -60,7 +60,7 @@ fn rebooted_replica_reports_its_loss_until_it_reaches_a_new_min_position() {
     let Some(AckedWrites::Lost(loss)) = acked_writes(b.freeze(ballot(2, 1), Epoch(1), 9)) else {
         panic!("it has lost its memory")
     };
-    assert_eq!(b.persisted.lost, Some(loss), "its next agent knows it");
+    assert_eq!(b.persisted.lost, Some(loss), "the loss is persisted across agent restarts");
 
     let change = SyncChange {
         member: A,
@@ -81,8 +81,8 @@ fn rebooted_replica_reports_its_loss_until_it_reaches_a_new_min_position() {
         b.step(Input::Status(Box::new(ServerFacts { writable: false, ..server_facts(count) })));
         b.member.report(clock_at(b.now)).memory.is_intact()
     };
-    assert!(!counts(&mut b, Some(change), 7), "another loss was made good");
-    assert!(!counts(&mut b, Some(newer), 7), "it may be appointed still for what it held once");
+    assert!(!counts(&mut b, Some(change), 7), "the sync change covers a different loss");
+    assert!(!counts(&mut b, Some(newer), 7), "B could still be promoted on its pre-reboot position");
     assert!(counts(&mut b, None, 9));
 }
 
@@ -116,7 +116,7 @@ fn selected_member_refuses_promotion_if_a_reboot_lost_its_writes() {
     for (boot, count, accepts) in [(4, 7, true), (5, 7, false), (5, 9, true)] {
         let mut b = running_member(boot, record.clone(), &state);
         b.step(Input::Status(Box::new(ServerFacts { writable: false, ..server_facts(count) })));
-        assert_eq!(!refused(&b.order(promote(3, Epoch(2)))), accepts, "boot {boot}, holds {count}");
+        assert_eq!(!refused(&b.order(promote(3, Epoch(2)))), accepts, "boot {boot}, {count} transactions");
     }
 }
 
@@ -129,7 +129,7 @@ fn clean_stop_clears_the_unsynced_marker() {
         b.step(Input::Exited { reason: "stopped".to_owned() });
         let outputs = b.step(Input::OpDone { id, outcome });
         let exits = |outputs: &[Output]| outputs.iter().any(|output| matches!(output, Output::Done));
-        assert_eq!(exits(&outputs), marker.is_some(), "the disk knows it before the agent ends");
+        assert_eq!(exits(&outputs), marker.is_some(), "the record is persisted before the agent exits");
         let outputs = b.persist(&outputs);
         assert_eq!((b.persisted.unsynced, exits(&outputs)), (marker, marker.is_none()));
         assert_eq!(b.member.record().unsynced, marker);

@@ -34,13 +34,13 @@ fn replica_that_is_still_applying_has_its_eligibility_rechecked_on_each_freeze()
         reported_ineligibility(&b.step(Input::OpDone { id, outcome: freeze_outcome(Some(Ineligible::Applies)) })),
         Some(Some(Ineligible::Applies))
     );
-    assert_eq!(op(&b.step(Input::Tick)), None, "nobody asks");
+    assert_eq!(op(&b.step(Input::Tick)), None, "no recheck without a freeze order");
     let outputs = b.order(freeze.clone());
-    assert_eq!(answer(&outputs), None, "the old answer says nothing new");
+    assert_eq!(answer(&outputs), None, "the stale reply is not resent");
     let Some((id, Op::Freeze { .. })) = op(&outputs) else { panic!("{outputs:?}") };
     assert_eq!(reported_ineligibility(&b.step(Input::OpDone { id, outcome: freeze_outcome(None) })), Some(None));
     let outputs = b.order(freeze);
-    assert_eq!((reported_ineligibility(&outputs), op(&outputs)), (Some(None), None), "who is fit stays fit");
+    assert_eq!((reported_ineligibility(&outputs), op(&outputs)), (Some(None), None), "an eligible replica is not rechecked");
 }
 
 /// B is primary of epoch 2, and its commits wait for an acknowledgement from A or C.
@@ -105,9 +105,12 @@ fn large_transaction_in_transit_does_not_degrade_the_primary() {
     let mut b = promoted_primary();
     b.step(Input::State(Arc::new(state())));
     for _ in 0..40 {
-        assert!(!degrades(&mut b, &both_replicas(true), Ok(())), "a replica receives it");
+        assert!(!degrades(&mut b, &both_replicas(true), Ok(())), "a replica is still receiving the transaction");
     }
-    assert!((0..9).any(|_| degrades(&mut b, &both_replicas(false), Ok(()))), "nobody receives, nobody acknowledges");
+    assert!(
+        (0..9).any(|_| degrades(&mut b, &both_replicas(false), Ok(()))),
+        "the primary degrades if no replica receives or acknowledges"
+    );
 }
 
 /// With a long health probe timeout, degrading would leave the hung primary as the only member that can be promoted.
@@ -170,7 +173,10 @@ fn assert_keeps_sync_set(budget_ms: u64, input: impl Fn(u32) -> Input) {
 fn backup_lock_that_blocks_account_changes_does_not_hang_writes() {
     let mut b = promoted_primary();
     b.step(Input::State(Arc::new(state())));
-    assert!((0..20).any(|_| degrades(&mut b, &both_replicas(false), Err("locked"))), "the wait for dead replicas is given up");
+    assert!(
+        (0..20).any(|_| degrades(&mut b, &both_replicas(false), Err("locked"))),
+        "the primary stops waiting for dead replicas"
+    );
     let warnings = b.member.report(clock_at(b.now)).warnings;
     assert!(warnings.iter().any(|warning| warning.ends_with("cannot join the sync set: locked")), "{warnings:?}");
 }
@@ -186,8 +192,8 @@ fn primary_degrades_when_its_last_replica_needs_a_reclone() {
         let replicas = [std::slice::from_ref(&broken), others].concat();
         (0..20).any(|_| degrades(&mut b, &replicas, Ok(())))
     };
-    assert!(degrades_with(&[]), "no failover could count on it, and no copy begins before");
-    assert!(!degrades_with(&[peer(A, false)]), "A comes, and takes its place");
+    assert!(degrades_with(&[]), "the primary must degrade before the reclone can start");
+    assert!(!degrades_with(&[peer(A, false)]), "A replaces the broken replica in the sync set");
 }
 
 #[test]
@@ -200,9 +206,9 @@ fn primary_counts_healthy_replicas_that_have_no_stream() {
     assert_eq!(b.member.unattached_replicas(clock_at(b.now)), 0);
     let attached = AttachedReplica { member: A, acknowledges: true, streaming: true, seeks: false };
     b.step(Input::Attached(vec![attached]));
-    assert_eq!(b.member.unattached_replicas(clock_at(b.now)), 1, "C tells that it is well");
+    assert_eq!(b.member.unattached_replicas(clock_at(b.now)), 1, "C reports itself healthy");
     b.now += 60_000;
-    assert_eq!(b.member.unattached_replicas(clock_at(b.now)), 0, "nobody tells anything any more");
+    assert_eq!(b.member.unattached_replicas(clock_at(b.now)), 0, "stale reports are not counted");
 }
 
 #[test]
@@ -220,8 +226,8 @@ fn replica_with_inconsistent_rows_leaves_the_sync_set_only_if_two_replicas_remai
         (0..20).any(|_| run_round(&mut b, &replicas, Ok(())).iter().any(excluded))
     };
     assert!(leaves(&[peer(A, true), peer(MemberId(4), true)]));
-    assert!(!leaves(&[peer(A, true)]), "A would be the only one");
-    assert!(!leaves(&[]), "nobody else could acknowledge");
+    assert!(!leaves(&[peer(A, true)]), "A would be the only sync replica");
+    assert!(!leaves(&[]), "no other replica could acknowledge");
 }
 
 #[test]
@@ -237,7 +243,7 @@ fn new_mysql_primary_has_routers_limit_clients_until_a_replica_acks() {
     assert_eq!(awaits(b.step(attached(false, false))), None);
     assert_eq!(awaits(b.step(attached(true, true))), None);
     assert_eq!(awaits(b.step(attached(true, false))), Some(false));
-    assert_eq!(awaits(b.step(attached(true, false))), None, "once");
+    assert_eq!(awaits(b.step(attached(true, false))), None, "routers are notified only once");
 }
 
 /// B after writing 1000 transactions per second for a while. `rates` are the transactions per second that A and C apply.
@@ -274,5 +280,5 @@ fn max_backlog_throttles_commits_when_no_candidate_keeps_up() {
     let mut b = busy_primary(state, [500, 1000]);
     assert!(b.member.commit_delay() > Some(Duration::ZERO));
     b.step(Input::Exited { reason: "killed".to_owned() });
-    assert_eq!(b.member.commit_delay(), Some(Duration::ZERO), "only while it serves");
+    assert_eq!(b.member.commit_delay(), Some(Duration::ZERO), "only a serving primary throttles commits");
 }

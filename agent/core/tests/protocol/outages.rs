@@ -31,7 +31,7 @@ fn recorded_outage_ms(reports: &[(MemberId, u64)]) -> f64 {
 
 #[test]
 fn time_without_a_quorum_counts_as_outage() {
-    assert_eq!(recorded_outage_ms(&[(A, 42_000), (B, 5)]), 42_120.0, "the primary knows best");
+    assert_eq!(recorded_outage_ms(&[(A, 42_000), (B, 5)]), 42_120.0, "the primary's report takes precedence");
     assert_eq!(recorded_outage_ms(&[(B, 42_000), (C, 900_000)]), 42_120.0, "C was down before the outage");
 }
 
@@ -51,7 +51,7 @@ fn replica_keeps_the_last_writable_time_for_the_next_leader() {
             b.step(member::Input::Renewed(reply));
         }
     }
-    let last = b.member.report(clock_at(b.now + 42_000)).last_writable.expect("it was told");
+    let last = b.member.report(clock_at(b.now + 42_000)).last_writable.expect("the replica received the last writable time");
     assert!((42_050..42_100).contains(&last.ago_ms), "{last:?}");
 }
 

@@ -27,7 +27,7 @@ fn idle_replica_ticks_rarely_and_renews_on_time() {
     }
     assert!(ticks <= 5_000 / 60, "{ticks} ticks in five seconds");
     let max_gap = renewed.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap();
-    assert!(u128::from(max_gap) <= (interval + TICK).as_millis(), "{max_gap} ms between two renewals, {interval:?} is the rule");
+    assert!(u128::from(max_gap) <= (interval + TICK).as_millis(), "{max_gap} ms between two renewals, expected {interval:?}");
 }
 
 /// B follows A, with the default settings.
@@ -62,7 +62,7 @@ fn server_is_polled_slowly_only_while_idle_and_healthy() {
     assert_eq!(interval(ServerFacts { receiver: None, ..streaming_status(9) }), STATUS_POLL);
     assert_eq!(interval(streaming_status(9)), IDLE_TICK);
     let silent_ms = b.member.report(clock_at(b.now + 490)).receiver.map(|receiver| receiver.silent_ms);
-    assert!(silent_ms < Some(200), "the time between two looks is told as silence: {silent_ms:?}");
+    assert!(silent_ms < Some(200), "the poll interval is reported as receiver inactivity: {silent_ms:?}");
 }
 
 #[test]
@@ -103,8 +103,8 @@ fn failover_start(last: u64) -> Option<(u64, u32)> {
 #[test]
 fn idle_coordinator_detects_an_unreachable_primary_within_a_tick() {
     let last = 4_000;
-    let (found, ticks) = failover_start(last).expect("it is replaced");
+    let (found, ticks) = failover_start(last).expect("a failover starts");
     let timeout = Settings::fast().suspicion_timeout() + TICK;
-    assert!(u128::from(found - last) <= timeout.as_millis() + 1, "found {} ms after the last renewal", found - last);
+    assert!(u128::from(found - last) <= timeout.as_millis() + 1, "detected {} ms after the last renewal", found - last);
     assert!(u64::from(ticks) <= last / 60, "{ticks} ticks in four seconds");
 }

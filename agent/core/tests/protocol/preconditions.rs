@@ -62,7 +62,7 @@ fn only_the_current_primary_can_be_promoted_while_degraded() {
     assert!(matches!(state.apply(Command::Appoint(other)), Applied::Rejected(Rejection::UnsafeSync(_))));
     let same = promotion(&state, A, 9, &[B]);
     assert_eq!(state.apply(Command::Appoint(same)), Applied::Changed);
-    assert_eq!(state.sync.mode, SyncMode::Degraded, "an appointment never strengthens the mode");
+    assert_eq!(state.sync.mode, SyncMode::Degraded, "a promotion never strengthens the sync mode");
 }
 
 #[test]
@@ -135,10 +135,10 @@ fn each_epoch_gets_its_own_timeline_id() {
         assert_eq!(state.apply(Command::Appoint(next)), Applied::Changed);
         state.timeline_ahead()
     };
-    assert_eq!(promote(A, 1), None, "epoch 2 makes timeline 2");
-    assert_eq!(promote(B, 1), Some(3), "epoch 3 does not know whether there is a timeline 2");
+    assert_eq!(promote(A, 1), None, "epoch 2 creates timeline 2");
+    assert_eq!(promote(B, 1), Some(3), "epoch 3 skips timeline 2, which may exist");
     assert_eq!(promote(B, 1), Some(4));
     assert_eq!(promote(C, 4), None);
-    assert_eq!(promote(A, 9), None, "whoever made the numbers between: they are taken");
+    assert_eq!(promote(A, 9), None, "timeline IDs below the current one are never reused");
     assert_eq!(promote(B, 9), Some(11));
 }

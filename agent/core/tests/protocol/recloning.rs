@@ -42,7 +42,7 @@ fn reclones(b: &mut Harness) -> bool {
 #[test]
 fn data_unknown_to_the_cluster_are_recloned_only_on_operator_request() {
     let mut b = diverged_replica(Record::default(), &serving_cluster());
-    assert!(!reclones(&mut b), "nobody said that these data may go");
+    assert!(!reclones(&mut b), "no operator has requested a reclone");
     let problem = b.member.report(super::support::clock_at(b.now)).trouble;
     assert!(problem.contains("unknown to this cluster") && problem.contains("empty the data directory"), "{problem}");
     let outputs = b.step(Input::Reinit);
@@ -72,7 +72,7 @@ fn restarted_agent_neither_reclones_nor_acknowledges_under_a_stale_sync_set() {
         assert!(op(&b.order(follow(current))).is_some());
         let mut restarted = Harness::start(b.persisted.clone(), stale);
         let late = restarted.order(follow(stale));
-        assert!(op(&late).is_none() && !reclones(&mut restarted), "it goes by an older set: {late:?}");
+        assert!(op(&late).is_none() && !reclones(&mut restarted), "the member acted on a stale sync set: {late:?}");
         assert!(restarted.member.report(super::support::clock_at(restarted.now)).sync_version < current.sync.version);
         let caught_up = restarted.step(Input::State(Arc::new(current.clone())));
         let expected = current.sync.members.contains(&B);
@@ -153,11 +153,7 @@ fn diverged_member_is_rewound_once_if_supported_and_then_recloned() {
         let rewind = |op: &Op| if let Op::Reclone { rewind, .. } = op { Some(*rewind) } else { None };
         let attempts: Vec<bool> = ops.iter().filter_map(rewind).collect();
         assert!(attempts.len() > 2 && attempts[0] == rewinds && attempts[1..].iter().all(|again| !again), "{what}: {attempts:?}");
-        assert!(
-            attempts.len() < 6,
-            "{what}: copies that lead to no stream follow each other without a pause, {} of them",
-            attempts.len()
-        );
+        assert!(attempts.len() < 6, "{what}: {} reclones that never stream ran without backoff", attempts.len());
     }
 }
 
@@ -179,7 +175,7 @@ fn next_reclone(b: &mut Harness, reclone: u64, outcome: OpOutcome) -> (u64, u64)
     let mut outputs = b.step(Input::OpDone { id: reclone, outcome });
     loop {
         let seconds = (b.now - ended) / 1000;
-        assert!(seconds < 3600, "no copy follows");
+        assert!(seconds < 3600, "no reclone started within an hour");
         outputs = match op(&outputs) {
             Some((id, Op::Reclone { .. })) => return (id, seconds),
             Some((id, Op::Start)) => b.step(Input::OpDone { id, outcome: ready_at(9) }),
@@ -207,7 +203,7 @@ fn reclones_that_never_stream_back_off_and_stop_at_the_retry_limit() {
     b.now += 3_600_000;
     for outcome in [ready_at(9), diverged()] {
         outputs.extend(b.persist(&outputs));
-        outputs = b.step(Input::OpDone { id: op(&outputs).expect("it starts and follows").0, outcome });
+        outputs = b.step(Input::OpDone { id: op(&outputs).expect("the member starts its server and follows").0, outcome });
     }
     assert!(op(&outputs).is_none() && !reclones(&mut b));
     assert!(b.member.report(super::support::clock_at(b.now)).trouble.contains("RetryLimitReached"));
@@ -249,7 +245,7 @@ fn reclone_refused_before_stopping_the_server_leaves_it_running() {
     let outcome = OpOutcome::Failed { reason: "not now".to_owned(), refused: true, diverged: false, unknown: false };
     let outputs = b.step(Input::OpDone { id, outcome });
     assert!(op(&outputs).is_none(), "{outputs:?}");
-    assert!(reclones(&mut b), "it is asked for again");
+    assert!(reclones(&mut b), "the reclone is retried");
 }
 
 #[test]
@@ -279,8 +275,11 @@ fn diverged_member_replies_to_a_freeze_as_unfit_for_promotion() {
 
     let mut b = Harness::start(known, &state);
     b.step(Input::Reinit);
-    assert!(refused(&b.order(freeze(3, false))), "a person gave these data up: they may lack anything");
-    assert!(matches!(unfit(&mut b, freeze(4, true)), Some(Ineligible::For(_))), "nobody else may be left");
+    assert!(refused(&b.order(freeze(3, false))), "data that an operator discarded may lack any write");
+    assert!(
+        matches!(unfit(&mut b, freeze(4, true)), Some(Ineligible::For(_))),
+        "a forced freeze is answered: no other member may be left"
+    );
 }
 
 /// Kills B's server while it follows A. Returns the id of the start operation that follows.
@@ -302,7 +301,7 @@ fn successful_start_cancels_the_reclone_requested_for_a_failed_start() {
     b.step(Input::Unusable { reason: "a newer server has changed its data".to_owned(), may_wait: true });
     assert!(wants_reclone(&b));
     b.step(Input::OpDone { id, outcome: ready_at(9) });
-    assert!(!wants_reclone(&b), "the newer server is there again");
+    assert!(!wants_reclone(&b), "a successful start cancels the reclone");
 }
 
 #[test]
@@ -353,7 +352,11 @@ fn recloning_member_reports_the_newest_sync_version_and_no_acks() {
     let outputs = b.step(Input::State(Arc::new(state.clone())));
     b.persist(&outputs);
     let report = b.member.report(super::support::clock_at(b.now));
-    assert_eq!((report.sync_version, report.acknowledges), (state.sync.version, false), "else its account stays locked");
+    assert_eq!(
+        (report.sync_version, report.acknowledges),
+        (state.sync.version, false),
+        "without this report its replication account stays locked"
+    );
 }
 
 #[test]
@@ -363,11 +366,11 @@ fn refused_reclone_for_inconsistent_rows_stays_pending_across_a_server_start() {
     let mut b = Harness::start(Record { has_data: true, ..Record::default() }, &state);
     let (id, _) = op(&b.order(follow(ballot(2, 1), Epoch(1), A))).expect("it follows");
     b.step(Input::Differs { table: "t".to_owned() });
-    let (id, reclone) = op(&b.step(Input::OpDone { id, outcome: OpOutcome::Done })).expect("it is copied");
+    let (id, reclone) = op(&b.step(Input::OpDone { id, outcome: OpOutcome::Done })).expect("the reclone starts");
     assert!(matches!(reclone, Op::Reclone { .. }), "{reclone:?}");
     b.step(Input::Exited { reason: "stopped".to_owned() });
     let outcome = OpOutcome::Failed { reason: "not let in yet".to_owned(), refused: true, diverged: false, unknown: false };
-    let (id, start) = op(&b.step(Input::OpDone { id, outcome })).expect("it starts meanwhile");
+    let (id, start) = op(&b.step(Input::OpDone { id, outcome })).expect("the server starts while the reclone is pending");
     assert_eq!(start, Op::Start);
     b.step(Input::OpDone { id, outcome: ready_at(9) });
     assert!(b.member.report(super::support::clock_at(b.now)).wants_reclone);

@@ -29,7 +29,11 @@ fn replica_trusts_the_reported_primary_position_for_one_lease() {
     assert_eq!(b.member.primary_position(clock_at(b.now)), None);
     b.step(member::Input::Renewed(reply));
     assert_eq!(b.member.primary_position(clock_at(b.now)), Some(&position(9)));
-    assert_eq!(b.member.primary_position(clock_at(b.now + Settings::fast().lease_ms)), None, "who knows what was written since");
+    assert_eq!(
+        b.member.primary_position(clock_at(b.now + Settings::fast().lease_ms)),
+        None,
+        "the reported position is stale after one lease"
+    );
 }
 
 #[test]
@@ -43,7 +47,7 @@ fn server_made_writable_without_a_lease_is_reported() {
 #[test]
 fn primary_reports_connected_replicas_without_the_raft_leader() {
     let mut b = promoted_primary();
-    assert_eq!(b.member.sync_attached(), None, "the server was not asked yet");
+    assert_eq!(b.member.sync_attached(), None, "the server has not been polled yet");
     let replica = AttachedReplica { member: C, acknowledges: true, streaming: true, seeks: false };
     b.step(member::Input::Attached(vec![replica]));
     assert_eq!(b.member.sync_attached(), Some(1));
@@ -128,10 +132,10 @@ fn new_primary_gets_a_longer_health_timeout_if_its_predecessor_failed_early() {
         coordinator.step(clock_at(ms + 20), Input::State(Arc::new(state.clone())));
         state.health_timeout(Duration::ZERO)
     };
-    assert_eq!(fail_primary(&mut state, 100_000), budget, "it had served for long");
+    assert_eq!(fail_primary(&mut state, 100_000), budget, "the predecessor did not fail early");
     assert_eq!(fail_primary(&mut state, 101_000), budget * 4);
     assert_eq!(fail_primary(&mut state, 104_000), budget * 8);
-    assert_eq!(state.health_timeout(Duration::from_secs(60)), budget, "new no more");
+    assert_eq!(state.health_timeout(Duration::from_secs(60)), budget, "the longer timeout applies only to a new primary");
     assert_eq!(fail_primary(&mut state, 200_000), budget);
 }
 
@@ -167,7 +171,7 @@ fn answer_freezes_by(members: &[MemberId], coordinator: &mut Coordinator, orders
         },
         _ => None,
     };
-    outputs.into_iter().find_map(as_promotion).expect("somebody is appointed")
+    outputs.into_iter().find_map(as_promotion).expect("a member is promoted")
 }
 
 fn order_to(outputs: &[Output], member: MemberId) -> Option<Order> {

@@ -32,7 +32,7 @@ fn promotion_after_restore(state: &ClusterState) -> PromotionDecision {
 fn only_the_restored_primary_is_promoted_and_it_starts_degraded() {
     let mut state = pending_restore();
     assert!(!state.apply(Command::Appoint(promotion(&state, B, 9, &[C]))).is_done());
-    assert!(!state.apply(Command::Appoint(promotion(&state, A, 9, &[B, C]))).is_done(), "it has its old data still");
+    assert!(!state.apply(Command::Appoint(promotion(&state, A, 9, &[B, C]))).is_done(), "A still has its pre-restore data");
     let restored = promotion_after_restore(&state);
     assert_eq!(state.apply(Command::Appoint(restored)), Applied::Changed);
     assert_eq!((state.life, state.sync.mode, state.sync.floor.clone()), (1, SyncMode::Degraded, Some(position(5))));
@@ -69,7 +69,7 @@ fn each_incarnation_keeps_its_system_id_across_upgrade_and_rollback() {
     assert_eq!(state.apply(select(&state, A, 1, "18")), Applied::Changed);
     assert_eq!(state.apply(serves(2)), Applied::Changed);
     assert_eq!((state.life, state.system_id.as_str()), (1, "18"));
-    assert!(state.accepts_system_id(B, "17") && state.is_of_other_version(0), "B is to start, and to copy");
+    assert!(state.accepts_system_id(B, "17") && state.is_of_other_version(0), "B must be able to start and reclone");
     assert!(!state.apply(select(&state, A, 1, "17")).is_done());
     // The only surviving member has not been recloned yet.
     let mut lost = state.clone();
@@ -153,7 +153,7 @@ const STOPPED: Input = Input::SupervisorUp { nonce: NONCE, running: false, armed
 
 /// The operation that starts once the member record is durable.
 fn op_after_sync(machine: &mut Harness, outputs: &[Output]) -> Option<Op> {
-    assert_eq!(op(outputs), None, "nothing moves before the disk knows of it");
+    assert_eq!(op(outputs), None, "no operation starts before the record is durable");
     op(&machine.persist(outputs)).map(|(_, op)| op)
 }
 
@@ -179,7 +179,7 @@ pub(crate) fn cancelled_restore() -> (Harness, Input) {
     let mut b = former_primary(Record { life: 1, lives: 1, kept: [0].into(), ..Record::default() }, &state);
     let outputs = b.step(STOPPED);
     let seq = |output: &Output| if let Output::Persist { seq, .. } = output { Some(*seq) } else { None };
-    let seq = outputs.iter().rev().find_map(seq).expect("it is noted first");
+    let seq = outputs.iter().rev().find_map(seq).expect("the record is persisted first");
     (b, Input::Persisted { seq })
 }
 
@@ -214,7 +214,7 @@ fn member_refuses_promotion_and_failover_orders_during_a_data_swap() {
     let mut b = Harness::start(record, &serving_cluster());
     assert!(refused(&b.order(promote(3, Epoch(2)))));
     assert!(refused(&b.order(Order::Freeze { ballot: ballot(4, 1), epoch: Epoch(1), reach: None, forced: true })));
-    assert!(b.member.report(clock_at(9)).wants_reclone, "nor is it restarted in place");
+    assert!(b.member.report(clock_at(9)).wants_reclone, "the member must not be restarted in place");
 }
 
 #[test]
@@ -227,7 +227,7 @@ fn cancelled_undo_keeps_the_restored_data() {
     );
     assert_eq!(state.apply(Command::Serving { member: B, epoch: Epoch(3), phases_ms: BTreeMap::new() }), Applied::Changed);
     start_restore(&mut state, true);
-    assert_eq!(state.restoring.as_ref().map(|restoring| restoring.life), Some(0), "the data of before are those of life 0");
+    assert_eq!(state.restoring.as_ref().map(|restoring| restoring.life), Some(0), "the pre-restore data is incarnation 0");
     assert_eq!(state.apply(Command::EndRestore { number: 2 }), Applied::Changed);
     let record =
         Record { vacated: Epoch(3), newest: Epoch(3), life: 0, lives: 2, kept: [1].into(), has_data: true, ..Record::default() };

@@ -117,7 +117,7 @@ fn first_primary_waits_for_replicas_to_reconnect_once_they_have_connected_before
     let mut b = promoted_primary();
     b.step(Input::State(Arc::new(state.clone())));
     let outputs = b.step(Input::Attached(Vec::new()));
-    assert!(execute(&mut b, &mut state, outputs), "nobody was there yet");
+    assert!(execute(&mut b, &mut state, outputs), "the primary degrades if no replica has ever connected");
     for _ in 0..40 {
         let outputs = report_round(&mut b, &[A, C], true);
         execute(&mut b, &mut state, outputs);
@@ -127,12 +127,12 @@ fn first_primary_waits_for_replicas_to_reconnect_once_they_have_connected_before
     }
     assert_eq!((state.sync.mode, state.sync.required_acks), (SyncMode::Sync, 1));
     let outputs = b.step(Input::Attached(Vec::new()));
-    assert!(!execute(&mut b, &mut state, outputs), "their streams are being renewed");
+    assert!(!execute(&mut b, &mut state, outputs), "the primary waits while replicas reconnect");
     let degraded = (0..40).any(|_| {
         let outputs = report_round(&mut b, &[], true);
         execute(&mut b, &mut state, outputs)
     });
-    assert!(degraded, "they do not come back");
+    assert!(degraded, "the primary degrades if replicas do not reconnect");
 }
 
 #[test]

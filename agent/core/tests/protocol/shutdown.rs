@@ -27,7 +27,7 @@ fn stopping_primary() -> (Harness, u64) {
     state.apply(Command::Appoint(promotion(&state, B, 5, &[C])));
     let outputs = b.step(Input::State(Arc::new(stopped(state))));
     let Some((id, Op::Demote)) = op(&outputs) else { panic!("{outputs:?}") };
-    assert!(!disarms_fencing(&outputs), "it may still be writable");
+    assert!(!disarms_fencing(&outputs), "the server may still be writable");
     (b, id)
 }
 
@@ -50,7 +50,7 @@ fn a_primary_shuts_down_once_its_writes_have_ended() {
     let (mut b, id) = stopping_primary();
     let outputs = b.step(Input::OpDone { id, outcome: OpOutcome::Final { position: Some(position(9)), stopped: false } });
     assert!(disarms_fencing(&outputs) && matches!(op(&outputs), Some((_, Op::Stop))));
-    assert!(!steps_down(&outputs), "not before it is durable");
+    assert!(!steps_down(&outputs), "no step-down before the record is durable");
     assert!(steps_down(&b.persist(&outputs)));
 }
 
@@ -112,7 +112,7 @@ fn primary_stops_first_when_all_hosts_power_off() {
     assert!(can_switch_over(&state, A, &[peer(B, false)]));
     assert!(!can_switch_over(&state, A, &[peer(B, true)]) && !can_switch_over(&state, A, &[]));
     let waits = |peers: &[MemberView], seconds| waits_for_primary(&state, Role::Replica, peers, Duration::from_secs(seconds));
-    assert!(!waits(&[peer(A, false), peer(C, false)], 0), "an ordinary restart");
+    assert!(!waits(&[peer(A, false), peer(C, false)], 0), "an ordinary restart does not wait");
     assert!(waits(&[peer(A, false), peer(C, true)], 1) && !waits(&[peer(A, false)], 6));
     assert!(waits(&[peer(A, true)], 6) && !waits(&[peer(C, true)], 0));
 }

@@ -35,7 +35,7 @@ fn failover_ms(last: u64, streams: &[(MemberId, bool)]) -> u64 {
         outputs.extend(coordinator.step(clock_at(*ms), Input::Tick { wall_ms: 0 }));
         outputs.iter().any(|output| sent_freeze_ballot(output).is_some())
     });
-    replaced.expect("it is replaced") - last
+    replaced.expect("a failover starts") - last
 }
 
 fn ms(time: std::time::Duration) -> u64 {
@@ -46,7 +46,10 @@ fn ms(time: std::time::Duration) -> u64 {
 fn failover_starts_after_one_missed_renewal_if_all_replicas_disconnected() {
     let settings = Settings::fast();
     assert!(failover_ms(2000, &[(B, false), (C, false)]) <= ms(settings.closed_stream_timeout()) + 20);
-    assert!(failover_ms(0, &[(B, false), (C, false)]) <= ms(settings.renew_interval()) + 20, "a new leader was told at once");
+    assert!(
+        failover_ms(0, &[(B, false), (C, false)]) <= ms(settings.renew_interval()) + 20,
+        "a new leader acts on the disconnect reports at once"
+    );
 }
 
 #[test]
@@ -54,7 +57,7 @@ fn one_connected_replica_keeps_the_full_failover_timeout() {
     let settings = Settings::fast();
     assert!(failover_ms(2000, &[(B, true), (C, false)]) >= ms(settings.suspicion_timeout()));
     assert!(failover_ms(0, &[(B, true), (C, false)]) >= 2 * ms(settings.suspicion_timeout()));
-    assert!(failover_ms(0, &[]) >= 2 * ms(settings.suspicion_timeout()), "nobody has told anything");
+    assert!(failover_ms(0, &[]) >= 2 * ms(settings.suspicion_timeout()), "without reports, the longer timeout applies");
 }
 
 #[test]
@@ -71,8 +74,8 @@ fn a_member_reports_at_once_to_a_new_leader_and_when_it_has_lost_its_primary() {
     };
     status(true);
     assert!(status(false));
-    assert!(!status(false), "told once");
-    assert!(status(true), "it was a blink");
+    assert!(!status(false), "the disconnect is reported only once");
+    assert!(status(true), "the reconnect is reported at once");
     assert!(renews(&b.step(Event::Leader)));
     assert!(!renews(&b.step(Event::Tick)));
 }
@@ -81,8 +84,11 @@ fn a_member_reports_at_once_to_a_new_leader_and_when_it_has_lost_its_primary() {
 #[test]
 fn new_primary_is_not_considered_unreachable_before_its_first_renewal() {
     let mut coordinator = Coordinator::new(C, 5, Arc::new(serving_cluster()), clock_at(0));
-    let ballot =
-        coordinator.step(clock_at(60_000), Input::Tick { wall_ms: 0 }).iter().find_map(sent_freeze_ballot).expect("A is silent");
+    let ballot = coordinator
+        .step(clock_at(60_000), Input::Tick { wall_ms: 0 })
+        .iter()
+        .find_map(sent_freeze_ballot)
+        .expect("a failover starts once A is unreachable");
     for from in [B, C] {
         let answer = FrozenAnswer { lease_request: Some((1, 7, NONCE)), ..frozen_answer(ballot) };
         coordinator.step(clock_at(60_010), Input::Answered { from, ballot, answer: Some(Answer::Frozen(Box::new(answer))) });

@@ -133,7 +133,7 @@ fn a_primary_without_a_quorum_is_suspended_and_resumes_in_its_epoch() {
 #[test]
 fn a_suspended_primary_that_is_being_replaced_is_killed() {
     let mut b = primary(state());
-    let request = lease_request_id(&wait(&mut b, 8000)).expect("it asks for a lease");
+    let request = lease_request_id(&wait(&mut b, 8000)).expect("the member requests a lease");
     b.step(Input::Renewed(RenewReply::Denied { request, reason: "no majority confirmed the leader".to_owned() }));
     assert!(!kills(&wait(&mut b, 2000)));
     b.step(Input::Renewed(RenewReply::Denied { request, reason: "a change of primary is in progress".to_owned() }));

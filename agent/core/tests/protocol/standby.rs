@@ -175,7 +175,7 @@ fn first_member_clones_the_source_and_the_others_clone_the_first() {
     for id in [A, B, C, SOURCE] {
         all.extend(donors(&coordinator.step(clock_at(1), report_input(id, 9, id != SOURCE))));
     }
-    assert_eq!(all, [(A, None)], "one at a time");
+    assert_eq!(all, [(A, None)], "only one member clones the source");
     let mut all = donors(&coordinator.step(clock_at(2), report_input(A, 9, false)));
     all.extend(donors(&coordinator.step(clock_at(3), report_input(B, 9, true))));
     assert_eq!(all, [(B, Some(A)), (C, Some(A))]);
@@ -242,11 +242,11 @@ fn forced_cutover_requires_that_the_source_shows_no_sign_of_life() {
         orders(&outputs).iter().any(|(_, order)| matches!(order, Order::Freeze { .. }))
     };
     assert!(freezes(Some(Stopped), None));
-    assert!(freezes(Some(Stopped), Some(6000)), "a connection to a machine that has failed stays for long");
+    assert!(freezes(Some(Stopped), Some(6000)), "a stale connection to a failed host does not block cutover");
     for (source, heard_ms) in
         [(None, None), (Some(Unknown), None), (Some(Unhealthy), None), (Some(Running), None), (Some(Stopped), Some(1000))]
     {
-        assert!(!freezes(source, heard_ms), "{source:?}, heard: {heard_ms:?}");
+        assert!(!freezes(source, heard_ms), "{source:?}, last contact: {heard_ms:?}");
     }
 }
 
@@ -268,7 +268,7 @@ fn source_that_died_during_a_cutover_can_be_declared_lost() {
         let Some((_, Command::Appoint(decision))) = first_proposal(&last) else { panic!("{last:?}") };
         assert!(decision.forced && !decision.member.is_source());
         assert_eq!(state.apply(Command::Appoint(decision)), Applied::Changed);
-        assert!(state.is_source_lost(), "it is closed when it comes back");
+        assert!(state.is_source_lost(), "the source is marked lost, to be fenced when it returns");
     }
 }
 
@@ -303,7 +303,7 @@ fn write_authority_is_handed_over_only_after_local_writes_have_stopped() {
         phases_ms: BTreeMap::new(),
     };
     let early = hand_over_at(&state, 9);
-    assert!(matches!(state.apply(early), Applied::Rejected(Rejection::UnsafeSync(_))), "the primary writes");
+    assert!(matches!(state.apply(early), Applied::Rejected(Rejection::UnsafeSync(_))), "the primary still accepts writes");
     assert_eq!(state.apply(Command::RequestHandOver { epoch: state.epoch, heir: successor() }), Applied::Changed);
 
     let mut coordinator = Coordinator::new(B, 1, Arc::new(state.clone()), clock_at(0));
@@ -341,7 +341,7 @@ fn write_authority_is_handed_over_only_after_local_writes_have_stopped() {
     assert!(matches!(state.apply(rollback(before)), Applied::Rejected(Rejection::StaleEpoch { .. })));
     assert_eq!(state.apply(rollback(state.epoch)), Applied::Changed);
     let too_late = hand_over_at(&state, 9);
-    assert!(matches!(state.apply(too_late), Applied::Rejected(_)), "somebody here is about to serve");
+    assert!(matches!(state.apply(too_late), Applied::Rejected(_)), "a local member is about to be promoted");
     assert_eq!(state.apply(Command::Appoint(promotion(&state, B, 9, &[A, C]))), Applied::Changed);
 }
 
@@ -374,7 +374,7 @@ fn site_declared_lost_is_fenced_only_once_per_declaration() {
     assert_eq!(state.apply(Command::Settle { epoch: state.epoch }), Applied::Changed);
     assert!(!state.is_source_lost());
     assert_eq!(state.apply(Command::Appoint(promotion(&state, B, 9, &[A, C]))), Applied::Changed);
-    assert!(!state.is_source_lost(), "a failover is no loss of a site");
+    assert!(!state.is_source_lost(), "a failover does not mark the source as lost");
     hand_over(&mut state);
     declare_lost(&mut state);
 }
@@ -387,7 +387,7 @@ fn hand_over_is_remembered_until_the_successor_serves() {
     assert_eq!(state.apply(Command::Vacate { member: SOURCE, epoch, reason, position: Some(position(9)) }), Applied::Changed);
     let rollback = PromotionDecision { member: SOURCE, ..promotion(&state, A, 9, &[]) };
     assert_eq!(state.apply(Command::Appoint(rollback)), Applied::Changed);
-    assert!(state.is_standby() && is_handed_over(&state), "it can be given back still");
+    assert!(state.is_standby() && is_handed_over(&state), "the handover can still be rolled back");
     assert_eq!(state.apply(Command::Settle { epoch: state.epoch }), Applied::Changed);
     assert!(state.is_standby() && !is_handed_over(&state));
     assert_eq!(state.apply(Command::Settle { epoch: state.epoch }), Applied::Unchanged);
@@ -428,7 +428,11 @@ fn no_command_sequence_promotes_a_member_while_the_source_may_write() {
             {
                 rollbacks += u32::from(new.member.is_source());
                 if !new.member.is_source() {
-                    assert!(last.is_some_and(|last| new.floor.contains(&last)), "{} beside the server outside", new.member);
+                    assert!(
+                        last.is_some_and(|last| new.floor.contains(&last)),
+                        "{} was promoted while the source may write",
+                        new.member
+                    );
                     cutovers += 1;
                     break;
                 }
@@ -436,5 +440,5 @@ fn no_command_sequence_promotes_a_member_while_the_source_may_write() {
             assert!(state.is_standby());
         }
     }
-    assert!(cutovers > 100 && rollbacks > 100, "{cutovers} take-overs, {rollbacks} given back");
+    assert!(cutovers > 100 && rollbacks > 100, "only {cutovers} cutovers and {rollbacks} rollbacks");
 }

@@ -38,7 +38,7 @@ fn starting_replica_streams_only_from_the_primary_it_was_told_to_follow() {
     b.order(follow(ballot(2, 2), Epoch(1), A));
     assert_eq!(b.member.startup_action(), StartupAction::Receive(A));
     b.step(Input::OpDone { id, outcome: ready_at(9) });
-    assert_eq!(b.member.startup_action(), StartupAction::None, "it answers");
+    assert_eq!(b.member.startup_action(), StartupAction::None, "no startup action once the server is ready");
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn kill_that_found_no_server_does_not_abort_the_next_start() {
     let (mut b, id) = restarted(Record { has_data: true, ..Record::default() }, &serving_cluster());
     b.order(follow(ballot(2, 2), Epoch(1), A));
     b.step(Input::NotRunning { reason: "killed: the lease is over".to_owned() });
-    assert_eq!(b.member.startup_action(), StartupAction::Receive(A), "the start goes on");
+    assert_eq!(b.member.startup_action(), StartupAction::Receive(A), "the start is not aborted");
     let up = b.step(Input::OpDone { id, outcome: ready_at(9) });
     assert!(!up.iter().any(|output| matches!(output, Output::Kill { .. })), "{up:?}");
 }
@@ -98,12 +98,12 @@ fn former_primary_streams_from_its_successor_only_while_the_successor_serves() {
     assert_eq!(
         b.member.startup_action(),
         StartupAction::EndRecovery,
-        "A is about to be replaced, and this server holds what it served itself"
+        "A is about to be replaced, and this server has all its own writes"
     );
 
     b.order(follow(ballot(3, 3), Epoch(3), A));
     let found = b.step(serves);
-    assert_eq!(b.member.startup_action(), StartupAction::None, "not written yet");
+    assert_eq!(b.member.startup_action(), StartupAction::None, "the record is not durable yet");
     b.persist(&found);
     assert!(!b.persisted.wrote_last);
     assert_eq!(b.member.startup_action(), StartupAction::Receive(A));
@@ -114,9 +114,9 @@ fn last_writer_flag_is_durably_cleared_before_receiving() {
     let (record, state) = last_primary();
     let (mut b, id) = restarted(record, &state);
     b.order(follow(ballot(3, 1), Epoch(3), A));
-    assert!(b.member.record().wrote_last, "nothing has come yet");
+    assert!(b.member.record().wrote_last, "the flag stays set until receiving starts");
     let opened = b.step(Input::OpDone { id, outcome: ready_at(9) });
-    assert_eq!(op(&opened), None, "not written yet");
+    assert_eq!(op(&opened), None, "the record is not durable yet");
     let written = b.persist(&opened);
     assert!(!b.persisted.wrote_last && matches!(op(&written), Some((_, Op::Follow { .. }))), "{written:?}");
 }
@@ -140,7 +140,7 @@ fn former_primary_that_rejects_agent_connections_can_be_recloned() {
     let mut b = Harness::with_engine(EngineKind::Postgres, Record { vacated: Epoch(2), ..record }, &state);
     b.order(follow(ballot(3, 1), Epoch(3), A));
     let outputs = b.step(Input::Reinit);
-    assert_eq!(op(&outputs), None, "not written yet");
+    assert_eq!(op(&outputs), None, "the record is not durable yet");
     let written = b.persist(&outputs);
     assert!(!b.persisted.wrote_last && matches!(op(&written), Some((_, Op::Reclone { .. }))), "{written:?}");
 }

@@ -352,5 +352,5 @@ pub(crate) use variants;
 #[track_caller]
 pub(crate) fn assert_covered(all: &[&str], covered: &BTreeSet<&str>) {
     let missing: Vec<_> = all.iter().filter(|name| !covered.contains(*name)).collect();
-    assert!(missing.is_empty(), "no row shows {missing:?}");
+    assert!(missing.is_empty(), "no test case covers {missing:?}");
 }

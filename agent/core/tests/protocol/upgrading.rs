@@ -61,11 +61,11 @@ fn promotion_after_crash(versions: [&str; 3], counts: [u64; 2], down_ms: u64) ->
 #[test]
 fn failover_avoids_a_version_that_another_replica_cannot_follow() {
     let (ms, decision) = promotion_after_crash([OLD_VERSION, NEW_VERSION, OLD_VERSION], [9, 9], 1_000);
-    assert_eq!((decision.member, ms < 500), (C, true), "the older one, at once");
+    assert_eq!((decision.member, ms < 500), (C, true), "the replica on the older version is promoted at once");
     let (_, decision) = promotion_after_crash([OLD_VERSION, NEW_VERSION, OLD_VERSION], [9, 8], 1_000);
-    assert_eq!(decision.member, A, "only the newer one holds everything: the former primary is back in a moment");
+    assert_eq!(decision.member, A, "only the newer replica has all writes, so the former primary is preferred");
     let (ms, decision) = promotion_after_crash([OLD_VERSION, NEW_VERSION, OLD_VERSION], [9, 8], 60_000);
-    assert_eq!((decision.member, ms > 9_000), (B, true), "nobody else holds everything");
+    assert_eq!((decision.member, ms > 9_000), (B, true), "no other member has all writes");
     assert!(decision.why.contains("m3 (8.4.5) cannot replicate from m2 (9.7.0): upgrade m3 next"), "{}", decision.why);
 }
 
@@ -96,9 +96,9 @@ fn switchover_that_strands_an_older_replica_is_refused_with_upgrade_advice() {
     let obstacle = view([OLD_VERSION, NEW_VERSION, OLD_VERSION]).version_conflict(Some(B)).expect("m3 could not follow");
     assert!(obstacle.contains("m3 runs 8.4.5") && obstacle.contains("upgrade m3 first"), "{obstacle}");
     assert_eq!(view([OLD_VERSION, NEW_VERSION, OLD_VERSION]).version_conflict(Some(C)), None);
-    assert_eq!(view([OLD_VERSION, NEW_VERSION, OLD_VERSION]).version_conflict(None), None, "m3 is taken");
+    assert_eq!(view([OLD_VERSION, NEW_VERSION, OLD_VERSION]).version_conflict(None), None, "m3 is chosen as the target");
     assert_eq!(view([OLD_VERSION, NEW_VERSION, NEW_VERSION]).version_conflict(Some(B)), None, "the primary is upgraded last");
-    assert_eq!(view([OLD_VERSION, NEW_VERSION, ""]).version_conflict(Some(B)), None, "an older agent does not tell");
+    assert_eq!(view([OLD_VERSION, NEW_VERSION, ""]).version_conflict(Some(B)), None, "an older agent reports no version");
 }
 
 /// The replica's clock is five minutes ahead, so every unapplied transaction looks five minutes old.
@@ -125,12 +125,12 @@ fn clock_skew_does_not_inflate_the_lag_of_a_recently_caught_up_replica() {
         b.step(member::Input::Status(Box::new(facts)));
         b.member.report(clock_at(b.now)).lag_ms.expect("a lag")
     };
-    assert_eq!(lag_after(0, 300_000, 9, true), 300_000, "nothing else is known yet");
+    assert_eq!(lag_after(0, 300_000, 9, true), 300_000, "the reported lag is used until the replica first catches up");
     assert_eq!(lag_after(200, 0, 9, true), 0);
     assert!((200..300).contains(&lag_after(200, 300_200, 9, true)));
-    assert!((5_200..5_300).contains(&lag_after(5_000, 305_200, 9, true)), "it does fall behind");
+    assert!((5_200..5_300).contains(&lag_after(5_000, 305_200, 9, true)), "real lag is still reported");
     assert_eq!(lag_after(200, 0, 9, true), 0);
-    assert_eq!(lag_after(200, 300_000, 9, false), 300_000, "what was written while it was away may be old");
+    assert_eq!(lag_after(200, 300_000, 9, false), 300_000, "writes missed while disconnected may really be old");
     assert_eq!(lag_after(200, 0, 5, true), 0);
-    assert_eq!(lag_after(200, 300_000, 5, true), 300_000, "it had only just begun to receive that");
+    assert_eq!(lag_after(200, 300_000, 5, true), 300_000, "the replica had not caught up yet");
 }

@@ -79,7 +79,7 @@ fn deprecated_version_is_refused_only_for_new_clusters() {
     let fourteen = check_version(Postgres, "14.23");
     assert!(fourteen.refuses(true) && !fourteen.refuses(false));
     assert!(check_version(Mysql, "8.0.28").refuses(false) && !check_version(Mysql, "8.0.33").refuses(true));
-    assert!(!check_version(Mysql, "no number").refuses(true), "what is not known is no obstacle");
+    assert!(!check_version(Mysql, "no number").refuses(true), "an unknown version is not refused");
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn dump_loads_into_a_later_major_version_but_never_an_earlier_one() {
     assert!(reads(Mariadb, "11.8.9", "10.6.20") && reads(Mariadb, "11.8.2", "11.8.9") && !reads(Mariadb, "10.11.19", "11.4.2"));
     assert!(reads(Postgres, "17.2", "17.9") && !reads(Postgres, "18.1", "17.9"));
     assert!(reads(Mysql, "8.4.5", "8.0.33") && reads(Mysql, "9.6.0", "8.4.2") && reads(Mysql, "9.7.0", "9.1.0"));
-    assert!(!reads(Mysql, "9.7.0", "8.0.33") && !reads(Mysql, "8.4.5", "9.0.0"), "one step at a time");
+    assert!(!reads(Mysql, "9.7.0", "8.0.33") && !reads(Mysql, "8.4.5", "9.0.0"), "a major version cannot be skipped");
 }
 
 #[test]

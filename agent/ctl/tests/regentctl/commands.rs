@@ -105,7 +105,7 @@ fn list_shows_the_members_without_colours_in_a_pipe() {
     assert!(row("db-2").contains("1000 B, 40.0 ms") && row("db-2").contains("yes"), "{text}");
     assert!(row("db-3").contains("disk is full"), "{text}");
     assert!(!text.contains('\u{1b}'), "no escape sequences in a pipe");
-    assert_eq!(stderr_of(&listed), "", "silent when all is well");
+    assert_eq!(stderr_of(&listed), "", "stderr is empty on success");
 }
 
 #[test]
@@ -150,13 +150,13 @@ fn agent_address_is_printed_once_when_stdout_is_a_terminal() {
         let line = format!("{} --address {} {rest}", env!("CARGO_BIN_EXE_regentctl"), fixture.address);
         let mut terminal = Command::new("script");
         terminal.args(["--quiet", "--return", "--command", &line, "/dev/null"]).env("HOME", fixture.directory.path());
-        stdout_of(&terminal.stdin(Stdio::null()).output().expect("script, of util-linux"))
+        stdout_of(&terminal.stdin(Stdio::null()).output().expect("run script (from util-linux)"))
     };
     let notice = format!("regentctl: {}, address from --address", fixture.address);
     let listed = on_terminal("list");
     assert!(listed.contains("db-1") && listed.matches(&notice).count() == 1, "{listed}");
-    assert!(!on_terminal("list --output json").contains("regentctl:"), "JSON stays JSON");
-    assert_eq!(on_terminal("pause").matches(&notice).count(), 1, "a failure does not repeat it");
+    assert!(!on_terminal("list --output json").contains("regentctl:"), "JSON output has no notice");
+    assert_eq!(on_terminal("pause").matches(&notice).count(), 1, "a failure does not repeat the notice");
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn connection_error_names_the_address_and_its_source() {
         stderr_of(&failed)
     );
     let file = home.path().join(".config/regent/ctl.yaml");
-    std::fs::create_dir_all(file.parent().expect("a parent")).expect("made");
+    std::fs::create_dir_all(file.parent().expect("a parent")).expect("create the directory");
     std::fs::write(&file, format!("addresses: ['{dead}']\n")).expect("written");
     let failed = run(home.path(), &["list"]);
     assert_eq!(failed.status.code(), Some(3));
@@ -197,7 +197,7 @@ fn config_file_provides_addresses_and_token() {
     let fixture = Fixture::new();
     let file = fixture.directory.path().join("ctl.yaml");
     std::fs::write(&file, format!("addresses:\n- {}\ntoken_file: {}\n", fixture.address, fixture.token_file())).expect("written");
-    let paused = run(fixture.directory.path(), &["--config", file.to_str().expect("a plain path"), "pause"]);
+    let paused = run(fixture.directory.path(), &["--config", file.to_str().expect("a UTF-8 path"), "pause"]);
     assert!(paused.status.success(), "{}", stderr_of(&paused));
     assert!(fixture.fake.with_state(|world| world.cluster.paused));
     assert!(fixture.run(&["resume"]).status.success());
@@ -252,7 +252,7 @@ fn switchover_fails_if_another_member_is_promoted() {
     let json = fixture.run(&["switchover", "--to", "db-1", "--yes", "--output", "json"]);
     assert!(
         json.status.code() == Some(1) && stdout_of(&json).contains("\"member\": 3"),
-        "programs see who it is: {}",
+        "the JSON output names the promoted member: {}",
         stdout_of(&json)
     );
 }
@@ -486,7 +486,7 @@ fn verify_lists_differences_and_matching_replicas() {
     let output = fixture.run(&["verify"]);
     let text = stdout_of(&output);
     println!("{text}");
-    assert!(output.status.success() && !text.contains("db-1"), "the primary is compared with nobody: {text}");
+    assert!(output.status.success() && !text.contains("db-1"), "the primary is not listed as a compared replica: {text}");
     assert!(text.contains("2023-11-14T22:13:20Z") && text.contains("DIFFERS: shop.orders: it is copied anew"), "{text}");
     assert!(stdout_of(&fixture.run(&["verify", "db-2", "-o", "json"])).contains("\"proven_at_ms\": 1700000000000"));
     assert!(fixture.run(&["verify", "--now", "db-3"]).status.success());
@@ -500,16 +500,16 @@ fn new_password_is_saved_before_it_is_sent_and_the_old_one_expires() {
     let arguments = ["passwords", "change", "app", "--file", file.to_str().expect("a path"), "--yes"];
     fixture.fake.with_state(|world| world.cluster.members[0].api_address = dead);
     assert_eq!(fixture.run(&arguments).status.code(), Some(3), "the primary does not answer");
-    let written = std::fs::read_to_string(&file).expect("it is written down");
+    let written = std::fs::read_to_string(&file).expect("read the saved password");
     let address = fixture.address.to_string();
     fixture.fake.with_state(|world| world.cluster.members[0].api_address = address);
     let stdout = stdout_of(&fixture.run(&arguments));
     assert!(stdout.contains("Log in as app") && stdout.contains("valid until 2027-01-16T08:00:00Z"), "{stdout}");
-    assert_eq!(std::fs::read_to_string(&file).expect("as it was"), written);
+    assert_eq!(std::fs::read_to_string(&file).expect("reread the password file"), written);
     let actions = fixture.fake.with_state(|world| world.actions.clone());
     let Some(regent_api::Action::Renew(change)) = actions.last() else { panic!("{actions:?}") };
     assert_eq!((change.password.reveal(), change.keep_s), (written.trim_end(), 86_400));
-    assert!(!format!("{actions:?}").contains(written.trim_end()), "no log shows it");
+    assert!(!format!("{actions:?}").contains(written.trim_end()), "debug output must not contain the password");
 }
 
 #[test]

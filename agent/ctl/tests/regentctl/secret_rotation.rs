@@ -30,7 +30,7 @@ fn run_on_secret(address: &str, command: &[&str], secret: &Value) -> Output {
 
 fn output_secret(output: &Output) -> Value {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    serde_json::from_slice(&output.stdout).expect("a Secret and nothing else")
+    serde_json::from_slice(&output.stdout).expect("parse stdout as a Secret")
 }
 
 fn data_value(secret: &Value, name: &str) -> String {
@@ -65,7 +65,7 @@ fn secret_rotation_replaces_ca_in_two_steps_and_prepends_passwords() {
     };
     let (address, dir) = (api.address().to_string(), tempfile::tempdir().expect("directory"));
     regent_certs::create(dir.path(), "shop", &[(1, "db-1".to_owned())]).expect("a CA");
-    let file = |name: &str| STANDARD.encode(std::fs::read(dir.path().join(name)).expect("made"));
+    let file = |name: &str| STANDARD.encode(std::fs::read(dir.path().join(name)).expect("read the generated file"));
     let data = json!({ "ca.crt": file("ca.pem"), "ca.key": file("ca.key"), "admin": STANDARD.encode("old"), "replication": STANDARD.encode("old") });
     let secret = json!({ "kind": "Secret", "metadata": { "name": "shop-regent", "resourceVersion": "7" }, "data": data });
 
@@ -86,5 +86,8 @@ fn secret_rotation_replaces_ca_in_two_steps_and_prepends_passwords() {
 
     let renewed = output_secret(&run_on_secret(&address, &["passwords", "rotate"], &secret));
     let admin = data_value(&renewed, "admin");
-    assert!(admin.ends_with("\nold\n") && admin != data_value(&renewed, "replication"), "two lines, and others in each");
+    assert!(
+        admin.ends_with("\nold\n") && admin != data_value(&renewed, "replication"),
+        "each account gets its own new password before the old one"
+    );
 }

@@ -202,7 +202,7 @@ mod tests {
         };
         assert_eq!(request.args(), ["--before=x --into-file=y", "--founding=a --done", "--dry-run"]);
         request.submit(dir.path()).expect("written");
-        timeout(FALLBACK_POLL / 2, watcher.changed()).await.expect("told");
+        timeout(FALLBACK_POLL / 2, watcher.changed()).await.expect("the watcher is notified");
         assert_eq!(RestoreRequest::read(dir.path()), Some(request));
         finish(7, true, dir.path());
         assert_eq!(

@@ -90,8 +90,8 @@ mod tests {
         let lower = settings(&[("lower_case_table_names", "1")]);
         assert!(compare(&lower, &settings(&[])).is_err_and(|error| error.to_string().contains("lower_case_table_names: \"1\"")));
         assert!(compare(&settings(&[]), &lower).is_err_and(|error| error.to_string().contains("lower_case_table_names: \"0\"")));
-        let warnings =
-            compare(&settings(&[("sql_mode", "ANSI")]), &settings(&[("innodb_page_size", "16K")])).expect("the default size");
+        let warnings = compare(&settings(&[("sql_mode", "ANSI")]), &settings(&[("innodb_page_size", "16K")]))
+            .expect("compare with the default page size");
         assert!(matches!(&warnings[..], [only] if only.contains("sql_mode")), "{warnings:?}");
     }
 }

@@ -131,7 +131,11 @@ mod tests {
         );
         assert_eq!(check_position(&view(Some("0-3-115"), None), &copy, now), PositionCheck::Reached(MemberId(1), now));
         assert_eq!(check_position(&view(Some("0-3-109"), Some(40_000)), &copy, now), PositionCheck::Behind);
-        assert_eq!(check_position(&view(None, None), &copy, now), PositionCheck::Unreachable, "it may write on");
+        assert_eq!(
+            check_position(&view(None, None), &copy, now),
+            PositionCheck::Unreachable,
+            "an unreachable primary may still be writing"
+        );
         assert_eq!(check_position(&ClusterView { primary: None, ..gtids }, &copy, now), PositionCheck::NoPrimary);
     }
 }

@@ -253,22 +253,22 @@ mod tests {
         };
         let create = |text: &str| {
             for path in [&rollback.data_dir, &rollback.agent_dir] {
-                fs::create_dir_all(path).expect("made");
+                fs::create_dir_all(path).expect("create the directory");
                 fs::write(path.join("file"), text).expect("written");
             }
         };
         let contents = || [&rollback.data_dir, &rollback.agent_dir].map(|path| fs::read_to_string(path.join("file")).ok());
-        assert!(rollback.roll_back().is_err() && rollback.remove_retained().is_err(), "there is nothing");
+        assert!(rollback.roll_back().is_err() && rollback.remove_retained().is_err(), "there is no retained data yet");
         create("old");
         rollback.set_aside().expect("set aside");
         assert_eq!(contents(), [None, None]);
         create("restored");
         rollback.roll_back().expect("put back");
         assert_eq!(contents(), [Some("old".to_owned()), Some("old".to_owned())]);
-        rollback.set_aside().expect("set aside again");
+        rollback.set_aside().expect("move the data aside again");
         create("restored");
         fs::write(rollback.unfinished_marker(), "").expect("a mark");
-        assert!(rollback.remove_retained().is_err(), "half a restore is no reason to let the whole data go");
+        assert!(rollback.remove_retained().is_err(), "retained data is kept while the restore is incomplete");
         fs::remove_file(rollback.unfinished_marker()).expect("finished");
         rollback.remove_retained().expect("let go");
         assert_eq!(contents(), [Some("restored".to_owned()), Some("restored".to_owned())]);

@@ -111,6 +111,6 @@ mod tests {
         assert_eq!(sync_dir(&from, &to, None).unwrap(), 6);
         let all = ["quiet", "base/1/written", "late", "gone"].map(|name| fs::read_to_string(to.join(name)).unwrap_or_default());
         assert_eq!(all, ["old", "new", "new", ""]);
-        assert_eq!(sync_dir(&from, &to, None).unwrap(), 0, "all of it is there");
+        assert_eq!(sync_dir(&from, &to, None).unwrap(), 0, "unchanged files are not copied again");
     }
 }

@@ -133,7 +133,7 @@ host all all all scram-sha-256
 
     #[test]
     fn address_rules_are_repeated_for_routers() {
-        let inherited = inherit(OLD_HBA, &["10.0.0.1/32".to_owned(), "10.0.0.2/32".to_owned()]).expect("good");
+        let inherited = inherit(OLD_HBA, &["10.0.0.1/32".to_owned(), "10.0.0.2/32".to_owned()]).expect("inherit the rules");
         let lines: Vec<&str> = inherited.rules.lines().collect();
         assert_eq!(
             lines[..5],
@@ -159,7 +159,8 @@ host all all all scram-sha-256
 
     #[test]
     fn trailing_backslash_does_not_join_the_next_rule() {
-        let inherited = inherit("host all a all ldap ldapprefix=x\\ \nhost all all all reject\n", &[]).expect("good");
+        let inherited =
+            inherit("host all a all ldap ldapprefix=x\\ \nhost all all all reject\n", &[]).expect("inherit the rules");
         assert_eq!(inherited.rules, "host all a all ldap ldapprefix=\"x\\\"\nhost all all all reject\n");
         assert_eq!(parse_lines(&inherited.rules).len(), 2);
     }

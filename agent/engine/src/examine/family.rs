@@ -341,7 +341,7 @@ mod tests {
         let profile = |active_sources| {
             build_report(EngineKind::Mysql, &Facts { sources: names(&["db1"]), active_sources, ..Facts::default() }).heritage
         };
-        assert_eq!(profile(Vec::new()).upstream, "", "it was promoted by hand");
+        assert_eq!(profile(Vec::new()).upstream, "", "a manually promoted server has no upstream");
         assert_eq!(profile(names(&["db1"])).upstream, "db1");
     }
 

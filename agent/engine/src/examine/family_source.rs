@@ -289,7 +289,7 @@ mod tests {
             let findings = check(facts);
             assert!(findings.len() == 1 && findings[0].refuses && findings[0].what.contains("(db0)"), "{findings:?}");
         }
-        assert_eq!(check(Facts { sources: db0, ..facts(&logging) }), [], "it did once");
+        assert_eq!(check(Facts { sources: db0, ..facts(&logging) }), [], "an inactive replication source is not a blocker");
         let filtered = check(Facts { binlog_filters: vec!["binlog_do_db=shop".to_owned()], ..facts(&good) });
         assert!(filtered.len() == 1 && filtered[0].refuses && filtered[0].what.contains("binlog_do_db=shop"), "{filtered:?}");
         let by_transaction_id = check(Facts { trx_versioned_columns: vec!["shop.t.f".to_owned()], ..facts(&good) });
@@ -323,8 +323,12 @@ mod tests {
             let facts = Facts { explicit_settings: vec![setting], ..facts(&[&good[..], changed].concat()) };
             collect_findings(MARIADB, &facts, &config(&[]), &[MemberId(1)], false)
         };
-        assert_eq!(check(&[], false), [], "an older life may have had a member's id");
-        assert_eq!(check(&[("version", "5.5.5-10.6.20-MariaDB-log")], false), [], "it is no member");
+        assert_eq!(check(&[], false), [], "past use of a member's server ID is not a blocker");
+        assert_eq!(
+            check(&[("version", "5.5.5-10.6.20-MariaDB-log")], false),
+            [],
+            "the members' minimum version does not apply to a source"
+        );
         for (name, value, at_run_time, expected) in [
             ("gtid_binlog_state", "0-42-9,3-42-1", false, "3-42-1"),
             ("gtid_domain_id", "7", false, "gtid_domain_id=7"),

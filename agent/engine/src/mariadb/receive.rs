@@ -402,13 +402,13 @@ mod tests {
         let primary = Position::Mariadb("0-1-17634,0-2-12162".parse().expect("GTIDs"));
         let lacks = |member| lacks_own_writes(&copy, MemberId(member), Some(&primary)).expect("GTIDs");
         assert_eq!(lacks(1), Some((17634, 17187)));
-        assert_eq!((lacks(2), lacks(3)), (None, None), "the writes of others come by replication");
+        assert_eq!((lacks(2), lacks(3)), (None, None), "other servers' writes arrive by replication");
     }
 
     #[test]
     fn clone_gtid_state_includes_servers_whose_last_write_precedes_the_clone() {
         assert_eq!(clone_gtids("0-1-7,0-2-9,0-3-20", "0-2-9"), "0-2-9,0-1-7");
-        assert_eq!(clone_gtids("0-1-12,0-2-9", "0-2-9"), "0-2-9", "0-1-8 may or may not be in it: it will come");
+        assert_eq!(clone_gtids("0-1-12,0-2-9", "0-2-9"), "0-2-9", "server 1 is omitted: its later writes arrive by replication");
         assert_eq!(clone_gtids("0-2-15", "0-2-9"), "0-2-9");
     }
 }

@@ -97,7 +97,7 @@ mod tests {
         assert!(!activity.observe(&channel, Instant::now()).1);
         channel.source_position = "1048676".to_owned();
         assert!(activity.observe(&channel, Instant::now()).1);
-        assert!(activity.observe(&channel, Instant::now()).1, "the next part may take a moment");
+        assert!(activity.observe(&channel, Instant::now()).1, "the transfer stays active between parts");
         (channel.source_position, channel.received_gtids) = ("2097252".to_owned(), "0-1-8".to_owned());
         assert!(!activity.observe(&channel, Instant::now()).1);
         (channel.source_position, channel.received_heartbeats) = ("2097300".to_owned(), 1);

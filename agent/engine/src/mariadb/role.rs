@@ -91,7 +91,7 @@ mod tests {
     async fn demotion_is_refused_while_an_agent_write_hangs() {
         let server = Mariadb::new(Config { admin_port: 1, ..config(&[]) }).expect("an engine");
         let _guard = server.binlog_write_mutex.lock().await;
-        let refused = server.demote(Duration::from_millis(50)).await.expect_err("a write is under way");
+        let refused = server.demote(Duration::from_millis(50)).await.expect_err("demote during a write");
         assert_eq!(refused.fault, Fault::Refused, "{refused}");
     }
 }

@@ -277,8 +277,8 @@ mod tests {
         };
         let drained = |state: ServerState| state.is_drained().expect("GTIDs");
         assert!(!drained(state("0-1-912,0-2-913", "0-1-912")));
-        assert!(drained(state("0-1-913,0-2-914", "0-2-300")), "its own binlog has it");
-        assert!(drained(state("", "0-2-914")), "a fresh copy");
+        assert!(drained(state("0-1-913,0-2-914", "0-2-300")), "the transaction is in the local binlog");
+        assert!(drained(state("", "0-2-914")), "a fresh clone has nothing to apply");
     }
 
     #[test]

@@ -206,6 +206,6 @@ mod tests {
     #[test]
     fn a_line_feed_in_a_password_does_not_end_the_statement() {
         let line = create_user("app", "localhost", &Secret::new("a\nb'c"));
-        assert_eq!(init_file(&[line]).lines().count(), 2, "what comes first, and the statement");
+        assert_eq!(init_file(&[line]).lines().count(), 2, "the file has one preamble line and one statement");
     }
 }

@@ -322,7 +322,7 @@ mod tests {
         let refused = SourceServer::new(&config(&[]), &endpoint)
             .source_status(Duration::from_secs(1))
             .await
-            .expect_err("nobody was verified");
+            .expect_err("query an unverified server");
         assert_eq!(refused.fault, Fault::Refused, "{refused}");
     }
 }

@@ -260,7 +260,7 @@ mod tests {
         assert_eq!(
             retention_limit(&Slot::default(), Some(9 * BASE_RETENTION), Some(2 * BASE_RETENTION)),
             Some(9 * BASE_RETENTION),
-            "nobody copies it"
+            "replicas do not limit an unsynced slot"
         );
         assert_eq!(retention_limit(&synced, None, None), None);
     }
@@ -291,7 +291,10 @@ mod tests {
         let start = server.start_request();
         assert_eq!(level(&start).as_deref(), Some("wal_level=logical"));
         for name in ["primary_slot_name=", "sync_replication_slots="] {
-            assert!(start.args.iter().all(|arg| !arg.starts_with(name)), "{name} could not be changed while it runs");
+            assert!(
+                start.args.iter().all(|arg| !arg.starts_with(name)),
+                "{name} as an argument could not be changed at run time"
+            );
         }
         assert!(start.args.iter().filter(|arg| *arg == "-c").count() * 2 + 2 == start.args.len(), "{:?}", start.args);
     }

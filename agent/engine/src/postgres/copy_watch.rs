@@ -139,11 +139,11 @@ mod tests {
     fn tool_is_aborted_only_after_the_timeout_of_its_phase() {
         let minutes = |minutes: u64| Duration::from_secs(minutes * 60);
         let now = Duration::ZERO;
-        assert_eq!(stall_reason(true, minutes(29), now), None, "a checkpoint comes first");
+        assert_eq!(stall_reason(true, minutes(29), now), None, "the initial checkpoint may be slow");
         assert!(stall_reason(true, minutes(31), now).is_some());
-        assert!(stall_reason(true, minutes(3), minutes(3)).is_some(), "its machine stands still");
+        assert!(stall_reason(true, minutes(3), minutes(3)).is_some(), "an unresponsive donor counts as a stall");
         assert_eq!(stall_reason(true, now, minutes(3)), None);
-        assert_eq!(stall_reason(false, minutes(11 * 60), minutes(3)), None, "it syncs a large directory");
+        assert_eq!(stall_reason(false, minutes(11 * 60), minutes(3)), None, "syncing a large directory may be slow");
         assert!(stall_reason(false, minutes(13 * 60), now).is_some());
     }
 }

@@ -355,7 +355,7 @@ mod tests {
             rules.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split(' ').nth(2)).collect();
         assert_eq!(accounts, ["regent", "+regent_replicas", "+regent_replicas"]);
         assert!(rules.starts_with(FENCE_MARKER) && rules.contains("cp '/etc/pg_hba.conf.regent-open' '/etc/pg_hba.conf'"));
-        assert_eq!(FENCE_MARKER.len(), 18, "so much is read of the file");
+        assert_eq!(FENCE_MARKER.len(), 18, "the marker length must match the bytes read from the file");
     }
 
     #[tokio::test]
@@ -363,8 +363,10 @@ mod tests {
         let (login, password) = ("postgres".to_owned(), Secret::new("x"));
         let endpoint =
             SourceEndpoint { host: "127.0.0.1".to_owned(), port: 1, login, password, is_site: true, closed_by_hand: false };
-        let refused =
-            Server::new(&config(&[]), &endpoint).source_status(Duration::from_secs(1)).await.expect_err("nobody was verified");
+        let refused = Server::new(&config(&[]), &endpoint)
+            .source_status(Duration::from_secs(1))
+            .await
+            .expect_err("query an unverified server");
         assert_eq!(refused.fault, Fault::Refused, "{refused}");
     }
 

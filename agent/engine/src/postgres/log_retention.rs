@@ -95,7 +95,11 @@ mod tests {
         assert_eq!(action(Some(at(1200, 500)), Some(Some(Lsn(800)))), SlotAction::Advance(Lsn(1000)), "a replica lags");
         assert_eq!(action(Some(at(900, 500)), Some(Some(Lsn(900)))), SlotAction::Nothing);
         assert_eq!(action(Some(at(700, 500)), Some(Some(Lsn(700)))), SlotAction::Drop, "300 of 800 are more than a third");
-        assert_eq!(action(Some(at(900, 500)), Some(None)), SlotAction::Drop, "the next look makes it anew");
+        assert_eq!(
+            action(Some(at(900, 500)), Some(None)),
+            SlotAction::Drop,
+            "the slot is dropped, to be recreated on the next poll"
+        );
         assert_eq!((action(None, Some(Some(Lsn(1)))), action(None, None)), (SlotAction::Drop, SlotAction::Nothing));
     }
 }

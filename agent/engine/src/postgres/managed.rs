@@ -108,7 +108,7 @@ mod tests {
             let in_file = overrides.iter().any(|line| line.starts_with(&format!("{name} = ")));
             assert!(
                 forced.contains(&name) || (RUNTIME_PARAMETERS.contains(&name) && in_file),
-                "{name} is the user's in postgresql.conf"
+                "{name} can be overridden in postgresql.conf"
             );
         }
         for name in forced {

@@ -158,6 +158,6 @@ mod tests {
         state.paused_since = Instant::now().checked_sub(STABLE_AFTER);
         assert!(state.stays_paused(true));
         assert!(!state.stays_paused(false));
-        assert!(!state.stays_paused(true), "another pause");
+        assert!(!state.stays_paused(true), "a new pause restarts the timer");
     }
 }

@@ -234,6 +234,10 @@ mod tests {
         let end = Position::Postgres(WalPosition { timeline: 12, ..WalPosition::default() });
         let args = server.configure_replay(server.start_request(), &end).args;
         let effective = args.iter().rfind(|arg| arg.starts_with("recovery_target_timeline="));
-        assert_eq!(effective.map(String::as_str), Some("recovery_target_timeline=12"), "a later one wins over Regent's own");
+        assert_eq!(
+            effective.map(String::as_str),
+            Some("recovery_target_timeline=12"),
+            "the later argument overrides Regent's default"
+        );
     }
 }

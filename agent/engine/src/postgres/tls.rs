@@ -133,7 +133,11 @@ mod tests {
         assert_eq!(options(None), "sslmode=prefer sslcert=regent-none");
         let plain = |member| conninfo_options(&config, 16, member, Path::new("x"));
         assert_eq!(plain(Some(MemberId(1))), "sslmode=prefer sslcert=regent-none require_auth=scram-sha-256");
-        assert_eq!(plain(Some(MemberId::SOURCE)), "sslmode=prefer sslcert=regent-none", "its rules are people's");
+        assert_eq!(
+            plain(Some(MemberId::SOURCE)),
+            "sslmode=prefer sslcert=regent-none",
+            "the source's authentication rules are user-managed"
+        );
     }
 
     #[test]

@@ -240,12 +240,12 @@ mod tests {
         let (app, second) = (role("app", None, false), role("app_2", None, false));
         assert_eq!(decide(std::slice::from_ref(&app), Some(200)), switch("app_2", "app"));
         assert_eq!(decide(&[role("app", Some(99), false), second.clone()], Some(200)), switch("app", "app_2"));
-        assert!(decide(&[role("app", Some(101), false), second.clone()], Some(200)).is_err(), "its time is not over");
+        assert!(decide(&[role("app", Some(101), false), second.clone()], Some(200)).is_err(), "the old password has not expired");
         assert_eq!(decide(&[role("app", Some(101), false), second], None), Ok(PasswordChange::Replace("app_2".to_owned())));
         let repeated = decide(&[role("app", Some(200), false), role("app_2", None, true)], Some(300));
         assert_eq!(repeated, Ok(PasswordChange::Nothing { user: "app_2".to_owned(), old_until: Some(200) }));
         let no_password = Role { can_login: false, ..app };
-        assert_eq!(decide(&[no_password], Some(200)), Ok(PasswordChange::Replace("app".to_owned())), "it had none");
+        assert_eq!(decide(&[no_password], Some(200)), Ok(PasswordChange::Replace("app".to_owned())), "the role had no password");
     }
 
     /// The example from RFC 7677.

@@ -263,7 +263,7 @@ mod tests {
         assert_eq!(
             normalize(3, Lsn(30), history),
             wal_position(1, 30, &[]),
-            "else it would claim what lies up to the second fork"
+            "the position must not claim WAL up to the second fork"
         );
     }
 
@@ -272,9 +272,12 @@ mod tests {
         let primary = wal_position(2, 100, &[(1, 50)]);
         assert!(can_follow(&wal_position(1, 50, &[]), &primary));
         assert!(!can_follow(&wal_position(1, 51, &[]), &primary));
-        assert!(can_follow(&wal_position(2, 120, &[(1, 50)]), &primary), "the report about the primary may be old");
+        assert!(can_follow(&wal_position(2, 120, &[(1, 50)]), &primary), "the primary's reported position may be stale");
         assert!(!can_follow(&wal_position(2, 60, &[(1, 40)]), &primary));
-        assert!(!can_follow(&wal_position(3, 70, &[(1, 50), (2, 60)]), &primary), "a promotion that was never served");
+        assert!(
+            !can_follow(&wal_position(3, 70, &[(1, 50), (2, 60)]), &primary),
+            "the timeline of an abandoned promotion has diverged"
+        );
         assert!(can_follow(&wal_position(0, 0, &[]), &primary));
     }
 }

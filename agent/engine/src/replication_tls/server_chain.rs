@@ -181,7 +181,7 @@ mod tests {
         let leaf = issued.chain.split_inclusive("-----END CERTIFICATE-----\n").next().expect("the first");
         let tls = parse(leaf).identity("db1");
         assert!(tls.speaks && tls.anchors.is_empty() && tls.trouble.contains("append the CA's"), "{tls:?}");
-        assert_eq!(tls.pin, leaf, "its agent vouches for it");
+        assert_eq!(tls.pin, leaf, "the leaf certificate is pinned");
         let tls = ServerChain::default().identity("db1");
         assert!(!tls.speaks && tls.trouble.contains("restart it once"), "{tls:?}");
     }

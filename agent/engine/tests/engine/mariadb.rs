@@ -201,13 +201,13 @@ async fn fence_releases_no_waiting_commit_and_closes_all_sessions() {
     let started = Instant::now();
     primary.soft_fence(TIMEOUT).await.expect("fence");
     println!("fence without waiting commits: {:.1?}", started.elapsed());
-    assert!(insert(&mut app, 2).await.is_err(), "its session has ended");
+    assert!(insert(&mut app, 2).await.is_err(), "the fence closes existing sessions");
     let refused = cluster.try_client(0).await;
     let refused = match refused {
         Ok(mut client) => run(&mut client, "SELECT 1").await.is_err(),
         Err(_) => true,
     };
-    assert!(refused, "new clients are kept out");
+    assert!(refused, "the fence refuses new clients");
     assert_eq!(primary.probe_write(TIMEOUT).await.expect_err("read-only").fault, Fault::ReadOnly);
     primary.probe_connect(TIMEOUT).await.expect("the agent logs in");
     primary.promote(&cluster.sync_rule(0), TIMEOUT).await.expect("promote again");
@@ -219,7 +219,7 @@ async fn fence_releases_no_waiting_commit_and_closes_all_sessions() {
     cluster.wait_blocked_commit(0).await;
     primary.probe_write(TIMEOUT).await.expect("a local write needs no acknowledgement");
     let started = Instant::now();
-    let error = primary.soft_fence(2 * SECOND).await.expect_err("a commit waits");
+    let error = primary.soft_fence(2 * SECOND).await.expect_err("fence while a commit waits");
     println!("fence with a waiting commit: {error} after {:.1?}", started.elapsed());
     assert_in_time!(started.elapsed() < 10 * SECOND, "the deadline was exceeded: {:?}", started.elapsed());
     assert!(!error.fault.is_refusal(), "{error}");
@@ -230,7 +230,7 @@ async fn fence_releases_no_waiting_commit_and_closes_all_sessions() {
         "a frozen replica receives nothing"
     );
     cluster.members[0].host.kill9();
-    assert!(waiter.await.expect("the waiter").is_err(), "it was never acknowledged");
+    assert!(waiter.await.expect("the waiter").is_err(), "the waiting commit must not be acknowledged");
     cluster.members[1].host.kill9();
     cluster.start(1).await;
     let receiver = cluster.status(1).await.receiver.expect("a channel");
@@ -274,8 +274,8 @@ async fn primary_reports_and_changes_which_replicas_acknowledge_commits() {
     assert_eq!(query_int(&mut admin, markers).await, 1, "retries share one waiting marker");
 
     primary.include(MemberId(2), TIMEOUT).await.expect("include m2");
-    let min_position = primary.confirm_rule(TIMEOUT).await.expect("m2 is back");
-    assert!(cluster.position(1).await.contains(&min_position), "an acknowledged position is held");
+    let min_position = primary.confirm_rule(TIMEOUT).await.expect("confirm the rule after m2 reconnects");
+    assert!(cluster.position(1).await.contains(&min_position), "the replica has the acknowledged position");
 
     primary.exclude(MemberId(2), TIMEOUT).await.expect("exclude m2");
     let mut waiting = cluster.client(0).await;
@@ -283,7 +283,11 @@ async fn primary_reports_and_changes_which_replicas_acknowledge_commits() {
     cluster.wait_blocked_commit(0).await;
     assert!(!waiter.is_finished());
     primary.set_rule(&SyncRule::none(), TIMEOUT).await.expect("release");
-    tokio::time::timeout(TIMEOUT, waiter).await.in_time("released").expect("the waiter").expect("released by the rule");
+    tokio::time::timeout(TIMEOUT, waiter)
+        .await
+        .in_time("released")
+        .expect("the waiter")
+        .expect("the rule change releases the commit");
     assert_eq!(primary.confirm_rule(TIMEOUT).await.expect_err("no rule").fault, Fault::Refused);
     wait_for(&mut admin, "SELECT COUNT(*) FROM t WHERE id = 10", 1).await;
 }
@@ -335,7 +339,7 @@ async fn backup_and_reader_locks_are_tolerated_and_scheduled_events_survive_fail
 #[tokio::test]
 async fn member_restored_from_an_old_snapshot_is_recloned() {
     let (cluster, followed) = support::routine::follow_from_old_snapshot(&MARIADB, "mariadb-old-disk").await;
-    let error = followed.expect_err("it follows, and lacks its own writes");
+    let error = followed.expect_err("follow while lacking its own writes");
     assert_eq!(error.fault, Fault::Diverged, "{error}");
     cluster.members[0].host.kill9();
     cluster.reclone(0, 1).await;
@@ -395,7 +399,7 @@ async fn replica_with_a_local_write_skips_no_acknowledged_transaction() {
 
     let replica = &cluster.members[1];
     replica.host.start(&*replica.engine).await;
-    let error = replica.engine.recover(&replica.host, TIMEOUT).await.expect_err("2 cannot be applied");
+    let error = replica.engine.recover(&replica.host, TIMEOUT).await.expect_err("recover when row 2 cannot be applied");
     assert_eq!(error.fault, Fault::Diverged, "{error}");
 }
 
@@ -410,7 +414,9 @@ async fn reading_a_memory_table_after_restart_logs_nothing_on_a_replica() {
     let cluster = Cluster::serving(&MARIADB, "mariadb-memory", 2).await;
     cluster.enable_semi_sync().await;
     let mut app = cluster.client(0).await;
-    run(&mut app, "CREATE TABLE `a``b` (id INT) ENGINE=MEMORY; INSERT INTO `a``b` VALUES (1)").await.expect("a table in memory");
+    run(&mut app, "CREATE TABLE `a``b` (id INT) ENGINE=MEMORY; INSERT INTO `a``b` VALUES (1)")
+        .await
+        .expect("create a MEMORY table");
     insert(&mut app, 1).await.expect("write");
     wait_for(&mut cluster.admin(1).await, "SELECT COUNT(*) FROM t", 1).await;
     cluster.members[1].host.kill9();

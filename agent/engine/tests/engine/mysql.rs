@@ -72,7 +72,7 @@ async fn hung_primary_does_not_delay_stopping_the_receiver() {
     cluster.members[0].host.suspend();
     let (_, took) = cluster.timed_freeze_receiver(1).await;
     let receiver = cluster.status(2).await.receiver.expect("a receiver");
-    assert!(receiver.connected, "the freeze took {took:?}: the other receiver has noticed by now: {receiver:?}");
+    assert!(receiver.connected, "the freeze took {took:?}, and the other receiver has timed out: {receiver:?}");
     // After `replica_net_timeout` the receiver tries to reconnect to the unresponsive port.
     cluster.wait_receiver(2, |receiver| receiver.is_some_and(|receiver| !receiver.connected)).await;
     let noticed = started.elapsed();
@@ -104,7 +104,7 @@ async fn storage_engines_that_a_clone_skips_are_disabled() {
         // Some SQL modes substitute InnoDB, which is fine too.
         let created = run(&mut app, &sql).await.is_ok();
         let other = "SELECT COUNT(*) FROM information_schema.tables WHERE table_name = 'lost' AND engine <> 'InnoDB'";
-        assert_eq!(query_int(&mut app, other).await, 0, "{engine}, made: {created}");
+        assert_eq!(query_int(&mut app, other).await, 0, "{engine}, created: {created}");
         run(&mut app, "DROP TABLE IF EXISTS lost").await.expect("drop");
     }
 }

@@ -107,7 +107,8 @@ async fn a_switchover_ends_at_the_final_position_and_the_old_primary_follows() {
         assert_eq!(cluster.members[old].engine.demote(TIMEOUT).await, Ok(Demoted::StopIt));
         cluster.members[old].stop().await;
         let stopped = gap.elapsed();
-        let last = cluster.members[old].engine.stopped_position(&cluster.members[old].host).await.expect("read the end");
+        let last =
+            cluster.members[old].engine.stopped_position(&cluster.members[old].host).await.expect("read the final position");
         let last = last.expect("a clean stop");
         let target = &cluster.members[new];
         let state = target.engine.freeze(&target.host, Some(&last), TIMEOUT).await.expect("freeze");
@@ -123,7 +124,7 @@ async fn a_switchover_ends_at_the_final_position_and_the_old_primary_follows() {
         writers.port.store(u64::from(cluster.members[new].port), Ordering::Relaxed);
         let third = cluster.replicas().into_iter().find(|index| *index != old).expect("a third");
         cluster.follow(third, true).await;
-        assert!(cluster.rejoin(old).await, "the stopped primary is on the new history");
+        assert!(cluster.rejoin(old).await, "the former primary has not diverged");
         cluster.wait_attached(0).await;
     }
     println!("{} acknowledged writes, none lost", writers.stop_and_verify().await);
@@ -166,7 +167,7 @@ async fn primary_falls_back_to_async_returns_to_sync_and_excludes_a_replica() {
     let writers = Writers::new(cluster.members[0].port, 3);
     writers.wait_for_writes(50, "in sync").await;
     let primary = &cluster.members[0];
-    let min_lsn = primary.engine.confirm_rule(TIMEOUT).await.expect("the rule is in force");
+    let min_lsn = primary.engine.confirm_rule(TIMEOUT).await.expect("confirm the sync rule");
     assert!(primary.engine.status(TIMEOUT).await.expect("status").position.contains(&min_lsn));
     // No replica acknowledges, so commits wait until they are released.
     cluster.follow(1, false).await;
@@ -195,7 +196,7 @@ async fn primary_falls_back_to_async_returns_to_sync_and_excludes_a_replica() {
     cluster.follow(2, true).await;
     cluster.wait_attached(0).await;
     primary.engine.set_rule(&primary.sync_rule(2, 3), TIMEOUT).await.expect("set the rule");
-    let min_lsn = primary.engine.confirm_rule(TIMEOUT).await.expect("the rule is in force");
+    let min_lsn = primary.engine.confirm_rule(TIMEOUT).await.expect("confirm the sync rule");
     for index in [1, 2] {
         let received = cluster.members[index].engine.status(TIMEOUT).await.expect("status").position;
         assert!(received.contains(&min_lsn), "with two acks, both replicas need {min_lsn}, not {received}");
@@ -214,7 +215,7 @@ async fn primary_falls_back_to_async_returns_to_sync_and_excludes_a_replica() {
     primary.engine.include(MemberId(9), TIMEOUT).await.expect("include a new member");
     cluster.wait_attached(0).await;
     // Whichever replica is promoted must have the LSN at which the sync rule was confirmed.
-    let min_lsn = cluster.members[0].engine.confirm_rule(TIMEOUT).await.expect("the rule is in force");
+    let min_lsn = cluster.members[0].engine.confirm_rule(TIMEOUT).await.expect("confirm the sync rule");
     cluster.members[0].kill_tree();
     cluster.fail_over().await;
     let position = cluster.members[cluster.primary].engine.status(TIMEOUT).await.expect("status").position;
@@ -239,11 +240,11 @@ async fn receiver_stopped_for_failover_stays_stopped_after_a_restart() {
     assert_eq!(again, frozen, "the frozen position is unchanged");
     let status = replica.engine.status(TIMEOUT).await.expect("status");
     assert!(!status.writable && !status.open && status.receiver.is_none(), "{status:?}");
-    assert!(connect_app(replica.port).await.is_err(), "a started server is closed to clients");
+    assert!(connect_app(replica.port).await.is_err(), "a restarted server refuses clients");
     replica.engine.admit_clients(true, TIMEOUT).await.expect("open");
     let reader = connect_app(replica.port).await.expect("an admitted client");
     replica.engine.admit_clients(false, TIMEOUT).await.expect("close");
-    assert!(connect_app(replica.port).await.is_err(), "closed again");
+    assert!(connect_app(replica.port).await.is_err(), "clients are refused again");
     drop(reader);
     cluster.follow(1, true).await;
     cluster.wait_attached(0).await;
@@ -253,7 +254,7 @@ async fn receiver_stopped_for_failover_stays_stopped_after_a_restart() {
     primary.kill_tree();
     primary.host.start(&primary.engine).await;
     let replayed = primary.freeze_receiver().await.position;
-    assert!(connect_app(primary.port).await.is_err(), "closed until promotion");
+    assert!(connect_app(primary.port).await.is_err(), "clients are refused until promotion");
     let started = Instant::now();
     primary.engine.promote(&primary.sync_rule(1, 2), TIMEOUT).await.expect("promote in place");
     println!("restart in place: promoted in {:?}", started.elapsed());
@@ -270,7 +271,7 @@ async fn server_errors_map_to_the_right_fault_kind() {
     let primary = &cluster.members[0];
     primary.engine.probe_connect(TIMEOUT).await.expect("a connection");
     primary.engine.probe_write(TIMEOUT).await.expect("a write");
-    let fence = primary.engine.soft_fence(TIMEOUT).await.expect_err("no fence in place");
+    let fence = primary.engine.soft_fence(TIMEOUT).await.expect_err("soft-fence PostgreSQL, which does not support it");
     assert_eq!(fence.fault, Fault::Refused);
     // Clients take all their connection slots. The agent uses reserved ones.
     let mut clients = Vec::new();
@@ -280,7 +281,7 @@ async fn server_errors_map_to_the_right_fault_kind() {
             Err(sqlx::Error::Database(error)) if error.code().as_deref() == Some("53300") => break,
             Err(error) => panic!("after {} connections: {error}", clients.len()),
         }
-        assert!(clients.len() < 200, "no limit");
+        assert!(clients.len() < 200, "max_connections was not enforced");
     }
     primary.engine.status(TIMEOUT).await.expect("status with all client slots taken");
     primary.engine.probe_connect(TIMEOUT).await.expect("a reserved slot");

@@ -149,7 +149,7 @@ impl TestHost {
 
     /// Takes a snapshot of the stopped server's data directory, or restores the last one.
     pub(crate) fn snapshot(&self, restore: bool) {
-        assert!(self.pid().is_none(), "the server runs");
+        assert!(self.pid().is_none(), "the server must be stopped");
         let data = self.real_path(&self.data_dir());
         let saved = with_suffix(&data, ".kept");
         let (from, to) = if restore { (saved, data) } else { (data, saved) };

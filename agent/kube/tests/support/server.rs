@@ -130,7 +130,7 @@ impl Server {
         let reply =
             self.create(&self.core_path(&format!("serviceaccounts/{name}/token")), json!({ "spec": { "audiences": [] } })).await;
         let token = reply["status"]["token"].as_str().expect("a token").to_owned();
-        let auth = serde_json::from_value(json!({ "token": token })).expect("a way to say who one is");
+        let auth = serde_json::from_value(json!({ "token": token })).expect("build the token credentials");
         let mut config = self.config.clone();
         config.auth_info = auth;
         config

@@ -119,7 +119,7 @@ mod tests {
     fn files_are_found_in_package_locations() {
         let root = tempfile::tempdir().expect("a directory");
         let dir = root.path().join("etc/postgresql/17/main/conf.d");
-        fs::create_dir_all(&dir).expect("a folder");
+        fs::create_dir_all(&dir).expect("create the directory");
         for name in ["mine.conf", "mine.old"] {
             fs::write(dir.join(name), "").expect("a file");
         }

@@ -44,7 +44,11 @@ mod tests {
     fn lookalike_space_is_reported_with_its_line() {
         let text = "cluster: demo\nengine:\u{a0}mysql\nmember:\n";
         assert!(explain(text, Some(3), "expected mapping start").starts_with("line 2 has a character"), "{text}");
-        assert_eq!(explain(text, Some(9), "unknown field"), "unknown field", "far away it is not the cause");
+        assert_eq!(
+            explain(text, Some(9), "unknown field"),
+            "unknown field",
+            "a lookalike space far from the error is not reported"
+        );
     }
 
     #[test]

@@ -33,14 +33,14 @@ fn load_error(text: &str) -> String {
 #[test]
 fn top_level_tags_override_those_in_members() {
     let listed = VALID_CONFIG.replacen("\"127.0.0.1:4\" }", "\"127.0.0.1:4\", tags: { nofailover: true } }", 1);
-    assert!(load(&listed).expect("good").own_info().tags.nofailover);
+    assert!(load(&listed).expect("load the configuration").own_info().tags.nofailover);
     let both = format!("{listed}tags: {{ priority: 3 }}\n");
-    assert_eq!(load(&both).expect("good").own_info().tags, Tags { priority: 3, ..Tags::default() });
+    assert_eq!(load(&both).expect("load the configuration").own_info().tags, Tags { priority: 3, ..Tags::default() });
 }
 
 #[test]
 fn valid_file_is_loaded() {
-    let config = load(VALID_CONFIG).expect("good");
+    let config = load(VALID_CONFIG).expect("load the configuration");
     assert_eq!((config.configured_id(), config.settings.lease_ms), (Some(MemberId(1)), 3000));
     assert!(config.is_bootstrap_member());
 }
@@ -52,7 +52,7 @@ fn backup_host_must_be_a_witness_and_its_agent_ignores_the_database_section() {
     let witness = named.replace("database: \"127.0.0.1:4\"", "witness: true") + "witness: true\n";
     assert!(load_error(&witness).contains("supervisor.command"));
     assert!(load_error(&witness.replace("mysql", "mariadb")).contains("method: stream"));
-    let host = load(&witness.replace("socket: /s", "socket: /s, command: [mysqld]")).expect("good");
+    let host = load(&witness.replace("socket: /s", "socket: /s, command: [mysqld]")).expect("load the configuration");
     assert!(host.is_backup_host() && host.database.is_none() && host.base_backup_refusal().is_none());
 }
 
@@ -97,7 +97,7 @@ fn joining_member_needs_addresses_but_no_id() {
         format!("{head}join: [\"db:7001\"]\ndatabase: {{{tail}")
     };
     let own = r#"member: { name: m4, peer: "127.0.0.4:1", api: "127.0.0.4:2", database: "127.0.0.4:3" }"#;
-    let config = load(&joining(own)).expect("good");
+    let config = load(&joining(own)).expect("load the configuration");
     assert_eq!((config.configured_id(), config.is_bootstrap_member()), (None, false));
     assert_eq!(config.own_info().database_address, "127.0.0.4:3");
     assert!(load_error(&joining(r#"member: { name: m4, api: "h:2", database: "h:3" }"#)).contains("peer: host:port"));
@@ -108,7 +108,8 @@ fn joining_member_needs_addresses_but_no_id() {
 #[test]
 fn invalid_backup_section_is_rejected() {
     let with = |backup: &str| format!("{VALID_CONFIG}backup: {{ store: \"file:///b\", {backup} }}\n");
-    let good = load(&with("at: \"02:30 Europe/Berlin\", keep: { days: 3 }")).expect("good").backup.expect("backups");
+    let good =
+        load(&with("at: \"02:30 Europe/Berlin\", keep: { days: 3 }")).expect("load the configuration").backup.expect("backups");
     assert_eq!((good.interval_s, good.keep.days, good.keep.weeks), (5, 3, 4));
     assert!(load_error(&with("at: \"2 o'clock\"")).contains("backup.at"));
     assert!(load_error(&with("interval_s: 0")).contains("from 1 to 3600"));
@@ -123,7 +124,9 @@ fn client_rules_come_from_exactly_one_source() {
         load(&text).expect("read").database.expect("a database").rules_source()
     };
     let file = |path: &str| TextSource::File(path.into());
-    let good = with("replication_password_file: /b, client_rules_file: /r, client_maps: x a b").expect("good").expect("rules");
+    let good = with("replication_password_file: /b, client_rules_file: /r, client_maps: x a b")
+        .expect("load the configuration")
+        .expect("rules");
     assert_eq!((good.rules, good.maps), (file("/r"), Some(TextSource::Text("x a b".to_owned()))));
     assert_eq!(with("replication_password_file: /b"), Ok(None));
     assert!(with("replication_password_file: /b, client_rules_file: /r, client_rules: x").is_err());
@@ -147,7 +150,7 @@ fn renamed_keys_accept_both_names() {
 #[test]
 fn migration_source_must_not_be_a_member() {
     let with = |from: &str| format!("{VALID_CONFIG}source: {{ from: \"{from}\", login: root, password_file: /p }}\n");
-    assert!(load(&with("old:3306")).expect("good").move_in.is_some());
+    assert!(load(&with("old:3306")).expect("load the configuration").move_in.is_some());
     assert!(load_error(&with("old")).contains("is not host:port"));
     assert!(load_error(&with("127.0.0.1:14")).contains("is the server of m2"));
 }
@@ -157,13 +160,13 @@ fn source_site_is_configured_by_its_api_addresses() {
     let with = |source: &str| format!("{VALID_CONFIG}source: {{ {source}, login: root, password_file: /p }}\n");
     let site = |api: &str| with(&format!("site: {{ api: [{api}], token_file: /t, ca_file: /c }}"));
     let good = site("\"a1:8008\", \"a2:8008\"");
-    assert!(load(&good).expect("good").move_in.is_some());
+    assert!(load(&good).expect("load the configuration").move_in.is_some());
     assert!(load_error(&good.replace(", ca_file: /c", "")).contains("clear text"));
-    assert!(load(&good.replace("engine: mysql", "engine: mariadb")).expect("good").move_in.is_some());
+    assert!(load(&good.replace("engine: mysql", "engine: mariadb")).expect("load the configuration").move_in.is_some());
     assert!(load_error(&site("a1")).contains("'a1' is not host:port"));
     assert!(load_error(&site("")).contains("list the API"));
     assert!(load_error(&with("from: \"old:3306\", site: { api: [\"a1:8008\"], token_file: /t }")).contains("set either"));
-    let advice = |text: &str| load(text).expect("good").move_in.expect("a site").advice();
+    let advice = |text: &str| load(text).expect("load the configuration").move_in.expect("a site").advice();
     let tunnel = site("\"127.0.0.1:8008\"");
     assert_eq!(advice(&tunnel), None);
     assert!(advice(&tunnel.replace(", ca_file: /c", "")).is_some_and(|advice| advice.contains("plain HTTP")));
@@ -171,7 +174,8 @@ fn source_site_is_configured_by_its_api_addresses() {
 
 #[test]
 fn ca_with_key_selects_self_issued_certificates() {
-    let config = load(&VALID_CONFIG.replace("{ development: /tls }", "{ ca: /ca.pem, ca_key: /ca.key }")).expect("good");
+    let config =
+        load(&VALID_CONFIG.replace("{ development: /tls }", "{ ca: /ca.pem, ca_key: /ca.key }")).expect("load the configuration");
     assert!(matches!(config.tls, TlsFiles::Authority { .. }));
 }
 

@@ -147,7 +147,7 @@ mod tests {
         std::fs::create_dir(dir.path().join(RAFT_DIR)).unwrap();
         assert!(!is_member(dir.path()).unwrap());
         std::fs::write(dir.path().join(RAFT_DIR).join(JOIN_NONCE_FILE), "x").unwrap();
-        assert!(!is_member(dir.path()).unwrap(), "it waited in vain, and the record was cleared");
+        assert!(!is_member(dir.path()).unwrap(), "a join nonce alone does not make a member");
         std::fs::write(dir.path().join(RAFT_DIR).join("log"), "x").unwrap();
         assert!(is_member(dir.path()).unwrap());
     }

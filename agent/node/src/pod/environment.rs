@@ -249,7 +249,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let environment = read(&[("REGENT_MOVE_IN", dir.path().to_str().unwrap()), ("REGENT_FIRST_ID", "101")]).unwrap();
         assert!(environment.migration_source(true).unwrap_err().to_string().contains("`from`"));
-        assert!(environment.migration_source(false).unwrap().is_none(), "it serves, and the Secret is gone");
+        assert!(environment.migration_source(false).unwrap().is_none(), "the Secret is not required after bootstrap");
         for (name, text) in [("from", "old:3306\n"), ("login", "mover"), ("password", "x")] {
             std::fs::write(dir.path().join(name), text).unwrap();
         }

@@ -129,6 +129,6 @@ mod tests {
             AdoptedConfig { settings: "{}\n".to_owned(), rules: "host all all all md5\n".to_owned(), ..AdoptedConfig::default() };
         write(dir.path(), &inherited).unwrap();
         let exists = [SETTINGS_FILE, RULES_FILE, MAPS_FILE].map(|name| dir.path().join(name).exists());
-        assert_eq!(exists, [true, true, false], "no maps are no file");
+        assert_eq!(exists, [true, true, false], "no file is written for absent ident maps");
     }
 }

@@ -95,11 +95,11 @@ mod tests {
 
     /// Runs `script` with a persistent directory in `$0`. Returns the exit code and the number of starts.
     async fn run_supervised(script: &str, min_uptime: Duration) -> (u8, usize) {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("create a temporary directory");
         let script = format!("mktemp \"$0\"/start.XXXXXX >/dev/null; {script}");
         let start = || Command::new("sh").args(["-c", &script]).arg(dir.path()).spawn();
-        let code = run(start, min_uptime).await.expect("it is started");
-        (code, dir.path().read_dir().expect("the folder").count())
+        let code = run(start, min_uptime).await.expect("run the supervised process");
+        (code, dir.path().read_dir().expect("list the directory").count())
     }
 
     #[test]

@@ -115,7 +115,7 @@ mod tests {
         assert_eq!(read(&status).unwrap(), b"stored");
         fs::remove_file(&status).unwrap();
         create(agent_dir.path()).unwrap();
-        assert!(read(&status).is_err(), "it is over and done with");
+        assert!(read(&status).is_err(), "a removed file is not copied again");
         fs::write(&status, "more").unwrap();
         link_legacy_status(agent_dir.path());
         assert_eq!(fs::read(agent_dir.path().join("backup.json")).unwrap(), b"more");
@@ -131,12 +131,12 @@ mod tests {
         };
         create(agent_dir.path()).unwrap();
         write("exchange/restore-wish.json", r#"{"id":7}"#);
-        assert!(has_request(), "no older one was there");
+        assert!(has_request(), "the request is kept without a downgrade");
         write("backup.json", "an older agent's");
         write(PROGRESS_FILE, r#"{"id":7,"over":false}"#);
-        assert!(has_request(), "it goes on");
+        assert!(has_request(), "the request is kept while its restore runs");
         write(PROGRESS_FILE, r#"{"id":8,"over":false}"#);
-        assert!(!has_request(), "it was asked for another one");
+        assert!(!has_request(), "the request is removed if another restore runs");
     }
 
     #[test]
@@ -147,6 +147,6 @@ mod tests {
         fs::symlink(&token, &link).unwrap();
         assert!(read(&link).is_err());
         assert_eq!(read_tail(&token, 3).unwrap(), b"789");
-        assert!(read(dir.path()).is_err(), "it is a folder");
+        assert!(read(dir.path()).is_err(), "a directory is refused");
     }
 }

@@ -121,15 +121,15 @@ mod tests {
         file.write(&Record { vacated: Epoch(3), ..Record::default() }).expect("written");
         file.read().expect("a newcomer's");
         fs::remove_file(&file.path).expect("removed");
-        assert_eq!(file.read(), Ok(Record::default()), "it belongs to no cluster yet");
+        assert_eq!(file.read(), Ok(Record::default()), "a new member gets the default record");
         fs::create_dir(dir.path().join("raft")).expect("a directory");
         fs::write(dir.path().join("raft/identity.json"), "").expect("an identity");
         file.write(&Record::default()).expect("written");
-        file.read().expect("the next start");
+        file.read().expect("read the record after a restart");
         fs::remove_file(&file.path).expect("removed");
         assert!(file.read().expect_err("refused").contains("durable state is lost"));
         fs::remove_dir_all(dir.path().join("raft")).expect("removed");
-        assert_eq!(file.read(), Ok(Record::default()), "without a log it joins anew");
+        assert_eq!(file.read(), Ok(Record::default()), "without a Raft log the member joins as new");
     }
 
     #[test]

@@ -130,11 +130,11 @@ mod tests {
             };
             fs::write(data.join(name), serde_json::to_vec(&mark).expect("a mark")).expect("written");
         }
-        fs::create_dir(data.join("pg_wal")).expect("made");
-        let log = fs::File::create(data.join("pg_wal/1")).expect("made");
+        fs::create_dir(data.join("pg_wal")).expect("create pg_wal");
+        let log = fs::File::create(data.join("pg_wal/1")).expect("create a WAL file");
         log.set_modified(SystemTime::now() + Duration::from_secs(delay_s)).expect("dated");
         assert!(is_from_snapshot(data, "a") && !is_from_snapshot(data, "b"));
-        assert!(verify(data, "b").is_err(), "another snapshot's");
+        assert!(verify(data, "b").is_err(), "a volume from another snapshot is rejected");
         let result = verify(data, "a");
         remove(data).expect("ended");
         assert!(!is_from_snapshot(data, "a"));

@@ -98,7 +98,7 @@ async fn stays_held(stream: &mut TcpStream) -> bool {
 /// Sum of the series of `name` whose labels contain `label`.
 fn metric(registry: &Registry, name: &str, label: &str) -> f64 {
     let families = registry.gather();
-    let family = families.iter().find(|family| family.name() == name).expect("a registered figure");
+    let family = families.iter().find(|family| family.name() == name).expect("find the metric");
     let has_label = |metric: &&prometheus::proto::Metric| metric.get_label().iter().any(|pair| pair.value() == label);
     family.get_metric().iter().filter(has_label).map(|m| m.get_counter().get_value() + m.get_gauge().get_value()).sum()
 }
@@ -106,7 +106,7 @@ fn metric(registry: &Registry, name: &str, label: &str) -> f64 {
 async fn wait_until(what: &str, mut check: impl FnMut() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
     while !check() {
-        assert_in_time!(Instant::now() < deadline, "not in time: {what}");
+        assert_in_time!(Instant::now() < deadline, "timed out waiting for: {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -219,7 +219,7 @@ async fn route_with_an_older_fencing_token_is_ignored() {
     assert!(!handle.set(route(6, 1, &a, true)));
     assert!(!handle.set(route(7, 1, &a, true)), "a second primary for one epoch");
     assert_eq!(handle.route().primary, Some((MemberId(2), b)));
-    client.write_all(b"x").await.expect("the connection lives");
+    client.write_all(b"x").await.expect("write on the existing connection");
     assert_eq!(read_letter(&mut client).await, 'x');
 }
 
@@ -259,7 +259,7 @@ async fn disconnected_held_client_frees_its_slot_despite_unread_data() {
     first.write_all(b"startup").await.expect("sent");
     wait_until("held", || metric(&registry, "regent_router_held_connections", "read_write") == 1.0).await;
     let mut second = connect(&router).await;
-    assert!(is_reset(&mut second).await, "one place only");
+    assert!(is_reset(&mut second).await, "the only slot is taken");
     drop(first);
     wait_until("place free", || metric(&registry, "regent_router_held_connections", "read_write") == 0.0).await;
     assert!(stays_held(&mut connect(&router).await).await);
@@ -298,12 +298,12 @@ async fn pre_login_connections_are_evicted_for_other_addresses_but_sessions_are_
         assert_eq!(read_letter(&mut idle).await, 'A');
         flood.push(idle);
     }
-    assert!(is_reset(&mut connect_from("127.0.0.2", &router).await).await, "its own places are taken");
+    assert!(is_reset(&mut connect_from("127.0.0.2", &router).await).await, "the flooding address gets no more slots");
     let mut client = connect(&router).await;
     assert_eq!(read_letter(&mut client).await, 'A');
-    assert!(is_reset(&mut flood[0]).await, "the oldest silent one made room");
+    assert!(is_reset(&mut flood[0]).await, "the oldest pre-login connection is evicted");
     session.write_all(b"r").await.expect("sent");
-    assert_eq!(read_letter(&mut session).await, 'r', "whoever has spoken stays");
+    assert_eq!(read_letter(&mut session).await, 'r', "an established session is not evicted");
     drop((flood, client));
     wait_until("closed", || metric(&registry, "regent_router_connections", "read_write") == 1.0).await;
 
@@ -333,7 +333,10 @@ async fn postgres_client_reaches_no_server_until_its_first_message_is_complete()
     login[..4].copy_from_slice(&[0, 0, 0, 84]);
     slow.write_all(&login[..83]).await.expect("sent");
     assert!(stays_held(&mut slow).await && stays_held(&mut idle).await);
-    assert!(timeout(Duration::from_millis(50), listener.accept()).await.is_err(), "a connection came for nothing");
+    assert!(
+        timeout(Duration::from_millis(50), listener.accept()).await.is_err(),
+        "the router connected before the first message was complete"
+    );
     slow.write_all(&login[83..]).await.expect("sent");
     let (mut server, _) = timeout(TIMEOUT, listener.accept()).await.in_time("the connection").expect("connected");
     let mut received = vec![0; 84];
@@ -454,7 +457,7 @@ async fn server_reset_and_clean_close_are_forwarded_to_the_client() {
     let mut client = connect(&router).await;
     let (server, _) = listener.accept().await.expect("connected");
     client.write_all(b"unread").await.expect("sent");
-    server.peek(&mut [0]).await.expect("the data has come");
+    server.peek(&mut [0]).await.expect("wait for the data");
     drop(server); // unread data: the kernel sends a reset
     assert!(is_reset(&mut client).await);
     let mut client = connect(&router).await;

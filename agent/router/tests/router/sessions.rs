@@ -67,8 +67,8 @@ async fn transfer(mut from: impl AsyncWrite + Unpin, mut to: impl AsyncRead + Un
         sleep(pause).await;
         to.read_to_end(&mut received).await
     };
-    timeout(TIMEOUT, async { tokio::try_join!(send, receive) }).await.in_time("the transfer").expect("an orderly end");
-    assert!(received == sent, "{} of {bytes} bytes, or others", received.len());
+    timeout(TIMEOUT, async { tokio::try_join!(send, receive) }).await.in_time("the transfer").expect("the transfer ends cleanly");
+    assert!(received == sent, "data differs: received {} of {bytes} bytes", received.len());
 }
 
 async fn transfer_both_ways((mut client, mut server): (TcpStream, TcpStream), bytes: usize, pause: Duration) {

@@ -438,7 +438,7 @@ tls: { development: /tls }
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("regent.yaml");
         std::fs::write(&path, CONFIG).expect("written");
-        let mut config = Config::load(&path).expect("good settings");
+        let mut config = Config::load(&path).expect("load the configuration");
         // Repeat, because the race does not occur every time.
         for round in 0..10 {
             config.tls = TlsFiles::Development { development: dir.path().join(format!("tls{round}")) };

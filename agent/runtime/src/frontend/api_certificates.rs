@@ -81,12 +81,12 @@ mod tests {
         let files = certs::files(dir.path(), MemberId(1));
         let tls = Tls::load(&files.ca, &files.cert, &files.key).expect("certificates");
         let (api, client) = (ApiCertificates::new(tls.clone()), read(&dir.path().join("client.pem")));
-        certs::begin_rotation(dir.path()).expect("a new CA");
+        certs::begin_rotation(dir.path()).expect("begin the CA rotation");
         certs::renew(dir.path()).expect("new certificates");
-        tls.reload().expect("both are believed");
+        tls.reload().expect("reload with both CAs");
         assert!(api.is_admin_certificate(&client));
         certs::finish_rotation(dir.path()).expect("the old CA is dropped");
-        tls.reload().expect("one is believed");
+        tls.reload().expect("reload with only the new CA");
         assert!(!api.is_admin_certificate(&client));
     }
 
@@ -96,8 +96,8 @@ mod tests {
         let api = load_api(dir.path());
         assert!(api.is_admin_certificate(&read(&dir.path().join("client.pem"))));
         assert!(api.is_admin_certificate(&read(&dir.path().join("m1.pem"))));
-        assert!(!api.is_admin_certificate(&read(&other.path().join("client.pem"))), "another cluster's");
-        assert!(!api.is_admin_certificate(&read(&dir.path().join("ca.pem"))), "no name");
+        assert!(!api.is_admin_certificate(&read(&other.path().join("client.pem"))), "another cluster's certificate is rejected");
+        assert!(!api.is_admin_certificate(&read(&dir.path().join("ca.pem"))), "the CA certificate names no client or member");
         assert!(!api.is_admin_certificate(&[]));
     }
 }

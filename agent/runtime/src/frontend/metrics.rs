@@ -213,13 +213,13 @@ mod tests {
         metrics.count_history(&state);
         state.apply(Command::EndSwitchover { id, why: String::new(), at_ms: 0 });
         metrics.count_history(&state);
-        assert_eq!(counts(), [1.0, 0.0, 0.0], "given up");
+        assert_eq!(counts(), [1.0, 0.0, 0.0], "an aborted switchover counts as failed");
 
         request_switchover(&mut state);
         metrics.count_history(&state);
         promote(&mut state, PromotionReason::Restart);
         metrics.count_history(&state);
-        assert_eq!(counts(), [2.0, 0.0, 0.0], "rolled back");
+        assert_eq!(counts(), [2.0, 0.0, 0.0], "a rolled-back switchover counts as failed");
 
         promote(&mut state, PromotionReason::Restart);
         metrics.count_history(&state);

@@ -218,7 +218,7 @@ mod tests {
         fs::create_dir(&raft).unwrap();
         let record = Record { vacated: Epoch(7), has_data: true, ..Record::default() };
         RecordFile::new(dir.path(), "demo", 3).write(&record).unwrap();
-        assert!(!reset_if_removed(dir.path(), &raft, Some(MemberId(3))).unwrap(), "nobody removed it");
+        assert!(!reset_if_removed(dir.path(), &raft, Some(MemberId(3))).unwrap(), "the member was not removed");
 
         mark_removed(dir.path(), MemberId(3));
         assert!(reset_if_removed(dir.path(), &raft, Some(MemberId(3))).unwrap());

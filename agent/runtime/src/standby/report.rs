@@ -219,6 +219,6 @@ mod tests {
         };
         assert!(!is_cloned(&view(member(2, None, ServerStatus::Stopped))));
         assert!(is_cloned(&view(member(2, Some("0-1-7"), ServerStatus::Running))));
-        assert!(is_cloned(&view(member(2, None, ServerStatus::Starting))), "its server restarts");
+        assert!(is_cloned(&view(member(2, None, ServerStatus::Starting))), "a restarting member still has data");
     }
 }

@@ -142,12 +142,16 @@ mod tests {
         let log = [own_transaction(6), own_transaction(7), transaction(1, 8, 12, b'p')];
         let removed = |holds, committed| removed_count(&log, holds, committed, |_| ());
         let end_of = |count: usize| Some((NEWEST_BINLOG.0, NEWEST_BINLOG.1 + log[..count].concat().len() as u64));
-        assert_eq!((removed(6, None), removed(8, None)), (None, Some(0)), "it is asked where there is something to cut");
+        assert_eq!(
+            (removed(6, None), removed(8, None)),
+            (None, Some(0)),
+            "InnoDB's position is needed only if there is something to truncate"
+        );
         assert_eq!(removed(6, end_of(1)), Some(2));
-        assert_eq!(removed(6, Some(("./binlog.000001", 1 << 30))), Some(2), "what the successor holds stays");
-        assert_eq!(removed(6, end_of(2)), Some(0), "the seventh is committed");
-        assert_eq!(removed(6, Some(("./binlog.000003", 4))), Some(0), "a place in the log of a donor");
-        assert_eq!(removed(6, Some(("./bin.000001", 4))), Some(0), "a place in another kind of log");
+        assert_eq!(removed(6, Some(("./binlog.000001", 1 << 30))), Some(2), "transactions that the successor has are kept");
+        assert_eq!(removed(6, end_of(2)), Some(0), "transaction 7 is committed");
+        assert_eq!(removed(6, Some(("./binlog.000003", 4))), Some(0), "the position is in a donor's binlog");
+        assert_eq!(removed(6, Some(("./bin.000001", 4))), Some(0), "the position is in a binlog with another base name");
         assert_eq!(
             removed_count(&log, 6, end_of(1), |dir| record_start(dir).unwrap()),
             Some(0),
@@ -163,6 +167,10 @@ mod tests {
         for end in [flagged, others, events].concat() {
             assert_eq!(removed_count(&[own_transaction(6), own_transaction(7), end], 6, Some(NEWEST_BINLOG), |_| ()), Some(0));
         }
-        assert_eq!(removed_count(&[own_transaction(7)], 0, Some(NEWEST_BINLOG), |_| ()), Some(0), "not its successor");
+        assert_eq!(
+            removed_count(&[own_transaction(7)], 0, Some(NEWEST_BINLOG), |_| ()),
+            Some(0),
+            "no truncation for an unrelated primary"
+        );
     }
 }

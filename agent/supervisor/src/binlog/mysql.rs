@@ -84,7 +84,7 @@ mod tests {
         fixtures::run_truncation(flags, log, |dir| {
             std::fs::write(dir.join("auto.cnf"), format!("[auto]\nserver-uuid={OWN_UUID}\n")).unwrap();
             let cut = truncate(dir, gtids).unwrap();
-            assert_eq!(dir.join("auto.cnf").exists(), cut == 0, "numbers that went are not given again");
+            assert_eq!(dir.join("auto.cnf").exists(), cut == 0, "truncation must reset the server UUID so GTIDs are not reused");
             cut
         })
     }
@@ -94,16 +94,20 @@ mod tests {
         let log = [transaction(1, 6), transaction(1, 7), transaction(1, 8)];
         let one = log[0].len();
         assert_eq!(run(1, &log, &format!("{OWN_UUID}:1-6,{}:1", uuid(&[9; 16]))), (2, one));
-        assert_eq!(run(1, &log, &format!("{OWN_UUID}:1-8")), (0, 3 * one), "it has them all");
-        assert_eq!(run(0, &log, &format!("{OWN_UUID}:1-6")), (0, 3 * one), "closed in order: they are committed");
-        assert_eq!(run(1, &log, &format!("{}:1-9", uuid(&[9; 16]))), (0, 3 * one), "not its successor");
+        assert_eq!(run(1, &log, &format!("{OWN_UUID}:1-8")), (0, 3 * one), "the successor has every transaction");
+        assert_eq!(
+            run(0, &log, &format!("{OWN_UUID}:1-6")),
+            (0, 3 * one),
+            "transactions in a cleanly closed binlog are committed"
+        );
+        assert_eq!(run(1, &log, &format!("{}:1-9", uuid(&[9; 16]))), (0, 3 * one), "no truncation for an unrelated primary");
     }
 
     #[test]
     fn transactions_of_other_servers_are_never_truncated() {
         let log = [transaction(1, 6), transaction(3, 9), transaction(1, 7)];
         let all = 3 * log[0].len();
-        assert_eq!(run(1, &log, &format!("{OWN_UUID}:1-7")), (0, all), "a replica may hold more than its primary told last");
-        assert_eq!(run(1, &log, &format!("{OWN_UUID}:1-5")), (0, all), "something received stands behind");
+        assert_eq!(run(1, &log, &format!("{OWN_UUID}:1-7")), (0, all), "a replica may be ahead of its primary's last report");
+        assert_eq!(run(1, &log, &format!("{OWN_UUID}:1-5")), (0, all), "a replicated transaction follows the truncation point");
     }
 }

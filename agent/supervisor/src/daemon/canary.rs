@@ -121,7 +121,7 @@ mod tests {
     fn a_killed_process_is_dying() {
         let mut child = Command::new("sleep").arg("100").spawn().unwrap();
         let process = Pid::from_child(&child);
-        assert!(Canary::of(process).is_none(), "it has one thread");
+        assert!(Canary::of(process).is_none(), "a single-threaded process has no canary");
         assert!(!is_dying(process));
         child.kill().unwrap();
         assert!(eventually(|| is_dying(process)));

@@ -79,7 +79,7 @@ mod tests {
         let start =
             |cluster: &str| Start { foreign: vec!["mysql.ibd".into()], cluster: Some(cluster.into()), ..Start::default() };
         check_owner(&options, &start(CLUSTER_ONE)).unwrap();
-        assert_eq!(fs::read_dir(&options.data_dir).unwrap().count(), 1, "looking leaves no trace");
+        assert_eq!(fs::read_dir(&options.data_dir).unwrap().count(), 1, "inspection creates no files");
         check_or_mark(&options, None, CLUSTER_ONE, true).unwrap();
         check_owner(&options, &start(CLUSTER_ONE)).unwrap();
         let refused = check_owner(&options, &start(CLUSTER_TWO)).unwrap_err().to_string();

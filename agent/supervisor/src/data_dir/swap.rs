@@ -184,7 +184,10 @@ mod tests {
         assert!(matches!(inspect(&options).unwrap(), RpcReply::Inspected { empty: false, .. }));
         fs::write(options.sibling(UNFINISHED), "").unwrap();
         swap_in(&options).unwrap();
-        assert!(matches!(inspect(&options).unwrap(), RpcReply::Inspected { empty: true, .. }), "nothing came in");
+        assert!(
+            matches!(inspect(&options).unwrap(), RpcReply::Inspected { empty: true, .. }),
+            "the marker stays if no copy was swapped in"
+        );
     }
 
     #[test]

@@ -102,6 +102,6 @@ mod tests {
         // Overwrite the file in place, as pg_rewind does.
         fs::write(path(2), source).unwrap();
         assert_eq!(fs::read_to_string(path(3)).unwrap(), timelines::placeholder());
-        assert_eq!(fs::read_to_string(path(4)).unwrap(), local, "pg_rewind finds the fork by it");
+        assert_eq!(fs::read_to_string(path(4)).unwrap(), local, "pg_rewind needs this file to find the fork");
     }
 }

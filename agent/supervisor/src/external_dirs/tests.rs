@@ -56,7 +56,7 @@ fn the_old_servers_files_are_replaced_only_when_the_copy_is_swapped_in() {
     assert!(!env.path("data.new/#innodb_redo").exists());
     install(&env.path("data")).unwrap();
     assert_eq!(env.read("redo/#innodb_redo/#ib_redo1"), "new");
-    assert!(!env.path("redo/#innodb_redo/#ib_redo7").exists(), "an old log beside the copy's");
+    assert!(!env.path("redo/#innodb_redo/#ib_redo7").exists(), "an old redo log remains after the swap");
     assert_eq!((env.read("redo/theirs"), env.read("data.new/undo/undo_001")), ("theirs".into(), "new".into()));
     // The marker file in the external directory identifies its owner even if the data directory is lost.
     env.create_copy();

@@ -30,8 +30,8 @@ fn server_processes_cannot_send_requests_to_the_supervisor() {
         agent.start();
         let reply = env.dir.path().join("answer");
         wait_for("the server's attempt", || reply.exists());
-        assert_eq!(fs::read_to_string(&reply).unwrap(), "0", "{namespace}: it was answered");
-        assert!(matches!(agent.call(Rpc::ProbeDisk), Ok(RpcReply::Probed { .. })), "{namespace}: the agent was shut out");
+        assert_eq!(fs::read_to_string(&reply).unwrap(), "0", "{namespace}: a server process got a reply");
+        assert!(matches!(agent.call(Rpc::ProbeDisk), Ok(RpcReply::Probed { .. })), "{namespace}: the agent was refused");
     });
 }
 
@@ -47,7 +47,7 @@ fn gets_reply(socket: &Path, user: u32) -> bool {
 /// Models a pod in which the agent has its own user, and no process is root.
 #[test]
 fn only_the_agents_user_can_connect_through_the_shared_group() {
-    assert!(rustix::process::geteuid().is_root(), "this test needs root: it is about several users");
+    assert!(rustix::process::geteuid().is_root(), "this test needs root to switch users");
     let dir = tempfile::Builder::new().prefix("supervisor-").tempdir().unwrap();
     let binary = dir.path().join("regent-supervisor");
     for part in ["home/data", "run"] {
@@ -63,10 +63,10 @@ fn only_the_agents_user_can_connect_through_the_shared_group() {
     let mut supervisor = supervisor.stdin(Stdio::null()).spawn().unwrap();
     let socket = dir.path().join("run/supervisor.sock");
     wait_for("the agent's way in", || gets_reply(&socket, 65533));
-    assert!(!gets_reply(&socket, 65534), "the server's own user was taken for the agent");
-    assert!(!gets_reply(&socket, 65532), "somebody else of the group was taken for the agent");
+    assert!(!gets_reply(&socket, 65534), "the database user was accepted as the agent");
+    assert!(!gets_reply(&socket, 65532), "another user in the group was accepted as the agent");
     let mode = fs::metadata(dir.path().join("run")).unwrap().permissions().mode();
-    assert_eq!(mode & 0o070, 0o070, "the agent's pipes lie there");
+    assert_eq!(mode & 0o070, 0o070, "the group needs access to the agent's pipes");
     supervisor.kill().unwrap();
     supervisor.wait().unwrap();
 }
@@ -110,15 +110,15 @@ fn abstract_socket_reaches_the_supervisor_after_the_file_is_replaced() {
     // Another container of the pod with the same user sees the abstract socket, but not the token file.
     assert!(
         UnixStream::connect_addr(&address).ok().and_then(Agent::handshake).is_none(),
-        "anybody of that user is taken for the agent"
+        "a process without the token was accepted as the agent"
     );
     agent.start();
     wait_for("the impostor", || dir.path().join("ready").exists());
     let mut letter = [0];
     std::io::Read::read_exact(&mut UnixStream::connect(&socket).unwrap(), &mut letter).unwrap();
-    assert_eq!(&letter, b"x", "the file leads to the impostor");
+    assert_eq!(&letter, b"x", "the socket file connects to the impostor");
     let again = connect().unwrap();
-    assert_eq!(again.hello.nonce, agent.hello.nonce, "the name leads to the supervisor");
+    assert_eq!(again.hello.nonce, agent.hello.nonce, "the abstract socket connects to the supervisor");
     assert!(again.hello.running.is_some());
     container.kill().unwrap();
     container.wait().unwrap();

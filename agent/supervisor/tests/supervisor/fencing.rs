@@ -84,7 +84,7 @@ fn server_is_killed_before_the_lease_deadline_while_the_agent_is_hung_or_gone() 
             let frozen = (!is_gone).then_some(agent);
             wait_for("the kill", || env.live_processes().is_empty());
             let early = deadline.saturating_duration_since(Instant::now());
-            assert!(early > Duration::ZERO, "the tree was empty only after the deadline");
+            assert!(early > Duration::ZERO, "server processes outlived the deadline");
             assert!(early <= MS(KILL_BUDGET_MS), "killed {early:?} before the deadline");
             drop(frozen);
             let mut agent = env.agent();
@@ -223,7 +223,7 @@ fn sigterm_requests_a_switchover_and_never_reaches_the_server() {
         let pid = rustix::process::Pid::from_child(&env.supervisor);
         rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
         assert_eq!(agent.receive(), Event::ShutdownRequested);
-        assert!(agent.call(Rpc::Exit).is_err(), "the server runs");
+        assert!(agent.call(Rpc::Exit).is_err(), "Exit is refused while the server runs");
         let stopped = agent.call(Rpc::Stop { how: StopMode::Term, kill_after_ms: 5000 });
         assert!(matches!(stopped, Ok(RpcReply::Stopped(Some(ref exited))) if exited.code == Some(3)), "{stopped:?}");
         agent.call(Rpc::Exit).unwrap();

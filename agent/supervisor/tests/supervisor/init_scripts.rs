@@ -18,7 +18,7 @@ fn fake_binary(dir: &Path, name: &str, text: &str) {
 fn run(engine: &str, scripts: &[(&str, &str)]) -> (Output, String) {
     let dir = tempfile::tempdir().expect("a directory");
     let (bin, script_dir, sql) = (dir.path().join("bin"), dir.path().join("scripts"), dir.path().join("told"));
-    fs::create_dir(&bin).and_then(|()| fs::create_dir(&script_dir)).expect("make folders");
+    fs::create_dir(&bin).and_then(|()| fs::create_dir(&script_dir)).expect("create the directories");
     for client in ["mysql", "mariadb", "psql"] {
         let recorder = format!("if [[ $* = *' -f '* ]]; then cat \"${{@: -1}}\"; else cat; fi >>{}", sql.display());
         fake_binary(&bin, client, &recorder);

@@ -255,7 +255,7 @@ fn real_mysqld_starts_in_its_chroot_and_is_killed_at_lease_expiry() {
     let exited = agent.wait_for_exit();
     assert!(exited.by_switch && exited.signal == Some(9) && exited.epoch == Some(1), "{exited:?}");
     assert_eq!(server.process_count(), 0);
-    let left = deadline.checked_duration_since(Instant::now()).expect("gone before the deadline");
+    let left = deadline.checked_duration_since(Instant::now()).expect("the server exits before the deadline");
     eprintln!("mysqld gone {left:?} before the deadline; {:?}", agent.hello.refused);
     let mounts = fs::read_to_string("/proc/mounts").unwrap();
     assert!(!mounts.contains(root.to_str().unwrap()), "the mounts are private");

@@ -131,7 +131,7 @@ fn spawn(dir: &Path, namespace: &str, marker: &str) -> Child {
 
 /// `pid arguments` of each live shell or sleep with the marker, which are exactly the fake server's processes.
 pub fn processes_with(marker: &str) -> Vec<String> {
-    assert!(marker.len() >= 28, "a short mark would find processes of others");
+    assert!(marker.len() >= 28, "a short marker could match unrelated processes");
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc").unwrap().filter_map(Result::ok) {
         let Ok(pid) = entry.file_name().to_string_lossy().parse::<u32>() else { continue };
@@ -150,7 +150,7 @@ pub fn processes_with(marker: &str) -> Vec<String> {
 pub fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
     while !condition() {
-        assert_in_time!(Instant::now() < deadline, "waited in vain for {what}");
+        assert_in_time!(Instant::now() < deadline, "timed out waiting for {what}");
         std::thread::sleep(Duration::from_millis(2));
     }
 }

@@ -18,7 +18,7 @@ fn assert_violates(safeguard: Safeguard, predicate: &str) {
     let violation = outcome.violation.unwrap_or_else(|| panic!("{safeguard:?}: nothing found in {} states", outcome.states));
     let trace: Vec<String> = violation.trace.iter().map(|(action, state)| format!("{action}\n    {state}")).collect();
     assert_eq!(violation.predicate, predicate, "{safeguard:?}:\n{}", trace.join("\n"));
-    assert!(trace.len() > 1, "{safeguard:?}: no act is needed");
+    assert!(trace.len() > 1, "{safeguard:?}: the initial state already violates the invariant");
 }
 
 macro_rules! controls {

@@ -8,7 +8,7 @@ fn assert_invariants_hold(part: Part, bounds: Bounds) -> Outcome {
     let outcome = check(part, bounds, Safeguards::ALL, LIMITS);
     let trace = outcome.violation.as_ref().map(|violation| violation.trace.clone()).unwrap_or_default();
     assert!(outcome.violation.is_none(), "{:?}:\n{trace:#?}", outcome.violation.map(|violation| violation.predicate));
-    assert!(outcome.complete, "given up after {} states", outcome.states);
+    assert!(outcome.complete, "the search was aborted after {} states", outcome.states);
     outcome
 }
 

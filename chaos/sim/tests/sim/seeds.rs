@@ -13,7 +13,7 @@ fn fixed_seeds_keep_invariants_and_cover_all_required_events() {
         let report = run(Options::from_seed(seed));
         assert_eq!(report.violation, None, "seed {seed}: regent-sim --seed {seed} --trace");
         let strict = Options::from_seed(seed).durability == regent_core::settings::Durability::Strict;
-        assert!(strict || report.acknowledged_writes > 0, "seed {seed}: no client was ever told that its write is safe");
+        assert!(strict || report.acknowledged_writes > 0, "seed {seed}: no write was acknowledged");
         coverage.merge(&report.coverage);
     }
     assert!(coverage.missing().is_empty(), "never happened: {:?}\n{coverage}", coverage.missing());

@@ -38,7 +38,7 @@ fn replies_in_flight_during_failover_are_valid() {
 fn former_primary_needs_a_new_promotion_to_write() {
     let acks = [ack(1, 1, 2), ack(2, 3, 4), ack(1, 5, 6)];
     assert_eq!(count_violations(&[1, 2, 1], &acks), 0);
-    assert_eq!(count_violations(&[1, 2], &acks), 1, "m1 wrote on after m2 had taken over");
+    assert_eq!(count_violations(&[1, 2], &acks), 1, "m1 kept writing after m2 was promoted");
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn one_stale_ack_among_thousands_is_caught() {
     acks.extend((2000..4000).map(|step| ack(2, step * 10, step * 10 + 5)));
     assert_eq!(count_violations(&[1, 2], &acks), 0);
     acks.push(ack(1, 20_006, 20_009));
-    assert_eq!(count_violations(&[1, 2], &acks), 1, "sent after the successor's first answer was read");
+    assert_eq!(count_violations(&[1, 2], &acks), 1, "the write was sent after the successor's first ack");
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn ack_from_a_never_promoted_member_is_caught() {
 #[test]
 fn promotion_that_never_served_causes_no_conflict() {
     assert_eq!(count_violations(&[1, 3, 2], &[ack(1, 1, 2), ack(2, 3, 4)]), 0);
-    assert_eq!(count_violations(&[1, 3, 2], &[ack(1, 1, 2), ack(3, 0, 9), ack(2, 3, 4)]), 0, "it may have acked in between");
+    assert_eq!(count_violations(&[1, 3, 2], &[ack(1, 1, 2), ack(3, 0, 9), ack(2, 3, 4)]), 0, "m3 may have acked in between");
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn ack_on_an_older_timeline_is_caught_even_if_promotions_allow_it() {
     // The promotions alone would allow m1 again, but its timeline does not.
     assert_eq!(count_violations(&[1, 2, 1], &acks), 1);
     let late = [ack_on_timeline(1, 1, 1, 2), ack_on_timeline(2, 2, 3, 4), ack_on_timeline(1, 1, 3, 6)];
-    assert_eq!(count_violations(&[1, 2, 1], &late), 0, "sent before the newer one answered");
+    assert_eq!(count_violations(&[1, 2, 1], &late), 0, "the write was sent before the newer timeline's first ack");
 }
 
 #[test]

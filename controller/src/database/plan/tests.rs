@@ -112,7 +112,11 @@ fn new_database_gets_a_dedicated_agent_user_and_existing_one_keeps_its_user() {
         });
         set.unwrap()["spec"]["template"]["metadata"]["annotations"]["regent.dev/agent-user"].as_str().map(str::to_owned)
     };
-    assert_eq!(user(&ObservedState::default()).as_deref(), Some("prefer-own"), "whatever its volumes are");
+    assert_eq!(
+        user(&ObservedState::default()).as_deref(),
+        Some("prefer-own"),
+        "a new database prefers a dedicated user on any volume type"
+    );
     let mut observed = healthy_state(&postgres);
     observed.set.as_mut().unwrap().made_of.clear();
     assert_eq!(user(&observed), None);
@@ -255,7 +259,7 @@ fn rollout_stops_at_the_first_pod_that_does_not_recover() {
     observed.set.as_mut().unwrap().made_of.clone_from(&hash);
     observed.renewed = [2].into();
     observed.view.as_mut().unwrap().members[2].state = "stopped".to_owned();
-    assert_eq!(partition(&observed), 2, "its server does not start");
+    assert_eq!(partition(&observed), 2, "the canary's server does not start");
     observed.view.as_mut().unwrap().members[2].state = "streaming".to_owned();
     assert_eq!(partition(&observed), 1, "the next pod is updated");
 }
@@ -275,7 +279,7 @@ fn rollout_switches_over_to_the_pod_that_is_replaced_last() {
     database.spec.members = 4;
     assert_eq!(switchover(&database, &observed), (None, 3), "no pod is replaced");
     database.spec.memory = "4Gi".to_owned();
-    assert_eq!(switchover(&database, &observed), (None, 3), "the new pod is the first");
+    assert_eq!(switchover(&database, &observed), (None, 3), "the new pod is added first");
     database.spec.members = 3;
     assert_eq!(switchover(&database, &observed), (Some(0), 4));
     let now_ms = NOW.parse::<jiff::Timestamp>().unwrap().as_millisecond().unsigned_abs();
@@ -285,7 +289,7 @@ fn rollout_switches_over_to_the_pod_that_is_replaced_last() {
         assert_eq!(switchover(&database, &observed).0, index, "{rollbacks} rollbacks, {ago_s} s ago");
     }
     database.spec.restarts = Some("Sun 02:00-05:00".to_owned());
-    assert_eq!(switchover(&database, &observed), (None, 3), "none is replaced now");
+    assert_eq!(switchover(&database, &observed), (None, 3), "no pod is being replaced");
 }
 
 #[test]

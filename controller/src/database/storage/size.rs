@@ -125,7 +125,7 @@ mod tests {
         }
         let mut growing = observed(10, 5);
         growing.claims[0].wanted = 13 * GIB;
-        assert_eq!(desired_bytes(&database(Some("100Gi")), &growing), 13 * GIB, "one step at a time");
+        assert_eq!(desired_bytes(&database(Some("100Gi")), &growing), 13 * GIB, "no further growth during an expansion");
         let mut mistyped = observed(20, 90);
         mistyped.claims[0].wanted = 200 * GIB;
         assert_eq!(desired_bytes(&database(Some("500Gi")), &mistyped), 20 * GIB, "no volume has reached that size");

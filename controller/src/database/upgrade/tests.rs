@@ -146,7 +146,7 @@ fn single_server_gets_the_new_version_if_its_data_is_too_new_for_the_old_one() {
     view.members.truncate(1);
     (view.primary, view.members[0].state) = (None, "stopped".to_owned());
     reconcile(&mut database, &mut observed, NOW);
-    assert_eq!(tag_and_partition(&observed).0, "8.4", "it may come back");
+    assert_eq!(tag_and_partition(&observed).0, "8.4", "the stopped server may still restart");
     observed.view.as_mut().unwrap().members[0].why_not = format!("must be copied anew: {DATA_TOO_NEW}");
     reconcile(&mut database, &mut observed, NOW);
     assert_eq!(tag_and_partition(&observed).0, "9.7");

@@ -82,7 +82,11 @@ fn archiver_has_no_service_account_token_even_with_automount() {
             mounts.filter(|mount| mount["mountPath"] == path).map(|mount| mount["name"].clone()).collect()
         };
         assert_eq!(token_volumes("regent-archive"), ["regent-bin"], "{automount}");
-        assert_eq!(token_volumes("regent-restore"), ["regent-token"], "it looks up the bootstrap member");
+        assert_eq!(
+            token_volumes("regent-restore"),
+            ["regent-token"],
+            "the restore container needs a token to find the bootstrap member"
+        );
     }
 }
 

@@ -182,7 +182,7 @@ fn ndots_is_raised_even_after_another_webhook_lowers_it() {
         let options = pod["spec"]["dnsConfig"]["options"].as_array().unwrap().clone();
         options.into_iter().find(|option| option["name"] == "ndots").map(|option| option["value"].clone())
     };
-    assert_eq!(dots(&injected(&pod)), None, "Kubernetes has 5");
+    assert_eq!(dots(&injected(&pod)), None, "the Kubernetes default of 5 is left alone");
     for (initial, expected) in [("1", "4"), ("5", "5")] {
         pod["spec"]["dnsConfig"] = json!({ "options": [{ "name": "ndots", "value": initial }] });
         assert_eq!(dots(&injected(&pod)), Some(json!(expected)));

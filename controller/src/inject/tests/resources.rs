@@ -59,7 +59,10 @@ fn pod_level_resources_grow_by_the_injected_containers() {
 fn hung_agent_gets_a_short_grace_period() {
     let after = injected(&mysql_pod());
     assert_eq!(agent(&after)["livenessProbe"]["terminationGracePeriodSeconds"], 10);
-    assert!(agent(&after)["readinessProbe"]["terminationGracePeriodSeconds"].is_null(), "the API server refuses it there");
+    assert!(
+        agent(&after)["readinessProbe"]["terminationGracePeriodSeconds"].is_null(),
+        "the API server rejects this field on a readiness probe"
+    );
 }
 
 #[test]

@@ -83,7 +83,7 @@ fn running_unmanaged_database_is_not_replaced_without_consent() {
         "injection was already enabled"
     );
     old["spec"]["replicas"] = json!(0);
-    assert_eq!(review_change("UPDATE", &old, &stateful_set()).review["response"]["allowed"], true, "nothing runs");
+    assert_eq!(review_change("UPDATE", &old, &stateful_set()).review["response"]["allowed"], true, "no pod is running");
 }
 
 #[test]

@@ -190,9 +190,13 @@ mod tests {
         assert_eq!(
             simulate_streaming(&mut backlog, 15..16, |second| 50 * second),
             Progress::Applied,
-            "a short break is no new start"
+            "a short interruption does not reset the timeout"
         );
-        assert_eq!(simulate_streaming(&mut backlog, 40..41, |second| 50 * second), Progress::Behind, "a long one is");
+        assert_eq!(
+            simulate_streaming(&mut backlog, 40..41, |second| 50 * second),
+            Progress::Behind,
+            "a long interruption resets the timeout"
+        );
     }
 
     #[test]

@@ -204,7 +204,10 @@ mod tests {
             import(&config, config.database.as_ref().unwrap(), Some(&old), true)
         };
         let (auth, findings) = run("host all all 10.1.0.0/16 md5\n");
-        assert!(auth.rules.unwrap().ends_with("\nhost all all 10.1.0.0/16 md5\n"), "no router's address: pods get new ones");
+        assert!(
+            auth.rules.unwrap().ends_with("\nhost all all 10.1.0.0/16 md5\n"),
+            "no rule for router addresses: pod IPs change"
+        );
         assert!(findings.iter().all(|finding| !finding.refuses), "{findings:?}");
         let (_, findings) = run("host all all all ldap ldapserver=l ldapbindpasswd=x\n");
         assert!(findings[0].refuses && findings[0].remedy.contains("regent.dev/client-rules-secret"), "{findings:?}");

@@ -67,19 +67,19 @@ mod tests {
     fn source_clusters_agent_directory_is_reset_only_once() {
         let dir = tempfile::tempdir().expect("a directory");
         let (data, agent_dir) = (dir.path().join("data"), dir.path().join("regent-agent"));
-        fs::create_dir_all(&data).expect("made");
-        fs::create_dir_all(agent_dir.join("raft")).expect("made");
+        fs::create_dir_all(&data).expect("create the data directory");
+        fs::create_dir_all(agent_dir.join("raft")).expect("create the Raft directory");
         reset(&agent_dir, &data, "a").expect("no copy");
         assert!(agent_dir.join("raft").exists());
         let mark = r#"{"id":"a","count":3,"at_ms":1,"cluster":"shop","founding":"f","version":"17.6","held":null}"#;
         fs::write(data.join(FILES[0]), mark).expect("written");
         // Simulate an attempt that was interrupted after renaming the old directory.
         fs::rename(&agent_dir, dir.path().join("regent-agent.a")).expect("put aside");
-        fs::create_dir(&agent_dir).expect("made by somebody");
+        fs::create_dir(&agent_dir).expect("recreate the agent directory");
         reset(&agent_dir, &data, "a").expect("renewed");
         assert!(!agent_dir.join("raft").exists() && !dir.path().join("regent-agent.a").exists());
         fs::write(agent_dir.join("founding"), "nonce").expect("written");
-        reset(&agent_dir, &data, "a").expect("nothing to do");
+        reset(&agent_dir, &data, "a").expect("repeat the reset");
         assert!(agent_dir.join("founding").exists());
     }
 }

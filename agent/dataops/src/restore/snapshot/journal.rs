@@ -105,7 +105,7 @@ mod tests {
         let (data, agent_dir) = (dir.path().join("data"), dir.path().join("agent"));
         let mark = r#"{"id":"a","count":3,"at_ms":1,"cluster":"shop","founding":"f","version":"17.6","held":null}"#;
         for path in [&data, &agent_dir, &dir.path().join("data.life-0")] {
-            fs::create_dir_all(path).expect("made");
+            fs::create_dir_all(path).expect("create the directory");
         }
         for name in FILES {
             fs::write(data.join(name), mark).expect("written");
@@ -114,11 +114,11 @@ mod tests {
         assert_eq!(journal.mark.cluster, "shop");
         assert!(!dir.path().join("data.life-0").exists() && data.exists());
         // The bootstrap creates this directory, then is killed.
-        fs::create_dir(dir.path().join("data.log")).expect("made");
+        fs::create_dir(dir.path().join("data.log")).expect("create the directory");
         assert_eq!(SnapshotJournal::open(&data, &agent_dir, "a").expect("goes on"), Some(journal));
         assert!(dir.path().join("data.log").exists());
         fs::remove_file(dir.path().join("data.unfinished")).expect("finished");
         assert_eq!(SnapshotJournal::open(&data, &agent_dir, "a").expect("finished"), None);
-        assert!(SnapshotJournal::open(&data, &agent_dir, "b").is_err(), "another snapshot's volume");
+        assert!(SnapshotJournal::open(&data, &agent_dir, "b").is_err(), "a volume from another snapshot is rejected");
     }
 }

@@ -24,7 +24,7 @@ async fn encrypted_tables_are_cloned() {
     let cluster = Cluster::empty(&ENCRYPTED, "mariadb-encrypted", 2);
     for member in &cluster.members {
         let keys = member.host.real_path(Path::new(&member.host.expand_dir_setting("{volume}/keys")));
-        fs::remove_dir(&keys).and_then(|()| fs::write(&keys, KEYS)).expect("a file with keys");
+        fs::remove_dir(&keys).and_then(|()| fs::write(&keys, KEYS)).expect("write the key file");
     }
     cluster.bootstrap().await;
     let mut app = cluster.client(0).await;

@@ -54,7 +54,7 @@ async fn binlog_is_not_truncated_if_an_unacknowledged_row_was_committed() {
     let waiter = query_int(&mut admin, "SELECT id FROM information_schema.processlist WHERE state LIKE '%semi-sync ACK%'").await;
     run(&mut admin, &format!("KILL {waiter}")).await.expect("kill the blocked session");
     wait_for(&mut admin, "SELECT COUNT(*) FROM t", 2).await;
-    run(&mut admin, "FLUSH LOCAL ENGINE LOGS").await.expect("the commit is on the disk");
+    run(&mut admin, "FLUSH LOCAL ENGINE LOGS").await.expect("flush the commit to disk");
     assert!(!fail_over(&cluster).await, "the binlog is not truncated");
     let error = cluster.follow(0, 1, true).await.expect_err("the member is ahead of the primary");
     assert_eq!(error.fault, Fault::Diverged, "{error}");

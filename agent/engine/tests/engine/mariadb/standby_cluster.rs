@@ -45,7 +45,7 @@ async fn internal_writes_replicate_between_sites() {
     let Demoted::Fenced(position) = cluster.engine(0).demote(TIMEOUT).await.expect("demote") else { panic!("not fenced") };
     cluster.freeze_receiver(2, Some(&position)).await;
     cluster.engine(2).promote(&SyncRule::none(), TIMEOUT).await.expect("promote m3");
-    external(&cluster, 0, 2).await.create_member_accounts(&first_site).await.expect("admit the first site");
+    external(&cluster, 0, 2).await.create_member_accounts(&first_site).await.expect("create accounts for the first site");
     cluster.follow(0, 2, false).await.expect("follow the second site");
     insert(&mut cluster.client(2).await, 2).await.expect("write at the second site");
     wait_for(&mut cluster.admin(0).await, "SELECT COUNT(*) FROM app_db.t", 2).await;

@@ -43,7 +43,7 @@ async fn errant_transaction_is_reported_as_divergence() {
     run(&mut admin, "SET GLOBAL super_read_only = OFF; CREATE TABLE app_db.errant (id INT); SET GLOBAL super_read_only = ON")
         .await
         .expect("an errant transaction");
-    let error = cluster.follow(1, 0, true).await.expect_err("an errant server follows");
+    let error = cluster.follow(1, 0, true).await.expect_err("follow with an errant transaction");
     assert_eq!(error.fault, Fault::Diverged, "{error}");
     // A stale primary position, which lacks transactions received since, is no sign of divergence.
     let stale = Upstream { primary_position: Some(Position::empty(EngineKind::Mysql)), ..cluster.upstream(0, true) };
@@ -57,6 +57,6 @@ async fn errant_transaction_is_reported_as_divergence() {
     let mut admin = cluster.admin(0).await;
     wait_for(&mut admin, "SELECT COUNT(*) FROM performance_schema.processlist WHERE command LIKE 'Binlog Dump%'", 0).await;
     run(&mut admin, "FLUSH BINARY LOGS; PURGE BINARY LOGS BEFORE NOW() + INTERVAL 1 DAY").await.expect("purge");
-    let error = cluster.follow(1, 0, true).await.expect_err("a server that lacks what was purged");
+    let error = cluster.follow(1, 0, true).await.expect_err("follow when needed binlogs are purged");
     assert_eq!(error.fault, Fault::Diverged, "{error}");
 }

@@ -18,7 +18,7 @@ fn install_keyring(machine: &TestDir) {
     let real = |path: &str| machine.real_path(Path::new(path));
     let layouts = [("/usr/sbin", "/usr/lib/mysql/plugin"), ("/opt/servers/bin", "/opt/servers/lib/plugin")];
     let has_keyring = |plugins: &str| real(plugins).join("component_keyring_file.so").exists();
-    let (binaries, plugins) = layouts.into_iter().find(|(_, plugins)| has_keyring(plugins)).expect("the server's component");
+    let (binaries, plugins) = layouts.into_iter().find(|(_, plugins)| has_keyring(plugins)).expect("find the keyring component");
     let keyring = machine.subdir("keys").join("ring");
     fs::write(real(binaries).join("mysqld.my"), r#"{"components": "file://component_keyring_file"}"#).expect("write");
     let settings = format!(r#"{{"path": "{}", "read_only": false}}"#, keyring.display());
@@ -39,7 +39,7 @@ async fn encrypted_tables_are_included_in_clones_and_base_backups() {
     for has_data in [true, false] {
         replica.host.kill9();
         if !has_data {
-            fs::remove_dir_all(replica.host.real_path(&replica.host.data_dir())).expect("lose the data");
+            fs::remove_dir_all(replica.host.real_path(&replica.host.data_dir())).expect("delete the data directory");
         }
         cluster.reclone(1, 0).await;
         cluster.follow(1, 0, true).await.expect("follow");
@@ -48,7 +48,7 @@ async fn encrypted_tables_are_included_in_clones_and_base_backups() {
         assert_eq!(query_int(&mut reader, is_encrypted).await, 1);
     }
 
-    cluster.engine(1).admit_clients(true, TIMEOUT).await.expect("open the donor to the clone");
+    cluster.engine(1).admit_clients(true, TIMEOUT).await.expect("admit connections on the donor");
     let host = replica.host.sibling("base");
     let [port, admin_port] = [cluster.ports.server(2), cluster.ports.admin(2)];
     let config = Config { data_dir: host.data_dir(), run_dir: host.run_dir(), port, admin_port, ..replica.config.clone() };

@@ -27,7 +27,7 @@ async fn server_errors_map_to_the_right_fault_kind() {
     })
     .await;
     clients.push(cluster.reserved_connection(0).await);
-    let full = member.engine.probe_connect(TIMEOUT).await.expect_err("no connection is left");
+    let full = member.engine.probe_connect(TIMEOUT).await.expect_err("connect at max_connections");
     assert_eq!(full.fault, Fault::TooManyConnections, "{full}");
     member.engine.status(TIMEOUT).await.expect("the admin port has no limit");
     member.engine.probe_write(TIMEOUT).await.expect("the admin port has no limit");

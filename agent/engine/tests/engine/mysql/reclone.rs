@@ -25,7 +25,7 @@ const SPLIT_DIRS: ServerSpec = ServerSpec {
 #[tokio::test]
 async fn clone_of_a_replica_starts_detached_and_follows_the_primary() {
     let cluster = Cluster::serving(&SPLIT_DIRS, "mysql-copy", 3).await;
-    cluster.engine(1).admit_clients(true, TIMEOUT).await.expect("open the donor to the clone");
+    cluster.engine(1).admit_clients(true, TIMEOUT).await.expect("admit connections on the donor");
     insert(&mut cluster.client(0).await, 1).await.expect("write");
     wait_for(&mut cluster.admin(1).await, "SELECT COUNT(*) FROM app_db.t", 1).await;
     // The local data directory is corrupt, so a temporary server receives the clone.
@@ -33,7 +33,7 @@ async fn clone_of_a_replica_starts_detached_and_follows_the_primary() {
     let origin = broken.engine.status(TIMEOUT).await.expect("status").origin;
     broken.host.kill9();
     let volume = |name: &str| broken.host.real_path(Path::new(&broken.host.expand_dir_setting(&format!("{{volume}}/{name}"))));
-    std::fs::write(volume("system").join("ibdata1"), b"nothing").expect("break the data");
+    std::fs::write(volume("system").join("ibdata1"), b"nothing").expect("corrupt ibdata1");
     let reports = broken.host.progress_log().len();
     cluster.reclone(2, 1).await;
     assert!(broken.host.progress_log().len() > reports, "the clone reported no progress");

@@ -26,11 +26,11 @@ async fn fence_closes_sessions_and_releases_no_waiting_commit() {
     let write = write.elapsed();
 
     let started = Instant::now();
-    let error = cluster.engine(0).soft_fence(TIMEOUT).await.expect_err("a fence with waiting commits asks for the kill");
+    let error = cluster.engine(0).soft_fence(TIMEOUT).await.expect_err("soft-fence while commits wait");
     assert_eq!(error.fault, Fault::Refused, "{error}");
     println!("local write {write:.1?}; fence with a waiting commit answered in {:.1?}", started.elapsed());
     assert!(insert(&mut idle, 3).await.is_err(), "a client wrote after the fence");
-    assert!(cluster.try_client(0).await.is_err(), "a client got in after the fence");
+    assert!(cluster.try_client(0).await.is_err(), "a client connected after the fence");
     assert_eq!(query_int(&mut cluster.admin(0).await, "SELECT COUNT(*) FROM t").await, 1, "the fence released a waiting commit");
     cluster.members[0].host.kill9();
 
@@ -60,9 +60,9 @@ async fn async_fallback_releases_commits_and_return_to_sync_needs_an_acknowledge
         1,
     )
     .await;
-    let error = primary.confirm_rule(SECOND).await.expect_err("a marker without a replica");
+    let error = primary.confirm_rule(SECOND).await.expect_err("confirm the sync rule without a replica");
     assert_eq!(error.fault, Fault::Timeout, "{error}");
-    let error = primary.confirm_rule(4 * SECOND).await.expect_err("a second marker without a replica");
+    let error = primary.confirm_rule(4 * SECOND).await.expect_err("confirm the sync rule again without a replica");
     assert_eq!(error.fault, Fault::Timeout, "{error}");
     assert!(!waiting.is_finished());
 

@@ -126,7 +126,10 @@ async fn replace_primary(cluster: &mut Cluster, round: usize) {
                 let port = cluster.members[index].port;
                 until("an unanswered request", async || {
                     let sql = "SELECT coalesce(max(wait_event), '') FROM pg_stat_activity WHERE backend_type = 'slotsync worker'";
-                    let row = sqlx::raw_sql(sql).fetch_one(&mut superuser(port).await).await.expect("what it waits for");
+                    let row = sqlx::raw_sql(sql)
+                        .fetch_one(&mut superuser(port).await)
+                        .await
+                        .expect("query the slotsync worker's wait event");
                     let event = row.get_unchecked::<String, _>(0);
                     if event.starts_with("Libpqwalreceiver") { Ok(()) } else { Err(event) }
                 })
@@ -137,7 +140,7 @@ async fn replace_primary(cluster: &mut Cluster, round: usize) {
         }
         _ => {
             let mut admin = superuser(cluster.members[old].port).await;
-            sqlx::raw_sql(CREATE_LOCAL_SLOT).execute(&mut admin).await.expect("a slot that ends with its primary");
+            sqlx::raw_sql(CREATE_LOCAL_SLOT).execute(&mut admin).await.expect("create a non-failover slot");
             cluster.members[old].engine.demote(TIMEOUT).await.expect("demote");
             cluster.members[old].stop().await;
             cluster.fail_over().await;
@@ -149,8 +152,8 @@ async fn replace_primary(cluster: &mut Cluster, round: usize) {
 async fn cdc_consumer_gets_exactly_the_committed_rows_across_failovers() {
     let mut cluster = Cluster::new("pg-cdc", 3).await;
     restart_with_cdc(&mut cluster).await;
-    let mut admin = login(cluster.members[cluster.primary].port, "regent", "ad'min\\1").await.expect("as the superuser");
-    sqlx::raw_sql(CREATE_FAILOVER_SLOT).execute(&mut admin).await.expect("a slot that survives");
+    let mut admin = login(cluster.members[cluster.primary].port, "regent", "ad'min\\1").await.expect("connect as the superuser");
+    sqlx::raw_sql(CREATE_FAILOVER_SLOT).execute(&mut admin).await.expect("create a failover slot");
     restart_agents(&mut cluster).await;
     wait_for_value(&cluster, "SELECT count(*)::text FROM pg_replication_slots WHERE active AND slot_name ~ '^regent_m'", "2")
         .await;
@@ -189,7 +192,7 @@ async fn cdc_consumer_gets_exactly_the_committed_rows_across_failovers() {
     let rows = sqlx::raw_sql("SELECT n FROM t").fetch_all(&mut client).await.expect("the table");
     let stored: BTreeSet<i64> = rows.iter().map(|row| row.get_unchecked(0)).collect();
     let phantoms = received.lock().expect("lock").difference(&stored).count();
-    assert_eq!(phantoms, 0, "rows were read that a failover has lost");
+    assert_eq!(phantoms, 0, "the consumer read rows that were lost in a failover");
 
     for member in &cluster.members {
         member.engine.want_changes(false);

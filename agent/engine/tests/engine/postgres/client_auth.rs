@@ -65,9 +65,9 @@ async fn user_hba_rules_apply_only_if_valid_and_the_server_admits_clients() {
         engine.recover(&host, TIMEOUT).await.expect("recover");
         engine.shown(&host, TIMEOUT).await.expect("offer TLS");
         engine.freeze(&host, None, TIMEOUT).await.expect("freeze");
-        assert!(connect_app(port).await.is_err(), "a closed server admitted a client");
+        assert!(connect_app(port).await.is_err(), "a fenced server admitted a client");
         engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
-        connect_app(port).await.expect("log in once the server is open");
+        connect_app(port).await.expect("log in once clients are admitted");
     };
     let poll =
         async |engine: &Postgres| engine.tend_clients(&host, TIMEOUT).await.expect("poll").trouble.map(|error| error.to_string());
@@ -114,7 +114,7 @@ async fn user_hba_rules_apply_only_if_valid_and_the_server_admits_clients() {
     })
     .await;
     engine.admit_clients(false, TIMEOUT).await.expect("close");
-    assert!(login(port, "bob", "bob").await.is_err(), "the server is closed");
+    assert!(login(port, "bob", "bob").await.is_err(), "a fenced server refuses clients");
 
     // If the user's very first rules are invalid, the default rules stay in effect.
     host.call_supervisor(Rpc::Stop { how: StopMode::Fast, kill_after_ms: 20_000 }, TIMEOUT).await.expect("stop");

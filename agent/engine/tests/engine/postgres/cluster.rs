@@ -125,7 +125,7 @@ impl Member {
         // Wait for every process: one that is writing exits only after the write, and holds the shared memory until then.
         let started = Instant::now();
         while pids.iter().any(|pid| is_alive(*pid)) {
-            assert_in_time!(started.elapsed() < TIMEOUT, "a process of the server does not end");
+            assert_in_time!(started.elapsed() < TIMEOUT, "a server process did not exit");
             std::thread::sleep(Duration::from_millis(2));
         }
     }

@@ -55,7 +55,7 @@ async fn consistency_check_finds_a_corrupt_byte_without_false_alarms() {
     assert!(found.is_empty() && progress.unproven.is_empty(), "a false alarm: {found:?}, {progress:?}");
     writer.abort();
     assert_eq!(row_count(on_primary, "app", "a \" b", "t '; --").await, Some(3));
-    assert_eq!(row_count(on_replica, "app", "public", "unlogged").await, None, "not in the WAL");
+    assert_eq!(row_count(on_replica, "app", "public", "unlogged").await, None, "an unlogged table is not replicated");
 
     assert_eq!(row_count(on_primary, "other", "pg_catalog", "pg_largeobject").await, Some(0));
     sqlx::raw_sql("DROP DATABASE other").execute(&mut admin).await.expect("no session stays connected to the database");

@@ -45,7 +45,7 @@ async fn replica_tolerates_hardening_a_bad_config_file_and_a_busy_primary() {
     // Add the slot of a removed member.
     let orphan = "SELECT pg_create_physical_replication_slot('regent_m9_copy', true)";
     sqlx::raw_sql(orphan).execute(&mut admin).await.expect("another slot");
-    primary.engine.set_rule(&primary.sync_rule(1, 2), TIMEOUT).await.expect("the unchanged rule");
+    primary.engine.set_rule(&primary.sync_rule(1, 2), TIMEOUT).await.expect("reapply the same sync rule");
     let write = "SELECT count(pg_logical_emit_message(false, 'x', repeat('x', 1000000))) FROM generate_series(1, 200)";
     for sql in [write, "CHECKPOINT", write, "CHECKPOINT"] {
         sqlx::raw_sql(sql).execute(&mut admin).await.expect(sql);
@@ -63,8 +63,8 @@ async fn replica_tolerates_hardening_a_bad_config_file_and_a_busy_primary() {
     wait_no_slots(primary, &mut admin).await;
 
     let file = replica.host.real_path(&replica.host.data_dir()).join("postgresql.conf");
-    let mut file = OpenOptions::new().append(true).open(file).expect("the settings file");
-    file.write_all(b"\nstatement_timeout = 55s\nhouse.rule = quiet\nwork_memm = 8MB\n").expect("a misspelt name");
+    let mut file = OpenOptions::new().append(true).open(file).expect("open the configuration file");
+    file.write_all(b"\nstatement_timeout = 55s\nhouse.rule = quiet\nwork_memm = 8MB\n").expect("append a misspelt parameter");
     replica.engine.probe_connect(TIMEOUT).await.expect("a new session");
     primary.kill_tree();
     replica.freeze_receiver().await;

@@ -65,7 +65,7 @@ async fn postgresql_conf_does_not_affect_managed_settings_or_agent_sessions() {
 
     let lines: String = before.iter().map(|setting| format!("{} = '{}'\n", setting[0], other_value(setting))).collect();
     let path = member.host.real_path(&member.host.data_dir()).join("postgresql.conf");
-    let mut file = fs::OpenOptions::new().append(true).open(path).expect("the settings file");
+    let mut file = fs::OpenOptions::new().append(true).open(path).expect("open the configuration file");
     file.write_all(format!("\n{lines}{STRICT_LIMITS}{extra}").as_bytes()).expect("write");
     member.host.start(&member.engine).await;
     member.freeze_receiver().await;
@@ -84,10 +84,10 @@ async fn postgresql_conf_does_not_affect_managed_settings_or_agent_sessions() {
     // The account `legacy` has the password `oldpw` as an MD5 hash, as on old servers.
     let create = "DO $$ BEGIN \
          EXECUTE format('CREATE ROLE legacy LOGIN PASSWORD %L', 'md5' || md5('oldpwlegacy')); END $$";
-    sqlx::raw_sql(create).execute(&mut admin).await.expect("an old account");
+    sqlx::raw_sql(create).execute(&mut admin).await.expect("create a legacy account");
     member.engine.probe_write(TIMEOUT).await.expect("a write");
-    connect_app(member.port).await.expect("a new account");
-    login(member.port, "legacy", "oldpw").await.expect("an old account");
+    connect_app(member.port).await.expect("log in with a new account");
+    login(member.port, "legacy", "oldpw").await.expect("log in with the legacy account");
 
     // A blocked statement of the agent ends by the agent's own timeout.
     let no_timeouts = "SELECT set_config(name, '0', false) FROM pg_settings \

@@ -49,12 +49,12 @@ async fn lost_passwords_are_reset_and_servers_resume() {
     }
     let primary = &cluster.members[0].engine;
     primary.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
-    primary.probe_connect(TIMEOUT).await.expect("the agent's new password");
+    primary.probe_connect(TIMEOUT).await.expect("connect with the agent's new password");
     cluster.follow(1, true).await;
     cluster.wait_attached(0).await;
-    super::connect_app(cluster.members[0].port).await.expect("the application's own password");
+    super::connect_app(cluster.members[0].port).await.expect("connect with the application's unchanged password");
     // The new passwords have replicated, so the replica now starts normally.
     cluster.members[1].stop().await;
     cluster.members[1].host.start(&cluster.members[1].engine).await;
-    cluster.members[1].engine.probe_connect(TIMEOUT).await.expect("the agent's new password");
+    cluster.members[1].engine.probe_connect(TIMEOUT).await.expect("connect with the agent's new password");
 }

@@ -31,5 +31,5 @@ async fn query_that_blocks_replay_does_not_delay_failover() {
     assert!(sqlx::raw_sql("SELECT 1").execute(&mut reader).await.is_err(), "the long query was cancelled");
     replica.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     let mut writer = connect_app(replica.port).await.expect("connect");
-    sqlx::raw_sql("INSERT INTO t (n, more) VALUES (1, 'x')").execute(&mut writer).await.expect("the change is there");
+    sqlx::raw_sql("INSERT INTO t (n, more) VALUES (1, 'x')").execute(&mut writer).await.expect("write to the new column");
 }

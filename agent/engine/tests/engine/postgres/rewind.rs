@@ -52,12 +52,12 @@ async fn diverged_members_are_rewound_and_unreachable_donor_changes_nothing() {
     cluster.wait_attached(1).await;
     old.engine.admit_clients(true, TIMEOUT).await.expect("admit");
     let primary = &cluster.members[1];
-    primary.engine.set_rule(&primary.sync_rule(1, 3), TIMEOUT).await.expect("wait for it");
+    primary.engine.set_rule(&primary.sync_rule(1, 3), TIMEOUT).await.expect("require the rewound member's acknowledgement");
     write(primary.port, 4000).await;
     assert_eq!(
         (count_rows(old.port).await, count_rows(primary.port).await),
         (200, 200),
-        "its own rows are gone, the primary's are there"
+        "the diverged rows are replaced by the primary's"
     );
 
     // The third member forked from the same timeline at the same LSN as the primary.
@@ -169,7 +169,8 @@ async fn rewind_is_refused_if_the_primary_was_cloned_after_the_fork() {
     let old = &cluster.members[0];
     old.host.start(&old.engine).await;
     old.stop().await;
-    let refused = old.engine.rewind(&old.host, &cluster.donor()).await.expect_err("it would wait for ever");
+    let refused =
+        old.engine.rewind(&old.host, &cluster.donor()).await.expect_err("rewind from a donor that lacks the WAL since the fork");
     assert_eq!(refused.fault, Fault::Diverged, "{refused}");
     let untouched = old.host.call_supervisor(Rpc::Run(Job::Inspect), TIMEOUT).await.expect("inspect");
     assert!(matches!(untouched, RpcReply::Inspected { empty: false, .. }), "{untouched:?}");

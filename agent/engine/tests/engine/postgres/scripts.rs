@@ -45,7 +45,7 @@ async fn init_scripts_run_as_the_application_with_superuser_privileges() {
                FROM made";
     let row = sqlx::query(sql).fetch_one(&mut client).await.expect("the objects of the init scripts");
     assert_eq!((row.get::<i64, _>(0), row.get::<String, _>(1)), (10, "app".to_owned()));
-    assert_eq!((row.get::<bool, _>(2), row.get::<bool, _>(3)), (false, true), "a superuser for the scripts only");
+    assert_eq!((row.get::<bool, _>(2), row.get::<bool, _>(3)), (false, true), "superuser only while the init scripts run");
 }
 
 /// Matches the official image when only POSTGRES_PASSWORD, POSTGRES_DB and POSTGRES_INITDB_ARGS are set.

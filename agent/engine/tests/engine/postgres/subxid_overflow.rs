@@ -17,14 +17,14 @@ const REDO_LSN_SQL: &str = "SELECT redo_lsn::text FROM pg_control_checkpoint()";
 async fn checkpoint(port: u16) -> String {
     let mut session = superuser(port).await;
     sqlx::raw_sql("CHECKPOINT").execute(&mut session).await.expect("checkpoint");
-    sqlx::raw_sql(REDO_LSN_SQL).fetch_one(&mut session).await.expect("the control file").get_unchecked(0)
+    sqlx::raw_sql(REDO_LSN_SQL).fetch_one(&mut session).await.expect("read the redo LSN").get_unchecked(0)
 }
 
 /// A transaction with 70 subtransactions, and a checkpoint in the middle of it.
 async fn begin_overflowed_transaction(port: u16) -> (PgConnection, String) {
     let mut job = connect_app(port).await.expect("connect");
     let steps: String = (0..70).map(|n| format!("SAVEPOINT s{n}; INSERT INTO t VALUES ({n});")).collect();
-    sqlx::raw_sql(AssertSqlSafe(format!("BEGIN; {steps}"))).execute(&mut job).await.expect("a long job");
+    sqlx::raw_sql(AssertSqlSafe(format!("BEGIN; {steps}"))).execute(&mut job).await.expect("start a long transaction");
     let redo = checkpoint(port).await;
     (job, redo)
 }
@@ -54,7 +54,7 @@ async fn replica_restarted_during_subxid_overflow_streams_and_accepts_clients_af
     .await;
     replica.kill_tree();
     replica.host.launch(&replica.engine).await;
-    assist_recovery(replica, None).await.expect("its history is the primary's");
+    assist_recovery(replica, None).await.expect("assist recovery of a replica that has not diverged");
 
     let source = Some(("127.0.0.1", primary.port));
     assert!(!replica.engine.assist(&replica.host, source).await.expect("receive"));
@@ -68,7 +68,7 @@ async fn replica_restarted_during_subxid_overflow_streams_and_accepts_clients_af
     replica.engine.status(Duration::from_secs(1)).await.expect_err("the transaction is still open");
 
     primary.engine.set_rule(&SyncRule::none(), TIMEOUT).await.expect("disable synchronous replication");
-    sqlx::raw_sql("COMMIT").execute(&mut job).await.expect("the job's end");
+    sqlx::raw_sql("COMMIT").execute(&mut job).await.expect("commit the long transaction");
     checkpoint(primary.port).await;
     replica.host.wait_ready(&replica.engine).await;
     cluster.follow(1, true).await;
@@ -86,7 +86,7 @@ async fn primary_that_crashed_during_overflow_ends_recovery_without_a_source() {
     sqlx::raw_sql("INSERT INTO t VALUES (1000)").execute(&mut client).await.expect("a committed write");
     member.kill_tree();
     member.host.launch(&member.engine).await;
-    assist_recovery(member, None).await.expect("no receiver runs");
+    assist_recovery(member, None).await.expect("assist recovery without a source");
 
     member.kill_tree();
     member.engine.end_recovery(&member.host).await.unwrap_or_else(|error| panic!("{error}\n{}", cluster.logs()));
@@ -121,7 +121,7 @@ async fn primary_that_crashed_during_overflow_is_rewound_if_it_diverged() {
     // connections.
     old.host.launch(&old.engine).await;
     until("the server to become consistent through its source", async || {
-        old.engine.assist(&old.host, Some(("127.0.0.1", next.port))).await.expect("its history is the primary's now");
+        old.engine.assist(&old.host, Some(("127.0.0.1", next.port))).await.expect("assist recovery after the rewind");
         old.engine.status(TIMEOUT).await.map_err(|error| format!("{error}\n{}", old.host.log_tail()))
     })
     .await;

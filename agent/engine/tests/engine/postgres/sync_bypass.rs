@@ -19,10 +19,10 @@ async fn local_commit_can_be_lost_and_former_primary_reports_divergence() {
     let port = cluster.members[0].port;
     let mut client = connect_app(port).await.expect("connect");
     let waiting = tokio::time::timeout(COMMIT_WAIT, sqlx::raw_sql("INSERT INTO t VALUES (1)").execute(&mut client)).await;
-    assert!(waiting.is_err(), "a usual commit waits for the replica: {waiting:?}");
+    assert!(waiting.is_err(), "a normal commit waits for the replica: {waiting:?}");
     let mut local = connect_app(port).await.expect("connect");
     sqlx::raw_sql("SET synchronous_commit = local").execute(&mut local).await.expect("an unprivileged SET");
-    sqlx::raw_sql("INSERT INTO t VALUES (2)").execute(&mut local).await.expect("acknowledged by one server alone");
+    sqlx::raw_sql("INSERT INTO t VALUES (2)").execute(&mut local).await.expect("commit without a replica's acknowledgement");
 
     cluster.members[0].kill_tree();
     cluster.members[1].engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
@@ -48,7 +48,7 @@ async fn statement_timeout_ends_a_commit_wait_only_inside_a_procedure() {
         sqlx::raw_sql("SET statement_timeout = '500ms'").execute(session).await.expect("an unprivileged SET");
     }
     let waiting = tokio::time::timeout(COMMIT_WAIT * 2, sqlx::raw_sql("INSERT INTO t VALUES (2)").execute(&mut plain)).await;
-    assert!(waiting.is_err(), "a usual commit waits beyond the time-out: {waiting:?}");
+    assert!(waiting.is_err(), "a normal commit waits beyond statement_timeout: {waiting:?}");
     let called = tokio::time::timeout(TIMEOUT, sqlx::raw_sql("CALL p()").execute(&mut caller)).await;
     called.in_time("the wait has ended").expect("the commit is acknowledged although no replica has it");
 }

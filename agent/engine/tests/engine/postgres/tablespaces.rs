@@ -22,7 +22,7 @@ async fn check_shared_dir_is_refused(cluster: &Cluster, admin: &mut PgConnection
     .await;
     replica.stop().await;
     let rows = "CREATE TABLE kept TABLESPACE shared AS SELECT generate_series(1, 1000) AS n";
-    sqlx::raw_sql(rows).execute(&mut *admin).await.expect("rows in it");
+    sqlx::raw_sql(rows).execute(&mut *admin).await.expect("write rows to the tablespace");
     let refused =
         replica.engine.reclone(&replica.host, &cluster.donor()).await.expect_err("the directory belongs to the primary");
     assert_eq!(refused.fault, Fault::Refused, "{refused}");
@@ -48,7 +48,10 @@ async fn clone_includes_tablespaces_and_replaces_existing_ones() {
         sqlx::raw_sql(AssertSqlSafe(sql)).execute(&mut admin).await.expect("a tablespace");
     }
     let mut writer = connect_app(primary.port).await.expect("connect as the application");
-    sqlx::raw_sql("CREATE TABLE spaced (n int) TABLESPACE fast").execute(&mut writer).await.expect("a table in it");
+    sqlx::raw_sql("CREATE TABLE spaced (n int) TABLESPACE fast")
+        .execute(&mut writer)
+        .await
+        .expect("create a table in the tablespace");
 
     let port = cluster.members[1].port;
     cluster.members[1] = Member::new(&other, 1, Postgres::new, |host, id| config(host, id, port));

@@ -37,7 +37,7 @@ async fn server_killed_during_promotion_starts_and_is_promoted_again() {
     fake_torn_promotion(member);
     member.host.start(&member.engine).await;
     let end = member.freeze_receiver().await.position;
-    assert!(end.contains(&before), "{end} is on no timeline of {before}");
+    assert!(end.contains(&before), "{end} does not contain {before}");
     member.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     let after = member.engine.status(TIMEOUT).await.expect("status");
     assert!(after.writable && after.position.contains(&end), "{after:?}");
@@ -51,7 +51,10 @@ fn fake_partial_timeline(member: &Member, end: &Position, pages: usize) {
     let (fork, old) = (end.lsn.0, end.timeline);
     let segment = |timeline: u32| format!("{timeline:08X}{:08X}{:08X}", fork >> 32, (fork & 0xFFFF_FFFF) / SEGMENT_SIZE);
     let mut bytes = std::fs::read(wal_dir.join(segment(old))).expect("read the segment");
-    assert!(bytes.len() as u64 == SEGMENT_SIZE && fork % SEGMENT_SIZE > 8192 * pages as u64, "{end} lies beyond {pages} pages");
+    assert!(
+        bytes.len() as u64 == SEGMENT_SIZE && fork % SEGMENT_SIZE > 8192 * pages as u64,
+        "{end} must be more than {pages} pages into a full segment"
+    );
     bytes[8192 * pages..].fill(0);
     let lines = end.ancestors.iter().copied().chain([(old, end.lsn)]);
     let history: String = lines.map(|(timeline, fork)| format!("{timeline}\t{fork}\tno recovery target specified\n")).collect();
@@ -154,7 +157,10 @@ async fn members_follow_although_their_last_record_is_torn_between_segments() {
     assert!(cluster.rejoin(0).await, "the former primary was recloned");
     cluster.wait_attached(0).await;
     let mut connection = connect_app(cluster.members[cluster.primary].port).await.expect("connect");
-    sqlx::raw_sql("INSERT INTO t SELECT generate_series(1, 100000)").execute(&mut connection).await.expect("write beyond it");
+    sqlx::raw_sql("INSERT INTO t SELECT generate_series(1, 100000)")
+        .execute(&mut connection)
+        .await
+        .expect("write past the torn record");
     for follower in cluster.replicas().into_iter().map(|index| &cluster.members[index]) {
         follower.engine.admit_clients(true, TIMEOUT).await.expect("admit");
         let has_all =

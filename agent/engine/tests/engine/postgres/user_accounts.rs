@@ -51,11 +51,11 @@ async fn old_password_works_until_expiry_across_failover() {
     cluster.members[1].freeze_receiver().await;
     second.0.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     login(second.1, "app", "app3").await.expect("the old password after a failover");
-    let mut app = login(second.1, "app_2", "it's-new.1").await.expect("the new one after a failover");
+    let mut app = login(second.1, "app_2", "it's-new.1").await.expect("log in with the new password after a failover");
     let session =
         "SELECT concat_ws(' ', session_user, current_user, current_setting('work_mem'), current_setting('search_path'))";
     assert_eq!(query_text(&mut app, session).await, "app_2 app 7MB \"$user\", public, \"a,b\"");
-    assert!(sql_succeeds(&mut app, "DISCARD ALL").await, "as poolers do");
+    assert!(sql_succeeds(&mut app, "DISCARD ALL").await, "DISCARD ALL, which poolers send, succeeds");
     assert!(sql_succeeds(&mut app, "INSERT INTO t VALUES (1); CREATE TABLE made (n int)").await);
     assert_eq!(query_text(&mut app, "SELECT tableowner::text FROM pg_tables WHERE tablename = 'made'").await, "app");
 
@@ -67,7 +67,7 @@ async fn old_password_works_until_expiry_across_failover() {
     }
     let fourth = second.0.renew_password(&change("fourth-one", Some(1)), TIMEOUT).await.expect("the two roles alternate");
     assert_eq!(fourth.user, "app");
-    login(second.1, "app", "fourth-one").await.expect("the first name again");
+    login(second.1, "app", "fourth-one").await.expect("log in as the first role again");
     crate::support::wait::until("the old password to expire", async || match login(second.1, "app_2", "third-one").await {
         Err(_) => Ok(()),
         Ok(_) => Err("still valid".to_owned()),
@@ -99,13 +99,16 @@ async fn owner_runs_ddl_and_application_can_use_new_tables() {
     let port = ports.server(0);
     let (mut app, mut owner) =
         (login(port, "app", "app3").await.expect("the application"), login(port, "owner", "it's own").await.expect("the owner"));
-    assert!(sql_succeeds(&mut app, "INSERT INTO sales.orders (x) VALUES (1)").await, "the objects of the init scripts");
+    assert!(
+        sql_succeeds(&mut app, "INSERT INTO sales.orders (x) VALUES (1)").await,
+        "the application can write to tables from the init scripts"
+    );
     assert!(
         sql_succeeds(&mut owner, "CREATE TABLE later (n int)").await
             && sql_succeeds(&mut app, "INSERT INTO later VALUES (1)").await
     );
     assert!(!sql_succeeds(&mut app, "CREATE TABLE more (n int)").await && !sql_succeeds(&mut app, "DROP TABLE later").await);
-    assert!(!sql_succeeds(&mut owner, "CREATE ROLE another").await, "a superuser for the scripts only");
+    assert!(!sql_succeeds(&mut owner, "CREATE ROLE another").await, "superuser only while the init scripts run");
     let owners = "SELECT string_agg(DISTINCT tableowner, ',') FROM pg_tables WHERE tablename IN ('orders', 'later')";
     assert_eq!(query_text(&mut owner, owners).await, "owner");
 

@@ -48,7 +48,7 @@ async fn base_backup_replays_later_wal() {
     copier.copy_for_backup(&host, &donor).await.expect("copy the replica");
     host.swap_in().await;
     host.start(&copier).await;
-    assert!(copier.scan_all_tables(TIMEOUT).await.expect("read all") > 100, "the server's own tables, too");
+    assert!(copier.scan_all_tables(TIMEOUT).await.expect("read all") > 100, "the scan includes the system catalogs");
     host.call_supervisor(Rpc::Stop { how: copier.stop_mode(), kill_after_ms: 20_000 }, TIMEOUT)
         .await
         .expect("stop the base backup's server");
@@ -74,12 +74,12 @@ async fn base_backup_replays_later_wal() {
         replayed => Err(format!("{replayed:?}\n{}", host.log_tail())),
     })
     .await;
-    server.finish_replay(&host, &end, TIMEOUT).await.expect("a new data incarnation");
+    server.finish_replay(&host, &end, TIMEOUT).await.expect("finish the replay");
     server.smoke_test(TIMEOUT).await.expect("write and read");
     let status = server.status(TIMEOUT).await.expect("status");
     assert!(status.writable && status.position.contains(&reached.position), "{status:?}, {reached:?}");
-    assert!(status.position.timeline() > end.timeline(), "a number above all others");
-    let mut client = connect_app(settings.port).await.expect("the application's own password");
+    assert!(status.position.timeline() > end.timeline(), "the restored server is on a new, higher timeline");
+    let mut client = connect_app(settings.port).await.expect("connect with the application's unchanged password");
     let row = sqlx::raw_sql("SELECT count(*), max(n) FROM t").fetch_one(&mut client).await.expect("read");
     assert_eq!((row.get_unchecked::<i64, _>(0), row.get_unchecked::<i64, _>(1)), (300, 300));
 }

@@ -43,7 +43,7 @@ async fn unarchived_wal_is_retained_while_disk_space_allows() {
     let retain = async |free_space| {
         let archived = ArchivedLog { position: position.clone(), age: Duration::ZERO, room: Some(free_space) };
         for member in &cluster.members {
-            member.engine.keep_log(Some(&archived), TIMEOUT).await.expect("a slot, or none");
+            member.engine.keep_log(Some(&archived), TIMEOUT).await.expect("set the WAL retention");
         }
     };
     retain(1 << 40).await;

@@ -14,7 +14,12 @@ pub(crate) async fn compare(primary: &dyn Contents, replica: &dyn Contents) -> (
     let mut pass = Pass::new(PassCursor::default(), 50.0, 7);
     let mut found = Vec::new();
     loop {
-        assert_in_time!(started.elapsed() < TIMEOUT * 2, "no end: {:?}, {}", pass.cursor(), pass.wait_reason());
+        assert_in_time!(
+            started.elapsed() < TIMEOUT * 2,
+            "the comparison did not finish: {:?}, {}",
+            pass.cursor(),
+            pass.wait_reason()
+        );
         let result = match pass.next(started.elapsed()) {
             PassStep::Done => return (found, pass.cursor().clone()),
             PassStep::Pause(time) => {
@@ -27,7 +32,7 @@ pub(crate) async fn compare(primary: &dyn Contents, replica: &dyn Contents) -> (
             }
             PassStep::Primary { piece, settled } => {
                 if settled {
-                    primary.wait_commits_visible(TIMEOUT).await.expect("no commit waits for ever");
+                    primary.wait_commits_visible(TIMEOUT).await.expect("wait for commits to become visible");
                 }
                 read_chunk(primary, &piece).await
             }
@@ -54,7 +59,7 @@ async fn read_chunk(server: &dyn Contents, chunk: &TableChunk) -> StepResult {
     match server.checksum_chunk(chunk, TIMEOUT).await {
         Ok(mut read) => {
             if read.took_us == 0 {
-                read.took_us = u64::try_from(started.elapsed().as_micros()).expect("a short time");
+                read.took_us = u64::try_from(started.elapsed().as_micros()).expect("the duration fits in u64");
             }
             StepResult::Look(read)
         }

@@ -135,7 +135,7 @@ impl Cluster {
     /// The error of a demotion that is blocked for three seconds. Retries after a timeout, which a busy machine can cause.
     pub(crate) async fn refused_demotion(&self, index: usize) -> EngineError {
         for _ in 0..5 {
-            let error = self.engine(index).demote(Duration::from_secs(3)).await.expect_err("a demotion behind a lock");
+            let error = self.engine(index).demote(Duration::from_secs(3)).await.expect_err("demote while a lock is held");
             if error.fault != Fault::Timeout {
                 return error;
             }
@@ -210,7 +210,7 @@ impl Cluster {
     pub(crate) async fn rejoin(&self, index: usize, primary: usize) {
         self.start(index).await;
         let status = self.status(index).await;
-        assert!(!status.writable && !status.open, "a former primary starts closed: {status:?}");
+        assert!(!status.writable && !status.open, "a former primary starts fenced: {status:?}");
         match self.follow(index, primary, true).await {
             Ok(()) => println!("the former primary follows"),
             Err(error) => {
@@ -307,7 +307,7 @@ impl Cluster {
                 Err(error) if error.to_string().contains("Too many connections") => return clients,
                 Err(error) => panic!("after {} connections: {error}", clients.len()),
             }
-            assert!(clients.len() < 100, "no limit");
+            assert!(clients.len() < 100, "max_connections was not enforced");
         }
     }
 

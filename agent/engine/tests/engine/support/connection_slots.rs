@@ -37,6 +37,6 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
     primary.keep_places(0, TIMEOUT).await.expect("all replicas are connected");
     assert_eq!(query_int(&mut admin, limit).await, user_limit);
     for (id, client) in (1..).zip(&mut clients) {
-        insert(client, id).await.expect("an acknowledged write by a connection that was there before");
+        insert(client, id).await.expect("write on an existing connection");
     }
 }

@@ -49,7 +49,7 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str, [unlock, lock]:
     run(&mut app, CREATE_TABLES).await.expect("the tables");
     let is_mariadb = spec.kind == EngineKind::Mariadb;
     if is_mariadb {
-        run(&mut app, NON_TRANSACTIONAL_TABLES).await.expect("tables without transactions");
+        run(&mut app, NON_TRANSACTIONAL_TABLES).await.expect("create non-transactional tables");
         let error = cluster.engine(0).review(TIMEOUT).await.expect_err("tables that are not crash-safe");
         assert!(error.fault == Fault::CrashUnsafe && error.detail.contains("app_db.bare (MyISAM)"), "{error}");
     }

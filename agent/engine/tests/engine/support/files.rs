@@ -16,7 +16,7 @@ pub(super) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 pub(super) fn create_dir(path: &Path) {
     fs::create_dir_all(path).expect("create a directory");
     fs::set_permissions(path, fs::Permissions::from_mode(0o700)).expect("restrict a directory");
-    chown(path, Some(UID), Some(UID)).expect("give a directory to the servers' user (the tests need root)");
+    chown(path, Some(UID), Some(UID)).expect("chown a directory to the database user (the tests need root)");
 }
 
 pub(super) fn remove_tree(path: &Path) -> Result<(), String> {
@@ -31,7 +31,7 @@ pub(super) fn write_private(path: &Path, text: &str) {
     let mut file =
         fs::OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(path).expect("write a private file");
     file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).expect("write a private file");
-    chown(path, Some(UID), Some(UID)).expect("give a file to the servers' user");
+    chown(path, Some(UID), Some(UID)).expect("chown a file to the database user");
 }
 
 pub(super) fn tree_bytes(path: &Path) -> u64 {

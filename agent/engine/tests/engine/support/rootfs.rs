@@ -39,7 +39,7 @@ impl TestDir {
         let rootfs = with_suffix(&self.rootfs, &format!(".{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed)));
         let _old = fs::remove_dir_all(&rootfs);
         fs::create_dir(&rootfs).expect("a second root file system");
-        for entry in fs::read_dir(&self.rootfs).expect("the first one").flatten() {
+        for entry in fs::read_dir(&self.rootfs).expect("list the first root file system").flatten() {
             let is_private = ["proc", "regent", "tmp"].iter().any(|name| entry.file_name() == *name);
             if is_private {
                 fs::create_dir(rootfs.join(entry.file_name())).expect("an empty directory");

@@ -44,11 +44,11 @@ pub(crate) async fn check_locks_and_events(spec: &'static ServerSpec, test: &str
     insert(&mut app, 1).await.expect("write");
 
     let mut backup = cluster.admin(0).await;
-    run(&mut backup, "SET SESSION sql_log_bin = 0; FLUSH TABLES WITH READ LOCK").await.expect("a backup's lock");
-    let locked = primary.probe_write(PROBE_TIMEOUT).await.expect_err("all writes are locked");
+    run(&mut backup, "SET SESSION sql_log_bin = 0; FLUSH TABLES WITH READ LOCK").await.expect("take the backup lock");
+    let locked = primary.probe_write(PROBE_TIMEOUT).await.expect_err("write under the global read lock");
     assert_eq!(locked.fault, Fault::Locked, "{locked}");
     println!("{locked}");
-    run(&mut backup, "UNLOCK TABLES").await.expect("the backup's end");
+    run(&mut backup, "UNLOCK TABLES").await.expect("release the backup lock");
     primary.probe_write(TIMEOUT).await.expect("writes resume");
 
     // A reader on the replica blocks the applier, first with row locks and then with a table lock.
@@ -57,7 +57,7 @@ pub(crate) async fn check_locks_and_events(spec: &'static ServerSpec, test: &str
     wait_for(&mut reader, "SELECT COUNT(*) FROM t", 1).await;
     let report = "SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE; BEGIN; SELECT * FROM t";
     run(&mut reader, report).await.expect("a reader with an open transaction");
-    run(&mut app, "UPDATE t SET at = '2026-01-01' WHERE id = 1").await.expect("acknowledged, and not applied there");
+    run(&mut app, "UPDATE t SET at = '2026-01-01' WHERE id = 1").await.expect("write while the replica's applier is blocked");
     cluster.wait_promotable(1).await;
     cluster.follow(1, 0, true).await.expect("follow again");
 
@@ -65,12 +65,12 @@ pub(crate) async fn check_locks_and_events(spec: &'static ServerSpec, test: &str
     let mut reader = cluster.client(1).await;
     wait_for(&mut reader, "SELECT COUNT(*) FROM t", 1).await;
     run(&mut reader, "LOCK TABLES t READ").await.expect("a reader's lock");
-    insert(&mut app, 2).await.expect("acknowledged, and not applied there");
+    insert(&mut app, 2).await.expect("write while the replica's applier is blocked");
     let written = cluster.position(0).await;
     cluster.members[0].host.kill9();
     let frozen = cluster.freeze_receiver(1, None).await;
     assert!(frozen.position.contains(&written), "{frozen:?}");
-    assert_eq!(frozen.unfit, Some(Ineligible::Applies), "it could not be promoted at once");
+    assert_eq!(frozen.unfit, Some(Ineligible::Applies), "the replica is ineligible while it is still applying");
     cluster.wait_promotable(1).await;
     replica.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     let mut app = cluster.client(1).await;

@@ -79,7 +79,7 @@ pub(crate) async fn check_mysql_family(spec: &'static ServerSpec, test: &str) {
     let collation = "SELECT COUNT(*) FROM information_schema.schemata WHERE schema_name = 'app_db' AND default_collation_name = 'utf8mb4_bin'";
     assert_eq!(query_int(&mut app, collation).await, 1, "the initial database follows the settings");
     let hour = "SELECT HOUR(CONVERT_TZ('2026-01-01 05:00:00', '+00:00', @@global.time_zone))";
-    assert_eq!(query_int(&mut app, hour).await, 6, "time zones have names");
+    assert_eq!(query_int(&mut app, hour).await, 6, "named time zones are loaded");
 
     let mut root: MySqlConnection = connect(&config, spec.ssl, "root", "it's \\ root", false).await.expect("connect as root");
     run(&mut root, "INSERT INTO app_db.made VALUES (5)").await.expect("root writes");
@@ -88,5 +88,5 @@ pub(crate) async fn check_mysql_family(spec: &'static ServerSpec, test: &str) {
         assert!(run(&mut root, forbidden).await.is_err(), "{forbidden}");
     }
     engine.demote(TIMEOUT).await.expect("demote");
-    assert!(run(&mut root, "INSERT INTO app_db.made VALUES (6)").await.is_err(), "root writes past the fence");
+    assert!(run(&mut root, "INSERT INTO app_db.made VALUES (6)").await.is_err(), "root wrote despite the fence");
 }

@@ -25,7 +25,7 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) -> (Cluster, En
     assert_eq!(refused.fault, Fault::Refused, "{refused}");
     println!("refused: {refused}");
     run(&mut locker, "UNLOCK TABLES").await.expect("unlock");
-    insert(&mut app, 2).await.expect("writes are open after a refusal");
+    insert(&mut app, 2).await.expect("write after the refused demotion");
 
     let mut transaction = cluster.client(0).await;
     run(&mut transaction, "BEGIN; INSERT INTO t (id) VALUES (3)").await.expect("an open transaction");
@@ -52,7 +52,7 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) -> (Cluster, En
     let Demoted::Fenced(_) = new.demote(TIMEOUT).await.expect("demote") else { panic!("not fenced") };
     new.promote(&cluster.sync_rule(1), TIMEOUT).await.expect("promote again");
     let mut app = cluster.client(1).await;
-    new.close_clients(TIMEOUT).await.expect("a late call closes nothing on a primary");
+    new.close_clients(TIMEOUT).await.expect("call close_clients after the promotion");
     insert(&mut app, 6).await.expect("write after the undo");
     // Repeating the promotion and the `follow` call changes nothing.
     new.promote(&cluster.sync_rule(1), TIMEOUT).await.expect("promote twice");
@@ -71,7 +71,7 @@ pub(crate) async fn time_first_write(cluster: &Cluster, old: usize, new: usize, 
         (app, started.elapsed())
     };
     let (followed, written) = tokio::join!(cluster.follow(old, new, true), write);
-    followed.expect("the old one follows");
+    followed.expect("the former primary follows");
     println!("the former primary followed after {:.1?}", started.elapsed());
     written
 }
@@ -99,7 +99,7 @@ async fn check_late_ddl(cluster: &Cluster) {
         run(&mut late, "CREATE TABLE late (id INT)").await
     };
     let (written, demoted, created) = tokio::join!(write, demote, ddl);
-    written.expect("it was under way");
+    written.expect("complete the in-flight write");
     println!("the DDL: {created:?}");
     let Demoted::Fenced(last) = demoted else { panic!("not fenced") };
     assert_eq!(cluster.position(0).await, last);

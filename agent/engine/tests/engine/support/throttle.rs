@@ -41,6 +41,6 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
 
     delay(DELAY).await;
     let restarted = (spec.new_engine)(cluster.members[0].config.clone()).expect("an engine");
-    restarted.delay_commits(Duration::ZERO, TIMEOUT).await.expect("end the delay");
+    restarted.delay_commits(Duration::ZERO, TIMEOUT).await.expect("remove the commit delay");
     assert_eq!(settings().await, defaults);
 }

@@ -168,7 +168,7 @@ pub(crate) async fn check_replication_tls(spec: &'static ServerSpec, test: &str)
         assert!(impostor.received_bytes() > 0, "the impostor was not contacted");
         assert!(!impostor.has_captured("regent_m2"), "the impostor learned the account name");
     }
-    follow(cluster.members[0].config.port).await.expect("back to m1");
+    follow(cluster.members[0].config.port).await.expect("follow m1 again");
     insert(&mut app, 1).await.expect("write");
     wait_for(&mut cluster.admin(1).await, "SELECT COUNT(*) FROM app_db.t", 1).await;
     if spec.kind != EngineKind::Mariadb {
@@ -212,7 +212,7 @@ async fn check_pinned_certificate(
 ) {
     let (first, second) = (&cluster.members[0], &cluster.members[1]);
     let new = first.host.authority().issue(&["127.0.0.1".to_owned()], 10 * DAY).expect("a certificate");
-    let leaf = new.chain.split_inclusive("-----END CERTIFICATE-----\n").next().expect("the server's own").to_owned();
+    let leaf = new.chain.split_inclusive("-----END CERTIFICATE-----\n").next().expect("extract the leaf certificate").to_owned();
     let leaf = Certificate { chain: leaf, key: new.key.clone() };
     first.engine.renew_certificate(&first.host, leaf, TIMEOUT).await.expect("renew");
     let server_tls = first.engine.shown(&first.host, TIMEOUT).await.expect("poll").identity("127.0.0.1");

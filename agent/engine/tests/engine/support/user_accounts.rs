@@ -47,9 +47,9 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
 
     let mut app = client(0, "app", "app").await.expect("the application");
     run(&mut app, "INSERT INTO t VALUES (1)").await.expect("the application writes");
-    assert!(run(&mut app, "CREATE TABLE more (id INT)").await.is_err(), "it changes no definitions");
+    assert!(run(&mut app, "CREATE TABLE more (id INT)").await.is_err(), "the application cannot run DDL");
     let mut owner = client(0, "owner", "it's Other.1").await.expect("the owner");
-    run(&mut owner, "CREATE TABLE later (id INT)").await.expect("the owner changes definitions");
+    run(&mut owner, "CREATE TABLE later (id INT)").await.expect("run DDL as the owner");
     assert!(run(&mut owner, "CREATE USER another@'%'").await.is_err(), "the scripts' privileges are revoked");
     let definer = "SELECT definer FROM information_schema.views WHERE table_name = 'seen'";
     let definer = sqlx::raw_sql(definer).fetch_one(&mut owner).await.expect("the view").get_unchecked::<String, _>(0);
@@ -84,8 +84,8 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
     let users = cluster.engine(1).people();
     assert_eq!(users.end_old_passwords(NOW + 60, TIMEOUT).await.expect("the end"), None);
     assert!(client(1, "app", "app").await.is_err(), "the old password has expired");
-    client(1, "app", "it's-New.1").await.expect("the new one stays");
-    users.renew_password(&password_change("Third.123", Some(NOW + 60)), TIMEOUT).await.expect("a third one");
+    client(1, "app", "it's-New.1").await.expect("log in with the new password");
+    users.renew_password(&password_change("Third.123", Some(NOW + 60)), TIMEOUT).await.expect("set a third password");
     let login = users
         .renew_password(&password_change("Fourth.123", None), TIMEOUT)
         .await
@@ -97,7 +97,7 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
     if spec.kind == EngineKind::Mysql {
         cluster.engine(1).set_rule(&cluster.sync_rule(1), TIMEOUT).await.expect("the rule");
         let fifth = users.renew_password(&password_change("Fifth.123", None), Duration::from_secs(2)).await;
-        assert!(fifth.is_err(), "nobody acknowledges it: {fifth:?}");
+        assert!(fifth.is_err(), "the change waits without a replica's acknowledgement: {fifth:?}");
         client(1, "app", "Fourth.123").await.expect("accounts are not locked, so a replica can come back");
     }
 }

@@ -36,11 +36,11 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str, policy: &str, [
          CREATE FUNCTION one() RETURNS INT DETERMINISTIC RETURN 1";
     run(&mut app, routines).await.expect("create a trigger and a function");
 
-    run(&mut cluster.admin(0).await, &format!("SET sql_log_bin = 0; {policy}")).await.expect("a policy for passwords");
+    run(&mut cluster.admin(0).await, &format!("SET sql_log_bin = 0; {policy}")).await.expect("set a password policy");
     first.include(MemberId(7), TIMEOUT).await.expect("include a new member");
     // Drop m1's account on m2, as if m2 had been cloned before m1 joined.
     let sql = format!("{unlock}; SET sql_log_bin = 0; {policy}; DROP USER regent_m1; {lock}");
-    run(&mut cluster.admin(1).await, &sql).await.expect("the policy there, and no account of m1");
+    run(&mut cluster.admin(1).await, &sql).await.expect("set the policy and drop m1's account on m2");
 
     let Demoted::Fenced(position) = first.demote(TIMEOUT).await.expect("demote") else { panic!("not fenced") };
     cluster.freeze_receiver(1, Some(&position)).await;
@@ -66,7 +66,7 @@ pub(crate) async fn check_read_only_bypass(spec: &'static ServerSpec, test: &str
     let mut admin = cluster.admin(0).await;
     let event = "CREATE EVENT app_db.tick ON SCHEDULE EVERY 1 SECOND DO REPLACE INTO app_db.t (id) VALUES (100); \
          CREATE USER almighty IDENTIFIED BY 'almighty'; GRANT ALL ON *.* TO almighty";
-    run(&mut admin, event).await.expect("an event and an account");
+    run(&mut admin, event).await.expect("create an event and an account");
     let ticks = "SELECT COUNT(*) FROM app_db.t WHERE id = 100 AND at > NOW() - INTERVAL 3 SECOND";
     wait_for(&mut admin, ticks, 1).await;
     let config = &cluster.members[0].config;

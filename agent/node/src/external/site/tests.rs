@@ -16,7 +16,7 @@ fn long_contact_gap_breaks_continuity() {
         assert_eq!(site.is_continuous(), expected, "{second} s");
     }
     site.set_followed(SiteUpstream { source: Some("a2:3306".to_owned()), lineage: None });
-    assert!(!site.is_continuous(), "somebody else is to be received from by now");
+    assert!(!site.is_continuous(), "a change of upstream breaks continuity");
     site.set_followed(site.upstream());
     assert!(site.is_continuous());
 }

@@ -184,9 +184,13 @@ mod tests {
         let replies = [reply(&[("a:1", &a), ("b:1", &b)]), reply(&[("a:1", &format!("{a}{new}"))])];
         let mut servers = SiteTrust { published: merge(replies.into_iter()), ..SiteTrust::default() };
         let trusted = servers.site_anchors("a:1").expect("known");
-        assert_eq!(trusted.anchors, format!("{a}{b}{new}"), "each once");
+        assert_eq!(trusted.anchors, format!("{a}{b}{new}"), "each anchor appears once");
         assert!(trusted.speaks && trusted.named && !trusted.binds);
-        assert_eq!(servers.server_anchors("a:1").expect("known").anchors, format!("{a}{new}"), "nothing of the others");
+        assert_eq!(
+            servers.server_anchors("a:1").expect("known").anchors,
+            format!("{a}{new}"),
+            "other servers' anchors are excluded"
+        );
         assert!(servers.site_anchors("c:1").expect_err("a stranger").contains("c:1"));
         let no_tls = ServerTls { known: true, trouble: "it speaks no TLS".to_owned(), ..ServerTls::default() };
         servers.published.insert("c:1".to_owned(), no_tls);
@@ -195,13 +199,16 @@ mod tests {
         let eligible = |engine| ["a:1", "b:1", "c:1"].map(|address| servers.can_be_upstream(address, Some(engine)));
         assert_eq!(eligible(EngineKind::Mysql), [true, true, false]);
         assert_eq!(eligible(EngineKind::Mariadb), [true, false, false]);
-        assert!(servers.site_anchors("a:1").expect("known").named, "one without its address is no hindrance to the others");
+        assert!(
+            servers.site_anchors("a:1").expect("known").named,
+            "one certificate without its address does not affect the others"
+        );
     }
 
     #[test]
     fn missing_anchors_endpoint_suggests_an_upgrade() {
         let servers = SiteTrust { fetch_error: "no such path".to_owned(), ..SiteTrust::default() };
-        let error = servers.site_anchors("a:1").expect_err("nothing is known");
+        let error = servers.site_anchors("a:1").expect_err("get anchors when none are published");
         assert!(error.contains("upgrade") && error.contains("source.ca_file"), "{error}");
     }
 
@@ -213,6 +220,6 @@ mod tests {
         assert!(!servers.is_refresh_due(&wanted(&["a:1"])));
         assert!(servers.is_refresh_due(&wanted(&["a:1", "b:1"])));
         servers.published.insert("b:1".to_owned(), ServerTls { known: true, pin: certificate("b"), ..ServerTls::default() });
-        assert!(!servers.is_refresh_due(&wanted(&["a:1", "b:1"])), "it will not be known otherwise");
+        assert!(!servers.is_refresh_due(&wanted(&["a:1", "b:1"])), "a pinned certificate counts as known");
     }
 }

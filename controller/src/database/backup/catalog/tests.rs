@@ -98,7 +98,11 @@ fn requested_backup_is_matched_to_the_next_base_backup() {
     let pending = steps(&database(), &observed(vec![base_backup("A", 7200)], vec![running.clone(), old.clone()]), now());
     assert_eq!(pending, [], "an earlier backup does not satisfy the request");
     let earlier = steps(&database(), &observed(vec![base_backup("C", 64)], vec![running.clone()]), now());
-    assert_eq!(describe(&earlier), ["apply shop-c", "shop-c is Ready C"], "it ended just before the request, and is listed late");
+    assert_eq!(
+        describe(&earlier),
+        ["apply shop-c", "shop-c is Ready C"],
+        "a backup that ended just before the request does not satisfy it"
+    );
     let done = steps(&database(), &observed(vec![base_backup("A", 7200), base_backup("B", 10)], vec![running, old]), now());
     assert_eq!(describe(&done), ["before-the-upgrade is Ready B"]);
     let mut without = database();

@@ -82,7 +82,7 @@ fn unconfirmed_files_are_archived_after_promotion() {
     for segment in ["000000060000000000000004", "000000060000000000000005", "000000080000000000000006"] {
         assert!(sim.archive.contains(segment), "{segment}");
     }
-    assert!(!sim.archive.contains("000000080000000000000007"), "the primary has it as its own");
+    assert!(!sim.archive.contains("000000080000000000000007"), "the primary archives this segment itself");
 }
 
 #[test]
