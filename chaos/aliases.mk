@@ -24,7 +24,7 @@ archive-s3: prepare
 red: prepare
 	@REGENT_BIN=$$(chaos/programs.sh $(FROM))/regent; export REGENT_BIN; \
 	fails() { { ! chaos/scenario.sh "$$1" --engine=postgres 2>&1; } | grep -E "$$2"; }; \
-	fails peers/stranger 'was told who comes'; \
+	fails peers/stranger 'received a user name'; \
 	fails peers/removed 'certificate of a removed member'; \
 	fails peers/large-requests 'for the requests of one member|did not outlive'; \
 	fails connection-flood 'was not taken|did not answer|lease'

@@ -86,14 +86,14 @@ rows:
     run: LOAD_SECONDS=${LOAD_SECONDS:-180} chaos/data/run.sh $ENGINE test_busy_machine.py -s
   - name: switchover
     seconds: 60
-    run: chaos/test.sh --test live switchover:: -- --nocapture
+    run: chaos/test.sh --test live 'switchover::' -- --nocapture
   - name: apps
     needs: [root]
     seconds: 240
-    run: chaos/test.sh --test live apps:: -- --nocapture
+    run: chaos/test.sh --test live 'apps::' -- --nocapture
   - name: checker-control
     seconds: 60
-    run: chaos/test.sh --test live checker:: -- --nocapture
+    run: chaos/test.sh --test live 'checker::' -- --nocapture
   - name: power
     engines: [mysql, mariadb]
     needs: [root]
@@ -102,22 +102,22 @@ rows:
   - name: bad-days/full-pools
     needs: [root]
     seconds: 240
-    run: REGENT_LIVE_HALF=0 chaos/test.sh --test live operational_faults:: -- --nocapture
+    run: REGENT_LIVE_HALF=0 chaos/test.sh --test live 'operational_faults::' -- --nocapture
   - name: bad-days/wrong-rows
     needs: [root]
     seconds: 300
-    run: REGENT_LIVE_HALF=1 chaos/test.sh --test live operational_faults:: -- --nocapture
+    run: REGENT_LIVE_HALF=1 chaos/test.sh --test live 'operational_faults::' -- --nocapture
   - name: foreign-engine
     engines: [mariadb]
     needs: [root]
     seconds: 420
-    run: REGENT_LIVE_HALF=0 REGENT_LIVE_ENGINES="postgres $ENGINE" chaos/test.sh --test live operational_faults:: -- --nocapture
+    run: REGENT_LIVE_HALF=0 REGENT_LIVE_ENGINES="postgres $ENGINE" chaos/test.sh --test live 'operational_faults::' -- --nocapture
   - name: members
     seconds: 150
-    run: chaos/test.sh --test live members:: -- --nocapture
+    run: chaos/test.sh --test live 'members::' -- --nocapture
   - name: demo
     seconds: 90
-    run: chaos/test.sh --test live demo:: -- --nocapture
+    run: chaos/test.sh --test live 'demo::' -- --nocapture
   - name: ipv6
     engines: [mysql]
     needs: [ipv6]
@@ -125,7 +125,7 @@ rows:
     run: regent-chaos demo --engine $ENGINE --ipv6 --rounds 1 --seed $SEED
   - name: monitoring
     seconds: 60
-    run: chaos/test.sh --test live monitoring:: -- --nocapture
+    run: chaos/test.sh --test live 'monitoring::' -- --nocapture
   - name: units
     engines: [postgres]
     needs: [root, micromamba]
@@ -204,7 +204,7 @@ rows:
   - name: connection-flood
     needs: [root]
     seconds: 90
-    run: chaos/test.sh --test live connection_flood:: -- --nocapture
+    run: chaos/test.sh --test live 'connection_flood::' -- --nocapture
   - name: key-rotation
     needs: [root]
     seconds: 120
@@ -261,7 +261,7 @@ rows:
   - name: archive
     needs: [root]
     seconds: 60
-    run: chaos/test.sh --test live archive:: -- --nocapture
+    run: chaos/test.sh --test live 'archive::' -- --nocapture
   - name: archive-s3
     needs: [root, micromamba]
     seconds: 90

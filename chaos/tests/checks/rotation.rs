@@ -96,7 +96,7 @@ fn every_scenario_has_a_unique_name_an_engine_and_a_duration() {
 #[test]
 fn every_live_test_is_listed_in_scenarios_yaml() {
     let words = commands().concat();
-    let filters: Vec<&String> = words.windows(2).filter(|pair| pair[0] == "live").map(|pair| &pair[1]).collect();
+    let filters: Vec<&str> = words.windows(2).filter(|pair| pair[0] == "live").map(|pair| pair[1].trim_matches('\'')).collect();
     let mut tests = Vec::new();
     for (module, path) in files("tests/live", ".rs") {
         let source = fs::read_to_string(path).expect("read the test");

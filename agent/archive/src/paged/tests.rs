@@ -127,7 +127,7 @@ async fn invalid_or_unfinished_source_creates_no_backup() {
     let write = |sink: &mut Sink, name: &str| sink.write(Path::new(name), 0o600, 0, &[1]);
     let errors = [
         ("ended early", upload(&history, move |mut sink| write(&mut sink, "a")).await),
-        ("names ../a", upload(&history, move |mut sink| write(&mut sink, "../a")).await),
+        ("unsafe path ../a", upload(&history, move |mut sink| write(&mut sink, "../a")).await),
         ("out of order", upload(&history, move |mut sink| (0..2).try_for_each(|_| write(&mut sink, "a"))).await),
     ];
     for (expected, result) in errors {
