@@ -59,7 +59,7 @@ pub(crate) async fn connect_app(port: u16) -> Result<PgConnection, sqlx::Error> 
 pub(crate) async fn login(port: u16, user: &str, password: &str) -> Result<PgConnection, sqlx::Error> {
     let options = PgConnectOptions::new_without_pgpass().host("127.0.0.1").port(port).username(user).password(password);
     let options = options.database("app").ssl_mode(PgSslMode::Disable).disable_statement_logging();
-    tokio::time::timeout(TIMEOUT, options.connect()).await.unwrap_or(Err(sqlx::Error::PoolTimedOut))
+    tokio::time::timeout(TIMEOUT, regent_login::connect(&options)).await.unwrap_or(Err(sqlx::Error::PoolTimedOut))
 }
 
 /// Connects with Regent's own account.
@@ -67,7 +67,7 @@ pub(crate) async fn superuser(port: u16) -> PgConnection {
     let options = PgConnectOptions::new_without_pgpass().host("127.0.0.1").port(port).username("regent").password("ad'min\\1");
     let overrides = [("statement_timeout", "0"), ("idle_session_timeout", "0"), ("work_mem", "4MB")];
     let options = options.options(overrides).options([("default_transaction_read_only", "off")]);
-    options.database("postgres").ssl_mode(PgSslMode::Disable).connect().await.expect("connect as the superuser")
+    regent_login::connect(&options.database("postgres").ssl_mode(PgSslMode::Disable)).await.expect("connect as the superuser")
 }
 
 pub(crate) async fn count_rows(port: u16) -> i64 {
