@@ -22,7 +22,7 @@ pub(crate) struct SpaceBudget {
     reserve: u64,
 }
 
-/// Estimates the bytes that a copy takes: the data directory without WAL, binlog and relay log. Blocks.
+/// Estimates the bytes that a copy takes: the data directory without WAL, binlog and relay log. Blocking I/O.
 pub(crate) fn copy_size(data: &Path, engine: EngineKind) -> anyhow::Result<u64> {
     let is_log = |name: &str| match engine {
         EngineKind::Postgres => name == "pg_wal",

@@ -282,7 +282,7 @@ pub(crate) async fn set_aside_data(config: &Config) -> anyhow::Result<()> {
 /// Deletes the rollback data if `confirm` is set. Otherwise rolls back to it.
 ///
 /// # Errors
-/// As for [`follow`], or there is no rollback data.
+/// There is no rollback data, an agent that must be stopped still runs, or an interrupted step must be repeated first.
 pub(crate) async fn confirm_or_undo(config: &Config, confirm: bool) -> anyhow::Result<()> {
     rollback::run(
         config,

@@ -28,7 +28,8 @@ pub(crate) const DRILL_SUFFIX: &str = ".drill";
 const SIBLING_SUFFIXES: [&str; 8] = ["", ".new", ".old", ".scratch", ".log", ".tmp", ".swap", ".unfinished"];
 /// Held by the supervisor that works on a copy.
 const LOCK_SUFFIX: &str = ".supervisor.lock";
-/// A copy counts as abandoned only if it is still unlocked after this time: a partial restore holds no lock between its servers.
+/// A copy counts as abandoned only if it is still unlocked after this time: a partial restore runs several temporary servers in
+/// turn, and the supervisor's lock is free between them.
 const LOCK_RECHECK_DELAY: Duration = Duration::from_secs(2);
 
 /// The scratch directory with this suffix, and the space budget of its volume.
@@ -138,7 +139,8 @@ pub(crate) fn check_unused(config: &Config, suffix: &str) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// An exclusive lock for one kind of task on this member. Unlike a supervisor's lock, it is also held between the task's servers.
+/// An exclusive lock for one kind of task on this member. Unlike a supervisor's lock, it is also held while none of the task's
+/// temporary servers runs.
 pub(crate) struct TaskLock {
     path: PathBuf,
     _lock: File,

@@ -183,7 +183,7 @@ pub(crate) mod tests {
         }
     }
 
-    /// Otherwise the cluster would bootstrap, but no replica could ever connect.
+    /// With such a password the cluster would bootstrap, but no replica could ever connect.
     #[test]
     fn overlong_mysql_replication_password_is_refused() {
         let with_length = |length| Config { admin_port: 1, replication_password: Secret::new("p".repeat(length)), ..config(&[]) };

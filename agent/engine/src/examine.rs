@@ -65,7 +65,7 @@ pub struct SourceProfile {
     pub writable: bool,
     /// The server's replication position.
     pub held: ServerPosition,
-    /// Its replicas.
+    /// The replicas that are connected to the server.
     pub followers: Vec<String>,
     /// The path of its binlog index (MySQL, MariaDB).
     pub log_index: String,

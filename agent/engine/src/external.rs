@@ -41,7 +41,8 @@ pub struct SourceStatus {
     pub system_id: String,
     /// As the server reports it.
     pub version: String,
-    /// Whether [`ExternalServer::block_source_writes`] has started to block writes, and [`ExternalServer::unblock_source_writes`] has not undone that.
+    /// Whether [`ExternalServer::block_source_writes`] has started to block writes, and [`ExternalServer::unblock_source_writes`]
+    /// has not undone that.
     pub closed: bool,
     /// Whether its clients can write.
     pub writable: bool,

@@ -75,8 +75,8 @@ pub struct Mariadb {
     /// Blocks the writes that bypass `read_only`, from a demotion until the server replicates or is promoted.
     write_lock: Mutex<Option<Session>>,
     receiver_activity: StdMutex<ReceiverActivity>,
-    /// Whether the relay logs from before the server's start are applied. A restarted agent starts with `false`, because no
-    /// replication position shows this.
+    /// Whether the relay logs left from before the server's start have been applied. Replication positions cannot tell, so a
+    /// restarted agent assumes that they have not.
     relay_logs_replayed: AtomicBool,
     /// Whether the MEMORY tables, which a restart empties, have been opened since the server's start.
     memory_tables_open: AtomicBool,

@@ -1,16 +1,17 @@
 //! MySQL 8.4 and newer: semi-synchronous replication with GTIDs.
 //!
-//! ```text
-//!   control ─┐                              admin port, 127.0.0.1: exempt from max_connections and offline mode
-//!   status  ─┤
-//!   unlogged ┼─ TLS ─► mysqld ◄─ replicas   `sql_log_bin=0`: accounts
-//!   probe  ──┤                              the same, for the write probe
-//!   marker  ─┘            ▲                 logged: waits for an acknowledgement, so it has a connection of its own
-//!   probe_connect ────────┘ clients' port
-//! ```
+//! The agent's persistent connections use TLS to the admin port on 127.0.0.1, which is exempt from `max_connections` and offline
+//! mode. Only a new connection to the client port shows whether clients can connect, so `probe_connect` opens one there.
 //!
-//! Only an explicit request to wait for no replicas releases a waiting commit. Nothing else here sends SIGTERM or switches
-//! semi-sync off.
+//! * `control`: commands.
+//! * `status`: status queries.
+//! * `unlogged`: account changes, with `sql_log_bin=0`.
+//! * `probe`: the write probe, also with `sql_log_bin=0`.
+//! * `marker`: binlogged writes. They wait for a replica's acknowledgement, so they have a connection of their own.
+//! * `lookups`: queries for `regent proxy`.
+//!
+//! SIGTERM or switching semi-sync off would release commits that no replica has acknowledged. This module releases them only on
+//! an explicit request to wait for no replicas.
 
 mod accounts;
 mod adopt;
@@ -93,9 +94,10 @@ pub struct Mysql {
     needs_tls: AtomicBool,
     admin_port: Target,
     auth_cache: auth_cache::AuthCache,
-    /// A promotion has left its replication channel configured. The next call that is not urgent removes it.
+    /// A promotion has left its replication channel configured. The next listing of the replicas removes it, so that the
+    /// promotion does not wait for that.
     stale_channel: AtomicBool,
-    /// All members, from the last follow order. Their accounts must exist once this server is the primary.
+    /// All members, as listed in the last `follow` call. Their accounts must exist once this server is the primary.
     members: Mutex<BTreeSet<MemberId>>,
     /// The acknowledgement mode for the next start.
     acknowledge: Mutex<Acknowledge>,
@@ -125,7 +127,8 @@ impl Mysql {
             lookups: PersistentConnection::new(admin_port.clone().with_setup("SET SESSION max_execution_time = 2000")),
             needs_tls: false.into(),
             client_port: Target::new("127.0.0.1", config.port, AGENT, &config.admin_password),
-            // No lock is shared with demotions: `super_read_only` applies to the agent too, so it cannot write after one.
+            // No lock is shared with demotions: `super_read_only` applies to the agent too, so the agent cannot write to a
+            // demoted server.
             events: events::Events::new(admin_port.clone(), Arc::default()),
             admin_port,
             auth_cache: auth_cache::AuthCache::new(&config),

@@ -1,13 +1,15 @@
 //! PostgreSQL 15 and newer.
 //!
 //! ```text
-//!             start: standby, detached, closed (settings)
 //!             start: standby, no upstream, no clients (settings)
+//!                 │                            ┌─ follow ──► streaming (receiver)
 //!                 └──► in recovery ◄── freeze ─┘
 //!                          │ promote (promotion): synchronous_standby_names, then a new timeline, then clients
 //!                          ▼
 //!                       primary ──► stop fast ──► stopped_position (directory) ──► start …
 //! ```
+//!
+//! The names in parentheses are submodules. `freeze` stops streaming and reports the position for a failover.
 //!
 //! Every server starts in recovery, including a former primary. It replays its WAL, and becomes writable only by a promotion to a
 //! new timeline.

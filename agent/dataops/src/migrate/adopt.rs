@@ -188,7 +188,8 @@ fn inspect(args: &AdoptArgs, config: &Config, database: &Database) -> anyhow::Re
         Reason::SourceNotEligible.tag(format!("the adoption is blocked by {refused} of these findings; nothing was changed"))
     );
     let mut journal = Journal::new(config, from, database.data_dir.clone(), old.heritage, args.stop_unit.clone());
-    // Read the configuration files now to check that they are readable. When they are saved after the stop, it is too late.
+    // The configuration files are saved after the server has stopped. Read them now too, so that an unreadable file fails the
+    // adoption while the server still runs.
     journal.save_config_files(config.engine)?;
     if args.dry_run {
         return Ok(None);

@@ -51,7 +51,7 @@ async fn was_written_since(store: &Repository, histories: &[&HistoryRecord], sin
     Ok(false)
 }
 
-/// Blocking I/O.
+/// Records in `data` the cluster that preceded a restore, and whether the restore `replaced` its data. Blocking I/O.
 pub(crate) fn write_predecessor(data: &Path, cluster_id: String, replaced: bool) -> anyhow::Result<()> {
     let mut predecessor = Predecessor::default();
     (predecessor.cluster_id, predecessor.replaced) = (cluster_id, replaced);
@@ -59,7 +59,7 @@ pub(crate) fn write_predecessor(data: &Path, cluster_id: String, replaced: bool)
     Ok(regent_archive::replay::inherit_owner(data)?)
 }
 
-/// Blocking I/O.
+/// Reads what [`write_predecessor`] recorded. Blocking I/O.
 pub(crate) fn read_predecessor(data: &Path) -> Option<Predecessor> {
     serde_json::from_slice(&fs::read(data.join(PREDECESSOR_FILE)).ok()?).ok()
 }

@@ -130,7 +130,8 @@ pub(super) fn drill_record(config: &Config, plan: &RestorePlan, took: Duration) 
     }
 }
 
-/// The user may have read-only access to the repository, so a failed upload is not an error.
+/// Records a failed drill or restore for the backup status. The user may have read-only access to the repository, so a failed
+/// upload is not an error.
 pub(crate) async fn record_failure(history: &BackupHistory, drill: Drill, error: &anyhow::Error) {
     let error = format!("{error:#}").split_whitespace().collect::<Vec<_>>().join(" ").chars().take(MAX_ERROR_CHARS).collect();
     if let Err(error) = history.record_drill(&Drill { error, ..drill }).await {

@@ -27,7 +27,8 @@ const READY_SUFFIX: &str = ".restored";
 const RETAINED_SUFFIX: &str = ".life-";
 /// Marks a directory that is being deleted, so that it is never mistaken for data.
 const TRASH_SUFFIX: &str = ".gone-";
-/// Timelines reserved for failovers that happen before the restored data is swapped in.
+/// PostgreSQL timeline IDs that the restored data skips. They are reserved for failovers that happen before the restored data is
+/// swapped in.
 const TIMELINE_GAP: u32 = 64;
 
 /// Whether pre-restore data from an online restore exists.

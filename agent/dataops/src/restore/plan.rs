@@ -63,8 +63,8 @@ impl RestorePlan {
         Ok(())
     }
 
-    /// For a dry run: fails if the last restore of this base backup failed, unless it replayed more WAL or binlog than this plan
-    /// does.
+    /// For a dry run: fails if the last restore of this base backup failed. Ignores a restore that had more WAL or binlog to
+    /// replay than this plan, because its failure may lie beyond this plan's target.
     pub(super) async fn check_last_failure(&self) -> anyhow::Result<()> {
         let applies =
             |last: &Drill| !last.error.is_empty() && last.base == self.base.id.to_string() && last.log_bytes <= self.log_bytes();

@@ -117,7 +117,8 @@ async fn replay_to_target(
         };
         match result {
             Ok(position) => return Ok(position),
-            // Retry if the server exited or paused for higher parameter values. The next start uses those values.
+            // Retry if the server exited or paused because a parameter is too low for recovery. The engine then raises that
+            // parameter, which shows as a changed start request.
             Err(error) if attempt < MAX_STARTS && server.engine().password_reset_start(password).start != previous => {
                 tracing::info!(%error, "Restarting the temporary server with the parameters that recovery requires");
                 server.stop().await?;
@@ -128,7 +129,8 @@ async fn replay_to_target(
 }
 
 /// Starts the server. A streamed backup of a MariaDB replica may hold transactions that parallel appliers had prepared, which
-/// prevent a start (MDEV-36025). They follow the backup's position, so roll them back and retry. Users' XA transactions stay.
+/// prevent a start (MDEV-36025). Those transactions come after the backup's position, so roll them back and retry. Users' XA
+/// transactions stay.
 async fn start_server(server: &TemporaryServer, renewal: PasswordReset, mode: OnInterrupt) -> Result<Status, EngineError> {
     const OPTION: &str = "--tc-heuristic-recover";
     let started = server.start_renewed(renewal.clone()).await;

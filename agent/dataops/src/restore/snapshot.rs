@@ -129,7 +129,7 @@ async fn bootstrap(args: &Args) -> anyhow::Result<()> {
     let config = with_small_cache(&args.source.load()?);
     let (data, me) = data_dir_and_id(&config)?;
     if !snapshot_marks::is_from_snapshot(data, &args.id) {
-        // Do not claim the bootstrap record here: the correct volume must still be able to bootstrap.
+        // Do not record the cluster as bootstrapped here: a pod with the correct volume must still be able to bootstrap it.
         ensure!(
             pod::is_member()? || pod::is_bootstrapped().await?,
             "this pod's volume was not created from the snapshot {}: delete its claim, and recreate it from that VolumeSnapshot",
@@ -146,7 +146,8 @@ async fn bootstrap(args: &Args) -> anyhow::Result<()> {
         println!("The cluster is already bootstrapped from the snapshot.");
         return snapshot_marks::remove(data);
     };
-    // The bootstrap record of an earlier cluster with this name may remain. Claim it before changing the snapshot's data.
+    // Claim the bootstrap before changing the snapshot's data. The claim fails if the ConfigMap still records the bootstrap of an
+    // earlier cluster with this name.
     ensure!(
         pod::claim_bootstrap().await?,
         Reason::AlreadyBootstrapped.tag(format!(
@@ -243,7 +244,8 @@ impl<'s> SnapshotServer<'s> {
             let previous = renewal.start.clone();
             match start_and_recover(server, ops, renewal).await {
                 Ok(position) => break position,
-                // Retry if the server exited or paused for higher parameter values. The next start uses those values.
+                // Retry if the server exited or paused because a parameter is too low for recovery. The engine then raises that
+                // parameter, which shows as a changed start request.
                 Err(error) if attempt < MAX_STARTS && engine.password_reset_start(password).start != previous => {
                     tracing::info!(%error, "Restarting the server with the parameters it needs");
                     server.stop().await?;

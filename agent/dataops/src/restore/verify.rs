@@ -110,8 +110,8 @@ impl Args {
         })
     }
 
-    /// Builds a configuration for the temporary servers. No agent runs, and the servers choose their own ports, so these are
-    /// placeholders.
+    /// Builds a configuration for the temporary servers. No agent runs, and the servers choose their own ports, so the ports
+    /// given here are placeholders.
     fn config(&self, manifest: &Manifest, scratch: &Path, run_dir: &Path, password: &Path) -> anyhow::Result<Config> {
         let [scratch, run_dir, password] = [scratch, run_dir, password].map(Path::to_string_lossy);
         let mut settings: BTreeMap<String, String> = manifest.settings.clone().unwrap_or_default();

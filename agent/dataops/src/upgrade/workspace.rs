@@ -21,7 +21,7 @@ use crate::server_cache::with_small_cache;
 const SHORT_TIMEOUT: Duration = Duration::from_secs(60);
 /// For operations on the whole database.
 const LONG_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-/// Timelines reserved for the old data, in case the upgrade is cancelled.
+/// Timeline IDs that the upgraded data skips. They are reserved for the old data, in case the upgrade is cancelled.
 const TIMELINE_GAP: u32 = 64;
 /// Suffix of a file that holds the boot ID. Its mtime is the start of the last round of the incremental copy.
 const ROUND_MARKER: &str = ".begun";

@@ -10,8 +10,8 @@ use std::task::Poll;
 use sqlx::ConnectOptions as _;
 use sqlx::postgres::{PgConnectOptions, PgConnection};
 
-/// Poll the login this often before yielding: sqlx yields every five hash rounds, and the runtime's kernel poll costs more than
-/// those.
+/// Poll the login this often before yielding: sqlx yields every five hash rounds, and the runtime's poll for I/O events after a
+/// yield costs more than those rounds.
 const POLLS_PER_YIELD: usize = 16;
 
 /// Opens a session. It has no deadline of its own.

@@ -126,7 +126,8 @@ pub(super) async fn reclone(host: &dyn Host, config: &Config, donor: &Donor) -> 
         return Err(EngineError::new(ACTION, Fault::Refused, "the donor's backup stream was not opened"));
     };
     let free = match run_job(host, ACTION, Job::Inspect, SHORT_TIMEOUT).await? {
-        // An earlier clone is complete, and only its swap was interrupted after the old data were removed. Do not clone again.
+        // An earlier clone is complete, but moving it into place was interrupted after the old data were removed. Do not clone
+        // again.
         RpcReply::Inspected { empty: true, has_new: true, .. } => return Ok(()),
         RpcReply::Inspected { free_bytes, .. } => free_bytes,
         other => return Err(EngineError::new(ACTION, Fault::Tool, format!("unexpected reply: {other:?}"))),

@@ -44,7 +44,8 @@ impl ErrantTransactions for Mariadb {
         let (Position::Mariadb(found), Position::Mariadb(primary)) = (found, primary) else { return Ok(()) };
         let call = &Call::new("remove errant transactions", deadline);
         let sql = &mut *self.control(call).await?;
-        // A long statement may delay the stop. Nothing has changed yet, so report a refusal, which does not get the server killed.
+        // A long statement may delay the stop. Nothing has changed yet, so report a refusal: after a timeout, whose outcome is
+        // unknown, the agent would kill the server.
         sql.run(call, "STOP SLAVE SQL_THREAD").await.map_err(|failed| call.error(Fault::Refused, failed.to_string()))?;
         let state = ServerState::read(sql, call).await?;
         if state.channel.as_ref().is_some_and(|channel| channel.failed_in_statement) {
@@ -55,7 +56,7 @@ impl ErrantTransactions for Mariadb {
         }
         reset_binlog(sql, call, &state.binlog_state, &without_errant(found, self.server_id(), primary)).await?;
         // Restart the applier only while the receiver runs, or the relay logs would be discarded. Otherwise the next failover or
-        // follow order replays them.
+        // `follow` call replays them.
         if ServerState::read(sql, call).await?.channel.is_some_and(|channel| !channel.receiver_stopped()) {
             sql.run(call, "START SLAVE SQL_THREAD").await?;
         }

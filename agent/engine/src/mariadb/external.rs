@@ -109,7 +109,7 @@ impl SourceServer {
         Ok((session, is_logged))
     }
 
-    /// Like [`Self::admin_session`], but fails if another agent has become the coordinator.
+    /// Like [`Self::admin_session`], but fails if the authority to block or unblock writes has passed to another agent.
     async fn permitted_session(&self, call: &Call, permit: &dyn Permit) -> Result<(Session, bool), EngineError> {
         let connected = self.admin_session(call).await?;
         match permit.is_still_valid().await {

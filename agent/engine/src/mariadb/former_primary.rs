@@ -2,7 +2,7 @@
 //! reclone.
 //!
 //! ```text
-//!   Start ──► started                            the successor has everything, or the binlog's tail cannot be discarded
+//!   Start ──► started                            the new primary has everything, or the binlog's tail cannot be discarded
 //!         └─► undecided ──► InnoDB recovers and reports the end of its last commit, then the server exits ──► Start
 //! ```
 //!

@@ -52,7 +52,7 @@ pub(super) async fn freeze(sql: &mut Session, call: &Call, catch_up_to: Option<&
             let is_applying = state.channel.as_ref().is_some_and(|channel| channel.applying);
             if !is_applying && state.is_drained()? {
                 (state, None)
-            } else if backlog_has_one_origin(&state) {
+            } else if backlog_has_one_server_id(&state) {
                 (state, Some(if is_applying { Ineligible::Applies } else { Ineligible::For(error.detail) }))
             } else {
                 // Fail, because the newest received GTID describes the whole backlog only if all of it has one server ID.
@@ -97,7 +97,7 @@ async fn end_blockers(sql: &mut Session, call: &Call) -> Result<(), EngineError>
     Ok(())
 }
 
-fn backlog_has_one_origin(state: &ServerState) -> bool {
+fn backlog_has_one_server_id(state: &ServerState) -> bool {
     let origins =
         |text: &str| text.split(',').map(|gtid| gtid.rsplitn(2, '-').last().unwrap_or("").to_owned()).collect::<Vec<_>>();
     state.channel.as_ref().is_some_and(|channel| origins(&channel.received_gtids) == origins(&state.slave_pos))
@@ -239,7 +239,7 @@ fn tls_options(config: &Config, upstream: &Upstream) -> (bool, String, bool) {
 }
 
 /// Whether the primary has all local transactions. Transactions that the primary wrote after its position was read are no
-/// divergence. If it has lost any of those, it refuses the receiver (error 1236).
+/// divergence. If the primary has lost any of those, it refuses the receiver (error 1236).
 fn primary_contains_local(state: &ServerState, upstream: &Upstream) -> Result<bool, EngineError> {
     // Skip the check for an external source, whose server ID is unknown here. The histories were compared earlier, and this
     // replica may have advanced since.
@@ -255,8 +255,9 @@ fn primary_contains_local(state: &ServerState, upstream: &Upstream) -> Result<bo
 }
 
 /// Detects that this member lacks writes from its own time as primary, after an old disk was restored or a clone predates them.
-/// Returns the last sequence number that it wrote and the last that it has. The receiver drops events with its own server ID, and
-/// MariaDB does not allow changing that with `log_slave_updates`, so replication would silently skip them.
+/// Returns the last sequence number that this member wrote, according to the primary, and the last that its data contain. The
+/// receiver drops events with its own server ID, and MariaDB does not allow changing that with `log_slave_updates`, so
+/// replication would silently skip them.
 fn lacks_own_writes(
     state: &ServerState,
     member: MemberId,
@@ -287,7 +288,7 @@ async fn change_source(
             sql.run(call, "STOP SLAVE IO_THREAD").await?;
         }
         if !channel.applying && !state.is_drained()? {
-            // Report a timeout as a refusal: the next follow order continues the replay.
+            // Report a timeout as a refusal: the next `follow` call continues the replay.
             relay::replay(sql, call).await.map_err(|error| match error.fault {
                 Fault::Timeout => call.error(Fault::Refused, error.detail),
                 _ => error,

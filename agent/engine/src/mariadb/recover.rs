@@ -46,7 +46,8 @@ impl Mariadb {
         if self.relay_logs_replayed.load(Ordering::Relaxed) {
             return Ok(());
         }
-        // Skip the replay if the receiver has run since the server's start, because a replay always precedes that.
+        // Skip the replay if the receiver has run since the server's start, because the agent always replays the relay logs
+        // before it starts the receiver.
         let has_received = ServerState::read(sql, call).await?.channel.is_some_and(|channel| !channel.received_gtids.is_empty());
         if !has_received {
             relay::replay(sql, call).await?;

@@ -29,8 +29,9 @@ pub(super) const PROBE: &str = "REPLACE INTO regent.probe VALUES (1, NOW(6))";
 const FROM_CLIENT_SESSIONS: &str = "FROM information_schema.processlist WHERE user NOT IN ('system user', 'event_scheduler', 'regent', 'regent_check') \
     AND command NOT LIKE 'Binlog Dump%' AND command NOT IN ('Daemon', 'Slave_IO', 'Slave_SQL', 'Slave_worker')";
 
-/// Narrows [`FROM_CLIENT_SESSIONS`] to DDL that started before writes were stopped.
-const LATE_DDL: &str = "AND info REGEXP '^(?s)(\\\\s|/\\\\*.*?\\\\*/|(--|#).*?\\\\n)*+\
+/// Narrows [`FROM_CLIENT_SESSIONS`] to DDL that started before writes were stopped. [`set_read_only`] stores that time in
+/// `@closed`.
+const IN_FLIGHT_DDL: &str = "AND info REGEXP '^(?s)(\\\\s|/\\\\*.*?\\\\*/|(--|#).*?\\\\n)*+\
     (alter|create|drop|grant|rename|revoke|set\\\\s+statement|truncate)\\\\b' \
     AND time_ms > TIMESTAMPDIFF(MICROSECOND, @closed, SYSDATE(6)) / 1000 - 100";
 
@@ -109,7 +110,7 @@ pub(super) async fn demote(
     if events {
         sql.run(call, "SET GLOBAL event_scheduler=OFF").await?;
     }
-    end_late_ddl(sql, call).await?;
+    kill_in_flight_ddl(sql, call).await?;
     end_xa_clients(sql, call).await?;
     let lock = match write_lock::acquire(sql, call, target, events).await {
         Ok(lock) => lock,
@@ -134,9 +135,9 @@ pub(super) async fn set_read_only(sql: &mut Session, call: &Call, timeout: Durat
 
 /// Kills DDL that passed the `read_only` check and then waited. The server checks again at table locks and commits, but not for
 /// DDL, so that DDL would be acknowledged but missing from the final position.
-async fn end_late_ddl(sql: &mut Session, call: &Call) -> Result<(), EngineError> {
+async fn kill_in_flight_ddl(sql: &mut Session, call: &Call) -> Result<(), EngineError> {
     loop {
-        let late = sql.rows(call, &format!("SELECT id {FROM_CLIENT_SESSIONS} {LATE_DDL}")).await?;
+        let late = sql.rows(call, &format!("SELECT id {FROM_CLIENT_SESSIONS} {IN_FLIGHT_DDL}")).await?;
         if late.is_empty() {
             return Ok(());
         }

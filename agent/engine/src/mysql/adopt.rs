@@ -18,7 +18,8 @@ const BLOCK_WRITES: &str = "SET GLOBAL super_read_only = ON";
 
 impl Mysql {
     pub(super) async fn adopt_data(&self, host: &dyn Host, members: &[MemberId]) -> Result<(), EngineError> {
-        // A password-reset start creates the agent's account. No user account has this dummy password, so none is reset.
+        // A password-reset start creates the agent's account. It also resets the user accounts that are configured with the given
+        // password, so pass a dummy that none has.
         let renewal = self.password_reset_start(&Secret::new("\0"));
         host.call_supervisor(Rpc::Start(renewal.start), SQL_TIMEOUT).await?;
         let result = async {

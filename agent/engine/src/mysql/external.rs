@@ -194,7 +194,8 @@ impl ExternalServer for SourceServer {
         let call = Call::new("create accounts on the source server", DDL_TIMEOUT);
         if self.endpoint.is_site {
             let accounts = members.iter().flat_map(|member| accounts::member_sql(*member, &self.config.replication_password));
-            // Also unlock the accounts: one locked while this cluster was active may have been cloned to the other site.
+            // Also unlock the accounts: one that was locked while this cluster took the writes may have been cloned to the other
+            // cluster, which is now the source.
             let unlock =
                 |member: &MemberId| format!("ALTER USER IF EXISTS '{}'@'%' ACCOUNT UNLOCK", replication_account(*member));
             let statements: Vec<String> = accounts.chain(members.iter().map(unlock)).collect();

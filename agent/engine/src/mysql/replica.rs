@@ -139,8 +139,8 @@ impl Mysql {
         Ok(false)
     }
 
-    /// Checks that Regent initialised or cloned this data directory: `regent.probe` is not binlogged, so no other has it. This
-    /// also opens the table and the connection that a promotion needs for its write probe.
+    /// Checks that Regent initialised or cloned this data directory: `regent.probe` is not binlogged, so replication alone never
+    /// creates it. This also opens the table and the connection that a promotion needs for its write probe.
     async fn check_probe_table(&self, state: &State, call: &Call) -> Result<(), EngineError> {
         match self.unlogged.lock(call).await?.run(call, "SELECT COUNT(*) FROM regent.probe").await {
             Err(failed) if matches!(failed.number, 1049 | 1146) => {
@@ -306,7 +306,8 @@ async fn is_applying(state: &State, session: &mut Session, call: &Call) -> Resul
         return Ok(true);
     }
     let late = match state.is_by_position() {
-        // There are no GTIDs to wait for, so report a backlog. The repeated request then gets the final position.
+        // There are no GTIDs to wait for, so report a backlog. The failover repeats its request, and gets the final position once
+        // the backlog is applied.
         true => "1".to_owned(),
         false => {
             format!("WAIT_FOR_EXECUTED_GTID_SET({}, {})", literal(&channel.received.to_string()), APPLY_TIMEOUT.as_secs_f64())

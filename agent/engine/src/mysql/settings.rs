@@ -21,9 +21,9 @@ pub(super) fn arguments(config: &Config, acknowledge: Acknowledge) -> Vec<String
     let mut args = base_args(config, &config.data_dir.to_string_lossy());
     args.extend(default_args(config));
     if acknowledge == Acknowledge::Disk {
-        // This mode syncs the relay log after every event: five times for one row, thousands of times for a large change.
-        // Compression reduces a transaction to two events. Without those syncs it stays off, because it costs a three-server
-        // cluster a fifth of its throughput.
+        // Acknowledging from disk syncs the relay log after every event: five times for one row, thousands of times for a large
+        // change. Compression reduces a transaction to two events. Without those syncs compression stays off, because it costs a
+        // three-server cluster a fifth of its throughput.
         args.push(option("binlog-transaction-compression", "ON"));
     }
     args.extend(user_settings(config).map(|(name, value)| user_option(name, value)));
@@ -63,7 +63,8 @@ fn clamp_packet<'a>(name: &str, value: &'a str) -> &'a str {
     if is_small && canonical_name(name).trim_start_matches("loose_") == "max_allowed_packet" { "2M" } else { value }
 }
 
-/// Arguments of `mysqld --initialize-insecure` in `data`. They include the user's, because `lower_case_table_names` is fixed then.
+/// Arguments of `mysqld --initialize-insecure` in `data`. They include the user's parameters, because `lower_case_table_names`
+/// cannot change after initialization.
 pub(super) fn initialise_arguments(config: &Config, data: &str, init_file: &str) -> Vec<String> {
     let mut args = vec!["--no-defaults".to_owned(), option("datadir", data)];
     args.extend(default_args(config));
@@ -139,7 +140,7 @@ fn default_args(config: &Config) -> Vec<String> {
         // transactions, which delays its first commit by 10 s at the default of 1 GiB. Crash recovery scans the file too.
         "max-binlog-size=16M",
         // A replica applies a group commit in parallel, with one sync. Four workers are too few: 64 clients write twice as fast
-        // as they apply, and a failover waits for the backlog.
+        // as four workers apply, and a failover waits for the backlog.
         "replica-parallel-workers=16",
         "performance-schema-digests-size=0",
         "performance-schema-error-size=0",

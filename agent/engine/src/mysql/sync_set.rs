@@ -36,7 +36,7 @@ impl Mysql {
         let mut replicas: Vec<Attached> = Vec::new();
         for row in session.rows(call, BINLOG_READERS_SQL).await? {
             let Some(replica) = parse_replica(&row) else {
-                kill_foreign_semi_sync(&row, &mut session, call).await?;
+                kill_nonmember_semi_sync(&row, &mut session, call).await?;
                 continue;
             };
             // Merge duplicates: a reconnected replica is listed twice until the server notices that the old stream is dead.
@@ -118,7 +118,7 @@ impl Mysql {
 }
 
 /// Disconnects a non-member binlog reader if it uses semi-sync: its acknowledgement could release a commit that no member has.
-async fn kill_foreign_semi_sync(row: &Row, session: &mut Session, call: &Call) -> Result<(), EngineError> {
+async fn kill_nonmember_semi_sync(row: &Row, session: &mut Session, call: &Call) -> Result<(), EngineError> {
     if !row.flag("acknowledges") {
         return Ok(());
     }

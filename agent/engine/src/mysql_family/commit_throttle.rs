@@ -31,7 +31,8 @@ struct ThrottleState {
 }
 
 impl ThrottleState {
-    /// Remembers any value that the user has set, even during throttling. Returns whether Regent set the count, and the delay.
+    /// Remembers any value that the user has set, even during throttling. Returns, for the count and for the delay, whether the
+    /// current value is Regent's.
     fn observe(&mut self, commits: u64, us: u64) -> [bool; 2] {
         let is_marked = commits == MARKER_COUNT;
         let is_ours = [is_marked, if self.own_delays.is_empty() { is_marked } else { self.own_delays.contains(&us) }];

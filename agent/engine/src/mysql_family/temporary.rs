@@ -18,7 +18,8 @@ const TABLES: &str = "SELECT TABLE_SCHEMA AS db, TABLE_NAME AS name, ENGINE FROM
 /// The database that [`test_write`] creates.
 const TRIAL_DB: &str = "regent_trial";
 
-/// Turns syncing off during binlog replay: the data are used only once it is complete, and a clean shutdown flushes everything.
+/// Turns syncing off during binlog replay: the data are used only after a complete replay, and a clean shutdown flushes
+/// everything.
 const NO_SYNC_OPTIONS: [&str; 3] = ["--sync-binlog=0", "--innodb-flush-log-at-trx-commit=0", "--sync-relay-log=0"];
 
 /// A `server_id` that no replayed transaction has, because the server would take such a transaction for its own.

@@ -145,7 +145,7 @@ impl OldServer {
     }
 }
 
-/// Affects only this thread, and is irreversible.
+/// Switches the calling thread, and no other, to this user and group. Irreversible.
 fn become_user((uid, gid): (u32, u32)) -> anyhow::Result<()> {
     let (uid, gid) = (Uid::from_raw(uid), Gid::from_raw(gid));
     rustix::thread::set_thread_groups(&[gid])?;

@@ -50,7 +50,8 @@ fn adopt(args: &AdoptArgs) -> anyhow::Result<()> {
         return Ok(());
     }
     let config = args.source.load_unmerged()?;
-    // Record the baseline: mounted files apply now, and later edits are ignored.
+    // Record the options in the mounted configuration files. Later edits have no effect, and are reported by comparison with this
+    // record.
     mounted_config::changed_options(&config);
     let me = config.configured_id().unwrap_or(MemberId(1));
     let journal = match Journal::read(&config.directory)? {
@@ -75,7 +76,8 @@ fn adopt(args: &AdoptArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Only the first pod warns. A failure here never prevents a member from starting.
+/// Warns about mounted configuration files that were edited after the adoption. Only the first pod warns. A failure here never
+/// prevents a member from starting.
 fn warn_config_changes(args: &AdoptArgs) {
     let (Ok(true), Ok(config)) = (pod::is_first_pod(), args.source.load_unmerged()) else { return };
     let changes = mounted_config::changed_options(&config);

@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn no_step_is_skipped_without_a_settings_file() {
+    fn next_steps_are_numbered_without_a_gap_if_there_is_no_settings_file() {
         assert!(steps_for_other_members(None, [Path::new("/rules")]).starts_with("2. Copy /rules to"));
         assert!(steps_for_other_members(None, []).starts_with("2. Start"));
     }

@@ -49,8 +49,8 @@ pub(super) async fn run(args: &AdoptArgs, mut config: Config, me: MemberId, mut 
         config.merge_settings_file().map_err(|message| anyhow!(message))?;
         println!("dropping Regent's accounts …");
         if let Err(error) = drop_accounts(&config, me, &journal).await {
-            // Abort if the cluster has served: the old server would recover from its pre-adoption log, which lacks the later
-            // writes.
+            // Abort if the cluster has accepted writes: the data may now need crash recovery, and the old server would recover
+            // from its pre-adoption log, which lacks those writes.
             ensure!(!has_served, "the data stay where they are, in {}: {error:#}", journal.to.display());
             println!("Cannot drop Regent's accounts ({error:#}): drop everything named regent once the old server runs");
         }

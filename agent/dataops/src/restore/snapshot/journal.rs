@@ -1,4 +1,4 @@
-//! The journal of a bootstrap from a volume snapshot, which lets an interrupted bootstrap resume. Blocks.
+//! The journal of a bootstrap from a volume snapshot, which lets an interrupted bootstrap resume. Blocking I/O.
 //!
 //! ```text
 //!   validate ─► mark the data unfinished ─► record ─► remove leftover copies ─► record ─► … ─► finished

@@ -1,4 +1,4 @@
-//! Checks free disk space before downloading WAL or binlog, because each retry would download all of it again. Blocks.
+//! Checks free disk space before downloading WAL or binlog, because each retry would download all of it again. Blocking I/O.
 
 use std::path::Path;
 

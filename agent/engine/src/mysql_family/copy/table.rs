@@ -110,7 +110,8 @@ impl Table {
         Ok(table)
     }
 
-    /// `SHOW CREATE TABLE` rounds a FLOAT default, and prints `?` for a character outside utf8mb3.
+    /// Whether the column's default or labels may be inexact: `SHOW CREATE TABLE` rounds a FLOAT default, and prints `?` for a
+    /// character outside utf8mb3.
     fn may_be_misprinted(&mut self, column: &Column, is_float: bool) -> bool {
         let is_lossy = |text: &str| text.contains(['?', char::REPLACEMENT_CHARACTER]);
         let is_rounded = |text: &str| is_float && text.trim_matches('\'').parse::<f64>() != Ok(0.0);
