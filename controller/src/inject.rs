@@ -81,7 +81,7 @@ pub fn inject(pod: &Value, known: &[KnownImage], options: &Options) -> Result<In
         typed.spec.as_mut().into_iter().for_each(set_placeholder_uid);
     }
     let spec = typed.spec.as_ref().ok_or_else(|| Refusal::Unreadable("it has no spec".to_owned()))?;
-    if adoption::is_returning(spec) {
+    if adoption::undoes_adoption(spec) {
         return Ok(Injection { patch: json_patch::Patch(Vec::new()), warnings: Vec::new() });
     }
     if write::is_injected(spec) {
@@ -129,6 +129,7 @@ pub fn runs_unmanaged(pod: &Pod) -> bool {
     is_active(pod) && gates.is_empty() && !other_owner && !pod.spec.as_ref().is_some_and(write::is_injected)
 }
 
+/// Whether this pod runs, or is about to run, a member of a Regent cluster.
 #[must_use]
 pub fn runs_member(pod: &Pod) -> bool {
     is_active(pod) && pod.spec.as_ref().is_some_and(write::is_injected)

@@ -17,9 +17,10 @@ pub struct Metrics {
     pub injections: IntCounterVec,
     /// Failed reconciliations of a StatefulSet, by `object`.
     pub reconcile_errors: IntCounterVec,
-    /// EndpointSlices emptied, by `reason`.
+    /// The primary's EndpointSlices that were emptied because their endpoint was stale, by `reason`.
     pub janitor: IntCounterVec,
-    /// By `policy`: 1 if the admission policy that rejects a former primary's writes (older epochs) is enforced, else 0.
+    /// By `policy`: 1 if the admission policy that rejects a former primary's updates of the primary Service or its
+    /// EndpointSlices (older epochs) is enforced, else 0.
     pub policies: IntGaugeVec,
     /// Seconds since all StatefulSets were last reconciled. 0 on replicas that were never the leader.
     pub sweep_age: Gauge,

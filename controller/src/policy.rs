@@ -1,5 +1,6 @@
-//! Checks that the admission policies still reject writes from older epochs. Their absence would otherwise go unnoticed until a
-//! stalled former primary resumes and points the primary Service back at itself.
+//! Checks that the admission policies still reject updates of the primary Service and its EndpointSlices that carry an older
+//! epoch. A missing policy would otherwise go unnoticed until a stalled former primary resumes and points the primary Service
+//! back at itself.
 
 use std::sync::Arc;
 use std::time::Duration;

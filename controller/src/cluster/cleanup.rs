@@ -183,8 +183,8 @@ impl Reconciler {
         Ok(SliceOutcome::Emptied)
     }
 
-    /// Asks the endpoint's agent whether it is still primary. A pod may keep running after it or its Node is force-deleted, and
-    /// its agent could then no longer restore an emptied slice.
+    /// Asks the endpoint's agent whether it is still primary. A pod may keep running after it or its Node is force-deleted. Its
+    /// endpoint must then stay, because its agent could no longer write it back into an emptied slice.
     async fn still_serves(&self, slice: &EndpointSlice, trust: &Trust, name: &str) -> bool {
         let address = slice.endpoints.first().and_then(|endpoint| endpoint.addresses.first());
         let Some(Ok(address)) = address.map(|address| address.parse::<IpAddr>()) else { return false };
@@ -203,7 +203,7 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Records the newest epoch on the Service, so that it survives the deletion of the slice.
+    /// Records the newest epoch on the Service, so that the epoch survives the deletion of the slice.
     async fn record_epoch(&self, blueprint: &Blueprint, service: &Service, newest: Option<EpochMark>) -> Result<(), ApiError> {
         let Some(newest) = newest else { return Ok(()) };
         let annotation = |name: &str| service.annotations().get(name).cloned().unwrap_or_default();
@@ -292,8 +292,8 @@ impl Reconciler {
         Ok(set.is_some_and(|set| set.data["spec"]["replicas"] != 0))
     }
 
-    /// The next member to remove. With only two database members a stopped witness stays: removing it would gain nothing, and
-    /// would allow node drains.
+    /// The next member to remove. With only two database members a stopped witness stays: removing it would not improve fault
+    /// tolerance, and the disruption budget would then allow node drains again.
     async fn next_removal(&self, blueprint: &Blueprint, view: &View) -> Result<Removal, ApiError> {
         Ok(match view.witness().filter(|_| view.can_drop_witness(blueprint.replicas)) {
             Some(witness) if !self.wants_witness(blueprint).await? => Removal::Now(witness.clone()),

@@ -37,7 +37,9 @@ pub struct View {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct PrimaryChange {
+    /// The member that was promoted, or stayed primary.
     pub(crate) member: u64,
+    /// The previous primary. It equals `member` after an aborted switchover.
     pub(crate) former: Option<u64>,
     pub(crate) at_ms: u64,
 }
@@ -152,7 +154,8 @@ impl View {
             replies.iter().filter_map(own).map(|member| (member.name, member.volume)).collect();
         let rank = |(pod, view): &(String, Self)| {
             let leader = view.members.iter().find(|member| Some(member.id) == view.leader);
-            // Rank a view that reports writes higher: during an election, only the primary's agent knows that they continue.
+            // Prefer a view that reports no write outage: during a Raft election, only the primary's agent knows that writes
+            // still succeed.
             (leader.is_some_and(|leader| leader.name == *pod), view.not_serving().is_none(), view.leader.is_some())
         };
         let (_, mut best) = replies.into_iter().max_by_key(rank)?;

@@ -6,6 +6,7 @@ use super::blueprint::Blueprint;
 pub use crate::compat::cluster_ownership::*;
 use crate::names;
 
+/// Whether an existing object, which has a name that a cluster needs, belongs to that cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ownership {
     /// It belongs to this cluster, with or without an owner reference.

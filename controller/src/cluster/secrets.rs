@@ -40,7 +40,7 @@ impl Tokens {
     }
 
     /// All possible tokens of a cluster, in rotation order. The controller never reads the Secret with the current token, so
-    /// callers try them in order, which reveals no future token.
+    /// callers try them in order. They stop at the first that is accepted, and so never send a future token.
     pub fn all<'a>(&'a self, namespace: &'a str, cluster: &'a ClusterName) -> impl Iterator<Item = String> + 'a {
         (0..=MAX_ROTATIONS).map(move |rotation| self.derive(rotation, namespace, cluster))
     }

@@ -241,6 +241,7 @@ where
 }
 
 impl Scope {
+    /// The namespaces to watch one by one. A single `None` stands for all namespaces.
     fn all(&self) -> Vec<Option<String>> {
         match self.namespaces.as_slice() {
             [] => vec![None],

@@ -99,8 +99,8 @@ pub async fn reconcile(client: &Client, database: &Database, agent_port: u16) ->
                 let remedy = "its StorageClass needs allowVolumeExpansion and the quota must allow the size; or revert `storage`";
                 plan = plan.with_failure(&format!("{error}: {remedy}"), &now);
             }
-            // An account without a Secret may not exist: record that on HTTP 422. Other errors, as from an old agent, are retried
-            // later.
+            // An empty user means that the account has no Secret yet, and may not exist on the server. HTTP 422 confirms that it
+            // does not, so record that. Other errors, as from an old agent, are retried later.
             Step::Renew { account, told: credentials, .. } if credentials.user.is_empty() => {
                 if matches!(&error, StepError::Agent(AgentError::Refused { status, .. }) if status.as_u16() == 422) {
                     plan = plan.with_missing_account(account);
@@ -269,7 +269,8 @@ impl StepContext<'_> {
         credentials: &Credentials,
         keep_s: u64,
     ) -> Result<(), StepError> {
-        // Uses the account's original user name, because the alternate one may not exist after a restore.
+        // On PostgreSQL, rotations alternate between two user names. Send the account's original name, because the second one may
+        // not exist after a restore.
         let user = account.user();
         let body = json!({ "account": user, "password": credentials.next, "keep_s": keep_s });
         let reply: PasswordChanged =

@@ -10,7 +10,8 @@ use prometheus::{Encoder, IntGaugeVec, Opts, Registry, TextEncoder};
 use super::kind::{Condition, Database};
 pub use crate::compat::database_metrics::*;
 
-/// Older entries are dropped. Databases are reconciled every minute, so theirs was deleted or is now handled by another process.
+/// Entries older than this are dropped. Every database is reconciled each minute, so an old entry belongs to a database that was
+/// deleted or is now handled by another process.
 const ENTRY_TTL: Duration = Duration::from_secs(300);
 
 /// Metrics of the databases that this process has reconciled recently.

@@ -85,6 +85,7 @@ pub struct ObservedState {
     pub nodes: Vec<String>,
 }
 
+/// The parts of a database's StatefulSet that planning needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ObservedStatefulSet {
     /// The hashes of the applied objects; see [`SPEC_HASH`].

@@ -156,10 +156,11 @@ pub struct Plan {
 /// The result of a condition check. An error has a reason code and a user-facing message.
 pub(super) type ConditionResult = Result<(), (&'static str, String)>;
 
-/// `now` is RFC 3339.
+/// Computes the steps to run and the new status of `database`. `now` is RFC 3339.
 #[must_use]
 pub fn plan(database: &Database, observed: &ObservedState, now: &str) -> Plan {
-    // Deleted claims vanish when their pods stop. So ignore `running: false`, for the witness and the proxy too.
+    // A deleted PersistentVolumeClaim exists only until its pod stops, so stopping could lose the data. Ignore `running: false`,
+    // for the witness and the proxy too.
     if !database.spec.running && deleted::check_claims(observed).is_err() {
         let mut running = database.clone();
         running.spec.running = true;
@@ -212,7 +213,8 @@ pub fn plan(database: &Database, observed: &ObservedState, now: &str) -> Plan {
         }
         Err(cause) => {
             if database.status.is_none() {
-                // Records requests that were set at creation as ignored, so that the first unblocked reconcile skips them too.
+                // Switchover and restore requests that were set at creation are ignored. Record that now: once the Database has a
+                // status, a later reconcile would take them for new requests.
                 (switchover, restore) = (switchover::step(database, observed, timestamp).1, restore::step(database, observed).1);
             }
             rollout.tag.clear();
@@ -231,7 +233,8 @@ pub fn plan(database: &Database, observed: &ObservedState, now: &str) -> Plan {
         ("Settled", settled),
         ("Recoverable", catalog::recoverable(database, observed, timestamp)),
     ];
-    // Problems that need user action come first. `Recoverable` is skipped if the user disabled backups.
+    // Indexes into `findings`, in the order in which they supply the status message. Problems that need user action come first.
+    // `Recoverable` is skipped if the user disabled backups.
     let order: &[usize] = match (refused, !database.backups_disabled() && spec.running) {
         (true, _) => &[2, 0, 1],
         (false, false) => &[0, 2, 1],

@@ -16,7 +16,8 @@ use super::rollout;
 use super::template::SPEC_HASH;
 use crate::cluster::objects::{Kind, Object};
 
-/// Label with the Database's name. The cluster's label would add the proxies to the members' Services and disruption budget.
+/// Label with the Database's name. Proxies do not get the cluster's label, because it would add them to the members' Services and
+/// disruption budget.
 pub(super) const LABEL: &str = "regent.dev/proxy";
 /// The kinds of the proxy's objects, in creation order. They are deleted in reverse, so the first exists as long as any other does.
 pub(super) const KINDS: [Kind; 4] = [Kind::NetworkPolicy, Kind::Service, Kind::PodDisruptionBudget, Kind::Deployment];

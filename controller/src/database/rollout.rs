@@ -175,12 +175,14 @@ fn next_pod(database: &Database, observed: &ObservedState) -> i32 {
     (0..scale::pod_count(database, observed)).rev().find(|ordinal| !is_done(ordinal)).unwrap_or(0)
 }
 
+/// Whether pod `ordinal` has all data: it is the running primary or a streaming replica.
 pub(super) fn has_copy(database: &Database, observed: &ObservedState, ordinal: i32) -> bool {
     let pod = format!("{}-{ordinal}", name(database));
     observed.view.as_ref().is_some_and(|view| synced_pods(view).any(|copy| copy == pod))
 }
 
-/// The unsynced pods because of which stopping pod `ordinal` would stop writes. Needed because rollouts ignore disruption budgets.
+/// The pods that must catch up before pod `ordinal` can be stopped without stopping writes. The controller checks this itself,
+/// because StatefulSet rollouts ignore disruption budgets.
 fn blocking_pods(database: &Database, observed: &ObservedState, ordinal: i32) -> Vec<String> {
     // Older servers cannot replicate from a newer primary, so during an upgrade an unsynced pod is always replaceable.
     let has_old_image = observed.set.as_ref().is_some_and(|set| set.older.is_some());
@@ -199,7 +201,8 @@ fn blocking_pods(database: &Database, observed: &ObservedState, ordinal: i32) ->
     if has_running_primary(observed) && missing.len() > spare && !forced { missing } else { Vec::new() }
 }
 
-/// Uses pod labels if no agent replies, as the fault may be the controller's. A stalled primary counts, because it may recover.
+/// If no agent replies, this uses the pods' role labels, because the agents may be unreachable only for the controller. A stalled
+/// primary counts, because it may recover.
 fn has_running_primary(observed: &ObservedState) -> bool {
     observed.view.as_ref().map_or(observed.has_primary, |view| running_primary(view).is_some())
 }

@@ -27,7 +27,8 @@ pub(super) fn step(database: &Database, observed: &ObservedState, now: Timestamp
     let mut progress = String::new();
     if let Some(wait) = stored_wait(database, request) {
         let blocker = &wait.blocker;
-        // Keep the last blocker in the status during a retry, because retries take up almost all of the wait.
+        // Keep showing the last blocker while a retry runs. Retries take up almost all of the wait, so users would otherwise
+        // rarely see it.
         progress = format!("; last blocker: {blocker}");
         if primary.is_some_and(|primary| primary != wait.primary) {
             return (None, report("refused: the primary changed while the switchover waited"));

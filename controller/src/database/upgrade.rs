@@ -35,7 +35,7 @@ pub(super) struct VersionChange<'c> {
     pub(super) wanted: &'c str,
 }
 
-/// Which pods get the new major version. The fields are the reason code and the status message.
+/// Which pods get the new major version. The fields of `Canary` are the reason code and the status message.
 enum Stage {
     /// No pod yet: a backup must be requested first.
     NeedsBackup,

@@ -94,7 +94,7 @@ pub(super) fn plan(database: &Database, observed: &ObservedState, members_change
     }
 }
 
-/// A witness that was removed from the spec keeps its vote until a third member has one.
+/// A witness that was removed from the spec keeps running until a third database member votes and has caught up.
 fn should_run(database: &Database, observed: &ObservedState) -> bool {
     let is_needed = |view: &View| view.witness().is_some() && !view.can_drop_witness(database.spec.members);
     let runs = observed.witness.as_ref().is_some_and(|found| found.is_running);

@@ -8,7 +8,7 @@ use tokio::sync::OnceCell;
 
 use crate::rest::problem::Problem;
 
-/// When the cache is full, new keys are loaded for each request.
+/// When the cache is full, replies for new keys are not cached.
 const ENTRIES_MAX: usize = 1024;
 
 type Slot<T> = Arc<OnceCell<Result<T, Problem>>>;

@@ -55,8 +55,8 @@ pub(crate) fn arguments_warning(adoption: Option<Adoption>, managed: &[String]) 
     })
 }
 
-/// Whether this pod returns the data and then starts its original server.
-pub(crate) fn is_returning(spec: &PodSpec) -> bool {
+/// Whether this pod gives adopted data back to its original server, and then starts that server without Regent.
+pub(crate) fn undoes_adoption(spec: &PodSpec) -> bool {
     spec.init_containers.iter().flatten().any(|container| container.name == sidecars::RETURN)
 }
 

@@ -52,7 +52,7 @@ const DATA_MOUNT: &str = "/volume";
 pub(super) const STATE_MOUNT: &str = "/state";
 /// Succeeds once the API and the Raft store are open, and while the agent's event loop runs.
 const PROBE_PATH: &str = "/liveness";
-/// From a failed probe to SIGKILL.
+/// Seconds from a failed probe to SIGKILL.
 const PROBE_GRACE_S: u32 = 10;
 
 /// Values of the injected pod that are passed to the agent.
@@ -195,7 +195,7 @@ pub(crate) fn install_container(facts: &Facts, options: &Options, has_raft_volum
     })
 }
 
-/// Creates the agent's directory early, so that it can be masked in a user's sidecar that starts before `install`.
+/// Creates the agent's directory early, so that a mount can hide it from a user's sidecar that starts before `install`.
 /// `detects_data`: also check for an existing database, which must wait until the user's init containers have prepared the
 /// volume.
 pub(crate) fn mkdir_container(install: &Value, facts: &Facts, detects_data: bool) -> Value {
@@ -212,8 +212,9 @@ pub(crate) fn mkdir_container(install: &Value, facts: &Facts, detects_data: bool
     container
 }
 
-/// The container that runs as the agent's separate user, if one is needed. It takes ownership of the directory that `install`
-/// shared, or shares it before the agent reverts to the database's user. `is_early`: it runs before the user's sidecars.
+/// The init container that runs as the agent's separate user, if one is needed. It takes ownership of the agent's directory,
+/// which `install` has opened to the group (`--share`). If the agent reverts to the database's user, it opens the directory to
+/// the group instead, so that `install` can take it over. `is_early`: it runs before the user's sidecars.
 pub(crate) fn chown_container(install: &Value, facts: &Facts, has_raft_volume: bool, is_early: bool) -> Option<Value> {
     let dir = if has_raft_volume { STATE_MOUNT.to_owned() } else { format!("{STATE_MOUNT}/{AGENT}") };
     let (user, flag) = match facts.agent_user {
@@ -367,7 +368,7 @@ fn agent_uid(facts: &Facts) -> Option<i64> {
     }
 }
 
-/// A security context that meets the `restricted_context` Pod Security Standard.
+/// A security context that meets the `restricted` Pod Security Standard.
 pub(super) fn restricted_context(user: i64) -> Value {
     json!({
         "runAsNonRoot": true,

@@ -95,6 +95,7 @@ const OFFICIAL_ENTRYPOINTS: &[&str] = &["docker-entrypoint.sh", "/usr/local/bin/
 const MYSQL_ALIASES: &[&str] = &["/usr/sbin/mysqld", "mysqld"];
 const MARIADB_ALIASES: &[&str] = &["/usr/sbin/mariadbd", "mariadbd", "/usr/sbin/mysqld", "mysqld"];
 
+/// The database images that are recognized without annotations.
 pub const KNOWN: &[KnownImage] = &[
     KnownImage {
         repositories: &["mysql", "library/mysql"],

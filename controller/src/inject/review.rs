@@ -6,6 +6,7 @@ use super::{KnownImage, Options, Refusal, adoption, first_pod, inject};
 pub use crate::compat::inject_review::*;
 use crate::names;
 
+/// The response to an `AdmissionReview`, and what was decided.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Answer {
     /// The `AdmissionReview` to send.
@@ -40,6 +41,7 @@ pub enum Outcome {
 #[error("the body is not an AdmissionReview of admission.k8s.io/v1 with a request: {0}")]
 pub struct InvalidReview(pub &'static str);
 
+/// Answers the `AdmissionReview` in `body`: injects a pod, or validates the pod template of a StatefulSet.
 pub fn answer(body: &Value, known: &[KnownImage], options: &Options) -> Result<Answer, InvalidReview> {
     if body["apiVersion"] != "admission.k8s.io/v1" || body["kind"] != "AdmissionReview" {
         return Err(InvalidReview("wrong apiVersion or kind"));

@@ -184,7 +184,8 @@ pub(super) fn helper_mount(mut mount: Value, is_sidecar: bool) -> Option<Value> 
         return None;
     }
     if mount["mountPath"] == agent::TOKEN_DIR {
-        // A bootstrap helper needs the token to ask which member bootstraps, whatever the database mounts there.
+        // Ignore what the database container mounts there. A bootstrap helper needs the ServiceAccount token to ask which member
+        // bootstraps. A sidecar gets another volume at that path, so that it has no token.
         return Some(agent::token_mount(if is_sidecar { agent::BIN_VOLUME } else { agent::TOKEN_VOLUME }));
     }
     if mount["name"] == agent::SECRET_VOLUME {
@@ -230,7 +231,8 @@ pub(super) fn replace_env(container: &mut Value, name: &str, value: &str) {
 }
 
 /// Inserts a helper before the agent, which must start last and stop first. Bootstrap helpers precede the archiver. The archiver
-/// follows the ownership change of the agent's directory, which would discard its mounts on the old directory.
+/// starts after the ownership change of the agent's directory, because that change replaces the directory and would discard the
+/// archiver's mounts on it.
 fn insert_helper(spec: &mut Value, mut container: Value, access: RepoAccess) {
     if let Some(mounts) = container["volumeMounts"].as_array_mut() {
         // Skip paths that are already mounted, as a `file://` repository may be.

@@ -33,7 +33,7 @@ pub(crate) enum AgentUser {
         /// Whether the pod fails to start if the volume does not let this user own the agent's directory.
         must_own_dir: bool,
     },
-    /// Reverts to the database's user. Holds the agent's former UID, which must first share its files.
+    /// Reverts to the database's user. Holds the agent's former UID, which must first give the group access to the agent's files.
     RevertingFrom(i64),
 }
 
@@ -78,7 +78,8 @@ impl AgentUser {
         }
     }
 
-    /// The flag with which `regent install`, running as the database's user, shares or takes the agent's directory.
+    /// The flag with which `regent install`, running as the database's user, opens the agent's directory to the group (`--share`)
+    /// or takes ownership of it (`--take`).
     pub(crate) fn install_flag(self) -> Option<&'static str> {
         match self {
             Self::Database => None,

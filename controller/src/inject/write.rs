@@ -148,7 +148,7 @@ pub(crate) fn finalize(spec: &mut Value) {
     set_dns_options(ensure_object(spec, "dnsConfig"));
 }
 
-/// Masks the agent's directory wherever `container` could see it. Returns whether it added a mask.
+/// Hides the agent's directory under another mount wherever `container` could see it. Returns whether it added such a mount.
 fn mask_agent_dir(container: &mut Value, facts: &Facts, has_raft_volume: bool) -> bool {
     let Some(mounts) = container.get_mut("volumeMounts").and_then(Value::as_array_mut) else { return false };
     let masks = agent::mask_mounts(facts, mounts, has_raft_volume);
@@ -167,7 +167,8 @@ fn modify_database_container(container: &mut Value, facts: &Facts, has_token: bo
         }
     }
     let mounts = ensure_array(container, "volumeMounts");
-    // The ServiceAccount token would let this container redirect all clients. Mount another volume there, or Kubernetes re-adds it.
+    // The ServiceAccount token would let this container change the primary Service's endpoint, and so redirect all clients. Mount
+    // another volume at its path, or Kubernetes adds the token again.
     mounts
         .iter_mut()
         .filter(|mount| !has_token && is_automounted_token(mount))

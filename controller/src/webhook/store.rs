@@ -18,6 +18,7 @@ const TOKEN_KEY: &str = "token.key";
 /// The limit of compare-and-swap attempts. After that, the next refresh tries again.
 const MAX_ATTEMPTS: usize = 5;
 
+/// Access to the Secret that holds the CA, the serving certificate and the key for API tokens.
 pub struct Store {
     api: Api<Secret>,
     name: String,

@@ -1,4 +1,5 @@
-//! Takes and verifies snapshots. Errors are reported in the status of the `Backup`.
+//! Takes and verifies snapshots. Errors are reported in the status of the `Backup`. Each snapshot is taken within a barrier: the
+//! member ensures that it has all acknowledged writes, then marks its volume with the Backup's UID.
 
 use hyper::StatusCode;
 use k8s_openapi::api::core::v1::Pod;

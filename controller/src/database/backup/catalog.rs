@@ -54,7 +54,7 @@ pub(crate) fn steps(database: &Database, observed: &ObservedState, now: Timestam
         }
     }
     for base in unmatched {
-        let (name, object) = mirror_object(database, base);
+        let (name, object) = unrequested_backup_object(database, base);
         steps.push(Step::Apply(object));
         steps.push(Step::Note { backup: name, state: state_of(base) });
     }
@@ -125,7 +125,7 @@ pub(crate) fn status_step(record: &Backup, state: BackupState) -> Option<Step> {
 }
 
 /// The `Backup` object for a base backup that no object requested.
-fn mirror_object(database: &Database, base: &BaseStatus) -> (String, Object) {
+fn unrequested_backup_object(database: &Database, base: &BaseStatus) -> (String, Object) {
     let name = format!("{}-{}", database.name_any(), base.id.to_ascii_lowercase());
     (name.clone(), backup_object(database, &name))
 }

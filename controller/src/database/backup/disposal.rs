@@ -69,7 +69,7 @@ pub(crate) fn steps(database: &Database, observed: &ObservedState, now: Timestam
         let hash = current.body["metadata"]["annotations"][SPEC_HASH].as_str();
         existing.jobs.iter().all(|job| job.annotations().get(SPEC_HASH).map(String::as_str) != hash)
     }));
-    let cutoff = stopped_cutoff(database, observed, now);
+    let cutoff = cutoff_while_stopped(database, observed, now);
     let expired = observed.records.iter().filter(|record| taken_at(record).zip(cutoff).is_some_and(|(at, cutoff)| at < cutoff));
     let mark = |backup: &String| {
         Some(Step::Annotate {
@@ -85,8 +85,9 @@ pub(crate) fn steps(database: &Database, observed: &ObservedState, now: Timestam
         .collect()
 }
 
-/// Backups before this time count as deleted while the database is stopped, because no archiver reports what is left.
-fn stopped_cutoff(database: &Database, observed: &ObservedState, now: Timestamp) -> Option<Timestamp> {
+/// While the database is stopped, backups from before the returned time are assumed to have been deleted by the CronJob, because
+/// no archiver runs to report what is left.
+fn cutoff_while_stopped(database: &Database, observed: &ObservedState, now: Timestamp) -> Option<Timestamp> {
     observed.disposers.jobs_of(database).next().filter(|_| !database.spec.running && observed.backups.is_none())?;
     now.checked_sub(SignedDuration::from_hours(24 * i64::from(max_age_days(database)?.ok()?))).ok()
 }
@@ -103,7 +104,7 @@ pub(crate) fn trim_recovery_window(
     now: Timestamp,
 ) -> Option<Recovery> {
     let is_passed = |cutoff: &Timestamp| window.earliest.parse::<Timestamp>().is_ok_and(|earliest| earliest < *cutoff);
-    let Some(cutoff) = stopped_cutoff(database, observed, now).filter(is_passed) else { return Some(window) };
+    let Some(cutoff) = cutoff_while_stopped(database, observed, now).filter(is_passed) else { return Some(window) };
     let earliest = observed.records.iter().filter_map(taken_at).filter(|at| *at >= cutoff).min()?;
     Some(Recovery { earliest: earliest.to_string(), ..window })
 }
@@ -136,6 +137,7 @@ pub(super) fn job_deadline_days(job: &CronJob) -> Option<u32> {
     argument.strip_prefix("--older-than=")?.strip_suffix('d')?.parse().ok()
 }
 
+/// `job`, updated to the maximum age `days` and to the UID of `database`. `None` if it has both already, or has no cluster ID.
 fn with_deadline(database: &Database, job: &CronJob, days: u32) -> Option<Object> {
     let pod = json!(job)["spec"]["jobTemplate"]["spec"]["template"]["spec"].take();
     let is_current =

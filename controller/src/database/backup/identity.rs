@@ -1,7 +1,7 @@
 //! Saves the original UID, creation time and status of a `Backup` (its identity) in an annotation.
 //!
-//! Velero and similar tools restore an object without its status, UID and owners. A `Backup` without a status is a request for a new
-//! backup, so its name would come to stand for today's data.
+//! Velero and similar tools restore an object without its status, UID and owners. A `Backup` without a status is a request for a
+//! new backup, so without the annotation, an old backup's name would end up referring to a new backup of today's data.
 
 use std::collections::BTreeMap;
 

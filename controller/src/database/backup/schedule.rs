@@ -40,7 +40,7 @@ pub(crate) fn warning(database: &Database, observed: &ObservedState) -> Option<S
 }
 
 /// `scheduled` is sorted oldest first. Verified snapshots expire beyond the newest `keep`, and unverified ones once `keep` newer
-/// ones are usable. Failed ones expire, except the latest if none was verified since.
+/// ones are usable. Failed ones expire too, but the newest failure is kept until a later snapshot is verified.
 fn expired_snapshots(scheduled: &[Backup], keep: i32) -> impl Iterator<Item = &Backup> {
     let (mut usable, mut verified, mut superseded) = (0, 0, false);
     scheduled.iter().rev().filter(move |backup| match backup.state().state.as_str() {

@@ -28,8 +28,8 @@ pub(crate) fn unannotated_snapshots(database: &Database, backups: &[Backup]) -> 
     backups.iter().filter(is_own).filter(|backup| !backup.annotations().contains_key(CLUSTER_ID)).map(Backup::name_any).collect()
 }
 
-/// Snapshots before this time have expired by both the local and the Kubernetes clock. `None` if the CronJob is suspended or
-/// outdated.
+/// Snapshots before this time have expired by both the local and the Kubernetes clock. `None` if the CronJob is suspended, has
+/// never been scheduled, or has another maximum age than its Database.
 fn cutoff(job: &CronJob, databases: &[Database], now: Timestamp) -> Option<Timestamp> {
     let days = job_deadline_days(job).filter(|_| serde_json::json!(job.spec)["suspend"] != true)?;
     let owner = databases.iter().find(|database| database.metadata.uid.as_ref() == job.annotations().get(DATABASE_UID));

@@ -4,8 +4,8 @@
 //!   request ─► snapshot barrier ─► VolumeSnapshot taken, saved ─► Taken ─► a Job tests a copy ─► Verified or Failed
 //! ```
 //!
-//! During the barrier, a member marks its volume with the Backup's UID. All state is in Kubernetes objects, so any reconcile can
-//! resume.
+//! For the barrier, a member ensures that it has all acknowledged writes, then marks its volume with the Backup's UID. All state
+//! is in Kubernetes objects, so any reconcile can resume.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -83,6 +83,7 @@ pub enum Verification {
     Untold(String),
 }
 
+/// One action in taking or verifying a snapshot.
 #[derive(Clone, Debug, PartialEq)]
 pub enum SnapshotStep {
     /// Starts the snapshot barrier on a member, and creates the VolumeSnapshot.

@@ -153,7 +153,8 @@ fn retains_old_data(database: &Database, observed: &ObservedState) -> bool {
     let Some(view) = &observed.view else { return true };
     let holder = view.members.iter().find(|member| Some(member.id) == view.kept_by);
     let report = holder.map(|holder| observed.restores.get(&holder.name).and_then(|report| report.status.as_ref()));
-    // A status that names no request does not prove deletion: the member may have lost its state, or its agent is starting.
+    // A status without a restore request (`wish` is empty) does not prove that the old data was deleted: the member may have lost
+    // its state, or its agent is starting.
     let reports_deleted = |status: &RestoreStatus| status.over && !status.kept && !status.wish.is_empty();
     let is_gone = report.is_none_or(|report| report.is_some_and(reports_deleted));
     !is_gone || synced_pods(view).count() < usize::try_from(scale::pod_count(database, observed)).unwrap_or(0)

@@ -133,7 +133,7 @@ fn port_conflicts_with_a_native_sidecar_but_not_with_an_init_container() {
 }
 
 #[test]
-fn reserved_volume_name_and_partly_removed_injection_are_refused() {
+fn pod_with_a_reserved_volume_name_or_leftover_injected_containers_is_refused() {
     let mut pod = mysql_pod();
     pod["spec"]["volumes"].as_array_mut().unwrap().push(json!({ "name": "regent-bin", "emptyDir": {} }));
     assert_refused(&pod, "NameTaken", "regent-bin");
