@@ -2,8 +2,8 @@
 //! advance and has its connections open. This is the lower bound; any extra time is the cost of consensus and safety.
 //!
 //! ```text
-//!   kill P ──► writer's connection breaks ──► C: promote ─┐
-//!                                             R: follow C ┴─► first write on C that R acknowledged
+//!   kill the primary ──► writer's connection breaks ──► promote replica A    ─┐
+//!                                                       point replica B at A ─┴─► first write on A that B acknowledged
 //! ```
 
 mod mysql;

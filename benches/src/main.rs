@@ -1,13 +1,12 @@
 //! `regent-bench`: measures write downtime, its lower bound and the agents' overhead in one run.
 //!
-//! ```text
-//!   cluster with agents ── kill server | kill agent and server | switchover ── gap between acknowledgements, n times
-//!   the same servers without agents ── kill, promote by script over open connections ── the baseline
-//!   another product (--peer) ── the same faults, the same writer ── for comparison
-//!   idle cluster ── private memory, processor time of agent and supervisor
-//!   `regent-bench load` ── the engine's own benchmark, side by side with plain replication
-//!   `regent-bench sessions` ── memory of agents with many sessions, members and failovers
-//! ```
+//! * Write downtime is the gap between acknowledged writes when the server is killed, when agent and server are killed, and in a
+//!   switchover.
+//! * The lower bound (the baseline) uses the same servers without agents. A script promotes a replica over open connections.
+//! * The overhead is the private memory and CPU time of agent and supervisor in an idle cluster.
+//! * `--peer` measures another HA product with the same faults and the same writer.
+//! * `regent-bench load` runs the engine's own benchmark, side by side with plain replication.
+//! * `regent-bench sessions` measures the agents' memory with many sessions, members and changes of primary.
 
 mod baseline;
 mod footprint;
@@ -59,7 +58,7 @@ pub(crate) struct Options {
     pub(crate) floor_only: bool,
     /// Another product to measure in the same run.
     #[arg(long)]
-    pub(crate) peer: Option<peer::Peer>,
+    pub(crate) peer: Option<peer::ComparedProduct>,
     /// How often each fault of the peer is measured; as often as Regent's, but at most 10 times, by default.
     #[arg(long)]
     pub(crate) peer_rounds: Option<u32>,

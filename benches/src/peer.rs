@@ -1,8 +1,7 @@
 //! Measures another HA product (the "peer") for comparison: same machine, run, servers, writer and faults.
 //!
-//! ```text
-//!   peer's cluster ── server killed | agent and server killed | switchover ── gap between acknowledgements, n times
-//! ```
+//! Each round kills the primary's server, then kills the primary's agent and server, then switches over. After each fault, it
+//! measures the gap between acknowledged writes.
 //!
 //! A peer has no router, so the writer connects to the servers directly and tries the next one after any error, like a multi-host
 //! client. A load balancer in between could only be slower.
@@ -25,13 +24,13 @@ pub(crate) use sandbox::free_ports;
 
 /// A product to compare with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Peer {
+pub(crate) enum ComparedProduct {
     /// Patroni with etcd, for PostgreSQL.
     Patroni,
 }
 
 #[derive(Debug, Default, Serialize)]
-pub(crate) struct PeerResults {
+pub(crate) struct ComparisonResults {
     /// Empty if there is no peer for this engine.
     pub(crate) name: String,
     /// The versions of the product and its dependencies, except the database.
@@ -53,8 +52,8 @@ pub(crate) struct PeerResults {
 }
 
 /// Measures the requested peer. Errors are stored in the results, so that Regent's own results are not lost.
-pub(crate) async fn measure(options: &Options, peer: Peer) -> PeerResults {
-    let mut results = PeerResults::default();
+pub(crate) async fn measure(options: &Options, peer: ComparedProduct) -> ComparisonResults {
+    let mut results = ComparisonResults::default();
     results.report.engine = options.engine.to_string();
     if let Some(reason) = peer.unsupported_reason(options.engine) {
         reason.clone_into(&mut results.error);
@@ -63,7 +62,7 @@ pub(crate) async fn measure(options: &Options, peer: Peer) -> PeerResults {
     }
     println!("{}: peer {peer:?}", options.engine);
     let outcome: Result<()> = match peer {
-        Peer::Patroni => Box::pin(patroni::measure(options, &mut results)).await,
+        ComparedProduct::Patroni => Box::pin(patroni::measure(options, &mut results)).await,
     };
     if let Err(error) = outcome {
         results.error = format!("{error:#}");
@@ -72,7 +71,7 @@ pub(crate) async fn measure(options: &Options, peer: Peer) -> PeerResults {
     results
 }
 
-impl Peer {
+impl ComparedProduct {
     /// Why the peer does not support this engine.
     fn unsupported_reason(self, engine: EngineKind) -> Option<&'static str> {
         match (self, engine) {
@@ -84,7 +83,7 @@ impl Peer {
     }
 }
 
-impl PeerResults {
+impl ComparisonResults {
     /// Whether the peer supports the engine but its measurement failed.
     pub(crate) fn failed(&self) -> bool {
         !self.name.is_empty() && !self.error.is_empty()
@@ -115,16 +114,16 @@ mod tests {
     #[test]
     fn unsupported_engine_has_reason_and_is_not_a_failure() {
         for engine in [EngineKind::Mysql, EngineKind::Mariadb] {
-            let reason = Peer::Patroni.unsupported_reason(engine).expect("no peer");
-            let results = PeerResults { error: reason.to_owned(), ..PeerResults::default() };
+            let reason = ComparedProduct::Patroni.unsupported_reason(engine).expect("no peer");
+            let results = ComparisonResults { error: reason.to_owned(), ..ComparisonResults::default() };
             assert!(!results.failed());
         }
-        assert_eq!(Peer::Patroni.unsupported_reason(EngineKind::Postgres), None);
+        assert_eq!(ComparedProduct::Patroni.unsupported_reason(EngineKind::Postgres), None);
     }
 
     #[test]
     fn peer_report_is_flattened_in_json() {
-        let results = PeerResults { name: "patroni".to_owned(), ..PeerResults::default() };
+        let results = ComparisonResults { name: "patroni".to_owned(), ..ComparisonResults::default() };
         let json = serde_json::to_value(&results).expect("encoded");
         for key in ["name", "version", "events", "gap_ms", "memory", "idle_cpu", "lost", "double_writers", "stuck"] {
             assert!(json.get(key).is_some(), "{key} is missing in {json}");

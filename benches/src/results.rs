@@ -8,7 +8,7 @@ use regent_chaos::report::{Quantiles, Report};
 use serde::Serialize;
 
 use crate::footprint::{Footprint, MemberCost};
-use crate::peer::PeerResults;
+use crate::peer::ComparisonResults;
 
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Results {
@@ -32,7 +32,7 @@ pub(crate) struct Results {
     #[serde(flatten)]
     pub(crate) member_cost: MemberCost,
     /// Results of the comparison product, if one was requested.
-    pub(crate) peer: Option<PeerResults>,
+    pub(crate) peer: Option<ComparisonResults>,
 }
 
 impl Results {
@@ -53,7 +53,7 @@ impl Results {
     /// in its own results.
     pub(crate) fn passed(&self, baseline_only: bool) -> bool {
         let measured = !baseline_only || self.baseline_error.is_empty();
-        measured && self.report.passed() && !self.peer.as_ref().is_some_and(PeerResults::failed)
+        measured && self.report.passed() && !self.peer.as_ref().is_some_and(ComparisonResults::failed)
     }
 
     pub(crate) fn tables(&self) -> String {
@@ -99,7 +99,7 @@ impl Results {
             }
         }
         let note = if self.baseline_error.is_empty() { String::new() } else { format!("No baseline: {}\n", self.baseline_error) };
-        let peer = self.peer.as_ref().map(PeerResults::notes).unwrap_or_default();
+        let peer = self.peer.as_ref().map(ComparisonResults::notes).unwrap_or_default();
         format!("{gaps}\n{phases}\n{cost}\n{note}{peer}{}\n{}", self.report.conditions.summary(), self.report.summary())
     }
 }

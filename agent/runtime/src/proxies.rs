@@ -1,5 +1,5 @@
 //! Tracks the proxies that long-poll ("watch") this agent's view of the cluster. The view can ask them to drain (hold their
-//! sessions) or for a survey (list the sessions that cannot move). They answer with a report.
+//! sessions) or for a survey (list the sessions that cannot move to a new primary). They answer with a report.
 
 pub(crate) mod backend;
 pub(crate) mod lossless;

@@ -58,9 +58,9 @@ pub(crate) struct Shared {
     pub(crate) saturation: crate::server::cpu_saturation::CpuSaturation,
     /// See [`regent_core::member::Member::poll_interval`].
     pub(crate) poll_interval: watch::Sender<std::time::Duration>,
-    /// See [`regent_core::member::Member::commit_delay`].
+    /// The flow control delay for each commit. See [`regent_core::member::Member::commit_delay`].
     pub(crate) commit_delay: watch::Sender<std::time::Duration>,
-    /// See [`regent_core::member::Member::is_draining`].
+    /// Whether this former primary must close client sessions. See [`regent_core::member::Member::is_draining`].
     pub(crate) draining: watch::Sender<bool>,
     /// The cause of the server's last unexpected exit.
     pub(crate) crash_reason: watch::Sender<String>,

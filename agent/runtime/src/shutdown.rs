@@ -17,7 +17,8 @@ use crate::shared::Shared;
 
 const RPC_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) const POLL: Duration = Duration::from_millis(100);
-/// A switchover is abandoned only after this many consecutive polls without a candidate, since one may just go unanswered.
+/// A switchover is abandoned only after this many consecutive polls without a candidate, since a single poll may just go
+/// unanswered.
 const NO_TARGET_ROUNDS: u32 = 3;
 /// How long a primary delays a switchover that appears impossible. Long enough for `NO_TARGET_ROUNDS` polls.
 const SWITCHOVER_WAIT: Duration = Duration::from_secs(1);
@@ -51,8 +52,8 @@ async fn await_primary_shutdown(shared: &Arc<Shared>) {
     }
 }
 
-/// Waits briefly first, because when all hosts power off, the replicas get their signals moments later. A switchover would then
-/// stop the primary without a successor, and without archiving its last commit.
+/// Waits briefly before the first check: when all hosts power off, the replicas get their shutdown signals moments after the
+/// primary. A switchover would then stop the primary without a successor, and without archiving its last commit.
 async fn until_switchover_is_possible(shared: &Arc<Shared>) {
     sleep(POLL).await;
     while !can_switch_over(&shared.state(), shared.me, &peer_statuses(shared).await) {

@@ -9,8 +9,9 @@
 //!   it should accept writes, but an agent fenced it ──► unfence
 //! ```
 //!
-//! A stale leader cannot change the server: fencing ends all other sessions, and a later session first checks with a majority.
-//! For another site ([`regent_node::external::site`]), each change names the epoch of that site to which it applies.
+//! A stale leader cannot change the server: fencing ends all other sessions, and an agent that opens a new one first confirms its
+//! authority with a Raft majority. For another site ([`regent_node::external::site`]), each change names the epoch of that site
+//! to which it applies.
 
 mod after_cutover;
 mod cutover;
@@ -54,7 +55,8 @@ pub(crate) struct Standby {
     source: RwLock<Option<(String, Arc<dyn ExternalServer>)>>,
     /// Unix time of this agent's start.
     started_ms: u64,
-    /// Held while fencing or unfencing. Contains the Raft term and the epoch whose end was proposed, while the outcome is unknown.
+    /// Held while fencing or unfencing. While the outcome of a Raft proposal to end the external primary's epoch is unknown, it
+    /// contains the Raft term and that epoch.
     fence_lock: Mutex<Option<(u64, Epoch)>>,
 }
 
@@ -171,7 +173,7 @@ impl Standby {
         }
     }
 
-    fn with_term(&self, epoch: Epoch) -> Option<(u64, Epoch)> {
+    fn with_raft_term(&self, epoch: Epoch) -> Option<(u64, Epoch)> {
         let term = self.shared.consensus().leadership().borrow().term;
         Some((term, epoch))
     }

@@ -164,7 +164,8 @@ fn admit(config: &Config, view: &ClusterView, candidate: Candidate) -> anyhow::R
     let Some(id) = next_id(view.next_id, last_issued()) else { return Ok(None) };
     let (text, others) = (apply::read(CONFIG)?, members(view));
     let mut files = apply::shared_files(&text, candidate.witness)?;
-    // Add the new member to this host's configuration. Listing only itself, it would bootstrap again after losing its disk.
+    // Add the new member to this host's configuration. If this host listed only itself, it would bootstrap a new cluster after
+    // losing its disk.
     let all = plan::with_member(&others, Peer::new(id, candidate.address, candidate.witness, config));
     apply::write(&File::new(CONFIG, Readers::AgentAndArchiver, config_text::with_members(&text, &all)?))?;
     if let Ok(ctl) = apply::read(CTL_CONFIG) {

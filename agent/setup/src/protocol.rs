@@ -23,7 +23,7 @@ use crate::plan::File;
 use crate::token::{self, RENEW_HINT, Token};
 
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// The ID in the join service's certificate. No member has it, so none can pose as the service to collect the secret.
+/// The ID in the join service's certificate. No member has this ID, so none can pose as the service to collect the secret.
 pub(crate) const SERVICE_ID: MemberId = MemberId::SOURCE;
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(60);

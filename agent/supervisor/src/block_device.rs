@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use regent_sys::fs;
 use rustix::fs::{major, minor};
 
-/// The position of "write I/Os" in a block device's `stat_path` file.
+/// The position of "write I/Os" in a block device's `stat` file.
 const WRITES_FIELD: usize = 4;
 
 #[derive(Debug)]

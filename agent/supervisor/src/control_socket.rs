@@ -67,8 +67,8 @@ pub fn token_file(socket: &Path) -> PathBuf {
     socket.with_extension("pass")
 }
 
-/// The abstract socket's name, with its leading NUL byte for `connect`. Unlike the socket file, the directory's owner cannot
-/// replace this socket. The supervisor listens on it only as PID 1 of a container. `None`: the directory does not exist.
+/// The abstract socket's name, with its leading NUL byte for `connect`. The directory's owner can replace the socket file, but
+/// not this socket. The supervisor listens on it only as PID 1 of a container. `None`: the directory does not exist.
 #[must_use]
 pub fn abstract_name(socket: &Path) -> Option<PathBuf> {
     let dir_id = DirectoryId::of(socket.parent()?)?.text();

@@ -29,8 +29,8 @@ pub(crate) fn is_saturated(server: Pid) -> bool {
     states.filter(is_runnable).take(threshold).count() == threshold
 }
 
-/// The server's context switches so far, if none of its tasks runs or waits for a processor or a disk. The same number twice means that
-/// the server did nothing in between.
+/// The server's context switches so far, if none of its tasks runs or waits for a processor or a disk. The same number twice
+/// means that the server did nothing in between.
 pub(crate) fn idle_context_switches(server: Pid) -> Option<u64> {
     if !proc_fs::is_own_namespace() {
         return None;

@@ -27,7 +27,7 @@ use crate::control_socket::ControlSocket;
 use crate::error::Error;
 use crate::log::Log;
 use crate::options::Options;
-use crate::outer::{is_pipe_broken, take_signal};
+use crate::outer::{is_outer_process_dead, take_signal};
 use crate::probe::Probe;
 use crate::process_tree::KillScope;
 use crate::protocol::{Event, Exited, RpcReply};
@@ -223,7 +223,7 @@ impl Daemon {
         take_signal(&mut self.sigchld);
         self.watch_children();
         self.confirm_suspension();
-        if self.setup.has_outer_process && is_pipe_broken() {
+        if self.setup.has_outer_process && is_outer_process_dead() {
             self.begin_exit("the outer process is dead");
         }
         if take_signal(&mut self.signals) {

@@ -40,7 +40,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// For `map_err` on calls about a path.
+    /// For `map_err` on system calls that take a path.
     pub(crate) fn path<E: Into<io::Error>>(doing: &'static str, path: &Path) -> impl FnOnce(E) -> Self {
         move |source| Self::Path { doing, path: path.to_path_buf(), source: source.into() }
     }

@@ -58,7 +58,7 @@ pub(crate) fn inner_main(args: &[OsString]) -> ExitCode {
     let prepare = || -> Result<Setup, Error> {
         rustix::process::set_parent_process_death_signal(Some(Signal::KILL))
             .map_err(Error::system("bind to the outer process"))?;
-        if is_pipe_broken() {
+        if is_outer_process_dead() {
             return Err(Error::Refused("the outer process is dead".to_owned()));
         }
         let account = Account::of_server(&options)?;
@@ -233,8 +233,8 @@ pub(crate) fn take_signal(signals: &mut UnixStream) -> bool {
     any
 }
 
-/// Whether the other end of standard output is closed.
-pub(crate) fn is_pipe_broken() -> bool {
+/// For the inner process, whose standard output is a pipe that breaks when the outer process dies.
+pub(crate) fn is_outer_process_dead() -> bool {
     let stdout = std::io::stdout();
     let mut fds = [PollFd::from_borrowed_fd(stdout.as_fd(), PollFlags::empty())];
     let now = Timespec { tv_sec: 0, tv_nsec: 0 };

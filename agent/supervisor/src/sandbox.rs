@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn each_mode_allows_only_its_own_connections() {
+    fn each_network_mode_allows_only_the_expected_socket_operations() {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("live.sock");
         let (tcp, _unix) = (TcpListener::bind("127.0.0.1:0").unwrap(), UnixListener::bind(&socket).unwrap());

@@ -10,8 +10,8 @@
 //! A new deadline for the same epoch resumes a suspended server.
 //!
 //! Epochs only increase. Once the switch has fired for an epoch, it is never armed for that epoch again, because an epoch is one
-//! uninterrupted writable run. A server exit does not disarm the switch, because the agent that starts the next server may rely
-//! on it being armed.
+//! uninterrupted period in which one server is writable. A server exit does not disarm the switch, because the agent that starts
+//! the next server may rely on it being armed.
 //!
 //! Architecture invariant: between the deadline and the kill this thread allocates nothing, takes one short lock and makes two
 //! system calls; the same lock is held elsewhere only around a few assignments and non-blocking calls.

@@ -1,8 +1,8 @@
 //! PostgreSQL: placeholder history files for skipped timelines.
 //!
 //! A promoted server takes the first timeline ID that has no history file. Servers that are promoted independently would take the
-//! same ID, and not even PostgreSQL could tell their histories apart. So each epoch has its own ID, and a placeholder fills in
-//! for an epoch that created no timeline:
+//! same ID, and not even PostgreSQL could tell their histories apart. So each epoch (one primary's term) has its own ID, and a
+//! placeholder fills in for an epoch that created no timeline:
 //!
 //! ```text
 //!   epoch      5           6  (its primary died at once)        7

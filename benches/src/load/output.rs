@@ -33,7 +33,7 @@ pub(super) fn parse_sysbench(text: &str) -> Result<Output> {
     Ok(Output { transactions, tps, mean_ms, p95_ms: leading_number(field(text, "95th percentile:")?) })
 }
 
-/// Parses the output of `parse_pgbench`.
+/// Parses the output of `pgbench`.
 pub(super) fn parse_pgbench(text: &str) -> Result<Output> {
     let number = |name: &str| leading_number(field(text, name)?).with_context(|| format!("find a number after '{name}'"));
     Ok(Output {

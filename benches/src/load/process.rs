@@ -59,8 +59,8 @@ impl TimeSlices {
         self.0.push(slice);
     }
 
-    /// The time not spent suspended during the final `window`, which is the duration that the benchmark reports. Its clock starts
-    /// after its logins and includes suspensions.
+    /// The time not spent suspended during the final `window`, which is the duration that the benchmark reports. The benchmark's
+    /// clock starts after its clients have logged in, and includes suspensions.
     pub(super) fn running_time_within(&self, window: Duration) -> Duration {
         let Some(end) = self.0.last().map(|slice| slice.end) else { return Duration::ZERO };
         self.0.iter().map(|slice| (end - slice.start).min(window).saturating_sub(end - slice.end)).sum()

@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use super::sandbox::{Sandbox, free_ports};
 use super::testbed::{Health, PeerTestbed, Product};
-use super::{PeerResults, http};
+use super::{ComparisonResults, http};
 use crate::{Options, footprint};
 use config::Ports;
 
@@ -40,7 +40,7 @@ struct Patroni {
 }
 
 /// Starts the cluster, measures it and shuts it down.
-pub(super) async fn measure(options: &Options, results: &mut PeerResults) -> Result<()> {
+pub(super) async fn measure(options: &Options, results: &mut ComparisonResults) -> Result<()> {
     "Patroni".clone_into(&mut results.name);
     "direct: the writer tries the three servers in turn, the next one upon any error".clone_into(&mut results.route);
     results.settings = config::summary();

@@ -1,7 +1,7 @@
 //! Fuzz targets for the parsers of external input. Each takes arbitrary bytes, and panics if an invariant is violated.
 //!
 //! ```text
-//!   seeds ── mutated by proptest (tests/mutated.rs) ──► Target::run
+//!   seeds ── mutated by proptest (tests/fuzz/mutated.rs) ──► Target::run
 //! ```
 //!
 //! Each finding becomes a named regression test next to the fixed code.

@@ -1,5 +1,6 @@
-//! Model of durability: sync set (the replicas that may acknowledge commits), minimum promotion position, freeze (a replica stops
-//! receiving for a failover), promotion and rejoin. See docs/development/failover-protocol.md.
+//! Model of durability: sync set (the replicas that may acknowledge commits), minimum promotion position (the writes that every
+//! candidate for promotion must have), freeze (a replica stops receiving for a failover), promotion and rejoin. See
+//! docs/development/failover-protocol.md.
 //!
 //! ```text
 //!   coordinator ──ballot──► Freeze / Follow / Promote ──► members (record, server, history)

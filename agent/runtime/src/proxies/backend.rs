@@ -89,7 +89,8 @@ impl ProxyBackend for AgentProxyBackend {
     }
 }
 
-/// Issues from an ephemeral CA. If the member's own CA signed it, replicas would accept the proxy as this member.
+/// Issues a proxy's certificate from an ephemeral CA. If the member's own CA signed the certificate, replicas would accept the
+/// proxy as this member.
 fn issue_proxy_certificate(ca: &DatabaseCa, hosts: &[String]) -> io::Result<Certificate> {
     let issued = ca.endorse(Authority::ephemeral()?.issue(hosts, CERTIFICATE_LIFETIME)?)?;
     Ok(Certificate { key: issued.key.reveal().to_owned(), chain: issued.chain })

@@ -38,7 +38,8 @@ impl LosslessTracker {
         let is_checked = after
             .last_promotion()
             .is_some_and(|entry| !matches!(entry.reason, PromotionReason::Bootstrap | PromotionReason::Forced));
-        // The promotion increments the sync version once. Two more increments could hide a change to another mode and back.
+        // `sync.version` counts the changes to synchronous replication, and the promotion is one of them. Allow only one more:
+        // two could hide a change to another mode and back.
         let was_sync =
             [before.sync.mode, after.sync.mode] == [SyncMode::Sync; 2] && after.sync.version <= before.sync.version + 2;
         let began_at = after.primary.as_ref().and_then(|primary| primary.began_at.as_ref());

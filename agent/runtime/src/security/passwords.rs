@@ -93,7 +93,7 @@ pub(crate) async fn handle_request(
     PeerReply::Passwords(Passwords { knows, uses })
 }
 
-/// The admin and member passwords that the files specify.
+/// The passwords that the files specify, as `[admin, replication]`. All password pairs in this module have that order.
 async fn read_desired(current: &[Secret; 2]) -> Option<[String; 2]> {
     let [admin, member] = current.clone();
     spawn_blocking(move || Some([admin.wanted()?, member.wanted()?])).await.ok()?
@@ -128,8 +128,8 @@ impl Rotation {
         // The previous primary may have set the new passwords without discarding the old ones.
         self.needs_cleanup |= is_primary && !self.was_primary;
         self.was_primary = is_primary;
-        // After an agent start, the password in use is only assumed from the file. If the file lists several, the primary sets it
-        // again.
+        // After an agent start, the password in use is only assumed from the file. If the file lists several, that assumption may
+        // be wrong, so the primary sets the first one again.
         let is_verified = self.rotated || !is_primary || current[1].known().len() < 2;
         let in_use = is_verified && desired[0] == current[0].reveal() && desired[1] == current[1].reveal();
         match (is_primary, in_use) {

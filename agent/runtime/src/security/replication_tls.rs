@@ -162,8 +162,9 @@ pub(crate) async fn ensure_trust(shared: &Shared, engine: &dyn DatabaseEngine, m
     engine.replication_tls().write_anchors(shared.host()).await
 }
 
-/// Whether the TLS requirement for members can be changed on this server. Accounts can be altered only on a primary, and those of
-/// new members are created without the requirement. PostgreSQL's rules are local to each server.
+/// Whether the TLS requirement for members can be changed on this server. On MySQL and MariaDB it is part of the accounts, which
+/// only a primary can alter. The accounts of new members are created without it. On PostgreSQL it is in each server's own
+/// `pg_hba.conf`.
 pub(crate) fn can_require_tls(shared: &Shared, engine: &dyn DatabaseEngine) -> bool {
     let own_rules = engine.kind() == EngineKind::Postgres && shared.server_up.load(Ordering::Relaxed);
     own_rules || shared.serving.load(Ordering::Relaxed)
@@ -259,8 +260,8 @@ impl CertIssuer {
         }
     }
 
-    /// The trust material to report. It already includes the member's own CA, whose certificate the server presents after its
-    /// next start.
+    /// The certificates with which other members are to verify this server. They already include the member's own CA, whose
+    /// certificate the server presents after its next start.
     fn trust_material(&self, chain: &ServerChain) -> ServerTls {
         let mut tls = chain.identity(&self.address);
         let own = self.authority.certificate();
@@ -444,7 +445,8 @@ impl TlsManager {
             return (since.elapsed() > SETTLE_TIME).then_some(true);
         }
         self.verifying_since = None;
-        // Drop the requirement if any member cannot verify certificates. An unreachable member does not count: it may be able to.
+        // Drop the requirement if any member cannot verify certificates. A member that has not replied is no reason to drop it,
+        // because that member may well verify them.
         let older = others.iter().any(|other| trust.knows(*other) && !trust.is_verifying(*other));
         (older || others.iter().all(|other| trust.knows(*other))).then_some(false)
     }

@@ -1,4 +1,4 @@
-//! Applies the commit delay ([`regent_core::update_role::Member::commit_delay`]) to the server.
+//! Flow control: slows the primary's commits by [`regent_core::member::Member::commit_delay`], so that replicas can keep up.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

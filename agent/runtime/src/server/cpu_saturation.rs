@@ -37,7 +37,8 @@ pub(crate) struct CpuSaturation {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Sample {
-    /// The supervisor answered late. It shares the server's CPU limit, and waits for nothing else.
+    /// The supervisor answered late. That shows a lack of CPU, because it shares the server's CPU limit and waits for nothing
+    /// else.
     supervisor_starved: bool,
     waits_for_cpu: bool,
     /// The context switch count, set only while no server thread runs. The same value twice means no progress.
@@ -86,7 +87,8 @@ impl CpuSaturation {
         if self.saturated.load(Ordering::Relaxed) { base * TIMEOUT_FACTOR } else { base }
     }
 
-    /// Extends only every second write probe's deadline, because a backup's lock is visible only while a probe waits for it.
+    /// Extends only every second write probe's deadline, so that the others still detect a backup's lock. After a timeout, the
+    /// engine finds that lock only if the process list shows the probe still waiting for it.
     pub(crate) fn write_deadline(&self, base: Duration) -> Duration {
         if self.used_short_deadline.fetch_not(Ordering::Relaxed) { self.deadline(base) } else { base }
     }

@@ -1,4 +1,5 @@
-//! Closes client sessions during the drain period of a former primary ([`regent_core::update_role::Member::is_draining`]).
+//! Closes client sessions on a former primary, because their clients may still take it for the primary. See
+//! [`regent_core::member::Member::is_draining`].
 
 use std::time::Duration;
 

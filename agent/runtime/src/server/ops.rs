@@ -105,7 +105,8 @@ impl Executor {
     }
 
     async fn promote(&self, required_acks: u32, timeline: Option<u32>) -> Result<OpOutcome, EngineError> {
-        // Allow twice the timeout: the Raft leader decides when to give up, and may have doubled it since the state applied here.
+        // Allow twice the timeout: the Raft leader decides when to give up, and may have doubled the timeout in a cluster state
+        // that this member has not applied yet.
         let deadline = PROMOTE_TIMEOUT.max(self.state.borrow().promotion_timeout() * 2);
         if let Some((next, recovery)) = timeline.zip(self.engine.wal_recovery()) {
             recovery.skip_timeline_ids(self.shared.host(), next, deadline).await?;
@@ -175,7 +176,8 @@ impl Executor {
         state.primary.as_ref().and(state.created.as_ref()).map(|created| created.cluster_id.clone())
     }
 
-    /// Marks the data directory with the cluster ID. A server that replicates or serves is known to be on the cluster's history.
+    /// Marks the data directory with the cluster ID. Call it once the server replicates or is promoted, which proves that its
+    /// data belong to this cluster.
     fn mark_data_dir(&self) {
         let Some(cluster) = self.established_cluster_id() else { return };
         let shared = Arc::clone(&self.shared);

@@ -73,7 +73,7 @@ impl Preflight {
         }
     }
 
-    /// Why a switchover would fail. `--force` overrides a mere stall, but not this.
+    /// Why a switchover would fail. `--force` overrides a [`Self::stall_reason`], but not this reason.
     pub(crate) async fn refusal_reason(&self, leader: MemberId, to: Option<MemberId>) -> Result<Option<String>, ActError> {
         if let Some(obstacle) = self.query_leader(leader, to).await? {
             return Ok(Some(obstacle));
@@ -100,7 +100,8 @@ impl Preflight {
         }
     }
 
-    /// Requests the primary's shutdown within `budget`, after waiting up to half of it until a switchover would not stall.
+    /// Requests the primary's shutdown within `budget`, but first waits up to half of that time until a switchover would not
+    /// stall writes.
     pub(crate) async fn leave_when_ready(self, budget: Duration) {
         let started = Instant::now();
         let ready = async {

@@ -66,8 +66,8 @@ impl Prober {
     /// Starts all probe loops. They run until the agent exits.
     pub(crate) fn start(self) {
         tokio::spawn(self.clone().probe_status());
-        tokio::spawn(self.clone().probe_slow(ProbeKind::Connect));
-        tokio::spawn(self.clone().probe_slow(ProbeKind::Write));
+        tokio::spawn(self.clone().probe_connect_or_write(ProbeKind::Connect));
+        tokio::spawn(self.clone().probe_connect_or_write(ProbeKind::Write));
         tokio::spawn(self.clone().probe_disk());
         tokio::spawn(self.clone().check_databases());
         tokio::spawn(self.clone().maintain_logs());
@@ -142,7 +142,7 @@ impl Prober {
     }
 
     /// A probe that costs the server something: a new connection, or a write on a primary.
-    async fn probe_slow(self, kind: ProbeKind) {
+    async fn probe_connect_or_write(self, kind: ProbeKind) {
         let applies = |shared: &Shared| match kind {
             ProbeKind::Write => shared.serving.load(Ordering::Relaxed),
             _ => shared.server_up.load(Ordering::Relaxed),
@@ -180,7 +180,8 @@ impl Prober {
     /// Whether `error` shows an unhealthy server, rather than a user's action on a healthy one.
     fn is_unhealthy(&self, kind: ProbeKind, error: &EngineError) -> bool {
         match error.fault {
-            // Existing clients are still served, and any new primary would be equally close to wraparound.
+            // At the connection limit, existing clients are still served. Near transaction ID wraparound, any new primary would
+            // be equally close to it.
             Fault::TooManyConnections | Fault::Wraparound => false,
             // A backup's lock is temporary, unless the backup waits for commits on a stuck disk.
             Fault::Locked => !self.disk_works(),

@@ -30,8 +30,8 @@ impl Standby {
         }
     }
 
-    /// Fences the source for a cutover, unless the operator does that (`closed_by_hand`). An abandoned primary that returns is
-    /// always fenced.
+    /// Fences the source for a cutover, unless the operator does that (`closed_by_hand`). That setting does not apply to a source
+    /// that was declared lost and comes back, which is always fenced.
     async fn stop_writes(&self, permit: &dyn Permit) -> Result<Position, EngineError> {
         match self.shared.external.as_ref().and_then(ExternalPrimary::endpoint) {
             Some(source) if source.closed_by_hand => self.source()?.closed(FENCE_TIMEOUT).await,
@@ -52,12 +52,12 @@ impl Standby {
 
     async fn demote(&self, epoch: Epoch) -> Option<Answer> {
         let mut in_doubt = self.fence_lock.lock().await;
-        if *in_doubt == self.with_term(epoch) {
+        if *in_doubt == self.with_raft_term(epoch) {
             return None;
         }
         let state = self.shared.state();
-        // Refuse while this cluster's own hand-over to the other site is unconfirmed: a failed attempt would leave an identical
-        // fence.
+        // Refuse if this cluster has handed its writes over to the other site, but has not seen that site accept writes yet. The
+        // fence left by a failed attempt now could not be told from that site's earlier fence.
         if standby::unconfirmed_hand_over(&state).is_some() {
             let reason =
                 "the Raft leader of the other site has not reported a writable primary yet: try again shortly".to_owned();
@@ -77,7 +77,7 @@ impl Standby {
                 tracing::info!(%position, "Fenced the external primary");
                 let (member, reason) = (MemberId::SOURCE, "take-over".to_owned());
                 let vacate = Command::Vacate { member, epoch, reason, position: Some(position.clone()) };
-                *in_doubt = self.with_term(epoch);
+                *in_doubt = self.with_raft_term(epoch);
                 let proposed = self.shared.consensus().propose_local(vacate, PROPOSE_TIMEOUT).await;
                 if !matches!(proposed, Err(ProposeError::Unknown(_))) {
                     *in_doubt = None;

@@ -16,7 +16,7 @@ pub(super) struct EpochPermit<'a> {
     pub(super) epoch: Epoch,
 }
 
-/// Permits this cluster's primary, during its epoch, to fence an abandoned external primary that has returned.
+/// Permits this cluster's primary, during its epoch, to fence an external primary that was declared lost and is reachable again.
 pub(super) struct PrimaryPermit<'a>(pub(super) &'a Shared, pub(super) Epoch);
 
 #[async_trait]

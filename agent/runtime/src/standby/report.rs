@@ -45,7 +45,8 @@ impl Standby {
         if let Some((_, site)) = self.site() {
             match site.poll().await {
                 Ok(view) => {
-                    // Do not unfence the other site while this cluster's hand-over to it is unconfirmed.
+                    // After handing writes over to the other site, do not unfence that site until it has been seen accepting
+                    // writes.
                     let is_handing_over = standby::unconfirmed_hand_over(state).is_some();
                     let is_fenced = standby::stopped_for(&view, &self.cluster_id()).is_some();
                     self.ensure_unfenced(state, is_fenced && !is_handing_over).await;
@@ -55,7 +56,7 @@ impl Standby {
                     }
                     if !is_serving {
                         report.server = ServerStatus::Unhealthy;
-                        // Quoted, so that its member IDs do not get the names of this cluster.
+                        // The backticks keep the other site's member IDs from being replaced by this cluster's member names.
                         report.trouble = format!("the other site has no writable primary: `{}`", view.status);
                         return report;
                     }
@@ -84,8 +85,8 @@ impl Standby {
             Err(error) => {
                 // Drops the cached client, because the server's TLS trust anchors may have changed.
                 self.disconnect();
-                // Report `Stopped` only if the server is down, since it may then be abandoned. Another site has just reported
-                // that it serves.
+                // Report `Stopped` only if the server is down, because a cutover may then proceed without it. If the source is
+                // another site, it counts as up: its agents have just reported a writable primary.
                 let is_up = self.site().is_some() || self.is_listening().await;
                 report.server = if is_up { ServerStatus::Unhealthy } else { ServerStatus::Stopped };
                 report.trouble = error.to_string();
@@ -178,7 +179,7 @@ impl Standby {
         };
         let Ok(in_doubt) = self.fence_lock.try_lock() else { return };
         // Keep the fence while the proposal to end this epoch may still commit. The coordinator rolls back in a new epoch.
-        if *in_doubt == self.with_term(primary.epoch) {
+        if *in_doubt == self.with_raft_term(primary.epoch) {
             return;
         }
         // Recheck the state, because a cutover may have progressed since the poll.

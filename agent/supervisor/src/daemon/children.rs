@@ -85,7 +85,7 @@ impl Server {
 }
 
 impl Daemon {
-    /// Starts the server; its files are in place.
+    /// Starts the server. The worker thread must already have written the files of `start`.
     pub(super) fn start_server(&mut self, start: &Start) -> Result<RpcReply, Error> {
         let [program, first @ ..] = self.setup.options.command.as_slice() else {
             return Err(Error::Options("no program".to_owned()));

@@ -49,7 +49,7 @@ pub(crate) fn check_or_mark(options: &Options, account: Option<&Account>, cluste
     }
 }
 
-/// Removes a cluster marker that came with copied data. It is written again once the server follows or serves.
+/// Removes a cluster marker that came with copied data. It is written again once the server is this cluster's replica or primary.
 pub(super) fn remove_marker(data: &Path) -> Result<(), Error> {
     remove(&data.join(FILE))
 }

@@ -41,7 +41,7 @@ pub enum Job {
     PrepareNew,
     /// Removes `<data>.new`, for tools that create it themselves.
     RemoveNew,
-    /// Moves files of the new data to the external directories that the server's parameters name ([`crate::homes`]). For
+    /// Moves files of the new data to the external directories that the server's parameters name ([`crate::external_dirs`]). For
     /// `<data>.new` this takes effect at [`Job::SwapIn`], and after [`Job::BeginData`] at once.
     Place {
         /// The external directories.
@@ -49,8 +49,8 @@ pub enum Job {
         /// A dry run, to fail before a clone that takes hours.
         only_look: bool,
     },
-    /// PostgreSQL: creates an empty [`crate::homes::NEW`] in each tablespace, for a tool to copy into. [`Job::SwapIn`] replaces
-    /// the old tablespaces with them. [`Job::PrepareNew`] and [`Job::RemoveNew`] remove them.
+    /// PostgreSQL: creates an empty [`crate::external_dirs::NEW`] in each tablespace, for a tool to copy into. [`Job::SwapIn`]
+    /// replaces the old tablespaces with them. [`Job::PrepareNew`] and [`Job::RemoveNew`] remove them.
     ExpectSpaces {
         /// The tablespace directories, as the server sees them.
         dirs: Vec<PathBuf>,

@@ -39,7 +39,8 @@ pub enum RpcReply {
         run: u64,
         pid: u32,
     },
-    /// To `Start`: the server was not started, because [`super::FormerPrimary::committed`] is needed first.
+    /// To `Start`: the server was not started. Deciding whether to truncate its binlog needs InnoDB's last commit position,
+    /// [`super::FormerPrimary::committed`].
     Undecided,
     /// To `Stop` and `Kill`: how the server ended; `None` when none ran.
     Stopped(Option<Exited>),

@@ -61,7 +61,8 @@ pub enum Rpc {
     Claim {
         /// The cluster's random identity.
         cluster: String,
-        /// The server follows or serves this cluster, so the marker is written regardless of its previous content.
+        /// The server is known to be this cluster's replica or primary, so the marker is written regardless of its previous
+        /// content.
         proven: bool,
     },
     /// PostgreSQL: repairs partly received WAL segments ([`crate::wal`]). The server may run, but must not be receiving WAL.

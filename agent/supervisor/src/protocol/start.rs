@@ -34,7 +34,8 @@ pub struct Start {
     /// MySQL: the new primary's GTID set, for truncating this former primary's binlog. See [`crate::binlog`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub successor: Option<String>,
-    /// The MariaDB equivalent of `successor`. The reply may be [`super::RpcReply::Undecided`]. An older supervisor ignores it.
+    /// MariaDB: the inputs for truncating this former primary's binlog, like `successor` for MySQL. The reply may be
+    /// [`super::RpcReply::Undecided`]. An older supervisor ignores it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaced: Option<Box<FormerPrimary>>,
 }

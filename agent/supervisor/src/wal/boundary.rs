@@ -35,7 +35,7 @@ const ALIGN: usize = 8;
 /// The server cleans up files with the `xlogtemp.` prefix.
 const TEMP_FILE: &str = "xlogtemp.regent";
 /// Larger torn records are not repaired. The server rereads a torn record each time it polls for more WAL, so with a larger
-/// record it would never be observed at the end of its WAL.
+/// record it would always be busy reading, and never be seen waiting at the end of its WAL.
 const MAX_TORN_BYTES: u64 = 16 << 20;
 
 /// Writes the header of the segment after the last written segment, if a record continues there. Returns whether it wrote one.

@@ -37,7 +37,8 @@ impl Author {
         (file.uid() != 0).then(|| Self::User { uid: file.uid(), gid: file.gid() })
     }
 
-    /// A root-owned directory also counts if the author's group may write it, as is common for the root of a volume.
+    /// Whether `file` belongs to this author. A root-owned directory also counts if the author's group may write it, as is common
+    /// for the root of a volume.
     pub(super) fn owns(self, file: &Metadata) -> bool {
         let is_for_group =
             file.is_dir() && file.uid() == 0 && file.gid() != 0 && file.mode() & (GROUP_WRITE | STICKY) == GROUP_WRITE;
@@ -63,7 +64,7 @@ pub(super) fn check_hard_link(directory: &Metadata, file: &Metadata) -> io::Resu
 }
 
 /// Resolves `path`, which a file or link in `directory` names. Root accepts it only if it stays in that directory, or leads to
-/// files of the directory's user. The error does not quote it.
+/// files of the directory's user. The error does not quote `path`.
 pub fn resolve_untrusted(directory: &Path, path: impl AsRef<Path>) -> io::Result<PathBuf> {
     let path = directory.join(path);
     let author = if is_root() { Author::of_files_in(&metadata(pin(directory)?)?) } else { None };

@@ -12,7 +12,7 @@ impl DataModel {
         self.start_failover(state, steps);
         self.cancel_failover(state, steps);
         self.propose_promotion(state, steps);
-        self.restart_in_place(state, steps);
+        self.propose_current_primary_again(state, steps);
         self.commit_promotion(state, steps);
         self.commit_sync_change(state, steps);
         self.remove_member(state, steps);
@@ -127,8 +127,9 @@ impl DataModel {
         self.bounds.nofailover & bit(member) == 0 && (union | min_position) & !history == 0
     }
 
-    /// Proposes the current primary again. It needs no replies, only an ended lease and the minimum promotion position.
-    fn restart_in_place(&self, state: &DataState, steps: &mut Steps) {
+    /// Proposes the current primary again. No replica has to report its position. The primary's lease must have ended, and its
+    /// server must have reached `min_position`, the writes that every candidate for promotion must have.
+    fn propose_current_primary_again(&self, state: &DataState, steps: &mut Steps) {
         let (coordinator, former) = (&state.coordinator, usize::from(state.raft.primary));
         let member = &state.members[former];
         let is_running = matches!(member.server, Server::Detached | Server::Following { .. });
@@ -208,7 +209,7 @@ impl DataModel {
             let proposer = usize::from(change.proposer);
             if is_current {
                 apply_sync_change(&mut next, change);
-                self.cover_lost_writes(&mut next, change);
+                self.record_members_with_catch_up_target(&mut next, change);
                 let template = if change.is_synchronous {
                     "SetSync(Sync) of {m} is committed, version {n}"
                 } else {
@@ -221,8 +222,8 @@ impl DataModel {
         }
     }
 
-    /// Records the rebooted members whose lost writes the new minimum promotion position covers.
-    fn cover_lost_writes(&self, next: &mut DataState, change: SetSync) {
+    /// Records the rebooted members that will have regained their lost writes once they reach the new `min_position`.
+    fn record_members_with_catch_up_target(&self, next: &mut DataState, change: SetSync) {
         let rebooted =
             (0..MEMBERS_MAX).filter(|member| next.members[*member].lost_writes).fold(0, |set, member| set | bit(member));
         if change.min_position.is_some() {

@@ -118,8 +118,8 @@ impl DataModel {
     }
 }
 
-/// Whether the current primary has written nothing in its epoch, because it never learned of the epoch or lacks the minimum
-/// promotion position. That position then covers every acknowledged write.
+/// Whether the current primary has written nothing in its epoch, because it never learned of the epoch or has not reached
+/// `min_position`, which a promotion requires. `min_position` then includes every acknowledged write.
 fn is_epoch_unused(state: &DataState) -> bool {
     let (raft, primary) = (&state.raft, &state.members[usize::from(state.raft.primary)]);
     primary.record.newest_epoch < raft.epoch || (primary.lost_writes && raft.min_position & !primary.history != 0)

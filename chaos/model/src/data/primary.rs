@@ -1,4 +1,5 @@
-//! Actions of the primary: writes and sync set changes. The *sync rule* is the server's wait for replica acknowledgements.
+//! Actions of the primary: writes and sync set changes. The *sync rule* is the server's wait for replica acknowledgements. The
+//! *minimum promotion position* is the set of writes that every candidate for promotion must have.
 //!
 //! ```text
 //!   loosening:   commit to Raft ──► release the waiting commits on the server

@@ -47,7 +47,7 @@ pub struct RaftState {
     pub is_synchronous: bool,
     /// The writes that every candidate for promotion must have.
     pub min_position: History,
-    /// The rebooted members whose lost writes `min_position` covers.
+    /// The rebooted members that will have regained their lost writes once they reach `min_position`.
     pub covered_members: MemberSet,
 }
 

@@ -38,8 +38,8 @@ impl Executor {
         let Some(found) = self.find_harmless_errant(&began_at, deadline, superseded).await? else { return Ok(false) };
         sleep(QUIET_PERIOD).await;
         errant.repair(&found, &began_at, REPAIR_TIMEOUT).await?;
-        // Prefer the new position to `found`, which counts the removed transactions: an idle primary's archive would never reach
-        // it.
+        // A switchover to this member is blocked until the binlog archive reaches this transaction count. Use the count after the
+        // reset: `found` includes the removed transactions, so the archive of an idle primary would never reach its count.
         let amount = self.engine.status(TIMEOUT).await.map_or_else(|_| found.amount(), |status| status.position.amount());
         self.shared.binlog_reset_at.store(amount, Ordering::Relaxed);
         tracing::warn!(%found, "Reset the binlog to remove errant transactions that changed no data. Use FLUSH LOCAL on a replica");

@@ -61,8 +61,8 @@ impl Executor {
             host,
             port,
             acknowledges,
-            // No sync is needed for an external primary, which does not wait for this replica. A cutover first applies everything
-            // durably.
+            // Received transactions need no fsync with an external primary, which does not wait for this replica. A cutover first
+            // applies everything durably.
             unsynced: unsynced || primary.is_source(),
             members: state.databases().map(|(id, _)| id).collect(),
             required_acks: state.wanted_acks(),

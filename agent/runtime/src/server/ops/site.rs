@@ -41,7 +41,9 @@ impl Executor {
         site.lineage_relation(&self.state.borrow())
     }
 
-    /// Fails unless the lineages show that the local data are a prefix of the site's. It runs before positions are compared.
+    /// Fails if the local data cannot be a prefix of the other site's: they predate a restore there (`Past`), belong to another
+    /// cluster (`Strange`), or have the same lineage (`Near`) but include transactions that a failover there lost. It runs before
+    /// positions are compared.
     pub(super) async fn check_lineage(&self, site: &ExternalPrimary) -> Result<(), EngineError> {
         let relation = self.lineage_relation(site);
         if relation == LineageRelation::Near && self.history_survived(site).await? {
@@ -100,7 +102,8 @@ impl Executor {
     }
 
     /// Whether the other site still has all local transactions, if this member missed more than one change of primary there.
-    /// MariaDB reuses the sequence numbers of lost transactions. Call it before replicating from the newest primary.
+    /// Positions cannot tell, because MariaDB reuses the sequence numbers of lost transactions. Call it before replicating from
+    /// the newest primary.
     async fn history_survived(&self, site: &ExternalPrimary) -> Result<bool, EngineError> {
         let Some((local, remote)) = site.lineage().zip(self.site_lineage(site)) else { return Ok(true) };
         let (before, newest) = (local.known.1, remote.known.1);
@@ -117,9 +120,9 @@ impl Executor {
         Ok(promotions.ok_or_else(no_reply)?.survived_failovers(before, &position))
     }
 
-    /// The external server to clone from. At another site this is the replica that members replicate from, because the primary is
-    /// ahead of it. It must have everything that this member ever wrote, because MySQL and MariaDB skip events with their own
-    /// server ID.
+    /// The external server to clone from. At another site this is the replica that members replicate from, because a clone of the
+    /// primary would be ahead of that replica. The donor must have everything that this member ever wrote, because MySQL and
+    /// MariaDB skip events with their own server ID.
     pub(super) async fn external_donor(&self, (host, port): (&str, u16)) -> Result<Box<dyn ExternalServer>, EngineError> {
         let primary = self.external_primary()?;
         let Some(site) = self.site().filter(|_| self.engine.kind() != EngineKind::Postgres) else { return Ok(primary) };

@@ -24,7 +24,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// The minimum and maximum delay between attempts to reach a starting server.
 const POLL_DELAY: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(300));
 /// How often to check whether a server that accepts no connections yet needs WAL to finish its recovery.
-const ASSIST_INTERVAL: Duration = Duration::from_millis(1500);
+const RECOVERY_WAL_CHECK_INTERVAL: Duration = Duration::from_millis(1500);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a newly promoted primary to report its position.
 const SUCCESSOR_WAIT: Duration = Duration::from_millis(1500);
@@ -61,9 +61,9 @@ impl Executor {
                         tracing::info!(%error, "The server does not answer yet");
                         self.shared.conditions.set_wait_reason(&format!("the server does not answer yet: {error}"));
                     }
-                    if error.fault == Fault::Unreachable && assisted.elapsed() > ASSIST_INTERVAL {
+                    if error.fault == Fault::Unreachable && assisted.elapsed() > RECOVERY_WAL_CHECK_INTERVAL {
                         assisted = Instant::now();
-                        if self.assist_recovery().await? {
+                        if self.set_recovery_wal_source().await? {
                             return Ok(OpOutcome::Waits);
                         }
                     }
@@ -114,7 +114,8 @@ impl Executor {
         let state = self.state.borrow().clone();
         let serving = |primary: &&Primary| primary.member != self.shared.me && primary.phase == Phase::Serving;
         let primary = state.primary.as_ref().filter(serving)?.member;
-        // Only a former primary waits. A replica has no transactions of its own, and the primary may be dead.
+        // Only a former primary waits for the current primary's position. A replica has no transactions of its own to discard,
+        // and could be waiting for a dead primary.
         let wrote_last = self.shared.wrote_last.load(Ordering::Relaxed);
         if !wrote_last || self.engine.kind() == EngineKind::Postgres || state.sync.mode == SyncMode::Async {
             return None;
@@ -135,8 +136,8 @@ impl Executor {
         }
     }
 
-    /// Points a server in startup recovery at a WAL source. Returns whether it waits for WAL that no member can send.
-    async fn assist_recovery(&self) -> Result<bool, EngineError> {
+    /// Points a server in startup recovery at a WAL source. Returns whether the server waits for WAL that no member can send.
+    async fn set_recovery_wal_source(&self) -> Result<bool, EngineError> {
         let aid = *self.shared.startup_aid.borrow();
         let source = match aid {
             // The primary's address may still be unknown: the cluster state can arrive just after the command.

@@ -23,7 +23,7 @@ pub(super) const MIN_DEMOTE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Executor {
     /// Prepares the server for demotion, and drains the proxies. This never delays fencing, which kills the server and thereby
-    /// cancels it.
+    /// cancels the preparation.
     pub(super) async fn prepare_stop(&self) -> Result<OpOutcome, EngineError> {
         let started = Instant::now();
         // The demotion follows even if this fails.

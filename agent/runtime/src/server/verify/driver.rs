@@ -26,7 +26,7 @@ use crate::shared::Shared;
 
 /// The time from the end of one pass to the start of the next.
 const PASS_INTERVAL: Duration = Duration::from_secs(3600);
-/// The interval while a difference is unrepaired, because whatever prevented the reclone may have cleared.
+/// The interval while a difference is unrepaired, shorter because whatever prevented the reclone may have cleared.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// How often an idle driver checks whether this member is a replica.
 const IDLE_POLL: Duration = Duration::from_secs(1);

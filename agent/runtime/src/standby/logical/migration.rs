@@ -17,7 +17,7 @@ use crate::shared::Shared;
 const BUSY_INTERVAL: Duration = Duration::from_secs(2);
 /// Time between rounds when idle. It is long, because each round reads the whole schema of the source server.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
-/// After this time, a round starts comparing no further table, so that the source can release its WAL.
+/// A round starts no further table comparison after this time, because the source can release its WAL only when the round ends.
 const COMPARE_BUDGET: Duration = Duration::from_secs(30);
 
 pub(super) struct Migration {
@@ -26,7 +26,8 @@ pub(super) struct Migration {
     /// A copy job may be running in the supervisor.
     pub(super) is_copying: bool,
     copy_backoff: CopyBackoff,
-    /// For restarting subscriptions. It is separate, so that a cutover that stopped them does not delay the data comparison.
+    /// The backoff for restarting subscriptions. It is separate from `copy_backoff`, so that a cutover that stopped them does not
+    /// delay the data comparison.
     resume_backoff: CopyBackoff,
     /// The progress of comparing each copied database with the source, since this member's promotion.
     compare_progress: BTreeMap<String, CompareProgress>,
