@@ -194,7 +194,7 @@ fn usage_hints(cluster: &Cluster, view: &ClusterView) -> Result<String> {
     Ok(lines.join("\n"))
 }
 
-/// Finds the real binary. Debian's `psql_path` is a Perl wrapper, which cannot run in the root file system.
+/// Finds the real binary. Debian's `psql` is a Perl wrapper, which cannot run in the root file system.
 fn psql_path(binaries: &Binaries) -> String {
     let Binaries::Rootfs(root) = binaries else { return "psql".into() };
     let dirs = fs::read_dir(root.join("usr/lib/postgresql")).into_iter().flatten().flatten();

@@ -186,7 +186,8 @@ async fn check_consumed(cluster: &Cluster, targets: &Targets, record: &WriteLog,
     let rows: BTreeSet<u64> = rows.into_iter().collect();
     let phantoms = consumer.row_ids().difference(&rows).count();
     println!("         {} changes read, {phantoms} of them lost by a failover", consumer.row_count());
-    // Only PostgreSQL must have no phantoms: MySQL and MariaDB send a change to consumers before a replica has it.
+    // A phantom is a change that the consumer read and a failover then lost. Only PostgreSQL must have none: MySQL and MariaDB
+    // send a change to consumers before a replica has it.
     ensure!(phantoms == 0 || cluster.engine() != EngineKind::Postgres, "the CDC consumer read changes that a failover lost");
     Ok(())
 }

@@ -86,7 +86,7 @@ pub struct EventReport {
 }
 
 impl Report {
-    /// Adds an event. Its gap enters the quantiles only if `count_gap` is set.
+    /// Adds an event. Its write gap (the time without an acknowledged write) enters the quantiles only if `count_gap` is set.
     pub fn add(&mut self, event: EventReport, count_gap: bool) {
         self.rounds += 1;
         if count_gap {

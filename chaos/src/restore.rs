@@ -153,8 +153,8 @@ impl Scenario {
 
     /// Polls until the reported position is stable, because the agent samples it only periodically.
     async fn primary_position(&self) -> Result<Position> {
-        // An idle PostgreSQL primary may never be stable, because its health check writes every second. So the total wait is
-        // limited too.
+        // The position of an idle PostgreSQL primary may never be stable, because the health check writes every second. So the
+        // total wait is limited too.
         let (started, mut last, mut since) = (Instant::now(), None, Instant::now());
         loop {
             let view = self.cluster.view_of(self.cluster.primary().await?).await?;
@@ -255,7 +255,7 @@ impl Scenario {
         }
     }
 
-    /// Runs `run_regent` with a member's configuration.
+    /// Runs `regent` with a member's configuration.
     async fn run_regent(&self, id: MemberId, args: &[&str]) -> Result<()> {
         let mut command: Command = self.cluster.regent_command()?;
         command.args(args).arg("--config").arg(self.cluster.config_file(id)?);

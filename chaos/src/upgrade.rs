@@ -78,7 +78,7 @@ pub async fn run(options: &Options) -> Result<Verdict> {
     upgrade.finish(result).await
 }
 
-/// The directory with `regent_binary` and `regentctl` of a version.
+/// The directory with `regent` and `regentctl` of a version.
 fn binary_dir(from: &str) -> Result<PathBuf> {
     let given = Path::new(from);
     if given.join("regent").is_file() {
@@ -153,8 +153,8 @@ impl Upgrade {
         let primary = self.cluster.view().await?.primary.context("a healthy cluster has a primary")?;
         let elapsed = replication_tls::wait_tls_required(&self.cluster, primary).await?;
         println!("TLS is required for members      after {:.1} s", elapsed.as_secs_f64());
-        // Infer whether the older agents support replication TLS from `hands_over`, which came with the same release. The cluster
-        // view omits `server_tls`.
+        // Infer whether the older agents support replication TLS from `hands_over` (support for site switchovers), which came
+        // with the same release. The cluster view omits `server_tls`.
         self.roll_back(primary, view.members.iter().any(|member| member.hands_over)).await
     }
 
@@ -166,7 +166,7 @@ impl Upgrade {
     }
 
     /// Rolls back to the older agents, which may not support replication TLS. Neither this primary nor the next may lock a member
-    /// out.
+    /// out by requiring TLS.
     async fn roll_back(&mut self, primary: MemberId, supports_tls: bool) -> Result<()> {
         let older = self.older_binary.clone();
         for id in self.upgrade_order(primary) {

@@ -78,7 +78,7 @@ impl Load {
         }
     }
 
-    /// Clients that write continuously, in addition to the measuring writer.
+    /// Clients that write continuously, in addition to the one writer that measures downtime.
     #[must_use]
     pub fn clients(writers: u32) -> Self {
         Self { writers, first_id: FIRST_CLIENT_ID, ..Self::saturated() }

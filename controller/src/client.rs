@@ -43,7 +43,7 @@ pub async fn call<T>(action: impl Into<String>, request: impl Future<Output = ku
     }
 }
 
-/// Reads one object by a list, which needs no permission beyond those of a watch.
+/// Reads one object with a list request that filters by name. That needs no `get` permission, only what a watch already needs.
 pub(crate) async fn find<K>(client: &Client, namespace: &str, name: &str) -> Result<Option<K>, ApiError>
 where
     K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + DeserializeOwned + std::fmt::Debug,
@@ -90,7 +90,8 @@ impl Clients {
     pub fn new(config: Config) -> anyhow::Result<Self> {
         let mut calls = config.clone();
         calls.connect_timeout = Some(Duration::from_secs(2));
-        // `call` has the deadline. A read timeout would count the idle time of a pooled connection against the next call.
+        // Set no read timeout, because `call` enforces the deadline. A read timeout would count the idle time of a pooled
+        // connection against the next call.
         calls.read_timeout = None;
         calls.write_timeout = Some(CALL_TIMEOUT);
         calls.default_retry = false;

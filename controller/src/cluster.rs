@@ -1,13 +1,12 @@
 //! Reconciles each cluster's Services, EndpointSlices, Secret, bootstrap record (a ConfigMap), RBAC and disruption budget, and
 //! removes stale endpoints and members.
 //!
-//! ```text
-//!   watches, sweep ──► Queue ──► reconcile: Blueprint ──► ownership ──► objects      no writes if a name is taken
-//!                                             └─────────► janitor, roles, members
-//! ```
+//! Watches and a periodic list of all StatefulSets add clusters to a queue. A reconcile derives the desired state (`Blueprint`)
+//! from the pod template and writes the objects, unless an object of another owner has one of their names. It also empties an
+//! EndpointSlice whose pod is gone (`janitor`), labels pods with their roles, and removes members after a scale-down.
 //!
-//! It never selects a primary: the agents write the primary into the EndpointSlice. Decisions are in modules without I/O:
-//! `blueprint`, `objects`, `ownership`, `janitor`, `routing`, `members`, `queue`.
+//! The controller never selects a primary: the agents write the primary into the EndpointSlice. Decisions are in modules without
+//! I/O: `blueprint`, `objects`, `ownership`, `janitor`, `routing`, `members`, `queue`.
 
 mod advice;
 pub mod agents;

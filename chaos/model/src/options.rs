@@ -14,7 +14,7 @@ pub struct Bounds {
     pub elections: u8,
     /// The highest ballot (the sequence number of elections and failover attempts), at most 7.
     pub ballots: u8,
-    /// The version of the sync set at which a primary stops proposing changes to it.
+    /// Limits changes of the sync set (the synchronous replicas): a primary proposes none once the set has this version.
     pub versions: u8,
     /// Lease requests in flight per member, 1 or 2.
     pub requests: u8,

@@ -1,4 +1,8 @@
 //! The protocol safeguards in the models. Each can be disabled.
+//!
+//! The *sync set* is the set of replicas whose acknowledgements count for a commit. The *minimum promotion position* is a
+//! replication position, stored in Raft, that a member must have reached to be promoted. In `Degraded` mode the primary commits
+//! without waiting for replicas. The *coordinator* is the part of the Raft leader that runs failovers.
 
 use crate::options::Bounds;
 

@@ -1,5 +1,8 @@
 //! Negative controls: each disables a safeguard outside `regent_core`. The checks must then report a violation, which proves that
 //! they can detect that failure.
+//!
+//! A *freeze* orders a member to stop replicating and report its position for a failover, and a *ballot* numbers the failover
+//! attempt. The *member record* is the state that an agent keeps on disk. A *ticket* is the durable identifier of one restore.
 
 /// A disabled safeguard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, clap::ValueEnum)]

@@ -30,7 +30,7 @@ use crate::verdict::Verdict;
 
 /// Time for all members to be cloned, or to become healthy again.
 pub(super) const HEALTH_TIMEOUT: Duration = Duration::from_secs(180);
-/// Longest write outage that a cutover may cause. On an idle machine it takes a fifth of this.
+/// Longest write outage that a cutover may cause. On an idle machine, a cutover takes a fifth of this.
 pub(super) const MAX_WRITE_OUTAGE: Duration = Duration::from_secs(5);
 /// The cluster's account on the source server (MySQL, MariaDB).
 const MIGRATION_USER: &str = "mover";
@@ -361,7 +361,8 @@ async fn fix_blockers(old: &OldServer<'_>, options: &Options) -> Result<()> {
         db.query(remedy).await.with_context(|| (*remedy).to_owned())?;
     }
     tokio::time::sleep(Duration::from_millis(200)).await;
-    // Copy the required database parameters from the preflight report. It lists them even if their absence fails the check.
+    // Copy the required database parameters from the preflight report. The report lists them even if the check fails because the
+    // members lack them.
     let report = run_preflight(old.cluster, &["--json"])?;
     let report: Value = serde_json::from_slice(&report.stdout).context("what regent move-in --json printed")?;
     edit_configs(old.cluster, |settings| {

@@ -14,7 +14,7 @@ use crate::ensure_in_time;
 const SECOND_MEMBER: MemberId = MemberId(2);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Starts a plain replica of `old` from its first binlog. Returns `None` on PostgreSQL, where it would need a file copy.
+/// Starts a plain replica of `old` from its first binlog. Returns `None` on PostgreSQL, where a replica would need a base backup.
 pub(super) async fn start<'a>(old: &OldServer<'a>) -> Result<Option<OldServer<'a>>> {
     let engine = old.cluster.engine();
     let Some(member) = old.cluster.database_members().find(|member| member.id == SECOND_MEMBER && engine != EngineKind::Postgres)

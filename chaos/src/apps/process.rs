@@ -20,8 +20,8 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// Wraps `program` in `setsid`. The kernel divides CPU time by session, so clients in a shared session would together get no
-    /// more than a single agent.
+    /// Wraps `program` in `setsid`. The kernel divides CPU time by process session, so clients in a shared session would together
+    /// get no more CPU time than a single agent.
     pub(super) fn command(program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new("setsid");
         command.args(["setpriv", "--pdeathsig", "KILL"]).arg(program);

@@ -47,7 +47,8 @@ async fn inject_and_recover(fault: Fault, platform: &impl Platform, pools: &mut 
         wait_steady(pools, RECOVERY_TIMEOUT).await
     }
     .await;
-    // Restore the node only after the pools have recovered, because it would help them by resetting their dead connections.
+    // Restore the node only after the pools have recovered, because a running node would reset their dead connections, and so
+    // hide a pool that never notices them.
     if fault == Fault::NodeLoss {
         recovered = worst_result(recovered, platform.restore_node(&before).await);
     }

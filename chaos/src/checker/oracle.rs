@@ -40,8 +40,8 @@ pub struct Oracle {
     current_index: Option<usize>,
     tenures: Vec<Tenure>,
     newest_ack: Option<Attempt>,
-    /// The first ack with the highest token. A token is a server's own promotion counter, such as its timeline.
-    newest_token_ack: Option<Attempt>,
+    /// The first ack on the highest PostgreSQL timeline.
+    newest_timeline_ack: Option<Attempt>,
     conflicts: Vec<Conflict>,
     conflict_count: u64,
 }
@@ -101,7 +101,7 @@ impl Oracle {
             current_index: None,
             tenures: Vec::new(),
             newest_ack: None,
-            newest_token_ack: None,
+            newest_timeline_ack: None,
             conflicts: Vec::new(),
             conflict_count: 0,
         }
@@ -134,7 +134,7 @@ impl Oracle {
             self.add_conflict("acknowledged by a server that did not name itself", ack, None);
             return;
         };
-        self.check_token(ack, server.timeline);
+        self.check_timeline(ack, server.timeline);
         if !self.is_in_tenure(&ack, server.member) && !self.start_next_tenure(&ack, server.member) {
             let reason = if self.primary_order.contains(&server.member) {
                 "acknowledged outside every tenure of its server: two servers wrote"
@@ -159,23 +159,24 @@ impl Oracle {
         &self.conflicts
     }
 
-    /// Uses the servers' own promotion counters: no older server may acknowledge a write sent after a newer one has replied.
-    fn check_token(&mut self, ack: Attempt, token: u64) {
-        if token == 0 {
+    /// Checks the server's timeline, which each promotion increases: once a newer timeline has acknowledged a write, no write
+    /// sent later may be acknowledged on an older one. `timeline` is 0 if the engine has none.
+    fn check_timeline(&mut self, ack: Attempt, timeline: u64) {
+        if timeline == 0 {
             return;
         }
-        match self.newest_token_ack {
-            Some(newer) if newer.server.is_some_and(|server| server.timeline > token) => {
+        match self.newest_timeline_ack {
+            Some(newer) if newer.server.is_some_and(|server| server.timeline > timeline) => {
                 if ack.sent_ns > newer.ended_ns {
                     self.add_conflict("acknowledged by an older server after a newer one had answered", ack, Some(newer));
                 }
             }
-            // Keep only the first ack with the newest token, because the earliest reply gives the strictest check.
-            Some(same) if same.server.is_some_and(|server| server.timeline == token && Some(server) != ack.server) => {
+            Some(same) if same.server.is_some_and(|server| server.timeline == timeline && Some(server) != ack.server) => {
                 self.add_conflict("two servers acknowledged under one token", ack, Some(same));
             }
-            Some(same) if same.server.is_some_and(|server| server.timeline == token) => {}
-            _ => self.newest_token_ack = Some(ack),
+            // Keep only the first ack on the newest timeline, because the earliest reply gives the strictest check.
+            Some(same) if same.server.is_some_and(|server| server.timeline == timeline) => {}
+            _ => self.newest_timeline_ack = Some(ack),
         }
     }
 

@@ -44,7 +44,8 @@ pub(crate) struct Discrepancies<K> {
 }
 
 impl<K: Copy + Ord> Discrepancies<K> {
-    /// Runs a [`MemberCheck`] with each key's rank as its ID. If `writes` repeats a key, its last outcome counts.
+    /// Runs a [`MemberCheck`] with each key's position in sort order as its ID. If `writes` repeats a key, its last outcome
+    /// counts.
     pub(crate) fn find(writes: impl IntoIterator<Item = (K, Outcome)>, mut rows: Vec<K>) -> Self {
         let mut by_key: BTreeMap<K, Outcome> = rows.iter().map(|key| (*key, Outcome::Failed)).collect();
         by_key.extend(writes);

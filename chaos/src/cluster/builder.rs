@@ -221,7 +221,7 @@ impl Builder {
         self
     }
 
-    /// The `regent_binary` binary. The default is `REGENT_BIN`, or `regent_binary` next to the current executable.
+    /// The `regent` binary. The default is `REGENT_BIN`, or `regent` next to the current executable.
     #[must_use]
     pub fn regent_binary(mut self, binary: impl Into<PathBuf>) -> Self {
         self.regent_binary = Some(binary.into());
@@ -263,7 +263,8 @@ impl Builder {
         self
     }
 
-    /// `Some(0)` turns flow control off. [`Settings`] cannot, because it omits 0 and a new cluster then uses its default.
+    /// `Some(0)` turns flow control off. Setting 0 in [`Settings`] does not, because 0 is not serialized, and a new cluster then
+    /// uses its default limit.
     #[must_use]
     pub(crate) fn max_backlog_ms(mut self, limit: Option<u64>) -> Self {
         self.max_backlog_ms = limit;

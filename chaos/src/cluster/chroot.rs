@@ -12,7 +12,7 @@ use super::{Binaries, Cluster};
 const SERVER_UID_GID: &str = "999:999";
 
 impl Cluster {
-    /// A `regent_binary` command, as an operator would run it on a member's host.
+    /// A `regent` command, as an operator would run it on a member's host.
     pub fn regent_command(&self) -> Result<Command> {
         let (mut command, _) = self.mount_command(&self.binaries)?;
         command.arg(&self.regent_binary);

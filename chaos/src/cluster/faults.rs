@@ -336,7 +336,7 @@ impl Cluster {
 }
 
 impl ServerFinder {
-    /// The server's processes, parents first: the supervisor's descendants other than `regent_binary` itself, and orphans whose working
+    /// The server's processes, parents first: the supervisor's descendants other than `regent` itself, and orphans whose working
     /// directory is on the member's volume.
     fn processes(&self) -> Vec<Process> {
         let mut server: Vec<Process> = processes::descendants(self.supervisor_pid);

@@ -92,7 +92,7 @@ impl Cluster {
         self.wait_for(what, deadline, |view| if accept(view) { None } else { Some(String::new()) }).await
     }
 
-    /// Waits until a primary serves and all members stream from it and are in the sync set.
+    /// Waits until a primary serves and all members stream from it and are synchronous replicas. See [`health_problem`].
     pub async fn wait_healthy(&self, deadline: Duration) -> Result<ClusterView> {
         self.wait_for("health", deadline, |view| health_problem(view, self)).await
     }

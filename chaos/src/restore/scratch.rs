@@ -34,7 +34,7 @@ pub(super) struct ScratchCluster<'a> {
 /// A `regent run` process, stopped on drop.
 struct RegentProcess(Child);
 
-/// Runs `run_regent` with this configuration file. Returns whether it succeeded, and its output.
+/// Runs `regent` with this configuration file. Returns whether it succeeded, and its output.
 pub(super) async fn run_regent(cluster: &Cluster, config_file: &Path, args: &[&str]) -> Result<(bool, String)> {
     let mut command = cluster.regent_command()?;
     command.args(args).arg("--config").arg(config_file).stdin(Stdio::null());

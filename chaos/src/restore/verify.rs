@@ -71,7 +71,7 @@ fn compare_at(attempts: &[Attempt], rows: &BTreeSet<u64>, target_ns: u64) -> Dis
         Outcome::Acked if attempt.ended_ns <= target_ns => (attempt.id, Outcome::Acked),
         _ => (attempt.id, Outcome::Unknown),
     });
-    // The record lacks writes that are still in flight.
+    // A row without an entry in the write log has an unknown outcome, because its write may still be in flight.
     let defaults = rows.iter().map(|id| (*id, Outcome::Unknown));
     Discrepancies::find(defaults.chain(at_target), rows.iter().copied().collect())
 }

@@ -34,7 +34,7 @@ pub(super) async fn candidate_killed(round: &mut Round<'_>) -> Result<()> {
 }
 
 /// The new primary is lost permanently while the former one rejoins. The former one may have unacknowledged writes and is still
-/// in the sync set, but must not block the failover.
+/// in the sync set (the synchronous replicas), but must not block the failover.
 pub(super) async fn successor_lost(round: &mut Round<'_>) -> Result<()> {
     round.add_load(Load::saturated())?;
     let primary = round.primary()?;

@@ -53,8 +53,8 @@ pub(super) async fn power_off_acking_replica(round: &mut Round<'_>) -> Result<()
         round.cluster.freeze(*other, Component::Server)?;
     }
     sleep(Duration::from_millis(700)).await;
-    // Suspend the acknowledging replica's agent, because a failover could rightly use a position that it reported before the
-    // power cut.
+    // Suspend the acknowledging replica's agent, so that it reports no position before the power cut. A failover could
+    // legitimately proceed with that position.
     round.cluster.freeze(acking, Component::Agent)?;
     // Stop the primary before it degrades and commits without replicas.
     round.cluster.stop_member(primary)?;

@@ -99,7 +99,7 @@ pub(super) async fn primary_terminated(round: &mut Round<'_>, component: Compone
     Ok(())
 }
 
-/// A replica's server dies. Writes continue, because another replica is in the sync set.
+/// A replica's server dies. Writes continue, because another synchronous replica acknowledges them.
 pub(super) async fn replica_killed(round: &mut Round<'_>) -> Result<()> {
     let replicas = round.replicas()?;
     let replica = round.random_member(&replicas)?;

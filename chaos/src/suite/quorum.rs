@@ -1,4 +1,4 @@
-//! Loss of members: a shrinking sync set, quorum loss, and a total outage.
+//! Loss of members: a shrinking sync set (the synchronous replicas), quorum loss, and a total outage.
 
 use std::time::Duration;
 

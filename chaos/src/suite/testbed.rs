@@ -44,7 +44,7 @@ pub struct TestbedSpec {
     pub namespaces: bool,
     /// Whether each member has a disk of its own and can lose power, and replicas acknowledge from memory.
     pub power_cuts: bool,
-    /// Number of clients that write continuously, in addition to the measuring writer.
+    /// Number of clients that write continuously, in addition to the one writer that measures downtime.
     pub clients: u32,
     /// How long those clients write before the fault.
     pub warm_up: Duration,

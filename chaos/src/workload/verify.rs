@@ -112,7 +112,7 @@ pub async fn verify(
 /// still be running. If no primary can be read, the result stays a timeout.
 ///
 /// # Errors
-/// `outcome`, or a failure if the primary lacks acknowledged rows.
+/// The error in `outcome`, or a failure if the primary lacks acknowledged rows.
 pub async fn check_after_timeout<T>(outcome: Result<T>, cluster: &Cluster, record: &WriteLog) -> Result<T> {
     // An asynchronous cluster is allowed to lose writes.
     if !outcome.as_ref().is_err_and(is_timeout) || cluster.durability() == Durability::Async {

@@ -49,8 +49,8 @@ fn build_agent() {
         return;
     }
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    // Build as for the workspace's tests: `cargo build` would select other features and recompile for minutes. So would
-    // inheriting this test's `CARGO_*` variables, which build scripts read.
+    // Build as for the workspace's tests: `cargo build` would select other features and recompile for minutes. Remove this test's
+    // `CARGO_*` variables, because build scripts read them and would recompile too.
     let mut build = Command::new(cargo);
     build.args(["test", "--quiet", "--workspace", "--no-run", "--test", "cli"]);
     for (name, _) in std::env::vars_os() {

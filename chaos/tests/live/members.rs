@@ -22,7 +22,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long clients write before and after each step.
 const WRITE_PERIOD: Duration = Duration::from_secs(2);
 
-/// Whether exactly these members exist, all vote, and each is the primary or in the sync set.
+/// Whether exactly these members exist, all vote, and each is the primary or a synchronous replica.
 fn has_healthy_members(view: &ClusterView, ids: &[u64]) -> bool {
     let members: Vec<u64> = view.members.iter().map(|member| member.id.0).collect();
     let voters = view.members.iter().all(|member| member.standing.is_empty());

@@ -6,7 +6,8 @@ use super::blueprint::{Blueprint, SHARED_ACCOUNT};
 use crate::events::Note;
 use crate::names;
 
-/// The advised `minReadySeconds`: a restarted pod usually replicates this soon after it is ready. Matches `charts/regent-database`.
+/// The advised `minReadySeconds`: a restarted pod usually replicates again within this time after it becomes ready. Matches
+/// `charts/regent-database`.
 const MIN_READY_S: i32 = 10;
 
 /// Label values that disable injection on purpose.

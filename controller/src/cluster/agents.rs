@@ -34,7 +34,7 @@ pub enum AgentError {
     /// The agent changed nothing, and the same request may succeed later.
     #[error("{0}")]
     NotReady(String),
-    /// The peer cannot be verified, so no token was sent.
+    /// The agent's certificate cannot be verified because the cluster's CA is unknown, so no token was sent.
     #[error(
         "cannot verify the agent at {0}: its cluster has not published a CA certificate, so the API token was not sent; agents \
          of this release publish it within 10 minutes"
@@ -47,13 +47,13 @@ pub async fn view(host: IpAddr, port: u16, trust: &Trust) -> Result<View, AgentE
     detailed_view(host, port, trust, &[]).await
 }
 
-/// Like [`view`], but with message texts if the agent accepts one of `tokens`.
+/// Like [`view`], but with full messages instead of reason codes if the agent accepts one of `tokens`.
 pub(crate) async fn detailed_view(host: IpAddr, port: u16, trust: &Trust, tokens: &[String]) -> Result<View, AgentError> {
     let view = serde_json::from_value(with_serving(read(host, port, trust, "/cluster", tokens).await?));
     view.map(View::mark_unreachable).map_err(|error| AgentError::Broken { address: host.to_string(), why: error.to_string() })
 }
 
-/// Adds `serving` to an older agent's reply to `GET /cluster`.
+/// Adds the `serving` field (whether a write would succeed) to a `GET /cluster` reply of an older agent, which lacks it.
 pub(crate) fn with_serving(mut reply: Value) -> Value {
     if reply.get("serving").is_none()
         && let Ok(view) = ClusterView::deserialize(&reply)

@@ -17,7 +17,8 @@ impl LeaseModel {
             }
         }
         self.start_early_round(state, steps);
-        // Skip elections and failure detection for a sole voter: it always leads, and fails over only after it has vacated.
+        // Skip elections and failure detection for a sole voter: it always leads, and fails over only after it has vacated its
+        // epoch.
         if state.raft.others_vote {
             self.elect(state, steps);
             start_failover(state, steps);
@@ -70,7 +71,8 @@ impl LeaseModel {
         }
     }
 
-    /// Negative control for `RoundAfterRequest`: a quorum round finishes early, and is used for a later lease request.
+    /// Only if the safeguard `RoundAfterRequest` is disabled: a quorum round finishes early, and is used for a later lease
+    /// request.
     fn start_early_round(&self, state: &LeaseState, steps: &mut Steps) {
         let id = usize::from(state.leader.current);
         if self.safeguards.has(Safeguard::RoundAfterRequest) || state.leader.early_round[id] {

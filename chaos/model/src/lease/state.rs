@@ -87,7 +87,7 @@ pub struct Request {
 pub enum Stage {
     /// In flight, or waiting at a leader.
     Sent,
-    /// A majority has confirmed this leader, after the request arrived.
+    /// After the request arrived, a majority has confirmed that the agent with this number is still the Raft leader.
     Confirmed(u8),
     /// A grant of this length is in flight.
     Granted(u8),

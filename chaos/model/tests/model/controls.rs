@@ -38,21 +38,22 @@ controls! {
     // 1: a member breaks its freeze, the promise to stop receiving during a failover.
     freeze_lost_in_agent_restart_loses_a_write: FreezeIsDurable => LOST_WRITE;
     automatic_reconnect_while_frozen_loses_a_write: ServersStartDetached => LOST_WRITE;
-    a_late_order_of_an_older_ballot_loses_a_write: OrdersCarryBallots => LOST_WRITE;
+    order_from_an_earlier_failover_attempt_loses_a_write: OrdersCarryBallots => LOST_WRITE;
     unfreeze_before_own_term_entry_loses_a_write: OwnTermEntryFirst => LOST_WRITE;
     cancelling_failover_with_pending_promotion_loses_a_write: AwaitPendingPromotion => LOST_WRITE;
     forgotten_newest_epoch_allows_ack_outside_sync_set: NewestEpochIsDurable => ACK_OUTSIDE_SET;
     position_reported_before_receiver_stops_loses_a_write: StopThenReport => LOST_WRITE;
     reclone_while_frozen_loses_a_write: FrozenKeepsData => LOST_WRITE;
     // Found by this model: the only candidate stays frozen for an older epoch, and the failover waits forever.
-    freeze_for_older_epoch_blocks_restart_in_place: OldFreezeIsVoid => STUCK;
+    freeze_for_older_epoch_blocks_repromotion_of_the_primary: OldFreezeIsVoid => STUCK;
     // 2: the replicas that can acknowledge differ from those that a failover counts.
-    an_acknowledgement_from_outside_the_set_loses_a_write: OnlyTheSetAcknowledges => LOST_WRITE;
+    ack_from_outside_the_sync_set_loses_a_write: OnlyTheSetAcknowledges => LOST_WRITE;
     shrinking_sync_set_in_raft_before_server_loses_a_write: TightenServerFirst => LOST_WRITE;
     freezing_only_a_sync_set_majority_allows_two_writers: AnswersExceedSetMinusAcks => TWO_WRITERS;
     using_uncommitted_required_acks_loses_a_write: CommittedAcksCount => LOST_WRITE;
     repromotion_with_partial_sync_set_allows_ack_outside_it: ReturningPrimaryCountsAll => ACK_OUTSIDE_SET;
-    // 3: an overlap of successive sync sets does not preserve writes by itself.
+    // 3: successive sync sets that share a member can still lose writes, unless a candidate must reach a recorded minimum
+    // position.
     promotion_without_min_position_loses_a_write_in_next_failover: MinPositionAtPromotion => LOST_WRITE;
     candidate_below_min_position_loses_a_write: MinPositionRequired => LOST_WRITE;
     sync_set_change_without_min_position_loses_a_write: MinPositionAtSetSync => LOST_WRITE;
@@ -71,9 +72,9 @@ controls! {
     // 6: replies of members that must not be promoted.
     ignoring_nofailover_replies_loses_a_write: UnionOfAllAnswers => LOST_WRITE;
     // 7: members of the sync set lose data.
-    a_member_of_the_set_that_discards_its_data_loses_a_write: SetMemberKeepsData => LOST_WRITE;
-    a_member_that_forgets_that_it_is_in_the_set_loses_a_write: ViewNeverGoesBack => LOST_WRITE;
-    a_removal_that_shrinks_the_set_loses_a_write: RemovalKeepsTheSet => LOST_WRITE;
+    recloning_a_sync_replica_loses_a_write: SetMemberKeepsData => LOST_WRITE;
+    member_that_forgets_it_is_a_sync_replica_loses_a_write: ViewNeverGoesBack => LOST_WRITE;
+    member_removal_that_shrinks_the_sync_set_loses_a_write: RemovalKeepsTheSet => LOST_WRITE;
     a_server_that_loses_what_it_acknowledged_loses_a_write: ReceivedIsDurable => LOST_WRITE;
     counting_rebooted_replica_loses_a_write: RebootedNotCounted => LOST_WRITE;
     counting_rebooted_replica_before_catch_up_loses_a_write: CaughtUpFirst => LOST_WRITE;
@@ -90,7 +91,7 @@ controls! {
     deadline_counted_from_reply_breaks_fencing: DeadlineFromSending => UNFENCED;
     late_grant_matched_to_newer_request_breaks_fencing: GrantMatchesRequest => UNFENCED;
     // 9: the lease expires between the agent's check and the server becoming writable.
-    arming_switch_after_lease_check_breaks_fencing: ArmedFirst => UNFENCED;
+    allowing_writes_before_supervisor_has_lease_deadline_breaks_fencing: ArmedFirst => UNFENCED;
     // Found by this model: the supervisor keeps the deadline of a long lease, but the next epoch's lease is shorter.
     reusing_deadline_of_older_epoch_breaks_fencing: ArmedForOneEpoch => UNFENCED;
     // 10: clocks.

@@ -28,7 +28,8 @@ struct Sites {
     random: Random,
 }
 
-/// Runs one seed. Returns the verdict of the site that was promoted by force, or the violated invariant.
+/// Runs one seed. Returns how the site that was promoted by force resolves the conflict (it fences the other site, steps down, or
+/// reports a split brain), or the violated invariant.
 pub fn run(seed: u64, control: Option<Control>) -> Result<Verdict, &'static str> {
     let mut random = Random::new(seed);
     let [active, standby] = Site::active_and_standby([0, 1].map(|_| random.in_range(100 * HOUR_MS, 102 * HOUR_MS)));

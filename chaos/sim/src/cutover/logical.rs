@@ -137,7 +137,8 @@ impl Migration {
         if self.record != self.attempt.0 && self.control != Some(Control::SwapDoesNotCompare) {
             return false;
         }
-        // Also defer the update if a late commit has just made the cluster writable, so that the checks see that stage.
+        // An update that times out commits later. So does one that follows a late commit that has just made the cluster writable:
+        // it would otherwise overwrite that stage before `run` checks the invariants.
         if !Stage::READ_ONLY.contains(&self.record.stage) || times_out {
             self.late_commit = Some(new.clone());
         } else {

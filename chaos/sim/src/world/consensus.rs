@@ -317,8 +317,8 @@ impl World {
         }
     }
 
-    /// Whether to check for lost writes when a candidate becomes writable instead of at its selection, because a reboot or a
-    /// restore may change its data in between.
+    /// Whether the check for lost writes waits until the new primary is writable, instead of running when it is selected. That is
+    /// needed with in-memory acks or restores, because a reboot or a restore may change the server's data in between.
     pub(super) fn defers_data_check(&self) -> bool {
         self.options.memory_acks || self.raft.newest_state().lives > 0
     }

@@ -153,8 +153,8 @@ impl World {
         if self.has_control(Control::KillReleases) && self.nodes[node].server.responds(self.now) {
             self.set_required_acks(node, 0);
         }
-        // Do not simulate a blocked recovery in mid-promotion. That is a known limit: the server would be the only candidate,
-        // with no primary to replicate from.
+        // A restarted server may block in recovery until it replicates from a primary. Do not simulate that for a server that
+        // exits in mid-promotion. It is a known limit: the server would be the only candidate, with no primary to replicate from.
         let promoted = self.nodes[node].record.promoted;
         let exited = self.nodes[node].server.process.take();
         if let Some(supervisor) = &mut self.nodes[node].supervisor {

@@ -201,7 +201,7 @@ impl World {
         Duration::from_millis(self.raft.newest_state().settings.kill_budget_ms)
     }
 
-    /// Polls the machine's clocks, and fences the server one kill budget before the lease deadline.
+    /// Polls the machine's clocks, and fences the server [`Self::kill_budget`] before the lease deadline.
     fn watch_lease_deadline(&mut self, node: usize, nonce: Nonce, epoch: Epoch, deadline: Deadline) {
         let due = deadline.earlier_by(self.kill_budget());
         let wait = self.nodes[node].clock.time_until(self.now, due).min(50 * MS);

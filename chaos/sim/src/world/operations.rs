@@ -383,7 +383,8 @@ impl World {
         }
     }
 
-    /// Writes a marker. Once replicas have acknowledged it, the server's position is the new minimum promotion position.
+    /// Verifies synchronous replication with a test write (the marker). Once replicas have acknowledged it, reports the server's
+    /// position, which a member must reach from then on to be promoted.
     fn confirm_sync(&mut self, running: RunningOp, marker: Option<u32>) {
         let node = running.node;
         if self.has_control(Control::ProofSkipped) {

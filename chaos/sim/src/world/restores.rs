@@ -156,8 +156,8 @@ impl World {
         Some((Data { incarnation, upstream: None, needs_recovery: false, synced_len: data.history.len(), ..data }, origin))
     }
 
-    /// Checks a promotion that may have changed the data incarnation. An upgrade must keep every write, and a rollback must
-    /// restore them.
+    /// Checks a promotion that may have changed the data incarnation. An upgrade must keep every acknowledged write, and a
+    /// rollback must bring back those of the replaced data.
     pub(super) fn check_data_swap(&mut self, previous_incarnation: u64, node: usize) {
         let (current, epoch) = (self.raft.newest_state().life, self.raft.newest_state().epoch);
         if current == previous_incarnation {

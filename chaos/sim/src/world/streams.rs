@@ -172,7 +172,7 @@ impl World {
         self.checks.record("promise_kept", verdict);
         let data = &self.nodes[to].server.data;
         // An fsync covers only this batch, as earlier unsynced writes may be in another file. So mark the history as synced only
-        // if there are none.
+        // if all earlier writes are synced.
         let syncs = !receiver.skips_fsync && data.synced_len == data.history.len();
         for write in batch.writes {
             self.nodes[to].server.append(write);

@@ -28,15 +28,15 @@ macro_rules! controls {
 }
 
 controls! {
-    a_replica_outside_the_set_that_acknowledges_loses_a_write: AcknowledgesOutsideTheSet => "no_acked_loss";
-    record_lost_in_agent_crash_is_detected: RecordForgotten => "vacated_is_final" | "promise_kept" | "no_acked_loss";
+    ack_from_outside_the_sync_set_loses_a_write: AcknowledgesOutsideTheSet => "no_acked_loss";
+    member_state_lost_in_agent_crash_is_detected: RecordForgotten => "vacated_is_final" | "promise_kept" | "no_acked_loss";
     automatic_reconnect_violates_freeze: ReconnectsByItself => "promise_kept" | "no_acked_loss";
     position_reported_before_receiver_stops_is_detected: PositionBeforeStop => "promise_kept" | "no_acked_loss";
     replica_dropping_received_transactions_loses_a_write: ReceivedIsLost => "no_acked_loss";
     ignored_ballots_are_detected: BallotIgnored => "promise_kept" | "no_acked_loss";
-    an_answer_to_an_older_freeze_loses_a_write: AnswerOfAnOlderFreeze => "no_acked_loss";
+    position_reported_for_an_earlier_failover_loses_a_write: AnswerOfAnOlderFreeze => "no_acked_loss";
     clocks_that_drift_beyond_the_margin_make_two_writers: ClocksDrift => "fenced_before_promote" | "one_writer";
-    a_new_leader_that_does_not_wait_makes_two_writers: NewLeaderDoesNotWait => "fenced_before_promote" | "one_writer";
+    skipping_wait_for_old_leases_allows_two_writers: NewLeaderDoesNotWait => "fenced_before_promote" | "one_writer";
     a_late_grant_for_another_request_makes_two_writers: GrantMatchesAnyRequest => "fenced_before_promote" | "one_writer";
     a_grant_without_a_majority_makes_two_writers: QuorumSkipped => "fenced_before_promote" | "one_writer";
     disabled_dead_mans_switch_is_detected: SwitchDoesNotFire => "one_writer";
@@ -48,7 +48,7 @@ controls! {
     unnoticed_reboot_loses_a_write: MemoryNotMissed => "no_acked_loss";
     exit_reported_early_allows_two_writers: EndToldEarly => "one_writer" | "vacated_is_final";
     unrecorded_data_swap_is_detected: SwapNotRecorded => "right_data" | "no_acked_loss";
-    a_forgotten_ticket_restores_twice: TicketForgotten => "one_swap_per_request";
+    restore_id_lost_in_agent_restart_restores_twice: TicketForgotten => "one_swap_per_request";
     an_upgrade_of_a_stale_copy_loses_writes: UpgradeOfAStaleCopy => "no_acked_loss";
     quorum_loss_recovery_with_reachable_member_is_detected: ReachableMembersIgnored => "one_writer" | "fenced_before_promote" | "no_acked_loss";
     quorum_loss_recovery_without_epoch_skip_reuses_an_epoch: EpochsNotSkipped => "epochs_grow";

@@ -133,7 +133,8 @@ impl Scenario<'_> {
         cluster.wait_primary_after(view.epoch, HEALTH_TIMEOUT).await.map(drop)
     }
 
-    /// Advances the slot while the cluster cannot log in. The source then skips those changes without an error.
+    /// Advances the source's replication slot while the cluster cannot log in. The source then skips those changes without an
+    /// error.
     async fn advance_source_slot(&self) -> Result<()> {
         let app = self.cluster.app_account().database.clone();
         let slot = "FROM pg_replication_slots WHERE database = current_database()";

@@ -97,7 +97,7 @@ fn failed_and_unknown_writes_are_ignored() {
 }
 
 #[test]
-fn an_epoch_with_two_members_is_refused() {
+fn an_epoch_with_two_primaries_is_refused() {
     let mut promotions = promotions(&[1, 2]);
     assert!(!promotions.add(2, 3));
 }

@@ -30,7 +30,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 impl Soak<'_> {
     /// Creates a gap in the archive, and checks that PITR is refused inside the gap and works after it. Returns a summary.
     pub(super) async fn check_archive_gap(&mut self, archivers: &mut Archivers, targets: &Targets) -> Result<String> {
-        // Restart the archivers, which clears their delay of some minutes between base backups.
+        // Restart the archivers, because a running one waits some minutes after a base backup before it starts another.
         let members: Vec<MemberId> = self.cluster.database_members().map(|member| member.id).collect();
         members.into_iter().try_for_each(|member| archivers.restart(self.cluster, member))?;
         sleep(ARCHIVER_DELAY).await;

@@ -17,8 +17,8 @@ const ROWS: u64 = 100;
 const CORRUPT_ROW: i32 = 42;
 
 impl Harness {
-    /// Corrupts a row on a replica. Regent must detect it, evict the replica from the sync set, reclone it, and verify the new
-    /// copy.
+    /// Corrupts a row on a replica. Regent must detect it, remove the replica from the synchronous replicas, reclone it, and
+    /// verify the new copy.
     pub(super) async fn wrong_rows(&self) -> Result<()> {
         println!("wrong rows on a replica");
         self.ensure_replica(FAULTY).await?;
