@@ -59,7 +59,8 @@ impl Role {
         if path == "/logs" { Self::Admin } else { Self::View }
     }
 
-    /// The minimum role for a change through the API's `path`. Unlisted paths and those that can discard data need `admin`.
+    /// The minimum role for a change through the API's `path`. Unlisted paths and those that can discard data need `admin`. So
+    /// does a switchover with `take_over`, which is a cutover from an external primary or another site.
     #[must_use]
     pub fn to_change(path: &str, take_over: bool) -> Self {
         match path {

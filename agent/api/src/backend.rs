@@ -112,7 +112,7 @@ pub enum Action {
     },
     /// Roll back a hand-over, so that this site accepts writes again.
     TakeBack {
-        /// This site's epoch in which the standby cluster has write authority.
+        /// The new epoch that this site entered with the hand-over. It keeps a delayed request from undoing a later hand-over.
         epoch: Epoch,
     },
     /// Automatic failover off (true) or on.
@@ -136,7 +136,8 @@ pub enum Action {
     Backup,
     /// Rotate the password of a user account. Only the primary's agent does this.
     Renew(NewPassword),
-    /// Set or release the barrier for a snapshot of this member's data volume.
+    /// Set or release the barrier for a snapshot of this member's data volume. Setting it ensures that the member has all writes
+    /// acknowledged so far.
     Cut(BarrierRequest),
     /// Restore the running cluster to a point in time. This member performs the restore.
     Restore {

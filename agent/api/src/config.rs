@@ -66,8 +66,8 @@ fn clear_derived_timings(settings: &mut Value) {
     DERIVED_TIMINGS.into_iter().for_each(|name| settings[name] = Value::Null);
 }
 
-/// Includes the fields that the stored form omits for older agents. A tolerance of 0 stays hidden, because older archivers and
-/// `regentctl doctor` reject unknown settings.
+/// The settings as `/config` shows them, including the fields that the stored form omits for older agents. A stall tolerance of 0
+/// stays hidden, because older archivers and `regentctl doctor` reject unknown settings.
 pub(crate) fn to_json(settings: &Settings) -> Value {
     let mut document = json!(settings);
     document["acknowledge"] = json!(settings.acknowledge);

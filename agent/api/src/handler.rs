@@ -181,6 +181,7 @@ impl Handler {
     }
 }
 
+/// The reply to an action, with the member IDs in its messages replaced by member names.
 fn named_reply(names: &MemberNames, mut result: Result<Value, ActError>) -> Reply {
     use ActError::{Conflict, Invalid, NotReady, Unavailable, Unknown};
     match &mut result {

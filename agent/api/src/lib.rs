@@ -3,7 +3,7 @@
 //! ```text
 //!   load balancers ── GET|HEAD|OPTIONS /primary /replica … ──► 200 or 503, from MemberView and ClusterView
 //!   regentctl      ── GET /cluster /history /config        ──► JSON
-//!                  ── POST /switchover … PATCH /config      ──► Backend::act    (certificate or bearer token)
+//!                  ── POST /switchover … PATCH /config      ──► Backend         (certificate or bearer token)
 //!   regent proxy   ── POST /proxy/…                         ──► ProxyBackend    (credentials, and only over TLS)
 //!   Prometheus     ── GET /metrics                          ──► text
 //! ```

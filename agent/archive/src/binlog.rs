@@ -44,7 +44,7 @@ mod kind {
     pub(super) const TAGGED_GTID: u8 = 42;
     pub(super) const MARIADB_CHECKPOINT: u8 = 161;
     pub(super) const MARIADB_GTID: u8 = 162;
-    pub(super) const MARIADB_LIST: u8 = 163;
+    pub(super) const MARIADB_GTID_LIST: u8 = 163;
     pub(super) const MARIADB_ENCRYPTION: u8 = 164;
     pub(super) const MARIADB_QUERY_COMPRESSED: u8 = 165;
 }
@@ -200,7 +200,8 @@ impl Scanner {
     /// Whether the event is decoded, and must therefore be in the buffer completely.
     fn is_decoded(&self, kind: u8, size: usize) -> bool {
         let short_query = self.engine == EngineKind::Mariadb && kind == kind::QUERY && size <= END_QUERY_MAX;
-        let decoded = [kind::FORMAT, kind::GTID, kind::PREVIOUS_GTIDS, kind::TAGGED_GTID, kind::MARIADB_GTID, kind::MARIADB_LIST];
+        let decoded =
+            [kind::FORMAT, kind::GTID, kind::PREVIOUS_GTIDS, kind::TAGGED_GTID, kind::MARIADB_GTID, kind::MARIADB_GTID_LIST];
         short_query || decoded.contains(&kind)
     }
 
@@ -225,7 +226,7 @@ impl Scanner {
             kind::PREVIOUS_GTIDS => {
                 self.position = merge(&self.position, &Position::Mysql(previous_gtids(event).ok_or_else(damaged)?))
             }
-            kind::MARIADB_LIST => {
+            kind::MARIADB_GTID_LIST => {
                 self.close_txn();
                 add_gtid_list(event, &mut self.position).ok_or_else(damaged)?;
             }

@@ -201,7 +201,7 @@ impl Catalogue {
         !self.unusable.contains_key(&base.id) && !self.coverage(base).diverged
     }
 
-    /// Whether another copy of the cluster took the backup, or it has transactions that the next primary lacked.
+    /// Whether another copy of the cluster took the backup, or the backup has transactions that the next primary lacked.
     fn is_foreign(&self, Manifest { promotion, position, .. }: &Manifest) -> bool {
         let Some(promotion) = promotion else { return false };
         let promoted_ms = self.epochs.get(&promotion.epoch_id).and_then(|start| start.promoted_ms);
@@ -214,7 +214,8 @@ impl Catalogue {
         usable.map(|base| (base, self.coverage(base))).filter(|(_, coverage)| !coverage.diverged)
     }
 
-    /// The position at the end of this piece. PostgreSQL's timeline history is long, so it is stored once per epoch.
+    /// The position at the end of this piece. On PostgreSQL this adds the timeline history, which is long and therefore stored
+    /// only once per epoch.
     fn end_position(&self, piece: &Piece) -> Position {
         self.with_ancestors(piece, piece.reaches.clone())
     }

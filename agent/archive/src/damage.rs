@@ -51,7 +51,7 @@ impl Damage {
         }
     }
 
-    /// The object may be intact, but the configured key does not decrypt it.
+    /// Whether the configured key does not decrypt the object, which may be intact.
     #[must_use]
     pub fn needs_another_key(&self) -> bool {
         Reason::BackupKeyInvalid.is_in(&self.reason)

@@ -34,7 +34,8 @@ pub fn due(catalogue: &Catalogue, names: &[BaseId], cutoff: Timestamp, is_archiv
 
 pub(crate) fn first_piece_since(lineage: &[Piece], cutoff: Timestamp) -> Option<usize> {
     let first = lineage.iter().position(|piece| piece.complete >= cutoff)?;
-    // Also include a preceding backlog: its pieces repeat an older piece's time, although their transactions are newer.
+    // Also include the pieces just before it that the archiver uploaded while catching up. They repeat an older piece's time,
+    // although their transactions are newer.
     Some(first - lineage[..first].windows(2).rev().take_while(|pair| pair[0].complete == pair[1].complete).count())
 }
 

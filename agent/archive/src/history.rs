@@ -87,7 +87,7 @@ impl BackupHistory {
         self.catalogue_of(self.bases().await?).await
     }
 
-    /// All finished backups whose ancestors exist.
+    /// All finished base backups, except incremental ones that depend on a missing backup.
     pub(crate) async fn bases(&self) -> Result<Vec<BaseBackup>, Error> {
         self.bases_named(self.base_names().await?).await
     }

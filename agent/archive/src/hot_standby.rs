@@ -48,6 +48,7 @@ impl HotStandby {
     }
 }
 
+/// Whether a standby accepts connections after replaying the record that begins with `head`.
 fn opens_standby(head: &[u8], next_xid: &mut Option<u32>) -> bool {
     match (record_type(head), wal::main_data_offset(head).and_then(|at| head.get(at..at + OLDEST_XID_OFFSET + 4))) {
         (SHUTDOWN_CHECKPOINT, _) => true,

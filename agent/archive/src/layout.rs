@@ -144,7 +144,8 @@ pub struct Piece {
     pub reaches: Position,
     /// Every write acknowledged before this time, by the primary's clock, is archived.
     pub complete: Timestamp,
-    /// Seconds that the primary's clock was behind the monotonic [`Piece::complete`], after a clock reset or a failover.
+    /// Seconds that the primary's clock was behind [`Piece::complete`]. That time never decreases, so it can be ahead of the
+    /// clock after a clock reset or a failover.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub behind_s: u32,
     /// Set where the archive starts, or restarts after a gap: the position that a replay from here requires.

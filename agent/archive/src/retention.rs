@@ -120,7 +120,8 @@ impl RetentionPeriods {
         }
         let is_listed = |id: &BaseId| catalogue.bases().iter().any(|base| base.id == *id);
         for (unlisted, taken) in catalogue.bases_without_manifest().filter(|(_, taken)| *taken >= self.horizon) {
-            // Keep a backup with an unreadable manifest and its incremental backups, which only look like aborted uploads.
+            // Keep a backup whose manifest is unreadable, and the incremental backups that depend on it. They are missing from
+            // the catalog, so they would be taken for aborted uploads.
             expired.bases.retain(|id| *id < unlisted || is_listed(id));
             if !catalogue.bases().iter().any(|base| catalogue.is_usable(base) && base.manifest.at <= self.window_start.max(taken))
             {

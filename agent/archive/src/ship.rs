@@ -186,7 +186,8 @@ impl Shipper {
         Ok(self.sampler.as_ref().map(|(_, sampler)| sampler.clone()))
     }
 
-    /// An index is only an optimization, so a failed upload is retried later.
+    /// Uploads an index (a list of piece headers) once there are enough pieces. An index is only an optimization, so a failed
+    /// upload is retried later.
     async fn write_index(&self, run: &mut EpochRun) {
         if run.unindexed.len() < PIECES_PER_INDEX {
             return;

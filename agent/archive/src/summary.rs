@@ -189,8 +189,8 @@ fn is_continuation(piece: &Piece, next: &Piece) -> bool {
 /// Whether `to` is at or beyond `from`, by every comparison that the catalogue makes.
 pub(crate) fn is_monotonic(from: &Position, to: &Position) -> bool {
     let (Position::Mariadb(old), Position::Mariadb(new)) = (from, to) else { return to.contains(from) };
-    // Require the same number of servers: a failover can remove a server from positions, which must show at both ends of an
-    // omitted run.
+    // Also require the same number of server IDs. A failover can remove a server's GTIDs from the positions, and that change must
+    // be visible in the kept pieces at both ends of an omitted run.
     old.origins().count() == new.origins().count() && to.contains(from) && has_reached(to, from)
 }
 

@@ -81,7 +81,7 @@ impl TargetBounds {
 
     /// Adds the next piece, which ends at `end`. This bounds the error where the binlog was not sampled.
     pub(crate) fn add_piece(&mut self, end: Offset, complete: Timestamp) {
-        // Ignore a piece that repeats its predecessor's time, because it holds only part of a backlog.
+        // Ignore a piece that repeats its predecessor's time. The archiver was catching up, so the piece may hold later writes.
         let is_dated = self.archived_until.replace(complete).is_some_and(|before| before < complete);
         if is_dated && self.after_target.is_none() && self.target.duration_since(complete) > MAX_POSITION_DELAY {
             self.before_target = end;

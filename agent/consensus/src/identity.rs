@@ -35,7 +35,8 @@ pub struct Identity {
     /// The member may vote: the cluster has bound its ID to this directory, or it is a bootstrap member.
     #[serde(default = "yes")]
     pub admitted: bool,
-    /// The highest member ID declared lost by a recovery from quorum loss. Other members up to it are rejected if they return.
+    /// The highest member ID declared lost by a recovery from quorum loss. Other members with an ID up to this one are rejected
+    /// if they return.
     #[serde(default)]
     pub given_up: MemberId,
 }

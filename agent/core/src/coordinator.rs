@@ -51,8 +51,10 @@ use crate::time::Clocks;
 pub struct Coordinator {
     pub(crate) me: MemberId,
     pub(crate) elected_at: Clocks,
+    /// The sequence number on this coordinator's orders. A member refuses an order once it has answered a newer ballot.
     pub(crate) ballot: Ballot,
     pub(crate) state: Arc<ClusterState>,
+    /// Tracks the leases that this leader has granted.
     pub(crate) grantor: Grantor,
     pub(crate) reports: BTreeMap<MemberId, LastReport>,
     /// The primary's last reported position. It is kept because a stopped server reports none.
@@ -75,11 +77,12 @@ pub struct Coordinator {
     pub(crate) initialise_sent: Option<Clocks>,
     pub(crate) leadership_transfer_sent: Option<Clocks>,
     pub(crate) primary_replaced_at: Option<Clocks>,
+    /// The last aborted switchover request. It is ignored while its removal from the cluster state is still being committed.
     pub(crate) ended_switchover_id: Option<u64>,
     /// A switchover request's ID, and since when it has been blocked.
     pub(crate) switchover_blocked: Option<(u64, Clocks)>,
     pub(crate) switchover_aborted_at: Option<Clocks>,
-    /// How often the primary has refused the demotion for the present shutdown or data swap.
+    /// How often the primary has refused the demotion for its current shutdown, or for the current in-place restore or upgrade.
     pub(crate) demotions_refused: u32,
     /// When an in-place restore was last cancelled.
     pub(crate) restore_cancelled_at: Option<Clocks>,

@@ -99,7 +99,7 @@ impl Handler {
 }
 
 fn json(audience: Audience, path: &str, value: &impl Serialize) -> Reply {
-    // The filter runs first, so a standard key shows exactly what its released key shows.
+    // `with_standard_keys` repeats some fields under a newer name. Redact first, so that both copies have the same value.
     let body = audience.json(path, value).map(|body| with_standard_keys(path, &String::from_utf8_lossy(&body)));
     encoded_reply(audience, "application/json", body)
 }

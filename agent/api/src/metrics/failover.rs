@@ -100,7 +100,8 @@ impl FailoverMetrics {
         Ok(metrics)
     }
 
-    /// Counts a finished promotion as a failover or a switchover. The bootstrap is neither.
+    /// Counts a finished promotion as a failover or a switchover. The bootstrap is neither. `served` means that the promotion
+    /// succeeded.
     pub fn ended(&self, reason: PromotionReason, served: bool) {
         let result = if served { "ok" } else { "failed" };
         match reason_label(reason) {

@@ -342,7 +342,7 @@ async fn idle_connection_is_evicted_and_shutdown_closes_the_port() {
 }
 
 #[tokio::test]
-async fn messages_name_members_and_are_withheld_under_both_keys() {
+async fn messages_use_member_names_and_are_redacted_under_old_and_new_json_keys() {
     let fake = FakeAgent::new();
     fake.with_state(|state| state.cluster.members[1].why_not = "cannot reach m1".to_owned());
     let (options, _file) = options_with_token();

@@ -14,7 +14,7 @@ pub(super) fn uint_at(event: &[u8], at: usize, len: usize) -> Option<u64> {
 }
 
 /// Layout: flags (1 byte), source UUID (16), number (8), logical clock (17), immediate commit time (7). If that time's highest
-/// bit is set, the original commit time (7) follows. It takes precedence, because clients saw that commit.
+/// bit is set, the original commit time (7) follows. The original time takes precedence, because clients saw that commit.
 pub(super) fn untagged_gtid(event: &[u8]) -> Option<(Gtid, u64)> {
     const HAS_ORIGINAL: u64 = 1 << 55;
     let source = uuid(event.get(HEADER + 1..HEADER + 17)?);

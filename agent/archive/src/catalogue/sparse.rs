@@ -84,7 +84,8 @@ impl Catalogue {
         self.epochs.values().filter_map(|start| start.follows).chain(damaged).chain(self.with_predecessors(indexes)).collect()
     }
 
-    /// The additional pieces that a recovery target needs. A transaction ID needs the pieces in which it may have ended.
+    /// The additional pieces that a recovery target needs. Empty for a PostgreSQL transaction ID: the caller finds its pieces
+    /// from the ID ranges in the summary.
     pub(crate) fn needed_for_target(&self, target: &RecoveryTarget) -> Vec<PieceId> {
         match (target, self.target_txn(target)) {
             (RecoveryTarget::At(at), _) => {

@@ -61,7 +61,7 @@ impl BackupHistory {
         Ok(id)
     }
 
-    /// Like [`BackupHistory::store_base`], under a [new](BaseId::unused) name. A caller that cancels it cleans up with
+    /// Like [`BackupHistory::store_base`], under a [new](BaseId::generate) name. A caller that cancels it cleans up with
     /// [`BackupHistory::delete_base`].
     pub async fn store_base_as(
         &self,
@@ -139,7 +139,7 @@ impl BackupHistory {
         (manifest.encrypted, manifest.recipients) = (self.repo.key().is_some(), self.repo.recipients());
         (manifest.parts, manifest.stored) = (checksums.parts.len() as u64, checksums.stored);
         history.repo.put_record(&name::checksums(base), checksums).await?;
-        // Check that all parts still exist: retention may have deleted an upload that took days as an aborted upload.
+        // Check that all parts still exist: if the upload took days, retention may have taken it for aborted and deleted them.
         history.check_complete(base, &manifest).await?;
         history.repo.put_record(&name::manifest(base), &manifest).await
     }

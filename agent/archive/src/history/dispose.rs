@@ -148,8 +148,8 @@ impl BackupHistory {
     }
 }
 
-/// Lowers `before` until no remaining index lists a deleted piece. If the epoch `is_open`, unindexed pieces are kept too, because
-/// the archiver will still index them.
+/// Lowers `before` until no remaining index lists a deleted piece. `is_open` means that archiving may continue in this epoch.
+/// Unindexed pieces are then kept too, because the archiver will still index them.
 fn align_to_indexes(indexes: &[(u64, u64)], before: u64, is_open: bool) -> u64 {
     let before = if is_open { before.min(indexes.last().map_or(0, |(_, last)| last.saturating_add(1))) } else { before };
     indexes.iter().rev().fold(before, |before, (first, last)| if *last >= before { before.min(*first) } else { before })

@@ -203,7 +203,8 @@ impl Outline {
             let pins: BTreeSet<PieceId> = self.catalogue.needed_for_bases().into_iter().collect();
             for index in indexes {
                 let block = &mut self.blocks[index];
-                // A block without a newly pinned piece stays loaded, or it would be read again and again.
+                // Unload a block only if its summary gains a needed piece. Otherwise the loop would read the block again and
+                // again.
                 if pins.iter().any(|pin| block.omits(*pin))
                     && let Some(pieces) = self.loaded_headers.remove(&index)
                 {

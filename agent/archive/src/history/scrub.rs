@@ -71,7 +71,8 @@ impl BackupHistory {
     /// Stops at the first part that makes the backup useless.
     async fn scrub_base(&self, base: &BaseBackup, tally: &mut Tally<'_>) -> Result<(), Error> {
         let checksums = self.checksums(&base.id).await?;
-        // A release that records recipients also writes checksums, so here their absence is damage.
+        // Every release that lists encryption keys (`recipients`) in the manifest also writes checksums. So if keys are listed,
+        // missing checksums are damage.
         if checksums.parts.is_empty() && !base.manifest.recipients.is_empty() {
             self.note_missing(&name::checksums(&base.id));
         }

@@ -41,8 +41,8 @@ impl<'a> Chains<'a> {
     }
 }
 
-/// Omits the backups that have lost an ancestor. Deleting one manifest thus withdraws all its descendants atomically, and an
-/// expiry can be interrupted at any point.
+/// Omits the backups that have lost an ancestor. Deleting one manifest thus atomically hides all incremental backups that depend
+/// on it, and an expiry can be interrupted at any point.
 pub(crate) fn restorable(bases: &[BaseBackup]) -> Vec<BaseBackup> {
     let chains = Chains::new(bases);
     bases.iter().filter(|base| chains.full_backup_of(&base.id).is_some()).cloned().collect()

@@ -24,7 +24,7 @@ impl Repository {
         Ok(names.into_iter().filter_map(parse).collect())
     }
 
-    /// Looks up successive numbers by name, which is fast, because a file system directory can only be listed whole.
+    /// Looks up successive numbers by name. This is faster than a listing, because a file system can only list a whole directory.
     async fn probe(&self, dir: &str, mut after: u64) -> object_store::Result<Vec<(u64, u64)>> {
         let size = |number: u64| async move {
             match self.inner.head(&self.path(&format!("{dir}/{}", file_name(number)))).await {

@@ -142,7 +142,8 @@ impl Shipper {
 pub(super) fn may_be_retry(piece: &Piece, existing: &Piece) -> bool {
     let start = |piece: &Piece| piece.extents.first().map(|extent| (extent.file.clone(), extent.offset));
     let same_lineage = existing.reaches.contains(&piece.reaches) || piece.reaches.contains(&existing.reaches);
-    // Equal previous ends suffice, because the first extents differ if the old archiver found nothing new or the timeline changed.
+    // It suffices that both pieces continue from the same position. Their first file and offset can still differ, if the old
+    // archiver found nothing new or the timeline changed.
     existing.previous_end.is_some() && existing.previous_end == piece.previous_end
         || same_lineage && start(existing) == start(piece)
 }

@@ -87,7 +87,7 @@ impl State {
                 windows.push(Window { from: size, to: meta.len(), after, before: Timestamp::now().as_microsecond() });
                 self.modified = meta.modified().ok();
             } else if let Some(modified) = modified.filter(|at| meta.modified().is_ok_and(|meta| meta == *at)) {
-                date_last_byte(windows, modified);
+                refine_last_write_time(windows, modified);
             }
             if !is_rotated {
                 return Some((file, meta.len()));
@@ -101,8 +101,8 @@ impl State {
     }
 }
 
-/// Once a file stops growing, its modification time dates its last write more exactly than a sample does.
-fn date_last_byte(windows: &mut Vec<Window>, modified: SystemTime) {
+/// Once a file stops growing, its modification time gives the time of its last write more exactly than a sample does.
+fn refine_last_write_time(windows: &mut Vec<Window>, modified: SystemTime) {
     let (Some(last), Ok(modified)) = (windows.last_mut(), Timestamp::try_from(modified)) else { return };
     // Ignore a modification time outside the window, because a network file system may have another clock.
     if (last.after..=last.before).contains(&modified.as_microsecond()) {

@@ -235,7 +235,7 @@ proptest! {
     }
 
     #[test]
-    fn disposal_keeps_recent_objects_and_what_recent_backups_need(steps in steps(), cutoff in 0_i64..40) {
+    fn maximum_age_keeps_recent_objects_and_what_recent_backups_need(steps in steps(), cutoff in 0_i64..40) {
         let model = Model::run(&steps);
         let names: Vec<BaseId> = model.bases.iter().map(|base| base.id.clone()).collect();
         let due = regent_archive::disposal::due(&model.catalogue(), &names, timestamp(cutoff), false);

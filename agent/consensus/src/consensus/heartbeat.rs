@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::options::Timings;
 
-/// How many heartbeats are sent at the fast rate after one was sent late. That lasts a minute with the default lease.
+/// How many heartbeats are sent at the fast rate after one was sent late. They span a minute with the default lease.
 const FAST_HEARTBEATS: u32 = 600;
 
 #[derive(Debug)]

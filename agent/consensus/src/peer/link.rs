@@ -101,7 +101,8 @@ impl Link {
         {
             let mut idle = self.idle();
             idle.retain(|connection| !connection.is_closed());
-            // Preconnect the heartbeat link even while it is in use, because failing heartbeats keep it busy constantly.
+            // Preconnect the heartbeat link even while it is in use. Failing heartbeats keep it busy constantly, so it would
+            // otherwise never get a connection in advance.
             let in_use = self.class != TrafficClass::Heartbeat && self.slots.available_permits() < IN_FLIGHT_MAX;
             if !idle.is_empty() || in_use {
                 return Ok(());

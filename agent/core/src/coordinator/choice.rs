@@ -23,8 +23,8 @@ pub struct Candidate {
     pub unfit: Option<Ineligible>,
     /// Its last reported apply lag. A promotion takes about as long.
     pub lag_s: u64,
-    /// Some replica could not follow this server, which is too new or unreachable. Also set if the server's version is older than
-    /// its system tables.
+    /// Some replica could not replicate from this server, because this server's version is too new or it is unreachable. Also set
+    /// if the server's version is older than its system tables.
     pub outruns: bool,
     /// The number of the primary's CDC slots that it has synchronized. Unsynchronized slots are lost if it is promoted.
     pub copies: u64,
@@ -191,15 +191,17 @@ fn lacks_only_errant(state: &ClusterState, target: &Candidate, other: &Candidate
     has_history && !target.wrong && target.position.timeline().is_none()
 }
 
-/// Ranks by correct rows, most history, requested target, not being removed, CDC slots, priority, least lag, lowest ID.
+/// Whether `candidate` ranks above `rival`. In `sync` mode, the first criteria are no incorrect rows, a server that all replicas
+/// can follow, and no high apply lag. Next is the higher position. Ties go to: no incorrect rows, the requested target, a server
+/// that all can follow, not being removed, more CDC slots, higher priority, less lag, lower ID.
 fn is_better(
     state: &ClusterState,
     (id, candidate): (MemberId, &Candidate),
     (other, rival): (MemberId, &Candidate),
     preferred: Option<MemberId>,
 ) -> bool {
-    // In `sync` mode both candidates have every acknowledged write, so other criteria may outrank the position. A more advanced
-    // loser discards its extra writes and is recloned.
+    // In `sync` mode both candidates have every acknowledged write, so other criteria may outrank the position. If the member
+    // with the higher position is not chosen, it discards its extra writes and is recloned.
     let sync = state.sync.mode == SyncMode::Sync;
     let lags = |candidate: &Candidate| sync && candidate.lag_s >= HIGH_LAG_S;
     if sync && candidate.wrong != rival.wrong {

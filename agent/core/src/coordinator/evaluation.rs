@@ -102,9 +102,9 @@ impl Coordinator {
         let no_writes = self.never_served(now, replacement);
         let candidate = |(id, timed): (&MemberId, &TimedAnswer)| {
             let FrozenAnswer { mut position, unfit, memory, received, .. } = timed.answer.clone();
-            // Discarded writes that the same primary made in an earlier epoch look like current writes, so ignore them if the
-            // member received nothing in this epoch. A member that has the epoch's start position did receive in this epoch, even
-            // if its agent has not recorded that.
+            // The primary may also have been primary in an earlier epoch, and its discarded writes from then look like current
+            // writes. So if the member received nothing in this epoch, ignore its transactions beyond `min_position`. A member
+            // that has reached the epoch's start position has replicated in this epoch, even if its agent has not recorded that.
             let has_start = self.state.beginnings.start_position().is_some_and(|start| position.contains(start));
             if !has_start
                 && received.is_some_and(|newest| newest < self.state.beginnings.newest())
@@ -112,8 +112,8 @@ impl Coordinator {
             {
                 position = position.without_errant(min_position, &[]);
             }
-            // A server older than its system tables is passed over only in `sync` mode, where other members surely have all
-            // acknowledged writes, and only if the operator did not name it.
+            // A server whose version is older than its system tables is passed over only in `sync` mode, where other members
+            // surely have all acknowledged writes, and only if the operator did not name it.
             let older = unfit == Some(Ineligible::Older);
             let is_target = replacement.target.is_some_and(|to| to == *id || to.is_source());
             let waits = !expired && !is_target && self.state.sync.mode == SyncMode::Sync;
@@ -146,7 +146,8 @@ impl Coordinator {
     }
 
     /// Whether the former primary wrote nothing in its epoch: it never accepted the promotion, or lost data in a reboot before it
-    /// became writable. The minimum promotion position then covers every acknowledged write.
+    /// became writable. The position that every candidate must have reached (`sync.floor`) then includes every acknowledged
+    /// write.
     fn never_served(&self, now: Clocks, replacement: &Replacement) -> bool {
         let Some(report) = self.fresh_report(now, replacement.former_primary) else { return false };
         let is_behind =
@@ -165,6 +166,8 @@ impl Coordinator {
         }
     }
 
+    /// Whether a failover in `async` mode may choose a candidate: the old lease has expired, and every replica that still reports
+    /// has answered or refused, or the wait for them has timed out.
     fn async_wait_ended(&self, now: Clocks, lease_expired: bool) -> bool {
         let Some(replacement) = self.replacement.as_ref() else { return false };
         let waiting = self

@@ -58,7 +58,7 @@ impl Coordinator {
             return;
         };
         if replacement.is_applying(member) {
-            // Wait, because a promotion that times out ends in a kill, and the apply work starts over.
+            // Wait, because the server is killed if its promotion times out, and must then start applying again.
             self.status = format!("forced failover: {member} is still applying received transactions");
             return;
         }
@@ -72,8 +72,8 @@ impl Coordinator {
         let waits = !self.candidate_wait_expired(now, replacement);
         let rank = |FrozenAnswer { position, unfit, .. }: &FrozenAnswer| {
             let has_min = self.state.sync.floor.as_ref().is_none_or(|min| position.contains(min));
-            // A server that is older than its system tables or still applying may have the only copy of acknowledged writes, so
-            // count it as ready.
+            // A server whose version is older than its system tables, or that is still applying, may have the only copy of
+            // acknowledged writes, so count it as ready.
             let is_applying = *unfit == Some(Ineligible::Applies);
             let is_ready = unfit.as_ref().is_none_or(|reason| *reason == Ineligible::Older) || (is_applying && waits);
             // Unacknowledged writes of an earlier epoch may give a higher position, so rank by history before position.

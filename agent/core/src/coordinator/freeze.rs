@@ -52,7 +52,7 @@ impl Coordinator {
     }
 
     /// Immediately asks again each member that is still applying, to learn the moment when it finishes. Skipped once another
-    /// member is being promoted, because its commits would wait for the repeated freeze to end.
+    /// member is being promoted, because the new primary's commits would wait for the repeated freeze to end.
     pub(super) fn poll_appliers(&mut self, now: Clocks) {
         let Some(replacement) = self.replacement.as_mut().filter(|replacement| replacement.stage == Stage::Freezing) else {
             return;

@@ -12,7 +12,7 @@ use crate::retry::{self, Policy};
 use crate::state::{Phase, Primary, PromotionReason, SyncMode};
 use crate::time::Clocks;
 
-/// An order to follow is repeated at this interval until reports show its effect.
+/// The order to replicate from the primary is repeated at this interval until the replica's reports show that it does.
 const FOLLOW_RETRY: Duration = Duration::from_millis(500);
 pub(super) const PROMOTE_RETRY: Duration = Duration::from_millis(300);
 /// Raft leadership moves no sooner than this after a promotion. An election would delay reconnecting replicas and clients.

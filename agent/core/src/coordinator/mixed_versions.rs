@@ -1,7 +1,7 @@
 //! Mixed server versions during a rolling upgrade.
 //!
 //! A replica can replicate only from an older or equal version. The primary is upgraded last, so its successor is necessarily
-//! newer. The former primary is therefore excluded from this check.
+//! newer. The version check therefore ignores whether the former primary can follow its successor.
 
 use super::Coordinator;
 use crate::ids::MemberId;

@@ -33,8 +33,8 @@ impl Coordinator {
             .or_else(|| self.reports.values().filter_map(|entry| reported_writable_ago_ms(now, entry)).min())
     }
 
-    /// The primary's own observation. Only this is sent to members, because a value relayed back and forth would shrink by the
-    /// network delay on each trip.
+    /// The time since the cluster last took writes, as the primary itself observed it. Only this value is sent to members,
+    /// because a value relayed back and forth would shrink by the network delay on each trip.
     pub(super) fn observed_writable_ago_ms(&self, now: Clocks) -> Option<u64> {
         if let Some(entry) = self.primary_report() {
             return reported_writable_ago_ms(now, entry);

@@ -99,7 +99,7 @@ impl Outline {
                 return Ok(());
             }
         }
-        // Skip the key check without a secret key, so that such a member still reports what the key's owner can restore.
+        // A member with only the public key skips this check, so that it still reports what the secret key's owner can restore.
         if history.repo.can_restore()
             && let Err(error) = history.check_key(plan).await
         {
