@@ -198,8 +198,8 @@ fn classify(error: kube::Error) -> ApiError {
         // The patch names a pod's UID, but a new pod has taken its name.
         422 if status.message.contains("metadata.uid") => ApiError::Conflict,
         404 => ApiError::NotFound,
-        // An admission policy denies with 422.
         401 | 403 => ApiError::Denied(status.message),
+        // An admission policy denies with 422.
         422 if status.message.contains("ValidatingAdmissionPolicy") => ApiError::Denied(status.message),
         429 | 500..=599 => ApiError::Busy(status.message),
         _ => ApiError::Refused(status.message),

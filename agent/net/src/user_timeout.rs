@@ -37,7 +37,7 @@ impl UserTimeout {
         }
     }
 
-    /// Reviews the timeout for the last time.
+    /// Calls [`Self::review`] for the last time. Call it before the socket is shut down.
     pub fn before_shutdown(&mut self, socket: impl AsFd) {
         self.review(socket);
         *self = Self::Final;

@@ -132,7 +132,7 @@ impl ExternalPrimary {
         self.site.is_some()
     }
 
-    /// Why the other site would refuse a cutover now.
+    /// Why the other site would refuse a cutover now. `successor` is this cluster's ID.
     pub async fn cutover_refusal(&self, successor: &str) -> Option<String> {
         self.site.as_ref()?.demote_refusal(successor).await
     }
@@ -208,8 +208,8 @@ impl ExternalPrimary {
         self.site.as_ref().map_or(Duration::ZERO, |site| site.track_behind(is_behind))
     }
 
-    /// Makes the local server trust the configured CA. A read error is ignored, because [`Self::new`] then fails and nothing
-    /// connects.
+    /// Makes the local server trust the CA in `source.ca_file`. An unreadable file is ignored here: [`Self::new`] fails on it
+    /// too, so nothing connects to the source.
     pub(crate) fn trust_configured_ca(engine: &dyn DatabaseEngine, move_in: &MoveIn) {
         let anchors = move_in.trust_anchors().ok().flatten();
         if move_in.site.is_some() && anchors.as_ref().is_none_or(|anchors| anchors.trim().is_empty()) {
@@ -227,6 +227,7 @@ impl ExternalPrimary {
         self.warning.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    /// Sets or clears the warning that [`Self::warnings`] returns.
     pub fn warn(&self, warning: Option<String>) {
         *self.warning.write().unwrap_or_else(PoisonError::into_inner) = warning;
     }

@@ -36,9 +36,9 @@ use crate::config::Config;
 use crate::ports;
 use crate::state::exchange;
 
-/// For requests about the primary Service. Short, so that a dead connection is abandoned quickly.
+/// The timeout of requests about the primary Service. It is short, so that a dead connection is abandoned quickly.
 const SERVICE_TIMEOUT: Duration = Duration::from_secs(2);
-/// For Events and the bootstrap record, a ConfigMap that records whether the cluster was bootstrapped.
+/// The timeout of requests for Events and for the bootstrap record, a ConfigMap that shows whether the cluster was bootstrapped.
 const API_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 

@@ -1,5 +1,5 @@
-//! Shares a slow catalog query among the sessions of one switchover drain or dry run (survey). Each account has its own entry, so
-//! it never trusts another account's result.
+//! Shares the result of a slow catalog query among the sessions of one switchover or switchover dry run. Each account has its own
+//! entry, so that no session relies on a result that another account has read.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -8,7 +8,7 @@ use tokio::sync::OnceCell;
 
 use crate::shared::lock;
 
-/// The ID of the drain or survey, the account and the database.
+/// The ID of the switchover or dry run, the account and the database.
 type Key = (u64, String, Vec<u8>);
 
 #[derive(Default)]

@@ -158,7 +158,8 @@ impl Protocol for Mysql {
         (&self.user, self.greeting.connection_id().into())
     }
 
-    /// Any query would change `ROW_COUNT()` and the warnings, so this asks only the tracker.
+    /// Checks only the state that the tracker has recorded, because any query would change the session's `ROW_COUNT()` and
+    /// warnings.
     async fn ensure_movable(&mut self, _: &mut Relay, _: u64) -> Result<()> {
         let blocker = self.credential.as_ref().map_or(Some(Cause::Login), |_| self.tracker.move_blocker());
         blocker.map_or(Ok(()), |cause| Err(Error::Unmovable(cause)))
@@ -170,7 +171,7 @@ impl Protocol for Mysql {
         let mut connection = self.connection(relay);
         // Ask for the count: MariaDB keeps warnings until a statement uses a table, so the last reply may not show them.
         let warnings = connection.query_number("SELECT @@warning_count LIMIT 1").await;
-        self.tracker.ledger.lose_previous_result(!matches!(warnings, Ok(Some(0))));
+        self.tracker.ledger.mark_results_lost(!matches!(warnings, Ok(Some(0))));
         warnings?;
         self.read_state(&mut connection, round).await
     }

@@ -17,7 +17,8 @@ pub(crate) struct Relay {
 }
 
 impl Relay {
-    /// Relays until the session reaches `gate` and all output is flushed. It is safe to cancel.
+    /// Relays until the transaction or request that `gate` lets finish has ended, and all output is flushed. With [`Gate::Open`],
+    /// only an error ends it. It is safe to cancel.
     pub(crate) async fn run(&mut self, tracker: &mut impl Tracker, gate: Gate) -> Result<()> {
         poll_fn(|context| self.poll(context, tracker, gate)).await
     }

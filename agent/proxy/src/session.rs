@@ -20,7 +20,7 @@ use crate::shared::{Attachment, Shared};
 use crate::topology::Token;
 use crate::tracker::{Gate, Phase, Tracker as _};
 
-/// In addition to the wait for a primary.
+/// The time limit of a login, in addition to the wait for a primary.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
 
 struct Session<'a, P> {
@@ -30,6 +30,7 @@ struct Session<'a, P> {
     client_address: SocketAddr,
     /// The epoch in which the server is primary.
     epoch_token: Token,
+    /// The right to send requests to the primary. The session gives it up while it is held for a switchover.
     attachment: Option<Attachment>,
 }
 

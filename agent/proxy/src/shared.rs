@@ -22,7 +22,8 @@ use crate::{mysql, postgres};
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 const SURVEYS_MAX: usize = 4;
-/// Limits concurrent reads of session state, so that most sessions finish rather than none if a drain is too short.
+/// Limits concurrent reads of session state. If a switchover leaves too little time for all reads, most then finish rather than
+/// none.
 const CONCURRENT_CAPTURES: usize = 32;
 
 pub(crate) struct Shared {
@@ -49,7 +50,7 @@ pub(crate) struct Survey {
     pub(crate) findings: mpsc::Sender<UnmovableSession>,
 }
 
-/// The right to send requests to the primary. A drain is complete when no session has one.
+/// The right to send requests to the primary. The drain before a switchover is complete when no session has this right.
 pub(crate) struct Attachment {
     pub(crate) target: Arc<Target>,
     _counted: watch::Receiver<()>,
@@ -107,7 +108,8 @@ impl Shared {
         Instant::now() + self.args.hold_timeout
     }
 
-    /// Waits for a primary. A session that ran under `previous` needs a primary that has lost no commit since then.
+    /// Waits for a primary. `previous` identifies the epoch in which an existing session last ran. Such a session needs a primary
+    /// that has lost no commit since then.
     pub(crate) async fn attach(&self, previous: Option<Token>, deadline: Instant) -> Result<Attachment> {
         // The route is locked while this runs, so no drain can begin without counting the attachment.
         let attaching = self.wait_for_route(|route| {

@@ -37,6 +37,7 @@ pub(crate) struct Route {
     /// `None` during a drain and while no primary is writable.
     pub(crate) target: Option<Arc<Target>>,
     pub(crate) drain: Option<Drain>,
+    /// The primary has every commit that was acknowledged in this epoch or a later one. `None` until that is known.
     pub(crate) lossless_since: Option<Epoch>,
     pub(crate) server_lacks_tls: bool,
     pub(crate) primary_agent: Option<String>,

@@ -163,7 +163,8 @@ impl Port {
         let (mut queued_slot, mut admitted_in) = (None, None);
         loop {
             let table = Arc::clone(&route.borrow_and_update());
-            // Admit again in each epoch: a client that arrived just after a primary failed was admitted to that primary.
+            // Check admission again in each epoch. A client that arrived just after a primary failed was admitted to that
+            // primary, and must not bypass the limit on clients while the new primary waits for its first replica.
             let token = Some(table.route.token);
             if admitted_in != token && (self.kind == PortKind::ReadOnly || table.admits(hold.remaining() < HOLD_MARGIN)) {
                 admitted_in = token;

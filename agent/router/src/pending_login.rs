@@ -5,8 +5,8 @@
 //! | PostgreSQL | the client | reaches no server |
 //! | MySQL, MariaDB | the server (its greeting) | keeps its login slot for three seconds, or longer if no client is queued |
 //!
-//! A login has started once the client has sent more bytes than a TLS request has, whatever their content. So a client that
-//! trickles bytes stays subject to these limits for a long time.
+//! A login has started once the client has sent more bytes than a TLS request has, whatever their content. A client therefore
+//! cannot escape these limits by sending a few bytes.
 
 use std::future::{pending, poll_fn};
 use std::io;

@@ -26,7 +26,8 @@ pub struct Route {
     pub awaits_replica: bool,
     /// The primary is not writable because a planned demotion is running. Established sessions stay open.
     pub demoting: bool,
-    /// The quorum is in doubt, and the primary may still resume. Established sessions to it stay open, even with `refuse`.
+    /// The primary may still resume writes, even if no quorum is confirmed now. Established sessions to it stay open, even with
+    /// `refuse`.
     pub may_resume: bool,
     /// `host:port` of the servers that may serve the read-only port.
     pub replicas: Vec<String>,
@@ -47,8 +48,8 @@ impl Route {
         self.writable || self.demoting || self.may_resume
     }
 
-    /// This route with an announcement applied, or `None` if the announcement's token is older. A newer token clears the
-    /// replicas, because one of them may be the new primary.
+    /// This route, updated with the state that a primary has announced, or `None` if the announcement's token is older. A newer
+    /// token clears the replicas, because one of them may be the new primary.
     #[must_use]
     pub fn announced(&self, announce: &Announce) -> Option<Self> {
         let token = Token { generation: announce.generation, epoch: announce.epoch };

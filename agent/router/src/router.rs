@@ -114,8 +114,8 @@ impl Router {
         let stop = CancellationToken::new();
         let tasks = TaskTracker::new();
         let workers = Arc::new(WorkerPool::new(stop.clone(), tasks.clone()));
-        // One address may use every slot, because pools are large. At the limit, an address with fewer evicts the one with the
-        // most.
+        // One client address may use every slot, because connection pools are large. At the limit, an address with fewer slots
+        // takes one from the address with the most.
         let limiter = |all| Limiter::new(Limits { all, each: all, yields: Eviction::Newest });
         let (connections, hold_limiter) = (limiter(options.max_connections), limiter(options.max_held));
         let proxy_headers = Arc::<ProxyHeaders>::default();

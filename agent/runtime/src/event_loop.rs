@@ -204,6 +204,7 @@ impl Runtime {
         }
     }
 
+    /// Returns a new key for `pending_orders` or `pending_renewals`, and drops their oldest entries beyond [`PENDING_MAX`].
     pub(crate) fn new_token(&mut self) -> u64 {
         self.next_token += 1;
         while self.pending_orders.len() > PENDING_MAX {

@@ -22,7 +22,7 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from
 const REFUSAL_DELAY: Duration = Duration::from_secs(2);
 /// An up-to-date object is rechecked, because it may have been emptied or recreated.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// The retry delay without a valid lease. The event loop withdraws the right to publish within this time of the expiry.
+/// The retry delay once the lease has expired. Within this time, the event loop updates the [`PublishState`].
 const LEASE_RECHECK_DELAY: Duration = Duration::from_millis(20);
 /// The same problem is reported again after this time.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);

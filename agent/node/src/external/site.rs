@@ -42,7 +42,7 @@ pub use crate::compat::external_site::*;
 use crate::config::SiteConfig;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
-/// For the other site to commit a change.
+/// How long the other site may take to commit a change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Replaces `CHANGE_TIMEOUT` when a PostgreSQL site is demoted, because its primary must shut down.
 const PG_STOP_TIMEOUT: Duration = Duration::from_secs(12);
@@ -134,8 +134,8 @@ impl Site {
     pub async fn poll(&self) -> anyhow::Result<ClusterView> {
         let requests = self.api_addresses.iter().map(|api| async move {
             let result = async {
-                // Ask each agent whether it is the Raft leader. Comparing addresses would fail, because its own cluster may use
-                // other ones.
+                // Ask each agent whether it is the Raft leader. Comparing addresses would fail, because the other site may know
+                // its agents by other addresses than the ones configured here.
                 let health: Value = self.send(api, Request::get("/patroni")).await?.json()?;
                 let reply = self.read_status(api, "/cluster").await?;
                 let remote_ms = reply.date.and_then(|date| u64::try_from(date.as_millisecond()).ok());
@@ -171,8 +171,8 @@ impl Site {
         Ok(view)
     }
 
-    /// Polls once and selects the upstream. `local_amount` is the local server's position. `has_ca` means that a configured CA
-    /// verifies all servers.
+    /// Polls once and selects the upstream. `local_amount` is the local server's LSN or transaction count. `has_ca` means that a
+    /// configured CA verifies all servers.
     pub async fn select_upstream(&self, local_amount: u64, has_ca: bool) {
         let Ok(view) = self.poll().await else { return };
         let mut state = self.write();
@@ -205,7 +205,8 @@ impl Site {
         self.read().from_leader
     }
 
-    /// The last observation. Before the first one, the view is empty.
+    /// The other site's status at the last poll, which is empty before the first poll. `replicated` is the lineage of the data
+    /// that this member last replicated from that site.
     pub fn observed(&self, replicated: Option<Lineage>) -> OtherSite {
         let state = self.read();
         let view = state.view.clone().unwrap_or_default();
@@ -217,6 +218,7 @@ impl Site {
         *self.write() = ObservedState::default();
     }
 
+    /// The `host:port` of the server that members replicate from.
     pub fn source(&self) -> Option<String> {
         self.read().upstream.source.clone()
     }
@@ -248,6 +250,7 @@ impl Site {
         state.configured_upstream.as_ref().is_some_and(|followed| *followed != state.upstream)
     }
 
+    /// Records that the local server now replicates from `upstream`.
     pub fn set_followed(&self, upstream: SiteUpstream) {
         let mut state = self.write();
         // Keep the gap flag if the upstream has changed meanwhile, because the local data was not compared with the new upstream.
@@ -274,7 +277,8 @@ impl Site {
         futures_util::future::join_all(probes).await.into_iter().any(|connected| matches!(connected, Ok(Ok(_))))
     }
 
-    /// Stops writes on the other site for a cutover to `successor`. The returned position covers all acknowledged writes.
+    /// Stops writes on the other site for a cutover to the cluster whose ID is `successor`. The returned position covers all
+    /// acknowledged writes.
     ///
     /// # Errors
     /// The site may have stopped anyway: see [`Site::undo_demote`].
@@ -305,8 +309,9 @@ impl Site {
         result.err().map(|error| format!("{error:#}"))
     }
 
-    /// Resumes writes on the other site if it stopped for `successor`. The epoch is read before the permit is checked, so a later
-    /// demotion, which has another epoch, is not undone.
+    /// Resumes writes on the other site if it stopped them for the cluster whose ID is `successor`. The epoch of that demotion is
+    /// read before `permit` confirms that this agent is still the coordinator. A demotion by a later coordinator has another
+    /// epoch, and so is never undone.
     ///
     /// # Errors
     /// The site may remain stopped.
@@ -333,8 +338,8 @@ impl Site {
         self.read_status(api, path).await?.json().context("cannot parse the reply")
     }
 
-    /// Sends the request without a token if its file is unreadable. The token only adds messages to the reply, and the site must
-    /// not look unreachable.
+    /// Sends a GET request, without a token if the token file is unreadable. The token only adds messages to the reply, and an
+    /// unreadable file must not make the site look unreachable.
     async fn read_status(&self, api: &str, path: &str) -> anyhow::Result<Reply> {
         let token = timeout(TOKEN_TIMEOUT, self.token()).await.ok().and_then(Result::ok);
         self.send(api, Request { token: token.as_deref(), ..Request::get(path) }).await

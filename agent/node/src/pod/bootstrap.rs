@@ -26,14 +26,15 @@ const BACKGROUND_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// One in this many failed attempts is logged.
 const LOG_EVERY: u32 = 10;
 
-/// Waits for the API server only if this member might be the bootstrap member.
+/// Whether this member bootstraps the cluster. Waits for the API server only if the local checks leave that possible.
 pub(super) async fn should_bootstrap(environment: &Environment, client: &KubeClient) -> anyhow::Result<bool> {
     let directory = &environment.state_dir;
     if environment.ordinal != 0 {
         return Ok(false);
     }
     if is_member(directory)? {
-        // A remaining nonce means that bootstrap was interrupted, so resume it. It has no effect on a Raft log that has voters.
+        // A remaining nonce means that bootstrap was interrupted, so resume it. That is safe, because a bootstrap has no effect
+        // on a Raft log that already has voters.
         return Ok(directory.join(NONCE_FILE).exists());
     }
     let nonce = load_or_create_nonce(directory)?;

@@ -180,8 +180,8 @@ impl Environment {
         &self.data_dir
     }
 
-    /// Adapts the paths for another container of the pod, which gets its own run directory. Such a container mounts either only
-    /// the shared directory in place of the agent's directory, or both at separate paths.
+    /// Adapts the paths for another container of the pod, which gets its own directory for the supervisor socket. Such a
+    /// container either mounts the exchange directory at the path of the agent's directory, or mounts both at separate paths.
     pub(super) fn for_sidecar(mut self) -> std::io::Result<Self> {
         self.exchange_dir = self.exchange_dir.take().filter(|dir| !dir.starts_with(&self.state_dir));
         let dir = self.supervisor_socket.with_file_name("beside");

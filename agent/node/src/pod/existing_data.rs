@@ -11,7 +11,7 @@ use regent_sys::fs;
 const DATA_DIR_MARKERS: [&str; 2] = ["PG_VERSION", "ibdata1"];
 /// Search depth below the volume's root. The deepest path of a known image is `18/docker`.
 const SEARCH_DEPTH: u32 = 2;
-/// In the names of directories that an adoption has set aside.
+/// Part of the name of each directory that was set aside when Regent adopted an existing database.
 pub const ASIDE: &str = "before-regent";
 /// The supervisor creates this directory at its first start. If it exists, the volume has already passed the check.
 const REGENT_DIR: &str = "regent";

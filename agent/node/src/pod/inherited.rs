@@ -109,8 +109,8 @@ pub(super) fn apply(config: &mut Config) -> anyhow::Result<()> {
     }
     set_paths(config);
     if let Some(database) = &mut config.database {
-        // Unset the path of a file that was not inherited: a missing file locks out all clients, while no rules allow any
-        // password login.
+        // Unset the path of a file that was not inherited. A path to a missing file would lock out all clients. Without a path,
+        // any client with a valid password may connect.
         for (file, own) in [(&mut database.client_rules_file, RULES_FILE), (&mut database.client_maps_file, MAPS_FILE)] {
             file.take_if(|path| *path == directory.join(own) && !path.exists());
         }

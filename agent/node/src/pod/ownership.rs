@@ -161,8 +161,8 @@ fn finish_transfer(dir: &Path) -> io::Result<()> {
     fs::remove_file(marker)
 }
 
-/// Removes the source cluster's agent directory from a copied volume. The process that recreated `dir` could not, because this
-/// user owns it.
+/// Removes the source cluster's agent directory from a volume that was restored from a snapshot. The process that set it aside
+/// and recreated `dir` could not remove it, because it belongs to the agent's user.
 pub fn remove_source_dir(dir: &Path) {
     let Ok(id) = exchange::read(&dir.join(SNAPSHOT_ID_FILE)) else { return };
     let id = String::from_utf8_lossy(&id).into_owned();

@@ -41,9 +41,9 @@ pub(crate) fn adoption_settings() -> anyhow::Result<Config> {
 fn base_config() -> anyhow::Result<Config> {
     let environment = read_env()?.for_sidecar().context("cannot create a directory for passwords")?;
     let passwords = environment.password_files()?;
-    // Configure this as the bootstrap member, because only that member restores. Backups are unaffected.
     let namespace = environment.pod.namespace.clone();
     let source = environment.migration_source(false)?;
+    // Configure this as the bootstrap member, because only that member restores. Backups are unaffected.
     let mut config = environment.config(true, passwords);
     config.move_in = source;
     if let Some(backup) = &mut config.backup {
@@ -98,7 +98,7 @@ pub fn old_arguments() -> anyhow::Result<Vec<String>> {
     Ok(read_env()?.original_server_args)
 }
 
-/// Also false if the controller has not created the bootstrap record yet.
+/// Whether the cluster was bootstrapped. False if the controller has not created the bootstrap record yet.
 ///
 /// # Errors
 /// The API server does not answer.

@@ -94,8 +94,8 @@ impl TemporaryServer {
         );
         let run_dir = run_dir(database, name);
         let mut settings = config.engine_config(me).map_err(|message| anyhow!(message))?.context("no database server")?;
-        // Drop parameters that point outside the data directory, unless this is the member's own data. Those files belong to its
-        // live server.
+        // Drop parameters that point outside the data directory, because the files there belong to the member's live server. If
+        // this server runs on the member's own data, keep those that locate the data.
         let is_own = |name: &str| {
             data_dir == database.data_dir && (regent_engine::relocates_data(name) || canonical_name(name) == "innodb_directories")
         };
@@ -193,7 +193,7 @@ impl TemporaryServer {
         self.start_with(self.engine.start_request()).await
     }
 
-    /// Starts the server and resets its passwords to the configured ones. See [`Engine::renew`].
+    /// Starts the server and resets its passwords to the configured ones. See `Accounts::password_reset_start`.
     ///
     /// # Errors
     /// As [`TemporaryServer::start`].

@@ -31,7 +31,8 @@ impl DataMount {
         Self { file: agent_directory.join(FILE), data_dir: data_dir.to_owned() }
     }
 
-    /// Why the data directory must not be used. With the nonce of a connected `supervisor`, the result is recorded.
+    /// Why the data directory must not be used. `supervisor` is the random ID (nonce) of the connected supervisor process. The
+    /// result is recorded only if it is given.
     pub fn problem(&self, supervisor: Option<u64>) -> Option<String> {
         let cause = self.check(supervisor).unwrap_or_else(|error| Some(format!("cannot check the data volume: {error}")))?;
         let hint = format!("If you moved the data on purpose, delete {} first", self.file.display());

@@ -79,8 +79,8 @@ impl RecordFile {
         self.path.with_file_name("raft").join("promised")
     }
 
-    /// Does nothing before the Raft log exists, because an empty Raft directory identifies a joining member. After a failure, the
-    /// next start retries.
+    /// Creates the marker, but not before the Raft log exists, because an empty Raft directory identifies a joining member. If
+    /// the creation fails, the agent's next start retries it.
     fn create_marker(&self) {
         let marker = self.marker_path();
         if !marker.exists() && marker.with_file_name("identity.json").exists() {

@@ -52,7 +52,7 @@ impl RestoreRequest {
             Some(RestoreAction::Upgrade(step)) => format!("--upgrade={}", step.as_str()),
             None => "--forget".to_owned(),
         };
-        // The older spelling, which every release accepts.
+        // `--founding` is the older name of `--backup-history`. Every release accepts it.
         let history = self.founding.as_ref().map(|history| format!("--founding={history}"));
         let system = (!self.system_id.is_empty()).then(|| format!("--system-id={}", self.system_id));
         let backup = self.options.backup.as_ref().map(|backup| format!("--backup={backup}"));

@@ -252,7 +252,8 @@ impl Effects {
         let query_only = !rest.eat("connection") && rest.eat("query");
         let [Token::Word(id)] = rest.0 else { return None };
         let id = str::from_utf8(id).ok()?.parse().ok()?;
-        // A server-assigned ID would name another session on the next primary, so treat it as reading an earlier result.
+        // A server-assigned ID would name another session on the next primary. Record a read of `ROW_COUNT()`, so that such a
+        // `KILL` is refused as the first statement after a switchover.
         self.record_read(if id < FIRST_ID { ROW_COUNT } else { 0 });
         self.list.push(Effect::Kill { query_only, id });
         Some(())

@@ -41,11 +41,12 @@ pub(super) struct Ledger {
     pub(super) assigned_variables: BTreeSet<Vec<u8>>,
     /// Why the session cannot move. It stays set until the connection is reset.
     pub(super) unmovable: Option<Cause>,
-    /// The last statement was `SET TRANSACTION`.
+    /// The last statement was `SET TRANSACTION`, so the session counts as being in a transaction already.
     pub(super) transaction_follows: bool,
     /// A bit mask of earlier results, such as `ROW_COUNT()`, that the server no longer has.
     lost_results: u16,
     has_warnings: bool,
+    /// The session has read an earlier statement's result, such as `ROW_COUNT()`, or has used `SQL_CALC_FOUND_ROWS`.
     reads_results: bool,
     /// The stored programs as listed at the last switchover attempt.
     pub(super) programs: Programs,
@@ -84,6 +85,7 @@ impl Ledger {
         self.unmovable.or(lock).or(resource_cause).or_else(|| self.statements.move_blocker(&self.context))
     }
 
+    /// Whether the next request may read a result of the previous one, as `SHOW WARNINGS` does.
     pub(super) fn expects_follow_up(&self) -> bool {
         self.reads_results || self.has_warnings
     }
@@ -135,7 +137,7 @@ impl Ledger {
     }
 
     /// Call it when the proxy runs its own statements in the session, which overwrite the previous results.
-    pub(super) fn lose_previous_result(&mut self, has_warnings: bool) {
+    pub(super) fn mark_results_lost(&mut self, has_warnings: bool) {
         self.lost_results |= ROW_COUNT | FOUND_ROWS | if has_warnings || self.has_warnings { WARNINGS } else { 0 };
     }
 
@@ -192,6 +194,7 @@ impl Ledger {
         }
     }
 
+    /// Applies the effect of a statement that may not have run. State counts as acquired, but never as released.
     fn apply_uncertain(&mut self, effect: Effect) {
         match effect {
             Effect::Release(_)
@@ -310,7 +313,7 @@ mod tests {
     #[test]
     fn reading_a_result_overwritten_by_proxy_queries_is_refused() {
         let mut ledger = run_script("UPDATE t SET a = 1");
-        ledger.lose_previous_result(false);
+        ledger.mark_results_lost(false);
         ledger.programs = Programs::Listed(Default::default());
         let is_served = |sql: &str| ledger.check_lost_results(&Effects::of(sql.as_bytes(), true)).is_ok();
         assert!(!is_served("SELECT ROW_COUNT()") && !is_served("DO 1; SELECT FOUND_ROWS()"));

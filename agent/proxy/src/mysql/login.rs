@@ -80,7 +80,8 @@ pub(super) async fn authenticate_client(
         wire::check_error(&request).inspect_err(|_| client.write(&request))?;
         match &request[..] {
             [OK, ..] => break request,
-            // The next server's cache may lack the account, so the proxy asks for the password anyway.
+            // This server has the account in its `caching_sha2_password` cache, but the next primary may not and would then need
+            // the password. So ask the client for it now.
             FAST_AUTH_OK if is_tls => {
                 let is_accepted = |password: &Secret| scramble_sha256(&nonce, password).is_some_and(|own| own == response[..]);
                 password = Some(without_nul(&round_trip(client, FULL_AUTH).await?).into()).filter(is_accepted);

@@ -15,8 +15,8 @@ use crate::error::{Cause, Error, Result, malformed};
 /// Selects from a derived table, which makes MariaDB clear the warnings left by restoring the session.
 const IDENTITY_SQL: &str = "SELECT CAST(CURRENT_USER() AS BINARY), CAST(CURRENT_ROLE() AS BINARY), CAST(DATABASE() AS BINARY), \
     CAST(@@collation_database AS BINARY) FROM (SELECT 1) one LIMIT 1";
-/// Errors for setting a privileged, global or read-only variable. They are ignored unless the session set it, because it then
-/// differs only through a global change after login.
+/// Errors for setting a privileged, global or read-only variable. They are ignored for a variable that the session never set,
+/// because its value can then differ only through a global change after the login.
 const NOT_SETTABLE_ERRORS: [u16; 4] = [1227, 1229, 1238, 1621];
 
 pub(crate) struct State {
@@ -57,7 +57,7 @@ impl Mysql {
         if !knows_database && ledger.statements.sources().next().is_some() {
             return Err(Error::Unmovable(Cause::PreparedStatement));
         }
-        check_stored_programs(connection, ledger).await?;
+        check_untracked_state(connection, ledger).await?;
         let cached = self.shared.mysql.system_variables.entry(round, &self.user, &[]);
         let catalog = cached.get_or_try_init(|| variables::Catalog::read(connection)).await?;
         let names = catalog.names_to_move(connection, &ledger.assigned_variables).await?;
@@ -79,7 +79,7 @@ impl Mysql {
 }
 
 /// Detects session state that was created without the tracker seeing it.
-async fn check_stored_programs(connection: &mut Connection<'_>, ledger: &Ledger) -> Result<()> {
+async fn check_untracked_state(connection: &mut Connection<'_>, ledger: &Ledger) -> Result<()> {
     const CLOCK_SQL: &str = "SELECT @@timestamp LIMIT 1";
     const STATEMENT_COUNTERS: [&str; 2] = ["Com_stmt_prepare", "Com_stmt_close"];
     let clock = connection.query(CLOCK_SQL).await?.rows;
@@ -97,7 +97,8 @@ async fn check_stored_programs(connection: &mut Connection<'_>, ledger: &Ledger)
             return Err(Error::Unmovable(cause));
         }
     }
-    // On MariaDB, `id IS NULL` finds the last inserted row only once. The server does not say if it has, so block the move.
+    // With `sql_auto_is_null` on MariaDB, only the first `id IS NULL` after an insert finds the inserted row. The server does not
+    // show whether such a query has run, so block the move.
     let auto_is_null = if connection.is_mariadb { "OR (@@sql_auto_is_null AND @@last_insert_id > 0)" } else { "" };
     let is_pending = connection.query_number(&format!("SELECT @@insert_id > 0 {auto_is_null} LIMIT 1")).await? != Some(0);
     // If `@@timestamp` has not advanced, `SET timestamp` has frozen the session's clock, which blocks the move.
@@ -124,7 +125,8 @@ impl State {
         if let Some(option) = &tracker.last_set_option {
             connection.command(option).await?;
         }
-        // Set the variables before and after the role: they may need either role's privileges, and setting one may change another.
+        // Set the variables both before and after `SET ROLE`. A variable may need the privileges of the default role or of the
+        // session's role, and setting one variable may change another.
         let has_changes = self.set_system_variables(connection, &BTreeSet::new()).await?;
         let Identity { role, database, .. } = Identity::read(connection).await?;
         if role != self.identity.role {

@@ -47,7 +47,7 @@ pub struct MysqlTracker {
     status: StatusFlags,
     /// Permanently overrides the phase. Bytes are then forwarded without parsing.
     final_phase: Option<Phase>,
-    /// Counts requests admitted during a drain because they read the previous statement's result.
+    /// Counts the requests that passed while a switchover held new ones back, because they read the previous statement's result.
     follow_ups: u8,
 }
 

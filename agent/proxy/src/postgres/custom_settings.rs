@@ -32,7 +32,8 @@ pub(super) struct SettingNames {
     overflowed: bool,
 }
 
-/// The settings that a session may still read after a move that may have lost others.
+/// The settings that a session may still read after it has moved to a new primary. Any other setting may have been lost in the
+/// move.
 #[derive(Clone)]
 pub(super) struct ReadableSettings {
     moved: Set,

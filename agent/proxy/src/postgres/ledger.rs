@@ -30,7 +30,8 @@ struct Statement {
     changed_setting_groups: u8,
 }
 
-/// Each request method fails if state lost in a move to a new primary could give the request a wrong result.
+/// The methods that record a request fail if it could get a wrong result because session state was lost in a move to a new
+/// primary.
 impl Ledger {
     pub(super) fn on_moved(&mut self, readable: Option<&ReadableSettings>) {
         self.has_moved = true;

@@ -46,7 +46,8 @@ pub(super) struct ParseContext {
     needed_groups: u8,
     changed_groups: u8,
     changed_since_unnamed: u8,
-    /// A round lasts until the server has replied to every request. The server does not report a change undone within a round.
+    /// The groups that statements parsed in this round depend on. A round lasts until the server has replied to every request.
+    /// The server does not report a change that is undone within a round.
     needed_in_round: u8,
     assigned_in_round: u8,
     /// Needed by statements that were parsed after another one had executed in the same round.
@@ -144,7 +145,7 @@ impl ParseContext {
         }
     }
 
-    /// Given that the session has set `name`: whether it affects parsing and the proxy did not see the assignment.
+    /// Whether `name` affects parsing and the proxy saw no assignment to it. Call it only for a setting that the session has set.
     pub(super) fn has_missed_assignment(&self, name: &[u8]) -> bool {
         group_of(name) & OTHER & !self.assigned_ever != 0
     }
@@ -153,8 +154,8 @@ impl ParseContext {
         self.prepare_hashes.contains(&hash(prepare))
     }
 
-    /// Whether `sql` would parse the same now. Functions may have assigned `by_functions` at any time. Without domains, parsing
-    /// runs no user code.
+    /// Whether `sql` would parse the same now. `by_functions` has the groups that functions may have assigned at any time.
+    /// Without domains, parsing runs no user code, so the groups in [`PRIVILEGES`] normally do not matter.
     pub(super) fn is_unchanged(&self, sql: &[u8], is_named: bool, by_functions: u8, has_domains: bool) -> bool {
         let changed = if is_named { self.changed_groups } else { self.changed_since_unnamed };
         let suspected = changed | (by_functions | self.assigned_by_prepared) & (UNREPORTED | self.needed_in_pipeline);

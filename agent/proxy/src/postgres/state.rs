@@ -12,8 +12,8 @@ use crate::error::{Cause, Error, Result, malformed};
 use crate::peer::Peer;
 use crate::relay::Relay;
 
-/// Finds state that blocks a move, one column for each of [`MOVE_BLOCKER_CAUSES`]. A `PREPARE` in a multi-statement query blocks
-/// it, because the server keeps the whole query, whose other statements must not run again.
+/// Finds state that keeps a session from moving to a new primary, with one column for each of [`MOVE_BLOCKER_CAUSES`]. That
+/// includes a `PREPARE` in a multi-statement query: the server keeps the whole query, whose other statements must not run again.
 const MOVE_BLOCKERS_SQL: &str = "SELECT \
     EXISTS (SELECT FROM pg_catalog.pg_lock_status() WHERE locktype = 'advisory' AND pid = pg_catalog.pg_backend_pid()), \
     EXISTS (SELECT FROM pg_catalog.pg_depend WHERE refclassid = 'pg_catalog.pg_namespace'::pg_catalog.regclass \

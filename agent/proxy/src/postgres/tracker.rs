@@ -35,7 +35,7 @@ pub struct PostgresTracker {
     copy: CopyIn,
     /// Permanently overrides the phase.
     final_phase: Option<Phase>,
-    /// Counts requests admitted during a drain because they read a sequence's last value.
+    /// Counts the requests that passed while a switchover held new ones back, because they read a sequence's last value.
     follow_ups: u8,
     /// The last `Parse` of the unnamed statement, which the server does not list.
     unnamed_parse: Vec<u8>,
@@ -49,7 +49,8 @@ pub struct PostgresTracker {
     pub(super) unmovable: Option<Cause>,
 }
 
-/// Tracks `COPY FROM STDIN` to discount the `Sync`s that the server ignores in it. libpq sends one before it knows of the `COPY`.
+/// Tracks `COPY FROM STDIN`. The server ignores a `Sync` during the copy, so it must not count as an unanswered request. libpq
+/// sends such a `Sync` before it learns that the statement is a `COPY`.
 #[derive(Default)]
 struct CopyIn {
     active: bool,

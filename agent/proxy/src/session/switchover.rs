@@ -19,7 +19,8 @@ use crate::tracker::{Gate, Phase, Tracker as _};
 
 /// How long to wait for a request that depends on the previous one, such as `SELECT lastval()`.
 const FOLLOW_UP_WAIT: Duration = Duration::from_millis(50);
-/// Long transactions are held this long before the demotion, so that it interrupts no request.
+/// This long before the drain's time limit, a transaction that is still open may start no further request, so that the primary's
+/// demotion interrupts none.
 const HOLD_MARGIN: Duration = Duration::from_millis(100);
 /// Idle sessions reconnect after a random delay in this range, so that busy ones go first.
 const IDLE_DELAY_MS: std::ops::Range<u64> = 1000..4000;
@@ -116,7 +117,8 @@ impl<P: Protocol> Session<'_, P> {
         timeout(time, self.relay.client.fill(1)).await.map_or(Ok(false), |read| read.map(|()| true))
     }
 
-    /// Waits for a primary. The session is reattached only if its server is still the primary of the same epoch.
+    /// Holds the session until a primary is available. Afterwards `attachment` is set only if the session can stay on its
+    /// connection, because its server is still the primary of the same epoch.
     async fn hold(&mut self, unmovable: Option<Cause>, deadline: Instant) -> Result<()> {
         let shared = self.shared;
         let _counted = Gauged::new(&shared.metrics.held_sessions);

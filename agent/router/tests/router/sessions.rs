@@ -84,7 +84,7 @@ async fn is_reset(mut stream: TcpStream) -> bool {
 }
 
 #[tokio::test]
-async fn data_and_eof_arrive_at_every_chunk_and_read_budget_boundary() {
+async fn data_and_eof_are_forwarded_for_payload_sizes_around_buffer_limits() {
     let fixture = Fixture::new().await;
     for bytes in [0, 1, 60, (16 << 10) - 1, 16 << 10, 128 << 10, (128 << 10) + 1, 1 << 20, LARGE_PAYLOAD] {
         for pause in [0, 20].map(Duration::from_millis) {

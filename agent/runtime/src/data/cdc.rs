@@ -194,7 +194,8 @@ impl CdcManager {
     }
 }
 
-/// A member counts as unhealthy only if restarting another server is unsafe. An absent consumer or an invalid file does not count.
+/// A member's state in the rolling restart. It counts as unhealthy only if restarting another server would be unsafe, and not for
+/// problems such as an absent CDC consumer or an invalid file.
 fn member_state(member: MemberId, primary: Option<MemberId>, view: Option<&MemberView>) -> RolloutState {
     let capture = view.and_then(|view| view.capture.as_ref());
     let is_up = |view: &MemberView| matches!(view.role, Role::Primary | Role::Replica) && view.server == ServerStatus::Running;

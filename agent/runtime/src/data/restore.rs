@@ -232,8 +232,8 @@ fn validate(shared: &Shared, cluster: &ClusterView, target: &RestoreAction) -> R
     if !shared.can_swap_data.load(Ordering::Relaxed) {
         return refuse("the supervisor of this member is older than its agent: restart it first (on Kubernetes: delete the pod)");
     }
-    // Check only reporting members, so that a lost host cannot block a restore. `become_primary` waits for late ones and checks
-    // again.
+    // Check the agent versions only of members that report to the Raft leader, so that a lost host cannot block a restore.
+    // `become_primary` waits for late reports and checks again.
     let reporting: Vec<_> = cluster.members.iter().filter(|member| member.age_ms.is_some()).cloned().collect();
     upgrade::check_agents(&reporting, false)?;
     restore::obstacle(&shared.state(), shared.me, target).map_or(Ok(()), refuse)
@@ -340,7 +340,7 @@ fn last_line(output: &str) -> String {
 }
 
 /// Makes this member primary, so that the pre-restore data that it retains include all writes. Also checks that all agents can
-/// read the swap command.
+/// read the Raft command that swaps the data directories.
 async fn become_primary(preflight: &Preflight, job: &mut RestoreJob) -> Result<(), String> {
     let shared = &*preflight.shared;
     let mut requested = Instant::now();

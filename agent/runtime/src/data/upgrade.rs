@@ -95,8 +95,8 @@ pub(crate) fn time_limit_s(shared: &Shared, target: &RestoreAction) -> Option<u3
 
 /// Has the archiver upgrade a copy of the stopped server's data. Does not swap the result in.
 pub(crate) async fn finish(shared: &Shared, state: &watch::Receiver<Arc<ClusterState>>) -> Result<(), String> {
-    // An empty PID file tells the archiver that the server has stopped; each start removes it. A killed server leaves its PID
-    // there, and its copy then replays the WAL.
+    // An empty PID file tells the archiver that the server has stopped. Each server start removes that empty file. A killed
+    // server leaves its PID in the file, and the copy of its data then needs WAL replay.
     let stop = Rpc::Write { files: vec![FileContent { path: "postmaster.pid".into(), text: String::new() }] };
     let mut attempts = 1..WRITE_ATTEMPTS;
     while let Err(error) = shared.host().call_supervisor(stop.clone(), RPC_TIMEOUT).await {

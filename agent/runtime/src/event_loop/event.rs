@@ -19,11 +19,12 @@ pub(crate) enum Event {
     },
     /// A lease renewal from another agent.
     Renew(Box<Renew>, oneshot::Sender<RenewReply>),
-    /// An order from the coordinator.
+    /// A command, such as a demotion, from the coordinator on the Raft leader.
     Order(Order, oneshot::Sender<Answer>),
-    /// A member's notice to the coordinator. The reply says whether this agent is the leader.
+    /// An urgent report to the coordinator, such as the exit of the primary's server. The reply says whether this agent is the
+    /// Raft leader.
     Notice(Notice, oneshot::Sender<bool>),
-    /// The primary's announcement, for the router.
+    /// The primary announces its address and whether it is writable, for the router.
     Announce(Announce),
     GetMember(oneshot::Sender<MemberView>),
     /// Requests the cluster status as this agent knows it.

@@ -101,7 +101,8 @@ impl PeerHandler for Handler {
             PeerRequest::Propose(_) => PeerReply::Failed("proposals are handled by the Raft layer".to_owned()),
         };
         let is_removed = || self.shared.consensus().state().borrow().state.is_removed(from);
-        // Strip the details for a removed member. Status replies and the refusal to join are all that the peer port gives it.
+        // A removed member gets only the status fields that the API shows to anonymous callers. No other reply needs filtering:
+        // apart from the status, the peer port only answers its join requests, with a refusal.
         if matches!(reply, PeerReply::Member(_) | PeerReply::Cluster(_)) && is_removed() {
             regent_api::without_details(reply)
         } else {

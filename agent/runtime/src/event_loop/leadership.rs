@@ -32,7 +32,7 @@ impl Runtime {
         self.update_leader(leadership);
     }
 
-    /// A new leader has no reports yet, so every member reports to it immediately.
+    /// Handles a change of the Raft leader. A new leader has no status reports yet, so this member sends one immediately.
     fn update_leader(&mut self, leadership: regent_consensus::Leadership) {
         if leadership.leader != Some(self.shared.me) {
             self.early_renewals.clear();
@@ -48,8 +48,8 @@ impl Runtime {
         let leader = leadership.leader.filter(is_ready).map(|leader| (leader, leadership.term));
         if leader != self.leader {
             self.leader = leader;
-            // A member whose address changed may be elected. Propose the address now: no lease renewal reaches it until that is
-            // committed.
+            // This member may have been elected after its address changed. Propose the new address now, because no lease renewal
+            // reaches this member until the address is committed.
             self.info_proposed_at = None;
             self.propose_member_info();
             self.member_step(member::Input::Leader);

@@ -148,7 +148,7 @@ async fn on_hello(shared: &Arc<Shared>, hello: Hello) {
     shared.can_swap_data.store(hello.takes_in, Ordering::Relaxed);
     shared.clears_cluster_marker.store(hello.disowns, Ordering::Relaxed);
     let empty = match inspect_data_dir(shared).await {
-        // Finishes an interrupted swap first, because the new copy is complete.
+        // A complete copy is staged in `<data>.new` but has not replaced the data directory yet, so finish replacing it first.
         Ok(RpcReply::Inspected { has_new: true, .. }) if hello.running.is_none() => {
             let swapped = shared.host().call_supervisor(Rpc::Run(Job::SwapIn), crate::server::ops::SWAP_TIMEOUT).await;
             tracing::info!(?swapped, "Finished an interrupted swap of the data directory");

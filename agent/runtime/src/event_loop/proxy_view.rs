@@ -14,8 +14,8 @@ use crate::proxies::lossless::LosslessTracker;
 pub(super) struct ProxyView {
     /// Tracks which changes of primary lost no writes.
     lossless: LosslessTracker,
-    /// A demotion or its preparation is running. The flag stays set in between, because a single state machine step makes the
-    /// transition.
+    /// A demotion or its preparation is running. The flag is never seen cleared between the two, because one step of the state
+    /// machine both ends the preparation and starts the demotion.
     demoting: bool,
     state_changed: bool,
 }

@@ -42,7 +42,8 @@ pub(crate) struct Routing {
 }
 
 impl Routing {
-    /// Nothing is known yet: clients wait for one lease before they are refused.
+    /// Counts the quorum as confirmed at `now`, so that after the agent's start, clients wait for one lease before they are
+    /// refused.
     pub(crate) fn new(now: Clocks) -> Self {
         Self { quorum_at: now, ..Self::default() }
     }

@@ -95,12 +95,13 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<PodContext>, t
     let consensus = start_consensus(&config, &membership, &shared, engine.clone(), dns).await?;
     let raft = api_metrics.raft.clone();
     consensus.on_write(move |elapsed| raft.fsync(elapsed));
-    // Not for a witness, which has no server that outlives its agent. It shuts down as on a host, handing over the Raft leadership.
+    // A witness needs no special handling of its pod's termination, because it has no server that outlives its agent. It shuts
+    // down as it does outside Kubernetes, handing over the Raft leadership.
     let departure = in_pod
         .as_ref()
         .filter(|_| !config.witness)
         .map(|in_pod| Departure::new(&shared, &config, &membership, in_pod.scale_down_check()));
-    // On Kubernetes, the StatefulSet determines the membership.
+    // In a pod, a removed member joins again as a new one, because the StatefulSet determines the membership.
     joining::maintain_membership(&config, &membership, &shared, in_pod.is_some());
     members::start(&shared);
     tokio::spawn(crate::builds::watch(Arc::clone(&shared)));

@@ -70,7 +70,7 @@ impl Conditions {
         let mut active = self.lock();
         let before = active.get(&source).map(|error| error.fault);
         if before == error.map(|error| error.fault) {
-            // Update the message even if the fault is unchanged, because that of a database check lists the remaining problems.
+            // Update the message even if the fault is unchanged, because a database check's message lists the remaining problems.
             if let (Source::DatabaseCheck, Some(error)) = (source, error) {
                 active.insert(source, error.clone());
             }

@@ -233,8 +233,8 @@ impl JoinRound {
         }
     }
 
-    /// A hint that the refusing peers missed the `--follow` step of an offline restore. Their own advice would remove the member
-    /// that has the restored data.
+    /// A hint that the peers that refuse this member have not run `regent restore --follow` after an offline restore. The advice
+    /// in their refusal would remove this member, which has the restored data.
     fn missed_follow_hint(&self, config: &Config) -> Option<String> {
         let reason = self.refusal.as_ref().filter(|_| self.admitted.is_none() && !self.refused_by.is_empty())?;
         with_suffix(&config.directory, ".before").exists().then(|| {

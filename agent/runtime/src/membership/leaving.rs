@@ -36,8 +36,8 @@ const KUBE_TIMEOUT: Duration = Duration::from_secs(5);
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Time for each node's kube-proxy to route to a new primary. `hand_over_delay_ms` covers its earlier batching delay of a second
-/// or more.
+/// Time for each node's kube-proxy to route to a new primary. Before that, kube-proxy may batch changes for a second or more,
+/// which the wait covers by adding half of `hand_over_delay_ms`.
 const PROXY_SYNC_TIME: Duration = Duration::from_millis(400);
 /// How long to wait for a new primary after the local server has stopped.
 const SUCCESSOR_WAIT: Duration = Duration::from_secs(3);

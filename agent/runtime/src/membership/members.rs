@@ -124,7 +124,8 @@ pub(crate) fn database_stateful_set(own: &str, witness: bool) -> &str {
     own.strip_suffix("-witness").filter(|_| witness).unwrap_or(own)
 }
 
-/// Refuses a pod of another StatefulSet. Nothing would remove its member when that set is deleted, which could lose the quorum.
+/// Refuses a pod of another StatefulSet. If that StatefulSet were deleted, its pods would remain members, and the cluster could
+/// lose its quorum.
 fn foreign_set_error(set: &str, name: &str, witness: bool) -> Option<String> {
     let pod_set = name.rsplit_once('-').map_or(name, |(pod_set, _)| pod_set);
     (database_stateful_set(pod_set, witness) != set).then(|| {

@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{REPLY_TIMEOUT, Site};
 
-/// `RETRY_INTERVAL` applies instead while a server's certificate is unknown.
+/// How often the trust anchors are fetched. `RETRY_INTERVAL` applies instead while a server's certificate is unknown.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -89,8 +89,8 @@ impl AgentBackend {
         Ok(reply)
     }
 
-    /// Transfers write authority to a standby cluster. Repeating it starts a new epoch, which voids all messages of the previous
-    /// one.
+    /// Stops writes in this cluster for a cutover to the standby cluster whose ID is `successor`. A repeated request starts a new
+    /// epoch, which voids all messages of the previous epoch, such as a delayed rollback.
     pub(super) async fn demote_site(&self, successor: String, dry_run: bool) -> Result<Value, ActError> {
         let state = self.shared.state();
         let command = standby::hand_over(&state, successor, clock::wall_ms())
@@ -122,7 +122,7 @@ impl AgentBackend {
         Ok(reply)
     }
 
-    /// Rolls back the site demotion of `epoch`. The other cluster must never have served.
+    /// Rolls back the [`Self::demote_site`] of `epoch`. The standby cluster must not have accepted any writes since.
     pub(super) async fn undo_demotion(&self, epoch: Epoch) -> Result<Value, ActError> {
         let state = self.shared.state();
         let command = standby::undo_hand_over(&state, epoch);
