@@ -110,7 +110,8 @@ impl Grantor {
         Self { elected_at, last_grant: None }
     }
 
-    /// Whether the last grant went to the same supervisor, has expired, or was for an older epoch.
+    /// Whether the supervisor `nonce` may get a lease. It may if the previous grant went to the same supervisor, has expired, or
+    /// was for an older epoch.
     #[must_use]
     pub fn may_grant(&self, epoch: Epoch, nonce: Nonce, now: Clocks) -> bool {
         self.last_grant.is_none_or(|last| {

@@ -1,6 +1,6 @@
 //! Online migration of PostgreSQL by logical replication. The cluster's own primary subscribes to the source server and rejects
-//! client writes until the cutover. Progress is stored as a [`MigrationRecord`] in the cluster's data, so it is as durable as any write, and
-//! a failover that loses it also loses all later writes.
+//! client writes until the cutover. Progress is stored as a [`MigrationRecord`] in the cluster's data, so it is as durable as any
+//! write, and a failover that loses it also loses all later writes.
 //!
 //! ```text
 //!   Following ──► Closing ── the source is fenced, its last row has arrived ──► Taken ──► Tidying ──► Done
@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Clients write to this cluster from `Taken` on, and the source is unfenced only in `Opening`. A cutover reaches only one of
-//! these two stages.
+//! these two stages, so the source and the cluster never both take writes.
 
 pub mod cutover;
 mod step;
@@ -33,9 +33,9 @@ pub const NOT_A_STANDBY: &str = "this cluster stands by for no server outside";
 #[serde(default)]
 pub struct MigrationRecord {
     pub stage: Stage,
-    /// The source's system identifier. Another server at its address is not replicated.
+    /// The source's system identifier. The cluster does not replicate from a different server at the same address.
     pub system_id: String,
-    /// The last primary that knew that the copied databases lacked no changes.
+    /// The last primary on which the copied databases were known to have every change received from the source.
     pub voucher: PrimaryStamp,
     /// Roles that the cluster had before the migration. Nothing is revoked from them.
     pub own_roles: BTreeSet<String>,

@@ -81,7 +81,7 @@ pub struct Member {
     pub(crate) receiver_sync_version: u64,
     /// The sequence number of the last write of `record.sync_version`.
     pub(crate) sync_version_seq: u64,
-    /// The sequence number of the last write of `record.unsynced`.
+    /// The sequence number of the last write of `record.unsynced`, which marks that received transactions may not be on disk.
     pub(crate) unsynced_seq: u64,
     pub(crate) supervisor: Option<Nonce>,
     pub(crate) server: Server,
@@ -91,11 +91,12 @@ pub struct Member {
     pub(crate) step_down: Option<StepDown>,
     pub(crate) empty_dir: bool,
     pub(crate) follow_not_before: Option<Clocks>,
-    /// Backoff for disabling acknowledgements. Reusing `follow_not_before` would delay the return into the sync set.
+    /// The earliest next attempt to turn off the receiver's acknowledgements. It is separate from `follow_not_before`, which
+    /// would also delay turning them back on when this member rejoins the sync set.
     pub(crate) disable_acks_not_before: Option<Clocks>,
     /// Since when the receiver has been stopped although it should run.
     receiver_stopped_at: Option<Clocks>,
-    /// The receiver must be reconfigured, because its password has changed.
+    /// The receiver must be reconfigured, because the replication password has changed.
     pub(crate) reset_receiver: bool,
     /// Consecutive failed attempts to start replication.
     pub(crate) follow_failures: u32,
@@ -142,7 +143,7 @@ pub struct Member {
     /// Set from the kill request until the server has exited.
     pub(crate) kill_reason: String,
     /// From the last order to follow: the epoch, the sync set version, and whether this member is in the set.
-    pub(crate) sync_hint: Option<(Epoch, u64, bool)>,
+    pub(crate) sync_set_from_order: Option<(Epoch, u64, bool)>,
     pub(crate) primary_min_position: Option<Position>,
     /// The member to clone, if it is not the primary.
     pub(crate) donor: Option<MemberId>,
@@ -251,7 +252,7 @@ impl Member {
             start_limiter: StartLimiter::default(),
             dying: false,
             kill_reason: String::new(),
-            sync_hint: None,
+            sync_set_from_order: None,
             primary_min_position: None,
             donor: None,
             reclone: Reclone::default(),

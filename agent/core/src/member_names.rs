@@ -1,4 +1,5 @@
-//! Puts names in place of member IDs where a message leaves an agent. On Kubernetes, `m6` may be the pod `shop-0`.
+//! Replaces member IDs with member names in the messages that an agent shows to users. On Kubernetes, `m6` may be the pod
+//! `shop-0`.
 //!
 //! Stored and peer-to-peer texts keep the IDs, because a name can pass to a replacement member.
 
@@ -62,7 +63,7 @@ impl MemberNames {
         view.members.iter_mut().for_each(|member| self.apply_to_member(member));
     }
 
-    /// `None` if `word` is not a known ID, is itself a name, or is all that tells two members apart.
+    /// `None` if `word` is not a known ID, is itself a member's name, or belongs to a member whose name is not unique.
     fn name(&self, word: &str) -> Option<&str> {
         let id = MemberId(word.strip_prefix('m')?.parse().ok()?);
         let count = |wanted: &str| self.0.iter().filter(|(_, name)| name == wanted).count();

@@ -16,7 +16,8 @@ pub const IDLE_TICK: Duration = Duration::from_millis(500);
 /// The interval between status polls of a server that takes writes or has a problem.
 pub const STATUS_POLL: Duration = Duration::from_millis(200);
 /// A server counts as busy once it advances or lags in this many consecutive polls. Fewer could be caused by the primary's write
-/// probe alone: it coincides with every second poll, which may see the write, miss it, or find it unapplied.
+/// probe alone: that probe writes at about the time of every second poll. The poll may see the write, miss it, or find it
+/// unapplied, so one write can affect two polls.
 const BUSY_POLLS: u8 = 3;
 
 /// The longest time until the agent's next tick.

@@ -26,7 +26,7 @@ pub const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 pub enum Check {
     /// No statement or lock would delay the demotion.
     Primary,
-    /// The replica applies this position of the primary.
+    /// The replica can apply the primary's writes up to this position within the check's timeout.
     Replica(Position),
 }
 

@@ -190,7 +190,7 @@ fn strip_prefixes(mut name: &str) -> &str {
     name
 }
 
-/// Also matches option prefixes and abbreviations, because MySQL and MariaDB accept them.
+/// Whether Regent manages the parameter. Also matches option prefixes and abbreviations, because MySQL and MariaDB accept them.
 fn is_managed(specific: &str, name: &str) -> bool {
     let name = strip_prefixes(name);
     let mut managed = [MYSQL_FAMILY_MANAGED, specific, MYSQL_FAMILY_IGNORED].into_iter().flat_map(str::split_whitespace);

@@ -38,7 +38,7 @@ pub fn can_switch_over(state: &ClusterState, primary: MemberId, peers: &[MemberV
     keeps_quorum(state, primary, peers) && state.databases().any(|(id, _)| id != primary && !is_leaving(id))
 }
 
-/// Whether a replica or witness that was told to shut down `waited` ago lets the primary go first.
+/// Whether a replica or witness that was told to shut down `waited` ago keeps running, so that the primary can shut down first.
 #[must_use]
 pub fn waits_for_primary(state: &ClusterState, own_role: Role, peers: &[MemberView], waited: Duration) -> bool {
     let Some(primary) = peers.iter().find(|peer| matches!(peer.role, Role::Primary | Role::Promoting)) else { return false };

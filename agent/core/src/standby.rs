@@ -29,8 +29,8 @@ pub fn stopped_for(view: &ClusterView, successor: &str) -> Option<Epoch> {
     (is_match && view.primary.is_some_and(MemberId::is_source)).then_some(view.epoch)
 }
 
-/// The other site's final position, once it has ended `epoch` for `successor`. An earlier stop does not count, because a request
-/// to undo it may still be in flight.
+/// The other site's final position, once it has ended `epoch` for `successor`. A hand-over from an earlier epoch is ignored,
+/// because a request to undo it may still be in flight.
 #[must_use]
 pub fn final_position<'a>(view: &'a ClusterView, successor: &str, epoch: Epoch) -> Option<&'a HandedOver> {
     view.handed_over.as_ref().filter(|to| to.heir == successor && view.epoch > epoch)

@@ -87,7 +87,7 @@ pub struct ClusterState {
     /// The number of data directory swaps ever committed, which is also the highest data version ever assigned.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub lives: u64,
-    /// The value of `lives` at the last completed rollback.
+    /// The value of `lives` when a restore or upgrade was last rolled back.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub rolled_back: u64,
     /// The in-place restore in progress.
@@ -159,7 +159,7 @@ pub struct Primary {
     /// Its position at promotion. Anything the former primary had beyond it is lost. `None` if an older agent promoted it.
     #[serde(default)]
     pub began_at: Option<Position>,
-    /// Set while write authority is handed over to another cluster.
+    /// Set after this cluster has stopped its writes for a site switchover, until the other cluster is confirmed to serve.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handed_over: Option<HandedOver>,
 }
@@ -180,10 +180,10 @@ pub enum Phase {
     },
 }
 
-/// The replicas whose acknowledgements count for a commit, and the position that a candidate must have.
+/// The synchronous replicas (the "sync set"), and the position that a member must have reached to be promoted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SyncSet {
-    /// +1 at each `SetSync` and `Appoint`.
+    /// Incremented by each sync set change and each promotion.
     pub version: u64,
     /// The replicas that may be able to acknowledge.
     pub members: BTreeSet<MemberId>,
@@ -193,8 +193,9 @@ pub struct SyncSet {
     pub mode: SyncMode,
     /// The position that a candidate must have reached to be promoted.
     pub floor: Option<Position>,
-    /// The IDs of replicas' reboot losses ([`crate::message::AckedWrites::Lost`]) that were reported before `floor` was read. A
-    /// replica that reaches `floor` has recovered those lost writes.
+    /// The replicas that may have lost acknowledged writes in a reboot, each with the ID of its loss
+    /// ([`crate::message::AckedWrites::Lost`]). They reported it before `floor` was read, so a replica that reaches `floor` has
+    /// recovered those writes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub recalled: BTreeMap<MemberId, u64>,
 }

@@ -1,4 +1,5 @@
-//! Adds the standard spellings of status keys to JSON output. The released keys stay, and only they are stored or parsed.
+//! Repeats some fields of the JSON status under clearer ("standard") key names. The keys of earlier releases stay for
+//! compatibility, and only those are stored or parsed.
 
 /// A released key and its standard spelling.
 type Spelling = (&'static str, &'static str);

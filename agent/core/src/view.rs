@@ -44,7 +44,7 @@ pub struct ClusterView {
     pub status: String,
     /// The target of the switchover in progress.
     pub switchover: Option<String>,
-    /// Set while write authority is handed over to another cluster.
+    /// Set after this cluster has stopped its writes for a site switchover, until the other cluster is confirmed to serve.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handed_over: Option<HandedOver>,
     /// Promotions, oldest first.
@@ -112,12 +112,12 @@ pub struct SyncView {
     pub mode: SyncMode,
     /// How many acknowledgements a commit waits for.
     pub required_acks: u32,
-    /// The replicas whose acknowledgements count.
+    /// The synchronous replicas, which may acknowledge commits.
     pub members: Vec<MemberId>,
     /// How many of them are connected to the primary. Only the primary's agent reports it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attached: Option<u64>,
-    /// The minimum promotion position, as text.
+    /// The position that a member must have reached to be promoted, as text.
     pub floor: Option<String>,
 }
 

@@ -85,7 +85,8 @@ struct Archiver {
     store: Repository,
     agent: Agent,
     primary: Option<PrimaryTasks>,
-    /// The backup history of the last round. A restore or a fork changes it.
+    /// The ID of the backup history that the last round archived to. It changes after a restore, or when a copy of the cluster is
+    /// found writing to the same history (a fork).
     last_history: Option<String>,
     /// The agent's last cluster view, kept because the final upload may come after the agent has exited.
     last_view: Option<ClusterView>,

@@ -1,4 +1,5 @@
-//! Proposes the new primary with its evidence, and orders the promotion once Raft has committed it.
+//! Proposes the new primary with the positions and answers that justify the choice, and orders the promotion once Raft has
+//! committed it.
 
 use std::collections::BTreeSet;
 
@@ -104,7 +105,8 @@ impl Coordinator {
             // was applied.
             Some(Applied::Changed | Applied::Unchanged | Applied::Rejected(Rejection::StaleEpoch { .. })) => {}
             Some(Applied::Rejected(rejection)) => {
-                // The state has changed since the members answered. Ask them again under a newer ballot.
+                // The state has changed since the members answered. Ask for their positions again under a newer ballot, which
+                // voids the old answers.
                 self.log(format!("the promotion was rejected: {rejection}"));
                 self.ballot = self.ballot.next();
                 let ballot = self.ballot;
@@ -145,8 +147,8 @@ impl Coordinator {
         self.send_follow_orders(now, true);
     }
 
-    /// Also grants the lease that the candidate requested when it reported its position. Raft committed the promotion after that
-    /// request, so no further quorum check is needed.
+    /// Orders `member` to promote, and grants the lease that the candidate requested when it reported its position. Raft
+    /// committed the promotion after that request, so no further quorum check is needed.
     pub(super) fn send_promote(&mut self, now: Clocks, member: MemberId, epoch: Epoch, request: Option<(u64, u64, Nonce)>) {
         let grant = request.filter(|(_, _, nonce)| self.grantor.may_grant(epoch, *nonce, now)).map(|(_, request, nonce)| {
             self.grantor.remember(epoch, nonce, self.state.settings.lease(), now);

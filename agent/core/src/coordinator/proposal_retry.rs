@@ -1,8 +1,8 @@
 //! Retries the Raft proposals that the coordinator must wait for, until their outcome is known.
 //!
-//! A leader that briefly loses its majority rejects proposals, yet may remain leader. Then neither a commit nor the end of this
-//! coordinator would reveal the outcome. Each command names its epoch or request, so at most one copy is applied, and a late
-//! retry is equivalent to a slow first attempt.
+//! A leader that briefly loses its majority rejects proposals, yet may remain leader. Without a retry, the coordinator would then
+//! wait forever for a commit or for the loss of its leadership. Each command names its epoch or request, so at most one copy is
+//! applied, and a late retry is equivalent to a slow first attempt.
 
 use std::time::Duration;
 

@@ -98,7 +98,7 @@ impl Coordinator {
     pub(super) fn on_read_done(&mut self, now: Clocks, id: u64, ok: bool) {
         let Some(read) = self.pending_reads.remove(&id) else { return };
         let PendingRead { token, from, request, epoch, nonce } = read;
-        // Check again before the grant is recorded: a replacement may have begun during the round.
+        // Check again before the grant is recorded: a failover or switchover may have begun during the read-index round.
         let granted =
             if ok { self.may_grant(now, from, epoch, nonce) } else { Err("no majority confirmed the leader".to_owned()) };
         if let Err(reason) = granted {

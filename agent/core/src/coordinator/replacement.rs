@@ -100,7 +100,7 @@ impl Coordinator {
     pub(super) fn begin_replacement(&mut self, now: Clocks, reason: PromotionReason, message: &str) {
         let Some(primary) = self.state.primary.clone() else { return };
         let request = self.pending_switchover().cloned();
-        // A step-down that an earlier attempt observed still counts.
+        // If an earlier attempt to replace this primary saw it step down, that step-down is still valid.
         let ended = self.replacement.as_ref().is_some_and(|before| before.epoch == primary.epoch && before.stepped_down);
         let planned = reason == PromotionReason::Switchover;
         self.ballot = self.ballot.next();
@@ -163,8 +163,8 @@ impl Coordinator {
         self.replacement = Some(replacement);
     }
 
-    /// The time since the promotion, or since this coordinator's election if that is later. Overloaded hosts cause frequent
-    /// promotions and elections.
+    /// The time since the promotion, or since this coordinator's election if that is later. A recent election is treated like a
+    /// recent promotion, because overloaded hosts cause both.
     fn primary_age(&self, now: Clocks) -> Duration {
         let last = self.promoted_at.filter(|(epoch, _)| *epoch == self.state.epoch);
         last.map_or(Duration::MAX, |(_, at)| now.at_least_since(at))

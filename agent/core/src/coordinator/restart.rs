@@ -50,8 +50,8 @@ impl Coordinator {
         (wrong_target || is_start || (died && (recent || unsuited))) && now.at_least_since(replacement.started) < timeout
     }
 
-    /// Promotes the former primary again. This needs no answers from replicas, only an expired lease and the minimum promotion
-    /// position. Its server must have restarted without replication, and reported its position.
+    /// Promotes the former primary again. No replica has to report its position. The old lease must have expired. The server must
+    /// have restarted without replication, and reported a position that includes `sync.floor`, the minimum for any promotion.
     pub(super) fn restart_in_place(&mut self, now: Clocks, lease_expired: bool, skip_wait: bool) {
         let Some(replacement) = self.replacement.as_ref() else { return };
         let former = replacement.former_primary;

@@ -1,4 +1,4 @@
-//! In-place restore: the primary steps down, swaps in the prepared data directory, and is promoted again.
+//! In-place restore: the primary steps down, replaces its data directory with the restored one, and is promoted again.
 //!
 //! No replica is promoted meanwhile, although the replicas hold all writes. If the swap times out, the restore is cancelled and a
 //! replica is promoted.

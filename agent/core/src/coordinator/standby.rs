@@ -105,7 +105,7 @@ impl Coordinator {
         if self.state.is_standby() { self.primary_position().cloned() } else { None }
     }
 
-    /// The server that `id` clones if it needs to. `None`: it must wait for a donor.
+    /// The server from which member `id` is cloned, if it needs a clone. `None`: no donor is available yet.
     pub(super) fn donor_for(&self, now: Clocks, id: MemberId, primary: MemberId) -> Option<MemberId> {
         if !primary.is_source() {
             return Some(primary);
@@ -215,7 +215,8 @@ impl Coordinator {
             .state
             .databases()
             .any(|(id, _)| replacement.is_applying(id) || (is_pending(id) && self.fresh_report(now, id).is_some()));
-        // A more advanced member is awaited until the timeout makes it ineligible.
+        // A forced cutover without a named target waits for a more advanced member that is still applying transactions. After a
+        // timeout, that member is marked ineligible.
         let applier_is_ahead = |position: &Position| {
             let mut appliers =
                 candidates.iter().filter(|(id, candidate)| is_eligible(id) && candidate.unfit == Some(Ineligible::Applies));

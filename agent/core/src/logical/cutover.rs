@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{MigrationRecord, NOT_A_STANDBY, Progress, Stage, pending_tables};
 use crate::Reason;
 
-/// Why no cutover can start at `stage`. `lost`: the operator has given up the source.
+/// Why no cutover can start at `stage`. `lost`: the operator has declared the source permanently lost.
 #[must_use]
 pub fn obstacle(stage: Stage, lost: bool) -> Option<String> {
     match stage {

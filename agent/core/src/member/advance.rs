@@ -55,7 +55,7 @@ impl Member {
             }
             (Op::PauseReceiver, _) => self.silent_primary.pause(),
             (Op::Reclone { .. }, Goal::Follow { epoch, .. }) => {
-                (self.reclone.epoch, self.reclone.incarnation) = (*epoch, self.state.life)
+                (self.reclone.epoch, self.reclone.donor_data_version) = (*epoch, self.state.life)
             }
             _ => {}
         }

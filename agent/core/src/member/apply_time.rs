@@ -1,8 +1,7 @@
 //! Estimates how long a replica needs to apply what it has received. A failover waits for that.
 //!
 //! While the applier commits, the estimate uses its recent rate. While it works on one large transaction, the estimate uses the
-//! backlog's size. An applier that has stalled for longer than that size explains (DDL, a lock) is expected to stall as long
-//! again.
+//! backlog's size. If the applier overruns that estimate without progress (DDL, a lock), the overrun so far becomes the estimate.
 
 use std::collections::VecDeque;
 use std::time::Duration;

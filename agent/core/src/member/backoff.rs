@@ -18,7 +18,8 @@ const CLONE_COUNT_EXPIRY: Duration = Duration::from_secs(6 * 3600);
 /// The pause after the third clone. It doubles with each further clone.
 const CLONE_PAUSE: Duration = Duration::from_secs(60);
 
-/// Limits repeated clones, which load the primary. A clone counts even if it replicates for a while before it breaks.
+/// Limits repeated clones, which load the primary. A clone counts toward the limit even if the member then replicates for a while
+/// before it breaks again.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct CloneLimiter {
     count: u32,

@@ -47,7 +47,7 @@ pub enum Input {
     /// The reply to [`Output::Kill`] if no server was running. [`Input::Exited`] reports the exit itself, and the server may have
     /// restarted since.
     NotRunning {
-        /// Why it was to be killed.
+        /// The reason given in the kill request.
         reason: String,
     },
     /// An order from a coordinator.
@@ -63,7 +63,7 @@ pub enum Input {
     /// The synchronous replication change started by [`Output::SyncOp`] has ended.
     SyncOpDone {
         id: u64,
-        /// The minimum promotion position if it was requested, or the error.
+        /// The error, if any. After [`SyncOp::Confirm`], the primary's position, which any later primary must have reached.
         outcome: Result<Option<Position>, String>,
     },
     /// The dead-man's switch accepted or refused a deadline.
@@ -90,7 +90,7 @@ pub enum Input {
     AgentResumed,
     /// The result of [`Output::ProbePrimary`].
     PrimaryProbed { primary: MemberId, responder: Responder },
-    /// The receiver must be reconfigured, because its password has changed.
+    /// The receiver must be reconfigured, because the replication password has changed.
     FollowAnew,
     /// The replicas that are connected to this primary.
     Attached(Vec<AttachedReplica>),
@@ -112,7 +112,8 @@ pub enum Input {
     /// The server will never start on its data.
     Unusable {
         reason: String,
-        /// Another server version could use the data, so they are kept while the member's acknowledgements count.
+        /// Another server version could use the data, so they are kept as long as a failover may need writes that this member
+        /// acknowledged.
         may_wait: bool,
     },
     /// A table differs from the primary's, and the member may be recloned.

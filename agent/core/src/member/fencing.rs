@@ -1,4 +1,4 @@
-//! Fences a primary that cannot renew its lease, by the gentlest means that keeps a single writer.
+//! Fences a primary that cannot renew its lease, in the least disruptive way that still rules out two writable servers.
 //!
 //! ```text
 //!   serving ── no renewal ──► suspended ── lease of the same epoch ──► serving, with its sessions
@@ -36,7 +36,7 @@ pub(super) struct Fencing {
     confirmed_at: Option<Clocks>,
     /// Since when the coordinator has denied the lease because it is replacing this primary.
     denied_since: Option<Clocks>,
-    /// The last grant was for a sole voter.
+    /// At the last lease grant, this member was the only Raft voter.
     sole_voter: bool,
     /// Set while the supervisor may be ignoring lease deadlines (sole voter). Cleared once it accepts a later deadline than this.
     unenforced_deadline: Option<Deadline>,
@@ -84,7 +84,8 @@ impl Member {
         self.fencing.suspended && self.writable_epoch().is_some()
     }
 
-    /// Whether a sole voter may let another member vote. Its supervisor must enforce the lease again first.
+    /// Whether this member, so far the only Raft voter, may add another voter. More voters make a failover possible, so the
+    /// supervisor must first enforce lease deadlines again.
     #[must_use]
     pub fn may_add_voter(&self) -> bool {
         let may_be_writable = self.record.appointed.is_some_and(|(epoch, _)| epoch > self.record.vacated);

@@ -14,7 +14,8 @@ impl Member {
         if !self.is_durable(self.goal_seq) || !self.knows_sync_set() {
             return None;
         }
-        // Wait for the cluster state of `epoch`: it may switch back to the pre-restore data that this member retains.
+        // Wait until Raft has applied the state of `epoch` here. In that epoch, the cluster may have returned to the pre-restore
+        // data that this member retains.
         if !self.record.kept.is_empty() && self.state.epoch < epoch {
             return None;
         }
@@ -63,8 +64,8 @@ impl Member {
             self.follow_not_before = Some(now.plus(BACK_OFF_MAX));
             return Some(restart);
         }
-        // A dead agent's delayed command can turn acknowledgements back on. Turn them off, or the primary would lock this replica
-        // out at every connect.
+        // A command that the previous agent process sent before it died can take effect late, and turn acknowledgements back on.
+        // Turn them off, or the primary would lock this replica out at every connect.
         if facts.acknowledges && !acknowledges && self.disable_acks_not_before.is_none_or(|at| now.raw >= at.raw) {
             self.disable_acks_not_before = Some(now.plus(BACK_OFF_MAX));
             return Some(restart);
@@ -72,7 +73,7 @@ impl Member {
         if !stopped || diverged {
             self.receiver_stopped_at = None;
         } else if now.at_least_since(*self.receiver_stopped_at.get_or_insert(now)) >= BACK_OFF_MAX {
-            // An operator stopped the receiver, or a delayed command of a dead agent did.
+            // An operator stopped the receiver, or a delayed command of the previous agent process did.
             return Some(restart);
         }
         let backing_off = self.admit_not_before.is_some_and(|at| now.raw < at.raw);
@@ -94,7 +95,8 @@ impl Member {
         };
         let Some(local) = local.filter(|_| self.state.epoch >= epoch) else { return false };
         if self.state.beginnings.survived_failovers(received, local) {
-            // Record this before anything of the epoch arrives. Afterwards the check is impossible.
+            // Persist the result before any transaction of `epoch` arrives. Once the position includes one, the check cannot be
+            // repeated.
             self.goal_seq = self.persist(|record| record.received = Some(epoch));
         } else {
             let reason = format!("its position {local} has diverged from at least one primary since {received}");
@@ -103,8 +105,8 @@ impl Member {
         false
     }
 
-    /// Persists a newer sync set version before anything relies on it. A primary is exempt: it creates the sets, and after a
-    /// restart its agent commits a new one first.
+    /// Persists a newer sync set version before anything relies on it. A primary need not do so: it proposes every sync set
+    /// itself, and after a restart its agent first commits a new version to Raft.
     pub(super) fn persist_sync_version(&mut self) {
         let known = self.known_sync_version();
         if !matches!(self.goal, Goal::Serve { .. }) && known > self.record.sync_version {
@@ -122,7 +124,7 @@ impl Member {
     pub(super) fn update_receiver_version(&mut self) {
         let settled = match (&self.server, &self.running_op) {
             // A server that is starting, cloning or rewinding acknowledges nothing. Report that now to avoid a deadlock: these
-            // operations wait for the primary, which unlocks an excluded member only after this report.
+            // operations wait for the primary, which unlocks an excluded member's replication account only after this report.
             (Server::Down { .. }, Some(RunningOp { op: Op::Start | Op::Reclone { .. }, .. })) => true,
             (_, Some(_)) => false,
             (Server::Down { .. } | Server::Up(ServerMode::Detached | ServerMode::Frozen(..)), None) => true,
@@ -138,7 +140,7 @@ impl Member {
 
     /// Whether this member may acknowledge in `epoch`, according to the cluster state or to an order with a newer sync set.
     pub(super) fn in_sync_set(&self, epoch: Epoch) -> bool {
-        match self.sync_hint {
+        match self.sync_set_from_order {
             Some((hinted, version, is_member))
                 if hinted == epoch && (self.state.epoch < epoch || version > self.state.sync.version) =>
             {

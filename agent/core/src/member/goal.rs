@@ -15,7 +15,7 @@ pub enum Goal {
         ballot: Ballot,
         /// The freeze covers all epochs up to this one.
         epoch: Epoch,
-        /// The position to receive before freezing.
+        /// Keep receiving up to this position before replication stops.
         reach: Option<Position>,
         /// The orders that await an answer.
         tokens: Vec<u64>,
@@ -33,7 +33,7 @@ pub enum Goal {
         epoch: Epoch,
         /// The order that awaits an answer.
         token: u64,
-        /// Whether the preparation, which runs while writes continue, has ended.
+        /// Whether [`super::Op::PrepareStop`], which runs while writes continue, has ended.
         prepared: bool,
     },
 }

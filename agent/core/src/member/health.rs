@@ -9,7 +9,8 @@ use crate::time::Clocks;
 /// Under overload, probes may fail for this many times the normal limit (the health budget). The extension is bounded because a
 /// hung server with spinning threads also looks overloaded.
 const OVERLOAD_BUDGETS: u32 = 16;
-/// An observed overload counts for this many health budgets, because some samples fail or miss it.
+/// After an overload was observed, the server is treated as overloaded for this many health budgets, because some load samples
+/// fail or miss the overload.
 const OVERLOAD_TTL_BUDGETS: u32 = 2;
 
 /// The health probes. All are needed, because each can pass on an unusable server.
@@ -44,7 +45,8 @@ struct FailingProbe {
 }
 
 impl FailingProbe {
-    /// Counts half the timeout as timed out: a refusal is immediate, and the server's own timeouts can end a probe early.
+    /// Whether the probe timed out rather than being refused. Half the timeout is enough evidence: a refusal is immediate, and
+    /// the server's own timeouts can end a probe early.
     fn timed_out(&self, probe_timeout: Duration) -> bool {
         self.last_duration >= probe_timeout / 2
     }

@@ -24,7 +24,8 @@ const PROBATION: Duration = Duration::from_secs(600);
 pub(super) struct StallState {
     /// The data volume did not complete its last probe in time.
     pub(super) disk_stalled: bool,
-    /// The last time at which a kill would not have helped. The health timeout counts from here.
+    /// The last time at which killing the server would not have helped, for example because the replicas were stalled too. The
+    /// health timeout counts from here.
     timer_reset_at: Option<Clocks>,
     /// Kills in a row of this member's server as a replica.
     replica_kills: u32,

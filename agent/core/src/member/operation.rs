@@ -10,14 +10,14 @@ use crate::position::Position;
 pub enum Op {
     /// Initialise an empty data directory.
     Initialise,
-    /// Start the server, wait until it responds, and recover what it had received.
+    /// Start the server, wait until it responds, and recover the transactions that it had received before it stopped.
     Start,
     /// PostgreSQL: end the recovery of a former primary that accepts no connections while it waits for more WAL. Only for a
     /// server that was the last writer of its data. Leaves the server stopped.
     EndRecovery,
     /// Stop replicating for a failover, and report the position.
     Freeze {
-        /// The position to receive before freezing.
+        /// Keep receiving up to this position before replication stops.
         reach: Option<Position>,
     },
     /// Replicate from a primary.
@@ -29,7 +29,7 @@ pub enum Op {
         unsynced: bool,
         /// A lower bound of the primary's position, to detect divergence. `None` if this server has already followed that primary.
         primary_holds: Option<Position>,
-        /// This server's exact position, if a freeze has determined it.
+        /// This server's exact position, if a preceding [`Op::Freeze`] has reported it.
         mine: Option<Position>,
     },
     /// Stop the receiver until the next [`Op::Follow`], because its connection is silent.
@@ -49,10 +49,10 @@ pub enum Op {
     SoftFence,
     /// Stop cleanly.
     Stop,
-    /// Admit clients.
+    /// Allow client connections.
     Admit,
-    /// Swap in a prepared data directory and retain the old one. Leaves the server stopped. It is idempotent, and is refused only
-    /// if there is nothing to swap in.
+    /// For an in-place restore, a major upgrade or their rollback: replace the data directory with the staged one, and keep the
+    /// old one. Leaves the server stopped. It is idempotent, and is refused only if no directory is staged.
     TakeIn {
         /// The version number of the current data. Each in-place restore creates a new version.
         now: u64,
@@ -64,7 +64,7 @@ pub enum Op {
     /// Replace the data with a clone, or rewind them. Leaves the server stopped.
     Reclone {
         donor: MemberId,
-        /// Change only what differs. A rewind that fails, other than by refusal, leaves the data unusable.
+        /// Use `pg_rewind` instead of a full clone. A rewind that fails, other than by refusal, leaves the data unusable.
         rewind: bool,
     },
 }
@@ -86,7 +86,8 @@ pub enum StartupAction {
 #[derive(Clone, Debug)]
 pub enum OpOutcome {
     Done,
-    /// The server's position after `Start`, `Freeze` or `Stop`. After `Stop` without `unfit`, all of it is applied and on disk.
+    /// The server's position after `Start`, `Freeze` or `Stop`. After `Stop`, if `unfit` is `None`, every transaction up to this
+    /// position is applied and on disk.
     Held {
         /// Includes transactions that are received but not applied.
         position: Position,
@@ -99,7 +100,7 @@ pub enum OpOutcome {
     },
     /// `Start`: the server has replayed all its WAL and waits for more. Only [`StartupAction::EndRecovery`] helps.
     Waits,
-    /// `Demote`: fenced or stopped, with the final position where it is known.
+    /// `Demote`: the server is fenced or stopped. `position` is its final position, if known.
     Final {
         position: Option<Position>,
         /// Whether the server process has ended.
@@ -142,7 +143,7 @@ pub struct ServerFacts {
     pub unapplied: Option<u64>,
     /// Bytes of relay log or WAL that are received and not applied.
     pub unapplied_bytes: Option<u64>,
-    /// Whether clients are admitted.
+    /// Whether the server accepts client connections.
     pub open: bool,
     /// An opaque marker of the replicas' acknowledgements, set while commits wait for them. An unchanged value means no progress.
     pub waits_at: Option<String>,

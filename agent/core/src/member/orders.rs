@@ -45,7 +45,7 @@ impl Member {
             Order::Follow { ballot, epoch, primary, sync_version, in_sync_set, primary_holds, donor } => {
                 self.donor = donor;
                 self.on_follow_order(ballot, epoch, primary, sync_version);
-                self.sync_hint = Some((epoch, sync_version, in_sync_set));
+                self.sync_set_from_order = Some((epoch, sync_version, in_sync_set));
                 self.primary_min_position = primary_holds;
                 self.outputs.push_back(Output::Answer { token, answer: Answer::Accepted });
             }
@@ -109,8 +109,8 @@ impl Member {
         if self.in_sync_set(epoch) {
             self.cancel_deferrable_reclone();
         }
-        // A diverged member may answer, because its extra writes were not acknowledged in this epoch. Data that an operator has
-        // discarded may lack any write, so refuse unless the failover is forced.
+        // A diverged member may report its position, because its extra writes were not acknowledged in this epoch. Data that an
+        // operator has discarded may lack any write, so refuse unless the failover is forced.
         if self.reclone.reason.is_some() && !self.reclone.diverged && !forced {
             return Some(NEEDS_RECLONE.to_owned());
         }
@@ -236,8 +236,8 @@ impl Member {
         self.goal = Goal::Demote { epoch, token, prepared: false };
     }
 
-    /// Refuses the orders that await the current goal. A running `Follow` blocks the next operation, so it is told to stop
-    /// waiting for possibly dead members.
+    /// Refuses the unanswered orders that belong to the current goal. A running `Follow` operation would block the next
+    /// operation, so it is told to stop waiting for other members, which may be dead.
     pub(super) fn abandon_goal(&mut self, reason: &str) {
         if matches!(self.running_op, Some(RunningOp { op: Op::Follow { .. }, .. })) {
             self.outputs.push_back(Output::Supersede);

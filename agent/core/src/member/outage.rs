@@ -9,9 +9,10 @@ use crate::time::Clocks;
 
 #[derive(Debug, Default)]
 pub(super) struct OutageClock {
-    /// When the age of the last write was learned, and that age. It is not an instant, because it may predate this host's boot.
+    /// A clock reading, and how long before that reading the cluster last took writes. A single reading cannot express this,
+    /// because the last write may predate this host's boot.
     last_writable: Option<(Clocks, LastWritable)>,
-    /// The server has been seen not to take writes since the last observation of writes.
+    /// The server was found unable to take writes after it was last found writable.
     interrupted: bool,
     total_stall_time: Duration,
 }
@@ -45,7 +46,7 @@ impl Member {
         }
     }
 
-    /// Notes that the cluster took writes `ago_ms` before `at`, according to the leader or to this agent's predecessor.
+    /// Notes that the cluster took writes `ago_ms` before `at`, according to the leader or to the previous agent process.
     pub fn learn_last_writable(&mut self, at: Clocks, ago_ms: u64) {
         let is_first_hand = self.outage.last_writable.is_some_and(|(_, known)| known.observed_in == Some(self.newest_epoch()));
         if !is_first_hand {

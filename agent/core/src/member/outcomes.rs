@@ -222,7 +222,7 @@ impl Member {
         self.reclone.discarded_amount = start.zip(position).and_then(|(start, position)| start.missing_from(position));
         self.reclone.diverged = true;
         if self.reclone.reason.replace(reason).is_none() {
-            // Report immediately, because the reclone cannot start before the primary knows.
+            // Report immediately, because the reclone cannot start until the primary has removed this member from the sync set.
             self.last_renew = None;
         }
     }
@@ -234,14 +234,15 @@ impl Member {
         let refused = matches!(outcome, OpOutcome::Failed { refused: true, .. });
         match outcome {
             OpOutcome::Done => {
-                let (futile_clones, epoch) = (self.reclone.futile_clones + u32::from(!rewind), self.reclone.epoch);
-                let (incarnation, incarnations) = (self.reclone.incarnation, self.state.lives);
-                // Pause between repeated clones. Under full load they would make the primary write and purge its WAL or binlog
-                // even faster.
-                let not_before = (futile_clones > 1).then(|| now.plus(reclone_pause(futile_clones)));
+                let (clones_since_streaming, epoch) =
+                    (self.reclone.clones_since_streaming + u32::from(!rewind), self.reclone.epoch);
+                let (incarnation, incarnations) = (self.reclone.donor_data_version, self.state.lives);
+                // Pause between repeated clones. Under full load, the clones would make the primary write and purge its WAL or
+                // binlog even faster.
+                let not_before = (clones_since_streaming > 1).then(|| now.plus(reclone_pause(clones_since_streaming)));
                 self.reclone = super::Reclone {
                     skip_rewind: true,
-                    futile_clones,
+                    clones_since_streaming,
                     not_before,
                     limiter: self.reclone.limiter,
                     ..super::Reclone::default()
@@ -283,6 +284,6 @@ impl Member {
     }
 }
 
-fn reclone_pause(futile_clones: u32) -> Duration {
-    RECLONE_PAUSE.0.saturating_mul(1 << futile_clones.saturating_sub(2).min(6)).min(RECLONE_PAUSE.1)
+fn reclone_pause(clones_since_streaming: u32) -> Duration {
+    RECLONE_PAUSE.0.saturating_mul(1 << clones_since_streaming.saturating_sub(2).min(6)).min(RECLONE_PAUSE.1)
 }

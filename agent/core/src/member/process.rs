@@ -129,7 +129,7 @@ impl Member {
     }
 
     pub(super) fn on_exit(&mut self, now: Clocks, reason: &str) {
-        // A server that is being killed has no writable epoch, but may have been primary.
+        // `writable_epoch` is `None` for a server that is being killed, even if it was primary, so check `serving_since` too.
         let was_primary = std::mem::take(&mut self.dying) || self.writable_epoch().is_some() || self.serving_since.is_some();
         let demoting = self.is_demoting();
         let kill_reason = std::mem::take(&mut self.kill_reason);

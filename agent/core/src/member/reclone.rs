@@ -13,12 +13,14 @@ pub(crate) struct Reclone {
     /// The donor's epoch in the running clone.
     pub(crate) epoch: Epoch,
     /// The version of the donor's data. Each in-place restore creates a new version.
-    pub(crate) incarnation: u64,
+    pub(crate) donor_data_version: u64,
     /// Set while a reclone is needed.
     pub(crate) reason: Option<String>,
-    /// An epoch, and a table that differs from its primary's. The mismatch is handled when the running operation ends.
+    /// The epoch in which a table was found to differ from the primary's, and the table's name. The mismatch is handled when the
+    /// running operation ends.
     pub(crate) mismatch: Option<(Epoch, String)>,
-    /// The reclone can wait: only some rows are incorrect, so the member takes part in failovers while its acknowledgements count.
+    /// The reclone can wait, for example because only some rows are incorrect. The member keeps taking part in failovers while it
+    /// is a synchronous replica.
     pub(crate) deferrable: bool,
     /// The cause is a row mismatch, which no restart repairs.
     pub(crate) for_mismatch: bool,
@@ -29,7 +31,7 @@ pub(crate) struct Reclone {
     /// The server has not streamed since the last clone or rewind attempt, so a rewind would not help.
     pub(crate) skip_rewind: bool,
     /// Full clones since the server last streamed.
-    pub(crate) futile_clones: u32,
+    pub(crate) clones_since_streaming: u32,
     pub(crate) failures: u32,
     pub(crate) last_error: String,
     pub(crate) not_before: Option<Clocks>,
@@ -37,12 +39,14 @@ pub(crate) struct Reclone {
 }
 
 impl Member {
-    /// If `deferrable`, preserving the member's acknowledged writes takes precedence.
+    /// Requests a reclone. If `deferrable`, the request is cancelled when a failover may need writes that this member
+    /// acknowledged.
     pub(super) fn request_reclone(&mut self, reason: &str, deferrable: bool) {
         if self.writable_epoch().is_none() {
             self.reclone.deferrable = deferrable && (self.reclone.reason.is_none() || self.reclone.deferrable);
             self.reclone.reason.get_or_insert_with(|| reason.to_owned());
-            // A hanging start is aborted only for a full clone, so clear `diverged` during a start to rule out a rewind.
+            // If the server is starting, clear `diverged` to force a full clone. A full clone aborts a hung start, whereas a
+            // rewind would wait for the start to finish.
             self.reclone.diverged &= self.running_op.as_ref().is_none_or(|running| running.op != Op::Start);
         }
     }
@@ -74,7 +78,7 @@ impl Member {
         }
     }
 
-    /// A reclone discards received writes, so it never runs during a failover or while the member's acknowledgements count.
+    /// A reclone discards received writes, so it never runs during a failover or while the member is a synchronous replica.
     pub(super) fn may_reclone(&self, now: Clocks) -> bool {
         let Goal::Follow { epoch, .. } = self.goal else { return false };
         let serving = matches!(self.state.phase_of(epoch), Some(crate::state::Phase::Serving));

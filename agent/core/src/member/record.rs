@@ -33,7 +33,8 @@ pub struct Record {
     pub appointed: Option<(Epoch, Nonce)>,
     /// The epoch of its last completed promotion. A restarted agent may adopt only such a primary.
     pub promoted: Option<Epoch>,
-    /// Only the member's own server has written the data since its last promotion. Cleared before it replicates or is recloned.
+    /// Since this member's last promotion, its data directory has received no writes from another server. Cleared before the
+    /// member replicates or is recloned.
     pub wrote_last: bool,
     /// The newest epoch from which the member has stepped down. Its server never becomes writable again in this or an older epoch.
     pub vacated: Epoch,
@@ -59,11 +60,12 @@ pub struct Record {
     /// A data directory swap that has begun or is about to. Until it ends, the directory's data version is unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub exchange: Option<DataSwap>,
-    /// The boot ID under which received transactions may exist only in memory. `None` if all are on disk.
+    /// The host's boot ID, while received transactions may exist only in memory. A different boot ID later reveals a reboot that
+    /// may have lost them. `None` if all are on disk.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unsynced: Option<u64>,
-    /// The ID of a possible loss of unsynced transactions in a reboot, until they are recovered: see
-    /// [`crate::message::AckedWrites::Lost`].
+    /// Set after a reboot that may have lost transactions held only in memory, until they are received again. The value
+    /// identifies this loss: see [`crate::message::AckedWrites::Lost`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost: Option<u64>,
 }

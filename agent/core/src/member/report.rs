@@ -8,7 +8,7 @@ use crate::position::Position;
 use crate::state::Phase;
 use crate::time::Clocks;
 
-/// How long a status remains evidence that a transaction is being received.
+/// How long the result of a status poll is trusted when it says that the replica is receiving a transaction.
 const RECEIVING_TTL_MS: u64 = 1000;
 
 impl Member {
@@ -18,7 +18,7 @@ impl Member {
         let facts = self.status.as_ref().map(|(_, facts)| facts);
         let age =
             self.status.as_ref().map_or(0, |(at, _)| u64::try_from(now.at_least_since(*at).as_millis()).unwrap_or(u64::MAX));
-        // An idle server is polled less often. The extra time does not count as silence of its primary.
+        // An idle server is polled less often. Do not count the longer poll interval as time without messages from the primary.
         let poll_slack = u64::try_from(self.poll_interval(now).saturating_sub(crate::pace::STATUS_POLL).as_millis()).unwrap_or(0);
         let running = matches!(self.server, Server::Up(_));
         Report {
@@ -96,7 +96,7 @@ impl Member {
     }
 
     pub(super) fn known_sync_version(&self) -> u64 {
-        match self.sync_hint {
+        match self.sync_set_from_order {
             Some((_, version, _)) => version.max(self.state.sync.version),
             None => self.state.sync.version,
         }
@@ -115,7 +115,8 @@ impl Member {
         }
         if let Some(reason) = &self.reclone.reason {
             problems.push(format!("must be recloned: {reason}"));
-            // Between two attempts the server starts on the old data, which replaces the clone's error.
+            // Between two clone attempts the server starts on the old data. That overwrites `problem`, so report the clone's
+            // error separately.
             if !self.reclone.last_error.is_empty() && self.problem != self.reclone.last_error {
                 problems.push(format!("the last clone failed: {}", self.reclone.last_error));
             }

@@ -49,13 +49,14 @@ impl Member {
         SwapStep::Run(Op::TakeIn { now: self.record.life, life: swap.life, new: swap.new })
     }
 
-    /// Whether the member has the data incarnation of `epoch`. The coordinator may have chosen it by a report from before a swap.
+    /// Whether the member has the data incarnation of `epoch`. The coordinator may have selected this member as primary based on
+    /// a report from before a data directory swap.
     pub(super) fn has_epoch_data(&self, epoch: Epoch) -> bool {
         self.record.life == self.state.life && (self.state.epoch >= epoch || self.state.lives >= self.record.lives)
     }
 
-    /// Declines a promotion that has not begun. A swap waits for the primary to step down, and no demotion is ordered in this
-    /// state.
+    /// Declines a promotion that has not begun, if the data directory must be swapped first. The swap waits for the primary to
+    /// step down, and the coordinator orders no demotion of a primary that is not serving yet.
     fn decline_for_swap(&mut self) {
         let (me, epoch) = (self.config.id, self.state.epoch);
         if !self.state.is_primary_in(me, epoch) || self.record.vacated >= epoch {
@@ -71,8 +72,8 @@ impl Member {
 
     fn due_swap(&self) -> Option<DataSwap> {
         let (me, state, record) = (self.config.id, &self.state, &self.record);
-        // No swap before the primary has stepped down, which would lose writes, or during a failover, which may rely on this
-        // member's position.
+        // A swap before the primary has stepped down would lose writes. A swap during a failover would invalidate this member's
+        // position, on which the failover may rely.
         let stepped_down = self.stepped_down_epoch >= state.epoch || !state.is_primary_in(me, state.epoch);
         // No swap after a promotion either: the member was selected for the data that it reported.
         let is_promoted = matches!(self.goal, Goal::Serve { .. });
@@ -141,8 +142,9 @@ impl Member {
     pub(super) fn check_incarnation(&mut self) {
         let is_current =
             self.state.lives >= self.record.lives && self.state.restoring.is_none() && self.record.exchange.is_none();
-        // A rollback reuses an incarnation's number, so reclone every replica not recloned since. It may hold restored rows
-        // without knowing: its agent may have died as a reclone ended, or MariaDB's reused GTIDs may hide the rows.
+        // A rollback reuses an incarnation's number, so a matching number proves nothing. Reclone every replica that was not
+        // recloned since the rollback, because it may hold restored rows that its record does not show: its agent may have died
+        // as a reclone ended, or MariaDB's reused GTIDs may hide the rows.
         let is_suspect = self.record.lives < self.state.rolled_back;
         if (self.record.life == self.state.life && !is_suspect) || !is_current || self.record.kept.contains(&self.state.life) {
             return;

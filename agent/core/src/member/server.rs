@@ -122,7 +122,7 @@ impl Member {
             self.mark_diverged(facts.error.clone());
         } else if facts.streams() {
             self.reclone.skip_rewind = false;
-            self.reclone.futile_clones = 0;
+            self.reclone.clones_since_streaming = 0;
         }
         let is_stalled =
             facts.waits_at.is_some() && self.status.as_ref().is_some_and(|(_, before)| before.waits_at == facts.waits_at);

@@ -28,8 +28,8 @@ impl Member {
         self.persist(|record| {
             record.promoted = Some(epoch);
             record.wrote_last = true;
-            // No lost writes remain to track: the server has applied all that it received, and the minimum promotion position
-            // covers what other replicas acknowledged.
+            // Stop tracking writes that a reboot could lose or has lost. The server has applied all that it received, and the
+            // position that was required for its promotion includes what other replicas acknowledged.
             (record.unsynced, record.lost) = (None, None);
         });
         self.serving_proposal = None;

@@ -16,7 +16,7 @@ use crate::{Clocks, Epoch, Position, Reason};
 
 /// In a stopped cluster, how long a replica waits for a primary that still streams, and how long a server may take to start.
 const STOP_TIMEOUT: Duration = Duration::from_secs(360);
-/// How long after an agent's death its demotion can still take effect on the server.
+/// How long after an agent dies a demotion that it had started can still take effect on the server.
 const LATE_DEMOTION_WINDOW: Duration = Duration::from_secs(10);
 const PROPOSE_RETRY: Duration = Duration::from_millis(500);
 
@@ -60,8 +60,8 @@ impl Member {
         self.shutdown_request.is_some() || (self.shutdown.request_expected && self.writable_epoch().is_none())
     }
 
-    /// Whether the cluster is stopped. Ignores the stop of an earlier epoch, which a restarted agent sees until its Raft log
-    /// catches up.
+    /// Whether the cluster is stopped. Ignores a `regentctl stop` from an earlier epoch, which a restarted agent sees until its
+    /// Raft log catches up.
     pub(crate) fn is_cluster_stopped(&self) -> bool {
         self.state.stopped && self.state.epoch >= self.record.newest
     }
@@ -143,7 +143,8 @@ impl Member {
         }
     }
 
-    /// A new agent may adopt a primary that the previous one had begun to demote. It would stay read-only, so its epoch must end.
+    /// A new agent may adopt a primary that the previous one had begun to demote. That server would stay read-only, so the member
+    /// steps down.
     pub(super) fn finish_interrupted_demotion(&mut self, now: Clocks, facts: &ServerFacts) {
         let Server::Up(ServerMode::Serving(epoch)) = self.server else { return };
         let is_recent =

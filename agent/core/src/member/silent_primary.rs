@@ -26,7 +26,8 @@ const PROBE_PAUSE: Duration = Duration::from_secs(1);
 pub enum Responder {
     /// Neither the server nor the agent.
     Neither,
-    /// Only the primary's agent. It deals with its own server, so the primary will not be replaced as unreachable.
+    /// Only the primary's agent. That agent handles any failure of its server, so the primary will not be replaced as
+    /// unreachable.
     Agent,
     /// The server answered, or its kernel refused the connection. Either way, a reconnect will not hang.
     Server,
@@ -102,8 +103,8 @@ impl Member {
         }
     }
 
-    /// Excludes a replica that is receiving a large transaction, which a pause would restart from its beginning, and an unhealthy
-    /// replica, which may just be too slow to read.
+    /// Whether a replication heartbeat is overdue. `false` for a replica that is receiving a large transaction, which a pause
+    /// would restart from its beginning, and for an unhealthy replica, which may just be too slow to read.
     fn is_stream_silent(&self) -> bool {
         let receiver = self.facts().and_then(|facts| facts.receiver);
         self.config.engine != EngineKind::Postgres

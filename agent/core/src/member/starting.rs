@@ -34,14 +34,14 @@ impl Member {
         starting && matches!(self.server, Server::Down { .. })
     }
 
-    /// Whether this server was the last writer of its data, and no other primary is serving.
+    /// Whether this server has replicated from no other since it was primary, and no other primary is serving.
     pub(super) fn may_end_recovery(&self) -> bool {
         self.record.wrote_last && (self.failover_pending || !self.is_replaced())
     }
 
     /// MySQL, MariaDB: whether a former primary delays its start until its successor is writable. Knowing the successor's
-    /// position, it can truncate unacknowledged writes and avoid a reclone. It does not wait if the cluster may be waiting for
-    /// it.
+    /// position, it can truncate unacknowledged writes and avoid a reclone. The start is not delayed if the cluster may need this
+    /// server, as primary again or as a synchronous replica.
     pub(super) fn expects_successor(&self, now: Clocks) -> bool {
         let in_time = self.start_limiter.successor_deadline.is_some_and(|at| now.raw < at.raw);
         let needed = matches!(self.goal, Goal::Serve { .. }) || self.state.settings.failover.min_interval_ms > 0;
@@ -72,8 +72,9 @@ impl Member {
         self.server == Server::Up(ServerMode::Found) && self.status.is_none()
     }
 
-    /// Clears `wrote_last` before another server's writes reach the data, and returns whether that is durable. An unresponsive
-    /// server cannot replicate, so it is restarted first, unless it is to be recloned.
+    /// Clears `wrote_last`, the flag that only this server has written the data since its promotion. Call it before another
+    /// server's writes can reach the data. Returns whether the change is durable. An unresponsive server cannot replicate, so it
+    /// is restarted first, unless it is to be recloned.
     pub(super) fn clear_wrote_last(&mut self) -> bool {
         if self.record.wrote_last {
             if self.awaits_first_status() && self.reclone.reason.is_none() {

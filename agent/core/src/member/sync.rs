@@ -1,5 +1,6 @@
 //! The primary's management of the sync set, the replicas that may acknowledge commits (docs/development/failover-protocol.md).
-//! The "rule" is the number of acknowledgements that the server's commits wait for. To "release" is to set it to 0.
+//! The "rule" is the number of acknowledgements that the server's commits wait for. To "release" is to set it to 0. The "minimum
+//! promotion position" is a position of the primary that any later primary must have reached.
 //!
 //! ```text
 //!   loosening:   commit to Raft ──► change the server
@@ -80,7 +81,8 @@ pub(crate) struct SyncDriver {
     timer_reset_at: Option<Clocks>,
     /// Since when commits have waited without progress. Replicas may look attached and yet not acknowledge.
     stalled_since: Option<Clocks>,
-    /// Replicas to disconnect, so that only a working connection counts again.
+    /// Replicas that stopped acknowledging but still look connected. They are disconnected, so that they must reconnect before
+    /// the primary relies on them again.
     to_disconnect: BTreeSet<MemberId>,
     peers: BTreeMap<MemberId, (PeerSummary, Clocks)>,
     report_age_max: Duration,
@@ -92,17 +94,19 @@ pub(crate) struct SyncDriver {
     maybe_locked: BTreeSet<MemberId>,
     /// Replicas that were queued for an account unlock since this primary or agent started.
     tracked_accounts: BTreeSet<MemberId>,
-    /// A proposal of the previous agent may be undecided. This agent must commit its own before doing anything else.
+    /// A sync set change that the previous agent process proposed may still be committed. So this agent must first commit a
+    /// change of its own, which raises the version and voids the older proposal.
     needs_barrier_commit: bool,
     /// Whether any replica has acknowledged since the promotion. Until then, a primary promoted without replicas degrades
     /// immediately.
     had_acks: bool,
     running_op: Option<(u64, SyncOp)>,
     proposal: Option<PendingProposal>,
-    /// Replicas that may have lost writes in a reboot, with the loss IDs known before the pending minimum promotion position was
-    /// read.
+    /// Replicas that may have lost writes in a reboot, each with the ID of its loss. They are collected before the new minimum
+    /// promotion position is read, so that position includes the lost writes.
     reboot_losses: BTreeMap<MemberId, u64>,
-    /// The version of this agent's last commit. Decisions wait until it is applied locally.
+    /// The sync set version that this agent last committed to Raft. Decisions wait until the local cluster state has that
+    /// version.
     await_version: u64,
     step: Step,
     not_before: Option<Clocks>,
@@ -127,7 +131,7 @@ struct PendingProposal {
 enum Step {
     #[default]
     Idle,
-    /// This agent's own `Degraded` is committed, so commits may stop waiting.
+    /// Raft has committed this agent's change to `Degraded` mode, so client commits may stop waiting for replicas.
     Release,
     /// Confirm that the server waits for `acks` acknowledgements.
     Confirm { members: BTreeSet<MemberId>, acks: u32 },
@@ -290,8 +294,8 @@ impl Member {
         self.send_proposal(now);
         self.measure_replicas();
         if self.misses_renewals(now) || self.has_disk_fault() {
-            // The primary itself may be at fault, so postpone degrading. It would rule out a failover, or take effect just when
-            // the replicas are back.
+            // The primary itself may be at fault, so postpone degrading. Degrading would rule out a failover, or take effect just
+            // when the replicas are back.
             self.sync.restart_timers(now);
         }
         let is_stale = self.status.as_ref().is_some_and(|(at, _)| now.at_least_since(*at) > POLL_TTL / 2);
@@ -330,8 +334,8 @@ impl Member {
     fn measure_replicas(&mut self) {
         let Some((at, facts)) = &self.status else { return };
         let settings = &self.state.settings;
-        // Confirming the rule, and writes meanwhile, may wait this long for a replica. So a replica this far behind counts as
-        // caught up.
+        // When synchronous replication is turned back on, its confirmation and any client commits may wait this long for a
+        // replica. So a replica that is up to this far behind is treated as caught up.
         let confirm_time = if self.state.sync.mode == SyncMode::Sync { Duration::ZERO } else { settings.sync_change_timeout() };
         self.sync.measure_catch_up(*at, &facts.position, report_age_max(settings) + confirm_time);
     }
@@ -370,7 +374,8 @@ impl Member {
         }
     }
 
-    /// A restarted agent first makes a commit of its own, which voids all older proposals. The server's rule is unchanged.
+    /// A restarted agent first commits a new sync set version to Raft, which voids the previous agent's pending proposals. The
+    /// server's rule is unchanged.
     fn commit_barrier(&mut self, now: Clocks) {
         let (mode, acks, set) = (self.state.sync.mode, self.state.sync.required_acks, self.state.sync.members.clone());
         match mode {

@@ -43,7 +43,7 @@ impl Member {
         self.is_durable(self.unsynced_seq).then_some(true)
     }
 
-    /// Clears the unsynced marker once the receiver uses fsync again and the server has applied everything received earlier.
+    /// Clears `record.unsynced` once the receiver uses fsync again and the server has applied everything received earlier.
     pub(super) fn check_synced(&mut self, facts: &ServerFacts) {
         let syncs = matches!(self.server, Server::Up(ServerMode::Following { unsynced: false, .. })) && self.running_op.is_none();
         if syncs && facts.streams() && facts.lag_ms == 0 {

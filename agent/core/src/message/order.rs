@@ -30,7 +30,7 @@ pub enum Order {
         sync_version: u64,
         /// Whether the member is in the sync set, and so may acknowledge commits.
         in_sync_set: bool,
-        /// A lower bound of the primary's position: the minimum promotion position.
+        /// A position that the primary is known to have reached. The member uses it to detect divergence.
         primary_holds: Option<Position>,
         /// The member to clone, if it is not the primary.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -40,7 +40,7 @@ pub enum Order {
     Promote {
         ballot: Ballot,
         epoch: Epoch,
-        /// A lease, where the freeze answer asked for one: (request, length in ms).
+        /// A lease, if the member's reply to `Freeze` requested one: (request number, duration in ms).
         grant: Option<(u64, u64)>,
         /// The version of the sync set at the promotion.
         sync_version: u64,
@@ -103,7 +103,8 @@ pub struct FrozenAnswer {
     pub origin: String,
     /// Why it cannot be promoted. `None` if it can.
     pub unfit: Option<Ineligible>,
-    /// Whether `position` covers all that it acknowledged. If not, the answer is not counted.
+    /// Whether `position` includes every write that the member acknowledged. After a reboot it may not, and this reply then does
+    /// not count toward the number of replies that a failover needs.
     #[serde(default)]
     pub memory: AckedWrites,
     /// MariaDB: the newest epoch from which it may have transactions. `None` if unknown.

@@ -92,7 +92,7 @@ pub struct PeerSummary {
     /// Whether it may have lost acknowledged writes in a reboot.
     #[serde(default)]
     pub memory: AckedWrites,
-    /// Whether some of its rows are known to be wrong.
+    /// Whether a consistency check has found incorrect rows on this replica.
     #[serde(default)]
     pub wrong: bool,
     /// Its server fails health probes, or its data volume is stalled.

@@ -1,7 +1,8 @@
 //! The timings that follow from the settings.
 //!
-//! With a stall tolerance, agents report as often as with the original 3 s lease, so a proven failure is handled just as quickly.
-//! Only the timeouts for unresponsive members grow. Without a stall tolerance, every timing is a fraction of the lease.
+//! With a stall tolerance, agents report as often as with the default 3 s lease of a cluster without one. So a proven failure,
+//! such as a server exit, is handled just as quickly. Only the timeouts for unresponsive members grow. Without a stall tolerance,
+//! every timing is a fraction of the lease.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -26,7 +27,8 @@ const FENCING_MARGIN_MS: u64 = 2000;
 const RESTART_MARGIN_MS: u64 = 10_000;
 /// Added to the tolerance: time for the server to work off what queued up during a stall.
 const PROBE_MARGIN_MS: u64 = 1000;
-/// Must be below the 2 s lock wait of MySQL and MariaDB probes, or the agent cannot see what blocks a probe.
+/// Must be below the 2 s lock wait timeout of MySQL and MariaDB probes. The agent can see what blocks a probe only while the
+/// probe is still waiting.
 const PROBE_TIMEOUT_MAX_MS: u64 = 1500;
 
 impl Settings {
@@ -90,7 +92,8 @@ impl Settings {
         self.tolerance_plus(RENEWAL_MARGIN_MS)
     }
 
-    /// With a stall tolerance: how long the coordinator waits for the agent of a primary that its replicas still hear.
+    /// With a stall tolerance: how long the coordinator waits for the primary's agent while replicas still receive from the
+    /// primary's server.
     pub(crate) fn agent_restart_timeout(&self) -> Option<Duration> {
         self.tolerance_plus(RESTART_MARGIN_MS)
     }

@@ -36,7 +36,8 @@ pub struct OtherSite {
 pub enum Verdict {
     /// The other site takes no writes.
     Idle,
-    /// The site that was declared lost is a standby now. Record that, so that it is fenced only once for each loss.
+    /// The site that was declared lost is a standby now. Record that, so that the site is not fenced again unless it is declared
+    /// lost again.
     Settle,
     /// The other site was promoted after this one. Warn only.
     Superseded,

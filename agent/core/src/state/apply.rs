@@ -290,7 +290,7 @@ impl ClusterState {
                 _ => {}
             }
         }
-        // If commits did not wait for a replica yet, degrading weakens nothing, so allow it even under `strict`.
+        // If commits do not wait for a replica yet, degrading weakens nothing, so allow it even under `strict`.
         let commits_wait = self.sync.mode == SyncMode::Sync && self.sync.required_acks > 0;
         if change.mode == SyncMode::Degraded && commits_wait && self.settings.durability == Durability::Strict {
             return unsafe_sync("durability is strict".to_owned());

@@ -76,8 +76,8 @@ pub enum Command {
         /// The id of the successor cluster.
         heir: String,
     },
-    /// Transfers write authority to the standby cluster. Repeating it starts a new epoch, which voids requests for the previous
-    /// one.
+    /// Makes this cluster a standby, and allows the former standby cluster to take writes. Repeating it starts a new epoch, which
+    /// voids requests for the previous one.
     HandOver {
         /// The epoch that ends.
         epoch: Epoch,
@@ -115,7 +115,8 @@ pub enum Command {
         /// The surviving member.
         member: MemberId,
     },
-    /// The primary swaps in a prepared data directory: a restored backup, or the pre-restore data. Older agents cannot apply it.
+    /// The primary replaces its data directory with a restored backup, or with the pre-restore data. Older agents cannot apply
+    /// it.
     Restore {
         /// The primary.
         member: MemberId,
@@ -160,9 +161,9 @@ pub struct PromotionDecision {
     pub epoch: Epoch,
     /// The sync set version under which the replicas' positions were collected.
     pub sync_version: u64,
-    /// The candidate's position, which becomes the minimum promotion position.
+    /// The candidate's position. It becomes the minimum promotion position, which any later primary must have reached.
     pub floor: Position,
-    /// The origin in the candidate's GTIDs.
+    /// The server UUID (MySQL) or server ID (MariaDB) in the candidate's GTIDs.
     pub origin: String,
     /// Identity of the candidate's database.
     pub system_id: String,
@@ -201,7 +202,8 @@ pub struct SyncChange {
     pub required_acks: u32,
     /// The new minimum promotion position: the primary's position after the change took effect. Required to enter `Sync`.
     pub floor: Option<Position>,
-    /// The replicas' reboot losses that were reported before `floor` was read, see [`super::SyncSet::recalled`].
+    /// The replicas that reported a possible loss of writes in a reboot before `floor` was read, see
+    /// [`super::SyncSet::recalled`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub recalled: BTreeMap<MemberId, u64>,
 }

@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 
 use super::{ClusterState, HISTORY_MAX, HistoryEntry, last_cutover};
 
-/// The number of entries that a member may lag by, plus one for overlap.
+/// How many of the newest entries are sent: as many as the receiver may lack, plus one that it already has, to align the two
+/// histories.
 const TAIL_LEN: usize = 4;
 
 impl ClusterState {

@@ -1,5 +1,5 @@
-//! The state of an in-place restore. The primary swaps in the prepared data and is promoted again. That starts a new version of
-//! the data, called an incarnation (`life`). Members that hold another incarnation are recloned.
+//! The state of an in-place restore. The primary replaces its data directory with the restored one and is promoted again. That
+//! starts a new version of the data, called an incarnation (`life`). Members that hold another incarnation are recloned.
 //!
 //! ```text
 //!   Restore ──► the primary steps down ──► swaps its directories ──► it is promoted again ──► new incarnation

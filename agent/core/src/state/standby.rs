@@ -28,7 +28,7 @@ use super::{
 use crate::ids::{Epoch, MemberId};
 use crate::position::Position;
 
-/// Records that write authority was transferred to another cluster.
+/// Records that this cluster has stopped its writes so that another cluster can be promoted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HandedOver {
     /// The id of the successor cluster.
@@ -151,7 +151,7 @@ impl ClusterState {
             return Err(Rejection::NoSuchMember(new.member));
         }
         self.epoch = self.epoch.next();
-        // Keep the hand-over record: the other cluster may not have served yet, and may still return write authority.
+        // Keep the hand-over record: the other cluster may not have served yet, and may still roll the hand-over back.
         let handed_over = self.primary.take().and_then(|primary| primary.handed_over);
         self.primary = Some(Primary { handed_over, ..external_primary(self.epoch, Phase::Appointed) });
         self.sync.version += 1;

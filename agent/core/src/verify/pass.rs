@@ -227,7 +227,7 @@ impl Pass {
         }
     }
 
-    /// Counts a chunk of the hot range. Beyond the limit, the rest of that range waits for the next pass.
+    /// Counts a chunk of the constantly changing ("hot") range. Beyond the limit, the rest of that range waits for the next pass.
     fn count_hot_chunk(&mut self) {
         let Some((_, chunks)) = &mut self.hot_range else { return };
         *chunks += 1;

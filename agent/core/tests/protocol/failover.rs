@@ -91,8 +91,8 @@ fn primary_with_reverted_data_is_not_restarted_if_a_replica_is_ahead() {
     }
 }
 
-/// B replied to the freeze of epoch 1 and was selected, but never got the order to promote. C is below the minimum promotion
-/// position. So only B can be promoted, and its freeze does not apply to a newer epoch.
+/// B replied to the freeze of epoch 1 and was selected, but never got the order to promote. C lacks transactions that B had when
+/// it was selected. So only B can be promoted, and its freeze does not apply to a newer epoch.
 #[test]
 fn member_still_frozen_for_an_older_epoch_is_selected_again() {
     let mut state = serving_cluster();
@@ -352,8 +352,8 @@ fn applying_replicas_are_polled_and_promoted_once_done() {
     assert!(!selected.is_empty(), "{}", coordinator.status());
 }
 
-/// MariaDB: an earlier primary is primary again. A member that has been down since its first epoch still has transactions that
-/// were discarded then.
+/// MariaDB: an earlier primary is primary again. A member that has been down since that primary's first epoch still has
+/// transactions that were discarded then.
 #[test]
 fn failover_ignores_discarded_writes_from_an_earlier_epoch_of_the_same_primary() {
     let winner = |received: Option<Epoch>| {

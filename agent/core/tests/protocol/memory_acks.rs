@@ -1,5 +1,5 @@
-//! With `acknowledge: memory`, a reboot can lose a replica's acknowledged writes. Its position then does not count in a failover
-//! until it reaches a minimum promotion position that was set after the reboot.
+//! With `acknowledge: memory`, a reboot can lose a replica's acknowledged writes. A failover then does not rely on that replica's
+//! position until the replica reaches a position that the primary recorded after the reboot (the minimum promotion position).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

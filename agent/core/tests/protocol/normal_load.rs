@@ -113,7 +113,8 @@ fn large_transaction_in_transit_does_not_degrade_the_primary() {
     );
 }
 
-/// With a long health probe timeout, degrading would leave the hung primary as the only member that can be promoted.
+/// With a long health probe timeout, degrading to asynchronous replication would leave the hung primary as the only member that
+/// can be promoted.
 #[test]
 fn hung_primary_does_not_degrade() {
     let error = || Some("timeout".to_owned());

@@ -31,8 +31,8 @@ pub(super) struct Disposals {
 
 impl Disposals {
     pub(super) fn new(source: &ConfigSource, config: &Config) -> Self {
-        // Delay the first run on a `file://` repository: it has no clock to compare with, so a host that boots with a wrong time
-        // must first correct it.
+        // Delay the first run on a `file://` repository: such a repository has no clock to check ours against, so a host that
+        // boots with a wrong time needs a chance to correct its clock.
         let is_directory = config.backup.as_ref().is_some_and(|backup| backup.store.starts_with("file://"));
         Self {
             config_source: source.clone(),
@@ -82,7 +82,8 @@ impl Disposals {
 
     async fn forward_records(&self, scope: &BackupScope, may_be_first: bool) -> anyhow::Result<bool> {
         let mut entries = disposals::read(&self.shared_dir);
-        // Until a first record exists, list only if `may_be_first`: requests cost money, and most repositories never get a record.
+        // While no disposal record is known, list the repository only after a disposal run or a scan (`may_be_first`). Requests
+        // cost money, and most repositories never get a record.
         if entries.is_empty() && !may_be_first {
             return Ok(false);
         }

@@ -1,4 +1,4 @@
-//! The restore drill schedule. Pure.
+//! The schedule of restore drills (test restores). No I/O.
 
 use jiff::{SignedDuration, Timestamp};
 use regent_archive::Schedule;
@@ -6,7 +6,8 @@ use regent_core::backup::BackupStatus;
 use regent_node::clock::from_unix_ms;
 use regent_node::config::Backup;
 
-/// A drill runs this long before a base backup. The log to replay is longest then, so it measures the worst restore time.
+/// A drill runs this long before a base backup. The WAL or binlog to replay is longest then, so the drill measures the worst
+/// restore time.
 const LEAD_TIME: SignedDuration = SignedDuration::from_hours(1);
 const MIN_INTERVAL: SignedDuration = SignedDuration::from_hours(20);
 /// The delay from the first base backup to the first drill.

@@ -192,7 +192,8 @@ impl Inventory {
     }
 }
 
-/// Merges windows past the end of the archived log. A base backup can be newer than that end, but the next upload closes the gap.
+/// Merges the recovery windows past the end of the archived WAL or binlog. A base backup can be newer than that end, but the next
+/// upload closes the gap.
 fn without_pending_gaps(mut spans: Vec<(u64, u64)>, log_end: Option<u64>) -> Vec<(u64, u64)> {
     spans.dedup_by(|(_, to), (_, before)| {
         let is_pending = log_end.is_some_and(|end| *before >= end);

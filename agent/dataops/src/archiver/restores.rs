@@ -46,7 +46,7 @@ struct RestoreAttempts {
     count: u32,
 }
 
-/// Dropping it aborts the task.
+/// The task that handles restore requests. Dropping it aborts the task.
 pub(super) struct RestoreWorker(JoinHandle<()>);
 
 /// Dropping it kills the restore.

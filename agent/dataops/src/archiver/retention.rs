@@ -41,7 +41,7 @@ pub(super) struct Retention {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct RetentionReport {
-    /// Includes the start time of the scan.
+    /// When the last scan started, and what it found.
     pub(super) inventory: Option<(Instant, Arc<Inventory>)>,
     /// Empty if the repository has no problem.
     pub(super) problem: String,
@@ -133,7 +133,8 @@ impl BackupScope {
             let (is_readable, problem) = (result.is_ok(), result.unwrap_or_else(|error| error.to_string()));
             // Skip the maximum-age deletion after a failed poll, so that the alert does not wait for more requests to time out.
             if let Some(scanned) = cache.as_ref().filter(|_| is_readable)
-                // A file:// repository has no clock to check ours against, so use the time that advances only with the archive.
+                // A file:// repository has no clock to check ours against, so use `retention_time`, which excludes long pauses in
+                // archiving, and thus forward clock jumps.
                 && let now = if self.store.is_directory() { scanned.retention_time } else { now }
                 && Box::pin(disposals.step(&self, &scanned.owned_histories, now, scanned.scanned_at >= polled_at)).await
             {

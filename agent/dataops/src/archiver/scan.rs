@@ -23,7 +23,8 @@ pub(super) struct Scan {
     pub(super) inventory: Inventory,
     /// The current time for retention. It stops advancing while nothing is archived.
     pub(super) retention_time: Timestamp,
-    /// The histories in which this archiver may delete. Empty until a fork by another copy of the cluster is resolved.
+    /// The histories in which this archiver may delete. Empty after another copy of the cluster has written to the repository (a
+    /// fork), until an operator resolves that.
     pub(super) owned_histories: Vec<String>,
     expiries: Vec<ExpiryPlan>,
     dumps: Vec<BaseBackup>,

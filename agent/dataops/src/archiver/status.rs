@@ -209,7 +209,8 @@ impl StatusWriter {
     pub(super) fn apply_report(&mut self, update: RetentionReport) {
         let RetentionReport { inventory: scan, problem, drill } = update;
         (self.state.retention_problem, self.report.drill) = (problem, drill);
-        // Skip a repeated report of the same scan: the archive has grown since.
+        // Skip a repeated report of the same scan: it would overwrite the size and recovery window that uploads have updated
+        // since.
         if let Some((started, scan)) = scan.filter(|(started, _)| self.state.scanned_at != Some(*started)) {
             let report = &mut self.report;
             (report.bases, report.stored_bytes) = (scan.base_backups.clone(), scan.stored_bytes);

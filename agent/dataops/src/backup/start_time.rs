@@ -21,7 +21,8 @@ const NO_PRIMARY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Whether the primary has reached a position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PositionCheck {
-    /// The time is when the primary's agent sent the position query, on its clock. The position was reached before the reply.
+    /// The timestamp is when the primary's agent sent the position query, by that agent's clock. The position may have been
+    /// reached later, but before the query returned.
     Reached(MemberId, Timestamp),
     /// Not yet, or never if a failover discarded some of the transactions.
     Behind,
@@ -48,7 +49,8 @@ pub(super) async fn manifest_at(config: &Config, position: Position) -> anyhow::
 /// The primary stays unreachable, or stays behind `position`, so that the archived log could not be applied to the copy.
 async fn reached_at(config: &Config, position: &Position) -> anyhow::Result<Timestamp> {
     let agent = Agent::new(config.listen.host, config.listen.api)?;
-    // Return no time before the archive's end: if a new primary's clock is behind, archive timestamps continue from the old one's.
+    // Return no time before the archive's end: if a new primary's clock is behind, archive timestamps continue from the old
+    // primary's last timestamp.
     let archive_end =
         backup_status::read(config.exchange()).and_then(|check| from_unix_ms(check.stored_ms?)).unwrap_or(Timestamp::UNIX_EPOCH);
     let (started, mut had_primary, mut first) = (Instant::now(), Instant::now(), None);
@@ -58,7 +60,8 @@ async fn reached_at(config: &Config, position: &Position) -> anyhow::Result<Time
             had_primary = Instant::now();
         }
         match (check, first) {
-            // Use the time of a second query, which started after the primary had first reported the position.
+            // Use the time of a second query. The first may have started before the position was reached, but the second
+            // certainly started after.
             (PositionCheck::Reached(member, at), Some((before, since))) if member == before && at > since => {
                 return Ok(at.max(archive_end));
             }

@@ -43,7 +43,8 @@ impl Member {
             (SyncOp::Exclude(_), Ok(_)) => {}
             (SyncOp::Exclude(member), Err(_)) => {
                 self.sync.excluded.remove(&member);
-                // A member that was removed from the cluster is tracked again, so that its lockout is retried.
+                // A member that was removed from the cluster goes back into `tracked_accounts`, so that locking its replication
+                // account is retried.
                 let retry_set = if self.state.members.contains_key(&member) {
                     &mut self.sync.maybe_locked
                 } else {
@@ -65,7 +66,8 @@ impl Member {
         }
     }
 
-    /// The stricter rule could not be confirmed. Releasing commits again requires a new `Degraded` commit by this agent.
+    /// The stricter rule could not be confirmed. Before it releases waiting client commits, this agent must commit `Degraded`
+    /// mode to Raft again.
     pub(super) fn abort_stricter_rule(&mut self, now: Clocks) {
         self.sync.not_before = Some(now.plus(CONFIRM_RETRY));
         if self.state.sync.mode == SyncMode::Degraded && self.state.settings.durability == Durability::Sync {

@@ -1,8 +1,8 @@
 //! Tracks which replicas have caught up. A streaming replica may still lack what was written while it was down.
 //!
 //! Commits would wait for the replica to receive that backlog, and a failover for it to apply the backlog. So a replica becomes
-//! synchronous only when it has caught up, or when its lag stops shrinking: a primary that is faster than its replica must wait
-//! for it.
+//! synchronous only when it has caught up, or when its lag stops shrinking: if the primary writes faster than the replica can
+//! follow, the replica catches up only when commits wait for it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -14,8 +14,8 @@ use crate::time::Clocks;
 
 /// A replica whose lag has not shrunk for this long counts as caught up, however far behind it is.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
-/// The catch-up timeout if only the applier lags. It is shorter because commits do not wait for the applier, and a second copy
-/// matters more than a quick failover.
+/// The catch-up timeout if only the applier lags. It is shorter because commits do not wait for the applier, and having each
+/// write on a second server matters more than a quick failover.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(3);
 /// The apply lag that is acceptable in a failover.
 const MAX_APPLY_LAG_MS: u64 = 1000;

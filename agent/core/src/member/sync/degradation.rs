@@ -1,5 +1,6 @@
 //! Decides when to degrade synchronous replication, and how to restore it. The sync set is the replicas that may acknowledge
-//! commits. The "rule" is the number of acknowledgements that the server's commits wait for.
+//! commits. The "rule" is the number of acknowledgements that the server's commits wait for. The "minimum promotion position" is
+//! a position of the primary that any later primary must have reached.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,8 +28,8 @@ impl Member {
         self.sync.running_op.is_none() && self.sync.server_required_acks.unwrap_or(self.state.sync.required_acks) == 0
     }
 
-    /// Whether commits depend on a replica that needs a reclone, and no other can join. It acknowledges writes that it cannot
-    /// apply, so it is useless in a failover, and it must leave the set to be recloned.
+    /// Whether commits depend on a replica that needs a reclone, and no other replica can join the set. Such a replica
+    /// acknowledges writes that it cannot apply, so it is useless in a failover, and it must leave the set to be recloned.
     fn depends_on_diverged(&self, now: Clocks, set: &BTreeSet<MemberId>, acks: u32) -> bool {
         let diverged = |member: &MemberId| self.sync.peer(*member, now).is_some_and(|peer| peer.wants_reclone);
         let live: Vec<&MemberId> = set.iter().filter(|member| self.sync.streams(**member, true)).collect();
@@ -46,7 +47,8 @@ impl Member {
         stalled >= MAX_RECEIVE_WAIT || (stalled >= timeout && (receiving.count() as u64) < u64::from(set.required_acks))
     }
 
-    /// Commits `Degraded`, then releases waiting commits, once too few replicas have acknowledged for too long.
+    /// Once too few replicas have acknowledged for too long, commits `Degraded` mode to Raft, and then lets waiting client
+    /// commits return.
     pub(super) fn degrade_after_timeout(&mut self, now: Clocks, set: BTreeSet<MemberId>, required: u32) {
         let stalled = self.sync.stalled_since;
         let since = self.sync.too_few_since.get_or_insert_with(|| stalled.unwrap_or(now)).max_with(self.sync.timer_reset_at);
@@ -126,22 +128,22 @@ impl Member {
         if acks > required {
             self.sync.step = Step::Confirm { members: wider, acks };
             self.start_sync_op(SyncOp::SetRule { required_acks: acks });
-        } else if wider != set || acks < required || self.min_position_is_stale(now) || self.has_uncovered_loss(&set) {
-            // More members or fewer acknowledgements go to Raft first. The minimum promotion position is read under the current
-            // rule.
+        } else if wider != set || acks < required || self.min_position_is_stale(now) || self.has_unrecorded_reboot_loss(&set) {
+            // Adding members or lowering the acknowledgement count is committed to Raft before the server is changed. The minimum
+            // promotion position is read under the current rule.
             self.sync.step = Step::Confirm { members: wider, acks };
         }
     }
 
-    /// Whether a replica of the set may have lost writes in a reboot. It counts in failovers again only after a new minimum
-    /// promotion position is committed.
-    fn has_uncovered_loss(&self, set: &BTreeSet<MemberId>) -> bool {
+    /// Whether a replica of the set may have lost writes in a reboot. Failovers rely on that replica's position again only after
+    /// a new minimum promotion position, which includes the lost writes, is committed.
+    fn has_unrecorded_reboot_loss(&self, set: &BTreeSet<MemberId>) -> bool {
         let covered = &self.state.sync.recalled;
         self.sync.reported_losses().iter().any(|(member, loss)| set.contains(member) && covered.get(member) != Some(loss))
     }
 
-    /// PostgreSQL: whether the minimum promotion position is on an old timeline. Once updated, it shows a former primary
-    /// immediately that it has diverged. `false` while replicas and clients still reconnect after a promotion.
+    /// PostgreSQL: whether the minimum promotion position is on an old timeline. A position on the new timeline lets a former
+    /// primary detect at once that it has diverged. `false` while replicas and clients still reconnect after a promotion.
     fn min_position_is_stale(&self, now: Clocks) -> bool {
         let settled = self.serving_since.is_some_and(|since| now.at_least_since(since) > SETTLE_TIME);
         let timeline = self.state.sync.floor.as_ref().and_then(Position::timeline);

@@ -32,7 +32,7 @@ impl Member {
         let version = self.state.sync.version;
         let not_in_set = !self.state.sync.members.contains(&member);
         self.sync.excluded.insert(member, if not_in_set { version.saturating_sub(1) } else { version });
-        // Forget the polled connection, which must not count after the exclusion.
+        // Drop the replica from the last poll's result, so that it is not counted as connected after the exclusion.
         self.sync.connected_replicas.remove(&member);
         self.start_sync_op(SyncOp::Exclude(member));
     }
@@ -110,13 +110,13 @@ impl Member {
             .map(|(id, _)| id);
         let (fallback, preferred): (Vec<MemberId>, Vec<MemberId>) =
             candidates.filter(is_eligible).partition(|id| self.is_last_resort(*id, now));
-        // Add replicas with incorrect rows only if the set would otherwise have no spare.
+        // Add replicas with incorrect rows only if the set would otherwise have no more replicas than commits wait for.
         let lacking = (self.needed_replicas() + 1).saturating_sub(size + preferred.len());
         preferred.into_iter().chain(fallback.into_iter().take(lacking)).take(limit).collect()
     }
 
     /// A member that has been absent too long or must leave, if enough others remain. A member with incorrect rows is evicted
-    /// only if a spare remains.
+    /// only if more replicas remain than commits wait for.
     pub(super) fn member_to_evict(&self, now: Clocks, epoch: Epoch, set: &BTreeSet<MemberId>, required: u32) -> Option<MemberId> {
         let timeout = Duration::from_millis(self.state.settings.sync.evict_after_ms);
         let absent =

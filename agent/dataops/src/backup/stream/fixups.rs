@@ -1,4 +1,4 @@
-//! Changes that a restore makes to the files of a streamed backup, because an upload can only append. Blocks.
+//! Changes that a restore makes to the files of a streamed backup, because an upload can only append. Blocking I/O.
 
 use std::collections::BTreeMap;
 use std::io::{self, Seek as _, SeekFrom};

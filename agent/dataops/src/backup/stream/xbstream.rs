@@ -1,4 +1,4 @@
-//! Unpacks the output of `mariadb-backup --stream` into a sink, so that unchanged pages keep their offsets. Blocks.
+//! Unpacks the output of `mariadb-backup --stream` into a sink, so that unchanged pages keep their offsets. Blocking I/O.
 //!
 //! ```text
 //!   chunk: magic (8), flags (1), type (1), path length (4), path, and by type:
