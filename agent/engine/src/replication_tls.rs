@@ -105,7 +105,8 @@ pub(crate) struct Trust {
     pub(crate) matches_host: bool,
     /// DNS is down, and the certificate has the host name but not the IP address.
     pub(crate) lacks_ip: bool,
-    /// The agents have pinned the certificate, because a receiver cannot verify it.
+    /// The replica's server cannot verify the certificate, so the agent accepts only the exact one that the peer's agent
+    /// published.
     pub(crate) pinned: bool,
     /// The server must prove by SCRAM channel binding that it knows the password's verifier (PostgreSQL).
     pub(crate) channel_binding: bool,

@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clones_share_the_current_password_and_read_all_lines() {
+    fn cloned_secrets_share_the_current_password_and_reread_the_password_file() {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(file.path(), "old\n").expect("written");
         let secret = Secret::in_file("old", file.path());
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn proof_depends_on_nonce_and_passwords() {
+    fn password_digest_depends_on_nonce_and_passwords() {
         let first = proof(7, ["a", "b"]);
         assert_eq!(first, proof(7, ["a", "b"]));
         assert!(first != proof(8, ["a", "b"]) && first != proof(7, ["b", "a"]) && first != proof(7, ["a", "c"]));

@@ -37,7 +37,7 @@ pub struct ReplayProgress {
 pub struct Handover {
     /// Disable all scheduled events.
     pub hold_events: bool,
-    /// The last status that the replayed log gave each scheduled event, by database and name in lower case.
+    /// Whether the replayed binlog left each scheduled event disabled, by database and name in lower case.
     pub is_event_disabled: std::collections::BTreeMap<(String, String), bool>,
     /// [`TemporaryOps::invalid_databases`] of the base backup; `None` if unknown.
     pub invalid_in_base: Option<Vec<u32>>,

@@ -91,7 +91,8 @@ pub struct Upstream {
 pub struct SyncRule {
     /// 0 means that commits do not wait.
     pub required_acks: u32,
-    /// The other database members. PostgreSQL lists them all as standbys, but only the sync set connects under those names.
+    /// The other database members. PostgreSQL lists them all as standbys, but only the synchronous replicas connect under the
+    /// listed `application_name`.
     pub others: Vec<MemberId>,
 }
 
@@ -136,7 +137,8 @@ pub struct Donor {
     pub port: u16,
     /// The data size, if known, for the free space check and progress reports.
     pub bytes: Option<u64>,
-    /// Whether the donor's agent manages the log retained for the clone. True if the donor is the primary.
+    /// Whether the donor may retain WAL for the clone in a replication slot, which the donor's agent drops later. False in a
+    /// standby cluster.
     pub keeps_log: bool,
     /// The FIFO with the streamed clone, if the engine has a [`crate::traits::Reclone::clone_donor_job`] job.
     pub stream: Option<std::path::PathBuf>,

@@ -36,7 +36,7 @@ pub enum Event {
     Promotion(Promotion),
     /// A problem began or ended.
     Alert(Alert),
-    /// Evidence that the cluster accepted writes.
+    /// A time span in which the cluster was observed to accept writes.
     Writable(Span),
     /// A scheduled base backup became due.
     BackupDue {
@@ -83,7 +83,7 @@ pub struct Request {
 pub struct Reported {
     /// When it was made.
     pub at_ms: u64,
-    /// The audit log shows the request once, however often it is reported.
+    /// The request itself. The audit log shows it once, however often it is reported.
     #[serde(flatten)]
     pub request: Request,
 }
@@ -174,7 +174,8 @@ impl Event {
 }
 
 impl Request {
-    /// Older agents ignore `dry_run` in the body of other paths.
+    /// Whether the request was a dry run. `dry_run` in the body counts only for the paths listed here, because older agents
+    /// ignore it on other paths and execute the request.
     fn is_dry_run(&self) -> bool {
         let (request, flags) = self.action.split_once('?').unwrap_or((&self.action, ""));
         let reads_body = ["/switchover", "/failover", "/hand-over", "/restore", "/recover", "/stop", "/start"]

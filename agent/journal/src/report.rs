@@ -1,4 +1,4 @@
-//! The SLA report. Time counts as available only if a journal has evidence for it.
+//! The SLA report. Time counts as available only if a member's journal records that the cluster accepted writes then.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -14,7 +14,7 @@ use crate::{Entry, Event, Restore};
 
 /// Tolerance for clock skew between members, and for imprecise event times.
 const SLACK_MS: u64 = 1000;
-/// Evidence of writes reaches the journal with up to this delay.
+/// The journal may learn this late that the cluster accepted writes.
 const EVIDENCE_DELAY_MS: u64 = 3000;
 /// After a failover, commits may wait this long for a replica.
 const RECOVERY_MS: u64 = 60_000;
@@ -62,7 +62,7 @@ pub struct Report {
     pub targets: Targets,
 }
 
-/// A time without evidence of writes.
+/// A period for which no journal records that the cluster accepted writes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Outage {
     pub from_ms: u64,
@@ -156,7 +156,8 @@ fn remaining_percent(part: u64, whole: u64) -> Option<f64> {
     (whole > 0).then(|| (whole - part) as f64 * 100.0 / whole as f64)
 }
 
-/// The writable times, sorted. Other members' evidence counts only before and after what the primary itself recorded.
+/// The periods in which the cluster accepted writes, sorted. Other members miss short stalls, so in each epoch their spans count
+/// only before the primary's first span and after its last.
 fn writable_ranges(entries: &[Entry]) -> Vec<Range<u64>> {
     let spans = entries.iter().filter_map(|entry| if let Event::Writable(span) = entry.event { Some(span) } else { None });
     let (direct, indirect): (Vec<Span>, Vec<Span>) = spans.partition(|span| span.direct);
@@ -220,7 +221,8 @@ fn is_stall(entries: &[Entry], gap: &Range<u64>) -> bool {
 }
 
 fn cause(entry: &Entry, gap: &Range<u64>) -> Option<Cause> {
-    // An operation explains only a gap of about its own length. Otherwise it could be blamed for weeks without a journal.
+    // An operation explains only a gap of about its own length. Otherwise a brief one could be reported as the cause of a gap of
+    // weeks, for which the journal is merely missing.
     let explains =
         |duration_ms: u64| [gap.start, gap.end].iter().all(|edge| edge.abs_diff(entry.at_ms) <= duration_ms + EVIDENCE_DELAY_MS);
     match &entry.event {

@@ -11,7 +11,7 @@ use crate::{Entry, Event, Page};
 const SEGMENT_BYTES: u64 = 256 << 10;
 /// With more segments, the oldest is deleted. That bounds the journal at about 32 MiB.
 const SEGMENTS_MAX: usize = 128;
-/// Limits the entries kept in memory while the disk fails. They stay readable, so a full volume still sends its alert.
+/// Limits the entries kept in memory while the disk fails. They stay readable, so the alert about a full volume is still sent.
 const BACKLOG_MAX: usize = 1000;
 const PAGE_MAX: usize = 1000;
 

@@ -1,4 +1,4 @@
-//! Joins the moments at which the cluster was known to accept writes into spans.
+//! Merges periodic observations that the cluster accepts writes into continuous spans of uptime.
 
 use std::time::Duration;
 
@@ -26,14 +26,14 @@ pub struct Span {
 #[derive(Clone, Copy, Debug)]
 pub struct Observation {
     pub now_ms: u64,
-    /// The last moment known to be writable.
+    /// When the cluster was last known to accept writes.
     pub writable_ms: u64,
     pub epoch: Epoch,
     /// See [`Span::direct`].
     pub direct: bool,
     /// The total duration of this member's write stalls. A change ends the span.
     pub stalled: Duration,
-    /// The longest interval between writable moments within one span.
+    /// The span ends if the cluster is not seen to accept writes for longer than this.
     pub tolerance_ms: u64,
 }
 
@@ -48,7 +48,8 @@ pub struct Uptime {
 }
 
 impl Uptime {
-    /// Whether the last writable moment is older than the tolerance. A new epoch ends the span, but does not set this.
+    /// Whether the cluster has not been seen to accept writes for longer than [`Observation::tolerance_ms`]. A new epoch ends the
+    /// span, but does not set this.
     #[must_use]
     pub fn is_overdue(&self) -> bool {
         self.is_overdue

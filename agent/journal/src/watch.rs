@@ -21,7 +21,7 @@ const START_GRACE_MS: u64 = 60_000;
 /// What the journal needs to know about backups. In a pod, only the archiver's container has the rest of their configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct BackupPlan {
-    /// The base backup schedule, unless it is the default. An invalid one does not stop the agent.
+    /// The base backup schedule, or `None` for the default. An invalid one does not stop the agent.
     pub at: Option<String>,
     /// How often the archiver reports, if that is configured.
     #[serde(default)]
@@ -45,7 +45,7 @@ pub struct Status<'a> {
     pub history: &'a [&'a HistoryEntry],
     /// Whether this member has had no contact with a majority for a whole lease.
     pub cut_off: bool,
-    /// Whether there is recent evidence of writes.
+    /// Whether the cluster was recently seen to accept writes.
     pub writable: bool,
     /// The archiver's report.
     pub backups: Option<&'a BackupStatus>,
@@ -111,7 +111,7 @@ impl Watch {
         records.into_iter().map(|record| (record.at_ms, record.event)).collect()
     }
 
-    /// Whether an alert can end only with the Raft leader's view of the other members.
+    /// Whether an alert about unhealthy replicas is firing. Resolving it needs the other members' status from the Raft leader.
     #[must_use]
     pub fn needs_leader_view(&self) -> bool {
         self.alerts.is_firing(Condition::ReplicaUnhealthy)

@@ -61,7 +61,7 @@ fn backups_and_restores_are_compared_with_their_targets() {
 }
 
 #[test]
-fn span_ends_at_a_new_epoch_a_stall_or_missing_evidence() {
+fn uptime_span_ends_at_a_new_epoch_a_commit_stall_or_a_timeout() {
     let mut uptime = Uptime::default();
     // The third observation is in epoch 2, but its writable time still belongs to the former primary.
     let observations =
@@ -297,7 +297,7 @@ fn oldest_segment_is_deleted_at_the_segment_limit() {
 }
 
 #[test]
-fn a_dry_run_of_stop_or_start_is_summarized_as_one() {
+fn summary_of_a_stop_or_start_dry_run_says_that_nothing_changed() {
     for action in ["POST /stop", "POST /start"] {
         let parameters = r#"{"dry_run":true}"#.to_owned();
         let request = Request { action: action.to_owned(), parameters, status: Some(200), ..Request::default() };

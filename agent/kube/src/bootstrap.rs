@@ -45,7 +45,7 @@ enum Step {
 /// Claims the bootstrap record of `cluster`. The caller must persist `nonce` first, and reuse it after a crash.
 ///
 /// The record can be lost together with the caller's volume. So the objects that route to the primary (`target_paths`) are
-/// checked too. If one has ever named a primary, the cluster exists, and the record is restored.
+/// checked too. If one has ever pointed to a primary, the cluster exists, and the record is restored.
 ///
 /// # Errors
 /// If the API server is unreachable or refuses. The outcome is then unknown, and the caller must retry.
@@ -74,7 +74,7 @@ pub async fn claim(
     Err(ApiError::Conflict)
 }
 
-/// Whether any of these objects has named a primary.
+/// Whether any of the Kubernetes objects at these API paths has ever pointed to a primary.
 async fn had_primary(client: &KubeClient, target_paths: &[String]) -> Result<bool, ApiError> {
     for path in target_paths {
         match client.get(path).await {
@@ -86,7 +86,7 @@ async fn had_primary(client: &KubeClient, target_paths: &[String]) -> Result<boo
     Ok(false)
 }
 
-/// Whether the object has ever named a primary. The controller creates it with epoch 0.
+/// Whether the object has ever pointed to a primary. The controller creates it with epoch 0.
 fn has_epoch(object: &Value) -> bool {
     object["metadata"]["annotations"][EPOCH].as_str().is_some_and(|epoch| !matches!(epoch, "" | "0"))
 }
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn record_with_another_nonce_is_taken() {
+    fn bootstrap_claim_fails_if_another_member_has_claimed_it() {
         assert_eq!(next_step(&json!({ "data": { "founded": "n-1" } }), "n-2"), Step::Done(BootstrapClaim::Taken));
     }
 }

@@ -2,9 +2,9 @@
 //!
 //! A restore probes timelines in order and silently stops before the first that the archive lacks. It cannot pass a missing
 //! segment either. A server archives only its own WAL, so this module queues a dead primary's backlog on the new one. Also, an
-//! archive that never overwrites rejects duplicate names: a placeholder history file for a timeline that it knows, or a partial
-//! segment that two primaries forked from. The archiver would retry such a file forever and archive no later WAL, so this module
-//! skips it.
+//! archive that never overwrites rejects duplicate names: the placeholder history file that Regent writes for a skipped timeline
+//! ID, if the archive has that timeline, or a partial segment that two primaries forked from. The archiver would retry such a
+//! file forever and archive no later WAL, so this module skips it.
 //!
 //! ```text
 //!   primary on timeline 9; archived for certain up to timeline 6 and segment A2:

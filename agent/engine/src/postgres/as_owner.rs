@@ -15,8 +15,8 @@ pub(super) use toc::{Id, Ids, PG_CLASS_OID};
 use super::session::SessionGuard;
 use crate::error::EngineError;
 
-/// Gives the reading function to the relation's owner. The view has bound the relation by OID, so a rename cannot swap it before
-/// the read.
+/// Makes the relation's owner the owner of the temporary function that [`read`] creates. The temporary view refers to the
+/// relation by OID, so a rename cannot substitute another relation before the read.
 const SET_FUNCTION_OWNER: &str = "DO $$ DECLARE owner_name name; BEGIN \
     SELECT DISTINCT pg_get_userbyid(relowner) INTO STRICT owner_name FROM pg_rewrite r \
         JOIN pg_depend ON classid = r.tableoid AND objid = r.oid JOIN pg_class c ON refclassid = c.tableoid AND refobjid = c.oid \

@@ -1,5 +1,5 @@
-//! Checks before a start: the version of the binaries, on which settings depend, and whether the data were a primary's. A version
-//! that is too old is refused before it changes anything.
+//! Two checks before the server starts: the PostgreSQL version, which determines the parameters to pass, and whether the server
+//! last ran as a primary. A version that is too old is refused before it can change the data directory.
 
 use std::time::Duration;
 

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! These two parameters are stored in `regent_receiver.conf` ([`super::settings`]), which every start empties. A replica already
-//! has the user slots and the members' slots when it is promoted. A member's slot retains no more WAL than the server would
-//! without it ([`super::member_slots`]). A consumer's slot is limited by free disk space.
+//! has the user slots and the members' slots when it is promoted. The slot of a disconnected member retains no more WAL than the
+//! server would without that slot ([`super::member_slots`]). A consumer's slot is limited by free disk space.
 
 use std::time::Duration;
 
@@ -121,8 +121,8 @@ impl Postgres {
             return;
         }
         let mut extra = vec!["wal_level=logical"];
-        // A user's `hot_standby_feedback` is on the command line and would override [`Postgres::hot_standby_feedback`], so force
-        // it on there.
+        // A user's `hot_standby_feedback` is on the command line and would override the value that the agent writes to the
+        // configuration file, so append `hot_standby_feedback=on` to the command line.
         let is_user_set = self.config.server_settings.iter().any(|(name, _)| name.eq_ignore_ascii_case("hot_standby_feedback"));
         if self.major() >= SLOT_SYNC_SINCE {
             let is_dynamic = |arg: &String| arg.starts_with("primary_slot_name=") || arg.starts_with("sync_replication_slots=");
@@ -135,7 +135,8 @@ impl Postgres {
     }
 
     /// The `hot_standby_feedback` for a replica of `source`, or `None` to keep the user's value. Without feedback, vacuum removes
-    /// rows that a CDC slot needs. An external source gets none: it would retain rows for queries that it knows nothing of.
+    /// rows that a CDC slot needs. Feedback to a primary outside this cluster is off, so that queries in this cluster do not hold
+    /// back its vacuum.
     pub(super) fn hot_standby_feedback(&self, source: MemberId) -> Option<&'static str> {
         match source.is_source() {
             true => Some("off"),

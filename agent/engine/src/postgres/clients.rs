@@ -99,7 +99,8 @@ impl Postgres {
     pub(super) async fn sync_client_rules(&self, host: &dyn Host, call: Call) -> Result<ClientRulesStatus, EngineError> {
         let Some(source) = self.config.client_rules.clone() else { return Ok(ClientRulesStatus::default()) };
         if self.state().pending_reset.is_some() {
-            // `pg_hba.conf` must keep trusting the agent until a promotion has written its password.
+            // A password reset is pending. `pg_hba.conf` must keep its `trust` rule for the agent until the next promotion sets
+            // the agent's password.
             return Err(call.error(Fault::Refused, "the agent's account has no password yet"));
         }
         let configured = match timeout_at(call.deadline, spawn_blocking(move || source.read())).await {
@@ -189,7 +190,7 @@ impl Postgres {
         let gate = format!("SELECT (pg_stat_file('{}', true)).size::text AS size", hba::GATE_FILE);
         let has_gate = self.status.lock(call).await?.row(&gate).await?.optional("size").is_some();
         // Create the included file that blocks clients if it is missing, as on a server that an older agent started.
-        let mut files = if has_gate { Vec::new() } else { vec![hba::closed_gate()] };
+        let mut files = if has_gate { Vec::new() } else { vec![hba::blocked_custom_rules_file()] };
         files.extend([hba::ident_file(&rules), hba::hba_file(require_tls, Clients::Custom(&rules))]);
         write(host, files, call).await?;
         let errors = self.rule_errors(call).await;

@@ -1,6 +1,6 @@
 //! Consistency checks for PostgreSQL. A standby has the same rows at the same physical locations, so tables are scanned by
-//! `ctid`, and each row is hashed with its `ctid` and `xmin`. This needs no key or collation, and a value that changes back
-//! counts as a different row.
+//! `ctid`, and each row is hashed with its `ctid` and `xmin`. This needs no key or collation, and a row that is updated and then
+//! set back to its old values gets a different hash.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -43,7 +43,7 @@ const SESSION_COST: Duration = Duration::from_millis(5);
 const BEGIN_SCAN_SQL: &str = "BEGIN READ ONLY; SELECT set_config('restrict_nonsystem_relation_kind', 'view, foreign-table', true) \
     WHERE current_setting('restrict_nonsystem_relation_kind', true) IS NOT NULL";
 
-/// The session that a statement needs.
+/// The account and database that a statement must run in.
 #[derive(Clone, Copy)]
 enum Access<'a> {
     Any,
@@ -242,7 +242,8 @@ impl Reader {
             };
             let tables: Vec<Table> = rows.iter().filter_map(table).collect();
             let counted = rows.first().and_then(|row| row.parse("left")).unwrap_or_default();
-            // Prefer a complete list to the count, because tables may have been created or dropped between the two statements.
+            // If the list was not cut off by the limit, use its length instead of `count(*)`, because tables may have been
+            // created or dropped between the two statements.
             remaining += if tables.len() < limit { tables.len() as u64 } else { counted };
             found.extend(tables);
         }

@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) enum Diagnosis {
     /// Nothing prevents replication: the receiver will reconnect by itself.
     CanFollow,
-    /// The replica is off the primary's history, and needs a rewind or a reclone.
+    /// The replica has diverged from the primary's timeline history, and needs a rewind or a reclone.
     Diverged(String),
     /// The primary has removed WAL that the replica needs, so only a full reclone helps.
     WalRemoved(String),
@@ -76,8 +76,8 @@ async fn diagnose(
     let mut local = local.connect(call).await?;
     let progress = wal::progress(&mut local).await?;
     let mut replica = reported.clone();
-    // Use the end of the last complete record, since later bytes get overwritten. It is on the reported timeline, and not past
-    // `reported`.
+    // Compare the end of the last complete record, because streaming overwrites any partial record after it. That position is on
+    // the timeline of `reported`, and not past its LSN.
     if progress.all_replayed() {
         replica = wal::replayed_position(&mut local, &progress).await?;
     }

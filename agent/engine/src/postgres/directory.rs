@@ -29,7 +29,8 @@ pub(super) const COPY_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// For connecting to a donor, and for short queries.
 const DONOR_TIMEOUT: Duration = Duration::from_secs(10);
-/// Generous, because a donor stats every file to compute its size. After a timeout, the next attempt finds them cached.
+/// Generous, because a donor stats every file to compute its size. After a timeout, the next attempt finds the file metadata
+/// cached.
 const SIZE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The CA file that verifies a donor. It is in the run directory while a tool reads from that donor.
@@ -200,7 +201,8 @@ impl Postgres {
     }
 
     pub(super) async fn reclone_now(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
-        // Create a slot only on a donor that manages it. On an external server it would retain WAL forever.
+        // Create a replication slot only if the donor's agent will drop it later. On a server outside this cluster, the slot
+        // would retain WAL forever.
         self.copy_from_donor(host, donor, CopyPurpose::Member { follows: donor.keeps_log }).await
     }
 
@@ -296,8 +298,8 @@ impl Postgres {
                 None => return Ok(None),
             },
         };
-        // One byte into the shutdown checkpoint, so that only a replica with the whole record is past it. The record's exact end
-        // depends on the server version and on page boundaries.
+        // Return the LSN one byte into the shutdown checkpoint record. A replica reaches that LSN only by replaying the whole
+        // record. The record's exact end is not computed, because it depends on the server version and on page boundaries.
         Ok(Some(Position::Postgres(WalPosition { timeline, lsn: Lsn(checkpoint.0 + 1), ancestors })))
     }
 
@@ -438,7 +440,8 @@ pub(super) fn was_primary(controldata: &str) -> bool {
         .is_some_and(|state| matches!(&*state, "shut down" | "shutting down" | "in production"))
 }
 
-/// Maps a `NOLOGIN` error to a temporary refusal. A member removed from the synchronous replicas is locked out until it may clone.
+/// Maps a `NOLOGIN` error to a temporary refusal. The primary disables the role of a member that it removes from the synchronous
+/// replicas, and enables the role again when that member may clone.
 pub(super) fn explain_lockout(error: EngineError) -> EngineError {
     match error.detail.contains("is not permitted to log in") {
         true => EngineError::new(error.doing, Fault::Refused, "the primary does not admit this member yet"),

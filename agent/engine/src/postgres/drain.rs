@@ -1,7 +1,8 @@
 //! Closes client sessions at a change of primary.
 //!
-//! A fast shutdown terminates a backend in the middle of its commit. The transaction is committed, but the client gets an error. Before
-//! a planned shutdown each backend is therefore terminated while it waits for its client, when all its replies have been sent.
+//! A fast shutdown terminates a backend in the middle of its commit. The transaction is committed, but the client gets an error.
+//! Before a planned shutdown each backend is therefore terminated while it waits for its client, when all its replies have been
+//! sent.
 
 use std::time::Duration;
 

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! A running primary cannot be made read-only, but it can reject clients. `pg_hba.conf` survives a restart and is not replicated
-//! to members. A login in progress still uses the previous rules and is not visible yet, but it reads
-//! `default_transaction_read_only` before its first statement.
+//! to members. A login in progress still uses the previous rules, and cannot be terminated because `pg_stat_activity` does not
+//! show it yet. So the fence also sets `default_transaction_read_only`, which that session reads before its first statement.
 //!
 //! The fencing `pg_hba.conf` begins with a marker comment, which shows that Regent fenced the server. It is written first and
 //! removed last.
@@ -71,7 +71,8 @@ fn read_file_sql(file: &str) -> String {
     format!("pg_read_binary_file({})", literal(file))
 }
 
-/// SQL that writes `text`, a bytea expression, to the file through a large object. It is one transaction, so none is left behind.
+/// SQL that writes `text`, a bytea expression, to the file through a large object. It runs as one transaction, so no large object
+/// is left behind.
 fn write_file_sql(file: &str, text: &str) -> String {
     let path = literal(file);
     format!(

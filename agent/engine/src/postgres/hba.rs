@@ -21,9 +21,10 @@ pub(super) const ALL_DATABASES: &str = "all";
 /// The file that holds the default rule's keyword, relative to the data directory.
 pub(super) const CLIENTS_FILE: &str = "regent_clients";
 
-/// The gate keyword that lets clients reach the custom rules: another nonexistent database. With `all`, the gate rejects them.
+/// A nonexistent database name that makes the `reject` rules in [`GATE`] match no client, so that the custom rules apply. With
+/// `all` in its place, those rules reject every client.
 const GATE_OPEN: &str = "regent-open";
-/// The file that holds the gate keyword.
+/// The included file that holds the database column of the `reject` rules in [`GATE`].
 pub(super) const GATE_FILE: &str = "regent_shut";
 
 pub(super) const HBA_FILE: &str = "pg_hba.conf";
@@ -94,7 +95,7 @@ pub(super) fn hba_file(require_tls: bool, clients: Clients<'_>) -> FileContent {
     file(HBA_FILE, regent + &rest)
 }
 
-/// Parses a file that [`rules`] generated. `None` if it admits no clients.
+/// Parses a file that [`hba_file`] generated. `None` if it admits no clients.
 pub(super) fn previous_access(text: &str) -> Option<PreviousAccess> {
     match text.split_once(CUSTOM_HEADER) {
         Some((_, rules)) => Some(PreviousAccess::Custom(rules.to_owned())),
@@ -114,7 +115,7 @@ pub(super) fn ident_file(custom: &ClientRules) -> FileContent {
 }
 
 /// The gate file as every start writes it: no client reaches the custom rules.
-pub(super) fn closed_gate() -> FileContent {
+pub(super) fn blocked_custom_rules_file() -> FileContent {
     file(GATE_FILE, format!("{ALL_DATABASES}\n"))
 }
 

@@ -24,7 +24,7 @@ const FIXED_PARAMETERS: &[(&str, &str)] = &[
     ("fsync", "on"),
     ("full_page_writes", "on"),
     ("synchronous_commit", "on"),
-    // A former primary that restored its successor's segments from an archive would replay them over its own writes.
+    // Otherwise a former primary could fetch the new primary's WAL from an archive, and replay it over its own writes.
     ("restore_command", ""),
     // An inherited configuration file may set these, and replicas would then stop early or never catch up.
     ("primary_slot_name", ""),
@@ -46,7 +46,7 @@ const FIXED_PARAMETERS: &[(&str, &str)] = &[
     // A backend crash must stop the server, so that it becomes writable again only through a new promotion.
     ("restart_after_crash", "off"),
     ("password_encryption", "scram-sha-256"),
-    // Short, because a promotion may miss its wake-up and sleep this long.
+    // Short, because the startup process can miss a promote signal, and then sleeps this long before it promotes.
     ("wal_retrieve_retry_interval", "100ms"),
     // The stock value, for CDC consumers. Replicas ask for a shorter one when they connect.
     ("wal_sender_timeout", "60s"),

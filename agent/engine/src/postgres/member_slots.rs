@@ -40,8 +40,8 @@ const STREAMS_WITHOUT_SLOT: &str = "EXISTS (SELECT FROM pg_stat_replication WHER
 
 /// Writes an extra running-transactions record if any stream is under a minute old, so that CDC slots synchronize sooner. A
 /// replica's copy of a slot is usable only once the original has passed the position where the copy began. Slots advance at those
-/// records, normally four times a minute, and a waiting replica polls less and less often. Without this, a failover could lose
-/// the slot for up to a minute.
+/// records, normally four times a minute, and the replica's slot sync worker backs off while it waits. Without this, a failover
+/// could lose the slot for up to a minute.
 const LOG_SNAPSHOT: &str = "SELECT pg_log_standby_snapshot() WHERE EXISTS (SELECT FROM pg_replication_slots WHERE failover) \
      AND EXISTS (SELECT FROM pg_stat_replication WHERE backend_start > now() - interval '1 minute')";
 
@@ -59,8 +59,9 @@ impl Postgres {
         vec![("primary_slot_name", slot), ("sync_replication_slots", sync.to_owned())]
     }
 
-    /// Before a server becomes a replica: drops its own slots in favour of synchronized ones, and creates one per member in case
-    /// it is promoted. A slot that cannot be created now is created later.
+    /// Prepares a server to become a replica. Drops its obsolete slots, so that the primary's CDC slots can be synchronized in
+    /// their place. Creates a physical slot for each other member, in case this server is promoted. A slot that cannot be created
+    /// now is created later.
     pub(super) async fn prepare_replica_slots(&self, session: &mut SessionGuard<'_>, members: &[MemberId]) {
         let was_primary = self.state().cdc.was_primary;
         let drop = format!(
@@ -80,7 +81,8 @@ impl Postgres {
         }
     }
 
-    /// Makes CDC consumers wait for replicas, from the next reload on. It runs before a promoted server admits clients.
+    /// Sets `synchronized_standby_slots`, so that after the next reload CDC consumers get only changes that replicas have. It
+    /// runs before a promoted server admits clients.
     pub(super) async fn hold_back_consumers(&self, session: &mut SessionGuard<'_>, rule: &SyncRule) -> Result<(), EngineError> {
         self.state().cdc.set_rule(rule);
         if !self.syncs_slots() {

@@ -69,7 +69,7 @@ impl PartialRestore for Postgres {
             self.query_names_in(&part.database, &format!("ROLLBACK PREPARED {}", literal(&id))).await?;
         }
         // Drop Regent's check and loader roles: the primary may lack them, and the copy must not inherit their privileges.
-        self.drop_task_roles(&format!("^(regent_check|{LOADER_PREFIX}[0-9a-f]{{8}})$")).await;
+        self.drop_temporary_roles(&format!("^(regent_check|{LOADER_PREFIX}[0-9a-f]{{8}})$")).await;
         let size = match &part.table {
             None => "SELECT pg_database_size(current_database()) AS name".to_owned(),
             Some(table) => {
@@ -126,7 +126,7 @@ impl PartialRestore for Postgres {
     async fn clean_up(&self, primary: &Config) -> Result<(), EngineError> {
         let live = Self::new(primary.clone())?;
         let dropped = live.query_names_in("postgres", &format!("DROP DATABASE IF EXISTS {STAGING} WITH (FORCE)")).await;
-        live.drop_task_roles(&format!("^{LOADER_PREFIX}[0-9a-f]{{8}}$")).await;
+        live.drop_temporary_roles(&format!("^{LOADER_PREFIX}[0-9a-f]{{8}}$")).await;
         dropped.map(drop)
     }
 }
@@ -177,7 +177,7 @@ impl Postgres {
 
     /// Drops the temporary roles that match `pattern`. Only logs a failure, which a user's function can cause, so that other
     /// restores go on.
-    pub(super) async fn drop_task_roles(&self, pattern: &str) {
+    pub(super) async fn drop_temporary_roles(&self, pattern: &str) {
         if let Err(error) = drop_roles(&self.admin_target("postgres"), Call::new(ACTION, SHORT_TIMEOUT), pattern).await {
             tracing::warn!(%error, "Cannot drop a temporary role");
         }

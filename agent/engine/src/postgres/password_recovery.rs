@@ -54,7 +54,7 @@ impl Postgres {
                 accounts.push((role, password));
             }
         }
-        // Clear the passwords of the reset roles' alternate roles, which the data's previous owner would still know.
+        // For each reset role such as `app`, clear the password of `app_2`, which the data's previous owner would still know.
         let expired = session.rows(ALTERNATE_ROLES).await?;
         let expired = expired.iter().map(|row| row.text("name"));
         let is_reset = |second: &&str| accounts.iter().any(|(role, _)| second.strip_suffix("_2") == Some(role.as_str()));

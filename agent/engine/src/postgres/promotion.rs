@@ -59,7 +59,7 @@ impl Postgres {
 
     pub(super) async fn skip_timelines(&self, host: &dyn Host, next: u32, call: Call) -> Result<(), EngineError> {
         // Placeholder history files for the skipped timelines are archived only after the promotion ([`super::archiving`]),
-        // because a restore must not end on one.
+        // because a restore must not find a placeholder as the newest timeline.
         let skipped = request_repair(host, &call, Rpc::PassTimelines { next, archive: false, withdraw: Vec::new() }).await?;
         tracing::info!(next, skipped, "skipping timeline numbers: no timeline of an earlier epoch is known here");
         self.state().next_timeline = Some(next);

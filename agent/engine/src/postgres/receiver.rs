@@ -28,9 +28,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 const REPAIR_RETRY_DELAY: Duration = Duration::from_millis(5);
 
-/// How long client queries may block WAL replay: while streaming is stopped for a failover, and (below) while the upstream is
-/// changed.
+/// How long client queries may block WAL replay while streaming is stopped for a failover.
 const FAILOVER_GRACE: Duration = Duration::from_millis(50);
+/// How long client queries may block WAL replay while the replica switches to another primary.
 const FOLLOW_GRACE: Duration = Duration::from_secs(1);
 
 /// Time reserved for stopping the receiver, after waiting for a target position.
@@ -58,7 +58,7 @@ impl Postgres {
         if let Some(Position::Postgres(target)) = target {
             wait_for_position(&mut session, target).await?;
         }
-        // Always clear the upstream, because an abandoned command may still be writing its file.
+        // Clear `primary_conninfo` even if it looks empty, because an earlier call that timed out may still be writing it.
         self.write_upstream(&mut session, &[]).await?;
         // Wait even if no upstream was set: an earlier call may have been interrupted before the receiver exited.
         let mut progress = self.quiesce(&mut session).await?;
@@ -80,7 +80,7 @@ impl Postgres {
     async fn quiesce(&self, session: &mut SessionGuard<'_>) -> Result<Progress, EngineError> {
         self.reload_conninfo(session, FAILOVER_GRACE).await?;
         session.run(END_SLOT_SYNC).await?;
-        // Wait for `exhausted`, not just `all_replayed`: only then is a requested but not yet started receiver cancelled.
+        // Wait for `is_wal_exhausted`, not just `all_replayed`: only then is a requested but not yet started receiver cancelled.
         let wait = ("the receiver to end and all local WAL to be replayed", FAILOVER_GRACE);
         wait_for_progress(session, wait, |progress| {
             !progress.receiver_exists && progress.conninfo.is_empty() && progress.is_wal_exhausted
@@ -223,8 +223,9 @@ impl Postgres {
     }
 }
 
-/// Has the supervisor complete a partly received segment that hides local WAL from the server, which would make a promotion panic
-/// and a restart lose WAL. It also creates a missing segment that the server would wait for forever.
+/// Asks the supervisor to complete a new timeline's partly received first segment. The server reads that file instead of the old
+/// timeline's complete segment, so a promotion would panic and a restart would lose WAL. The supervisor also creates a missing
+/// segment that the server would wait for forever.
 async fn repair_wal(host: &dyn Host, call: &Call) -> Result<(), EngineError> {
     let pages = request_repair(host, call, Rpc::MendWal).await?;
     if pages > 0 {
@@ -328,7 +329,7 @@ async fn receiver_pid(session: &mut SessionGuard<'_>) -> Result<String, EngineEr
     Ok(session.row(sql).await?.text("pid").to_owned())
 }
 
-/// Waits until the receiver with the old settings is gone: it acknowledges under its old name until then.
+/// Waits until the receiver with the old settings is gone: until then it acknowledges under its old `application_name`.
 ///
 /// A concurrent reload, as for a renewed certificate, can apply the new settings early. `old` is then the new receiver's PID, so
 /// the wait also ends once a receiver has the new settings.

@@ -27,7 +27,7 @@ impl Postgres {
             .await?;
         if let Some(roles) = row.optional("abandoned") {
             tracing::info!(roles, "Dropping the logins of an interrupted load");
-            Box::pin(self.drop_task_roles(roles)).await;
+            Box::pin(self.drop_temporary_roles(roles)).await;
         }
         let overrides = row.text("unwaited").trim().to_owned();
         let before = std::mem::replace(&mut self.state().async_overrides, overrides.clone());

@@ -46,8 +46,9 @@ fn has_history_sql(timeline: u32) -> String {
 
 const SHORT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Retries a refused login, which avoids a server start before the next attempt. A member removed from the synchronous replicas
-/// is readmitted within its next two status reports.
+/// Retries the login while the primary has disabled this member's role, as it does when it removes a synchronous replica. The
+/// role is enabled again within the member's next two status reports. Failing instead would cost a server start before the next
+/// rewind.
 async fn connect_with_retry(primary: &Target) -> Result<SessionGuard<'_>, EngineError> {
     let until = Instant::now() + LOCKOUT_WAIT;
     loop {
@@ -113,7 +114,8 @@ impl Postgres {
         let mut secrets =
             vec![FileContent { path: secret, text: settings::pgpass_line(account, &self.config.replication_password) }];
         secrets.extend(self.donor_ca(donor));
-        // "No rewind required" is a success: no writes diverged, and another start finds the timeline that the last one missed.
+        // "No rewind required" is a success: no writes diverged, and the server only needs a restart to find the primary's
+        // timeline.
         run_tool(host, "run pg_rewind", Tool::PgRewind, args, env, secrets, COPY_TIMEOUT).await.map(drop)
     }
 

@@ -50,7 +50,7 @@ pub(super) const REPLICAS_ROLE: &str = "regent_replicas";
 /// Lists the roles whose names Regent reserves.
 pub(super) const RESERVED_ROLES: &str = "SELECT rolname::text AS name FROM pg_roles WHERE rolname ~ '^regent(_|$)'";
 
-/// A start as a standby: detached, closed to clients, and without a sync rule.
+/// A request to start as a standby that rejects clients, with empty `primary_conninfo` and `synchronous_standby_names`.
 pub(super) fn standby_start(config: &Config, major: u32) -> Start {
     let mut start = common_start(config, &listen_addresses(&config.listen), major);
     start.files.push(file("standby.signal", String::new()));
@@ -66,7 +66,7 @@ pub(super) fn streaming_start(config: &Config, major: u32, conninfo: &str) -> St
     start
 }
 
-/// The file that sets the upstream. An empty `conninfo` detaches.
+/// The file that sets the upstream. An empty `conninfo` stops streaming.
 pub(super) fn upstream_config(conninfo: &str) -> FileContent {
     // The configuration parser unescapes backslashes.
     let line = config_line("primary_conninfo", conninfo).replace('\\', "\\\\");
@@ -197,7 +197,7 @@ fn common_start(config: &Config, listen: &str, major: u32) -> Start {
     let clients = if config.client_rules.is_some() { Clients::Denied } else { Clients::ByPassword };
     let mut files = vec![
         hba::hba_file(config.wire.requires_tls() == Some(true), clients),
-        hba::closed_gate(),
+        hba::blocked_custom_rules_file(),
         hba::blocked_clients_file(),
         main_config(),
         file(RECEIVER_FILE, String::new()),

@@ -39,7 +39,8 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Logged every `wal_retrieve_retry_interval` by a server that has replayed all its WAL and receives none.
 const WAITING_FOR_WAL: &str = "waiting for WAL to become available";
 
-/// The number of polls that must find the server waiting, because it may accept connections right after the first.
+/// The number of polls that must find the server waiting, because it may start to accept connections right after the first such
+/// poll.
 const MIN_WAIT_POLLS: u32 = 2;
 
 /// Logged once when the server is consistent. It may still refuse connections.

@@ -21,9 +21,9 @@ const DIAGNOSE_AFTER: Duration = Duration::from_secs(2);
 /// every `wal_retrieve_retry_interval`, and streams briefly each time.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
 
-/// A standby pauses replay if certain parameters are lower than its primary's. When resumed it exits, and its next start raises
-/// them ([`super::settings::parse_required_minimums`]). The restart is left to the operator, because all replicas may be affected
-/// and commits would wait for them.
+/// A standby pauses replay if certain parameters are lower than its primary's. If replay is resumed, the server exits, and the
+/// agent raises those parameters at the next start ([`super::settings::parse_required_minimums`]). The restart is left to the
+/// operator, because all replicas may be affected and commits would wait for them.
 const REPLAY_PAUSED_MESSAGE: &str = "WAL replay is paused, manually or because max_connections or a similar setting is lower than the \
      primary's: restart this server, one replica at a time";
 
@@ -94,8 +94,8 @@ impl Postgres {
             connected,
             stopped: false,
             acknowledges: name.and_then(receiver::parse_application_name).is_some_and(|(_, acknowledges)| acknowledges),
-            // Never report a transfer in progress: PostgreSQL acknowledges WAL as it arrives, so a commit waits only for its last
-            // part.
+            // Never report a partly received transaction: PostgreSQL acknowledges WAL as it arrives, so even a large
+            // transaction's commit waits only for its last WAL records.
             receives: false,
             silent_ms: row
                 .parse::<f64>("silent_ms")

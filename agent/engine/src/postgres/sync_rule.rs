@@ -7,7 +7,7 @@
 //! ```text
 //!   set:      ALTER SYSTEM, reload ─► postmaster has reloaded ─► old walsenders terminated ─► every walsender has the new rule
 //!   prove:    a marker commit is seen waiting for replicas ─► the checkpointer has the rule
-//!   confirm:  the marker returns, and enough listed replicas have flushed it ─► its LSN is the minimum promotion position
+//!   confirm:  the marker returns, and enough listed replicas have flushed it ─► only a replica with its LSN may be promoted
 //! ```
 //!
 //! A rule that is set before a promotion needs no walsender to be terminated, because all of them start later.
@@ -31,14 +31,16 @@ pub(super) const STANDBY_NAMES_PARAMETER: &str = "synchronous_standby_names";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// After this many markers that were not seen waiting, a checkpoint serves as the proof.
-const MARKER_ATTEMPTS: u32 = 5;
+/// If this many test commits finish before they are seen waiting for a replica, a checkpoint is forced instead, which makes the
+/// checkpointer load `synchronous_standby_names`.
+const TEST_COMMIT_ATTEMPTS: u32 = 5;
 
 /// The `statement_timeout` of the checkpoint that serves as proof, in ms.
 const CHECKPOINT_TIMEOUT: &str = "600000";
 
-/// Writes the marker: a transaction with one WAL message and no table change. Returns the LSN between the message and its commit.
-const COMMIT_MARKER_SQL: &str = "SELECT pg_logical_emit_message(true, 'regent', 'marker')::text AS lsn";
+/// The test commit (marker): a transaction with one WAL message and no table change. Returns the LSN between the message and its
+/// commit.
+const TEST_COMMIT_SQL: &str = "SELECT pg_logical_emit_message(true, 'regent', 'marker')::text AS lsn";
 
 /// Identifies the backend to terminate if the marker is never acknowledged.
 const OWN_PID: &str = "SELECT pg_backend_pid()::text AS pid";
@@ -178,18 +180,18 @@ impl Postgres {
             self.prove_commits_wait(&mut session, &names).await?;
             let mut marker = self.marker.lock(call).await?;
             let pid = marker.row(OWN_PID).await?.text("pid").to_owned();
-            let lsn = match marker.row(COMMIT_MARKER_SQL).await {
+            let lsn = match marker.row(TEST_COMMIT_SQL).await {
                 Ok(row) => row.parse::<Lsn>("lsn").unwrap_or_default(),
                 Err(error) => {
-                    self.terminate_marker(pid).await;
+                    self.terminate_test_commit(pid).await;
                     return Err(error);
                 }
             };
-            // A cancelled wait looks like success, so check the replicas' flush positions.
+            // A commit whose wait for replicas is cancelled still reports success, so check the replicas' flush positions.
             wait_until_flushed(&mut session, lsn, acks, &replicas).await?;
             return Ok(Position::Postgres(wal::position_on_primary(&mut session, lsn).await?));
         }
-        let lsn = session.row(COMMIT_MARKER_SQL).await?.parse::<Lsn>("lsn").unwrap_or_default();
+        let lsn = session.row(TEST_COMMIT_SQL).await?.parse::<Lsn>("lsn").unwrap_or_default();
         Ok(Position::Postgres(wal::position_on_primary(&mut session, lsn).await?))
     }
 
@@ -200,8 +202,8 @@ impl Postgres {
         }
         let call = session.call();
         let mut proven = false;
-        for attempt in 0..MARKER_ATTEMPTS {
-            if self.marker_waits(session, attempt > 0).await? {
+        for attempt in 0..TEST_COMMIT_ATTEMPTS {
+            if self.test_commit_waits(session, attempt > 0).await? {
                 proven = true;
                 break;
             }
@@ -217,9 +219,9 @@ impl Postgres {
         Ok(())
     }
 
-    /// Commits a marker, and returns whether it was seen waiting. Attached replicas may be too fast, so `detach` first terminates
-    /// their streams. They reconnect by themselves.
-    async fn marker_waits(&self, session: &mut SessionGuard<'_>, detach: bool) -> Result<bool, EngineError> {
+    /// Runs a test commit, and returns whether it was seen waiting in `SyncRep`. Attached replicas may be too fast, so `detach`
+    /// first terminates their streams. They reconnect by themselves.
+    async fn test_commit_waits(&self, session: &mut SessionGuard<'_>, detach: bool) -> Result<bool, EngineError> {
         let call = session.call();
         let mut marker = self.marker.lock(call).await?;
         let pid = marker.row(OWN_PID).await?.text("pid").to_owned();
@@ -228,7 +230,7 @@ impl Postgres {
         }
         let poll_sql = format!("SELECT wait_event FROM pg_stat_activity WHERE pid = {pid}");
         let outcome = {
-            let mut commit = pin!(marker.row(COMMIT_MARKER_SQL));
+            let mut commit = pin!(marker.row(TEST_COMMIT_SQL));
             loop {
                 // Always finish a started poll, because a connection with a half-read reply is unusable.
                 let mut poll = pin!(session.rows(&poll_sql));
@@ -255,7 +257,7 @@ impl Postgres {
         outcome
     }
 
-    async fn terminate_marker(&self, pid: String) {
+    async fn terminate_test_commit(&self, pid: String) {
         let call = Call::new("end a marker", Duration::from_millis(500));
         let result = match self.control.target().connect(call).await {
             Ok(mut session) => session.run(&format!("SELECT pg_terminate_backend({pid})")).await,

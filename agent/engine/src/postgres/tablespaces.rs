@@ -45,7 +45,8 @@ pub(super) async fn stage(host: &dyn Host, donor: &Target, dirs: Vec<PathBuf>) -
         return Ok(Vec::new());
     }
     let mappings = dirs.iter().map(|dir| staging_mapping(dir)).collect();
-    // A staging directory that newly appears on the donor means a shared path. Ignore those left from the donor's own clone.
+    // If a staging directory created here also appears on the donor, both members use the same directory. Ignore those that the
+    // donor already has, which are left from when it was cloned itself.
     let before = staging_dirs(donor).await?;
     call_supervisor(host, Rpc::Run(Job::ExpectSpaces { dirs }), PREPARE_TIMEOUT).await?;
     let Some((location, _)) = staging_dirs(donor).await?.into_iter().find(|entry| !before.contains(entry)) else {

@@ -191,8 +191,8 @@ impl Postgres {
     }
 }
 
-/// Makes a database valid again if its `DROP DATABASE` had not committed. That statement first marks it invalid; the files are
-/// intact if that happened in the replayed WAL.
+/// Makes a database valid again if its `DROP DATABASE` had not committed. That statement marks the database invalid before it
+/// deletes any file. The files are known to be intact only if the database was still valid in the base backup.
 async fn undo_unfinished_drops(session: &mut SessionGuard<'_>, handover: &Handover) -> Result<Vec<String>, EngineError> {
     let mut notes = Vec::new();
     for row in session.rows(INVALID_DATABASES).await? {

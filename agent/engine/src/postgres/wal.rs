@@ -6,9 +6,10 @@
 //! ```
 //!
 //! **Record ends.** A receiver may hold half of a record, and a primary may have flushed half of one. A promotion ends the
-//! history at the last *complete* record. A minimum promotion position inside a record would be on no later history, so no member
-//! could ever be promoted again. That position and [`replayed`] are therefore always a record's end: on a standby, the replayed
-//! LSN after all local WAL is replayed. Every acknowledged commit is complete, and so precedes it.
+//! history at the last *complete* record. The cluster records a minimum position that a member must have to be promoted. If it
+//! were inside a record, no later timeline would contain it, and no member could ever be promoted again. That position and
+//! [`replayed_position`] are therefore always a record's end: on a standby, the replayed LSN after all local WAL is replayed.
+//! Every acknowledged commit is complete, and so precedes it.
 //!
 //! **Timelines.** `pg_control_checkpoint()` lags, and the newest history file may belong to a timeline that was never received.
 //! The server's timeline is the newest that has both a history file and the segment with the server's last byte. Both are needed
@@ -102,8 +103,8 @@ pub(super) async fn replayed_position(session: &mut SessionGuard<'_>, progress: 
     Ok(locate_replayed(session, progress).await?.0)
 }
 
-/// [`replayed`], and whether a newer timeline has an unreplayed segment at that position. Such a segment may be partial, and then
-/// shadows the local WAL ([`regent_supervisor::wal`]).
+/// Returns [`replayed_position`], and whether a newer timeline has an unreplayed segment at that position. Such a segment may be
+/// partial, yet the server reads it instead of the older timeline's complete segment ([`regent_supervisor::wal`]).
 pub(super) async fn locate_replayed(
     session: &mut SessionGuard<'_>,
     progress: &Progress,
@@ -268,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_beyond_the_fork_cannot_follow() {
+    fn replica_with_wal_past_the_timeline_fork_cannot_follow_the_primary() {
         let primary = wal_position(2, 100, &[(1, 50)]);
         assert!(can_follow(&wal_position(1, 50, &[]), &primary));
         assert!(!can_follow(&wal_position(1, 51, &[]), &primary));

@@ -29,8 +29,8 @@ pub trait Reclone: Send + Sync {
     #[released_as(donation)]
     fn clone_donor_job(&self, stdout: &std::path::Path) -> Option<Job>;
 
-    /// Adjusts the donor before and after the [`Reclone::clone_donor_job`] job. A MariaDB replica may need a different apply mode while
-    /// the job runs.
+    /// Adjusts the donor before and after the [`Reclone::clone_donor_job`] job. A MariaDB replica may need a different apply mode
+    /// while the job runs.
     ///
     /// # Errors
     /// The server cannot be a donor now.

@@ -22,7 +22,7 @@ pub trait Lifecycle: Send + Sync {
     #[released_as(note_acknowledge)]
     fn set_ack_mode(&self, acknowledge: regent_core::settings::Acknowledge);
 
-    /// The request that starts the server on the existing files: read-only, detached and closed to clients.
+    /// The request that starts the server on the existing files: read-only, not replicating, and rejecting clients.
     #[released_as(start)]
     fn start_request(&self) -> Start;
 

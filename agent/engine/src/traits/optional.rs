@@ -25,8 +25,9 @@ pub trait WalRecovery: Send + Sync {
     #[released_as(assist)]
     async fn assist_recovery(&self, host: &dyn Host, source: Option<(&str, u16)>) -> Result<bool, EngineError>;
 
-    /// Ends recovery, closed to all clients, when [`WalRecovery::assist_recovery`] reports a waiting server and no source is left. Only
-    /// for the server that last wrote its data. The server is stopped before and after the call.
+    /// Finishes crash recovery by briefly starting the server as a primary that rejects all clients. Use it only on the last
+    /// primary, when [`WalRecovery::assist_recovery`] reports that it waits for WAL and there is no server to stream from. The
+    /// server is stopped before and after the call.
     ///
     /// # Errors
     /// The server did not start, or did not stop cleanly. Safe to retry.
@@ -64,8 +65,8 @@ pub trait WalRetention: Send + Sync {
     #[released_as(want_changes)]
     fn set_cdc_enabled(&self, wanted: bool);
 
-    /// Reads the status of CDC consumers, and gives up on any that retains more WAL than disk space allows. `None` if consumers
-    /// read the binlog and leave no state on the server.
+    /// Reads the status of CDC consumers, and drops the slot of any that retains more WAL than disk space allows. `None` if
+    /// consumers read the binlog and leave no state on the server.
     ///
     /// # Errors
     /// The state is unknown. Retry.
@@ -105,8 +106,8 @@ pub trait ClientControl: Send + Sync {
 #[regent_compat::released_names]
 #[async_trait]
 pub trait BinlogReplication: Send + Sync {
-    /// With `None`, an errant transaction requires a reclone. The default body keeps implementations of the released trait
-    /// compiling.
+    /// The interface that repairs errant transactions. With `None`, an errant transaction requires a reclone. The default body
+    /// keeps implementations of the released trait compiling.
     fn errant_transactions(&self) -> Option<&dyn ErrantTransactions> {
         None
     }
@@ -141,8 +142,9 @@ pub trait BinlogReplication: Send + Sync {
 /// Reconciles errant transactions that changed no data ([`regent_core::errant_transactions`]).
 #[async_trait]
 pub trait ErrantTransactions: Send + Sync {
-    /// Reads from the binlog what this replica has logged beyond `primary`, apart from transactions of the primary's own `origin`.
-    /// Returns the argument for [`Self::repair`], or `None` if there is nothing to repair. Changes nothing.
+    /// Reads from the binlog what this replica has logged beyond `primary`, apart from transactions whose GTIDs have the
+    /// primary's server UUID or server ID (`origin`). Returns the argument for [`Self::repair`], or `None` if there is nothing to
+    /// repair. Changes nothing.
     ///
     /// # Errors
     /// [`crate::Fault::Diverged`]: a transaction may have changed data, or is no longer in the binlog.

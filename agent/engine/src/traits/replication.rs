@@ -11,12 +11,12 @@ use crate::{Attached, Demoted, EngineError, FrozenState, Host, SyncRule, Upstrea
 #[regent_compat::released_names]
 #[async_trait]
 pub trait Replication: Send + Sync {
-    /// Stops receiving, even across a server restart, and returns the position held: received or executed, and retained after a
-    /// restart.
+    /// Stops the replica's receiver for a failover, and keeps it stopped across server restarts. Returns the received or executed
+    /// position, whichever is further. The server still has that position after a restart.
     ///
     /// With `target`, it first receives up to that position, or until the deadline leaves only enough time for the remaining
     /// steps. MariaDB first drains its applier, and PostgreSQL replays its local WAL. Also works on a former primary that was
-    /// restarted detached, and on a server that never replicated.
+    /// restarted without a replication source, and on a server that never replicated.
     ///
     /// # Errors
     /// The receiver could not be stopped. The caller must assume nothing.
@@ -72,7 +72,7 @@ pub trait Replication: Send + Sync {
     /// The caller kills the server on any error.
     async fn soft_fence(&self, deadline: Duration) -> Result<(), EngineError>;
 
-    /// Allows or blocks read-only clients on a replica that is known to be on the current history.
+    /// Allows or blocks read-only clients on a replica that is known not to have diverged from the primary.
     async fn admit_clients(&self, open: bool, deadline: Duration) -> Result<(), EngineError>;
 
     /// Closes the TCP sessions of clients on a read-only server, including those of privileged accounts. Does nothing on a
@@ -111,9 +111,10 @@ pub trait SyncReplication: Send + Sync {
     #[released_as(set_rule)]
     async fn set_sync_rule(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError>;
 
-    /// Confirms that the sync rule covers all earlier writes. Returns the position that a replica must have to be promoted.
+    /// Confirms that commits wait for the replicas that the [`SyncRule`] requires, and that those have all earlier writes.
+    /// Returns the position that a replica must have to be promoted.
     ///
-    /// MySQL and MariaDB wait until a binlogged marker is acknowledged. PostgreSQL waits until the walsenders and the
+    /// MySQL and MariaDB wait until a binlogged test write is acknowledged. PostgreSQL waits until the walsenders and the
     /// checkpointer have the rule, and one synchronous commit returns.
     ///
     /// # Errors

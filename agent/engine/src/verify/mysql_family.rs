@@ -244,7 +244,7 @@ impl TableLayout {
         Ok(row.map(values))
     }
 
-    /// Count and sum of the rows' hashes.
+    /// The number of rows that meet `condition`, and the sum of their hashes.
     async fn hash(&self, session: &mut Session, call: &Call, condition: &str) -> Result<ChunkDigest, ReadError> {
         let sql = format!("SELECT {} FROM {} WHERE {condition}", self.columns.digest_sql(), self.from_clause);
         let row = session.row(call, &sql).await.map_err(ReadError::Failed)?.unwrap_or_default();

@@ -262,7 +262,7 @@ async fn primary_reports_and_changes_which_replicas_acknowledge_commits() {
     assert!(insert_blocks(&mut app, 2).await, "a replica outside of the sync set acknowledges nothing");
     let mut admin = cluster.admin(0).await;
     let markers = "SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE 'REPLACE INTO regent.marker%'";
-    // Retry, because a slow connection may use up the timeout before the marker write starts.
+    // Retry, because a slow connection may use up the timeout before `confirm_rule` starts its test write to `regent.marker`.
     until("a marker that waits", async || {
         let error = primary.confirm_rule(2 * SECOND).await.expect_err("no replica acknowledges");
         assert_eq!(error.fault, Fault::Timeout, "{error}");

@@ -50,8 +50,8 @@ async fn switchover_keeps_every_write_and_is_refused_by_a_table_lock() {
     let (cluster, refused, write) = support::switchover::check(&MYSQL, "mysql-switchover").await;
     assert!(refused.detail.contains("blocked by"), "{refused}");
 
-    // Retry, because a busy machine may be slow once. If writes waited for the former primary's one-second role change, every
-    // attempt would be slow.
+    // Retry, because a busy machine may be slow once. A former primary takes a second to become a replica. If writes waited for
+    // that, every attempt would be slow.
     let (mut writes, mut old) = (vec![write], 1);
     while fastest(&writes) >= MAX_LATENCY && writes.len() < 4 {
         let new = 1 - old;
@@ -158,7 +158,7 @@ async fn user_settings_and_policies_do_not_affect_agent_sessions_or_accounts() {
     let writes = ["SET GLOBAL super_read_only = OFF", "SET GLOBAL super_read_only = ON"];
     let cluster = support::user_settings::check(&USER_SETTINGS, "mysql-settings", policy, writes).await;
 
-    // A driver without TLS logs in as it did before the change of primary.
+    // A client without TLS can still log in after the change of primary.
     let config = &cluster.members[0].config;
     let mut login = cluster.members[0].host.command("mysql");
     login.args(["--no-defaults", "--ssl-mode=DISABLED", "-h127.0.0.1", "-uapp", "-papp", "-e", "SELECT 1"]);

@@ -67,7 +67,7 @@ async fn new_database_and_its_clone_have_the_documented_wal_sizes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn twenty_promotions_in_a_row_show_no_stall() {
+async fn promotion_right_after_a_primary_crash_does_not_stall() {
     let mut cluster = Cluster::new("pg-promote", 2).await;
     let mut times = Vec::new();
     for _ in 0..20 {
@@ -95,7 +95,7 @@ async fn twenty_promotions_in_a_row_show_no_stall() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_switchover_ends_at_the_final_position_and_the_old_primary_follows() {
+async fn switchover_loses_no_write_and_former_primary_follows_without_reclone() {
     let mut cluster = Cluster::new("pg-switch", 3).await;
     let writers = Writers::new(cluster.members[0].port, 4);
     for round in 0..2 {

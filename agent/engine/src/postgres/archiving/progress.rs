@@ -81,7 +81,7 @@ impl ArchiverStatus {
         self.next_progress = confirmed.clone();
         for (name, timeline) in files.by_ref().take(BATCH_SIZE) {
             match timeline {
-                // Stay below the current timeline, because confirming it would mean that no file is missing.
+                // Stay below the current timeline: saved progress with that timeline means that all batches are archived.
                 Some(timeline) => self.next_progress.timeline = timeline.min(current - 1),
                 None => self.next_progress.segment = Some(name.clone()),
             }

@@ -50,7 +50,8 @@ pub(super) async fn prepare_batch(
     let mut batch = QueueBatch { files: Vec::new(), lost_segments: Vec::new() };
     for name in names {
         let history = name.strip_suffix(".history").and_then(|digits| u32::from_str_radix(digits, 16).ok());
-        // Skip a `.done` file only if this server archived it. With `archive_mode=on`, received files are marked done unarchived.
+        // Skip a `.done` file only if this server archived it. With `archive_mode=on`, a standby marks the files that it receives
+        // as done without archiving them.
         if done.contains(name) && (archives_all || (history.is_some() && history == current)) {
             continue;
         }
@@ -71,7 +72,7 @@ pub(super) async fn prepare_batch(
     Ok(batch)
 }
 
-/// The history file of `timeline` if it is among `ancestors`, otherwise a placeholder.
+/// The history file of `timeline` if it is among `ancestors`, otherwise the dummy file for a skipped timeline ID.
 fn history_of(timeline: u32, ancestors: &wal::Ancestors) -> String {
     let Some(at) = ancestors.iter().position(|(ancestor, _)| *ancestor == timeline) else { return placeholder() };
     let line = |(parent, fork): &(u32, _)| format!("{parent}\t{fork}\tfrom the history of a later timeline\n");

@@ -52,7 +52,7 @@ impl ArchiveState {
         if let Some(name) =
             status.failing_file.as_ref().filter(|name| status.queued_files.contains(*name) && is_skippable(name, status.timeline))
         {
-            return self.isolate_failure(status, name);
+            return self.dequeue_failing_file(status, name);
         }
         self.failing = None;
         // Another file was archived meanwhile, so the archive is available: retry a dequeued file.
@@ -73,7 +73,7 @@ impl ArchiveState {
 
     /// Dequeues a file that keeps failing. Whether later files succeed then shows if the archive rejects this one or is
     /// unavailable.
-    fn isolate_failure(&mut self, status: &ArchiverStatus, name: &str) -> ArchiveAction {
+    fn dequeue_failing_file(&mut self, status: &ArchiverStatus, name: &str) -> ArchiveAction {
         match &self.failing {
             Some((failing, before)) if failing == name && *before <= status.failed_count => {
                 if status.failed_count < before + FAILURES_PER_ROUND {

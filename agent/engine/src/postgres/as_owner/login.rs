@@ -16,7 +16,8 @@ const CREATE_GROUP: &str = "DO $$ BEGIN IF to_regrole('regent_loaders') IS NULL 
 
 /// The privileges needed to create the objects in `wanted`. An owner may lack them, for example if a DBA created the objects.
 ///
-/// Any user can create a dependency on any object through an OID literal. So only dependencies that required a privilege count.
+/// Only dependencies whose creation required a privilege are followed. Any user can create a dependency on any object through an
+/// OID literal, and must not gain access to the object that way.
 const NEEDED_PRIVILEGES: &str = "\
     , parts (classid, objid) AS (TABLE wanted UNION SELECT d.classid, d.objid FROM pg_depend d \
         JOIN wanted w ON (refclassid, refobjid) = (w.classid, w.objid) WHERE deptype IN ('a', 'i')), \

@@ -176,8 +176,9 @@ fn split_list(list: &str) -> Vec<String> {
     list.split(is_separator).map(str::trim).map(|part| unquote(part).unwrap_or_else(|| part.to_owned())).collect()
 }
 
-/// The statements that turn `current` into `desired`. The cluster's `initial` roles lose nothing, and its superusers stay
-/// superusers, because the source may give its users no superuser.
+/// The statements that turn `current` into `desired`. The `initial` roles, which predate the migration, lose no property.
+/// Superusers among them stay superusers, because the source, such as a managed database, may have no superuser role that its
+/// users can log in as.
 fn reconcile_statements(desired: &BTreeSet<Property>, current: &BTreeSet<Property>, initial: &BTreeSet<String>) -> Vec<String> {
     let stays_superuser = |role: &String| {
         initial.contains(role) && current.iter().any(|property| property.kind == Kind::Superuser && property.role == *role)

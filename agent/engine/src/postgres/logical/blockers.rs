@@ -123,7 +123,8 @@ pub(super) fn check_source(server: &Server, databases: &[Database]) -> Vec<Findi
         .filter(|(applies, ..)| *applies)
         .map(|(_, problem, remedy)| Finding::blocker(*problem, *remedy))
         .collect();
-    // Only warn if the login is no superuser, because not every managed service allows setting `max_slot_wal_keep_size`.
+    // Unlimited WAL retention is a blocker for a superuser login. For other logins it is only a warning, because not every
+    // managed service allows setting `max_slot_wal_keep_size`.
     findings.extend(server.has_unlimited_retention.then(|| Finding {
         refuses: server.is_superuser,
         what: "its WAL would fill its disk while the cluster is down".to_owned(),

@@ -16,7 +16,8 @@ use crate::error::{EngineError, Fault};
 const ACTION: &str = "compare the copy with the source server";
 /// For reading one table.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-/// Writers of a table wait at most this long for its lock to be granted, and as long again for the subscription.
+/// Limits how long a comparison blocks writes to a table: this long to acquire the lock, and as long again for the subscription
+/// to catch up.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(300);
 const BEGIN_SNAPSHOT_SQL: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT";
 

@@ -57,7 +57,7 @@ impl LogicalMigration {
     }
 
     /// SQL that creates the table of marker rows, which the agent inserts on the source to track replication progress.
-    fn create_marks_sql(&self) -> String {
+    fn create_marker_table_sql(&self) -> String {
         format!("CREATE SCHEMA {0}; CREATE TABLE {0}.marks (number bigint PRIMARY KEY)", self.name)
     }
 
@@ -70,7 +70,7 @@ impl LogicalMigration {
         session
             .run(&format!(
                 "{}; CREATE PUBLICATION {} FOR TABLE ONLY {}",
-                self.create_marks_sql(),
+                self.create_marker_table_sql(),
                 self.name,
                 tables.join(", ONLY ")
             ))
@@ -105,7 +105,7 @@ impl LogicalMigration {
 
         let mut archive = Archive::open((host, &self.config.run_dir), &mut admin, file, LONG_TIMEOUT).await?;
         archive.options.push("--no-tablespaces".to_owned());
-        admin.run(&format!("{}; {}", self.create_marks_sql(), write_guard::block_ddl_sql(&self.name))).await?;
+        admin.run(&format!("{}; {}", self.create_marker_table_sql(), write_guard::block_ddl_sql(&self.name))).await?;
         archive.restore(&mut source, &to, &archive.toc.all()).await?;
         admin.run(&write_guard::block_writes_sql(&self.name)).await
     }

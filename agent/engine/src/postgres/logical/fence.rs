@@ -1,8 +1,9 @@
 //! Fences the source's databases with `ALLOW_CONNECTIONS false`. Their owner may set it, it applies to superusers too, and it
 //! survives a restart. Existing sessions continue: the subscriptions' streams, and the agent's sessions for the final queries.
 //!
-//! An agent first opens its session, then confirms the migration state, then ends all other agents' sessions. So an agent that
-//! was replaced without knowing it cannot change the fence: its session is ended, or its confirmation fails.
+//! An agent first connects to the source, then updates the migration state by compare-and-swap, then terminates all other agents'
+//! sessions on the source. So the agent of a former primary cannot change the fence, even if it has not noticed the failover:
+//! either its session is terminated, or its update fails.
 
 use regent_core::logical::{MigrationRecord, Stage};
 

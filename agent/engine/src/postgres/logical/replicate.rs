@@ -98,8 +98,8 @@ impl LogicalMigration {
     }
 }
 
-/// Copies the values of sequences that have been used. Reads them by OID, because a client of the source can put a view under a
-/// sequence's name.
+/// Copies the values of sequences that have been used. Reads them by OID, because a user on the source could replace a sequence
+/// with a view of the same name, whose query would then run with the agent's privileges.
 async fn copy_used_sequences(source: &mut SessionGuard<'_>, local: &mut SessionGuard<'_>) -> Result<(), EngineError> {
     let steps = format!(
         "SELECT format('SELECT setval(%L, %L);', c.oid::regclass, pg_sequence_last_value(c.oid)) AS name FROM {} AND c.relkind = 'S'",

@@ -70,6 +70,7 @@ impl LogicalMigration {
             (self.local(DEFAULT_DB), Call::new("confirm the cluster's position to the source server", LONG_TIMEOUT));
         let mut local = target.connect(call).await?;
         let applied = local.rows(&self.applied_lsn_sql()).await?;
+        // This commit waits for the synchronous replicas, so afterwards they have all changes up to the `applied` positions.
         local.run("SELECT pg_logical_emit_message(true, 'regent', 'confirm')").await?;
         for (database, lsn) in applied.iter().filter_map(|row| Some((row.text("name"), literal(row.optional("lsn")?)))) {
             let advance = format!(
@@ -124,8 +125,8 @@ impl LogicalMigration {
         drop_slots(&mut source, &format!("slot_name = {}", self.slot_name_sql())).await?;
         let applied = query_once(self.local(DEFAULT_DB), call, &self.applied_lsn_sql()).await?;
         let Some(applied) = applied.iter().find(|row| row.text("name") == database) else { return Ok(()) };
-        // Give up if a table is still catching up after its initial copy: it has its own slot, with no reserve slot to restore it
-        // from.
+        // Leave the slot dropped if a table is still catching up after its initial copy. That table reads from its own sync slot,
+        // which has no reserve slot to be recreated from.
         let catching_up = "SELECT FROM pg_subscription_rel WHERE srsubstate = 'f'";
         if after_restart && !query_once(self.local(database), call, catching_up).await?.is_empty() {
             return Ok(());

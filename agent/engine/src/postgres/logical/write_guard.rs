@@ -1,5 +1,5 @@
-//! Triggers that reject client writes on the cluster until the cutover. A subscription does not fire them. They read the
-//! migration state, so all stop rejecting at once and can be removed later.
+//! Triggers that reject client writes on the cluster until the cutover. A subscription does not fire them. Each trigger checks
+//! the migration state, so the cutover enables writes to all tables at once, and the triggers can be dropped later.
 
 use regent_core::logical::Stage;
 

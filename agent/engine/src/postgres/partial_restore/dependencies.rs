@@ -86,7 +86,7 @@ impl Graph {
         &transitive_closure(roots, next) - parts
     }
 
-    /// What `DROP … CASCADE` of `parts` removes besides them.
+    /// The other objects that `DROP … CASCADE` of `parts` would remove.
     pub(super) fn dependents(&self, parts: &Ids) -> Ids {
         &transitive_closure(parts, |id| edges(&self.used_by, id, "ni").chain(edges(&self.uses, id, "i")).collect()) - parts
     }
@@ -97,6 +97,7 @@ impl Graph {
     }
 }
 
+/// The objects linked to `id` by a dependency whose `pg_depend.deptype` is one of the letters in `kinds`.
 fn edges<'a>(all: &'a BTreeMap<Id, Vec<(Id, char)>>, id: Id, kinds: &'a str) -> impl Iterator<Item = Id> + 'a {
     all.get(&id).into_iter().flatten().filter(|(_, kind)| kinds.contains(*kind)).map(|(other, _)| *other)
 }

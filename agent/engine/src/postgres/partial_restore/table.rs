@@ -216,7 +216,8 @@ impl Planner<'_> {
 
     /// Moves the tables into `schema`, with the sequences that they use and the dependencies that the primary lacks.
     async fn move_to_schema(&mut self, schema: &str) -> Result<(), EngineError> {
-        // The backup may hold an earlier copy. A child table of the same name is part of this restore, and must stay.
+        // Drop tables of the same name in the target schema, which an earlier restore may have left in the backup. Keep such a
+        // table if it is a child of the restored table, and so part of this restore.
         self.run_generated_sql(&format!(
             "SELECT format('DROP TABLE IF EXISTS %I.%I CASCADE', {0}, relname) AS name FROM pg_class c \
                 JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid IN ({1}) AND nspname <> {0} \

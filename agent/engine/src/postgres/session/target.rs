@@ -40,7 +40,7 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// A server on `host:port`; each session gets the settings that keep our own statements bounded and unlogged.
+    /// A server on `host:port`; each session gets timeouts, and overrides for user settings that could break Regent's SQL.
     pub(crate) fn new(host: &str, port: u16, user: &str, password: &Secret) -> Self {
         let settings = vec![
             ("role", "none".to_owned()),
@@ -196,8 +196,8 @@ impl Target {
     pub(super) async fn open(&self, call: &Call) -> Result<PgConnection, EngineError> {
         let open = |password: String| async move {
             match self.open_with(&password, call).await {
-                // `transaction_timeout` ended the session before it could be disabled. So this server has that parameter: retry
-                // with it off.
+                // `transaction_timeout` expired before the session could disable it. That proves that the server has this
+                // parameter, so retry with it disabled in the startup options.
                 Err(error) if error.sqlstate() == Some("25P04") => {
                     self.clone().with_setting("transaction_timeout", "0").open_with(&password, call).await
                 }

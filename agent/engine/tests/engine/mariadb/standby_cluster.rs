@@ -21,8 +21,8 @@ async fn external(cluster: &Cluster, index: usize, other: usize) -> Box<dyn Exte
     member.engine.outside(&source).expect("an external primary")
 }
 
-/// Regent's semi-sync marker writes and replication accounts are binlogged as rows. Those rows differ between the sites, which
-/// must not break replication.
+/// Regent's test writes for semi-synchronous replication and its replication accounts are binlogged as rows. Those rows differ
+/// between the sites, which must not break replication.
 #[tokio::test]
 async fn internal_writes_replicate_between_sites() {
     let mut cluster = Cluster::serving(&MARIADB, "mariadb-site", 2).await;

@@ -71,7 +71,7 @@ async fn diverged_members_are_rewound_and_unreachable_donor_changes_nothing() {
 }
 
 /// Kills the primary and stops both replicas' receivers. Returns their indexes, the more advanced replica first.
-async fn kill_and_freeze(cluster: &Cluster) -> (usize, usize) {
+async fn kill_primary_and_stop_receivers(cluster: &Cluster) -> (usize, usize) {
     cluster.members[0].kill_tree();
     let (second, third) =
         (cluster.members[1].freeze_receiver().await.position, cluster.members[2].freeze_receiver().await.position);
@@ -81,7 +81,7 @@ async fn kill_and_freeze(cluster: &Cluster) -> (usize, usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_follow_across_skipped_timeline_ids() {
     let mut cluster = Cluster::new("pg-skip-timelines", 3).await;
-    let (next, other) = kill_and_freeze(&cluster).await;
+    let (next, other) = kill_primary_and_stop_receivers(&cluster).await;
     let primary = &cluster.members[next];
     primary.engine.pass_timelines(&primary.host, 6, TIMEOUT).await.expect("skip three timelines");
     // The startup process keeps polling for newer timelines, and must ignore the placeholder history files of the skipped IDs.
@@ -123,7 +123,7 @@ async fn timeline(cluster: &Cluster, member: usize) -> u32 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_waiting_for_a_lost_timeline_is_detected_and_rewound() {
     let mut cluster = Cluster::new("pg-wrong-timeline", 3).await;
-    let (next, other) = kill_and_freeze(&cluster).await;
+    let (next, other) = kill_primary_and_stop_receivers(&cluster).await;
     let third = &cluster.members[other];
     let wal_dir = third.host.real_path(&third.host.data_dir()).join("pg_wal");
     let Position::Postgres(at) = third.freeze_receiver().await.position else { panic!("a position in the WAL") };

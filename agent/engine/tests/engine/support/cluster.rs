@@ -239,8 +239,8 @@ impl Cluster {
         .await;
     }
 
-    /// Waits until exactly these replicas (member ID, acknowledges) stream from `primary`, which briefly still lists a closed
-    /// stream.
+    /// Waits until exactly these replicas (member ID, acknowledges) stream from `primary`. Polling is needed because the primary
+    /// keeps listing a closed connection for a moment.
     pub(crate) async fn wait_attached(&self, primary: usize, wanted: &[(u64, bool)]) {
         let stream = |(id, acknowledges): &(u64, bool)| Attached {
             member: MemberId(*id),
