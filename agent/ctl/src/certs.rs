@@ -180,7 +180,7 @@ impl CaRotation<'_> {
         // Prevents a second rotation from starting after the wait for the first one.
         let mut is_finishing = false;
         loop {
-            let view = self.client.cluster().await?;
+            let view = self.client.cluster_after_election().await?;
             let ca_keys = self.location.ca_fingerprints()?;
             match next_step(&ca_keys, &view, &self.args.without) {
                 NextStep::AddNewCa if is_finishing => {

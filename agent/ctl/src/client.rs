@@ -5,20 +5,25 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use regent_client::{Error, Method, Reply, Request, StatusCode};
 use regent_core::replies::ErrorReply;
-use regent_core::view::ClusterView;
+use regent_core::view::{ClusterView, MemberView};
 use rustls::pki_types::ServerName;
 use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::args::{Args, Command, Output};
 use crate::connection::{Address, Connection};
 use crate::failure::Failure;
 use crate::terminal;
+
+/// Time for a Raft election with split votes, and for the members' first reports to the new leader.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
+const ELECTION_POLL: Duration = Duration::from_millis(200);
 
 #[derive(Clone)]
 pub(crate) struct Client {
@@ -78,7 +83,7 @@ impl Client {
     }
 
     /// A client for slow requests, which get their reply only on completion.
-    pub(crate) fn with_min_timeout(&self, minimum: std::time::Duration) -> Self {
+    pub(crate) fn with_min_timeout(&self, minimum: Duration) -> Self {
         let mut connection = self.connection.clone();
         connection.timeout = connection.timeout.max(minimum);
         Self { connection, ..self.clone() }
@@ -124,7 +129,7 @@ impl Client {
         self.connection.tunnels.is_some()
     }
 
-    pub(crate) fn timeout(&self) -> std::time::Duration {
+    pub(crate) fn timeout(&self) -> Duration {
         self.connection.timeout
     }
 
@@ -144,6 +149,18 @@ impl Client {
     /// `GET /cluster`.
     pub(crate) async fn cluster(&self) -> Result<ClusterView, Failure> {
         self.get("/cluster").await
+    }
+
+    /// The status for a decision that depends on all members. During a Raft election, healthy members have no status yet.
+    pub(crate) async fn cluster_after_election(&self) -> Result<ClusterView, Failure> {
+        let deadline = Instant::now() + ELECTION_TIMEOUT;
+        loop {
+            let view = self.cluster().await?;
+            if view.members.iter().all(has_status) || Instant::now() >= deadline {
+                return Ok(view);
+            }
+            sleep(ELECTION_POLL).await;
+        }
     }
 
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
@@ -260,6 +277,11 @@ impl Client {
         }
         regent_client::Connection::open(endpoint, tls).await.map_err(|error| error.to_string())
     }
+}
+
+/// Whether the Raft leader has a report of this member, or has declared it unreachable. An external primary has no agent.
+fn has_status(member: &MemberView) -> bool {
+    member.age_ms.is_some() || !member.why_not.is_empty() || member.id.is_source()
 }
 
 fn decode(reply: Reply) -> Result<(StatusCode, Value), RequestFailure> {

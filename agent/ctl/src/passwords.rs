@@ -25,7 +25,7 @@ const PASSWORDS_MAX: usize = 4;
 
 /// Inserts a new password above the existing ones.
 pub(crate) async fn rotate(client: &Client, args: &RotatePasswords, output: Output) -> Result<(), Failure> {
-    let view = client.cluster().await?;
+    let view = client.cluster_after_election().await?;
     let pending =
         view.members.iter().flat_map(|member| &member.warnings).find(|message| Reason::PasswordRotationPending.is_in(message));
     if let Some(pending) = pending {

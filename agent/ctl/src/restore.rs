@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) async fn run(client: &Client, args: &Restore, output: Output) -> Result<(), Failure> {
-    let view = client.cluster().await?;
+    let view = client.cluster_after_election().await?;
     let to = args.to.action();
     let runner = match (&args.member, &to) {
         (Some(member), _) => crate::member::find(&view, member)?,
@@ -144,8 +144,9 @@ fn no_rollback_data_error(finding: &str) -> Failure {
 
 /// `--done`: each member deletes its pre-restore data.
 async fn finalize(client: &Client, view: &ClusterView, args: &Restore, output: Output) -> Result<(), Failure> {
+    let reachable = check_reachable(client, view).await;
     let Some(first) = find_rollback_member(client, view).await else {
-        return Err(no_rollback_data_error("there are no pre-restore data"));
+        return reachable.and_then(|()| Err(no_rollback_data_error("there are no pre-restore data")));
     };
     confirm(args.yes, &format!("Delete the replaced data on {} and the other members?", first.name))?;
     for member in &view.members {
@@ -155,7 +156,22 @@ async fn finalize(client: &Client, view: &ClusterView, args: &Restore, output: O
             crate::print(output, &reply, || format!("{}: {}", member.name, message_of(&reply)))?;
         }
     }
-    Ok(())
+    reachable
+}
+
+/// Fails if the member that ran the restore is unreachable. Warns about other members.
+async fn check_reachable(client: &Client, view: &ClusterView) -> Result<(), Failure> {
+    let mut result = Ok(());
+    for member in view.members.iter().filter(|member| !member.id.is_source()) {
+        if client.get_raw(&member.api_address, "/backups").await.is_err() {
+            let message = format!("{} keeps any pre-restore data, because it is unreachable: repeat this later", member.name);
+            match view.kept_by == Some(member.id) {
+                true => result = Err(Failure::Unreachable(message)),
+                false => crate::terminal::note(&format!("regentctl: {message}")),
+            }
+        }
+    }
+    result
 }
 
 /// The first member that has pre-restore data.

@@ -49,7 +49,7 @@ struct Summary {
 
 pub(crate) async fn stop(client: &Client, options: &Options, yes: bool, output: Output) -> Result<(), Failure> {
     client.send_change(Method::POST, "/stop", &json!({ "dry_run": true })).await?;
-    let view = client.cluster().await?;
+    let view = client.cluster_after_election().await?;
     if options.dry_run {
         let plan = format!("would close all client sessions and shut down {}", names(reachable_members(&view)));
         return Summary { dry_run: true, ..Summary::of(&view, if view.stopped { "already stopped" } else { &plan }) }

@@ -13,7 +13,7 @@ use crate::failure::Failure;
 use crate::restore::{follow_progress, message_of, plan_of};
 
 pub(crate) async fn run(client: &Client, args: &Upgrade, output: Output) -> Result<(), Failure> {
-    let view = client.cluster().await?;
+    let view = client.cluster_after_election().await?;
     let runner = match &args.member {
         Some(member) => crate::member::find(&view, member)?,
         None => {

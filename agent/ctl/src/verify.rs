@@ -37,7 +37,7 @@ pub(crate) async fn run(
     wait: Option<Duration>,
     output: Output,
 ) -> Result<(), Failure> {
-    let mut view = client.cluster().await?;
+    let mut view = client.cluster_after_election().await?;
     let only = member.map(|member| find(&view, member).map(|member| member.id)).transpose()?;
     if now || wait.is_some() {
         let before = view;

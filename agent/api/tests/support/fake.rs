@@ -15,6 +15,8 @@ use serde_json::{Value, json};
 pub(crate) struct FakeState {
     pub(crate) me: MemberId,
     pub(crate) cluster: ClusterView,
+    /// If set, the next status request gets this instead of `cluster`.
+    pub(crate) next_status: Option<ClusterView>,
     /// The status of the primary's archiver; `None` if there is no archiver.
     pub(crate) backups: Option<BackupStatus>,
     pub(crate) settings: Settings,
@@ -74,6 +76,7 @@ impl FakeAgent {
         let state = FakeState {
             me: MemberId(1),
             cluster: cluster(),
+            next_status: None,
             backups: None,
             settings: Settings::default(),
             alive: true,
@@ -168,6 +171,10 @@ impl Backend for FakeAgent {
 
     fn cluster(&self) -> ClusterView {
         self.with_state(|state| state.cluster.clone())
+    }
+
+    async fn told_cluster(&self) -> ClusterView {
+        self.with_state(|state| state.next_status.take()).unwrap_or_else(|| self.cluster())
     }
 
     fn settings(&self) -> Settings {

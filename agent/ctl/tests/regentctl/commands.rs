@@ -7,10 +7,10 @@ use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 
 use regent_api::{ActError, Action, Api, ApiOptions, Metrics};
-use regent_core::MemberId;
 use regent_core::state::PromotionReason;
 use regent_core::verify::{Difference, VerifyView};
 use regent_core::view::ClusterView;
+use regent_core::{MemberId, Reason};
 use tempfile::TempDir;
 use tokio::net::TcpSocket;
 use tokio::runtime::Runtime;
@@ -547,4 +547,28 @@ fn control_characters_in_replies_are_never_printed() {
     }
     let view: ClusterView = serde_json::from_slice(&fixture.run(&["list", "-o", "json"]).stdout).unwrap();
     assert_eq!(view.members[2].warnings, [TEXT]);
+}
+
+#[test]
+fn rotation_during_an_election_waits_for_the_members_reports() {
+    let fixture = Fixture::new();
+    fixture.fake.with_state(|state| {
+        let mut during_election = state.cluster.clone();
+        during_election.members[1].age_ms = None;
+        state.next_status = Some(during_election);
+        state.cluster.members[1].warnings.push(Reason::PasswordRotationPending.tag("db-2 lacks the new passwords"));
+    });
+    let rotated = fixture.run(&["passwords", "rotate", "--file", &fixture.token_file(), "--dry-run"]);
+    assert!(stderr_of(&rotated).contains("the last rotation has not finished"), "{rotated:?}");
+}
+
+#[test]
+fn confirming_a_restore_fails_if_the_member_with_the_old_data_is_unreachable() {
+    let (fixture, (_socket, closed)) = (Fixture::new(), closed_port());
+    fixture.fake.with_state(|state| {
+        state.cluster.kept_by = Some(MemberId(2));
+        state.cluster.members.iter_mut().for_each(|member| member.api_address.clone_from(&closed));
+    });
+    let confirmed = fixture.run(&["restore", "--done", "--yes"]);
+    assert!(!confirmed.status.success() && stderr_of(&confirmed).contains("db-2 keeps any pre-restore data"), "{confirmed:?}");
 }
