@@ -4,16 +4,17 @@
 //!   temporary server ── copy, compare ──► database regent_restore ── RENAME TABLE ──► target ◄── routines, views, triggers, events
 //! ```
 
+mod cleanup_list;
 mod dump;
 mod plan;
 mod primary;
 
 use async_trait::async_trait;
+use cleanup_list::CleanupList;
 use plan::Plan;
-use primary::{CreatedObjects, Primary};
+use primary::Primary;
 pub(crate) use primary::{LOADER, quote_grantee};
 use regent_core::EngineKind;
-use tokio::sync::Mutex;
 
 use super::copy::{Program, ProgramKind, Sink, Source, Storage, qualified_name, query_first_column, statement_call};
 use super::session::{Target, identifier, literal};
@@ -36,7 +37,7 @@ const LOADER_GRANTS: [&str; 2] =
 pub(crate) struct Restorer {
     kind: EngineKind,
     local: Target,
-    created: Mutex<CreatedObjects>,
+    created: CleanupList,
 }
 
 pub(crate) fn admin_target(kind: EngineKind, config: &Config) -> Target {
@@ -119,7 +120,7 @@ impl PartialRestore for Restorer {
     }
 
     async fn clean_up(&self, primary: &Config) -> Result<(), EngineError> {
-        let created = std::mem::take(&mut *self.created.lock().await);
+        let created = self.created.take().await;
         let admin = admin_target(self.kind, primary);
         Primary::connect(self.kind, &admin).await?.clean_up(&created).await?;
         if self.kind == EngineKind::Mysql { MYSQL_LOADER.remove(&admin).await } else { Ok(()) }
@@ -128,7 +129,7 @@ impl PartialRestore for Restorer {
 
 impl Restorer {
     pub(crate) fn new(kind: EngineKind, config: &Config) -> Self {
-        Self { kind, local: admin_target(kind, config), created: Mutex::default() }
+        Self { kind, local: admin_target(kind, config), created: CleanupList::default() }
     }
 
     async fn connect_source(&self) -> Result<Source, EngineError> {
@@ -170,14 +171,13 @@ impl Restorer {
         mut primary: Primary,
         config: &Config,
     ) -> Result<(), EngineError> {
-        let mut created = self.created.lock().await;
-        let mut login = primary.prepare_loader(config, &plan.target_database).await?;
+        let login = primary.prepare_loader(config, &plan.target_database).await?;
         let mut sink = Sink::connect(&login, None).await?;
-        sink.run(&plan.create_staging_sql()).await?;
-        if self.kind == EngineKind::Mysql {
-            login = MYSQL_LOADER.create(&login, &LOADER_GRANTS).await?;
-        }
-        let mut rows = Sink::connect(&login, None).await?;
+        self.created.run_ddl(&login, plan.create_staging_sql(), |_| ()).await?;
+        let mut rows = match self.kind {
+            EngineKind::Mysql => Sink::connect(&MYSQL_LOADER.create(&login, &LOADER_GRANTS).await?, None).await?,
+            _ => Sink::connect(&login, None).await?,
+        };
         rows.use_database(STAGING).await?;
         plan.bind_to_target();
         let (existing, mut renames) = (copy::tables(&mut sink.session, &plan.target_database).await?, Vec::new());
@@ -191,24 +191,24 @@ impl Restorer {
             } else if !existing.contains(&table.name) {
                 // Create sequences directly in the target database, because renaming one would not update the column defaults
                 // that use it.
-                created.use_target_database(&mut sink, plan).await?;
-                sink.run(&table.create.to_string()).await?;
-                created.tables.push(name);
+                self.created.use_target_database(&login, &mut sink, plan).await?;
+                let create = format!("USE {}; {}", identifier(&plan.target_database), table.create);
+                self.created.run_ddl(&login, create, |created| created.tables.push(name)).await?;
                 source.copy_rows(table, &mut sink).await?;
             }
         }
-        created.use_target_database(&mut sink, plan).await?;
-        if !renames.is_empty() {
-            sink.run(&format!("RENAME TABLE {}", renames.join(", "))).await?;
-        }
-        // Clients may write to the tables from here on, so remove them from the cleanup list.
-        let is_new = std::mem::take(&mut *created).database.is_some();
+        self.created.use_target_database(&login, &mut sink, plan).await?;
+        // Clients may write to the tables after the rename, so it empties the cleanup list.
+        let created = match renames.is_empty() {
+            true => self.created.take().await,
+            false => self.created.run_ddl(&login, format!("RENAME TABLE {}", renames.join(", ")), std::mem::take).await?,
+        };
         let finished = async {
             create_programs(plan, &mut sink).await?;
             for table in plan.tables.iter().filter(|_| plan.is_renamed()) {
                 primary.copy_read_grants(table, &plan.target_database).await?;
             }
-            if is_new && plan.is_renamed() {
+            if created.database.is_some() && plan.is_renamed() {
                 primary.copy_grants(&plan.part.database, &plan.target_database).await
             } else {
                 Ok(())

@@ -2,58 +2,23 @@
 
 use regent_core::EngineKind;
 
+use super::cleanup_list::CreatedObjects;
 use super::plan::Plan;
 use super::{ACTION, admin_target};
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
-use crate::mysql_family::copy::{ProgramKind, Sink, Table, query_first_column, statement_call};
+use crate::mysql_family::copy::{ProgramKind, Table, query_first_column, statement_call};
 use crate::mysql_family::session::{Session, Target, identifier, literal};
 use crate::partial_restore::{Part, STAGING, already_exists};
 
 /// The account that loads a copy into MariaDB. The agent's account is unsafe for this: it bypasses `read_only`, and its sessions
 /// survive a demotion.
 pub(crate) const LOADER: &str = "restore_part";
-/// "Can't create database; database exists".
-const DB_EXISTS: u16 = 1007;
 
 /// A session on the primary, with the agent's account.
 pub(super) struct Primary {
     kind: EngineKind,
     session: Session,
-}
-
-/// What a restore has created outside the staging database, and must remove if it fails.
-#[derive(Default)]
-pub(super) struct CreatedObjects {
-    pub(super) database: Option<String>,
-    pub(super) tables: Vec<String>,
-}
-
-impl CreatedObjects {
-    /// Creates the target database if needed, and makes it the sink's default database.
-    pub(super) async fn use_target_database(&mut self, sink: &mut Sink<'_>, plan: &Plan) -> Result<(), EngineError> {
-        // Checks first, because even a failing CREATE DATABASE waits for every transaction in that database.
-        let is_shared = plan.part.table.is_some()
-            && query_first_column(&mut sink.session, "SHOW DATABASES").await?.contains(&plan.target_database);
-        if self.database.is_none() && !is_shared {
-            let created = sink
-                .session
-                .run(
-                    &statement_call(),
-                    &format!("CREATE DATABASE {}{}", identifier(&plan.target_database), plan.database_options),
-                )
-                .await;
-            created.map_err(|failed| {
-                if failed.number == DB_EXISTS {
-                    already_exists(ACTION, &format!("a database {}", plan.target_database))
-                } else {
-                    failed.error
-                }
-            })?;
-            self.database = Some(plan.target_database.clone());
-        }
-        sink.use_database(&plan.target_database).await
-    }
 }
 
 impl Primary {
