@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use regent_sys::fs;
+use regent_sys::{cgroup, fs};
 
 /// Memory of the machine, or of a cgroup with a memory limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,20 +20,16 @@ pub(crate) fn of_machine() -> Memory {
 
 /// This process's cgroup (v1 or v2) and its ancestors.
 pub(crate) fn of_cgroups() -> Vec<Memory> {
-    cgroups(Path::new("/sys/fs/cgroup"), &read(Path::new("/proc/self/cgroup")))
+    cgroup::of_this_process().iter().filter_map(|group| of_cgroup(group)).collect()
 }
 
-fn cgroups(mount: &Path, membership: &str) -> Vec<Memory> {
-    let own = membership.lines().filter_map(|line| line.split_once(':')?.1.split_once(":/"));
-    let all = own.flat_map(|(controllers, path)| Path::new(path).ancestors().map(move |up| mount.join(controllers).join(up)));
-    all.filter_map(|group| {
-        let limits = ["memory.max", "memory.high", "memory.limit_in_bytes"].map(|file| read(&group.join(file)));
-        let limit = limits.iter().filter_map(|text| text.trim().parse::<u64>().ok()).min()?;
-        let stat = read(&group.join("memory.stat"));
-        let used = sum_fields(&stat, &["anon", "shmem"]).max(sum_fields(&stat, &["total_rss", "total_shmem"]));
-        Some(Memory { total: limit >> 20, available: limit.saturating_sub(used) >> 20 })
-    })
-    .collect()
+/// `None` without a limit.
+fn of_cgroup(group: &Path) -> Option<Memory> {
+    let limits = ["memory.max", "memory.high", "memory.limit_in_bytes"].map(|file| read(&group.join(file)));
+    let limit = limits.iter().filter_map(|text| text.trim().parse::<u64>().ok()).min()?;
+    let stat = read(&group.join("memory.stat"));
+    let used = sum_fields(&stat, &["anon", "shmem"]).max(sum_fields(&stat, &["total_rss", "total_shmem"]));
+    Some(Memory { total: limit >> 20, available: limit.saturating_sub(used) >> 20 })
 }
 
 /// Sums the numbers in the lines `name number …` that have one of these names.
@@ -57,7 +53,8 @@ mod tests {
         std::fs::write(mount.path().join("pod/archiver/memory.max"), "max\n")?;
         std::fs::write(mount.path().join("pod/memory.max"), "10485760\n")?;
         std::fs::write(mount.path().join("pod/memory.stat"), "anon 2097152\nfile 8388608\nshmem 1048576\n")?;
-        assert_eq!(cgroups(mount.path(), "0::/pod/archiver\n"), [Memory { total: 10, available: 7 }]);
+        let groups = cgroup::with_ancestors(mount.path(), "0::/pod/archiver\n");
+        assert_eq!(Vec::from_iter(groups.iter().filter_map(|group| of_cgroup(group))), [Memory { total: 10, available: 7 }]);
         assert!(of_machine().available > 0);
         Ok(())
     }

@@ -1,8 +1,7 @@
 //! Derives the connection limit from the memory and file descriptor limits. Refusing a connection is better than an OOM kill, or
 //! than having no descriptor left for a lease renewal or a health probe.
 
-use std::path::Path;
-
+use regent_sys::cgroup;
 use rustix::process::{Resource, getrlimit};
 
 /// Memory per connection, including the kernel's memory for two sockets.
@@ -11,13 +10,11 @@ const CONNECTION_BYTES: u64 = 16 << 10;
 const RESERVED_BYTES: u64 = 64 << 20;
 /// File descriptors for the rest of the process: the API and peer ports at their limits, sessions and logs.
 const RESERVED_FILES: u64 = 2048;
-/// A container's own memory limit, in cgroup v2 and v1.
-const CGROUP_LIMIT_FILES: [&str; 2] = ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"];
 
 /// Returns `max`, or less if the process's memory or file descriptor limit requires it.
 #[must_use]
 pub fn connections_that_fit(max: usize) -> usize {
-    let limit = CGROUP_LIMIT_FILES.iter().find_map(|path| std::fs::read_to_string(Path::new(path)).ok()?.trim().parse().ok());
+    let limit = cgroup::memory_limit(&cgroup::of_this_process());
     let max = getrlimit(Resource::Nofile).current.map_or(max, |files| cap_by_files(files, max));
     limit.map_or(max, |limit| cap_by_memory(limit, max))
 }

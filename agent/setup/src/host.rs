@@ -10,6 +10,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, bail, ensure};
 use regent_core::Reason;
+use regent_sys::cgroup;
 use regent_sys::fs::{self, File, OpenOptions};
 
 /// Checks the prerequisites of `regent init` and `regent join`, and locks out other runs until the file is dropped.
@@ -75,7 +76,7 @@ pub(crate) fn require_empty(directory: impl AsRef<Path>, remedy: &str) -> anyhow
 /// The host's memory, or the limit of its container.
 pub(crate) fn memory_mb() -> u64 {
     let system = rustix::system::sysinfo();
-    let limit = fs::read_to_string("/sys/fs/cgroup/memory.max").ok().and_then(|text| text.trim().parse().ok());
+    let limit = cgroup::memory_limit(&cgroup::of_this_process());
     (system.totalram * u64::from(system.mem_unit)).min(limit.unwrap_or(u64::MAX)) >> 20
 }
 

@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
-use regent_sys::fs;
+use regent_sys::{cgroup, fs};
 use rustix::process::Pid;
 
 use crate::agent_link::Ticket;
@@ -60,7 +60,7 @@ fn measure() -> Option<Usage> {
         shared = sum_memory_fields(&status, &["RssShmem", "RssFile", "HugetlbPages"]).max(shared);
     }
     let host_memory_bytes = sum_memory_fields(&read("/proc/meminfo"), &["MemTotal"]);
-    let (cpu_limit, memory_limit) = cgroup_limits(Path::new("/sys/fs/cgroup"), &read("/proc/self/cgroup"));
+    let (cpu_limit, memory_limit) = cgroup_limits(&cgroup::of_this_process());
     Some(Usage {
         at_ms: Clocks::now().boot_ns / 1_000_000,
         cpu_ms: ticks * MS_PER_TICK,
@@ -86,13 +86,8 @@ fn sum_memory_fields(text: &str, names: &[&str]) -> u64 {
     lines.filter_map(|(_, value)| value.trim_end_matches("kB").trim().parse::<u64>().ok()).sum::<u64>() * 1024
 }
 
-/// The lowest limits, in cores and bytes, of these cgroups (v1 or v2) and their ancestors.
-fn cgroup_limits(mount: &Path, membership: &str) -> (Option<f64>, Option<u64>) {
-    let groups: Vec<PathBuf> = membership
-        .lines()
-        .filter_map(|line| line.split_once(':')?.1.split_once(":/"))
-        .flat_map(|(controllers, path)| Path::new(path).ancestors().map(move |each| mount.join(controllers).join(each)))
-        .collect();
+/// The lowest limits of these cgroups, in cores and bytes.
+fn cgroup_limits(groups: &[PathBuf]) -> (Option<f64>, Option<u64>) {
     let numbers = |group: &Path, files: &[&str]| -> Option<Vec<u64>> {
         let text: String = files.iter().map(|file| read(group.join(file))).collect();
         text.split_ascii_whitespace().map(|word| word.parse().ok()).collect()
@@ -102,8 +97,7 @@ fn cgroup_limits(mount: &Path, membership: &str) -> (Option<f64>, Option<u64>) {
             [quota, period] => Some(quota as f64 / period as f64),
             _ => None,
         });
-    let memory = groups.iter().filter_map(|group| numbers(group, &["memory.max", "memory.limit_in_bytes"])?.pop());
-    (cpu.reduce(f64::min), memory.min())
+    (cpu.reduce(f64::min), cgroup::memory_limit(groups))
 }
 
 /// Empty if the process has ended or the cgroup controller is absent.
@@ -131,8 +125,9 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
-        assert_eq!(cgroup_limits(mount.path(), "0::/pod/db\n"), (Some(0.5), Some(1024)));
-        assert_eq!(cgroup_limits(mount.path(), "4:memory:/docker/a\n2:cpu,cpuacct:/docker/a\n"), (Some(1.5), Some(4096)));
-        assert_eq!(cgroup_limits(mount.path(), "0::/\n"), (None, None));
+        let limits = |membership| cgroup_limits(&cgroup::with_ancestors(mount.path(), membership));
+        assert_eq!(limits("0::/pod/db\n"), (Some(0.5), Some(1024)));
+        assert_eq!(limits("4:memory:/docker/a\n2:cpu,cpuacct:/docker/a\n"), (Some(1.5), Some(4096)));
+        assert_eq!(limits("0::/\n"), (None, None));
     }
 }

@@ -3,6 +3,7 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 pub mod build;
+pub mod cgroup;
 pub mod duration;
 pub mod file;
 #[cfg(target_os = "linux")]
