@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// More bytes than the kernel buffers between client and server.
 const LARGE_PAYLOAD: usize = 32 << 20;
 
@@ -95,11 +95,11 @@ async fn data_and_eof_are_forwarded_for_payload_sizes_around_buffer_limits() {
     }
 }
 
-/// The timeout is the kernel's, so this test cannot use simulated time.
+/// The 60 s timeout is the kernel's, so this test cannot use simulated time.
 #[tokio::test]
 async fn slow_reader_keeps_its_session_beyond_the_dead_peer_timeout() {
     let fixture = Fixture::new().await;
-    transfer_both_ways(fixture.log_in().await, LARGE_PAYLOAD, Duration::from_secs(20)).await;
+    transfer_both_ways(fixture.log_in().await, LARGE_PAYLOAD, Duration::from_secs(65)).await;
 }
 
 #[tokio::test]
