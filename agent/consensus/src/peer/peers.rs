@@ -70,8 +70,11 @@ impl Peers {
         let body = serde_json::to_vec(request).map_err(|error| refused(format!("encode the request: {error}")))?;
         let HttpReply { status, body } =
             self.link(to, TrafficClass::Control).exchange("/control", Bytes::from(body), timeout).await?;
-        if status != StatusCode::OK {
-            return Err(refused(format!("{status}: {}", truncated_text(&body))));
+        match status {
+            StatusCode::OK => {}
+            // The callee gave up waiting for its handler, which may still act.
+            StatusCode::GATEWAY_TIMEOUT => return Err(CallError::Timeout { to, after: timeout }),
+            _ => return Err(refused(format!("{status}: {}", truncated_text(&body)))),
         }
         match serde_json::from_slice(&body) {
             Ok(PeerReply::NotLeader(leader)) => Err(CallError::NotLeader(leader)),

@@ -84,7 +84,7 @@ async fn a_call_never_waits_longer_than_its_timeout() {
     assert!(cluster.member(1).call(MemberId(2), PeerRequest::MemberStatus, TIMEOUT).await.is_ok());
     // A callee that does not answer.
     let slow = timed(&cluster, 2, PeerRequest::ClusterStatus).await.unwrap_err();
-    assert!(slow.outcome_unknown() || matches!(slow, CallError::Refused { .. }), "{slow}");
+    assert!(slow.outcome_unknown(), "{slow}");
     // A link that drops all traffic: the outcome is unknown on an open connection, and a new one is unreachable.
     cluster.isolate(2, true);
     assert!(timed(&cluster, 2, PeerRequest::MemberStatus).await.is_err());
