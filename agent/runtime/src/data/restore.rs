@@ -27,7 +27,7 @@ use regent_sys::fs;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::upgrade;
 use crate::server::preflight::Preflight;
@@ -48,6 +48,8 @@ const REPORT_GRACE: Duration = Duration::from_secs(10);
 /// The data swap is cancelled after this.
 const SWAP_TIMEOUT: Duration = Duration::from_secs(1800);
 
+/// Serializes API requests. The archiver has one request file, so a concurrent request would overwrite it.
+static REQUEST_LOCK: Mutex<()> = Mutex::const_new(());
 /// Serializes cancelling a restore with proposing its data swap.
 static CANCEL_LOCK: Mutex<()> = Mutex::const_new(());
 
@@ -140,6 +142,9 @@ pub(crate) async fn start(
     if is_done_or_undo && dry_run {
         return Err(ActError::Invalid("--done and --undo have no dry run: nothing was done".to_owned()));
     }
+    let Ok(_guard) = timeout(REPLY_TIMEOUT, REQUEST_LOCK.lock()).await else {
+        return Err(ActError::Unavailable("this member is handling another restore request: try again".to_owned()));
+    };
     match RestoreJob::read(&shared.agent_dir).filter(|job| !job.finished) {
         Some(_) if *target == RestoreAction::Undo => return cancel(shared).await,
         Some(_) => return Err(ActError::Conflict("a restore is under way: GET /restore shows its progress".to_owned())),
