@@ -66,9 +66,9 @@ pub(crate) async fn fetch(
         return Ok(None);
     }
     let error = |detail: String| EngineError::new("fetch a clone", Fault::Unreachable, detail);
-    fs::create_fifo(&fifo).map_err(|failure| error(format!("cannot create {}: {failure}", fifo.display())))?;
     let mut stream =
         shared.consensus().fetch_clone(donor, Duration::from_secs(10)).await.map_err(|failure| error(failure.to_string()))?;
+    fs::create_fifo(&fifo).map_err(|failure| error(format!("cannot create {}: {failure}", fifo.display())))?;
     let path = fifo.clone();
     let task = tokio::spawn(async move {
         let pumped: io::Result<()> = async {
