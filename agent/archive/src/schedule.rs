@@ -29,14 +29,11 @@ impl Schedule {
         let invalid =
             |reason: String| format!("'{text}': {reason}: use, for example, \"02:30 Europe/Berlin\" or \"30 2 * * 1-5\"");
         let mut words: Vec<&str> = text.split_whitespace().collect();
-        let zone =
-            match words.last().filter(|word| word.contains('/') && word.starts_with(char::is_alphabetic) || **word == "UTC") {
-                Some(name) => TimeZone::get(name).map_err(|_| invalid(format!("unknown time zone {name}")))?,
-                None => TimeZone::UTC,
-            };
-        if zone != TimeZone::UTC || words.last() == Some(&"UTC") {
-            words.pop();
-        }
+        let has_zone = matches!(words.len(), 2 | 6);
+        let zone = match words.pop_if(|word| has_zone && word.starts_with(char::is_alphabetic)) {
+            Some(name) => TimeZone::get(name).map_err(|_| invalid(format!("unknown time zone {name}")))?,
+            None => TimeZone::UTC,
+        };
         let cron = match words.as_slice() {
             [time] => {
                 let (hour, minute) = time.split_once(':').ok_or_else(|| invalid("invalid time of day".to_owned()))?;
@@ -110,6 +107,11 @@ mod tests {
         assert_eq!(next(Some("02:30"), "2026-11-21T02:30:00Z"), "2026-11-22T02:30:00Z");
         assert_eq!(next(Some("04:00 Europe/Berlin"), "2026-07-21T10:00:00Z"), "2026-07-22T02:00:00Z");
         assert_eq!(next(Some("0 4 * * * Europe/Berlin"), "2026-11-21T10:00:00Z"), "2026-11-22T03:00:00Z");
+    }
+
+    #[test]
+    fn weekday_range_with_a_step_is_not_a_time_zone() {
+        assert_eq!(next(Some("0 4 * * MON-FRI/2"), "2026-11-23T10:00:00Z"), "2026-11-25T04:00:00Z");
     }
 
     #[test]
