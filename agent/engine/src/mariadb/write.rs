@@ -12,6 +12,7 @@ use super::write_lock;
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::clients;
 use crate::mysql_family::session::{Call, Row, Session, SqlError, Target, literal};
+use crate::profiler::Statement;
 use crate::types::{Demoted, SyncRule};
 
 /// Time reserved for the fencing steps after `SET GLOBAL read_only`, which may block.
@@ -181,15 +182,16 @@ async fn abort_demotion(sql: &mut Session, call: &Call, reason: &str) -> EngineE
 /// Describes the sessions that may block a demotion: busy ones first, then idle ones, which may hold locks.
 async fn describe_blockers(sql: &mut Session, call: &Call) -> Result<String, EngineError> {
     let query = format!(
-        "SELECT id, user, host, time_ms, IFNULL(state, '') AS state, LEFT(IFNULL(info, command), 80) AS doing {FROM_CLIENT_SESSIONS} \
-         ORDER BY command = 'Sleep', time_ms DESC LIMIT 5"
+        "SELECT id, user, host, time_ms, IFNULL(state, '') AS state, LEFT(IFNULL(info, command), 80) AS statement \
+         {FROM_CLIENT_SESSIONS} ORDER BY command = 'Sleep', time_ms DESC LIMIT 5"
     );
     let rows = sql.rows(call, &query).await?;
     let busy: Vec<String> = rows
         .iter()
         .map(|row| {
             let (id, user, host) = (row.text("id"), row.text("user"), row.text("host"));
-            format!("session {id} of {user}@{host}: {} ({})", row.text("doing"), row.text("state"))
+            let statement = Statement::redact(EngineKind::Mariadb, row.text("statement")).excerpt();
+            format!("session {id} of {user}@{host}: {statement} ({})", row.text("state"))
         })
         .collect();
     Ok(busy.join("; "))

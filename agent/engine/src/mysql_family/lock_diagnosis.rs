@@ -5,8 +5,11 @@
 
 use std::time::Duration;
 
+use regent_core::EngineKind;
+
 use super::session::{Call, PersistentConnection, Row};
 use crate::error::{EngineError, Fault};
+use crate::profiler::Statement;
 use crate::verify;
 
 /// Short, so that reading the process list does not delay the next probe.
@@ -67,7 +70,8 @@ fn may_hold_lock(session: &Row) -> bool {
 
 fn describe(session: &Row) -> String {
     let name = format!("session {} of {}@{}", session.text("id"), session.text("user"), session.text("host"));
-    let statement: String = session.optional("info").unwrap_or("idle").chars().take(60).collect();
+    // MySQL and MariaDB write literals alike.
+    let statement = Statement::redact(EngineKind::Mysql, session.optional("info").unwrap_or("idle")).excerpt();
     format!("{name} ({statement}, {} s)", session.text("time"))
 }
 
@@ -103,6 +107,12 @@ mod tests {
             error.detail,
             "writes are locked (Waiting for backup lock), probably by session 6 of dump@10.0.0.3 (idle, 7 s)"
         );
+    }
+
+    #[test]
+    fn lock_holder_is_described_without_its_literals() {
+        let holder = session("5", "app", "", Some("UPDATE cards SET pin = '4711'"));
+        assert_eq!(describe(&holder), "session 5 of app@10.0.0.3 (UPDATE cards SET pin = ?, 7 s)");
     }
 
     #[test]

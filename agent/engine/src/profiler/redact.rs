@@ -53,6 +53,11 @@ impl Statement {
         // Trim the unfinished list, so that the result does not depend on where the text was truncated.
         Self(format!("{} …", out.trim_start().trim_end_matches([' ', ',', '(', '-', '?'])).into())
     }
+
+    /// The beginning of the statement, for a message.
+    pub(crate) fn excerpt(&self) -> String {
+        self.0.chars().take(80).collect()
+    }
 }
 
 /// The first token and its length. `None` at the end, or if it is ambiguous.
