@@ -2,7 +2,7 @@
 
 use regent_core::MemberId;
 use regent_core::backup::RestoreOptions;
-use regent_core::requests::{ChangePrimary, HandOver, Recover, Reinitialize, Restore, TakeBack, Verify};
+use regent_core::requests::{ChangePrimary, HandOver, PATHS_WITH_DRY_RUN, Recover, Reinitialize, Restore, TakeBack, Verify};
 use regent_core::view::ClusterView;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -91,7 +91,7 @@ pub(crate) fn check_dry_run(path: &str, query: &Query, body: &[u8]) -> Result<()
     let in_body = !matches!(body["dry_run"], Value::Null | Value::Bool(false));
     let is_query_only = path == "/config" || path.starts_with(MEMBERS_PREFIX);
     match path {
-        "/switchover" | "/failover" | "/hand-over" | "/restore" | "/recover" | "/stop" | "/start" => Ok(()),
+        _ if PATHS_WITH_DRY_RUN.contains(&path) => Ok(()),
         _ if is_query_only && in_body => Err(ActError::Invalid("use ?dry_run instead of the body: nothing was done".to_owned())),
         _ if !is_query_only && (in_query || in_body) => Err(dry_run_unsupported(path)),
         _ => Ok(()),

@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 use crate::Epoch;
 use crate::backup::RestoreAction;
 
+/// The paths that accept `dry_run` in the body.
+pub const PATHS_WITH_DRY_RUN: &[&str] = &["/switchover", "/failover", "/hand-over", "/restore", "/recover", "/stop", "/start"];
+
 /// `POST /switchover` and `POST /failover`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -102,7 +105,7 @@ pub struct HandOver {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TakeBack {
-    /// The epoch that the cancelled hand-over ended.
+    /// The epoch that the cancelled hand-over began.
     pub epoch: Epoch,
 }
 

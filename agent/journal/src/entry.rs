@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use regent_core::Epoch;
+use regent_core::requests::PATHS_WITH_DRY_RUN;
 use regent_core::state::{Outcome, PromotionReason};
 use serde::{Deserialize, Serialize};
 
@@ -178,9 +179,7 @@ impl Request {
     /// ignore it on other paths and execute the request.
     fn is_dry_run(&self) -> bool {
         let (request, flags) = self.action.split_once('?').unwrap_or((&self.action, ""));
-        let reads_body = ["/switchover", "/failover", "/hand-over", "/restore", "/recover", "/stop", "/start"]
-            .iter()
-            .any(|path| request.ends_with(path));
+        let reads_body = PATHS_WITH_DRY_RUN.iter().any(|path| request.ends_with(path));
         let body = serde_json::from_str::<serde_json::Value>(&self.parameters).unwrap_or_default();
         flags.contains("dry_run") || (reads_body && body["dry_run"] == true)
     }
