@@ -1,7 +1,5 @@
 //! The environment variables through which the webhook configures an agent. Running pods keep them, so no name ever changes.
 
-#![allow(missing_docs, reason = "each constant is the name of its variable")]
-
 pub const ADMIN_PORT: &str = "REGENT_ADMIN_PORT";
 pub const APP_DATABASE: &str = "REGENT_APP_DATABASE";
 pub const APP_OWNER: &str = "REGENT_APP_OWNER";

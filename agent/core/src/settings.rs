@@ -89,12 +89,12 @@ struct Written {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Durability {
-    /// Replicas acknowledge; when too few are left, the cluster commits `Degraded` first and then writes alone.
+    /// Commits wait for replicas. With too few replicas, the cluster records `Degraded` in Raft, and commits stop waiting.
     #[default]
     Sync,
-    /// Replicas acknowledge; when too few are left, writes wait.
+    /// Commits wait for replicas, even if too few are left.
     Strict,
-    /// Nothing is waited for; failover may lose what `max_lag` allows.
+    /// Commits do not wait for replicas. A failover may lose up to `max_lag`.
     Async,
 }
 
@@ -102,11 +102,11 @@ pub enum Durability {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Acknowledge {
-    /// Its disk has the transaction: one sync after the other, in one thread.
+    /// The transaction is on the replica's disk. One thread runs an fsync for each transaction.
     #[default]
     Disk,
-    /// Its kernel has it: that survives the death of every process, and of any one machine. Whoever restarts without that memory does
-    /// not count until the primary has made it good.
+    /// The transaction is in the replica's page cache, so it survives any process crash and the loss of any one machine. After a
+    /// reboot, a failover does not rely on that replica until it has received the lost transactions again.
     Memory,
 }
 

@@ -1,7 +1,6 @@
 //! Backup, restore, major upgrade and migration. They run in processes of their own, never in the agent.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
-#![allow(missing_docs, reason = "internal to the `regent` binary")]
 
 pub mod archiver;
 mod available_memory;

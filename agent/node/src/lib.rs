@@ -1,7 +1,6 @@
 //! A member's configuration, files and server access, shared by the agent and the commands.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
-#![allow(missing_docs, reason = "internal to the `regent` binary")]
 
 pub mod address_rules;
 pub mod boot;

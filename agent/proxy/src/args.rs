@@ -11,7 +11,7 @@ use crate::postgres::is_custom_setting;
 
 const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 
-#[allow(missing_docs, reason = "a doc comment would replace the command's help")]
+// No doc comment here, because it would replace the command's help.
 #[derive(clap::Args)]
 pub struct Args {
     /// Listen for clients on this address.

@@ -12,7 +12,6 @@
 //!
 //! Architecture invariant: every check precedes the first change, and no data directory is deleted or overwritten.
 
-#![allow(missing_docs, reason = "internal to the `regent` binary")]
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::disallowed_methods))]
 
 mod adopt;

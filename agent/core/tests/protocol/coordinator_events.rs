@@ -65,12 +65,12 @@ const ROWS: &[Row] = &[
         then: |output| sent_freeze_ballot(output).is_some(),
     },
     Row {
-        description: "a decision is told",
+        description: "a decision is logged",
         given: || (elected_coordinator(C), 5000, Input::Tick { wall_ms: 0 }),
         then: |output| matches!(output, Output::Log(line) if line.starts_with("replacing m1 in e1: m1 was unreachable")),
     },
     Row {
-        description: "the leadership leaves the primary's machine for a member that is heard",
+        description: "Raft leadership moves from the primary to a reachable member",
         given: || {
             let mut coordinator = elected_coordinator(A);
             for ms in [900, 1400] {
@@ -81,7 +81,7 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Transfer { to: B }),
     },
     Row {
-        description: "who was appointed is told to promote",
+        description: "the chosen member is ordered to promote",
         given: || {
             let mut state = serving_cluster();
             assert_eq!(state.apply(Command::Appoint(promotion(&state, B, 9, &[C]))), Applied::Changed);
@@ -90,12 +90,12 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Send { to: B, order: Order::Promote { epoch: Epoch(2), .. } }),
     },
     Row {
-        description: "no lease without a round of the majority",
+        description: "a lease needs a quorum confirmation",
         given: || (elected_coordinator(C), 10, Input::Renew { token: 7, renew: renew(A, false) }),
         then: |output| matches!(output, Output::Read { .. }),
     },
     Row {
-        description: "a confirmed round grants the lease",
+        description: "a quorum confirmation grants the lease",
         given: || {
             let mut coordinator = elected_coordinator(C);
             let outputs = coordinator.step(clock_at(10), Input::Renew { token: 7, renew: renew(A, false) });
@@ -106,12 +106,12 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Reply { token: 7, reply: RenewReply::Granted { epoch: Epoch(1), .. } }),
     },
     Row {
-        description: "the end of the primary's server freezes the replicas at once",
+        description: "a crash of the primary freezes the replicas at once",
         given: || (elected_coordinator(C), 10, step_down_notice()),
         then: |output| sent_freeze_ballot(output).is_some(),
     },
     Row {
-        description: "the last answer that was needed leads to an appointment",
+        description: "the last required position report leads to a promotion",
         given: || {
             let (coordinator, ballot) = failing_over();
             (coordinator, 3, freeze_reply(C, ballot))
@@ -122,7 +122,7 @@ const ROWS: &[Row] = &[
         },
     },
     Row {
-        description: "after an appointment that was refused the evidence is gathered anew, under a newer ballot",
+        description: "after a rejected promotion, positions are collected again under a newer ballot",
         given: || {
             let (coordinator, id) = promoting_coordinator();
             let applied = Some(Applied::Rejected(Rejection::StaleSync { expected: 1, newest: 2 }));
@@ -131,7 +131,7 @@ const ROWS: &[Row] = &[
         then: |output| sent_freeze_ballot(output).is_some_and(|ballot| ballot > failing_over().1),
     },
     Row {
-        description: "an appointment without an outcome is proposed again: this member may stay the leader",
+        description: "a promotion with an unknown outcome is proposed again",
         given: || {
             let (mut coordinator, id) = promoting_coordinator();
             coordinator.step(clock_at(4), Input::Proposed { id, applied: None });

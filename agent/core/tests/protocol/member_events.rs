@@ -96,7 +96,7 @@ fn demoting_primary() -> (Harness, u64) {
 
 const ROWS: &[Row] = &[
     Row {
-        description: "a supervisor that can suspend does so when the lease is nearly over",
+        description: "the server is suspended shortly before its lease expires",
         given: || {
             let mut b = promoted_primary();
             b.now += 800;
@@ -119,7 +119,7 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Kill { .. }),
     },
     Row {
-        description: "time brings the next renewal",
+        description: "the lease is renewed periodically",
         given: || {
             let mut b = promoted_primary();
             b.now += 200;
@@ -128,7 +128,7 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Renew(renew) if renew.lease_for == Some(Epoch(2))),
     },
     Row {
-        description: "a lease that is nearly over is fenced within it",
+        description: "the server is fenced before its lease expires",
         given: || {
             let mut b = promoted_primary();
             b.now += 800;
@@ -137,7 +137,7 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Op { op: Op::SoftFence, .. }),
     },
     Row {
-        description: "a newer epoch ends an older one",
+        description: "a newer epoch fences the primary of an older one",
         given: || {
             let mut state = serving_cluster();
             for member in [B, C] {
@@ -148,7 +148,7 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Kill { reason } if reason.contains("as primary in e3")),
     },
     Row {
-        description: "a server that does not run when it is to be killed has ended",
+        description: "killing a server that is not running counts as its exit",
         given: || (promoted_primary(), Input::NotRunning { reason: "killed: the lease is over".to_owned() }),
         then: |output| matches!(output, Output::Notice(notice) if matches!(notice.what, NoticeKind::Exited { .. })),
     },
@@ -158,32 +158,32 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Op { op: Op::Start, .. }),
     },
     Row {
-        description: "who served last and lets nobody in ends its recovery alone",
+        description: "a former primary that accepts no connections ends its recovery without a source",
         given: super::startup_waits::stuck_in_recovery,
         then: |output| matches!(output, Output::Op { op: Op::EndRecovery, .. }),
     },
     Row {
-        description: "who wrote last notes that its history is another's before it receives",
+        description: "a former primary records the new epoch before it replicates",
         given: super::startup_waits::successor_serving,
         then: |output| matches!(output, Output::Persist { record, .. } if !record.wrote_last),
     },
     Row {
-        description: "the end of the supervisor is told",
+        description: "the loss of the supervisor is reported",
         given: || (promoted_primary(), Input::SupervisorDown),
         then: |output| matches!(output, Output::Notice(notice) if matches!(notice.what, NoticeKind::Lost { .. })),
     },
     Row {
-        description: "routers hold connections to a dying server",
+        description: "routers hold new connections while the server is dying",
         given: || (promoted_primary(), Input::Dying),
         then: |output| matches!(output, Output::Announce(announce) if !announce.writable),
     },
     Row {
-        description: "the switch of a server that has ended is disarmed",
+        description: "the dead-man's switch is disarmed after the server has exited",
         given: || (promoted_primary(), Input::Exited { reason: "killed".to_owned() }),
         then: |output| matches!(output, Output::Disarm { epoch: Epoch(2) }),
     },
     Row {
-        description: "a freeze is written down",
+        description: "a freeze order is persisted",
         given: || (idle_replica(), freeze_order(3)),
         then: |output| matches!(output, Output::Persist { record, .. } if record.frozen == Some((ballot(3, 1), Epoch(1)))),
     },
@@ -193,7 +193,7 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Op { op: Op::Freeze { .. }, .. }),
     },
     Row {
-        description: "a freeze waits for no order to follow",
+        description: "a freeze does not wait for a running follow operation",
         given: || {
             let mut b = idle_replica();
             b.order(follow(ballot(2, 2), Epoch(1), A));
@@ -211,7 +211,7 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Op { op: Op::Follow { primary: A, .. }, .. }),
     },
     Row {
-        description: "a receiver whose password has changed is set up anew",
+        description: "replication is reconfigured after a password change",
         given: || (following_replica(&serving_cluster()), Input::FollowAnew),
         then: |output| matches!(output, Output::Op { op: Op::Follow { primary: A, primary_holds: None, .. }, .. }),
     },
@@ -221,7 +221,7 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::ProbePrimary(A)),
     },
     Row {
-        description: "the receiver is paused if nobody answers",
+        description: "the receiver is paused if the primary does not answer the probe",
         given: || {
             let mut b = replica(EngineKind::Mysql, 5000);
             b.step(silent_status());
@@ -235,12 +235,12 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Answer { answer: Answer::Accepted, .. }),
     },
     Row {
-        description: "an appointed member asks for its lease at once",
+        description: "the new primary requests its lease at once",
         given: || (idle_replica(), Input::Order { token: 1, order: promote(3, Epoch(2)) }),
         then: |output| matches!(output, Output::Renew(renew) if renew.lease_for == Some(Epoch(2))),
     },
     Row {
-        description: "the first database is made in an empty directory",
+        description: "the first primary initializes an empty data directory",
         given: || {
             let mut b = Harness::start(Record::default(), &created_cluster());
             b.step(Input::SupervisorUp { nonce: NONCE, running: false, armed: None, empty: true });
@@ -254,7 +254,7 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Op { op: Op::PrepareStop, .. }),
     },
     Row {
-        description: "then writes are ended",
+        description: "the prepared switchover demotes the primary",
         given: || {
             let mut b = promoted_primary();
             let order = Order::Demote { ballot: ballot(4, 1), epoch: Epoch(2) };
@@ -264,7 +264,7 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Op { op: Op::Demote, .. }),
     },
     Row {
-        description: "the old primary tells its final position once the end of its epoch is durable",
+        description: "the old primary reports its final position once the end of its epoch is durable",
         given: || {
             let (mut b, id) = demoting_primary();
             let demoted = b.step(Input::OpDone { id, outcome: OpOutcome::Final { position: Some(position(9)), stopped: false } });
@@ -276,7 +276,7 @@ const ROWS: &[Row] = &[
         },
     },
     Row {
-        description: "a demotion that was refused leaves the primary as it was, and tells why",
+        description: "a refused demotion leaves the primary unchanged, and reports why",
         given: || {
             let (b, id) = demoting_primary();
             let reason = "a long transaction".to_owned();
@@ -285,7 +285,7 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Answer { answer: Answer::Refused { reason }, .. } if reason == "a long transaction"),
     },
     Row {
-        description: "a durable freeze is answered with what the member holds",
+        description: "a persisted freeze order is answered with the member's position",
         given: || {
             let mut b = idle_replica();
             let outputs = b.step(freeze_order(3));
@@ -296,7 +296,7 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Answer { answer: Answer::Frozen(frozen), .. } if frozen.position == position(5)),
     },
     Row {
-        description: "a grant arms the switch before anything else",
+        description: "a granted lease arms the dead-man's switch first",
         given: || {
             let mut b = idle_replica();
             let grant = lease_grant(&mut b).expect("the member requests a lease");
@@ -305,7 +305,7 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Arm { epoch: Epoch(2), .. }),
     },
     Row {
-        description: "an armed switch lets the promotion begin",
+        description: "the promotion begins once the dead-man's switch is armed",
         given: || {
             let mut b = idle_replica();
             let deadline = grant_lease(&mut b);
@@ -314,7 +314,7 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Op { op: Op::Promote { required_acks: 1, .. }, .. }),
     },
     Row {
-        description: "a switch that refuses the deadline gives the appointment back",
+        description: "the member gives up its promotion if the dead-man's switch refuses the deadline",
         given: || {
             let mut b = idle_replica();
             let deadline = grant_lease(&mut b);
@@ -332,7 +332,7 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Op { op: Op::Admit, .. }),
     },
     Row {
-        description: "a replica that knows its primary by another certificate by now receives anew",
+        description: "a replica reconfigures replication after its primary's certificate has changed",
         given: || {
             let receiver = Some(Receiver { connected: true, silent_ms: 0, receives: false });
             let facts = ServerFacts { writable: false, receiver, acknowledges: true, outdated: true, ..server_facts(5) };
@@ -348,7 +348,7 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Op { op: Op::Follow { primary_holds: None, .. }, .. }),
     },
     Row {
-        description: "a replica whose receiver somebody has stopped receives again",
+        description: "a manually stopped receiver is restarted",
         given: || {
             let mut b = following_replica(&serving_cluster());
             let stopped = || Input::Status(Box::new(ServerFacts { writable: false, ..server_facts(5) }));
@@ -362,7 +362,7 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Op { op: Op::Follow { primary_holds: None, .. }, .. }),
     },
     Row {
-        description: "a primary that cannot write for longer than the health budget is ended",
+        description: "a primary that cannot write for longer than the health budget is killed",
         given: || {
             (
                 promoted_primary(),
@@ -372,7 +372,7 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Kill { reason } if reason.contains("unhealthy: write probe fails: disk")),
     },
     Row {
-        description: "a primary whose threads wait for processors asks for its lease and says that it runs, though it is late",
+        description: "a CPU-starved primary keeps renewing its lease although its probes time out",
         given: || {
             let mut b = promoted_primary();
             b.step(Input::Crowded);
@@ -398,12 +398,12 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Kill { reason } if reason.contains("no progress")),
     },
     Row {
-        description: "a new primary lets in whom its predecessor may have locked out",
+        description: "a new primary unlocks the replicas that its predecessor may have locked out",
         given: || (promoted_alone(), Input::Attached(Vec::new())),
         then: |output| matches!(output, Output::SyncOp { op: SyncOp::Include(A), .. }),
     },
     Row {
-        description: "without anybody to wait for it proposes to be degraded",
+        description: "a primary without replicas proposes degraded replication",
         given: || {
             let (b, id) = unlocking_primary();
             (b, Input::SyncOpDone { id, outcome: Ok(None) })
@@ -414,7 +414,7 @@ const ROWS: &[Row] = &[
         },
     },
     Row {
-        description: "commits are released once that is agreed on",
+        description: "waiting commits are released once Raft has committed the degradation",
         given: || {
             let (mut b, id) = unlocking_primary();
             let id = pending_id(&b.step(Input::SyncOpDone { id, outcome: Ok(None) }));
@@ -423,12 +423,12 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::SyncOp { op: SyncOp::SetRule { required_acks: 0 }, .. }),
     },
     Row {
-        description: "a new leader hears of everybody at once",
+        description: "a member reports to a new Raft leader at once",
         given: || (following_replica(&serving_cluster()), Input::Leader),
         then: |output| matches!(output, Output::Renew(_)),
     },
     Row {
-        description: "a replica that leaves is stopped cleanly",
+        description: "a replica is stopped cleanly at shutdown",
         given: || (following_replica(&serving_cluster()), Input::Leave { patience: Duration::from_secs(1) }),
         then: |output| matches!(output, Output::Op { op: Op::Stop, .. }),
     },
@@ -444,7 +444,7 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Op { op: Op::Demote, .. }),
     },
     Row {
-        description: "an agent whose server has ended may end",
+        description: "at shutdown, the agent exits after its server",
         given: || {
             let mut b = idle_replica();
             b.step(Input::SupervisorUp { nonce: NONCE, running: false, armed: None, empty: true });
@@ -453,7 +453,7 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Done),
     },
     Row {
-        description: "a replica outside the sync set is copied anew when a person asks",
+        description: "a replica outside the sync set is recloned on request",
         given: || {
             let mut state = serving_cluster();
             set_sync_members(&mut state, &[C]);
@@ -462,7 +462,7 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Op { op: Op::Reclone { donor: A, .. }, .. }),
     },
     Row {
-        description: "data on which the server never starts are copied anew",
+        description: "a server that never starts is recloned",
         given: || {
             let mut state = serving_cluster();
             set_sync_members(&mut state, &[C]);
@@ -471,7 +471,7 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Op { op: Op::Reclone { donor: A, .. }, .. }),
     },
     Row {
-        description: "data that are not the primary's are copied anew as a whole",
+        description: "a replica whose rows differ from the primary's gets a full reclone",
         given: || {
             let mut state = serving_cluster();
             set_sync_members(&mut state, &[C]);
@@ -480,7 +480,7 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Op { op: Op::Reclone { donor: A, rewind: false }, .. }),
     },
     Row {
-        description: "they are, too, where an operation ran when that was found",
+        description: "a difference found during another operation also causes a reclone",
         given: || {
             let mut state = serving_cluster();
             set_sync_members(&mut state, &[C]);
@@ -492,7 +492,7 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Op { op: Op::Reclone { donor: A, rewind: false }, .. }),
     },
     Row {
-        description: "a difference keeps nobody from telling what it acknowledged",
+        description: "a replica whose rows differ still reports its position in a failover",
         given: || {
             let mut state = serving_cluster();
             set_sync_members(&mut state, &[B, C]);
@@ -503,7 +503,7 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Op { op: Op::Freeze { .. }, .. }),
     },
     Row {
-        description: "data that were kept come back where their restore was called off",
+        description: "the previous data are swapped back after a cancelled restore",
         given: super::restoring::cancelled_restore,
         then: |output| matches!(output, Output::Op { op: Op::TakeIn { now: 1, life: 0, new: false }, .. }),
     },

@@ -15,7 +15,6 @@ use crate::{
 
 /// All of [`traits`] in one trait. Each method is documented there.
 #[async_trait]
-#[allow(missing_docs, reason = "see `traits`")]
 pub trait Engine: Send + Sync {
     fn kind(&self) -> EngineKind;
     fn wire(&self) -> &ReplicationTls;
