@@ -29,7 +29,7 @@ SHELL := /bin/bash
 .NOTPARALLEL:
 
 PYTHON = "$$(chaos/apps/install.sh lint)/lint/venv/bin/python" -B
-GENERATE = $(PYTHON) chaos/reference/generate.py "$${CARGO_TARGET_DIR:-target}/debug"
+GENERATE = PYTHONPATH=chaos/compat $(PYTHON) chaos/reference/generate.py "$${CARGO_TARGET_DIR:-target}/debug"
 # Tests of servers wait more than they compute: two for each processor.
 THREADS = RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$(( 2 * $$(nproc) ))}
 OPTIONS = --engine $(ENGINE) --profile $(PROFILE) --rounds $(ROUNDS) $(if $(REPORT),--report $(REPORT)) $(if $(SEED),--seed $(SEED)) $(ARGS)
@@ -49,6 +49,7 @@ help-all: ## list every target
 	@echo '              [LEVEL=api|control-plane|nodes] [KUBE=name] [ARCH=amd64|arm64]'
 	@echo
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@printf '\nOlder names for `make scenario`:\n'; echo '  $(SCENARIO_ALIASES) archive-s3' | fmt
 
 demo: build-demo ## start three members, kill the primary five times, and count lost writes
 	@target/$(BUILD)/regent-chaos demo $(OPTIONS)

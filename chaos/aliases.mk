@@ -20,8 +20,7 @@ $(SCENARIO_ALIASES): prepare
 archive-s3: prepare
 	@chaos/scenario.sh $@ $(CHOSEN_ENGINES)
 
-# The security scenarios must fail with the agents of FROM, each for its own reason.
-red: prepare
+red: prepare ## check that the security scenarios fail with the agents of FROM, each for its own reason
 	@REGENT_BIN=$$(chaos/programs.sh $(FROM))/regent; export REGENT_BIN; \
 	fails() { { ! chaos/scenario.sh "$$1" --engine=postgres 2>&1; } | grep -E "$$2"; }; \
 	fails peers/stranger 'received a user name'; \

@@ -11,7 +11,7 @@ shellcheck ./*.sh ../emulators/install.sh
 "$tools/venv/bin/ruff" check --quiet --no-cache --config lint/ruff.toml python ../../benches ../{blackbox,compat,console,data,manual,pods,proxy,reference,transient}
 "$tools/venv/bin/mypy" --strict --no-error-summary --cache-dir "$tools/mypy" --python-executable "$cache/python/venv/bin/python" python
 for suite in ../{blackbox,compat,console,data,manual,pods,reference,transient} ../../benches/{backup,retention}; do
-  MYPYPATH=../blackbox:../data:../console "$tools/venv/bin/mypy" --strict --no-error-summary --cache-dir "$tools/mypy" --exclude '(test_.*|conftest)\.py' "$suite"
+  MYPYPATH=../blackbox:../compat:../data:../console "$tools/venv/bin/mypy" --strict --no-error-summary --cache-dir "$tools/mypy" --exclude '(test_.*|conftest)\.py' "$suite"
 done
 drivers=("$cache"/python/venv/lib/python*/site-packages)
 PYTHONPATH=${drivers[0]} MYPYPATH=../blackbox:../data "$tools/venv/bin/mypy" --strict --no-error-summary --cache-dir "$tools/mypy" \

@@ -2,13 +2,11 @@
 
 import json
 import re
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
+from cli_help import OPTION, read_help, subcommands
 from contract import Contract
-
-OPTION = re.compile(r"^(?:  (-\w), | {6})(--[\w-]+)(.*\n(?:\n* {8}.*\n)*)", re.MULTILINE)
 
 
 def aliases(description: str) -> list[str]:
@@ -27,10 +25,10 @@ def options(help_text: str) -> Iterator[str]:
 
 
 def commands(binaries: Path, words: list[str]) -> Contract:
-    text = subprocess.check_output([binaries / words[0], *words[1:], "--help"], env={}, encoding="utf-8", timeout=60)
+    text = read_help(binaries, words)
     contract = {" ".join(words): set(options(text))}
-    for name, description in re.findall(r"(?m)^  (\S+)(.*)", text.partition("\nCommands:\n")[2].partition("\n\n")[0]):
-        for spelling in {name, *aliases(description)} - {"help"}:
+    for name, description in subcommands(text).items():
+        for spelling in {name, *aliases(description)}:
             contract |= commands(binaries, [*words, spelling])
     return contract
 

@@ -3,20 +3,18 @@
 import argparse
 import difflib
 import re
-import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
 import tree_sitter_rust
+from cli_help import OPTION, read_help, subcommands
 from tree_sitter import Language, Node, Parser
 
 ROOT = Path(__file__).resolve().parents[2]
 SOURCES = ("agent/node/src/config.rs", "agent/node/src/config/*.rs", "agent/core/src/settings.rs")
 MARKERS = re.compile(r"(<!-- keys of (\w+):[^\n]*-->\n).*?(<!-- end of keys -->)", re.DOTALL)
-# One option in clap's short or long layout, with its description.
-OPTION = re.compile(r"^(?:  -\w, | {6})(--[\w-]+).*\n(?:\n* {8}.*\n)*", re.MULTILINE)
 
 
 class Key(NamedTuple):
@@ -31,16 +29,13 @@ class Key(NamedTuple):
 
 def commands(binaries: Path, words: list[str], inherited: frozenset[str] = frozenset()) -> Iterator[str]:
     """Yields a section for a command and each subcommand, without the options that a parent command lists."""
-    output = subprocess.check_output([binaries / words[0], *words[1:], "--help"], env={}, encoding="utf-8", timeout=60)
-    output = re.sub(r" +\n", "\n", output)
-    own = OPTION.sub(lambda option: "" if option[1] in inherited else option[0], output)
+    output = re.sub(r" +\n", "\n", read_help(binaries, words))
+    own = OPTION.sub(lambda option: "" if option["long"] in inherited else option[0], output)
     own = re.sub(r"^\w+:\n+(?=\S|\Z)", "", own, flags=re.MULTILINE)
     own = re.sub(r"\n{3,}", "\n\n", own).strip()
     yield f"{'#' * max(2, len(words))} {' '.join(words)}\n\n```text\n{own}\n```\n"
-    listed = output.partition("\nCommands:\n")[2].partition("\n\n")[0]
-    for name in re.findall(r"^  (\S+)", listed, re.MULTILINE):
-        if name != "help":
-            yield from commands(binaries, [*words, name], inherited.union(OPTION.findall(output)))
+    for name in subcommands(output):
+        yield from commands(binaries, [*words, name], inherited.union(option["long"] for option in OPTION.finditer(output)))
 
 
 def command_page(binaries: Path, name: str) -> str:
@@ -115,7 +110,7 @@ def main() -> int:
         else:
             path.write_text(page, "utf-8")
     if difference:
-        print(f"{''.join(difference)}\nThe reference is out of date. Run chaos/reference/generate.py {args.binaries}")
+        print(f"{''.join(difference)}\nThe reference is out of date. Run `make reference`.")
     return 1 if difference else 0
 
 
