@@ -15,6 +15,19 @@ mkdir -p "$(dirname "$progress")"
 touch "$progress"
 echo "seed $SEED; $(wc -l <"$progress") steps have passed already ($progress)"
 
+# WITHOUT also takes the released names of the targets that ran scenarios.
+omitted=()
+for name in "${without[@]}"; do
+  case $name in
+    nothing | check | test | test-engines | test-kube | test-charts) ;;
+    test-scenes) mapfile -t -O "${#omitted[@]}" omitted < <(chaos/scenario.sh --list --without={faults,nodes} | cut -d' ' -f1) ;;
+    *) omitted+=("${name#test-}") ;;
+  esac
+done
+selection=(--all "${engines[@]/#/--engine=}" "${omitted[@]/#/--without=}" "$@")
+# Reports a misspelt name or option before the checks take an hour.
+chaos/scenario.sh --list "${selection[@]}" >/dev/null
+
 for target in check test test-engines test-kube test-charts; do
   step="make $target on ${engines[*]}"
   if [[ " ${without[*]} " == *" $target "* ]] || grep -qxF "$step" "$progress"; then continue; fi
@@ -22,12 +35,4 @@ for target in check test test-engines test-kube test-charts; do
   echo "$step" >>"$progress"
 done
 
-# WITHOUT also takes the released names of the targets that ran scenarios.
-omitted=()
-for name in "${without[@]}"; do
-  case $name in
-    test-scenes) mapfile -t -O "${#omitted[@]}" omitted < <(chaos/scenario.sh --list --without={faults,nodes} | cut -d' ' -f1) ;;
-    *) omitted+=("${name#test-}") ;;
-  esac
-done
-chaos/scenario.sh --all --keep-going --progress "$progress" "${engines[@]/#/--engine=}" "${omitted[@]/#/--without=}" "$@"
+chaos/scenario.sh --keep-going --progress "$progress" "${selection[@]}"

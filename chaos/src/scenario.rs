@@ -74,7 +74,11 @@ pub fn run(options: &Options) -> Result<Verdict> {
     let table = Table::read(&options.table)?;
     let progress = options.progress.as_deref().map(Progress::open).transpose()?;
     let mut cases = select(&table, options)?;
-    cases.retain(|case| !is_omitted(*case, options) && !progress.as_ref().is_some_and(|progress| progress.has_passed(*case)));
+    for name in &options.without {
+        ensure!(table.cases().any(|case| has_name_or_need(case, name)), "no scenario has the name or need '{name}'");
+        cases.retain(|case| !has_name_or_need(*case, name));
+    }
+    cases.retain(|case| !progress.as_ref().is_some_and(|progress| progress.has_passed(*case)));
     if options.list {
         cases.iter().for_each(|case| println!("{}", case.list_line()));
         return Ok(Verdict::Passed);
@@ -110,8 +114,8 @@ fn run_case(case: Case<'_>, options: &Options, progress: Option<&Progress>) -> R
     Ok(verdict)
 }
 
-fn is_omitted(case: Case<'_>, options: &Options) -> bool {
-    options.without.iter().any(|name| case.row.is_named(name) || case.row.needs.iter().any(|need| need.to_string() == *name))
+fn has_name_or_need(case: Case<'_>, name: &str) -> bool {
+    case.row.is_named(name) || case.row.needs.iter().any(|need| need.to_string() == name)
 }
 
 fn select<'a>(table: &'a Table, options: &Options) -> Result<Vec<Case<'a>>> {

@@ -35,6 +35,11 @@ fn unknown_scenario_name_fails_without_running_anything() {
 }
 
 #[test]
+fn unknown_name_to_omit_is_refused() {
+    run_chaos(&["scenario", "--list", "--without=nodse"], &[]).assert_failed_after(0);
+}
+
+#[test]
 fn resumed_run_repeats_only_failed_and_skipped_scenarios() {
     let rows = [("fails", 1), ("passes", 0), ("skips", 77)]
         .map(|(name, status)| json!({ "name": name, "seconds": 1, "run": format!("echo {name} >>$RUNS; exit {status}") }));
