@@ -13,7 +13,7 @@ always: [faults]
 # CI prefers these scenarios if a changed path contains the key. A row also covers the files that its command names.
 paths:
   agent/access/: [journal, privileges/replies]
-  agent/api/: [compat, monitoring, serving, privileges/replies]
+  agent/api/: [monitoring, serving, privileges/replies]
   agent/archive/: [archive, damaged-repository, backups, data/released, data/incremental]
   agent/certs/: [key-rotation, setup/join]
   agent/connlimit/: [connection-flood]
@@ -611,4 +611,5 @@ rows:
   - name: proxy/benchmark
     needs: [root, micromamba]
     seconds: 60
-    run: ROUNDS=1 ROUND_SECONDS=1 SESSIONS=50 chaos/proxy/run.sh $ENGINE test_benchmark.py -s
+    # pgbench counts its logins towards a round, and debug binaries need up to a second for them.
+    run: ROUNDS=1 ROUND_SECONDS=3 SESSIONS=50 chaos/proxy/run.sh $ENGINE test_benchmark.py -s

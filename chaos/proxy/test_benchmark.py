@@ -81,7 +81,7 @@ def start_routes(stack: ExitStack, cluster: TlsCluster) -> dict[str, Route]:
 def compare(cluster: TlsCluster, routes: dict[str, Route], workload: str) -> dict[str, list[Sample]]:
     """Warms each route up. Each round then starts with another route, so a change of the machine's speed favours none."""
     for route in routes.values():
-        measure(cluster, route, workload, seconds=1)
+        measure(cluster, route, workload, ROUND_SECONDS)
     order = list(routes)
     samples: dict[str, list[Sample]] = {name: [] for name in routes}
     for number in range(1, ROUNDS + 1):
