@@ -18,8 +18,8 @@ if ! weed=$(command -v weed); then
   fi
 fi
 
-# SeaweedFS listens for its own protocol 10000 above each port.
-port=$((20000 + $$ % 2500 * 4))
+# SeaweedFS listens for its own protocol 10000 above each port. All must avoid the ephemeral ports and those of test clusters.
+port=$((10400 + $$ % 150 * 4))
 host=${REGENT_S3_HOST:-127.0.0.1}
 dir=$(mktemp -d)
 server=
