@@ -5,6 +5,8 @@ use regent_core::message::Ineligible;
 use regent_core::{MemberId, Position};
 use tokio_util::sync::CancellationToken;
 
+use crate::error::{EngineError, Fault};
+
 /// A snapshot of the server's state.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Status {
@@ -84,6 +86,18 @@ pub struct Upstream {
     pub heartbeat_ms: u64,
     /// Cancelled when a newer command for the server is queued. That ends waits for the stream, but never interrupts a statement.
     pub superseded: CancellationToken,
+}
+
+impl Upstream {
+    /// Makes a wait for the replica's backlog time out at once if a newer order arrives. Otherwise the agent would have to
+    /// interrupt `follow`, and then kill the server because the outcome is unknown.
+    pub(crate) async fn unless_superseded<T>(
+        &self,
+        wait: impl Future<Output = Result<T, EngineError>>,
+    ) -> Result<T, EngineError> {
+        let result = self.superseded.run_until_cancelled(Box::pin(wait)).await;
+        result.unwrap_or_else(|| Err(EngineError::new("follow", Fault::Timeout, "a newer order waits")))
+    }
 }
 
 /// What commits wait for on a primary.

@@ -289,12 +289,12 @@ async fn change_source(
         }
         if !channel.applying && !state.is_drained()? {
             // Report a timeout as a refusal: the next `follow` call continues the replay.
-            relay::replay(sql, call).await.map_err(|error| match error.fault {
+            upstream.unless_superseded(relay::replay(sql, call)).await.map_err(|error| match error.fault {
                 Fault::Timeout => call.error(Fault::Refused, error.detail),
                 _ => error,
             })?;
         }
-        *state = drain(sql, call, call.remaining()).await.map_err(|error| {
+        *state = upstream.unless_superseded(drain(sql, call, call.remaining())).await.map_err(|error| {
             tracing::warn!(%error, "the channel stays as it is: its relay logs are not applied");
             match error.fault {
                 Fault::Refused if channel.diverged() => call.error(Fault::Diverged, error.detail),

@@ -72,7 +72,7 @@ impl Postgres {
             repair_wal(host, &call).await?;
         }
         self.state().cache_timeline(&position);
-        tracing::info!(%position, "frozen: nothing more is received");
+        tracing::info!(%position, "Stopped the WAL receiver for a failover");
         Ok(FrozenState { position: Position::Postgres(position), origin: String::new(), unfit: None })
     }
 
@@ -142,7 +142,10 @@ impl Postgres {
         let progress = match progress.conninfo.is_empty() {
             true => {
                 let wait = ("all local WAL to be replayed", FOLLOW_GRACE);
-                wait_for_progress(session, wait, Progress::all_replayed).await.map_err(as_retryable)?
+                upstream
+                    .unless_superseded(wait_for_progress(session, wait, Progress::all_replayed))
+                    .await
+                    .map_err(as_retryable)?
             }
             false => progress,
         };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use regent_core::member::OpOutcome;
 use regent_core::message::{PeerReply, PeerRequest};
-use regent_core::{EngineKind, MemberId, Position};
+use regent_core::{MemberId, Position};
 use regent_engine::{EngineError, Fault, Upstream};
 use regent_node::external::ExternalPrimary;
 use regent_supervisor::protocol::{Job, Rpc};
@@ -21,9 +21,9 @@ const REMOVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a replica may appear ahead of its primary before it counts as diverged. The primary's reported position can be one
 /// status interval old.
 const DIVERGENCE_GRACE: Duration = Duration::from_secs(3);
-/// MySQL's `START REPLICA` starts the applier workers one by one, which takes seconds on a busy machine.
-const MYSQL_START_TIMEOUT: Duration = Duration::from_secs(30);
-/// The timeout for starting replication on any engine while the server is overloaded or its disk is stalled.
+/// Starting replication takes seconds on a busy machine, possibly before any probe has detected the overload.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+/// The timeout for starting replication while the server is overloaded or its disk is stalled.
 const SLOW_START_TIMEOUT: Duration = Duration::from_secs(600);
 
 impl Executor {
@@ -88,11 +88,7 @@ impl Executor {
 
     /// Gives a slow server a longer timeout: a timeout makes the agent kill the server, and a restart would not speed it up.
     async fn start_replication(&self, upstream: &Upstream) -> Result<(), EngineError> {
-        let deadline = match self.engine.kind() {
-            _ if self.shared.saturation.is_server_slow() => SLOW_START_TIMEOUT,
-            EngineKind::Mysql => MYSQL_START_TIMEOUT,
-            _ => return self.engine.follow(upstream, TIMEOUT).await,
-        };
+        let deadline = if self.shared.saturation.is_server_slow() { SLOW_START_TIMEOUT } else { START_TIMEOUT };
         until_superseded(self.engine.follow(upstream, deadline), &upstream.superseded, TIMEOUT).await
     }
 
