@@ -19,6 +19,7 @@ mod compat;
 mod issuance;
 mod name;
 mod rotation;
+mod system_roots;
 mod verifier;
 
 pub use crate::compat::root::*;
@@ -28,4 +29,5 @@ pub use issuance::create_until;
 pub use issuance::{CertsError, Files, Issued, create, files, issue};
 pub use name::{Holder, PeerName};
 pub use rotation::{NewCa, add_hosts, begin_rotation, drop_old, finish_rotation, new_ca, renew};
+pub use system_roots::client_with_system_roots;
 pub use verifier::SignedBy;

@@ -1,7 +1,6 @@
 //! The HTTP client for remote repositories: trusted CAs and timeouts.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use object_store::ClientConfigKey;
@@ -13,14 +12,6 @@ use rustls::{ClientConfig, RootCertStore};
 use super::progress;
 use crate::error::Error;
 
-/// Where distributions keep the certificates that they trust.
-const CA_BUNDLES: [&str; 5] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
-];
 /// The client options that [`Connector`] applies.
 pub(super) const APPLIED_OPTIONS: [ClientConfigKey; 7] = [
     ClientConfigKey::AllowHttp,
@@ -59,20 +50,7 @@ pub fn system_trust(ca_file: Option<&Path>) -> Result<ClientConfig, Error> {
             return Err(Error::Invalid(format!("ca_file: {} holds no certificate", ca_file.display())));
         }
     }
-    let env_bundle = std::env::var("SSL_CERT_FILE").ok();
-    let system = env_bundle.iter().map(String::as_str).chain(CA_BUNDLES).find_map(|bundle| {
-        let certificates = CertificateDer::pem_file_iter(bundle).ok()?;
-        Some(roots.add_parsable_certificates(certificates.filter_map(Result::ok)).0).filter(|count| *count > 0)
-    });
-    if system.is_none() {
-        // Fall back to the built-in roots, because small container images have no CA bundle.
-        roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
-    }
-    // Always uses the ring provider, whatever the process default is.
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let versions = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let tls_config = versions.map_err(|error| Error::Invalid(format!("TLS: {error}")))?;
-    Ok(tls_config.with_root_certificates(roots).with_no_client_auth())
+    regent_certs::client_with_system_roots(roots).map_err(|error| Error::Invalid(format!("TLS: {error}")))
 }
 
 impl HttpConnector for Connector {

@@ -5,7 +5,6 @@
 
 use std::fmt::Display;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -16,9 +15,9 @@ use hyper::header::CONTENT_TYPE;
 use reqwest::redirect::Policy;
 use reqwest::{Client, RequestBuilder, Url};
 use ring::digest::{SHA256, digest};
+use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::{ClientConfig, RootCertStore};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -165,11 +164,9 @@ impl Oidc {
 
     async fn client(&self) -> Result<Client, Problem> {
         let ca = self.read_optional_file("ca.crt").await;
-        let mut roots: RootCertStore = webpki_roots::TLS_SERVER_ROOTS.iter().cloned().collect();
+        let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(ca.as_bytes()).flatten());
-        let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-        let tls =
-            tls.with_safe_default_protocol_versions().map_err(unavailable)?.with_root_certificates(roots).with_no_client_auth();
+        let tls = regent_certs::client_with_system_roots(roots).map_err(unavailable)?;
         Client::builder()
             .tls_backend_preconfigured(tls)
             .https_only(true)
