@@ -222,7 +222,7 @@ def test_logs_are_bounded_and_stay_text(cluster, page):
         text = log(cluster.first, source)
         assert len(text.encode()) <= 64 << 10 and PASSWORD not in text
     page.get_by_label("Source").select_option("agent")
-    expect(page.get_by_role("log")).to_contain_text("Agent runs")
+    expect(page.get_by_role("log")).to_contain_text("Agent started")
     check_screen(page, "logs")
     page.get_by_label("Filter").fill("agent RUNS")
     expect(page.get_by_role("log").locator("code")).to_have_count(1)

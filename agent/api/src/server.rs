@@ -125,7 +125,7 @@ impl Api {
         let proxies = proxies.map(|backend| ProxyHandler::new(backend, stopped.clone()));
         let handler =
             Arc::new(Handler { backend, diagnostics, proxies, metrics, auth, request_timeout: options.request_timeout });
-        tracing::info!(%address, tls = options.tls.is_some(), "API listens");
+        tracing::info!(%address, tls = options.tls.is_some(), "The API is listening");
         let task = tokio::spawn(accept_loop(listener, options, handler, port, stopped));
         Ok(Self { address, stop, task })
     }

@@ -196,7 +196,7 @@ impl Consensus {
             timings: wanted_timings,
             tasks: Mutex::new(tasks),
         };
-        tracing::info!(member = %id, cluster, %address, "Takes part in Raft");
+        tracing::info!(member = %id, cluster, %address, "Raft started");
         Ok(Self { inner: Arc::new(inner) })
     }
 

@@ -151,7 +151,7 @@ impl Scenario<'_> {
         for write in ["INSERT INTO moved VALUES (0, 0)", "TRUNCATE moved", "CREATE TABLE early ()"] {
             let refused = db.query(&format!("BEGIN READ WRITE; {write}; COMMIT")).await.err();
             ensure!(
-                refused.as_ref().is_some_and(|error| error.to_string().contains("this cluster moves in")),
+                refused.as_ref().is_some_and(|error| error.to_string().contains("read-only during its migration")),
                 "{write}: {refused:?}"
             );
         }

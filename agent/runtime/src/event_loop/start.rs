@@ -147,7 +147,7 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<PodContext>, t
     if let Some(engine) = &engine {
         agent_handoff::on_signal(&shared, engine);
     }
-    tracing::info!(member = %shared.me, cluster = config.cluster, record = status::summarize_record(&record), "Agent runs");
+    tracing::info!(member = %shared.me, cluster = config.cluster, record = status::summarize_record(&record), "Agent started");
     let mut member = Member::new(
         MemberConfig {
             id: me,
@@ -207,7 +207,7 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<PodContext>, t
         done: false,
     };
     runtime.run(events).await;
-    tracing::info!("Agent ends");
+    tracing::info!("Agent stopped");
     api.shutdown().await;
     router.shutdown().await;
     consensus.shutdown().await;

@@ -13,7 +13,7 @@ pub(super) const TRIGGER_NAME: &str = "regent_move_in";
 pub(super) fn block_ddl_sql(schema: &str) -> String {
     let refusal = format!(
         "IF {STATE_SQL}::jsonb -> 'stage' <@ '{}' THEN RAISE read_only_sql_transaction USING \
-         MESSAGE = 'this cluster moves in, and the old server takes the writes', HINT = 'regentctl cutover ends that.'; END IF",
+         MESSAGE = 'this cluster is read-only during its migration', HINT = 'Write to the source until regentctl cutover.'; END IF",
         serde_json::json!(Stage::READ_ONLY)
     );
     let plpgsql = "LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp";
