@@ -7,7 +7,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use regent_core::MemberId;
 use regent_engine::postgres::InitdbArgs;
-use regent_engine::{Config, Engine as _, EngineError, Fault, Host, Postgres, Secret};
+use regent_engine::traits::{Lifecycle as _, WalRecovery as _};
+use regent_engine::{Config, EngineError, Fault, Host, Postgres, Secret};
 use regent_supervisor::protocol::{Rpc, RpcReply};
 use tokio::runtime::Runtime;
 
@@ -37,9 +38,9 @@ pub(crate) fn run(bytes: &[u8]) {
     let runtime = RUNTIME.get_or_init(|| tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime"));
     let text = String::from_utf8_lossy(bytes).into_owned();
     let engine = Postgres::new(config()).expect("a sound configuration");
-    let before: BTreeSet<String> = engine.start().args.into_iter().collect();
-    engine.heed(&text);
-    for added in engine.start().args.iter().filter(|arg| !before.contains(*arg)) {
+    let before: BTreeSet<String> = engine.start_request().args.into_iter().collect();
+    engine.record_start_failure(&text);
+    for added in engine.start_request().args.iter().filter(|arg| !before.contains(*arg)) {
         let name = added.split('=').next().unwrap_or_default();
         assert!(RAISABLE_PARAMETERS.contains(&name), "the server's words set {added}");
     }
@@ -47,7 +48,7 @@ pub(crate) fn run(bytes: &[u8]) {
     let host = StubHost(text);
     runtime.block_on(async {
         let _ = engine.stopped_position(&host).await;
-        let _ = engine.assist(&host, Some(("a", 1))).await;
+        let _ = engine.assist_recovery(&host, Some(("a", 1))).await;
     });
 }
 

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use regent_core::{EngineKind, MemberId};
-use regent_engine::{Config, Engine as _, Fault, Mariadb, Secret, SyncRule};
+use regent_engine::traits::Health as _;
+use regent_engine::{Config, Fault, Mariadb, Secret, SyncRule};
 use regent_testkit::{InTime as _, assert_in_time};
 use sqlx::mysql::MySqlSslMode;
 
@@ -70,7 +71,7 @@ async fn unapplied_acknowledged_rows_survive_replica_crash_and_primary_loss() {
     replica.host.start(&*replica.engine).await;
     // A crash while the relay log is being replayed must not change the position.
     let _ = replica.engine.recover(&replica.host, Duration::from_millis(25)).await;
-    match replica.engine.freeze(&replica.host, None, Duration::from_millis(50)).await {
+    match replica.engine.freeze_receiver(&replica.host, None, Duration::from_millis(50)).await {
         Ok(frozen) => assert_eq!(frozen.position, written, "a successful freeze includes every acknowledged write"),
         Err(error) => assert_ne!(error.fault, Fault::Diverged, "{error}"),
     }
@@ -243,7 +244,7 @@ async fn primary_reports_and_changes_which_replicas_acknowledge_commits() {
     let primary = cluster.engine(0);
     let two_acks = SyncRule { required_acks: 2, ..cluster.sync_rule(0) };
     assert_eq!(
-        primary.set_rule(&two_acks, TIMEOUT).await.expect_err("MariaDB supports only one acknowledgement").fault,
+        primary.set_sync_rule(&two_acks, TIMEOUT).await.expect_err("MariaDB supports only one acknowledgement").fault,
         Fault::Refused
     );
     cluster.enable_semi_sync().await;
@@ -256,7 +257,7 @@ async fn primary_reports_and_changes_which_replicas_acknowledge_commits() {
     // A later password policy that Regent's password violates must not lock a member out.
     run(&mut cluster.admin(0).await, "INSTALL SONAME 'simple_password_check'").await.expect("a policy");
     let started = Instant::now();
-    primary.exclude(MemberId(2), TIMEOUT).await.expect("exclude m2");
+    primary.exclude_replica(MemberId(2), TIMEOUT).await.expect("exclude m2");
     println!("exclude: {:.1?}", started.elapsed());
     cluster.wait_attached(0, &[(3, false)]).await;
     assert!(insert_blocks(&mut app, 2).await, "a replica outside of the sync set acknowledges nothing");
@@ -264,31 +265,31 @@ async fn primary_reports_and_changes_which_replicas_acknowledge_commits() {
     let markers = "SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE 'REPLACE INTO regent.marker%'";
     // Retry, because a slow connection may use up the timeout before `confirm_rule` starts its test write to `regent.marker`.
     until("a marker that waits", async || {
-        let error = primary.confirm_rule(2 * SECOND).await.expect_err("no replica acknowledges");
+        let error = primary.confirm_sync_rule(2 * SECOND).await.expect_err("no replica acknowledges");
         assert_eq!(error.fault, Fault::Timeout, "{error}");
         if query_int(&mut admin, markers).await == 0 { Err("none".to_owned()) } else { Ok(()) }
     })
     .await;
-    let error = primary.confirm_rule(2 * SECOND).await.expect_err("still no acknowledgement");
+    let error = primary.confirm_sync_rule(2 * SECOND).await.expect_err("still no acknowledgement");
     assert_eq!(error.fault, Fault::Timeout, "{error}");
     assert_eq!(query_int(&mut admin, markers).await, 1, "retries share one waiting marker");
 
-    primary.include(MemberId(2), TIMEOUT).await.expect("include m2");
-    let min_position = primary.confirm_rule(TIMEOUT).await.expect("confirm the rule after m2 reconnects");
+    primary.include_replica(MemberId(2), TIMEOUT).await.expect("include m2");
+    let min_position = primary.confirm_sync_rule(TIMEOUT).await.expect("confirm the rule after m2 reconnects");
     assert!(cluster.position(1).await.contains(&min_position), "the replica has the acknowledged position");
 
-    primary.exclude(MemberId(2), TIMEOUT).await.expect("exclude m2");
+    primary.exclude_replica(MemberId(2), TIMEOUT).await.expect("exclude m2");
     let mut waiting = cluster.client(0).await;
     let waiter = tokio::spawn(async move { insert(&mut waiting, 10).await });
     cluster.wait_blocked_commit(0).await;
     assert!(!waiter.is_finished());
-    primary.set_rule(&SyncRule::none(), TIMEOUT).await.expect("release");
+    primary.set_sync_rule(&SyncRule::none(), TIMEOUT).await.expect("release");
     tokio::time::timeout(TIMEOUT, waiter)
         .await
         .in_time("released")
         .expect("the waiter")
         .expect("the rule change releases the commit");
-    assert_eq!(primary.confirm_rule(TIMEOUT).await.expect_err("no rule").fault, Fault::Refused);
+    assert_eq!(primary.confirm_sync_rule(TIMEOUT).await.expect_err("no rule").fault, Fault::Refused);
     wait_for(&mut admin, "SELECT COUNT(*) FROM t WHERE id = 10", 1).await;
 }
 
@@ -484,5 +485,5 @@ async fn replication_is_encrypted_and_rejects_an_impostor_primary() {
 
 #[tokio::test]
 async fn deprecated_partial_restore_api_still_copies_a_table() {
-    support::released::check_mysql_family(&MARIADB, "mariadb-released").await;
+    support::released::check_mysql_family(&MARIADB, Mariadb::new, "mariadb-released").await;
 }

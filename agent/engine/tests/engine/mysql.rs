@@ -198,5 +198,5 @@ async fn replication_is_encrypted_and_rejects_an_impostor_primary() {
 
 #[tokio::test]
 async fn deprecated_partial_restore_api_still_copies_a_table() {
-    support::released::check_mysql_family(&MYSQL, "mysql-released").await;
+    support::released::check_mysql_family(&MYSQL, Mysql::new, "mysql-released").await;
 }

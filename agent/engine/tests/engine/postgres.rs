@@ -28,7 +28,8 @@ use std::time::{Duration, Instant};
 
 use cluster::{Cluster, Member, Writers, bulk_write, config, connect_app, count_rows};
 use regent_core::MemberId;
-use regent_engine::{Config, Demoted, Engine, Fault, Postgres, Secret, SyncRule};
+use regent_engine::traits::{Health as _, Lifecycle as _, Replication as _, SyncReplication as _, WalRecovery as _};
+use regent_engine::{Config, Demoted, Fault, Postgres, Secret, SyncRule};
 use sqlx::Connection as _;
 
 use crate::support;
@@ -78,7 +79,7 @@ async fn promotion_right_after_a_primary_crash_does_not_stall() {
         let member = &cluster.members[new];
         // Stop the receiver and promote right after the primary dies, as the agent does. That is when PostgreSQL can miss a
         // single promote request.
-        member.engine.freeze(&member.host, None, TIMEOUT).await.expect("freeze");
+        member.engine.freeze_receiver(&member.host, None, TIMEOUT).await.expect("freeze");
         if let Err(error) = member.engine.promote(&SyncRule::none(), TIMEOUT).await {
             panic!("promote: {error}; the server's log ends with:\n{}", member.host.log_tail());
         }
@@ -111,7 +112,7 @@ async fn switchover_loses_no_write_and_former_primary_follows_without_reclone() 
             cluster.members[old].engine.stopped_position(&cluster.members[old].host).await.expect("read the final position");
         let last = last.expect("a clean stop");
         let target = &cluster.members[new];
-        let state = target.engine.freeze(&target.host, Some(&last), TIMEOUT).await.expect("freeze");
+        let state = target.engine.freeze_receiver(&target.host, Some(&last), TIMEOUT).await.expect("freeze");
         assert!(state.position.contains(&last), "round {round}: the target holds {} and not {last}", state.position);
         let frozen = gap.elapsed();
         target.engine.promote(&target.sync_rule(1, 3), TIMEOUT).await.expect("promote");
@@ -135,7 +136,7 @@ async fn a_former_primary_with_writes_beyond_the_fork_has_diverged() {
     let mut cluster = Cluster::new("pg-fork", 2).await;
     // The replica stops receiving, and the primary keeps writing.
     cluster.members[1].freeze_receiver().await;
-    cluster.members[0].engine.set_rule(&SyncRule::none(), TIMEOUT).await.expect("release");
+    cluster.members[0].engine.set_sync_rule(&SyncRule::none(), TIMEOUT).await.expect("release");
     let writers = Writers::new(cluster.members[0].port, 2);
     writers.wait_for_writes(50, "alone").await;
     writers.stop_and_verify().await;
@@ -167,7 +168,7 @@ async fn primary_falls_back_to_async_returns_to_sync_and_excludes_a_replica() {
     let writers = Writers::new(cluster.members[0].port, 3);
     writers.wait_for_writes(50, "in sync").await;
     let primary = &cluster.members[0];
-    let min_lsn = primary.engine.confirm_rule(TIMEOUT).await.expect("confirm the sync rule");
+    let min_lsn = primary.engine.confirm_sync_rule(TIMEOUT).await.expect("confirm the sync rule");
     assert!(primary.engine.status(TIMEOUT).await.expect("status").position.contains(&min_lsn));
     // No replica acknowledges, so commits wait until they are released.
     cluster.follow(1, false).await;
@@ -185,37 +186,37 @@ async fn primary_falls_back_to_async_returns_to_sync_and_excludes_a_replica() {
     })
     .await;
     primary.engine.probe_write(TIMEOUT).await.expect("a local write does not wait");
-    let refused = primary.engine.confirm_rule(Duration::from_millis(300)).await.expect_err("no replica acknowledges");
+    let refused = primary.engine.confirm_sync_rule(Duration::from_millis(300)).await.expect_err("no replica acknowledges");
     assert_eq!(refused.fault, Fault::Timeout, "{refused}");
-    primary.engine.set_rule(&SyncRule::none(), TIMEOUT).await.expect("release");
+    primary.engine.set_sync_rule(&SyncRule::none(), TIMEOUT).await.expect("release");
     writers.wait_for_writes(50, "degraded").await;
-    assert!(primary.engine.attached(TIMEOUT).await.expect("attached").iter().all(|replica| !replica.acknowledges));
+    assert!(primary.engine.connected_replicas(TIMEOUT).await.expect("attached").iter().all(|replica| !replica.acknowledges));
     // Return to sync mode: enable acknowledgements, set and confirm the sync rule, and check that both replicas have the
     // confirmed LSN.
     cluster.follow(1, true).await;
     cluster.follow(2, true).await;
     cluster.wait_attached(0).await;
-    primary.engine.set_rule(&primary.sync_rule(2, 3), TIMEOUT).await.expect("set the rule");
-    let min_lsn = primary.engine.confirm_rule(TIMEOUT).await.expect("confirm the sync rule");
+    primary.engine.set_sync_rule(&primary.sync_rule(2, 3), TIMEOUT).await.expect("set the rule");
+    let min_lsn = primary.engine.confirm_sync_rule(TIMEOUT).await.expect("confirm the sync rule");
     for index in [1, 2] {
         let received = cluster.members[index].engine.status(TIMEOUT).await.expect("status").position;
         assert!(received.contains(&min_lsn), "with two acks, both replicas need {min_lsn}, not {received}");
     }
     // An excluded replica cannot reattach by itself.
-    primary.engine.set_rule(&primary.sync_rule(1, 3), TIMEOUT).await.expect("set the rule");
+    primary.engine.set_sync_rule(&primary.sync_rule(1, 3), TIMEOUT).await.expect("set the rule");
     let mut rewind = tls::plain_login(primary.port).await.expect("a session like pg_rewind's");
-    primary.engine.exclude(MemberId(2), TIMEOUT).await.expect("exclude");
+    primary.engine.exclude_replica(MemberId(2), TIMEOUT).await.expect("exclude");
     sqlx::raw_sql("SELECT 1").execute(&mut rewind).await.expect("a session that cannot acknowledge survives");
     drop(rewind);
     tokio::time::sleep(Duration::from_millis(500)).await;
-    let attached = primary.engine.attached(TIMEOUT).await.expect("attached");
+    let attached = primary.engine.connected_replicas(TIMEOUT).await.expect("attached");
     assert!(attached.iter().all(|replica| replica.member != MemberId(2)), "{attached:?}");
     writers.wait_for_writes(50, "with one replica").await;
-    primary.engine.include(MemberId(2), TIMEOUT).await.expect("include");
-    primary.engine.include(MemberId(9), TIMEOUT).await.expect("include a new member");
+    primary.engine.include_replica(MemberId(2), TIMEOUT).await.expect("include");
+    primary.engine.include_replica(MemberId(9), TIMEOUT).await.expect("include a new member");
     cluster.wait_attached(0).await;
     // Whichever replica is promoted must have the LSN at which the sync rule was confirmed.
-    let min_lsn = cluster.members[0].engine.confirm_rule(TIMEOUT).await.expect("confirm the sync rule");
+    let min_lsn = cluster.members[0].engine.confirm_sync_rule(TIMEOUT).await.expect("confirm the sync rule");
     cluster.members[0].kill_tree();
     cluster.fail_over().await;
     let position = cluster.members[cluster.primary].engine.status(TIMEOUT).await.expect("status").position;
@@ -230,7 +231,7 @@ async fn receiver_stopped_for_failover_stays_stopped_after_a_restart() {
     let (primary, replica) = (&cluster.members[0], &cluster.members[1]);
     let frozen = replica.freeze_receiver().await.position;
     assert_eq!(replica.freeze_receiver().await.position, frozen, "freezing is safe to repeat");
-    primary.engine.set_rule(&SyncRule::none(), TIMEOUT).await.expect("release");
+    primary.engine.set_sync_rule(&SyncRule::none(), TIMEOUT).await.expect("release");
     let writers = Writers::new(primary.port, 2);
     writers.wait_for_writes(50, "without the replica").await;
     replica.kill_tree();
@@ -294,12 +295,12 @@ async fn server_errors_map_to_the_right_fault_kind() {
     let denied = Postgres::new(wrong).expect("a configuration").status(TIMEOUT).await.expect_err("denied");
     assert_eq!(denied.fault, Fault::Denied, "{denied}");
     primary.host.suspend();
-    assert_eq!(primary.engine.knock(Duration::from_millis(300)).await.expect_err("a hang").fault, Fault::Timeout);
+    assert_eq!(primary.engine.probe_liveness(Duration::from_millis(300)).await.expect_err("a hang").fault, Fault::Timeout);
     let hang = primary.engine.probe_connect(Duration::from_millis(300)).await.expect_err("a hang");
     assert_eq!(hang.fault, Fault::Timeout, "{hang}");
     primary.host.resume();
     primary.engine.probe_connect(TIMEOUT).await.expect("the server has resumed");
-    primary.engine.knock(TIMEOUT).await.expect("it answers");
+    primary.engine.probe_liveness(TIMEOUT).await.expect("it answers");
     let twice = {
         primary.stop().await;
         primary.engine.initialise(&primary.host, &[MemberId(1)]).await.expect_err("in use")
@@ -321,7 +322,7 @@ async fn server_with_lowered_settings_starts_with_the_required_values() {
     let engine = engine.expect("an engine");
     replica.host.launch(&engine).await;
     until("the server to exit", async || replica.host.pid().map_or(Ok(()), |pid| Err(format!("{pid} runs")))).await;
-    engine.heed(&replica.host.log_tail());
+    engine.record_start_failure(&replica.host.log_tail());
     replica.host.start(&engine).await;
 }
 
@@ -338,7 +339,7 @@ async fn replica_with_lower_settings_than_its_primary_reports_it_and_recovers_on
     engine.follow(&cluster.upstream(true), TIMEOUT).await.expect("follow");
     cluster.wait_attached(0).await;
     cluster.members[0].stop().await;
-    engine.freeze(&next.host, None, TIMEOUT).await.expect("freeze");
+    engine.freeze_receiver(&next.host, None, TIMEOUT).await.expect("freeze");
     engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     cluster.primary = 1;
 
@@ -353,7 +354,7 @@ async fn replica_with_lower_settings_than_its_primary_reports_it_and_recovers_on
     replica.stop().await;
     replica.host.launch(&replica.engine).await;
     until("the server to exit", async || replica.host.pid().map_or(Ok(()), |pid| Err(format!("{pid} runs")))).await;
-    replica.engine.heed(&replica.host.log_tail());
+    replica.engine.record_start_failure(&replica.host.log_tail());
     replica.host.start(&replica.engine).await;
     cluster.follow(0, true).await;
     cluster.wait_attached(0).await;

@@ -29,7 +29,11 @@ async fn fail_over(cluster: &Cluster) -> bool {
     cluster.wait_promotable(1).await;
     cluster.engine(1).promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     insert(&mut cluster.client(1).await, 9).await.expect("write");
-    former.engine.start_behind(&former.host, former.engine.start(), &cluster.position(1).await).await.expect("start the server");
+    former
+        .engine
+        .start_as_former_primary(&former.host, former.engine.start_request(), &cluster.position(1).await)
+        .await
+        .expect("start the server");
     former.host.wait_ready(&*former.engine).await;
     former.engine.recover(&former.host, TIMEOUT).await.expect("recover");
     former.host.real_path(&former.host.data_dir()).join("unacknowledged.binlog").exists()

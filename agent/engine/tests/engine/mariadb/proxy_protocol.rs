@@ -16,7 +16,12 @@ const PROXY_ENABLED: ServerSpec = ServerSpec { server_settings: &[("proxy_protoc
 async fn server_sees_the_client_address_behind_a_router() {
     let cluster = Cluster::serving(&PROXY_ENABLED, "mariadb-proxied", 1).await;
     let config = &cluster.members[0].config;
-    let supported = cluster.engine(0).takes_origins(config.member, ("127.0.0.1", config.port), TIMEOUT).await;
+    let supported = cluster
+        .engine(0)
+        .proxy_protocol()
+        .expect("PROXY protocol support")
+        .accepts_proxy_protocol(config.member, ("127.0.0.1", config.port), TIMEOUT)
+        .await;
     assert_eq!(supported, Ok(true));
 
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("listen");

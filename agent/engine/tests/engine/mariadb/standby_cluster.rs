@@ -14,11 +14,12 @@ use crate::support::wait::TIMEOUT;
 /// The server of `other`, as an external primary of the member at `index`.
 async fn external(cluster: &Cluster, index: usize, other: usize) -> Box<dyn ExternalServer> {
     let (member, other) = (&cluster.members[index], &cluster.members[other]);
-    share_certificate((MemberId::SOURCE, &*other.engine, &other.host), once((member.engine.wire(), &member.host))).await;
+    share_certificate((MemberId::SOURCE, &*other.engine, &other.host), once((member.engine.replication_tls(), &member.host)))
+        .await;
     let (login, password) = ("regent".to_owned(), Secret::new(MARIADB.admin_password));
     let (host, port) = ("127.0.0.1".to_owned(), other.config.port);
     let source = SourceEndpoint { host, port, login, password, is_site: true, closed_by_hand: false };
-    member.engine.outside(&source).expect("an external primary")
+    member.engine.external_server(&source).expect("an external primary")
 }
 
 /// Regent's test writes for semi-synchronous replication and its replication accounts are binlogged as rows. Those rows differ
@@ -38,7 +39,7 @@ async fn internal_writes_replicate_between_sites() {
     copy.host.swap_in().await;
     cluster.start(2).await;
     cluster.follow(2, 0, false).await.expect("follow the first site");
-    cluster.engine(0).confirm_rule(TIMEOUT).await.expect("another marker");
+    cluster.engine(0).confirm_sync_rule(TIMEOUT).await.expect("another marker");
     insert(&mut cluster.client(0).await, 1).await.expect("write");
     wait_for(&mut cluster.admin(2).await, "SELECT COUNT(*) FROM app_db.t", 1).await;
 

@@ -24,7 +24,11 @@ async fn former_primary_discards_unacknowledged_writes_and_follows_without_reclo
     cluster.engine(1).promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
 
     let former = &cluster.members[0];
-    former.engine.start_behind(&former.host, former.engine.start(), &cluster.position(1).await).await.expect("start the server");
+    former
+        .engine
+        .start_as_former_primary(&former.host, former.engine.start_request(), &cluster.position(1).await)
+        .await
+        .expect("start the server");
     former.host.wait_ready(&*former.engine).await;
     former.engine.recover(&former.host, TIMEOUT).await.expect("recover");
     cluster.follow(0, 1, true).await.expect("the former primary is not ahead of the new one");

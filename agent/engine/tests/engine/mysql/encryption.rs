@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use regent_engine::{Config, Engine as _, Mysql};
+use regent_engine::traits::Backup as _;
+use regent_engine::{Config, Mysql};
 
 use super::MYSQL;
 use crate::support::TestDir;
@@ -53,7 +54,7 @@ async fn encrypted_tables_are_included_in_clones_and_base_backups() {
     let [port, admin_port] = [cluster.ports.server(2), cluster.ports.admin(2)];
     let config = Config { data_dir: host.data_dir(), run_dir: host.run_dir(), port, admin_port, ..replica.config.clone() };
     let server = Mysql::new(config).expect("an engine");
-    let temporary = server.alone().expect("backups");
+    let temporary = server.temporary_server_ops().expect("backups");
     temporary.copy_for_backup(&host, &cluster.donor(1)).await.expect("copy the replica");
     host.swap_in().await;
     host.start(&server).await;

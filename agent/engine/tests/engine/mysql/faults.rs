@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use regent_core::MemberId;
-use regent_engine::{Config, Engine as _, Fault, Mysql, Secret};
+use regent_engine::traits::Health as _;
+use regent_engine::{Config, Fault, Mysql, Secret};
 use regent_testkit::assert_in_time;
 
 use super::{MYSQL, REPL_PASSWORD, SECOND};
@@ -62,6 +63,6 @@ async fn server_errors_map_to_the_right_fault_kind() {
     assert_eq!(Mysql::new(owned).err().expect("refused").fault, Fault::Refused);
     let again = member.engine.initialise(&member.host, &[MemberId(1)]).await.expect_err("initialise twice");
     assert_eq!(again.fault, Fault::Refused, "{again}");
-    let printed = format!("{:?} {:?}", member.engine.start(), member.config);
+    let printed = format!("{:?} {:?}", member.engine.start_request(), member.config);
     assert!(!printed.contains("secret") && !printed.contains(REPL_PASSWORD), "a password in the arguments");
 }

@@ -12,22 +12,23 @@ async fn login_audit_does_not_lock_out_replicas() {
     let cluster = Cluster::serving(&MYSQL, "mysql-init-connect", 2).await;
     cluster.enable_semi_sync().await;
     let (primary, mut admin) = (cluster.engine(0), cluster.admin(0).await);
+    let binlog = primary.binlog_replication().expect("a binlog engine");
     cluster.freeze_receiver(1, None).await;
     cluster.wait_attached(0, &[]).await;
     run(&mut admin, "SET GLOBAL init_connect = 'INSERT INTO app_db.t (id) VALUES (CONNECTION_ID())'").await.expect("an audit");
     let attempt = cluster.follow(1, 0, true).await;
-    assert!(primary.attached(TIMEOUT).await.expect("attached").is_empty(), "the replica connected: {attempt:?}");
+    assert!(primary.connected_replicas(TIMEOUT).await.expect("attached").is_empty(), "the replica connected: {attempt:?}");
     until("a stream", async || {
-        primary.keep_places(1, TIMEOUT).await.expect("admit the replica");
+        binlog.reserve_replica_connections(1, TIMEOUT).await.expect("admit the replica");
         cluster.follow(1, 0, true).await.map_err(|error| error.to_string())?;
-        let attached = primary.attached(TIMEOUT).await.expect("attached");
+        let attached = primary.connected_replicas(TIMEOUT).await.expect("attached");
         if attached.is_empty() { Err("none".to_owned()) } else { Ok(()) }
     })
     .await;
     insert(&mut cluster.client(0).await, 1).await.expect("an acknowledged write");
 
     run(&mut admin, "SET GLOBAL init_connect = 'SET NAMES latin1'").await.expect("set a harmless init_connect");
-    primary.keep_places(1, TIMEOUT).await.expect("poll again");
+    binlog.reserve_replica_connections(1, TIMEOUT).await.expect("poll again");
     assert_eq!(
         query_int(&mut admin, "SELECT @@GLOBAL.init_connect = 'SET NAMES latin1'").await,
         1,

@@ -152,7 +152,9 @@ async fn an_acknowledged_transaction_survives_unapplied_in_the_relay_log() {
 async fn a_replay_is_not_over_while_its_last_transaction_is_being_applied() {
     let cluster = Cluster::serving(&MYSQL, "mysql-last", 2).await;
     let (engine, host) = (cluster.engine(1), &cluster.members[1].host);
-    let poll = async || engine.alone().expect("temporary server operations").replay_progress(host, TIMEOUT).await.expect("poll");
+    let poll = async || {
+        engine.temporary_server_ops().expect("temporary server operations").replay_progress(host, TIMEOUT).await.expect("poll")
+    };
     let (mut locker, mut replica) = (cluster.admin(1).await, cluster.admin(1).await);
     let mut client = cluster.client(0).await;
     insert(&mut client, 1).await.expect("write");

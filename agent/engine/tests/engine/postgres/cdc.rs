@@ -6,7 +6,8 @@ use std::process::{Child, Stdio};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
-use regent_engine::{Engine as _, Postgres};
+use regent_engine::Postgres;
+use regent_engine::traits::{Replication as _, SyncReplication as _, WalRetention as _};
 use rustix::process::Signal;
 use sqlx::Row as _;
 
@@ -50,7 +51,7 @@ impl Consumer {
     /// Waits for all `wanted` rows. Meanwhile it polls the attached replicas, as the agent does.
     async fn wait_for(&mut self, cluster: &Cluster, wanted: &BTreeSet<i64>) {
         until("the consumer to catch up", async || {
-            cluster.members[cluster.primary].engine.attached(TIMEOUT).await.expect("attached");
+            cluster.members[cluster.primary].engine.connected_replicas(TIMEOUT).await.expect("attached");
             if self.child.try_wait().expect("poll the consumer").is_some() {
                 *self = Self::start(cluster, &Arc::clone(&self.received));
             }
@@ -71,7 +72,7 @@ impl Drop for Consumer {
 /// Enables CDC by a rolling restart: the replicas first, then the primary with a failover.
 async fn restart_with_cdc(cluster: &mut Cluster) {
     for member in &cluster.members {
-        member.engine.want_changes(true);
+        member.engine.set_cdc_enabled(true);
     }
     for index in cluster.replicas() {
         cluster.members[index].stop().await;
@@ -90,7 +91,7 @@ async fn restart_with_cdc(cluster: &mut Cluster) {
 async fn restart_agents(cluster: &mut Cluster) {
     for member in &mut cluster.members {
         member.engine = Postgres::new(config(&member.host, member.id, member.port)).expect("an engine");
-        member.engine.want_changes(true);
+        member.engine.set_cdc_enabled(true);
     }
     for member in &cluster.members {
         member.publish_tls(&cluster.members).await;
@@ -104,7 +105,7 @@ async fn restart_agents(cluster: &mut Cluster) {
 async fn wait_for_value(cluster: &Cluster, sql: &'static str, wanted: &str) {
     let primary = &cluster.members[cluster.primary];
     until(sql, async || {
-        primary.engine.attached(TIMEOUT).await.expect("attached");
+        primary.engine.connected_replicas(TIMEOUT).await.expect("attached");
         let row = sqlx::raw_sql(sql).fetch_one(&mut superuser(primary.port).await).await.expect("an answer");
         let answer = row.get_unchecked::<String, _>(0);
         if answer == wanted { Ok(()) } else { Err(format!("{answer}\n{}", cluster.logs())) }
@@ -165,7 +166,7 @@ async fn cdc_consumer_gets_exactly_the_committed_rows_across_failovers() {
         for index in cluster.replicas() {
             let port = cluster.members[index].port;
             until("a copy of the slot", async || {
-                cluster.members[cluster.primary].engine.attached(TIMEOUT).await.expect("attached");
+                cluster.members[cluster.primary].engine.connected_replicas(TIMEOUT).await.expect("attached");
                 let sql = "SELECT count(*) FROM pg_replication_slots WHERE synced AND NOT temporary AND slot_name = 'reader'";
                 let row = sqlx::raw_sql(sql).fetch_one(&mut superuser(port).await).await.expect("slots");
                 if row.get_unchecked::<i64, _>(0) == 1 { Ok(()) } else { Err(cluster.logs()) }
@@ -195,7 +196,7 @@ async fn cdc_consumer_gets_exactly_the_committed_rows_across_failovers() {
     assert_eq!(phantoms, 0, "the consumer read rows that were lost in a failover");
 
     for member in &cluster.members {
-        member.engine.want_changes(false);
+        member.engine.set_cdc_enabled(false);
     }
     for index in cluster.replicas() {
         cluster.follow(index, true).await;

@@ -4,7 +4,8 @@
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use regent_core::{EngineKind, MemberId};
 use regent_engine::client_rules::{RulesSource, TextSource};
-use regent_engine::{Config, Engine as _, Host as _, Postgres, SyncRule};
+use regent_engine::traits::{ClientControl as _, Lifecycle as _, Replication as _, Tls as _};
+use regent_engine::{Config, Host as _, Postgres, SyncRule};
 use regent_supervisor::protocol::{Rpc, StopMode};
 use sqlx::ConnectOptions as _;
 use sqlx::postgres::{PgConnectOptions, PgConnection, PgSslMode};
@@ -63,21 +64,22 @@ async fn user_hba_rules_apply_only_if_valid_and_the_server_admits_clients() {
     let serve = async |engine: &Postgres| {
         host.start(engine).await;
         engine.recover(&host, TIMEOUT).await.expect("recover");
-        engine.shown(&host, TIMEOUT).await.expect("offer TLS");
-        engine.freeze(&host, None, TIMEOUT).await.expect("freeze");
+        engine.served_certificate_chain(&host, TIMEOUT).await.expect("offer TLS");
+        engine.freeze_receiver(&host, None, TIMEOUT).await.expect("freeze");
         assert!(connect_app(port).await.is_err(), "a fenced server admitted a client");
         engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
         connect_app(port).await.expect("log in once clients are admitted");
     };
-    let poll =
-        async |engine: &Postgres| engine.tend_clients(&host, TIMEOUT).await.expect("poll").trouble.map(|error| error.to_string());
+    let poll = async |engine: &Postgres| {
+        engine.apply_client_rules(&host, TIMEOUT).await.expect("poll").trouble.map(|error| error.to_string())
+    };
     let problem = async || poll(&engine).await;
     // A restarted agent finds the server running, and toggles the TLS requirement for members.
     let new_agent = async || {
         let new = Postgres::new(config.clone()).expect("an engine");
         let message = until("the wrong line", async || poll(&new).await.ok_or_else(|| "no error".to_owned())).await;
         for required in [false, true] {
-            new.demand_tls(&host, required, TIMEOUT).await.expect("change the members' TLS requirement");
+            new.set_tls_required(&host, required, TIMEOUT).await.expect("change the members' TLS requirement");
         }
         message
     };
@@ -90,7 +92,7 @@ async fn user_hba_rules_apply_only_if_valid_and_the_server_admits_clients() {
     assert!(cert_login(port, &certificate("alice@example.org")).await.is_err(), "a certificate from an unknown CA");
     login(port, "legacy", "oldpw").await.expect("log in with an MD5 password");
     assert!(login(port, "bob", "bob").await.is_err(), "no rule matches the user");
-    engine.demand_tls(&host, true, TIMEOUT).await.expect("require TLS for members");
+    engine.set_tls_required(&host, true, TIMEOUT).await.expect("require TLS for members");
     connect_app(port).await.expect("the login still works");
 
     // The second line is invalid, so the first line, which admits every account, must not apply either.
@@ -109,7 +111,7 @@ async fn user_hba_rules_apply_only_if_valid_and_the_server_admits_clients() {
 
     write_rules("host all all all md5\n");
     until("the new rules", async || {
-        engine.tend_clients(&host, TIMEOUT).await.expect("poll");
+        engine.apply_client_rules(&host, TIMEOUT).await.expect("poll");
         login(port, "bob", "bob").await.map_err(|error| error.to_string())
     })
     .await;

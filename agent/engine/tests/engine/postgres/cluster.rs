@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use regent_core::{EngineKind, MemberId, Position};
 use regent_engine::config::Application;
-use regent_engine::{Config, Donor, Engine as _, Fault, FrozenState, Host as _, Postgres, Secret, SyncRule, Upstream};
+use regent_engine::traits::{Health as _, Reclone as _, Replication as _, SyncReplication as _};
+use regent_engine::{Config, Donor, Fault, FrozenState, Host as _, Postgres, Secret, SyncRule, Upstream};
 use regent_supervisor::protocol::{Rpc, RpcReply, StopMode};
 use regent_testkit::assert_in_time;
 use rustix::process::{Pid, Signal, kill_process};
@@ -137,7 +138,7 @@ impl Member {
     }
 
     pub(crate) async fn freeze_receiver(&self) -> FrozenState {
-        self.engine.freeze(&self.host, None, TIMEOUT).await.expect("freeze")
+        self.engine.freeze_receiver(&self.host, None, TIMEOUT).await.expect("freeze")
     }
 }
 
@@ -170,7 +171,7 @@ impl Cluster {
         cluster.wait_attached(0).await;
         first
             .engine
-            .set_rule(&first.sync_rule(1.min(u32::try_from(size).expect("small") - 1), size), TIMEOUT)
+            .set_sync_rule(&first.sync_rule(1.min(u32::try_from(size).expect("small") - 1), size), TIMEOUT)
             .await
             .expect("set the rule");
         let mut connection = connect_app(first.port).await.expect("connect as the application");
@@ -202,7 +203,7 @@ impl Cluster {
     pub(crate) async fn wait_attached(&self, missing: usize) {
         let wanted = self.members.len() - 1 - missing;
         until("attached replicas", async || {
-            let attached = self.members[self.primary].engine.attached(TIMEOUT).await.expect("attached");
+            let attached = self.members[self.primary].engine.connected_replicas(TIMEOUT).await.expect("attached");
             let streaming = attached.iter().filter(|replica| replica.streaming).count();
             if streaming >= wanted { Ok(()) } else { Err(format!("{attached:?}\n{}", self.logs())) }
         })

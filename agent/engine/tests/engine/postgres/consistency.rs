@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use regent_engine::Engine as _;
+use regent_engine::traits::Health as _;
 use sqlx::Row as _;
 
 use super::cluster::{Cluster, connect_app, superuser};
@@ -38,7 +38,7 @@ async fn consistency_check_finds_a_corrupt_byte_without_false_alarms() {
     sqlx::raw_sql("CREATE DATABASE other").execute(&mut admin).await.expect("another database");
     let mut client = connect_app(primary.port).await.expect("connect as the application");
     sqlx::raw_sql(CREATE_TABLES).execute(&mut client).await.expect("the tables");
-    let readers = [primary, replica].map(|member| member.engine.contents().expect("a reader"));
+    let readers = [primary, replica].map(|member| member.engine.checksum_reader().expect("a reader"));
     let [on_primary, on_replica] = [&*readers[0], &*readers[1]];
     let writer = tokio::spawn(async move {
         for step in 0.. {

@@ -3,7 +3,7 @@
 use std::fs::OpenOptions;
 use std::io::Write as _;
 
-use regent_engine::Engine as _;
+use regent_engine::traits::{Health as _, Replication as _, SyncReplication as _, WalRecovery as _, WalRetention as _};
 use sqlx::Row as _;
 use sqlx::postgres::PgConnection;
 
@@ -25,7 +25,7 @@ const HARDENING_SQL: &str = "
 
 async fn wait_no_slots(primary: &Member, admin: &mut PgConnection) {
     until("the slots to be dropped", async || {
-        primary.engine.attached(TIMEOUT).await.expect("attached");
+        primary.engine.connected_replicas(TIMEOUT).await.expect("attached");
         let left = sqlx::raw_sql("SELECT slot_name FROM pg_replication_slots").fetch_all(&mut *admin).await.expect("the slots");
         if left.is_empty() { Ok(()) } else { Err(format!("{} left", left.len())) }
     })
@@ -45,21 +45,21 @@ async fn replica_tolerates_hardening_a_bad_config_file_and_a_busy_primary() {
     // Add the slot of a removed member.
     let orphan = "SELECT pg_create_physical_replication_slot('regent_m9_copy', true)";
     sqlx::raw_sql(orphan).execute(&mut admin).await.expect("another slot");
-    primary.engine.set_rule(&primary.sync_rule(1, 2), TIMEOUT).await.expect("reapply the same sync rule");
+    primary.engine.set_sync_rule(&primary.sync_rule(1, 2), TIMEOUT).await.expect("reapply the same sync rule");
     let write = "SELECT count(pg_logical_emit_message(false, 'x', repeat('x', 1000000))) FROM generate_series(1, 200)";
     for sql in [write, "CHECKPOINT", write, "CHECKPOINT"] {
         sqlx::raw_sql(sql).execute(&mut admin).await.expect(sql);
     }
     // With enough free space for the retained WAL, the clone's slot is kept.
-    primary.engine.note_room(1 << 30);
-    primary.engine.attached(TIMEOUT).await.expect("attached");
+    primary.engine.set_free_space(1 << 30);
+    primary.engine.connected_replicas(TIMEOUT).await.expect("attached");
     cluster.follow(1, true).await;
     cluster.wait_attached(0).await;
     wait_no_slots(primary, &mut admin).await;
     // The slot of a clone that never finishes is dropped once it retains more WAL than there is free space.
     let stuck = "SELECT pg_create_physical_replication_slot('regent_m8_copy', true), pg_logical_emit_message(false, 'x', repeat('x', 99999))";
     sqlx::raw_sql(stuck).execute(&mut admin).await.expect("a slot");
-    primary.engine.note_room(9999);
+    primary.engine.set_free_space(9999);
     wait_no_slots(primary, &mut admin).await;
 
     let file = replica.host.real_path(&replica.host.data_dir()).join("postgresql.conf");
@@ -79,7 +79,7 @@ async fn replica_tolerates_hardening_a_bad_config_file_and_a_busy_primary() {
     replica.kill_tree();
     replica.host.launch(&replica.engine).await;
     until("the server to exit", async || replica.host.pid().map_or(Ok(()), |pid| Err(format!("{pid} runs")))).await;
-    replica.engine.heed(&replica.host.log_tail());
+    replica.engine.record_start_failure(&replica.host.log_tail());
     replica.host.start(&replica.engine).await;
 }
 

@@ -5,7 +5,8 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use regent_core::{MemberId, server_settings};
-use regent_engine::{Engine as _, SyncRule};
+use regent_engine::SyncRule;
+use regent_engine::traits::{Health as _, Replication as _, SyncReplication as _};
 use sqlx::postgres::PgConnection;
 use sqlx::{AssertSqlSafe, Row as _};
 
@@ -95,7 +96,7 @@ async fn postgresql_conf_does_not_affect_managed_settings_or_agent_sessions() {
     for sql in [no_timeouts, "BEGIN; LOCK pg_authid IN SHARE MODE"] {
         sqlx::raw_sql(sql).execute(&mut admin).await.expect(sql);
     }
-    let error = member.engine.include(MemberId(9), TIMEOUT).await.expect_err("the accounts are locked");
+    let error = member.engine.include_replica(MemberId(9), TIMEOUT).await.expect_err("the accounts are locked");
     assert!(error.detail.contains("55P03"), "{error}");
 }
 
@@ -103,7 +104,7 @@ async fn postgresql_conf_does_not_affect_managed_settings_or_agent_sessions() {
 async fn collation_version_mismatch_names_the_database() {
     let cluster = Cluster::new("pg-collation", 1).await;
     let member = &cluster.members[0];
-    member.engine.review(TIMEOUT).await.expect("no collation mismatch");
+    member.engine.check_latent_faults(TIMEOUT).await.expect("no collation mismatch");
     let mut session = superuser(member.port).await;
     for sql in [
         "CREATE DATABASE moved TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'de'",
@@ -111,6 +112,6 @@ async fn collation_version_mismatch_names_the_database() {
     ] {
         sqlx::raw_sql(sql).execute(&mut session).await.expect(sql);
     }
-    let error = member.engine.review(TIMEOUT).await.expect_err("a collation mismatch");
+    let error = member.engine.check_latent_faults(TIMEOUT).await.expect_err("a collation mismatch");
     assert!(error.fault == regent_engine::Fault::Collation && error.detail.contains("moved"), "{error}");
 }

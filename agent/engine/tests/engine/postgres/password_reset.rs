@@ -3,7 +3,8 @@
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 
-use regent_engine::{Config, Engine as _, Host as _, Postgres, Secret, SyncRule};
+use regent_engine::traits::{Accounts as _, Health as _, Replication as _};
+use regent_engine::{Config, Host as _, Postgres, Secret, SyncRule};
 use regent_supervisor::protocol::Rpc;
 
 use super::cluster::{Cluster, config};
@@ -43,7 +44,7 @@ async fn lost_passwords_are_reset_and_servers_resume() {
         // The application's password is unchanged, because it was not generated for the cluster.
         let reset = Config { admin_password: Secret::new("an'other"), replication_password: Secret::new("third"), ..before };
         member.engine = Postgres::new(reset).expect("an engine");
-        let renewal = member.engine.renew(&Secret::new("made"));
+        let renewal = member.engine.password_reset_start(&Secret::new("made"));
         member.host.call_supervisor(Rpc::Start(renewal.start), TIMEOUT).await.expect("start the server");
         member.host.wait_ready(&member.engine).await;
     }

@@ -2,7 +2,8 @@
 
 use std::time::Instant;
 
-use regent_engine::{Engine as _, SyncRule};
+use regent_engine::SyncRule;
+use regent_engine::traits::Replication as _;
 use sqlx::Row as _;
 
 use super::{Cluster, connect_app};

@@ -1,7 +1,8 @@
 //! Rewinding members whose histories have diverged.
 
 use regent_core::Position;
-use regent_engine::{Donor, Engine as _, Fault, Host as _, SyncRule};
+use regent_engine::traits::{Health as _, Replication as _, SyncReplication as _, WalRecovery as _};
+use regent_engine::{Donor, Fault, Host as _, SyncRule};
 use regent_supervisor::protocol::{Job, Rpc, RpcReply};
 
 use super::{Cluster, connect_app, count_rows};
@@ -19,13 +20,13 @@ async fn diverged_cluster(name: &str) -> Cluster {
     let written = cluster.members[0].engine.status(TIMEOUT).await.expect("the primary's position").position;
     for replica in &cluster.members[1..] {
         // Commits wait for only one replica, so let each replica catch up to be sure that it has the table.
-        replica.engine.freeze(&replica.host, Some(&written), TIMEOUT).await.expect("freeze");
+        replica.engine.freeze_receiver(&replica.host, Some(&written), TIMEOUT).await.expect("freeze");
     }
-    cluster.members[0].engine.set_rule(&SyncRule::none(), TIMEOUT).await.expect("release");
+    cluster.members[0].engine.set_sync_rule(&SyncRule::none(), TIMEOUT).await.expect("release");
     write(cluster.members[0].port, 1000).await;
     cluster.members[0].kill_tree();
     for (replica, (first, epoch)) in cluster.members[1..].iter().zip([(2000, 3), (3000, 4)]) {
-        replica.engine.pass_timelines(&replica.host, epoch, TIMEOUT).await.expect("a new timeline");
+        replica.engine.skip_timeline_ids(&replica.host, epoch, TIMEOUT).await.expect("a new timeline");
         replica.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
         write(replica.port, first).await;
     }
@@ -52,7 +53,7 @@ async fn diverged_members_are_rewound_and_unreachable_donor_changes_nothing() {
     cluster.wait_attached(1).await;
     old.engine.admit_clients(true, TIMEOUT).await.expect("admit");
     let primary = &cluster.members[1];
-    primary.engine.set_rule(&primary.sync_rule(1, 3), TIMEOUT).await.expect("require the rewound member's acknowledgement");
+    primary.engine.set_sync_rule(&primary.sync_rule(1, 3), TIMEOUT).await.expect("require the rewound member's acknowledgement");
     write(primary.port, 4000).await;
     assert_eq!(
         (count_rows(old.port).await, count_rows(primary.port).await),
@@ -83,7 +84,7 @@ async fn replicas_follow_across_skipped_timeline_ids() {
     let mut cluster = Cluster::new("pg-skip-timelines", 3).await;
     let (next, other) = kill_primary_and_stop_receivers(&cluster).await;
     let primary = &cluster.members[next];
-    primary.engine.pass_timelines(&primary.host, 6, TIMEOUT).await.expect("skip three timelines");
+    primary.engine.skip_timeline_ids(&primary.host, 6, TIMEOUT).await.expect("skip three timelines");
     // The startup process keeps polling for newer timelines, and must ignore the placeholder history files of the skipped IDs.
     primary.freeze_receiver().await;
     primary.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
@@ -101,7 +102,7 @@ async fn replicas_follow_across_skipped_timeline_ids() {
     cluster.wait_attached(1).await;
     // A promotion that is abandoned after skipping timelines must not prevent a start either.
     let frozen = replica.freeze_receiver().await;
-    replica.engine.pass_timelines(&replica.host, 9, TIMEOUT).await.expect("skip two timelines");
+    replica.engine.skip_timeline_ids(&replica.host, 9, TIMEOUT).await.expect("skip two timelines");
     replica.kill_tree();
     replica.host.start(&replica.engine).await;
     assert_eq!(replica.freeze_receiver().await.position, frozen.position);
@@ -136,7 +137,7 @@ async fn replica_waiting_for_a_lost_timeline_is_detected_and_rewound() {
     .await;
 
     let primary = &cluster.members[next];
-    primary.engine.pass_timelines(&primary.host, 4, TIMEOUT).await.expect("a new timeline");
+    primary.engine.skip_timeline_ids(&primary.host, 4, TIMEOUT).await.expect("a new timeline");
     primary.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     cluster.primary = next;
     cluster.follow(other, true).await;
@@ -162,7 +163,7 @@ async fn rewind_is_refused_if_the_primary_was_cloned_after_the_fork() {
     cluster.members[1].kill_tree();
     let third = &cluster.members[2];
     third.freeze_receiver().await;
-    third.engine.pass_timelines(&third.host, 5, TIMEOUT).await.expect("a new timeline");
+    third.engine.skip_timeline_ids(&third.host, 5, TIMEOUT).await.expect("a new timeline");
     third.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     cluster.primary = 2;
 

@@ -1,7 +1,8 @@
 //! The user's init scripts.
 
 use regent_core::{EngineKind, MemberId};
-use regent_engine::{Engine as _, Fault, Postgres, Secret, SyncRule};
+use regent_engine::traits::{Lifecycle as _, Replication as _};
+use regent_engine::{Fault, Postgres, Secret, SyncRule};
 use regent_testkit::InTime as _;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use sqlx::{ConnectOptions as _, Row as _};
@@ -37,7 +38,7 @@ async fn init_scripts_run_as_the_application_with_superuser_privileges() {
     scripts::script_dir(&host, &all);
     engine.initialise(&host, &[MemberId(1)]).await.expect("initialise");
     host.start(&engine).await;
-    engine.freeze(&host, None, TIMEOUT).await.expect("freeze");
+    engine.freeze_receiver(&host, None, TIMEOUT).await.expect("freeze");
     engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     let mut client = connect_app(ports.server(0)).await.expect("connect as the application");
     let sql = "SELECT sum(n)::bigint, (SELECT tableowner::text FROM pg_tables WHERE tablename = 'made'), \
@@ -61,7 +62,7 @@ async fn superuser_password_suffices_and_initdb_args_set_the_locale() {
     let engine = Postgres::new(config).expect("an engine");
     engine.initialise(&host, &[MemberId(1)]).await.expect("initialise");
     host.start(&engine).await;
-    engine.freeze(&host, None, TIMEOUT).await.expect("freeze");
+    engine.freeze_receiver(&host, None, TIMEOUT).await.expect("freeze");
     engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     let options = PgConnectOptions::new_without_pgpass().host("127.0.0.1").port(ports.server(0)).ssl_mode(PgSslMode::Disable);
     let options = options.username("postgres").password("root4").database("shop");

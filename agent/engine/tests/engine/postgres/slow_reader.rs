@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
-use regent_engine::Engine as _;
+use regent_engine::traits::ClientControl as _;
 
 use super::cluster::{Cluster, connect_app};
 use crate::support::wait::TIMEOUT;

@@ -4,7 +4,8 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
 use regent_core::{EngineKind, MemberId};
-use regent_engine::{Engine as _, Postgres};
+use regent_engine::Postgres;
+use regent_engine::traits::Lifecycle as _;
 
 use super::cluster::config;
 use crate::support::ports::Ports;

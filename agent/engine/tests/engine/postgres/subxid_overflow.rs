@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use regent_engine::{Engine as _, EngineError, Fault, SyncRule};
+use regent_engine::traits::{Health as _, Replication as _, SyncReplication as _, WalRecovery as _};
+use regent_engine::{EngineError, Fault, SyncRule};
 use sqlx::postgres::PgConnection;
 use sqlx::{AssertSqlSafe, Row as _};
 
@@ -33,7 +34,7 @@ async fn begin_overflowed_transaction(port: u16) -> (PgConnection, String) {
 async fn assist_recovery(member: &Member, source: Option<u16>) -> Result<(), EngineError> {
     until("the server to replay all its WAL", async || {
         member.engine.status(TIMEOUT).await.expect_err("the server refuses connections");
-        match member.engine.assist(&member.host, source.map(|port| ("127.0.0.1", port))).await {
+        match member.engine.assist_recovery(&member.host, source.map(|port| ("127.0.0.1", port))).await {
             Ok(true) => Ok(Ok(())),
             Ok(false) => Err(member.host.log_tail()),
             Err(error) => Ok(Err(error)),
@@ -57,9 +58,9 @@ async fn replica_restarted_during_subxid_overflow_streams_and_accepts_clients_af
     assist_recovery(replica, None).await.expect("assist recovery of a replica that has not diverged");
 
     let source = Some(("127.0.0.1", primary.port));
-    assert!(!replica.engine.assist(&replica.host, source).await.expect("receive"));
+    assert!(!replica.engine.assist_recovery(&replica.host, source).await.expect("receive"));
     until("a replica that receives and does not acknowledge", async || {
-        match primary.engine.attached(TIMEOUT).await.expect("attached").as_slice() {
+        match primary.engine.connected_replicas(TIMEOUT).await.expect("attached").as_slice() {
             [one] if one.streaming && !one.acknowledges => Ok(()),
             other => Err(format!("{other:?}\n{}", cluster.logs())),
         }
@@ -67,7 +68,7 @@ async fn replica_restarted_during_subxid_overflow_streams_and_accepts_clients_af
     .await;
     replica.engine.status(Duration::from_secs(1)).await.expect_err("the transaction is still open");
 
-    primary.engine.set_rule(&SyncRule::none(), TIMEOUT).await.expect("disable synchronous replication");
+    primary.engine.set_sync_rule(&SyncRule::none(), TIMEOUT).await.expect("disable synchronous replication");
     sqlx::raw_sql("COMMIT").execute(&mut job).await.expect("commit the long transaction");
     checkpoint(primary.port).await;
     replica.host.wait_ready(&replica.engine).await;
@@ -100,7 +101,7 @@ async fn primary_that_crashed_during_overflow_ends_recovery_without_a_source() {
 async fn primary_that_crashed_during_overflow_is_rewound_if_it_diverged() {
     let mut cluster = Cluster::new("pg-overflowed-rewound", 2).await;
     let (old, next) = (&cluster.members[0], &cluster.members[1]);
-    old.engine.set_rule(&SyncRule::none(), TIMEOUT).await.expect("disable synchronous replication");
+    old.engine.set_sync_rule(&SyncRule::none(), TIMEOUT).await.expect("disable synchronous replication");
     let _job = begin_overflowed_transaction(old.port).await;
     next.freeze_receiver().await;
     let mut client = connect_app(old.port).await.expect("connect");
@@ -121,7 +122,7 @@ async fn primary_that_crashed_during_overflow_is_rewound_if_it_diverged() {
     // connections.
     old.host.launch(&old.engine).await;
     until("the server to become consistent through its source", async || {
-        old.engine.assist(&old.host, Some(("127.0.0.1", next.port))).await.expect("assist recovery after the rewind");
+        old.engine.assist_recovery(&old.host, Some(("127.0.0.1", next.port))).await.expect("assist recovery after the rewind");
         old.engine.status(TIMEOUT).await.map_err(|error| format!("{error}\n{}", old.host.log_tail()))
     })
     .await;

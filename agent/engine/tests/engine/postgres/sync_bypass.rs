@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use regent_engine::{Engine as _, Fault, SyncRule};
+use regent_engine::traits::{Health as _, Replication as _};
+use regent_engine::{Fault, SyncRule};
 use regent_testkit::InTime as _;
 
 use super::cluster::superuser;

@@ -1,6 +1,7 @@
 //! Tablespaces outside of the data directory.
 
-use regent_engine::{Engine as _, Fault, Host as _, Postgres, SyncRule};
+use regent_engine::traits::{Reclone as _, Replication as _, SyncReplication as _};
+use regent_engine::{Fault, Host as _, Postgres, SyncRule};
 use regent_supervisor::protocol::{Job, Rpc};
 use sqlx::postgres::PgConnection;
 use sqlx::{AssertSqlSafe, Row as _};
@@ -36,7 +37,7 @@ async fn check_shared_dir_is_refused(cluster: &Cluster, admin: &mut PgConnection
 async fn clone_includes_tablespaces_and_replaces_existing_ones() {
     let mut cluster = Cluster::new("pg-tablespaces", 2).await;
     let primary = &cluster.members[0];
-    primary.engine.set_rule(&SyncRule::none(), TIMEOUT).await.expect("release");
+    primary.engine.set_sync_rule(&SyncRule::none(), TIMEOUT).await.expect("release");
     let mut admin = superuser(primary.port).await;
     check_shared_dir_is_refused(&cluster, &mut admin).await;
     // Use a second machine, because a tablespace has the same path on every member.

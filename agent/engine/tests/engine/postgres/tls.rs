@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use regent_core::{EngineKind, MemberId, ServerTls};
-use regent_engine::{Engine as _, Upstream};
+use regent_engine::Upstream;
+use regent_engine::traits::{Health as _, Replication as _, Tls as _};
 use sqlx::postgres::{PgConnectOptions, PgConnection, PgSslMode};
 use sqlx::{ConnectOptions as _, Executor as _};
 
@@ -50,7 +51,7 @@ async fn replication_is_encrypted_and_rejects_an_impostor_primary() {
     let new = first.host.authority().issue(&["127.0.0.1".to_owned()], 10 * DAY).expect("a certificate");
     first.engine.renew_certificate(&first.host, new, TIMEOUT).await.expect("renew");
     until("the new certificate", async || {
-        let chain = first.engine.shown(&first.host, TIMEOUT).await.expect("poll");
+        let chain = first.engine.served_certificate_chain(&first.host, TIMEOUT).await.expect("poll");
         if chain.expires_within(11 * DAY) && !chain.expires_within(9 * DAY) { Ok(()) } else { Err("the old one".to_owned()) }
     })
     .await;
@@ -59,7 +60,7 @@ async fn replication_is_encrypted_and_rejects_an_impostor_primary() {
 
     // Members must now use TLS. Clients are unaffected.
     plain_login(first.port).await.expect("older members may still connect without TLS");
-    first.engine.demand_tls(&first.host, true, TIMEOUT).await.expect("require TLS");
+    first.engine.set_tls_required(&first.host, true, TIMEOUT).await.expect("require TLS");
     until("connections without TLS to be refused", async || match plain_login(first.port).await {
         Err(error) if error.to_string().contains("rejects") => Ok(()),
         other => Err(format!("{other:?}")),
@@ -85,7 +86,7 @@ async fn replication_is_encrypted_and_rejects_an_impostor_primary() {
 
     // If a user's certificate cannot be verified, SCRAM channel binding authenticates the server.
     let tls = ServerTls { known: true, speaks: true, binds: true, ..ServerTls::default() };
-    second.engine.wire().set_peer(MemberId(1), Some(tls));
+    second.engine.replication_tls().set_peer(MemberId(1), Some(tls));
     follow(first.port).await;
     attached().await;
     let sql = "SELECT count(*)::int FROM pg_stat_ssl JOIN pg_stat_replication USING (pid) WHERE ssl";
@@ -97,7 +98,7 @@ async fn replication_is_encrypted_and_rejects_an_impostor_primary() {
 async fn user_can_disable_tls() {
     let cluster = Cluster::with_settings("pg-own-tls", 1, |_| vec![("ssl".to_owned(), "off".to_owned())]).await;
     let member = &cluster.members[0];
-    let tls = member.engine.shown(&member.host, TIMEOUT).await.expect("poll").identity("127.0.0.1");
+    let tls = member.engine.served_certificate_chain(&member.host, TIMEOUT).await.expect("poll").identity("127.0.0.1");
     assert!(!tls.speaks && tls.trouble.contains("ssl"), "{tls:?}");
 }
 

@@ -4,7 +4,8 @@
 use std::os::unix::fs::MetadataExt as _;
 
 use regent_core::Position;
-use regent_engine::{Engine as _, SyncRule};
+use regent_engine::SyncRule;
+use regent_engine::traits::{Health as _, Replication as _};
 
 use super::cluster::{lsn, superuser};
 use super::{Cluster, Member, connect_app, count_rows};

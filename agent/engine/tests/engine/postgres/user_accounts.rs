@@ -2,7 +2,8 @@
 
 use regent_core::{EngineKind, MemberId};
 use regent_engine::config::{Application, ExtraAccount};
-use regent_engine::{Engine as _, Fault, Login, NewPassword, Postgres, Secret, SyncRule, UserAccounts as _};
+use regent_engine::traits::{Lifecycle as _, Replication as _};
+use regent_engine::{Fault, Login, NewPassword, Postgres, Secret, SyncRule, UserAccounts as _};
 use sqlx::postgres::PgConnection;
 use sqlx::{AssertSqlSafe, Row as _};
 
@@ -94,7 +95,7 @@ async fn owner_runs_ddl_and_application_can_use_new_tables() {
     let engine = Postgres::new(config).expect("an engine");
     engine.initialise(&host, &[MemberId(1)]).await.expect("initialise");
     host.start(&engine).await;
-    engine.freeze(&host, None, TIMEOUT).await.expect("freeze");
+    engine.freeze_receiver(&host, None, TIMEOUT).await.expect("freeze");
     engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     let port = ports.server(0);
     let (mut app, mut owner) =

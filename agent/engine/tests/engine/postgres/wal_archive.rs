@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use regent_engine::{Engine as _, Host as _, SyncRule};
+use regent_engine::traits::{Lifecycle as _, Replication as _, WalRecovery as _, WalRetention as _};
+use regent_engine::{Host as _, SyncRule};
 use regent_supervisor::protocol::{FileContent, Rpc};
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use sqlx::{ConnectOptions as _, Row as _};
@@ -50,7 +51,7 @@ impl Scenario {
         let primary = &self.cluster.members[self.cluster.primary];
         let skipped = &mut self.skip_reasons;
         until_within(3 * TIMEOUT, "a complete archive", async || {
-            let archiving = primary.engine.tend_archive(&primary.host, TIMEOUT).await.expect("maintain the archive");
+            let archiving = primary.engine.maintain_wal_archive(&primary.host, TIMEOUT).await.expect("maintain the archive");
             skipped.extend((0..archiving.left_out).map(|_| format!("{:?}", archiving.trouble)));
             let mut session = cluster::superuser(primary.port).await;
             let sql = "SELECT coalesce(current_setting('regent.archived', true), '')";
@@ -99,7 +100,7 @@ async fn restore(member: &cluster::Member, dir: &Path) -> i64 {
         member.stop().await;
     }
     member.host.snapshot(true);
-    let mut start = member.engine.start();
+    let mut start = member.engine.start_request();
     start.files.retain(|file| file.path != Path::new("standby.signal"));
     start.remove.push("standby.signal".into());
     start.files.push(FileContent { path: "recovery.signal".into(), text: String::new() });
@@ -155,7 +156,7 @@ async fn restore_reaches_newest_timeline_although_primaries_died_before_archivin
     last.kill_tree();
     last.host.start(&last.engine).await;
     last.freeze_receiver().await;
-    last.engine.pass_timelines(&last.host, 6, TIMEOUT).await.expect("a new timeline");
+    last.engine.skip_timeline_ids(&last.host, 6, TIMEOUT).await.expect("a new timeline");
     scenario.promote(third).await;
     scenario.write().await;
     scenario.wait_archived("6 ").await;

@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use regent_engine::{Config, Donor, Engine as _, Host as _, Postgres, Secret, TemporaryOps as _};
+use regent_engine::traits::{Accounts as _, Health as _, Lifecycle as _};
+use regent_engine::{Config, Donor, Host as _, Postgres, Secret, TemporaryOps as _};
 use regent_supervisor::protocol::Rpc;
 use sqlx::Row as _;
 
@@ -64,7 +65,7 @@ async fn base_backup_replays_later_wal() {
     // The passwords have changed since the backup.
     let current = Config { admin_password: Secret::new("an'other"), ..settings.clone() };
     let server = Postgres::new(current).expect("an engine");
-    let renewal = server.renew(&Secret::new("made"));
+    let renewal = server.password_reset_start(&Secret::new("made"));
     server.prepare_start(&host).await.expect("prepare the start");
     let start = server.configure_replay(renewal.start, &end);
     host.call_supervisor(Rpc::Start(start), TIMEOUT).await.expect("start the server");

@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use regent_engine::{ArchivedLog, Engine as _};
+use regent_engine::ArchivedLog;
+use regent_engine::traits::{Backup as _, Health as _};
 use sqlx::{AssertSqlSafe, Row as _};
 
 use super::cluster::{Cluster, superuser};
@@ -43,7 +44,7 @@ async fn unarchived_wal_is_retained_while_disk_space_allows() {
     let retain = async |free_space| {
         let archived = ArchivedLog { position: position.clone(), age: Duration::ZERO, room: Some(free_space) };
         for member in &cluster.members {
-            member.engine.keep_log(Some(&archived), TIMEOUT).await.expect("set the WAL retention");
+            member.engine.retain_unarchived_log(Some(&archived), TIMEOUT).await.expect("set the WAL retention");
         }
     };
     retain(1 << 40).await;

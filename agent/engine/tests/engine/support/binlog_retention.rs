@@ -25,7 +25,7 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
         (Some(archived(72, 1 << 40)), 74 * HOUR + 7, "disk space is free again"),
         (None, user_expiry, "there are no backups any more"),
     ] {
-        cluster.engine(0).keep_log(archived.as_ref(), TIMEOUT).await.expect("set the binlog retention");
+        cluster.engine(0).retain_unarchived_log(archived.as_ref(), TIMEOUT).await.expect("set the binlog retention");
         let expiry = query_int(&mut admin, "SELECT @@GLOBAL.binlog_expire_logs_seconds").await;
         assert_eq!(expiry, expected, "{case}");
     }

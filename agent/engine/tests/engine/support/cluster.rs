@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use regent_core::{EngineKind, MemberId, Position};
 use regent_engine::config::Application;
+use regent_engine::traits::DatabaseEngine;
 use regent_engine::{
-    Attached, Config, Donor, Engine, EngineError, Fault, FrozenState, Host as _, ReceiverStatus, Secret, Status, SyncRule,
-    Upstream,
+    Attached, Config, Donor, EngineError, Fault, FrozenState, Host as _, ReceiverStatus, Secret, Status, SyncRule, Upstream,
 };
 use regent_supervisor::protocol::{Rpc, RpcReply};
 use sqlx::mysql::{MySqlConnection, MySqlSslMode};
@@ -22,7 +22,7 @@ use super::wait::{TIMEOUT, until};
 /// The engine and the server configuration under test.
 pub(crate) struct ServerSpec {
     pub(crate) kind: EngineKind,
-    pub(crate) new_engine: fn(Config) -> Result<Arc<dyn Engine>, EngineError>,
+    pub(crate) new_engine: fn(Config) -> Result<Arc<dyn DatabaseEngine>, EngineError>,
     pub(crate) admin_password: &'static str,
     pub(crate) replication_password: &'static str,
     pub(crate) ssl: MySqlSslMode,
@@ -32,7 +32,7 @@ pub(crate) struct ServerSpec {
 }
 
 pub(crate) struct Cluster {
-    pub(crate) members: Vec<Member<Arc<dyn Engine>>>,
+    pub(crate) members: Vec<Member<Arc<dyn DatabaseEngine>>>,
     pub(crate) ports: Ports,
     spec: &'static ServerSpec,
 }
@@ -107,14 +107,14 @@ impl Cluster {
         Self { members: machines.into_iter().enumerate().map(member).collect(), ports, spec }
     }
 
-    pub(crate) fn engine(&self, index: usize) -> &dyn Engine {
+    pub(crate) fn engine(&self, index: usize) -> &dyn DatabaseEngine {
         &*self.members[index].engine
     }
 
     /// Stops the replica's receiver as for a failover, after it has reached `target`.
     pub(crate) async fn freeze_receiver(&self, index: usize, target: Option<&Position>) -> FrozenState {
         let member = &self.members[index];
-        member.engine.freeze(&member.host, target, TIMEOUT).await.expect("freeze")
+        member.engine.freeze_receiver(&member.host, target, TIMEOUT).await.expect("freeze")
     }
 
     /// Stops the receiver, and waits until the replica has applied its relay log and can be promoted.
@@ -153,7 +153,7 @@ impl Cluster {
         let started = Instant::now();
         let fifo = from.config.run_dir.join(format!("to-m{}", index + 1));
         let mut source = self.donor(donor);
-        match from.engine.donation(&fifo) {
+        match from.engine.clone_donor_job(&fifo) {
             None => member.engine.reclone(&member.host, &source).await.expect("reclone"),
             Some(job) => {
                 let path = from.host.real_path(&fifo);
@@ -200,8 +200,8 @@ impl Cluster {
 
     /// Makes commits on m1 wait for one replica, and waits until every replica can acknowledge.
     pub(crate) async fn enable_semi_sync(&self) {
-        self.engine(0).set_rule(&self.sync_rule(0), TIMEOUT).await.expect("set the rule");
-        self.engine(0).confirm_rule(TIMEOUT).await.expect("confirm the rule");
+        self.engine(0).set_sync_rule(&self.sync_rule(0), TIMEOUT).await.expect("set the rule");
+        self.engine(0).confirm_sync_rule(TIMEOUT).await.expect("confirm the rule");
         let replicas: Vec<MemberId> = self.members[1..].iter().map(|member| member.config.member).collect();
         self.wait_attached(0, &replicas.iter().map(|id| (id.0, true)).collect::<Vec<_>>()).await;
     }
@@ -250,7 +250,7 @@ impl Cluster {
         };
         let wanted: Vec<Attached> = wanted.iter().map(stream).collect();
         until("the attached replicas", async || {
-            let mut found = self.engine(primary).attached(TIMEOUT).await.expect("attached");
+            let mut found = self.engine(primary).connected_replicas(TIMEOUT).await.expect("attached");
             found.sort_by_key(|replica| replica.member);
             if found == wanted { Ok(()) } else { Err(format!("{found:?}")) }
         })

@@ -9,6 +9,7 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
     let cluster = Cluster::serving(spec, test, 2).await;
     cluster.enable_semi_sync().await;
     let primary = cluster.engine(0);
+    let binlog = primary.binlog_replication().expect("a binlog engine");
     let mut admin = cluster.admin(0).await;
     let limit = "SELECT @@GLOBAL.max_connections";
     let user_limit = query_int(&mut admin, limit).await;
@@ -21,20 +22,20 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
         if clients.len() > before { Ok(()) } else { Err("it is not free yet".to_owned()) }
     })
     .await;
-    primary.keep_places(0, TIMEOUT).await.expect("reserve no slot");
+    binlog.reserve_replica_connections(0, TIMEOUT).await.expect("reserve no slot");
     assert_eq!(query_int(&mut admin, limit).await, user_limit);
     let attempt = cluster.follow(1, 0, true).await;
-    assert!(primary.attached(TIMEOUT).await.expect("attached").is_empty(), "a slot was free: {attempt:?}");
+    assert!(primary.connected_replicas(TIMEOUT).await.expect("attached").is_empty(), "a slot was free: {attempt:?}");
 
     until("a stream", async || {
-        primary.keep_places(1, TIMEOUT).await.expect("reserve a slot");
+        binlog.reserve_replica_connections(1, TIMEOUT).await.expect("reserve a slot");
         cluster.follow(1, 0, true).await.map_err(|error| error.to_string())?;
-        let attached = primary.attached(TIMEOUT).await.expect("attached");
+        let attached = primary.connected_replicas(TIMEOUT).await.expect("attached");
         if attached.is_empty() { Err("none".to_owned()) } else { Ok(()) }
     })
     .await;
     assert!(query_int(&mut admin, limit).await > user_limit);
-    primary.keep_places(0, TIMEOUT).await.expect("all replicas are connected");
+    binlog.reserve_replica_connections(0, TIMEOUT).await.expect("all replicas are connected");
     assert_eq!(query_int(&mut admin, limit).await, user_limit);
     for (id, client) in (1..).zip(&mut clients) {
         insert(client, id).await.expect("write on an existing connection");

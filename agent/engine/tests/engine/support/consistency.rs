@@ -50,7 +50,7 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str, [unlock, lock]:
     let is_mariadb = spec.kind == EngineKind::Mariadb;
     if is_mariadb {
         run(&mut app, NON_TRANSACTIONAL_TABLES).await.expect("create non-transactional tables");
-        let error = cluster.engine(0).review(TIMEOUT).await.expect_err("tables that are not crash-safe");
+        let error = cluster.engine(0).check_latent_faults(TIMEOUT).await.expect_err("tables that are not crash-safe");
         assert!(error.fault == Fault::CrashUnsafe && error.detail.contains("app_db.bare (MyISAM)"), "{error}");
     }
     let mut replica = cluster.admin(1).await;
@@ -62,7 +62,7 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str, [unlock, lock]:
     .await;
     wait_for(&mut replica, "SELECT COUNT(*) FROM ids", 7200).await;
     cluster.engine(1).admit_clients(true, TIMEOUT).await.expect("open the replica to readers");
-    let readers = [0, 1].map(|index| cluster.engine(index).contents().expect("a reader"));
+    let readers = [0, 1].map(|index| cluster.engine(index).checksum_reader().expect("a reader"));
     let [on_primary, on_replica] = [&*readers[0], &*readers[1]];
 
     let writer = tokio::spawn(async move {

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use regent_core::{EngineKind, MemberId};
-use regent_engine::{Config, Donor, Engine, EngineError, Postgres, Upstream};
+use regent_engine::traits::DatabaseEngine;
+use regent_engine::{Config, Donor, EngineError, Postgres, Upstream};
 use tokio_util::sync::CancellationToken;
 
 use super::tls::share_certificate;
@@ -12,17 +13,17 @@ use super::{TestDir, TestHost};
 
 /// MySQL and MariaDB tests share a trait object, but PostgreSQL tests need the concrete type.
 pub(crate) trait AsEngine {
-    fn as_engine(&self) -> &dyn Engine;
+    fn as_engine(&self) -> &dyn DatabaseEngine;
 }
 
-impl AsEngine for Arc<dyn Engine> {
-    fn as_engine(&self) -> &dyn Engine {
+impl AsEngine for Arc<dyn DatabaseEngine> {
+    fn as_engine(&self) -> &dyn DatabaseEngine {
         &**self
     }
 }
 
 impl AsEngine for Postgres {
-    fn as_engine(&self) -> &dyn Engine {
+    fn as_engine(&self) -> &dyn DatabaseEngine {
         self
     }
 }

@@ -1,7 +1,7 @@
 //! Uses the partial restore API of release `2485ba03`, to check that code written against it still works.
 
 use regent_core::EngineKind;
-use regent_engine::{Engine, Host as _, Part};
+use regent_engine::{Config, Engine, EngineError, Host as _, Part};
 use regent_supervisor::protocol::{Job, Rpc, RpcReply};
 
 use super::TestHost;
@@ -31,9 +31,14 @@ pub(crate) async fn copy_table(engine: &dyn Engine, host: &TestHost, table: &str
     parts.settle(&part, "copied", true, TIMEOUT).await.expect("settle");
 }
 
-pub(crate) async fn check_mysql_family(spec: &'static ServerSpec, test: &str) {
+pub(crate) async fn check_mysql_family<E: Engine>(
+    spec: &'static ServerSpec,
+    new: fn(Config) -> Result<E, EngineError>,
+    test: &str,
+) {
     let cluster = Cluster::serving(spec, test, 1).await;
     insert(&mut cluster.client(0).await, 7).await.expect("write");
-    copy_table(cluster.engine(0), &cluster.members[0].host, "app_db.t", async {}).await;
+    let engine = new(cluster.members[0].config.clone()).expect("an engine");
+    copy_table(&engine, &cluster.members[0].host, "app_db.t", async {}).await;
     wait_for(&mut cluster.client(0).await, "SELECT COUNT(*) FROM copied.t WHERE id = 7", 1).await;
 }

@@ -25,7 +25,7 @@ async fn probes_abort_no_connection(cluster: &Cluster) {
     let before = query_int(&mut admin, &aborted).await;
     for _ in 0..10 {
         cluster.engine(0).probe_connect(TIMEOUT).await.expect("a login");
-        cluster.engine(0).knock(TIMEOUT).await.expect("a new connection");
+        cluster.engine(0).probe_liveness(TIMEOUT).await.expect("a new connection");
     }
     let increase = query_int(&mut admin, &aborted).await - before;
     assert!(increase < 5, "{increase} of 20 were aborted; only the test's own clients may be");

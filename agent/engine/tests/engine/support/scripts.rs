@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use regent_core::MemberId;
-use regent_engine::{Engine, Fault, Secret, SyncRule};
+use regent_engine::traits::DatabaseEngine;
+use regent_engine::{Fault, Secret, SyncRule};
 use sqlx::mysql::MySqlConnection;
 
 use super::TestHost;
@@ -52,7 +53,7 @@ pub(crate) async fn check_mysql_family(spec: &'static ServerSpec, test: &str) {
     // Even in this mode, passwords must be stored as given.
     config.server_settings.push(("sql-mode".to_owned(), "NO_BACKSLASH_ESCAPES".to_owned()));
     add_time_zone(host);
-    let engine: Arc<dyn Engine> = (spec.new_engine)(config.clone()).expect("an engine");
+    let engine: Arc<dyn DatabaseEngine> = (spec.new_engine)(config.clone()).expect("an engine");
     let failed = engine.initialise(host, &[MemberId(1)]).await.expect_err("a script fails");
     assert!(failed.fault == Fault::Tool && failed.detail.contains("20-bad.sql"), "{failed}");
     assert!(!failed.detail.contains("NONSENSE"), "{failed}");

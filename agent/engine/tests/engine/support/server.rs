@@ -5,7 +5,8 @@ use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use regent_core::EngineKind;
-use regent_engine::{Engine, Host as _};
+use regent_engine::Host as _;
+use regent_engine::traits::DatabaseEngine;
 use regent_supervisor::protocol::{Exited, Rpc, RpcReply, Start, StartRepair, StopMode};
 use regent_supervisor::{binlog, persisted, relay, timelines, torn_relay, wal};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
@@ -15,19 +16,19 @@ use super::{TestHost, wait};
 
 impl TestHost {
     /// Starts the server and waits until it responds.
-    pub(crate) async fn start(&self, engine: &dyn Engine) {
+    pub(crate) async fn start(&self, engine: &dyn DatabaseEngine) {
         self.launch(engine).await;
         self.wait_ready(engine).await;
     }
 
     /// Starts the server without waiting.
-    pub(crate) async fn launch(&self, engine: &dyn Engine) {
+    pub(crate) async fn launch(&self, engine: &dyn DatabaseEngine) {
         engine.prepare_start(self).await.expect("prepare the start");
-        self.call_supervisor(Rpc::Start(engine.start()), wait::TIMEOUT).await.expect("start the server");
+        self.call_supervisor(Rpc::Start(engine.start_request()), wait::TIMEOUT).await.expect("start the server");
     }
 
     /// Waits until the server answers; fails with its log when it does not.
-    pub(crate) async fn wait_ready(&self, engine: &dyn Engine) {
+    pub(crate) async fn wait_ready(&self, engine: &dyn DatabaseEngine) {
         let started = Instant::now();
         loop {
             match engine.status(Duration::from_secs(2)).await {

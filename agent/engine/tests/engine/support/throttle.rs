@@ -24,7 +24,15 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
         (count, query_int(&mut admin, &format!("SELECT @@GLOBAL.{time}")).await)
     };
     let set = async |sql: String| run(&mut cluster.admin(0).await, &format!("SET GLOBAL {sql}")).await.expect("set");
-    let delay = async |delay| cluster.engine(0).delay_commits(delay, TIMEOUT).await.expect("delay commits");
+    let delay = async |delay| {
+        cluster
+            .engine(0)
+            .binlog_replication()
+            .expect("a binlog engine")
+            .delay_commits(delay, TIMEOUT)
+            .await
+            .expect("delay commits")
+    };
     let defaults = settings().await;
 
     set(format!("{count} = 5, GLOBAL {time} = 700")).await;
@@ -41,6 +49,11 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
 
     delay(DELAY).await;
     let restarted = (spec.new_engine)(cluster.members[0].config.clone()).expect("an engine");
-    restarted.delay_commits(Duration::ZERO, TIMEOUT).await.expect("remove the commit delay");
+    restarted
+        .binlog_replication()
+        .expect("a binlog engine")
+        .delay_commits(Duration::ZERO, TIMEOUT)
+        .await
+        .expect("remove the commit delay");
     assert_eq!(settings().await, defaults);
 }

@@ -4,7 +4,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use regent_core::{EngineKind, MemberId, ServerTls};
-use regent_engine::{Certificate, Engine, EngineError, Host as _, ReplicationTls, Upstream};
+use regent_engine::traits::DatabaseEngine;
+use regent_engine::{Certificate, EngineError, Host as _, ReplicationTls, Upstream};
 use regent_supervisor::protocol::{FileContent, Rpc};
 use sqlx::mysql::MySqlConnection;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -95,10 +96,10 @@ async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, capture: Arc<M
 
 /// Tells the other members how to verify this member's server, as the agents would.
 pub(crate) async fn share_certificate<'a>(
-    (member, engine, host): (MemberId, &dyn Engine, &TestHost),
+    (member, engine, host): (MemberId, &dyn DatabaseEngine, &TestHost),
     others: impl Iterator<Item = (&'a ReplicationTls, &'a TestHost)>,
 ) {
-    let server_tls = engine.shown(host, TIMEOUT).await.expect("read the certificate").identity("127.0.0.1");
+    let server_tls = engine.served_certificate_chain(host, TIMEOUT).await.expect("read the certificate").identity("127.0.0.1");
     for (tls, host) in others {
         tls.set_peer(member, Some(server_tls.clone()));
         if host.pid().is_some() {
@@ -143,7 +144,7 @@ pub(crate) async fn check_replication_tls(spec: &'static ServerSpec, test: &str)
     } else {
         first.engine.renew_certificate(&first.host, new, TIMEOUT).await.expect("renew");
     }
-    let presented = cluster.engine(0).shown(&cluster.members[0].host, TIMEOUT).await.expect("poll");
+    let presented = cluster.engine(0).served_certificate_chain(&cluster.members[0].host, TIMEOUT).await.expect("poll");
     assert!(presented.expires_within(11 * DAY) && !presented.expires_within(9 * DAY), "the server presents the old certificate");
     run(&mut app, "INSERT INTO words VALUES ('after')").await.expect("the session survives");
     wait_for(&mut cluster.admin(1).await, "SELECT COUNT(*) FROM app_db.words", 2).await;
@@ -152,7 +153,7 @@ pub(crate) async fn check_replication_tls(spec: &'static ServerSpec, test: &str)
     cluster.wait_receiver(1, |receiver| receiver.is_some_and(|receiver| receiver.connected)).await;
 
     // Member accounts can log in only over TLS.
-    cluster.engine(0).demand_tls(&cluster.members[0].host, true, TIMEOUT).await.expect("require TLS");
+    cluster.engine(0).set_tls_required(&cluster.members[0].host, true, TIMEOUT).await.expect("require TLS");
     let without_tls = "SELECT COUNT(*) FROM mysql.user WHERE User REGEXP '^regent_m' AND ssl_type = ''";
     wait_for(&mut cluster.admin(0).await, without_tls, 0).await;
     follow(cluster.members[0].config.port).await.expect("follow by TLS");
@@ -180,9 +181,9 @@ pub(crate) async fn check_replication_tls(spec: &'static ServerSpec, test: &str)
     // Without DNS, a server is reached by IP address. This certificate has only the host name, so the agent verifies it.
     let new = authority.issue(&["db1".to_owned()], 10 * DAY).expect("a certificate");
     first.engine.renew_certificate(&first.host, new, TIMEOUT).await.expect("renew");
-    let server_tls = first.engine.shown(&first.host, TIMEOUT).await.expect("poll").identity("db1");
+    let server_tls = first.engine.served_certificate_chain(&first.host, TIMEOUT).await.expect("poll").identity("db1");
     assert!(server_tls.named && !server_tls.numbered, "{server_tls:?}");
-    let tls = cluster.engine(1).wire();
+    let tls = cluster.engine(1).replication_tls();
     tls.set_peer(MemberId(1), Some(server_tls));
     // The replica connects through its local agent's tunnel, and verifies that tunnel with its own member's CA.
     let second = &cluster.members[1].host;
@@ -215,9 +216,9 @@ async fn check_pinned_certificate(
     let leaf = new.chain.split_inclusive("-----END CERTIFICATE-----\n").next().expect("extract the leaf certificate").to_owned();
     let leaf = Certificate { chain: leaf, key: new.key.clone() };
     first.engine.renew_certificate(&first.host, leaf, TIMEOUT).await.expect("renew");
-    let server_tls = first.engine.shown(&first.host, TIMEOUT).await.expect("poll").identity("127.0.0.1");
+    let server_tls = first.engine.served_certificate_chain(&first.host, TIMEOUT).await.expect("poll").identity("127.0.0.1");
     assert!(server_tls.anchors.is_empty() && !server_tls.pin.is_empty(), "{server_tls:?}");
-    let tls = cluster.engine(1).wire();
+    let tls = cluster.engine(1).replication_tls();
     tls.set_peer(MemberId(1), Some(server_tls));
     let own_tls = ServerTls { known: true, anchors: second.host.authority().certificate().to_owned(), ..ServerTls::default() };
     tls.set_peer(MemberId(2), Some(own_tls));
@@ -235,6 +236,9 @@ async fn check_pinned_certificate(
 
 async fn share_certificate_with(cluster: &Cluster, from: usize, to: usize) {
     let (member, other) = (&cluster.members[from], &cluster.members[to]);
-    share_certificate((member.config.member, &*member.engine, &member.host), std::iter::once((other.engine.wire(), &other.host)))
-        .await;
+    share_certificate(
+        (member.config.member, &*member.engine, &member.host),
+        std::iter::once((other.engine.replication_tls(), &other.host)),
+    )
+    .await;
 }

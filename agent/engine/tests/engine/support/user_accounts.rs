@@ -59,7 +59,7 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
     assert_eq!(query_int(&mut reader, "SELECT COUNT(*) FROM seen, later").await, 1);
     assert!(run(&mut reader, "INSERT INTO t VALUES (2)").await.is_err());
 
-    let users = cluster.engine(0).people();
+    let users = cluster.engine(0).user_accounts();
     let login = users.renew_password(&password_change("it's-New.1", Some(NOW + 60)), TIMEOUT).await.expect("a new password");
     assert_eq!((login.user.as_str(), login.old_until), ("app", Some(NOW + 60)));
     assert_eq!(
@@ -81,7 +81,7 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
     for password in ["app", "it's-New.1"] {
         client(1, "app", password).await.unwrap_or_else(|error| panic!("{password} after a failover: {error}"));
     }
-    let users = cluster.engine(1).people();
+    let users = cluster.engine(1).user_accounts();
     assert_eq!(users.end_old_passwords(NOW + 60, TIMEOUT).await.expect("the end"), None);
     assert!(client(1, "app", "app").await.is_err(), "the old password has expired");
     client(1, "app", "it's-New.1").await.expect("log in with the new password");
@@ -95,7 +95,7 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
         assert_eq!(client(1, "app", password).await.is_ok(), is_valid, "{password}");
     }
     if spec.kind == EngineKind::Mysql {
-        cluster.engine(1).set_rule(&cluster.sync_rule(1), TIMEOUT).await.expect("the rule");
+        cluster.engine(1).set_sync_rule(&cluster.sync_rule(1), TIMEOUT).await.expect("the rule");
         let fifth = users.renew_password(&password_change("Fifth.123", None), Duration::from_secs(2)).await;
         assert!(fifth.is_err(), "the change waits without a replica's acknowledgement: {fifth:?}");
         client(1, "app", "Fourth.123").await.expect("accounts are not locked, so a replica can come back");

@@ -37,7 +37,7 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str, policy: &str, [
     run(&mut app, routines).await.expect("create a trigger and a function");
 
     run(&mut cluster.admin(0).await, &format!("SET sql_log_bin = 0; {policy}")).await.expect("set a password policy");
-    first.include(MemberId(7), TIMEOUT).await.expect("include a new member");
+    first.include_replica(MemberId(7), TIMEOUT).await.expect("include a new member");
     // Drop m1's account on m2, as if m2 had been cloned before m1 joined.
     let sql = format!("{unlock}; SET sql_log_bin = 0; {policy}; DROP USER regent_m1; {lock}");
     run(&mut cluster.admin(1).await, &sql).await.expect("set the policy and drop m1's account on m2");
@@ -45,7 +45,7 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str, policy: &str, [
     let Demoted::Fenced(position) = first.demote(TIMEOUT).await.expect("demote") else { panic!("not fenced") };
     cluster.freeze_receiver(1, Some(&position)).await;
     second.promote(&cluster.sync_rule(1), TIMEOUT).await.expect("promote");
-    second.include(MemberId(1), TIMEOUT).await.expect("admit m1");
+    second.include_replica(MemberId(1), TIMEOUT).await.expect("admit m1");
     cluster.follow(0, 1, true).await.expect("the former primary follows");
     insert(&mut cluster.client(1).await, 10).await.expect("an acknowledged write");
     wait_for(&mut cluster.admin(0).await, "SELECT COUNT(*) FROM app_db.t", 4).await;
