@@ -4,17 +4,19 @@
 #   chaos/manual/fresh.sh [--programs DIRECTORY] ENGINE PYTEST-ARGUMENT…      chaos/manual/fresh.sh mariadb test_packages.py -s
 #   chaos/manual/fresh.sh [--programs DIRECTORY] ENGINE --shell               in that shell: on 1 systemctl status
 #
-# Each machine has /root/regent.deb, not yet installed, with the binaries in DIRECTORY (default: target/debug).
+# Each machine has /root/regent.deb, not yet installed, with the binaries in DIRECTORY (default: beside REGENT_BIN,
+# or target/debug).
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR source=machines.sh
 . "$(dirname "$0")/machines.sh"
-programs=${CARGO_TARGET_DIR:-$repo/target}/debug
+programs=$(dirname "$(realpath -m "${REGENT_BIN:-${CARGO_TARGET_DIR:-$repo/target}/debug/regent}")")
 [ "${1:-}" != --programs ] || { programs=$(cd "$2" && pwd); shift 2; }
 [ $# -ge 2 ] || failed 'usage: fresh.sh [--programs DIRECTORY] mysql|mariadb|postgres PYTEST-ARGUMENT…'
 export ENGINE=$1 PROGRAMS=$programs
 
 # Downloads come first, because the namespaces have no outside network.
 if [ -z "${REGENT_MACHINES:-}" ]; then
+  "$repo/chaos/prepare.sh" <(printf '%s\n' dpkg-dev rpm)
   machine_image=$("$repo/chaos/rootfs/installed.sh" "$ENGINE")
   PATH=$("$repo/chaos/apps/install.sh" lint)/lint/venv/bin:$PATH
 fi
