@@ -84,7 +84,7 @@ impl Connector {
     pub(super) async fn connect(&self) -> Result<Session> {
         Ok(match self {
             Self::Mysql(options) => Session::Mysql(Box::new(options.connect().await?)),
-            Self::Postgres(options) => Session::Postgres(Box::new(options.connect().await?)),
+            Self::Postgres(options) => Session::Postgres(Box::new(regent_login::connect(options).await?)),
         })
     }
 
@@ -102,7 +102,7 @@ impl Connector {
                 rows.iter().map(|row| joined((0..row.len()).map(|column| text(row, column)).collect())).collect()
             }
             Self::Postgres(options) => {
-                let rows = raw_sql(sql).fetch_all(&mut options.connect().await?).await?;
+                let rows = raw_sql(sql).fetch_all(&mut regent_login::connect(options).await?).await?;
                 let text =
                     |row: &sqlx::postgres::PgRow, column| row.try_get_unchecked::<Option<String>, _>(column).unwrap_or_default();
                 rows.iter().map(|row| joined((0..row.len()).map(|column| text(row, column)).collect())).collect()

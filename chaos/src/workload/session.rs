@@ -58,7 +58,7 @@ impl Session {
                         .database(&targets.database)
                         .ssl_mode(PgSslMode::Disable)
                         .application_name("regent-chaos");
-                    Ok(Self::Postgres(Box::new(options.disable_statement_logging().connect().await?)))
+                    Ok(Self::Postgres(Box::new(regent_login::connect(&options.disable_statement_logging()).await?)))
                 }
                 engine => {
                     // MySQL's default authentication needs TLS for a password that the server has not cached. MariaDB's does not.
