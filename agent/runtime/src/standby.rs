@@ -20,6 +20,7 @@ mod permit;
 mod report;
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -152,8 +153,11 @@ impl Standby {
             let state = self.shared.state();
             sleep(state.settings.renew_interval().min(PROBE_TIMEOUT)).await;
             let is_leader = self.shared.consensus().leadership().borrow().is_leader;
-            let is_primary =
-                state.is_primary_in(self.shared.me, state.epoch) && state.phase_of(state.epoch) == Some(&Phase::Serving);
+            // After a restart of the whole site, the state names the former primary until the failover. That member must not fence
+            // the other site, which may have served meanwhile. Only the next promotion shows that.
+            let is_primary = self.shared.serving.load(Ordering::Relaxed)
+                && state.is_primary_in(self.shared.me, state.epoch)
+                && state.phase_of(state.epoch) == Some(&Phase::Serving);
             if !is_leader {
                 setup.last_failure = None;
             }
