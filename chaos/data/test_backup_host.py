@@ -112,4 +112,6 @@ def test_any_machine_verifies_the_newest_backup(cluster, new):
     part = next(mark.parent.glob("part/*"))
     part.write_bytes(part.read_bytes()[:-1000] + bytes(1000))
     assert error_of(lambda: verify(cluster, scratch)) and not mark.exists()
-    assert "the last restore of this backup failed" in error_of(lambda: new.restore_from(cluster, "--latest", "--dry-run"))
+    plan = new.restore_from(cluster, "--latest", "--dry-run")
+    assert re.search(f"falling back to the older backup .*{mark.parent.name}/part/{part.name}", plan)
+    assert part.name in error_of(lambda: new.restore_from(cluster, "--latest", f"--backup={mark.parent.name}", "--dry-run"))
