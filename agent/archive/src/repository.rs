@@ -337,7 +337,12 @@ impl Repository {
                     .filter(|result| future::ready(!matches!(result, Err(object_store::Error::NotFound { .. }))))
                     .try_collect::<Vec<_>>()
             };
-            self.retry(RequestKind::Delete, &batch[0], delete).await?;
+            if self.retry(RequestKind::Delete, "a batch of objects", delete).await.is_err() {
+                // The error of a bulk request need not name the object that cannot be deleted.
+                for name in batch {
+                    self.delete(name).await?;
+                }
+            }
         }
         Ok(())
     }
