@@ -224,7 +224,7 @@ def test_logs_are_bounded_and_stay_text(cluster, page):
     page.get_by_label("Source").select_option("agent")
     expect(page.get_by_role("log")).to_contain_text("Agent started")
     check_screen(page, "logs")
-    page.get_by_label("Filter").fill("agent RUNS")
+    page.get_by_label("Filter").fill("agent STARTED")
     expect(page.get_by_role("log").locator("code")).to_have_count(1)
     button(page, "Log out").click()
     log_in(page, cluster.tokens["auditor"])
