@@ -6,8 +6,8 @@
 #   seconds  expected duration on two cores, with debug binaries and cached servers; a run prints the actual one
 #   run      shell command, run in the checkout with $ENGINE and $SEED; its exit status is the verdict (chaos/verdict.sh)
 
-# CI must end within 60 minutes. The other 35 are for the build, lints, unit tests, the Kubernetes API tests and the charts.
-budget_seconds: 1500
+# CI must end within 60 minutes. The other 36 are for the build, lints, unit tests, the Kubernetes API tests and the charts.
+budget_seconds: 1440
 always: [faults]
 
 # CI prefers these scenarios if a changed path contains the key. A row also covers the files that its command names.
