@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use regent_core::coordinator::Coordinator;
+use regent_core::coordinator::{Coordinator, Input};
 use regent_core::{MemberId, member};
 use regent_node::clock;
 
@@ -21,6 +21,8 @@ impl Runtime {
                 let coordinator = Coordinator::new(self.shared.me, leadership.term, state, clock::now());
                 self.pending_renewals.clear();
                 self.coordinator = Some((leadership.term, coordinator));
+                // Only a tick tells the coordinator the time, and a promotion can precede the next regular one.
+                self.coordinator_step(Input::Tick { wall_ms: clock::wall_ms() });
             }
             (false, Some(term)) => {
                 tracing::info!(term, leader = ?leadership.leader, "Coordinator stopped on this agent");
