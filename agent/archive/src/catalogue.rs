@@ -242,6 +242,12 @@ impl Catalogue {
         self.lineage.last().is_some_and(|last| has_reached(&self.end_position(last), position))
     }
 
+    /// Whether the archive has passed the backup's time without reaching its position. A failover may have discarded its last
+    /// transactions.
+    pub(crate) fn may_have_diverged(&self, BaseBackup { manifest, .. }: &BaseBackup) -> bool {
+        self.lineage.last().is_some_and(|last| last.complete > manifest.at) && !self.has_archived(&manifest.position)
+    }
+
     /// The latest restorable time.
     #[must_use]
     pub fn newest(&self) -> Option<Timestamp> {

@@ -133,7 +133,7 @@ impl RetentionPeriods {
 
     fn expired_by_rules(&self, catalogue: &Catalogue, names: &[BaseId], is_current: bool) -> Expired {
         let bases = catalogue.bases();
-        let usable = |base: &&BaseBackup| catalogue.is_usable(base);
+        let usable = |base: &&BaseBackup| catalogue.is_usable(base) && !catalogue.may_have_diverged(base);
         let newest = |is_kept: &dyn Fn(&&BaseBackup) -> bool| bases.iter().rfind(is_kept).map(|base| &base.id);
         // Keep a recent archive even without a base backup: the caller may not know yet that this incarnation is current, and its
         // first backup will need the archive.

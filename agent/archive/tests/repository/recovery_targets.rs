@@ -310,3 +310,10 @@ fn archive_awaiting_its_first_backup_is_kept_even_if_not_known_as_current() {
     assert_eq!(log_before(1), None);
     assert!(log_before(8).is_some(), "the archive must expire eventually");
 }
+
+#[test]
+fn backup_that_the_archive_never_reached_does_not_expire_older_ones() {
+    let model = Model::run(&[Step::Base, Step::Archive(2), Step::DivergedBase(2), Step::Archive(1)]);
+    let expired = RetentionPolicy { days: 1, weeks: 0, months: 0 }.expired(&model.catalogue(), &[], timestamp(2 * 86_400));
+    assert_eq!((expired.bases, expired.log_before), (vec![], Some((epoch_id(1), 1))));
+}
