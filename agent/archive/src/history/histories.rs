@@ -49,6 +49,23 @@ impl Repository {
         }
         Ok(open)
     }
+
+    /// The forks that lead to `history`, nearest first.
+    ///
+    /// # Errors
+    /// The repository cannot be read.
+    pub async fn fork_chain(&self, cluster: &str, history: &str) -> Result<Vec<Fork>, Error> {
+        let (mut chain, mut child) = (Vec::<Fork>::new(), BackupHistory::open(self, cluster, history));
+        while let Some(fork) = child.fork().await? {
+            // A damaged repository may have a cycle.
+            if fork.parent == history || chain.iter().any(|known| known.parent == fork.parent) {
+                break;
+            }
+            child = BackupHistory::open(self, cluster, &fork.parent);
+            chain.push(fork);
+        }
+        Ok(chain)
+    }
 }
 
 impl BackupHistory {

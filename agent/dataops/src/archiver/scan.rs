@@ -132,17 +132,17 @@ impl BackupScope {
 
     /// The other histories, each with whether a restore to an earlier time uses it automatically.
     async fn other_histories(&self) -> Result<Vec<(RelatedHistory, ListedHistory, bool)>, Error> {
-        let (mut fork, mut others) = (self.open_history(&self.history_id).fork().await?, Vec::new());
+        let (forks, mut others) = (self.store.fork_chain(&self.cluster, &self.history_id).await?, Vec::new());
         let own = regent_archive::layout::split_history_id(&self.history_id);
-        for related in related::list(&self.store, &self.cluster, &self.history_id).await?.into_iter().rev() {
+        for related in related::list(&self.store, &self.cluster, &self.history_id).await? {
             let (mut history, (cluster_id, incarnation)) =
                 (self.open_history(&related.id), regent_archive::layout::split_history_id(&related.id));
             // A history with a higher number belongs to a restore that was rolled back, so it is not selected automatically.
             let mut is_past = cluster_id == own.0 && incarnation < own.1;
-            if let Some(left) = fork.take_if(|fork| fork.parent == related.id) {
-                (fork, history, is_past) = (history.fork().await?, history.before_fork(&left), true);
+            if let Some(fork) = forks.iter().find(|fork| fork.parent == related.id) {
+                (history, is_past) = (history.before_fork(fork), true);
             }
-            others.insert(0, (related, ListedHistory::read(history).await?, is_past));
+            others.push((related, ListedHistory::read(history).await?, is_past));
         }
         Ok(others)
     }

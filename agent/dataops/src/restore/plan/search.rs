@@ -117,10 +117,8 @@ async fn search_with_parents(
     request: &SearchRequest,
 ) -> anyhow::Result<SearchResult> {
     let mut own = search_history(BackupHistory::open(store, cluster, &history.id), history, request).await?;
-    let mut child = own.backups.clone();
-    for _ in all {
-        let Err(refusal) = &mut own.candidate.found else { break };
-        let Some(fork) = child.fork().await? else { break };
+    let Err(refusal) = &mut own.candidate.found else { return Ok(own) };
+    for fork in store.fork_chain(cluster, &history.id).await? {
         let Some(parent) = all.iter().find(|parent| parent.id == fork.parent) else { break };
         let mut found =
             search_history(BackupHistory::open(store, cluster, &parent.id).before_fork(&fork), parent, request).await?;
@@ -136,7 +134,6 @@ async fn search_with_parents(
             }
         }
         own.shortfalls.append(&mut found.shortfalls);
-        child = found.backups;
     }
     Ok(own)
 }
