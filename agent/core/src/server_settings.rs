@@ -150,7 +150,7 @@ fn check_strictly(engine: EngineKind, option: &str, value: &str) -> Result<(), B
 /// Checks that initialisation SQL, which also runs for replicas, only sets session variables. Older clusters may violate this, so
 /// callers fail only where a user sees the error. Elsewhere they warn and omit the setting.
 pub fn check_init_sql(engine: EngineKind, option: &str, value: &str) -> Result<(), BadServerSetting> {
-    let is_unsafe = engine != EngineKind::Postgres && init_sql::is_init_sql(&canonical_name(option)) && !only_sets_session(value);
+    let is_unsafe = engine != EngineKind::Postgres && init_sql::is_unsafe(&canonical_name(option), value);
     if is_unsafe { Err(BadServerSetting::Runs(option.to_owned())) } else { Ok(()) }
 }
 

@@ -1,8 +1,7 @@
 //! Validates the SQL that MySQL and MariaDB run at the start of a session, including Regent's replication sessions.
 //!
 //! A session ends if `init_connect` fails, and replication accounts have a single privilege, so SQL that needs another privilege
-//! locks all replicas out. Writes by `init_replica` would be errant transactions. So both settings may only set session
-//! variables.
+//! locks all replicas out. Writes by `init_replica` would be errant transactions. So both settings may only set variables.
 
 use super::strip_prefixes;
 
@@ -13,8 +12,15 @@ const SAFE_FUNCTIONS: &str = "and case cast char_length coalesce concat concat_w
     find_in_set if ifnull in instr left length locate lower ltrim not now nullif or position regexp_replace replace right rtrim \
     select session_user substring substring_index then trim unix_timestamp upper user utc_timestamp uuid version when";
 
+/// Whether the setting holds initialisation SQL that would break replication.
+pub(super) fn is_unsafe(name: &str, sql: &str) -> bool {
+    // The applier thread runs the other settings with all privileges, so they may set global variables.
+    let is_connect = "init_connect".starts_with(strip_prefixes(name));
+    is_init_sql(name) && !if is_connect { only_sets_session(sql) } else { all_statements(sql, is_safe_set) }
+}
+
 /// Whether the setting holds initialisation SQL, in any spelling that the servers accept.
-pub(super) fn is_init_sql(name: &str) -> bool {
+fn is_init_sql(name: &str) -> bool {
     let name = strip_prefixes(name);
     name.len() > "init_".len() && INIT_SETTINGS.iter().any(|setting| setting.starts_with(name))
 }
@@ -22,8 +28,12 @@ pub(super) fn is_init_sql(name: &str) -> bool {
 /// Whether `sql` only sets session state, which every account may do.
 #[must_use]
 pub fn only_sets_session(sql: &str) -> bool {
+    all_statements(sql, |statement| is_safe_set(statement) && !sets_global(statement))
+}
+
+fn all_statements(sql: &str, check: fn(&str) -> bool) -> bool {
     let Some(masked) = mask_quoted(sql) else { return false };
-    masked.split(';').map(str::trim).filter(|statement| !statement.is_empty()).all(is_safe_set)
+    masked.split(';').map(str::trim).filter(|statement| !statement.is_empty()).all(check)
 }
 
 fn is_safe_set(statement: &str) -> bool {
@@ -31,7 +41,7 @@ fn is_safe_set(statement: &str) -> bool {
     let words: Vec<&str> = statement.split(|ch: char| !is_word(ch)).filter(|word| !word.is_empty()).collect();
     let session = match words[..] {
         ["set", "role", role, ..] => matches!(role, "all" | "default" | "none"),
-        ["set", "default" | "password" | "resource", ..] => false,
+        ["set", "default" | "password" | "resource" | "statement", ..] => false,
         ["set", ..] => !words.contains(&"from"),
         _ => false,
     };
@@ -42,6 +52,18 @@ fn is_safe_set(statement: &str) -> bool {
         name.is_empty() || SAFE_FUNCTIONS.split_whitespace().any(|safe| safe == name)
     };
     session && statement.match_indices('(').all(|(at, _)| safe(&statement[..at]))
+}
+
+fn sets_global(statement: &str) -> bool {
+    let mut depth = 0;
+    let mut assignments = statement.trim_start_matches("set").split(|ch: char| {
+        depth += i32::from(ch == '(') - i32::from(ch == ')');
+        ch == ',' && depth == 0
+    });
+    assignments.any(|text| {
+        let scope = text.trim_start().trim_start_matches("@@").split(|ch: char| !ch.is_ascii_alphanumeric() && ch != '_').next();
+        matches!(scope, Some("global" | "persist" | "persist_only"))
+    })
 }
 
 /// Lowercases `sql` and replaces each quoted string or name with one quote. `None` for an unclosed quote or a comment.
@@ -83,6 +105,7 @@ mod tests {
             "SET sql_mode = CONCAT(@@sql_mode, ',ANSI'), @came = NOW()",
             "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED",
             "SET time_zone = CASE WHEN POSITION('batch' IN CURRENT_USER()) = 1 THEN 'UTC' ELSE 'US/Pacific' END",
+            "SET sql_mode = CONCAT('ANSI,', @@GLOBAL.sql_mode)",
             "SET ROLE ALL",
             "SET @note = 'it''s (not) from; me'",
         ] {
@@ -100,6 +123,9 @@ mod tests {
             "SET @a = login ()",
             "SET @a = `login`()",
             "SET @a = (SELECT COUNT(*) FROM log.logins)",
+            "SET @a = 1, @@global.b = 1",
+            "SET PERSIST a = 1",
+            "SET STATEMENT a = 1 FOR UPDATE t SET b = 1",
             "SET ROLE auditor",
             "SET PASSWORD = 'x'",
             "SET @a = 1 /*; INSERT */",
@@ -107,6 +133,11 @@ mod tests {
         ] {
             assert!(!only_sets_session(sql), "{sql}");
         }
+    }
+
+    #[test]
+    fn only_the_applier_may_set_global_variables() {
+        assert!(is_unsafe("init_connect", "SET GLOBAL a = 1") && !is_unsafe("init_replica", "SET GLOBAL a = 1"));
     }
 
     #[test]
