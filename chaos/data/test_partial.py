@@ -146,3 +146,27 @@ def test_an_interrupted_run_leaves_nothing(scene, db):
         wait_for("the load to begin", lambda: "regent_restore" in db.databases(), pause=0.02)
         restore.terminate()
         assert restore.wait(120) != 0
+
+
+@pytest.mark.engines("postgres")
+def test_a_backup_that_contains_an_earlier_copy(scene, db):
+    db.sql(f"CREATE TABLE tickets (id serial); CREATE SCHEMA {COPY}; CREATE TABLE {COPY}.tickets (id serial)")
+    db.sql("INSERT INTO tickets DEFAULT VALUES")
+    at = f"--at={scene.cluster.archived()}"
+    db.sql(DROP_COPY)
+    scene.cluster.restore(at, "--only", "app.tickets")
+    assert db.sql(f"SELECT id FROM {COPY}.tickets") == "1"
+    db.sql(f"{DROP_COPY}; DROP TABLE tickets")
+
+
+@pytest.mark.engines("mysql", "mariadb")
+def test_a_run_that_is_cancelled_after_the_rename_still_creates_the_views(scene, db):
+    db.sql("CREATE DATABASE late; CREATE TABLE late.t (id INT PRIMARY KEY)")
+    db.sql("".join(f"CREATE VIEW v{n} AS SELECT id FROM t;" for n in range(300)), "late")
+    at = f"--at={scene.cluster.archived()}"
+    db.sql("DROP DATABASE late")
+    count = "SELECT COUNT(*) FROM information_schema.TABLES WHERE TABLE_SCHEMA = 'late'"
+    with subprocess.Popen(scene.cluster.first.command("restore", at, "--only=late", "--as=late")) as restore:
+        wait_for("the rename", lambda: db.sql(count) != "0", pause=0.02)
+        restore.terminate()
+    assert db.sql(f"{count}; DROP DATABASE late") == "301"

@@ -105,7 +105,7 @@ impl PartialRestore for Restorer {
                 primary.check_dependents(&mut plan).await?;
                 match to.dry_run {
                     true => self.trial_load(&mut source, &mut plan, None).await?,
-                    false => self.load_into_primary(&mut source, &mut plan, primary, to.config).await?,
+                    false => plan = self.load_into_primary(&mut source, plan, primary, to.config).await?,
                 }
             }
         }
@@ -167,10 +167,10 @@ impl Restorer {
     async fn load_into_primary(
         &self,
         source: &mut Source,
-        plan: &mut Plan,
+        mut plan: Plan,
         mut primary: Primary,
         config: &Config,
-    ) -> Result<(), EngineError> {
+    ) -> Result<Plan, EngineError> {
         let login = primary.prepare_loader(config, &plan.target_database).await?;
         let mut sink = Sink::connect(&login, None).await?;
         self.created.run_ddl(&login, plan.create_staging_sql(), |_| ()).await?;
@@ -191,31 +191,47 @@ impl Restorer {
             } else if !existing.contains(&table.name) {
                 // Create sequences directly in the target database, because renaming one would not update the column defaults
                 // that use it.
-                self.created.use_target_database(&login, &mut sink, plan).await?;
+                self.created.use_target_database(&login, &mut sink, &plan).await?;
                 let create = format!("USE {}; {}", identifier(&plan.target_database), table.create);
                 self.created.run_ddl(&login, create, |created| created.tables.push(name)).await?;
                 source.copy_rows(table, &mut sink).await?;
             }
         }
-        self.created.use_target_database(&login, &mut sink, plan).await?;
-        // Clients may write to the tables after the rename, so it empties the cleanup list.
-        let created = match renames.is_empty() {
-            true => self.created.take().await,
-            false => self.created.run_ddl(&login, format!("RENAME TABLE {}", renames.join(", ")), std::mem::take).await?,
-        };
-        let finished = async {
-            create_programs(plan, &mut sink).await?;
-            for table in plan.tables.iter().filter(|_| plan.is_renamed()) {
-                primary.copy_read_grants(table, &plan.target_database).await?;
-            }
-            if created.database.is_some() && plan.is_renamed() {
-                primary.copy_grants(&plan.part.database, &plan.target_database).await
-            } else {
-                Ok(())
-            }
-        };
-        finished.await.map_err(|error| error.with_object("the tables are restored and verified, but a later step failed"))
+        self.created.use_target_database(&login, &mut sink, &plan).await?;
+        // The rename cannot be undone, so a cancellation must not leave the tables without their triggers and views.
+        self.created
+            .without_cancellation(|mut list| async move {
+                if !renames.is_empty() {
+                    sink.session.run(&statement_call(), &format!("RENAME TABLE {}", renames.join(", "))).await?;
+                }
+                // Clients may write to the tables from now on, so the cleanup must keep them.
+                let is_new_database = std::mem::take(&mut *list).database.is_some();
+                let result = finish_restore(&mut plan, &mut sink, &mut primary, is_new_database).await;
+                result.map_err(|error| error.with_object("the tables are restored and verified, but a later step failed"))?;
+                Ok(plan)
+            })
+            .await
     }
+}
+
+/// Creates the stored programs, views and grants, which refer to the tables by their final names.
+async fn finish_restore(
+    plan: &mut Plan,
+    sink: &mut Sink<'_>,
+    primary: &mut Primary,
+    is_new_database: bool,
+) -> Result<(), EngineError> {
+    create_programs(plan, sink).await?;
+    if !plan.is_renamed() {
+        return Ok(());
+    }
+    for table in &plan.tables {
+        primary.copy_read_grants(table, &plan.target_database).await?;
+    }
+    if is_new_database {
+        primary.copy_grants(&plan.part.database, &plan.target_database).await?;
+    }
+    Ok(())
 }
 
 async fn create_programs(plan: &mut Plan, sink: &mut Sink<'_>) -> Result<(), EngineError> {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use super::ACTION;
 use super::plan::Plan;
@@ -66,8 +66,15 @@ impl CleanupList {
         statement: impl Future<Output = Result<(), EngineError>> + Send + 'static,
         record: impl FnOnce(&mut CreatedObjects) -> T + Send + 'static,
     ) -> Result<T, EngineError> {
-        let mut created = Arc::clone(&self.0).lock_owned().await;
-        let task = tokio::spawn(async move { statement.await.map(|()| record(&mut created)) });
+        self.without_cancellation(|mut created| async move { statement.await.map(|()| record(&mut created)) }).await
+    }
+
+    /// Runs `work` to its end even if the caller is cancelled. The cleanup waits for it.
+    pub(super) async fn without_cancellation<T: Send + 'static, F: Future<Output = Result<T, EngineError>> + Send + 'static>(
+        &self,
+        work: impl FnOnce(OwnedMutexGuard<CreatedObjects>) -> F,
+    ) -> Result<T, EngineError> {
+        let task = tokio::spawn(work(Arc::clone(&self.0).lock_owned().await));
         task.await.map_err(|error| EngineError::new(ACTION, Fault::Server, error.to_string()))?
     }
 }

@@ -236,6 +236,14 @@ impl Planner<'_> {
         let mut moved: Vec<&Object> = own.chain(needed).collect();
         // Move functions first, because their identities name argument types that may move too.
         moved.sort_by_key(|object| !object.identity.ends_with(')'));
+        // An earlier copy's sequences have outlived its table, because they no longer have an owner.
+        self.run_generated_sql(&format!(
+            "SELECT format('DROP SEQUENCE IF EXISTS %I.%I CASCADE', {0}, relname) AS name FROM pg_class \
+             WHERE relkind = 'S' AND oid IN ({1}) AND to_regclass(format('%I.%I', {0}, relname))::oid NOT IN ({1})",
+            literal(schema),
+            oid_list(&(&parts | &needs))
+        ))
+        .await?;
         for Object { kind, identity } in moved {
             self.session
                 .run(&format!("ALTER {} {identity} SET SCHEMA {}", kind.trim_end_matches(" object"), identifier(schema)))
