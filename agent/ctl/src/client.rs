@@ -153,12 +153,13 @@ impl Client {
 
     /// The status for a decision that depends on all members. During a Raft election, healthy members have no status yet.
     pub(crate) async fn cluster_after_election(&self) -> Result<ClusterView, Failure> {
-        let deadline = Instant::now() + ELECTION_TIMEOUT;
+        let (deadline, notice) = (Instant::now() + ELECTION_TIMEOUT, std::sync::Once::new());
         loop {
             let view = self.cluster().await?;
             if view.members.iter().all(has_status) || Instant::now() >= deadline {
                 return Ok(view);
             }
+            notice.call_once(|| crate::terminal::note("regentctl: waiting for the agents to elect a Raft leader"));
             sleep(ELECTION_POLL).await;
         }
     }

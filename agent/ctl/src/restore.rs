@@ -19,14 +19,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) async fn run(client: &Client, args: &Restore, output: Output) -> Result<(), Failure> {
-    let view = client.cluster_after_election().await?;
     let to = args.to.action();
+    let view = if to.is_some() { client.cluster_after_election().await? } else { client.cluster().await? };
     let runner = match (&args.member, &to) {
         (Some(member), _) => crate::member::find(&view, member)?,
         (None, Some(RestoreAction::At(_) | RestoreAction::Before(_) | RestoreAction::Latest)) => {
             // Prefer a member that still holds the data replaced by an earlier restore, so that its reply can report that data.
-            let runner = match find_rollback_member(client, &view).await {
-                Some(holder) => Some(holder),
+            let runner = match RollbackData::find(client, &view).await.holders.first() {
+                Some(&holder) => Some(holder),
                 None => choose_member(&view).and_then(|id| view.members.iter().find(|member| member.id == id)),
             };
             runner.ok_or_else(|| Failure::Refused("no member can run a restore".to_owned()))?
@@ -144,44 +144,53 @@ fn no_rollback_data_error(finding: &str) -> Failure {
 
 /// `--done`: each member deletes its pre-restore data.
 async fn finalize(client: &Client, view: &ClusterView, args: &Restore, output: Output) -> Result<(), Failure> {
-    let reachable = check_reachable(client, view).await;
-    let Some(first) = find_rollback_member(client, view).await else {
+    let RollbackData { holders, unreachable } = RollbackData::find(client, view).await;
+    let reachable = report_unreachable(view, &unreachable);
+    let Some(first) = holders.first() else {
         return reachable.and_then(|()| Err(no_rollback_data_error("there are no pre-restore data")));
     };
     confirm(args.yes, &format!("Delete the replaced data on {} and the other members?", first.name))?;
-    for member in &view.members {
+    for member in holders {
         let agent = client.for_members(&[&member.api_address]);
-        if has_rollback_data(&agent).await {
-            let reply = agent.send_change(Method::POST, "/restore", &json!(requests::Restore::from(RestoreAction::Done))).await?;
-            crate::print(output, &reply, || format!("{}: {}", member.name, message_of(&reply)))?;
-        }
+        let reply = agent.send_change(Method::POST, "/restore", &json!(requests::Restore::from(RestoreAction::Done))).await?;
+        crate::print(output, &reply, || format!("{}: {}", member.name, message_of(&reply)))?;
     }
     reachable
 }
 
 /// Fails if the member that ran the restore is unreachable. Warns about other members.
-async fn check_reachable(client: &Client, view: &ClusterView) -> Result<(), Failure> {
+fn report_unreachable(view: &ClusterView, unreachable: &[&MemberView]) -> Result<(), Failure> {
     let mut result = Ok(());
-    for member in view.members.iter().filter(|member| !member.id.is_source()) {
-        if client.get_raw(&member.api_address, "/backups").await.is_err() {
-            let message = format!("{} keeps any pre-restore data, because it is unreachable: repeat this later", member.name);
-            match view.kept_by == Some(member.id) {
-                true => result = Err(Failure::Unreachable(message)),
-                false => crate::terminal::note(&format!("regentctl: {message}")),
-            }
+    for member in unreachable {
+        let message = format!("{} keeps any pre-restore data, because it is unreachable: repeat this later", member.name);
+        match view.kept_by == Some(member.id) {
+            true => result = Err(Failure::Unreachable(message)),
+            false => crate::terminal::note(&format!("regentctl: {message}")),
         }
     }
     result
 }
 
-/// The first member that has pre-restore data.
-async fn find_rollback_member<'v>(client: &Client, view: &'v ClusterView) -> Option<&'v MemberView> {
-    for member in &view.members {
-        if has_rollback_data(&client.for_members(&[&member.api_address])).await {
-            return Some(member);
+/// Which members have pre-restore data, and which could not be asked.
+#[derive(Default)]
+struct RollbackData<'v> {
+    holders: Vec<&'v MemberView>,
+    unreachable: Vec<&'v MemberView>,
+}
+
+impl<'v> RollbackData<'v> {
+    async fn find(client: &Client, view: &'v ClusterView) -> Self {
+        let mut found = Self::default();
+        for member in view.members.iter().filter(|member| !member.id.is_source()) {
+            // An error reply is no sign of an outage: a witness has no backups to report.
+            if client.get_raw(&member.api_address, "/backups").await.is_err() {
+                found.unreachable.push(member);
+            } else if has_rollback_data(&client.for_members(&[&member.api_address])).await {
+                found.holders.push(member);
+            }
         }
+        found
     }
-    None
 }
 
 async fn has_rollback_data(member: &Client) -> bool {
