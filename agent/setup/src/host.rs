@@ -76,7 +76,8 @@ pub(crate) fn require_empty(directory: impl AsRef<Path>, remedy: &str) -> anyhow
 /// The host's memory, or the limit of its container.
 pub(crate) fn memory_mb() -> u64 {
     let system = rustix::system::sysinfo();
-    let limit = cgroup::memory_limit(&cgroup::of_this_process());
+    // This command runs in a login session, whose limits will not apply to the service.
+    let limit = cgroup::memory_limit(&cgroup::of_init());
     (system.totalram * u64::from(system.mem_unit)).min(limit.unwrap_or(u64::MAX)) >> 20
 }
 

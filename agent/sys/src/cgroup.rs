@@ -7,7 +7,17 @@ use crate::fs;
 /// The directories of this process's cgroups and of their ancestors. In a container, some of them do not exist.
 #[must_use]
 pub fn of_this_process() -> Vec<PathBuf> {
-    with_ancestors(Path::new("/sys/fs/cgroup"), &fs::read_to_string("/proc/self/cgroup").unwrap_or_default())
+    of_process("self")
+}
+
+/// The cgroups of PID 1, whose limits apply to the whole host or container.
+#[must_use]
+pub fn of_init() -> Vec<PathBuf> {
+    of_process("1")
+}
+
+fn of_process(pid: &str) -> Vec<PathBuf> {
+    with_ancestors(Path::new("/sys/fs/cgroup"), &fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default())
 }
 
 /// Like [`of_this_process`], for any mount point and contents of `/proc/PID/cgroup`.
