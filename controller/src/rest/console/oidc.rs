@@ -166,7 +166,8 @@ impl Oidc {
         let ca = self.read_optional_file("ca.crt").await;
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(ca.as_bytes()).flatten());
-        let tls = regent_certs::client_with_system_roots(roots).map_err(unavailable)?;
+        let tls = tokio::task::spawn_blocking(|| regent_certs::client_with_system_roots(roots)).await;
+        let tls = tls.map_err(unavailable)?.map_err(unavailable)?;
         Client::builder()
             .tls_backend_preconfigured(tls)
             .https_only(true)
