@@ -35,7 +35,7 @@ pub(crate) struct Options {
     /// How often each fault is measured.
     #[arg(short = 'n', long = "rounds", env = "N", default_value_t = 30)]
     pub(crate) rounds: u32,
-    /// default (lease 3 s) or fast (lease 1 s).
+    /// The timings: default, classic (lease 3 s) or fast (lease 1 s).
     #[arg(long, env = "PROFILE", default_value = "default")]
     pub(crate) profile: Profile,
     /// Number of clients that write continuously, in addition to the measuring writer. The servers accept 90.

@@ -96,7 +96,9 @@ impl Upstream {
         wait: impl Future<Output = Result<T, EngineError>>,
     ) -> Result<T, EngineError> {
         let result = self.superseded.run_until_cancelled(Box::pin(wait)).await;
-        result.unwrap_or_else(|| Err(EngineError::new("follow", Fault::Timeout, "a newer order waits")))
+        result.unwrap_or_else(|| {
+            Err(EngineError::new("follow", Fault::Timeout, "interrupted by the next operation on this server"))
+        })
     }
 }
 

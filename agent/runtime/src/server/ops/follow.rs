@@ -212,7 +212,7 @@ async fn until_superseded(
         biased;
         result = work => result,
         _ = async { tokio::join!(sleep(grace), superseded.cancelled()) } => {
-            Err(EngineError::new("follow", Fault::Timeout, "replication has not started yet, and a newer order waits"))
+            Err(EngineError::new("follow", Fault::Timeout, "interrupted by the next operation before replication had started"))
         }
     }
 }
