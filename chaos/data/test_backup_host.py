@@ -51,9 +51,9 @@ def replica(cluster):
     return cluster.members[2 - cluster.primary().number]
 
 
-def verify(cluster, scratch, server=None):
+def verify(cluster, scratch, *server):
     where = (f"--store=file://{cluster.store}", "--cluster=shop", "--scratch", scratch, "--root", cluster.install.root)
-    how = (f"--user={USER}:{USER}", "--json", "--", server or cluster.install.server)
+    how = (f"--user={USER}:{USER}", "--json", "--", *(server or [cluster.install.server]))
     return json.loads(run(cluster.programs / "regent", "verify-backup", *where, *how, quiet=True))
 
 
@@ -102,6 +102,9 @@ def test_any_machine_verifies_the_newest_backup(cluster, new):
     run("umount", scratch)
     assert "NotEnoughSpace" in refusal and "backup.member" in refusal and not mark.exists()
     new.restore_from(cluster, "--latest", "--dry-run")
+
+    assert error_of(lambda: verify(cluster, scratch, cluster.install.server, "--no-such-option=1"))
+    assert "the last restore of this backup failed" in error_of(lambda: new.restore_from(cluster, "--latest", "--dry-run"))
 
     report = verify(cluster, scratch)
     print(report)

@@ -9,7 +9,6 @@
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR source=machines.sh
 . "$(dirname "$0")/machines.sh"
-programs=$(dirname "$(realpath -m "${REGENT_BIN:-${CARGO_TARGET_DIR:-$repo/target}/debug/regent}")")
 [ "${1:-}" != --programs ] || { programs=$(cd "$2" && pwd); shift 2; }
 [ $# -ge 2 ] || failed 'usage: fresh.sh [--programs DIRECTORY] mysql|mariadb|postgres PYTEST-ARGUMENT…'
 export ENGINE=$1 PROGRAMS=$programs

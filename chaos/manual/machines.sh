@@ -2,6 +2,8 @@
 # The machines are namespaces, so their processes, network and mounts end with the calling script.
 # shellcheck shell=bash source=/dev/null
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
+# shellcheck disable=SC2034 # for the calling script
+programs=$(dirname "$(realpath -m "${REGENT_BIN:-${CARGO_TARGET_DIR:-$repo/target}/debug/regent}")")
 . "$repo/chaos/verdict.sh"
 
 address() { printf '10.0.0.%s' "$1"; }

@@ -8,7 +8,6 @@
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR source=machines.sh
 . "$(dirname "$0")/machines.sh"
-programs=$(dirname "$(realpath -m "${REGENT_BIN:-${CARGO_TARGET_DIR:-$repo/target}/debug/regent}")")
 [ "${1:-}" != --programs ] || { programs=$(cd "$2" && pwd); shift 2; }
 
 # Downloads come first, because the namespaces have no outside network.

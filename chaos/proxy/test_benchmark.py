@@ -81,25 +81,25 @@ def start_routes(stack: ExitStack, cluster: TlsCluster) -> dict[str, Route]:
 def compare(cluster: TlsCluster, routes: dict[str, Route], workload: str) -> dict[str, list[Sample]]:
     """Warms each route up. Each round then starts with another route, so a change of the machine's speed favours none."""
     for route in routes.values():
-        measure(cluster, route, workload, ROUND_SECONDS)
+        measure(cluster, route, workload)
     order = list(routes)
     samples: dict[str, list[Sample]] = {name: [] for name in routes}
     for number in range(1, ROUNDS + 1):
         for name in order:
-            samples[name].append(measure(cluster, routes[name], workload, ROUND_SECONDS))
+            samples[name].append(measure(cluster, routes[name], workload))
         order.append(order.pop(0))
         step(f"{workload} {number}/{ROUNDS}: " + ", ".join(f"{name} {samples[name][-1].queries_per_s:.0f}/s" for name in routes))
     return samples
 
 
-def measure(cluster: TlsCluster, route: Route, workload: str, seconds: int) -> Sample:
+def measure(cluster: TlsCluster, route: Route, workload: str) -> Sample:
     before = cpu_seconds(route.pid)
     if POSTGRES:
-        options = f"--builtin={workload} --protocol=prepared --no-vacuum --client={CLIENTS} --jobs=2 --time={seconds}"
+        options = f"--builtin={workload} --protocol=prepared --no-vacuum --client={CLIENTS} --jobs=2 --time={ROUND_SECONDS}"
         output = run(*cluster.pgbench(route.port, *options.split()))
         queries, rate = number_in(output, r"actually processed: (\d+)"), number_in(output, r"tps = (\S+)")
     else:
-        output = run(*cluster.sysbench(route.port, workload, f"--threads={CLIENTS}", f"--time={seconds}", "run"))
+        output = run(*cluster.sysbench(route.port, workload, f"--threads={CLIENTS}", f"--time={ROUND_SECONDS}", "run"))
         queries, rate = number_in(output, r"queries: +(\d+)"), number_in(output, r"queries: +\d+ +\((\S+)")
     assert queries > 0, output
     return Sample(rate, 1e6 * (cpu_seconds(route.pid) - before) / queries)
