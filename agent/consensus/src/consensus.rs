@@ -117,6 +117,18 @@ impl Consensus {
 
     /// Like [`Self::start`], but resolves the peers' names through `dns`.
     pub async fn start_with_dns(options: Options, dns: Arc<regent_net::DnsCache>) -> Result<Self, StartError> {
+        Self::start_boxed(options, dns).await
+    }
+
+    /// rustc compiles an `async fn` in each crate that awaits it. The box keeps most of openraft out of those crates.
+    fn start_boxed(
+        options: Options,
+        dns: Arc<regent_net::DnsCache>,
+    ) -> openraft::base::BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(Self::open(options, dns))
+    }
+
+    async fn open(options: Options, dns: Arc<regent_net::DnsCache>) -> Result<Self, StartError> {
         let Options { id, admitted, cluster, raft_dir, peers: addresses, timings, tls, listen, handler } = options;
         timings.check()?;
         if tls.member() != Some(id) || tls.own().cluster != cluster {
