@@ -7,13 +7,15 @@ use std::time::Duration;
 use regent_core::EngineKind;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::interval;
+use tokio::time::{Instant, sleep_until};
 
 use super::endpoint_slice::{EpochObservation, SliceChange, next_epoch_time, record_epoch};
 use crate::record::WriteLog;
 use crate::workload::{Session, Targets};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(10);
+/// The interval grows to this fraction of the time spent. Otherwise the probes overload a slow server, so that no login succeeds.
+const BACKOFF_DIVISOR: u32 = 20;
 /// Applies to the connection attempt, and again to the query.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Probes run concurrently, because connections to a deleted pod hang.
@@ -67,10 +69,12 @@ async fn probe(
     service: SocketAddr,
     query: &Arc<str>,
 ) -> bool {
-    let (mut in_flight, mut ticker) = (JoinSet::new(), interval(PROBE_INTERVAL));
+    let started = Instant::now();
+    let (mut in_flight, mut next_probe) = (JoinSet::new(), started);
     while !changes.has_changed().unwrap_or(true) {
         tokio::select! {
-            _ = ticker.tick() => {
+            () = sleep_until(next_probe) => {
+                next_probe = Instant::now() + PROBE_INTERVAL.max(started.elapsed() / BACKOFF_DIVISOR);
                 if in_flight.len() < MAX_IN_FLIGHT {
                     let (targets, query) = (Arc::clone(targets), Arc::clone(query));
                     in_flight.spawn(async move {
