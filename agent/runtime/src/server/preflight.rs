@@ -96,7 +96,8 @@ impl Preflight {
         }
         match self.shared.consensus().call(leader, PeerRequest::SwitchoverObstacle(to), LEADER_TIMEOUT).await {
             Ok(PeerReply::Obstacle(obstacle)) => Ok(obstacle),
-            other => Err(ActError::Unavailable(format!("the leader {leader} did not answer: {other:?}"))),
+            Ok(other) => Err(ActError::Unavailable(format!("the leader {leader} answered {other:?}"))),
+            Err(error) => Err(ActError::Unavailable(format!("the leader {leader} did not answer: {error}"))),
         }
     }
 

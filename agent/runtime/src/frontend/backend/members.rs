@@ -134,7 +134,8 @@ impl AgentBackend {
         }
         match self.shared.consensus().call(member, PeerRequest::Reinit, ACTION_TIMEOUT).await {
             Ok(PeerReply::Done) => Ok(json!({ "result": "will be recloned" })),
-            other => Err(ActError::Unavailable(format!("{member} did not answer: {other:?}"))),
+            Ok(other) => Err(ActError::Unavailable(format!("{member} answered {other:?}"))),
+            Err(error) => Err(ActError::Unavailable(format!("{member} did not answer: {error}"))),
         }
     }
 }
