@@ -34,6 +34,9 @@ trap 'rm -rf "$work"' EXIT
 rm -rf "$work" "$dir"
 mkdir -p "$work/source" "$work/target/debug"
 git archive "$commit" | tar -x -C "$work/source"
+# Cargo reuses the checkout's libraries only if the profiles match.
+sed -i '/^\[profile\./,$d' "$work/source/Cargo.toml"
+sed -n '/^\[profile\./,$p' Cargo.toml >>"$work/source/Cargo.toml"
 built=${CARGO_TARGET_DIR:-$PWD/target}/debug
 if [ -d "$built/deps" ] && [ -d "$built/.fingerprint" ]; then
   # Links where cargo replaces files, copies where it writes into them; what the checkout built of its own is of no use.
