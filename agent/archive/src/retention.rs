@@ -123,8 +123,9 @@ impl RetentionPeriods {
             // Keep a backup whose manifest is unreadable, and the incremental backups that depend on it. They are missing from
             // the catalog, so they would be taken for aborted uploads.
             expired.bases.retain(|id| *id < unlisted || is_listed(id));
-            if !catalogue.bases().iter().any(|base| catalogue.is_usable(base) && base.manifest.at <= self.window_start.max(taken))
-            {
+            let is_fallback =
+                |base: &BaseBackup| is_dependable(catalogue, base) && base.manifest.at <= self.window_start.max(taken);
+            if !catalogue.bases().iter().any(is_fallback) {
                 expired.log_before = None;
             }
         }
@@ -133,7 +134,7 @@ impl RetentionPeriods {
 
     fn expired_by_rules(&self, catalogue: &Catalogue, names: &[BaseId], is_current: bool) -> Expired {
         let bases = catalogue.bases();
-        let usable = |base: &&BaseBackup| catalogue.is_usable(base) && !catalogue.may_have_diverged(base);
+        let usable = |base: &&BaseBackup| is_dependable(catalogue, base);
         let newest = |is_kept: &dyn Fn(&&BaseBackup) -> bool| bases.iter().rfind(is_kept).map(|base| &base.id);
         // Keep a recent archive even without a base backup: the caller may not know yet that this incarnation is current, and its
         // first backup will need the archive.
@@ -167,6 +168,11 @@ impl RetentionPeriods {
         let log_before = if in_window { needed } else { Some((EpochId { generation: u64::MAX, epoch: Epoch(u64::MAX) }, 0)) };
         Expired { bases: expired.chain(aborted).collect(), log_before }
     }
+}
+
+/// Whether older data may expire because `base` can be restored instead.
+fn is_dependable(catalogue: &Catalogue, base: &BaseBackup) -> bool {
+    catalogue.is_usable(base) && !catalogue.may_have_diverged(base)
 }
 
 fn days_before(time: Timestamp, days: i64) -> Timestamp {
