@@ -182,10 +182,15 @@ impl<'v> RollbackData<'v> {
     async fn find(client: &Client, view: &'v ClusterView) -> Self {
         let mut found = Self::default();
         for member in view.members.iter().filter(|member| !member.id.is_source()) {
-            // An error reply is no sign of an outage: a witness has no backups to report.
-            if client.get_raw(&member.api_address, "/backups").await.is_err() {
+            let Ok(reply) = client.get_raw(&member.api_address, "/backups").await else {
                 found.unreachable.push(member);
-            } else if has_rollback_data(&client.for_members(&[&member.api_address])).await {
+                continue;
+            };
+            // An error reply is no sign of an outage: a witness has no backups to report.
+            if reply.status.is_success()
+                && let Ok(backups) = serde_json::from_slice(&reply.body)
+                && has_rollback_data(&client.for_members(&[&member.api_address]), &backups).await
+            {
                 found.holders.push(member);
             }
         }
@@ -193,8 +198,7 @@ impl<'v> RollbackData<'v> {
     }
 }
 
-async fn has_rollback_data(member: &Client) -> bool {
-    let Ok(backups) = member.get::<BackupStatus>("/backups").await else { return false };
+async fn has_rollback_data(member: &Client, backups: &BackupStatus) -> bool {
     // The archiver's report may predate a restore that has just ended, so also check the restore's status.
     backups.kept
         || member.get::<RestoreStatus>("/restore").await.is_ok_and(|last| last.kept && last.over && last.error.is_empty())
