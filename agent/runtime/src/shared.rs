@@ -133,6 +133,10 @@ impl Shared {
         MemberNames::from(&*self.state()).apply(text)
     }
 
+    pub(crate) fn name_of(&self, member: MemberId) -> String {
+        self.with_names(&member.to_string())
+    }
+
     pub(crate) fn host(&self) -> &dyn Host {
         self.host.get().expect("set before any operation starts; a witness runs none").as_ref()
     }

@@ -25,7 +25,8 @@ impl Runtime {
                 self.coordinator_step(Input::Tick { wall_ms: clock::wall_ms() });
             }
             (false, Some(term)) => {
-                tracing::info!(term, leader = ?leadership.leader, "Coordinator stopped on this agent");
+                let leader = leadership.leader.map(|id| self.shared.name_of(id));
+                tracing::info!(term, leader, "Coordinator stopped on this agent");
                 self.coordinator = None;
                 self.pending_renewals.clear();
             }

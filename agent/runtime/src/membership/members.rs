@@ -111,7 +111,7 @@ async fn admit(shared: &Shared, state: &ClusterState, join: Join) -> JoinReply {
         let command = Command::AddMember { id, info: join.info, directory: Some(join.directory) };
         match shared.consensus().propose_local(command, JOIN_TIMEOUT).await {
             Ok(Applied::Rejected(rejection)) => return JoinReply::NotYet(rejection.to_string()),
-            Ok(_) => tracing::info!(member = %id, "Added a member"),
+            Ok(_) => tracing::info!(member = %id, name = %shared.name_of(id), "Added a member"),
             Err(error) => return JoinReply::NotYet(error.to_string()),
         }
     }

@@ -115,7 +115,7 @@ pub(crate) async fn serve_clone(
     if let Err(error) = engine.set_serving_clone(true, PREPARE_TIMEOUT).await {
         return Err(format!("the server cannot serve a clone now, try again later: {error}"));
     }
-    tracing::info!(%to, "Streaming a clone to a member");
+    tracing::info!(to = %shared.name_of(to), "Streaming a clone to a member");
     tokio::spawn(async move {
         let reader = read_fifo(&fifo, sender.clone());
         let job = async { shared.host().call_supervisor(Rpc::Run(job), CLONE_TIMEOUT).await };

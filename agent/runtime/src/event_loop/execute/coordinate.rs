@@ -40,7 +40,7 @@ impl Runtime {
             coordinator::Output::Transfer { to } => {
                 spawn(async move {
                     if let Err(error) = shared.consensus().transfer_leadership(to, PROPOSE_TIMEOUT).await {
-                        tracing::info!(%to, %error, "Cannot transfer the Raft leadership");
+                        tracing::info!(to = %shared.name_of(to), %error, "Cannot transfer the Raft leadership");
                     }
                 });
             }
@@ -81,7 +81,7 @@ impl Runtime {
                 }
             };
             if let Some(Answer::Refused { reason }) = &answer {
-                tracing::info!(to = %shared.with_names(&to.to_string()), reason = shared.with_names(reason), "Order refused");
+                tracing::info!(to = %shared.name_of(to), reason = shared.with_names(reason), "Order refused");
             }
             shared.send(to_event(coordinator::Input::Answered { from: to, ballot, answer })).await;
         });

@@ -54,7 +54,7 @@ impl Executor {
             stream: None,
         };
         if rewind {
-            tracing::info!(donor = %donor.member, "Rewinding the data to the primary's history");
+            tracing::info!(donor = %self.shared.name_of(primary), "Rewinding the data to the primary's history");
             self.wal_recovery()?.rewind(host, &donor).await?;
             if primary.is_source() {
                 self.replace_cluster_marker().await?;
@@ -69,7 +69,7 @@ impl Executor {
         if !copied {
             let pump = fetch(&self.shared, self.engine.as_ref(), primary).await?;
             donor.stream = pump.as_ref().map(|pump| pump.fifo.clone());
-            tracing::info!(donor = %donor.member, "Recloning the database");
+            tracing::info!(donor = %self.shared.name_of(primary), "Recloning the database");
             let copied = self.engine.reclone(host, &donor).await;
             drop(pump);
             copied?;

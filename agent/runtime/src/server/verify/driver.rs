@@ -240,7 +240,9 @@ impl Driver {
                         sleep(Duration::from_millis(ms).min(CATCH_UP_TIMEOUT)).await;
                         continue;
                     }
-                    reply => tracing::info!(%member, ?reply, "Cannot determine which data are correct"),
+                    reply => {
+                        tracing::info!(member = %self.shared.name_of(member), ?reply, "Cannot determine which data are correct")
+                    }
                 }
                 break;
             }
