@@ -37,7 +37,8 @@ def shape(value: object, path: str = "") -> Iterator[str]:
     """The path of each JSON field, and the type of each value that is not null."""
     if isinstance(value, dict):
         for key, field in value.items():
-            name = f"{path}.{'N' if key.isdigit() else key}"
+            # Member IDs and addresses differ between runs.
+            name = f"{path}.{'N' if re.fullmatch('[0-9.:]+', key) else key}"
             yield name
             # Which phases a promotion has depends on its timing.
             yield from () if key == "phases_ms" else shape(field, name)
