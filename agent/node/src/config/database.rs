@@ -137,13 +137,13 @@ pub struct Supervisor {
     /// Unix socket between the agent and the supervisor, in a directory that [only root can change](../security/systemd.md).
     /// Required.
     pub socket: PathBuf,
-    /// The server binary and its first arguments, as a list. Only `regent run` uses it. Required for `regent run`.
+    /// The server binary and its first arguments, as a list. Backups and restores also start it. Required for `regent run`.
     #[serde(default)]
     pub command: Vec<String>,
-    /// The server's user, as a name or `uid[:gid]`. Only `regent run` uses it. Default: the supervisor's user.
+    /// The server's user, as a name or `uid[:gid]`. `regent run`, backups and restores use it. Default: the supervisor's user.
     #[serde(default)]
     pub user: Option<String>,
-    /// The server's root directory (chroot). Only `regent run` uses it. Default: none.
+    /// The server's root directory (chroot). `regent run`, backups and restores use it. Default: none.
     #[serde(default)]
     pub root: Option<PathBuf>,
 }
