@@ -16,7 +16,8 @@ const SAFE_FUNCTIONS: &str = "and case cast char_length coalesce concat concat_w
 pub(super) fn is_unsafe(name: &str, sql: &str) -> bool {
     // The applier thread runs the other settings with all privileges, so they may set global variables.
     let is_connect = "init_connect".starts_with(strip_prefixes(name));
-    is_init_sql(name) && !if is_connect { only_sets_session(sql) } else { all_statements(sql, is_safe_set) }
+    let is_safe = if is_connect { only_sets_session(sql) } else { all_statements(sql, is_safe_set) };
+    is_init_sql(name) && !is_safe
 }
 
 /// Whether the setting holds initialisation SQL, in any spelling that the servers accept.

@@ -50,22 +50,22 @@ impl CleanupList {
     }
 
     /// Runs `sql` in a new session, and then `record` if it succeeded.
-    pub(super) async fn run_ddl<T: Send + 'static>(
+    pub(super) async fn run_ddl(
         &self,
         login: &Target,
         sql: String,
-        record: impl FnOnce(&mut CreatedObjects) -> T + Send + 'static,
-    ) -> Result<T, EngineError> {
+        record: impl FnOnce(&mut CreatedObjects) + Send + 'static,
+    ) -> Result<(), EngineError> {
         let mut session = Sink::connect(login, None).await?.session;
         self.run_to_completion(async move { Ok(session.run(&statement_call(), &sql).await?) }, record).await
     }
 
     /// The server completes DDL even if its client is gone. So the result must be recorded even if the caller is cancelled.
-    async fn run_to_completion<T: Send + 'static>(
+    async fn run_to_completion(
         &self,
         statement: impl Future<Output = Result<(), EngineError>> + Send + 'static,
-        record: impl FnOnce(&mut CreatedObjects) -> T + Send + 'static,
-    ) -> Result<T, EngineError> {
+        record: impl FnOnce(&mut CreatedObjects) + Send + 'static,
+    ) -> Result<(), EngineError> {
         self.without_cancellation(|mut created| async move { statement.await.map(|()| record(&mut created)) }).await
     }
 
