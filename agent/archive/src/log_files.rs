@@ -197,7 +197,7 @@ impl LogAssembler {
     fn check_target(&self, was_found: bool) -> Result<(), Error> {
         match &self.plan.wish {
             RecoveryTarget::Before(text) if !was_found => Err(Error::Invalid(
-                Reason::TargetOutOfRange.tag(format!("the log after the base backup has no transaction {text}")),
+                Reason::TargetOutOfRange.tag(format!("the WAL or binlog after the base backup has no transaction {text}")),
             )),
             _ => Ok(()),
         }

@@ -213,7 +213,7 @@ async fn with_write_times(mut bytes: Vec<u8>, sampler: Option<Sampler>, extents:
 fn read_error(failure: TailError) -> Error {
     match failure {
         TailError::Other(error) => error,
-        TailError::Purged(file) => Error::Invalid(format!("there is no log to archive: {file} is missing")),
+        TailError::Purged(file) => Error::Invalid(format!("there is no WAL or binlog to archive: {file} is missing")),
     }
 }
 

@@ -143,14 +143,14 @@ impl DirStatus {
         let file = NonceFile { nonce: rand::random() };
         let written = serde_json::to_vec(&file).map_err(io::Error::from);
         let written = written.and_then(|bytes| write_durably(dir, JOIN_NONCE_FILE, &bytes));
-        written.map_err(|source| IdentityError::Io { what: "write its number", dir: dir.to_owned(), source })?;
+        written.map_err(|source| IdentityError::Io { what: "write the join nonce", dir: dir.to_owned(), source })?;
         Ok(Self { directory: file.nonce, taken: None })
     }
 }
 
 impl NonceFile {
     fn read(dir: &Path) -> Result<Option<Self>, IdentityError> {
-        let failed = |source| IdentityError::Io { what: "read its number", dir: dir.to_owned(), source };
+        let failed = |source| IdentityError::Io { what: "read the join nonce", dir: dir.to_owned(), source };
         match fs::read(dir.join(JOIN_NONCE_FILE)) {
             Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|error| failed(error.into())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

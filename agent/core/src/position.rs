@@ -31,7 +31,7 @@ pub enum Position {
 
 /// A position could not be parsed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("'{text}' is no {what}")]
+#[error("'{text}' is not a valid {what}")]
 pub struct PositionError {
     /// The expected kind of position.
     pub what: &'static str,

@@ -104,7 +104,7 @@ reasons! {
         "Convert them to InnoDB.";
     SystemTablesOutdated: "MariaDB's system tables are older than the server.",
         "Run `mariadb-upgrade` on the member.";
-    WalArchiveFailing: "The WAL archive does not take every file.",
+    WalArchiveFailing: "The WAL archive does not accept every file.",
         "Check `archive_command` and the server log.";
     CdcConsumerInactive: "The replication slot of an inactive CDC consumer retains WAL.",
         "Start the consumer, or drop its slot.";

@@ -15,11 +15,11 @@ use crate::args::{Output, PromoteArgs};
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::member::find;
-use crate::tables::{milliseconds, name, phases, variant_name};
+use crate::tables::{milliseconds, name, phases};
 use crate::terminal;
 
 /// The operation's name and API path. Without `take_over`, no agent stops writes on a source server.
-const CUTOVER: (&str, &str) = ("take-over", "/switchover?take_over");
+const CUTOVER: (&str, &str) = ("cutover", "/switchover?take_over");
 /// An agent replies within this time, even if the change is still in progress.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(12);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -60,7 +60,7 @@ pub(crate) async fn cutover(
     }
     if lost {
         let body = failover_body(args, args.dry_run, true);
-        return promote(client, ("take-over", "/failover?take_over"), args, &body, output).await;
+        return promote(client, ("cutover", "/failover?take_over"), args, &body, output).await;
     }
     if when_possible {
         confirm(args.yes, &format!("Cut over to {} as soon as all checks pass?", view.name))?;
@@ -100,7 +100,9 @@ async fn logical_cutover(
     output: Output,
 ) -> Result<(), Failure> {
     if args.to.is_some() {
-        return Err(Failure::Refused("this cluster has a primary, and only it can take over: omit --to".to_owned()));
+        return Err(Failure::Refused(
+            "this cluster has a primary, and a cutover cannot promote another member: omit --to".to_owned(),
+        ));
     }
     let path = if lost { "/failover?take_over" } else { CUTOVER.1 };
     if !args.dry_run && !args.yes && !when_possible {
@@ -300,8 +302,7 @@ fn summary(action: &str, view: &ClusterView, entry: &HistoryEntry) -> String {
     // After a forced failover, show what is known about the data loss.
     let details = if entry.reason == PromotionReason::Forced { format!("\n{}", entry.why) } else { String::new() };
     format!(
-        "{action} {}: {} is primary in epoch {}\ngap {} (phases: {}){lost}{details}",
-        variant_name(&entry.outcome),
+        "{action} completed: {} is primary in epoch {}\ngap {} (phases: {}){lost}{details}",
         name(view, entry.member),
         entry.epoch.0,
         milliseconds(entry.until_writable_ms()),

@@ -378,11 +378,11 @@ impl SyncReplication for Mysql {
     }
 
     async fn set_sync_rule(&self, rule: &types::SyncRule, deadline: Duration) -> Result<(), EngineError> {
-        self.apply_sync_rule(rule, &Call::new("set the sync rule", deadline)).await
+        self.apply_sync_rule(rule, &Call::new("configure synchronous replication", deadline)).await
     }
 
     async fn confirm_sync_rule(&self, deadline: Duration) -> Result<Position, EngineError> {
-        self.commit_marker(&Call::new("confirm the sync rule", deadline)).await
+        self.commit_marker(&Call::new("confirm synchronous replication", deadline)).await
     }
 
     async fn exclude_replica(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError> {

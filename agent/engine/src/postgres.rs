@@ -422,11 +422,11 @@ impl SyncReplication for Postgres {
     }
 
     async fn set_sync_rule(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError> {
-        self.set_rule_now(rule, Call::new("set the sync rule", deadline)).await
+        self.set_rule_now(rule, Call::new("configure synchronous replication", deadline)).await
     }
 
     async fn confirm_sync_rule(&self, deadline: Duration) -> Result<Position, EngineError> {
-        self.confirm_rule_now(Call::new("confirm the sync rule", deadline)).await
+        self.confirm_rule_now(Call::new("confirm synchronous replication", deadline)).await
     }
 
     async fn exclude_replica(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError> {

@@ -98,7 +98,7 @@ impl DeadManSwitch {
     pub(crate) fn suspend(&self, epoch: u64) -> Result<(), Error> {
         let mut state = self.lock();
         if state.newest_epoch != epoch || !(state.suspends_next() || state.suspension.is_some()) {
-            return Err(Error::Refused(format!("the switch is not armed to suspend a server in epoch {epoch}")));
+            return Err(Error::Refused(format!("the dead-man's switch is not armed to suspend a server in epoch {epoch}")));
         }
         self.stop_processes(&mut state);
         Ok(())
@@ -123,7 +123,7 @@ impl DeadManSwitch {
         let mut state = self.lock();
         match state.armed {
             Some(arm) if arm.epoch != epoch => {
-                Err(Error::Refused(format!("the switch is armed for epoch {}, not {epoch}", arm.epoch)))
+                Err(Error::Refused(format!("the dead-man's switch is armed for epoch {}, not {epoch}", arm.epoch)))
             }
             _ if state.suspension.is_some() => {
                 self.fire(state);
@@ -233,7 +233,7 @@ impl DeadManSwitch {
             Itimerspec { it_interval: Timespec { tv_sec: 0, tv_nsec: 0 }, it_value: to_timespec(Duration::from_nanos(at_ns)) };
         timerfd_settime(&self.timer, TimerfdTimerFlags::ABSTIME, &value)
             .map(drop)
-            .map_err(Error::system("set the switch's timer"))
+            .map_err(Error::system("set the timer of the dead-man's switch"))
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

@@ -33,7 +33,7 @@ impl CloneStream {
             let frame = frame.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "the donor does not respond"))?;
             match frame {
                 None => return Ok(None),
-                Some(Err(error)) => return Err(io::Error::other(format!("receive a donation: {error}"))),
+                Some(Err(error)) => return Err(io::Error::other(format!("receive the clone stream: {error}"))),
                 // Skip HTTP trailers, which carry no data.
                 Some(Ok(frame)) => {
                     if let Ok(data) = frame.into_data() {

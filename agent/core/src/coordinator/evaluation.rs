@@ -22,7 +22,7 @@ impl Coordinator {
         if !epoch_ended {
             let wait = self.lease_expiry_wait(now);
             self.status = format!(
-                "replacing {}: {} answers, the lease ends in {} ms",
+                "replacing {}: {} member(s) answered, the lease ends in {} ms",
                 replacement.former_primary,
                 answered.len(),
                 wait.as_millis()

@@ -36,9 +36,15 @@ impl Member {
         match (&op, &self.goal) {
             (Op::Promote { .. }, Goal::Serve { epoch, .. }) => {
                 let epoch = *epoch;
-                invariant!(self.record.appointed.is_some_and(|(recorded, _)| recorded == epoch), "promote without a record");
-                invariant!(epoch > self.record.vacated, "promote in vacated {epoch}");
-                invariant!(self.armed_deadline.is_some_and(|(armed, _)| armed == epoch), "promote before the switch is armed");
+                invariant!(
+                    self.record.appointed.is_some_and(|(recorded, _)| recorded == epoch),
+                    "promotion without a persisted selection as primary"
+                );
+                invariant!(epoch > self.record.vacated, "promotion after stepping down in {epoch}");
+                invariant!(
+                    self.armed_deadline.is_some_and(|(armed, _)| armed == epoch),
+                    "promotion before the dead-man's switch is armed"
+                );
                 self.server = Server::Up(ServerMode::Promoting(epoch));
                 self.sync.reset();
                 self.health.reset();

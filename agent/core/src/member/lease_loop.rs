@@ -102,7 +102,7 @@ impl Member {
             self.fencing.on_deadline_armed(deadline);
         } else if self.writable_epoch() != Some(epoch) {
             // The server is not writable yet, and nothing would fence it. Decline the promotion.
-            self.step_down(epoch, "the supervisor refused the deadline", None, None);
+            self.step_down(epoch, "the supervisor refused the lease deadline", None, None);
         }
     }
 

@@ -60,7 +60,7 @@ impl Member {
             }
             (_, Some((epoch, _))) => {
                 self.server = Server::Up(ServerMode::Doomed);
-                self.kill(&format!("{epoch} ended with its supervisor"));
+                self.kill(&format!("it cannot resume as primary of {epoch} under this supervisor"));
             }
             _ if empty && self.running_op.is_none() => {
                 // An agent died during initialisation or a rewind, so the running server's data are unusable.

@@ -88,7 +88,7 @@ impl Member {
             if let Some(Applied::Rejected(rejection)) = applied
                 && self.writable_epoch() == Some(epoch)
             {
-                self.kill(&format!("cannot serve {epoch}: {rejection}"));
+                self.kill(&format!("cannot be primary in {epoch}: {rejection}"));
             }
             return;
         }

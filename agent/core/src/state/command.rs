@@ -269,7 +269,7 @@ impl fmt::Display for Command {
             Self::Appoint(decision) => {
                 write!(f, "promote {} after {} ({:?})", decision.member, decision.epoch, decision.reason)
             }
-            Self::Serving { member, epoch, .. } => write!(f, "{member} serves {epoch}"),
+            Self::Serving { member, epoch, .. } => write!(f, "{member} is the writable primary in {epoch}"),
             Self::CorrectLoss { epoch, lost } => write!(f, "{lost} were lost when {epoch} began"),
             Self::Vacate { member, epoch, reason, .. } => write!(f, "{member} steps down in {epoch}: {reason}"),
             Self::SetSync(change) => {

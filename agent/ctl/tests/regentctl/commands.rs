@@ -220,7 +220,7 @@ fn switchover_waits_and_prints_downtime_and_phases() {
     assert!(output.status.success(), "{}", stderr_of(&output));
     let text = stdout_of(&output);
     println!("{text}");
-    assert!(text.contains("switchover served: db-2 is primary in epoch 8"), "{text}");
+    assert!(text.contains("switchover completed: db-2 is primary in epoch 8"), "{text}");
     assert!(
         text.contains("gap 37.8 ms (phases: fence 12.5 ms, freeze 3.2 ms, choose 1.0 ms, promote 21.0 ms, publish 4.0 ms)"),
         "{text}"
@@ -297,7 +297,7 @@ fn cutover_request_sets_the_take_over_flag() {
         fixture.fake.with_state(|world| world.cluster.primary = Some(MemberId::SOURCE));
         let arguments: Vec<&str> = ["take-over", "--yes"].into_iter().chain(lost).collect();
         let output = fixture.run(&arguments);
-        assert!(output.status.success() && stdout_of(&output).contains("take-over served"), "{}", stderr_of(&output));
+        assert!(output.status.success() && stdout_of(&output).contains("cutover completed"), "{}", stderr_of(&output));
         assert_eq!(fixture.fake.with_state(|world| world.actions.clone()), [expected]);
     }
 }

@@ -7,7 +7,8 @@ use regent_core::Reason;
 
 pub(super) const KEY_CHANGED: &str = "the encryption key has changed, and no base backup has the new one yet: \
                                       give all members the same backup.key_file";
-pub(super) const ARCHIVE_GAP: &str = "the archived log has a gap: later writes cannot be restored until the next base backup";
+pub(super) const ARCHIVE_GAP: &str =
+    "the archived WAL or binlog has a gap: later writes cannot be restored until the next base backup";
 
 /// Reports that another copy of the cluster shares the repository. `open`: the forks of history `own` that are not abandoned.
 pub(super) fn fork(own: &str, open: &[String]) -> Option<String> {

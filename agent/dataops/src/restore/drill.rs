@@ -42,7 +42,8 @@ pub(super) struct Report {
 pub(super) async fn run(config: &Config, me: MemberId, plan: &RestorePlan) -> anyhow::Result<Report> {
     let _claim = scratch::TaskLock::acquire(config, scratch::DRILL_SUFFIX)?;
     if !plan.shortfalls.is_empty() {
-        let error = anyhow::anyhow!("the newest backup and log cannot be restored: {}", plan.shortfalls.join("; "));
+        let error =
+            anyhow::anyhow!("the newest base backup and its WAL or binlog cannot be restored: {}", plan.shortfalls.join("; "));
         record_planning_failure(&plan.history, &config.member.name, &error).await;
         return Err(error);
     }

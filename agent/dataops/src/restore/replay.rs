@@ -154,7 +154,7 @@ async fn await_replay(
     ops: &dyn TemporaryOps,
     (from, to): (&Position, &Position),
 ) -> Result<Position, EngineError> {
-    let progress = ProgressReport::new("applying the log");
+    let progress = ProgressReport::new("applying the WAL or binlog");
     let total = to.amount().saturating_sub(from.amount());
     let (mut watch, started, mut is_fed) = (ReplayMonitor::default(), Instant::now(), false);
     let mut feed = pin!(ops.begin(REPLAY_TIMEOUT));
@@ -168,7 +168,7 @@ async fn await_replay(
             }
             ReplayState::Stalled => {
                 let detail = format!("the server has made no progress for {} min", STALL_TIMEOUT.as_secs() / 60);
-                return Err(EngineError::new("replay the log", Fault::Timeout, detail));
+                return Err(EngineError::new("replay the WAL or binlog", Fault::Timeout, detail));
             }
         }
         progress.update_replay(Progress { done: now.position.amount().saturating_sub(from.amount()), total }, to);

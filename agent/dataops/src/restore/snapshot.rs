@@ -210,7 +210,7 @@ async fn recover(
     }
     let history = BackupHistory::open(&store, cluster, args.founding.as_deref().unwrap_or(&journal.mark.founding));
     let plan = history.plan_from(copy.as_base_backup(&journal.mark)?, &target).await??;
-    let report = ProgressReport::new("downloading the log");
+    let report = ProgressReport::new("downloading the WAL or binlog");
     let dir = with_suffix(data, ".log");
     remove(&dir)?;
     space_check::check(data, plan.pieces.iter().flat_map(|piece| &piece.extents).map(|extent| extent.bytes).sum())?;

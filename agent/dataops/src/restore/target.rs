@@ -206,7 +206,7 @@ impl TargetDir {
         let fetched = async { history.fetch_base(&recovery.base, &self.data_dir, &notify).await.map_err(anyhow::Error::from) };
         let manifest = self.guard_free_space(Box::pin(fetched)).await?;
         report.done(&format!("{} MiB", manifest.bytes >> 20));
-        let report = ProgressReport::new("downloading the log");
+        let report = ProgressReport::new("downloading the WAL or binlog");
         let notify = |progress| report.update(progress);
         let fetched = async {
             history.fetch_log_after(&self.data_dir, recovery, &self.log_dir, &notify).await.map_err(anyhow::Error::from)

@@ -185,7 +185,7 @@ pub(super) async fn init_position(sql: &mut Session, call: &Call, config: &Confi
     if position.is_empty() || (has_reached(&state.slave_pos, position) && !state.slave_pos.is_empty()) {
         return Ok(());
     }
-    tracing::info!(position = position, "this is a fresh copy");
+    tracing::info!(position = position, "Setting gtid_slave_pos to the position of the new clone");
     Ok(sql.run(call, &format!("SET GLOBAL gtid_slave_pos={}", literal(position))).await?)
 }
 

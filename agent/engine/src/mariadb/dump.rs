@@ -121,7 +121,11 @@ async fn begin_snapshot(source: &mut Source) -> Result<String, EngineError> {
         .await?
         .concat();
     if position.is_empty() {
-        return Err(EngineError::new(ACTION, Fault::Server, "the source server does not tell the GTID position of its snapshot"));
+        return Err(EngineError::new(
+            ACTION,
+            Fault::Server,
+            "the source server does not report the GTID position of its snapshot",
+        ));
     }
     Ok(position)
 }

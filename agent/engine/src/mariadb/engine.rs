@@ -240,7 +240,7 @@ impl SyncReplication for Mariadb {
     }
 
     async fn set_sync_rule(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError> {
-        let call = Call::new("set the sync rule", deadline);
+        let call = Call::new("configure synchronous replication", deadline);
         let mut sql = self.control(&call).await?;
         sync::set_semi_sync(&mut sql, &call, rule).await
     }

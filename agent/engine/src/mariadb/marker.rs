@@ -15,8 +15,8 @@ const MARKER_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 impl Mariadb {
     /// See [`crate::traits::SyncReplication::confirm_sync_rule`].
     pub(super) async fn write_marker(&self, deadline: Duration) -> Result<Position, EngineError> {
-        let call = Call::new("confirm the sync rule", deadline);
-        let timeout = || call.error(Fault::Timeout, "no replica acknowledged the marker in time");
+        let call = Call::new("confirm synchronous replication", deadline);
+        let timeout = || call.error(Fault::Timeout, "no replica acknowledged the marker transaction in time");
         let Ok(mut pending) = tokio::time::timeout_at(call.deadline, self.pending_marker.lock()).await else {
             return Err(timeout());
         };
@@ -30,7 +30,7 @@ impl Mariadb {
         sync::semi_sync_position(&mut *self.monitor.lock(&call).await?, &call).await?;
         let marker = pending.insert(tokio::spawn(async move {
             let _guard = guard;
-            let call = Call::new("write the marker", MARKER_TIMEOUT);
+            let call = Call::new("write the marker transaction", MARKER_TIMEOUT);
             session.run(&call, sync::MARKER).await
         }));
         let result = tokio::time::timeout_at(call.deadline, marker).await.map_err(|_| timeout())?;

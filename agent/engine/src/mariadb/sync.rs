@@ -102,10 +102,10 @@ pub(super) async fn semi_sync_position(sql: &mut Session, call: &Call) -> Result
     let state = ServerState::read(sql, call).await?;
     let status = sql.row(call, "SHOW GLOBAL STATUS LIKE 'Rpl\\_semi\\_sync\\_master\\_status'").await?;
     if state.read_only {
-        return Err(call.error(Fault::ReadOnly, "only a serving primary has a sync rule"));
+        return Err(call.error(Fault::ReadOnly, "semi-synchronous replication needs a writable primary"));
     }
     if !state.waits_for_acks || !status.is_some_and(|row| row.flag("Value")) {
-        return Err(call.error(Fault::Refused, "no sync rule is in force"));
+        return Err(call.error(Fault::Refused, "semi-synchronous replication is not active"));
     }
     Ok(Position::Mariadb(state.executed()?))
 }

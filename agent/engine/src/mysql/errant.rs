@@ -34,7 +34,7 @@ impl ErrantTransactions for Mysql {
 
     async fn repair(&self, found: &Position, _primary: &Position, deadline: Duration) -> Result<(), EngineError> {
         let Position::Mysql(found) = found else { return Ok(()) };
-        let call = &Call::new("cover errant transactions", deadline);
+        let call = &Call::new("inject empty transactions for errant GTIDs", deadline);
         let sql = &mut self.admin_port.connect(call).await?;
         let missing = found.minus(&executed_gtids(sql, call).await?);
         for (source, number) in missing.gtids() {

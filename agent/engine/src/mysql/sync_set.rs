@@ -60,7 +60,11 @@ impl Mysql {
             0 => !row.flag("enabled"),
             count => row.flag("enabled") && row.number("count") == Some(u64::from(count)),
         };
-        if is_set { Ok(()) } else { Err(call.error(Fault::Server, "the server did not keep the sync rule")) }
+        if is_set {
+            Ok(())
+        } else {
+            Err(call.error(Fault::Server, "the server did not keep the semi-synchronous replication settings"))
+        }
     }
 
     /// Commits a binlogged marker row, which waits for acknowledgements like any commit: see
@@ -70,7 +74,7 @@ impl Mysql {
         let mut session = self.marker.lock(call).await?;
         if let Err(failed) = session.run(call, accounts::MARKER).await {
             let is_blocked = failed.number == 1205;
-            let timeout = || call.error(Fault::Timeout, "an earlier marker still waits for an acknowledgement");
+            let timeout = || call.error(Fault::Timeout, "an earlier marker transaction still waits for an acknowledgement");
             return Err(if is_blocked { timeout() } else { failed.into() });
         }
         let row = session.row(call, "SELECT @@GLOBAL.gtid_executed AS executed").await?.unwrap_or_default();

@@ -116,7 +116,7 @@ pub(crate) async fn review_restored(session: &mut Session, call: &Call, handover
         if is_disabled(&event, &disabled) || handover.is_event_disabled.get(&name(&event)) == Some(&true) {
             disable(session, call, &event).await?;
         } else {
-            let warning = "runs as soon as the restored data serve. The server setting `event_scheduler: \"OFF\"` holds it";
+            let warning = "runs as soon as the restored database accepts writes. Set `event_scheduler: \"OFF\"` to prevent that";
             notes.push(disable_or_warn(session, call, &event, handover.hold_events, warning).await?);
         }
     }
@@ -152,7 +152,7 @@ async fn disable_or_warn(
         return Ok(format!("{name} {warning}"));
     }
     disable(session, call, event).await?;
-    Ok(format!("{name} is disabled. To release it: {}", alter_sql(event, "ENABLE")))
+    Ok(format!("{name} is disabled. To enable it: {}", alter_sql(event, "ENABLE")))
 }
 
 /// Disables an event. Only for a temporary server, because it turns `read_only` off.

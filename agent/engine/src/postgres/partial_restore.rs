@@ -190,7 +190,7 @@ impl Postgres {
             plan.dump_options.push("--no-tablespaces".to_owned());
             plan.report
                 .left_out
-                .push(format!("tablespace {absent}: the cluster lacks it, so the copy lies in the default tablespace"));
+                .push(format!("tablespace {absent}: the cluster lacks it, so the copy is in the default tablespace"));
         }
         Ok(())
     }

@@ -130,7 +130,7 @@ impl Postgres {
         } else {
             end_walsenders(session, &old).await?;
         }
-        tracing::info!(rule = desired, "the sync rule has changed");
+        tracing::info!(rule = desired, "the synchronous replication settings have changed");
         self.state().active_rule = Some(desired);
         Ok(())
     }
@@ -211,7 +211,7 @@ impl Postgres {
         if !proven {
             // Replicas acknowledge faster than the agent can poll, so force a checkpoint, before which the checkpointer reloads
             // its settings.
-            tracing::info!("proving by a checkpoint that commits wait for replicas");
+            tracing::info!("forcing a checkpoint to verify that commits wait for replicas");
             let target = self.control.target().clone().with_setting("statement_timeout", CHECKPOINT_TIMEOUT);
             target.connect(call).await?.run("CHECKPOINT").await?;
         }
@@ -258,13 +258,13 @@ impl Postgres {
     }
 
     async fn terminate_test_commit(&self, pid: String) {
-        let call = Call::new("end a marker", Duration::from_millis(500));
+        let call = Call::new("terminate a marker transaction", Duration::from_millis(500));
         let result = match self.control.target().connect(call).await {
             Ok(mut session) => session.run(&format!("SELECT pg_terminate_backend({pid})")).await,
             Err(error) => Err(error),
         };
         if let Err(error) = result {
-            tracing::debug!(%error, "a marker still waits for replicas");
+            tracing::debug!(%error, "a marker transaction still waits for replicas");
         }
     }
 
@@ -364,7 +364,7 @@ async fn end_walsenders(session: &mut SessionGuard<'_>, old: &[Row]) -> Result<(
     session.run(&format!("SELECT pg_terminate_backend(pid) FROM pg_stat_replication WHERE pid IN ({list})")).await?;
     let poll_sql = format!("SELECT 1 FROM pg_stat_activity WHERE backend_type = 'walsender' AND pid IN ({list})");
     while !session.rows(&poll_sql).await?.is_empty() {
-        session.call().pause(POLL_INTERVAL, "streams with the old rule to end").await?;
+        session.call().pause(POLL_INTERVAL, "WAL senders with the old settings to end").await?;
     }
     Ok(())
 }
@@ -386,9 +386,9 @@ async fn wait_until_flushed(session: &mut SessionGuard<'_>, lsn: Lsn, acks: usiz
     );
     let started = Instant::now();
     while session.row(&poll_sql).await?.parse::<usize>("held").unwrap_or(0) < acks {
-        session.call().pause(POLL_INTERVAL, "replicas to hold the marker").await?;
+        session.call().pause(POLL_INTERVAL, "replicas to acknowledge the marker transaction").await?;
     }
-    tracing::debug!(waited = ?started.elapsed(), %lsn, "the sync rule is in force");
+    tracing::debug!(waited = ?started.elapsed(), %lsn, "the synchronous replication settings are in effect");
     Ok(())
 }
 

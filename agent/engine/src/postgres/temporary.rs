@@ -51,7 +51,7 @@ const RESTORE_WARNINGS_SQL: &str = "\
 const HAS_CRON: &str = "SELECT FROM pg_extension WHERE extname = 'pg_cron'";
 const CRON_WARNING: &str = "pg_cron runs its jobs once the server starts. --hold-events disables them";
 const DISABLE_CRON_JOBS: &str = "UPDATE cron.job SET active = false WHERE active \
-    RETURNING format('pg_cron job %s is disabled. To release it: SELECT cron.alter_job(%1$s, active := true)', jobid) AS note";
+    RETURNING format('pg_cron job %s is disabled. To enable it: SELECT cron.alter_job(%1$s, active := true)', jobid) AS note";
 
 const PAUSE_STATE: &str = "SELECT pg_get_wal_replay_pause_state() AS pause";
 

@@ -85,7 +85,7 @@ impl Worker {
     async fn prefetch(&mut self) {
         match self.shared.client.get(&self.path).await {
             Ok(object) => self.prefetched_object = Some(object),
-            Err(error) => tracing::debug!(object = self.target.name(), %error, "Not fetched ahead"),
+            Err(error) => tracing::debug!(object = self.target.name(), %error, "Cannot prefetch the Kubernetes object"),
         }
     }
 

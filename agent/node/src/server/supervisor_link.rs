@@ -305,7 +305,7 @@ impl Connection {
         line.push(b'\n');
         match timeout(IO_TIMEOUT, self.stream.write_all(&line)).await {
             Ok(written) => written.map_err(|error| error.to_string()),
-            Err(_) => Err("the supervisor does not read".to_owned()),
+            Err(_) => Err("writing to the supervisor timed out".to_owned()),
         }
     }
 

@@ -354,7 +354,7 @@ fn watch_raft_failure(consensus: &Consensus, shared: &Arc<Shared>) {
         while failure.changed().await.is_ok() {
             let reason = failure.borrow().clone();
             if let Some(reason) = reason {
-                fence_and_exit(&shared, &format!("Raft has ended: {reason}")).await;
+                fence_and_exit(&shared, &format!("Raft has stopped: {reason}")).await;
             }
         }
     });
@@ -379,8 +379,8 @@ fn spawn_record_writer(file: RecordFile, shared: &Arc<Shared>, record: Record) -
             let file = file.clone();
             match tokio::task::spawn_blocking(move || file.write(&record)).await {
                 Ok(Ok(())) => shared.send(Event::Member(Box::new(Input::Persisted { seq }))).await,
-                Ok(Err(error)) => fence_and_exit(&shared, &format!("cannot write the member's record: {error}")).await,
-                Err(error) => fence_and_exit(&shared, &format!("cannot write the member's record: {error}")).await,
+                Ok(Err(error)) => fence_and_exit(&shared, &format!("cannot write the agent's state file: {error}")).await,
+                Err(error) => fence_and_exit(&shared, &format!("cannot write the agent's state file: {error}")).await,
             }
         }
     });

@@ -146,7 +146,8 @@ impl Runtime {
             }
             let unreported = |view: &&mut MemberView| view.age_ms.is_none() && coordinator.last_role(now, view.id).is_some();
             for view in members.values_mut().filter(unreported) {
-                view.why_not = Reason::MemberUnreachable.tag(format!("{UNREACHABLE} since {} leads", self.shared.me));
+                view.why_not =
+                    Reason::MemberUnreachable.tag(format!("{UNREACHABLE} since {} became Raft leader", self.shared.me));
             }
         } else if let Some(view) = self.leader_view.as_ref().filter(|_| !cut_off) {
             status.clone_from(&view.status);

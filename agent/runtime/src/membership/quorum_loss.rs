@@ -72,7 +72,7 @@ impl LostMembers {
                 fence_and_exit(&shared, reason).await;
             }
             // A replica's server keeps running, because it may be promoted.
-            tracing::error!(reason, "{}", Reason::AgentAborted.tag("The agent ends"));
+            tracing::error!(reason, "{}", Reason::AgentAborted.tag("The agent is exiting"));
             std::process::exit(70)
         });
         Ok(())

@@ -103,7 +103,7 @@ async fn try_repair(shared: &Shared, engine: &dyn DatabaseEngine) -> bool {
     }
     let Some((errant, primary)) = errant_handler(engine).zip(remote_primary(shared)) else { return false };
     let covered = request_empty_commits(shared, errant, &primary).await;
-    covered.inspect_err(|error| tracing::info!(%error, "Errant transactions are not covered yet")).is_ok()
+    covered.inspect_err(|error| tracing::info!(%error, "Cannot inject empty transactions for errant GTIDs yet")).is_ok()
 }
 
 async fn request_empty_commits(shared: &Shared, errant: &dyn ErrantTransactions, primary: &Primary) -> anyhow::Result<()> {
@@ -133,7 +133,7 @@ pub(crate) async fn commit_empty_transactions(engine: Option<&dyn DatabaseEngine
     };
     match errant.repair(gtids, &Position::empty(EngineKind::Mysql), REPAIR_TIMEOUT).await {
         Ok(()) => {
-            tracing::info!(%gtids, "Covered a replica's errant transactions, which changed no data");
+            tracing::info!(%gtids, "Injected empty transactions for a replica's errant transactions, which changed no data");
             PeerReply::Done
         }
         Err(error) => PeerReply::Failed(error.to_string()),

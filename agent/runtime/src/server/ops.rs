@@ -187,7 +187,7 @@ impl Executor {
                 match shared.host().call_supervisor(rpc, TIMEOUT).await {
                     Ok(_) => return,
                     // Retry, because the supervisor may be busy probing the data volume.
-                    Err(error) => tracing::debug!(%error, "The data directory is not marked yet"),
+                    Err(error) => tracing::debug!(%error, "Cannot write the cluster marker to the data directory yet"),
                 }
                 sleep(TIMEOUT).await;
             }
@@ -195,7 +195,8 @@ impl Executor {
     }
 
     fn external_primary(&self) -> Result<Box<dyn regent_engine::ExternalServer>, EngineError> {
-        let refused = || EngineError::new("find the source server", Fault::Refused, "this member cannot replicate from one");
+        let refused =
+            || EngineError::new("find the source server", Fault::Refused, "this member cannot replicate from a source server");
         let endpoint = self.shared.external.as_ref().ok_or_else(refused)?.trusted_endpoint(&*self.engine)?;
         self.engine.external_server(&endpoint).ok_or_else(refused)
     }

@@ -335,7 +335,7 @@ impl Prober {
                     let input = Input::Attached(replicas.into_iter().map(replica).collect());
                     self.shared.send(Event::Member(Box::new(input))).await;
                 }
-                Err(error) => tracing::debug!(%error, "Attached replicas unknown"),
+                Err(error) => tracing::debug!(%error, "Cannot list the connected replicas"),
             }
         }
     }

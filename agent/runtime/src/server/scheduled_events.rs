@@ -16,7 +16,7 @@ pub(crate) async fn record_disabled(engine: &dyn DatabaseEngine) {
     if let Some(binlog) = engine.binlog_replication()
         && let Err(error) = binlog.record_disabled_events(DEADLINE).await
     {
-        tracing::debug!(%error, "The disabled events are recorded later");
+        tracing::debug!(%error, "Cannot record the disabled scheduled events yet");
     }
 }
 

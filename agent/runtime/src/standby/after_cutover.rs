@@ -33,7 +33,7 @@ impl Standby {
                 "the other site was promoted after this one, and {address} takes the writes: let it fence this site, or stop this site"
             ))),
             Verdict::Foreign => Some(Reason::SiteForeign.tag(format!(
-                "another cluster serves at {address}, in place of the other site: correct `source.site`"
+                "another cluster answers at {address}, in place of the other site: correct `source.site`"
             ))),
             Verdict::StepDown => Some(Reason::SiteSteppedDown.tag(self.step_down(state, &other.view, &address).await)),
             Verdict::Fence if self.fence_site(state, &address).await => None,

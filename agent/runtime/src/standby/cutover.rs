@@ -75,7 +75,7 @@ impl Standby {
         match self.stop_writes(&permit).await {
             Ok(position) => {
                 tracing::info!(%position, "Fenced the external primary");
-                let (member, reason) = (MemberId::SOURCE, "take-over".to_owned());
+                let (member, reason) = (MemberId::SOURCE, "cutover".to_owned());
                 let vacate = Command::Vacate { member, epoch, reason, position: Some(position.clone()) };
                 *in_doubt = self.with_raft_term(epoch);
                 let proposed = self.shared.consensus().propose_local(vacate, PROPOSE_TIMEOUT).await;

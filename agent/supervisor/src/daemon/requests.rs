@@ -162,7 +162,7 @@ impl Daemon {
             return refuse("the server is running");
         }
         if self.job.is_some() {
-            return refuse("a job runs");
+            return refuse("a job is running");
         }
         self.worker.submit(Task::PrepareStart(start.clone()));
         self.job = Some(Job::Starting { ticket, start, is_cancelled: false });

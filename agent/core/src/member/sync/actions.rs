@@ -14,7 +14,10 @@ impl Member {
     pub(super) fn start_sync_op(&mut self, op: SyncOp) {
         self.last_op_id += 1;
         if let SyncOp::SetRule { required_acks } = &op {
-            invariant!(self.sync.proposal.is_none(), "the rule changes while a proposal is unanswered");
+            invariant!(
+                self.sync.proposal.is_none(),
+                "the synchronous replication settings change while a proposal is unanswered"
+            );
             self.sync.server_required_acks = Some(*required_acks);
             self.sync.rule_members = self.other_databases();
         }

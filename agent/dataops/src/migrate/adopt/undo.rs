@@ -78,7 +78,7 @@ pub(super) async fn run(args: &AdoptArgs, mut config: Config, me: MemberId, mut 
         None => println!("Start the old server as usual."),
     }
     if has_served {
-        println!("Reclone its old replicas: its own log lacks what was written in the cluster.");
+        println!("Reclone its old replicas: its own WAL or binlog lacks what was written in the cluster.");
     }
     if let Some(aside) = aside {
         println!("The agent's state is saved in {}. Empty the other members before they join a cluster again.", aside.display());

@@ -134,7 +134,7 @@ impl Table {
         );
         let exact = query_first_column(session, &sql).await?.into_iter().find(|value| !value.is_empty());
         let unknown =
-            || statement_call().error(Fault::Refused, format!("the server does not tell the exact default of {}", column.name));
+            || statement_call().error(Fault::Refused, format!("the server does not report the exact default of {}", column.name));
         if let Some(default) = self.create.literal_default(&column.name) {
             *default = literal(&exact.ok_or_else(unknown)?);
         }

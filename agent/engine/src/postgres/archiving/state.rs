@@ -121,7 +121,7 @@ impl ArchiveState {
     pub(super) fn on_success(&mut self, action: &ArchiveAction, lost: &[String]) -> u32 {
         if let [first, ..] = lost {
             let message =
-                format!("it lacks the WAL from {first} on, which is gone: a restore from before needs a new base backup");
+                format!("it lacks the WAL from {first} on, which is gone: recovery past that gap needs a new base backup");
             tracing::error!(count = lost.len(), "the archive: {message}");
             self.alert = Some((message, Instant::now()));
         }

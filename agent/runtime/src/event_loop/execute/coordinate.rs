@@ -76,7 +76,7 @@ impl Runtime {
             let answer = match reply {
                 Ok(Ok(PeerReply::Answer(answer))) => Some(answer),
                 other => {
-                    tracing::debug!(%to, ?other, "Order not answered");
+                    tracing::debug!(%to, ?other, "The member did not answer the coordinator's command");
                     None
                 }
             };

@@ -41,7 +41,7 @@ impl Runtime {
                 if wants_lease {
                     metrics.record_renewal_failure("timeout");
                 }
-                tracing::debug!(?reply, "Renewal not answered");
+                tracing::debug!(?reply, "The Raft leader did not answer the lease renewal");
                 return;
             };
             if let RenewReply::Denied { reason, .. } = &reply {

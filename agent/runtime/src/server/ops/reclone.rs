@@ -78,7 +78,13 @@ impl Executor {
         self.save_lineage(None).await;
         match host.call_supervisor(Rpc::Run(Job::SwapIn), SWAP_TIMEOUT).await? {
             RpcReply::Ok => {}
-            other => return Err(EngineError::new("swap the copy in", Fault::Tool, format!("unexpected reply {other:?}"))),
+            other => {
+                return Err(EngineError::new(
+                    "replace the data directory with the clone",
+                    Fault::Tool,
+                    format!("unexpected reply {other:?}"),
+                ));
+            }
         }
         if let Some(external) = external {
             external.import_settings(host).await?;
@@ -86,7 +92,7 @@ impl Executor {
         }
         self.save_lineage(lineage).await;
         self.shared.record_reclone();
-        tracing::info!("The copy is in place");
+        tracing::info!("Replaced the data directory with the clone");
         Ok(())
     }
 

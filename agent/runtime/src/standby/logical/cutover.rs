@@ -108,9 +108,9 @@ async fn execute(
     tracing::info!(address, gap_ms, "Cutover completed");
     let message = match gap_ms {
         Some(gap_ms) => {
-            format!("take-over served: writes were unavailable for {gap_ms} ms\n{address} is fenced and stays fenced")
+            format!("cutover completed: writes were unavailable for {gap_ms} ms\n{address} is fenced and stays fenced")
         }
-        None => format!("take-over served: changes that {address} had not sent are lost, and it is fenced if it comes back"),
+        None => format!("cutover completed: changes that {address} had not sent are lost, and it is fenced if it comes back"),
     };
     Ok(json!({ "message": message, "gap_ms": gap_ms, "from": address }))
 }
