@@ -119,7 +119,7 @@ impl Member {
             }
             assert!(!lines.any(|line| line.contains("regent:")), "{command}: more than one message: {stderr}");
         }
-        assert!(!self.path("agent/raft.redb").exists(), "no Raft log is created");
+        assert!(!self.path("agent/raft/raft.redb").exists(), "no Raft log is created");
     }
 }
 
