@@ -18,7 +18,7 @@ use crate::footprint::{self, MemberCost};
 
 /// Long, because members clone one after the other.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(600);
-/// For a login, and for a statement.
+/// Applies to each login and each statement.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long resource use is measured, first without sessions and then with them.
 const SAMPLE_PERIOD: Duration = Duration::from_secs(10);

@@ -38,8 +38,8 @@ pub async fn up(options: &ClusterOptions) -> Result<()> {
         bail!("a cluster runs already; `make down` ends it\n{}", state.hints);
     }
     // Build the root file system in the foreground, so that the user sees the progress.
-    let source = options.binaries()?;
-    let mut child = spawn_daemon(options, &source)?;
+    let binaries = options.binaries()?;
+    let mut child = spawn_daemon(options, &binaries)?;
     println!("Starting {} members of {}; log: {}", options.members, options.engine, log_file().display());
     let result = tokio::select! {
         result = wait_started(&mut child) => result,
@@ -115,8 +115,8 @@ pub async fn down() -> Result<()> {
         return Ok(());
     };
     let pid = Pid::from_raw(state.pid).context("read the state file")?;
-    let holder = pidfd_open(pid, PidfdFlags::empty()).context("find the background process")?;
-    pidfd_send_signal(&holder, Signal::TERM).context("end the background process")?;
+    let daemon = pidfd_open(pid, PidfdFlags::empty()).context("find the background process")?;
+    pidfd_send_signal(&daemon, Signal::TERM).context("end the background process")?;
     let deadline = Instant::now() + STOP_TIMEOUT;
     while is_daemon(state.pid) {
         ensure_in_time!(Instant::now() < deadline, "the background process {} has not ended after {STOP_TIMEOUT:?}", state.pid);

@@ -66,9 +66,9 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
     let log = |text: &str| println!("{:5.1} s  {text}", started.elapsed().as_secs_f64());
     cluster.wait_healthy(HEALTH_TIMEOUT).await?;
     let targets = Arc::new(Targets::of(cluster)?);
-    let record = Arc::new(WriteLog::create(cluster.base_dir().join("ack-record"))?);
+    let write_log = Arc::new(WriteLog::create(cluster.base_dir().join("ack-record"))?);
     prepare_table(&targets, TABLE_TIMEOUT).await?;
-    let writers = Workload::start(&targets, &record, Load::light())?;
+    let writers = Workload::start(&targets, &write_log, Load::light())?;
     if cluster.engine() == EngineKind::Postgres {
         change_settings(cluster, r#"{"change_data_capture":true}"#).await?;
         let all_logical = |view: &ClusterView| {
@@ -88,7 +88,7 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
         sleep(Duration::from_secs(options.every.max(min_pause_s))).await;
         let view = cluster.wait_healthy(HEALTH_TIMEOUT).await?;
         wait_for_slot_sync(cluster, &targets).await.context("the slot is not on the replicas")?;
-        wait_for_consumer(&record, &consumer).await?;
+        wait_for_consumer(&write_log, &consumer).await?;
         cluster.kill_server(view.primary.context("no primary")?)?;
         cluster.wait_primary_after(view.epoch, HEALTH_TIMEOUT).await?;
         if debezium.is_some() && cluster.engine() == EngineKind::Mysql {
@@ -99,7 +99,7 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
     }
     sleep(Duration::from_secs(2)).await;
     writers.stop().await?;
-    check_consumed(cluster, &targets, &record, &consumer).await?;
+    check_consumed(cluster, &targets, &write_log, &consumer).await?;
     log("every acknowledged row was read");
     Ok(())
 }
@@ -129,8 +129,8 @@ async fn wait_for_slot_sync(cluster: &Cluster, targets: &Targets) -> Result<()> 
 }
 
 /// Waits until the consumer reads a new row. Unless it has reconnected, the next failover would not test it.
-async fn wait_for_consumer(record: &WriteLog, consumer: &Consumer) -> Result<()> {
-    let (newest, deadline) = (record.newest_id(), Instant::now() + READ_TIMEOUT);
+async fn wait_for_consumer(write_log: &WriteLog, consumer: &Consumer) -> Result<()> {
+    let (newest, deadline) = (write_log.newest_id(), Instant::now() + READ_TIMEOUT);
     while consumer.newest_id() <= newest {
         ensure_in_time!(
             Instant::now() < deadline,
@@ -175,8 +175,8 @@ async fn prepare_consumer(cluster: &Cluster, targets: &Targets, use_debezium: bo
 }
 
 /// Checks that the consumer read every acknowledged row, except those written before it started.
-async fn check_consumed(cluster: &Cluster, targets: &Targets, record: &WriteLog, consumer: &Consumer) -> Result<()> {
-    let (outcomes, deadline) = (record.outcomes(), Instant::now() + READ_TIMEOUT);
+async fn check_consumed(cluster: &Cluster, targets: &Targets, write_log: &WriteLog, consumer: &Consumer) -> Result<()> {
+    let (outcomes, deadline) = (write_log.outcomes(), Instant::now() + READ_TIMEOUT);
     while let Err(error) = ensure_all_read(&outcomes, &consumer.row_ids()) {
         ensure!(Instant::now() < deadline, "{error}; {}", consumer.last_error());
         sleep(Duration::from_millis(200)).await;

@@ -99,14 +99,14 @@ impl Demo {
         println!("All members are healthy after {:.1} s; {primary} is the primary.", started.elapsed().as_secs_f64());
         let targets = Arc::new(Targets::of(&cluster)?);
         prepare_table(&targets, cluster.failover_timeout()).await?;
-        let record = Arc::new(WriteLog::create(cluster.base_dir().join("acknowledgements"))?);
+        let write_log = Arc::new(WriteLog::create(cluster.base_dir().join("acknowledgements"))?);
         let mut conditions = RunConditions::detect().with_run(cluster.settings(), Load::light(), seed);
         conditions.server_version = server_version(&targets).await.unwrap_or_default();
         conditions.members = options.cluster.members;
         conditions.isolation = if options.cluster.namespaces { "network namespaces" } else { "one loopback" }.to_owned();
         let report = Report { engine: engine.to_string(), conditions, ..Report::default() };
         let random = StdRng::seed_from_u64(seed);
-        let mut demo = Self { cluster, targets, verifier: Verifier::new(&record), write_log: record, report, random };
+        let mut demo = Self { cluster, targets, verifier: Verifier::new(&write_log), write_log, report, random };
         demo.verifier.record_promotions(&view, &mut demo.report);
         Ok(demo)
     }

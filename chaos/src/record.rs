@@ -296,25 +296,25 @@ mod tests {
     #[test]
     fn attempts_round_trip_through_the_file() {
         let dir = tempfile::tempdir().expect("temporary directory");
-        let record = WriteLog::create(dir.path().join("acks")).expect("created");
+        let write_log = WriteLog::create(dir.path().join("acks")).expect("created");
         let unknown = Attempt { outcome: Outcome::Unknown, server: None, ..acked(2, 20) };
-        record.add(&acked(1, 10));
-        record.add(&unknown);
-        let read: Vec<Attempt> = record.attempts().expect("open").collect::<Result<_, _>>().expect("readable");
+        write_log.add(&acked(1, 10));
+        write_log.add(&unknown);
+        let read: Vec<Attempt> = write_log.attempts().expect("open").collect::<Result<_, _>>().expect("readable");
         assert_eq!(read, vec![acked(1, 10), unknown]);
-        assert_eq!(record.totals(), Totals { acked: 1, failed: 0, unknown: 1 });
-        assert_eq!(record.outcomes().get(2), Some(Outcome::Unknown));
-        assert_eq!(record.outcomes().get(3), None);
+        assert_eq!(write_log.totals(), Totals { acked: 1, failed: 0, unknown: 1 });
+        assert_eq!(write_log.outcomes().get(2), Some(Outcome::Unknown));
+        assert_eq!(write_log.outcomes().get(3), None);
     }
 
     #[test]
     fn recent_acks_are_sorted_by_reply_time() {
         let dir = tempfile::tempdir().expect("temporary directory");
-        let record = WriteLog::create(dir.path().join("acks")).expect("created");
+        let write_log = WriteLog::create(dir.path().join("acks")).expect("created");
         for at in [50, 30, 40, 5] {
-            record.add(&acked(record.next_id(), at));
+            write_log.add(&acked(write_log.next_id(), at));
         }
-        let times: Vec<u64> = record.acks_since(30).iter().map(|ack| ack.at_ns).collect();
+        let times: Vec<u64> = write_log.acks_since(30).iter().map(|ack| ack.at_ns).collect();
         assert_eq!(times, vec![30, 40, 50]);
     }
 

@@ -75,8 +75,8 @@ pub fn run(options: &Options) -> Result<Verdict> {
     let progress = options.progress.as_deref().map(Progress::open).transpose()?;
     let mut cases = select(&table, options)?;
     for name in &options.without {
-        ensure!(table.cases().any(|case| has_name_or_need(case, name)), "no scenario has the name or need '{name}'");
-        cases.retain(|case| !has_name_or_need(*case, name));
+        ensure!(table.cases().any(|case| has_name_or_requirement(case, name)), "no scenario has the name or need '{name}'");
+        cases.retain(|case| !has_name_or_requirement(*case, name));
     }
     cases.retain(|case| !progress.as_ref().is_some_and(|progress| progress.has_passed(*case)));
     if options.list {
@@ -114,7 +114,7 @@ fn run_case(case: Case<'_>, options: &Options, progress: Option<&Progress>) -> R
     Ok(verdict)
 }
 
-fn has_name_or_need(case: Case<'_>, name: &str) -> bool {
+fn has_name_or_requirement(case: Case<'_>, name: &str) -> bool {
     case.row.is_named(name) || case.row.needs.iter().any(|need| need.to_string() == name)
 }
 

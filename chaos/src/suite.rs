@@ -124,7 +124,7 @@ pub const FAULTS: &[Fault] = &[
     sync_fault("two of three members gone", |round| Box::pin(quorum::majority_lost(round))),
     sync_fault("all members restarted at once", |round| Box::pin(quorum::all_restarted(round))),
     sync_fault("killed in a transaction of 100 steps", |round| Box::pin(savepoints::primary_killed(round))),
-    sync_fault("all members lost in a transaction of 100 steps", |round| Box::pin(savepoints::all_power_cycled(round))),
+    sync_fault("all members lost in a transaction of 100 steps", |round| Box::pin(savepoints::all_members_killed(round))),
     sync_fault("agent of the primary killed", |round| Box::pin(processes::primary_agent_killed(round))),
     sync_fault("coordinator killed", |round| Box::pin(processes::coordinator_killed(round))),
     Fault {
@@ -170,7 +170,7 @@ pub fn selected_faults(options: &Options) -> Vec<&'static Fault> {
         Some(only) if find_fault(only).is_some() => candidate.name == only,
         Some(part) => candidate.name.contains(part),
     };
-    let in_half = |(index, _): &(usize, &Fault)| options.half.is_none_or(|in_half| index % 2 == usize::from(in_half));
+    let in_half = |(index, _): &(usize, &Fault)| options.half.is_none_or(|half| index % 2 == usize::from(half));
     let all = if options.power { POWER_FAULTS } else { FAULTS };
     let faults = || all.iter().enumerate().filter(in_half).map(|(_, fault)| fault).filter(is_selected);
     (0..options.repeat).flat_map(|_| faults()).collect()

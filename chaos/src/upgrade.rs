@@ -94,13 +94,13 @@ impl Upgrade {
         let newer = cluster.install_binary(newer, "newer")?;
         let older = cluster.initial_binary().to_owned();
         let targets = Arc::new(Targets::of(&cluster)?);
-        let record = Arc::new(WriteLog::create(cluster.base_dir().join("acknowledgements"))?);
+        let write_log = Arc::new(WriteLog::create(cluster.base_dir().join("acknowledgements"))?);
         let report = Report { engine: cluster.engine().to_string(), ..Report::default() };
         Ok(Self {
-            verifier: Verifier::new(&record),
+            verifier: Verifier::new(&write_log),
             cluster,
             targets,
-            write_log: record,
+            write_log,
             report,
             older_binary: older,
             newer_binary: newer,
@@ -243,7 +243,7 @@ impl Upgrade {
         started_at: Instant,
         started_ns: u64,
     ) -> Result<()> {
-        let healthy = started_at.elapsed().as_secs_f64();
+        let recovery_s = started_at.elapsed().as_secs_f64();
         let healthy_ns = self.write_log.now_ns();
         let deadline = Instant::now() + WRITE_TIMEOUT;
         while self.write_log.last_ack().is_none_or(|ack| ack.at_ns < healthy_ns) {
@@ -257,7 +257,7 @@ impl Upgrade {
         self.report.add(event, true);
         self.verifier.count_writes(&mut self.report);
         let primary = after.primary.map(|id| id.to_string()).unwrap_or_default();
-        println!("{step:<18} {id}   gap {gap_ms:7.1} ms   healthy after {healthy:5.1} s   primary {primary}");
+        println!("{step:<18} {id}   gap {gap_ms:7.1} ms   healthy after {recovery_s:5.1} s   primary {primary}");
         Ok(())
     }
 

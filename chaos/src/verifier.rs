@@ -20,8 +20,8 @@ pub(crate) struct Verifier {
 }
 
 impl Verifier {
-    pub(crate) fn new(record: &Arc<WriteLog>) -> Self {
-        Self { write_log: Arc::clone(record), promotions: Promotions::default(), last_ids: Vec::new() }
+    pub(crate) fn new(write_log: &Arc<WriteLog>) -> Self {
+        Self { write_log: Arc::clone(write_log), promotions: Promotions::default(), last_ids: Vec::new() }
     }
 
     /// Records the view's promotions. Call it regularly, because the cluster's history keeps only the latest ones.

@@ -123,14 +123,14 @@ impl Workload {
     ///
     /// # Errors
     /// On PostgreSQL, if the [`CancelledWaits`] layer is missing: writes that no replica has would count as acknowledged.
-    pub fn start(targets: &Arc<Targets>, record: &Arc<WriteLog>, load: Load) -> Result<Self> {
+    pub fn start(targets: &Arc<Targets>, write_log: &Arc<WriteLog>, load: Load) -> Result<Self> {
         if targets.engine == EngineKind::Postgres && !CancelledWaits::installed() {
             bail!("the log subscriber lacks the `CancelledWaits` layer: cancelled waits would pass for acknowledgements");
         }
         let stop = CancellationToken::new();
         let mut writers = JoinSet::new();
         for number in load.first_id..load.first_id + load.writers {
-            let writer = Writer::new(number, Arc::clone(targets), Arc::clone(record), load, stop.clone());
+            let writer = Writer::new(number, Arc::clone(targets), Arc::clone(write_log), load, stop.clone());
             writers.spawn(writer.run());
         }
         Ok(Self { stop, writers, stop_timeout: load.statement_timeout + load.detach_after + load.connect_timeout + STOP_MARGIN })

@@ -27,8 +27,8 @@ impl BenchProcess {
     pub(super) fn start(mut command: Command, time_limit: Duration) -> Result<Self> {
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let child = command.spawn().context("start the benchmark")?;
-        let process = pidfd_open(Pid::from_child(&child), PidfdFlags::empty()).context("watch the benchmark")?;
-        Ok(Self { pidfd: process, output: spawn_blocking(|| child.wait_with_output()), deadline: Instant::now() + time_limit })
+        let pidfd = pidfd_open(Pid::from_child(&child), PidfdFlags::empty()).context("watch the benchmark")?;
+        Ok(Self { pidfd, output: spawn_blocking(|| child.wait_with_output()), deadline: Instant::now() + time_limit })
     }
 
     /// Resumes the process for at most `length`. Returns its output if it has exited; do not call it again then.
@@ -98,8 +98,8 @@ mod tests {
             BenchProcess::start(command, limit_ms * MS).expect("start")
         };
         let mut short = spawn_sleep("1", 60_000);
-        assert_eq!(short.run_for(MS).await.expect("a turn"), None);
-        assert_eq!(short.run_for(Duration::MAX).await.expect("its end"), Some(String::new()));
-        spawn_sleep("100", 10).run_for(Duration::MAX).await.expect_err("it hangs");
+        assert_eq!(short.run_for(MS).await.expect("run one time slice"), None);
+        assert_eq!(short.run_for(Duration::MAX).await.expect("run to completion"), Some(String::new()));
+        spawn_sleep("100", 10).run_for(Duration::MAX).await.expect_err("exceed the time limit");
     }
 }

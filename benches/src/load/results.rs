@@ -96,7 +96,7 @@ impl Run {
 
 impl Ratio {
     /// Divides the first value of each pair by the second.
-    pub(super) fn of(pairs: impl Iterator<Item = (f64, f64)>) -> Self {
+    pub(super) fn from_pairs(pairs: impl Iterator<Item = (f64, f64)>) -> Self {
         let mut ratios: Vec<f64> = pairs.filter(|(_, base)| *base > 0.0).map(|(subject, base)| subject / base).collect();
         ratios.sort_unstable_by(f64::total_cmp);
         let (min, max) = (ratios.first().copied().unwrap_or_default(), ratios.last().copied().unwrap_or_default());
@@ -138,9 +138,9 @@ fn median(sorted: &[f64]) -> f64 {
 }
 
 impl Series {
-    pub(super) fn new(work: WorkloadKind, clients: u32) -> Self {
+    pub(super) fn new(workload: WorkloadKind, clients: u32) -> Self {
         let [regent_to_plain, applied_to_plain, router_to_haproxy] = [Ratio::default(); 3];
-        Self { workload: work.name(), clients, runs: BTreeMap::new(), regent_to_plain, applied_to_plain, router_to_haproxy }
+        Self { workload: workload.name(), clients, runs: BTreeMap::new(), regent_to_plain, applied_to_plain, router_to_haproxy }
     }
 
     /// Adds a round: one run of each side.
@@ -154,8 +154,8 @@ impl Series {
     }
 
     fn ratio(&self, subject: &str, base: &str, metric: fn(&Run) -> f64) -> Ratio {
-        let tps = |side: &str| self.runs.get(side).into_iter().flatten().map(metric);
-        Ratio::of(tps(subject).zip(tps(base)))
+        let values = |side: &str| self.runs.get(side).into_iter().flatten().map(metric);
+        Ratio::from_pairs(values(subject).zip(values(base)))
     }
 
     /// The median of a metric over all runs of a side, or `None` if they lack it.
@@ -261,10 +261,10 @@ mod tests {
     #[test]
     fn a_ratio_is_the_median_of_pairs_and_not_the_ratio_of_medians() {
         // The machine becomes four times as fast between the pairs.
-        let ratio = Ratio::of([(90.0, 100.0), (380.0, 400.0), (99.0, 100.0)].into_iter());
+        let ratio = Ratio::from_pairs([(90.0, 100.0), (380.0, 400.0), (99.0, 100.0)].into_iter());
         assert_eq!(ratio, Ratio { median: 0.95, min: 0.9, max: 0.99, pairs: 3, confidence: None });
-        assert_eq!(Ratio::of([(1.0, 2.0), (2.0, 2.0)].into_iter()).median, 0.75);
-        assert_eq!(Ratio::of([(1.0, 0.0)].into_iter()), Ratio::default());
+        assert_eq!(Ratio::from_pairs([(1.0, 2.0), (2.0, 2.0)].into_iter()).median, 0.75);
+        assert_eq!(Ratio::from_pairs([(1.0, 0.0)].into_iter()), Ratio::default());
     }
 
     #[test]

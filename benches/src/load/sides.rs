@@ -49,7 +49,7 @@ pub(super) const ROUTER: &str = "router";
 /// An endpoint that the benchmark connects to.
 pub(super) struct Side {
     pub(super) name: &'static str,
-    /// On 127.0.0.1.
+    /// The port that the benchmark connects to, on 127.0.0.1.
     pub(super) port: u16,
     /// Ports of its replicas.
     replicas: Vec<u16>,
@@ -119,8 +119,8 @@ impl LoadTestbed {
         println!("starts plain replication, a cluster and HAProxy; {} rows for {}", tool.rows(), tool.name());
         let volume = (options.disks == Disks::Memory).then_some(VOLUME_MIB);
         // Allow twice the clients, because in interleaved runs those of both proxies are connected at once.
-        let slots = crate::sessions::max_connections(2 * options.clients.iter().copied().max().unwrap_or_default());
-        let mut builder = Cluster::builder(engine).server_setting("max_connections", slots);
+        let max_connections = crate::sessions::max_connections(2 * options.clients.iter().copied().max().unwrap_or_default());
+        let mut builder = Cluster::builder(engine).server_setting("max_connections", max_connections);
         for (name, value) in &options.set {
             builder = builder.server_setting(name, value);
         }
@@ -130,7 +130,7 @@ impl LoadTestbed {
         let cluster = builder.start().await.context("start the cluster")?;
         cluster.wait_healthy(HEALTH_TIMEOUT).await?;
         let mut setup = Setup { volume_mib: volume, ..plain_setup(&cluster, options)? };
-        setup.arguments.push(format!("--max-connections={slots}"));
+        setup.arguments.push(format!("--max-connections={max_connections}"));
         let plain = Servers::prepare(engine, setup).await.context("start plain replication")?;
         if options.alike && engine == EngineKind::Postgres {
             let sql = "SELECT count(*) FROM pg_stat_replication JOIN pg_stat_ssl USING (pid) WHERE ssl AND state <> 'backup'";

@@ -88,18 +88,18 @@ impl Tool {
     }
 
     /// An unmeasured run.
-    pub(super) async fn warm_up(&self, side: &Side, work: WorkloadKind, seconds: u32) -> Result<()> {
-        self.start(side, work, 8, seconds)?.run_for(Duration::MAX).await.map(drop)
+    pub(super) async fn warm_up(&self, side: &Side, workload: WorkloadKind, seconds: u32) -> Result<()> {
+        self.start(side, workload, 8, seconds)?.run_for(Duration::MAX).await.map(drop)
     }
 
     /// Starts a run that ends after `seconds` of wall-clock time.
-    pub(super) fn start(&self, side: &Side, work: WorkloadKind, clients: u32, seconds: u32) -> Result<BenchProcess> {
+    pub(super) fn start(&self, side: &Side, workload: WorkloadKind, clients: u32, seconds: u32) -> Result<BenchProcess> {
         let command = if self.pgbench.is_some() {
             let mut command = self.command(side);
             let threads = std::thread::available_parallelism().map_or(1, usize::from).min(clients as usize);
             command.args(["--no-vacuum", "--client", &clients.to_string(), "--jobs", &threads.to_string()]);
             command.args(["--time", &seconds.to_string()]);
-            command.args(match work {
+            command.args(match workload {
                 WorkloadKind::Writes => Some("--skip-some-updates"),
                 WorkloadKind::Reads => Some("--select-only"),
                 WorkloadKind::Mixed => None,
@@ -107,7 +107,7 @@ impl Tool {
             command.arg(&side.account.database);
             command
         } else {
-            let script = match work {
+            let script = match workload {
                 WorkloadKind::Writes => "oltp_insert",
                 WorkloadKind::Reads => "oltp_point_select",
                 WorkloadKind::Mixed => "oltp_read_write",

@@ -77,7 +77,7 @@ impl Patroni {
         };
         let scratch = ScratchDir::new()?;
         let free = free_ports(12)?;
-        let ports: Vec<Ports> = free.chunks(4).map(Ports::of).collect();
+        let ports: Vec<Ports> = free.chunks(4).map(Ports::from_slice).collect();
         let (mut members, mut etcd_nodes) = (Vec::new(), Vec::new());
         for index in 0..3 {
             let mut node = Sandbox::new(&scratch, &format!("e{}", index + 1), root, None)?;

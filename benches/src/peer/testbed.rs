@@ -26,7 +26,7 @@ const DOWNTIME: Duration = Duration::from_secs(4);
 const JITTER_MS: u64 = 1000;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A peer's cluster.
+/// A running cluster of the compared HA product.
 pub(super) trait Product {
     /// The servers that the writer connects to.
     fn targets(&self) -> &Arc<Targets>;
@@ -63,10 +63,10 @@ pub(super) struct PeerTestbed<P> {
     rng: StdRng,
     rounds: u32,
     /// Row IDs up to this one have been checked on all members.
-    verified_id: u64,
+    last_verified_id: u64,
 }
 
-/// What is done to the primary.
+/// A fault or switchover that replaces the primary.
 #[derive(Clone, Copy)]
 enum Event {
     KillServer,
@@ -90,10 +90,10 @@ impl Event {
 impl<P: Product> PeerTestbed<P> {
     /// Waits until the cluster is healthy, and creates the writer's table.
     pub(super) async fn build(product: P, options: &Options, report: &mut Report) -> Result<Self> {
-        let record = Arc::new(WriteLog::create(product.base_dir().join("ack-record"))?);
+        let write_log = Arc::new(WriteLog::create(product.base_dir().join("ack-record"))?);
         let rounds = options.peer_rounds.unwrap_or_else(|| options.rounds.min(10));
         let rng = StdRng::seed_from_u64(options.seed);
-        let mut testbed = Self { product, write_log: record, promotions: Promotions::default(), rng, rounds, verified_id: 0 };
+        let mut testbed = Self { product, write_log, promotions: Promotions::default(), rng, rounds, last_verified_id: 0 };
         let health = testbed.wait_healthy().await?;
         testbed.record_promotions(&health)?;
         prepare_table(testbed.product.targets(), TABLE_TIMEOUT).await?;
@@ -166,7 +166,8 @@ impl<P: Product> PeerTestbed<P> {
     /// Injects the fault and waits until the cluster is healthy. Returns the fault's time in ns since the write log began.
     async fn inject(&mut self, kind: Event, primary: u64, event: &mut EventReport) -> Result<u64> {
         let from = self.write_log.totals().acked;
-        self.wait_until("100 acknowledged writes", Duration::from_secs(20), |record| record.totals().acked >= from + 100).await?;
+        self.wait_until("100 acknowledged writes", Duration::from_secs(20), |write_log| write_log.totals().acked >= from + 100)
+            .await?;
         sleep(Duration::from_millis(self.rng.random_range(0..JITTER_MS))).await;
         let at = match kind {
             Event::KillServer => self.product.kill_server(primary)?,
@@ -181,8 +182,8 @@ impl<P: Product> PeerTestbed<P> {
             }
         };
         let fault_ns = self.write_log.instant_to_ns(at);
-        self.wait_until("a write that another member acknowledges", FAILOVER_TIMEOUT, |record| {
-            record.last_ack().is_some_and(|ack| ack.at_ns > fault_ns && ack.member != primary)
+        self.wait_until("a write that another member acknowledges", FAILOVER_TIMEOUT, |write_log| {
+            write_log.last_ack().is_some_and(|ack| ack.at_ns > fault_ns && ack.member != primary)
         })
         .await?;
         if matches!(kind, Event::KillMember) {
@@ -194,8 +195,8 @@ impl<P: Product> PeerTestbed<P> {
         event.successor = format!("m{}", after.primary);
         self.record_promotions(&after)?;
         let now = self.write_log.now_ns();
-        self.wait_until("acknowledged writes", Duration::from_secs(10), |record| {
-            record.last_ack().is_some_and(|ack| ack.at_ns > now)
+        self.wait_until("acknowledged writes", Duration::from_secs(10), |write_log| {
+            write_log.last_ack().is_some_and(|ack| ack.at_ns > now)
         })
         .await?;
         Ok(fault_ns)
@@ -210,7 +211,7 @@ impl<P: Product> PeerTestbed<P> {
         problems.extend(oracle.conflicts().iter().take(2).map(|conflict| format!("{}: {conflict:?}", conflict.reason)));
         let targets = Arc::clone(self.product.targets());
         let members: Vec<u64> = targets.members.iter().map(|target| target.member).collect();
-        let verified = verify(&targets, &self.write_log, &members, self.verified_id, APPLY_TIMEOUT).await?;
+        let verified = verify(&targets, &self.write_log, &members, self.last_verified_id, APPLY_TIMEOUT).await?;
         let max_of = |count: fn(&regent_chaos::workload::MemberRows) -> u64| verified.iter().map(count).max().unwrap_or_default();
         let lost = max_of(|one| one.presence.lost);
         let phantom = max_of(|one| one.presence.phantom + one.presence.duplicate);
@@ -219,7 +220,7 @@ impl<P: Product> PeerTestbed<P> {
         if lost + phantom > 0 || verified.iter().any(|one| one.differs) {
             problems.push(format!("{lost} acknowledged writes lost, {phantom} rows too many: {verified:?}"));
         }
-        self.verified_id = self.write_log.newest_id();
+        self.last_verified_id = self.write_log.newest_id();
         Ok(problems)
     }
 

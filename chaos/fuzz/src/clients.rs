@@ -24,12 +24,12 @@ pub(crate) fn proxy_header(bytes: &[u8]) {
 pub(crate) fn first_message(bytes: &[u8]) {
     for input in (0..bytes.len()).map(|from| &bytes[from..]) {
         let needed = first_message_len(padded_prefix(input));
-        assert!((5..=MAX_RECORD_LEN).contains(&needed), "{needed} bytes are waited for");
+        assert!((5..=MAX_RECORD_LEN).contains(&needed), "the router waits for {needed} bytes");
         // The expected length must depend only on the first five bytes.
-        assert_eq!(first_message_len(padded_prefix(&input[..input.len().min(5)])), needed, "by the first five bytes");
+        assert_eq!(first_message_len(padded_prefix(&input[..input.len().min(5)])), needed, "later bytes matter");
         if (4..=MAX_STARTUP_LEN - 4).contains(&input.len()) {
             for message in [startup_message(input), tls_record(input)] {
-                assert_eq!(first_message_len(padded_prefix(&message)), message.len(), "of {:?}", padded_prefix(&message));
+                assert_eq!(first_message_len(padded_prefix(&message)), message.len(), "prefix {:?}", padded_prefix(&message));
             }
         }
     }
@@ -41,11 +41,11 @@ fn padded_prefix(input: &[u8]) -> [u8; 8] {
 }
 
 fn startup_message(body: &[u8]) -> Vec<u8> {
-    [&u32::try_from(4 + body.len()).expect("short").to_be_bytes()[..], body].concat()
+    [&u32::try_from(4 + body.len()).expect("length fits").to_be_bytes()[..], body].concat()
 }
 
 fn tls_record(body: &[u8]) -> Vec<u8> {
-    [&[0x16, 3, 1][..], &u16::try_from(body.len()).expect("short").to_be_bytes()[..], body].concat()
+    [&[0x16, 3, 1][..], &u16::try_from(body.len()).expect("length fits").to_be_bytes()[..], body].concat()
 }
 
 /// PROXY v1 and v2 headers; a MySQL login; PostgreSQL's startup, SSLRequest, CancelRequest and direct TLS; an HTTP request.

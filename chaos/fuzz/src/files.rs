@@ -15,7 +15,7 @@ const PAGE_HEADER_LEN: usize = 40;
 pub(super) fn temp_dir() -> tempfile::TempDir {
     let memory = Path::new("/dev/shm");
     let dir = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };
-    dir.expect("a folder")
+    dir.expect("create a temporary directory")
 }
 
 /// The input is page headers, alternating between two segments, followed by a timeline history. The repair must not change the
@@ -28,7 +28,7 @@ pub(crate) fn repair_wal(bytes: &[u8]) {
     let names = ["000000070000000000000003", "000000080000000000000003"].map(|name| dir.path().join(name));
     for (index, name) in names.iter().enumerate() {
         let file = File::create(name).expect("create");
-        file.set_len(SEGMENT_SIZE).expect("make room");
+        file.set_len(SEGMENT_SIZE).expect("set the segment size");
         for (page, header) in headers.chunks(PAGE_HEADER_LEN).skip(index).step_by(2).enumerate() {
             file.write_all_at(header, page as u64 * PAGE_SIZE).expect("write");
         }
@@ -44,7 +44,7 @@ pub(crate) fn repair_wal(bytes: &[u8]) {
         .rev()
         .find(|(timeline, _)| *timeline == 7)
         .map_or(0, |(_, fork)| fork.saturating_sub(3 * SEGMENT_SIZE).min(SEGMENT_SIZE));
-    let end = usize::try_from(end).expect("small");
+    let end = usize::try_from(end).expect("offset fits");
     assert!(before[1][end..] == after[1][end..], "written beyond the fork");
     let _ = timelines::remove_unused(dir.path());
     assert!(names.iter().all(|name| name.exists()), "a segment was removed");
@@ -78,7 +78,7 @@ pub(crate) fn repair_relay_logs(bytes: &[u8]) {
         fs::write(data.join(log), text).expect("write");
     }
     let _ = relay::repair(&data);
-    assert!(data.join("relay.000002").exists() && data.join("relay.000003").exists(), "a log was removed");
+    assert!(data.join("relay.000002").exists() && data.join("relay.000003").exists(), "a relay log was removed");
 }
 
 pub(crate) fn relay_seeds() -> Vec<Vec<u8>> {

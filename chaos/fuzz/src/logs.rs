@@ -16,9 +16,9 @@ const UUID_BYTES: [u8; 16] = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15,
 
 /// Truncating a former primary's newest binlog may remove only its tail, and must save that tail.
 pub(crate) fn truncate_binlog(bytes: &[u8]) {
-    let replaced = FormerPrimary { server: 1, successor_holds: 7, committed: Some(("./binlog.000001".to_owned(), 4)) };
+    let former = FormerPrimary { server: 1, successor_holds: 7, committed: Some(("./binlog.000001".to_owned(), 4)) };
     check_truncation(bytes, |dir| binlog::truncate(dir, &format!("{UUID}:1-6")).unwrap_or(0));
-    check_truncation(bytes, |dir| binlog::truncate_prepared(dir, &replaced).ok().flatten().unwrap_or(0));
+    check_truncation(bytes, |dir| binlog::truncate_prepared(dir, &former).ok().flatten().unwrap_or(0));
 }
 
 fn check_truncation(bytes: &[u8], truncate: impl Fn(&Path) -> u64) {
@@ -29,12 +29,12 @@ fn check_truncation(bytes: &[u8], truncate: impl Fn(&Path) -> u64) {
     fs::write(path("binlog.000002"), bytes).expect("write");
     let removed = truncate(dir.path());
     let remaining = fs::read(path("binlog.000002")).expect("read");
-    assert!(bytes.starts_with(&remaining), "something was changed before the end");
+    assert!(bytes.starts_with(&remaining), "truncation changed the retained bytes");
     if removed == 0 {
-        assert!(remaining.len() == bytes.len(), "cut without a word");
+        assert!(remaining.len() == bytes.len(), "the binlog was truncated, but no removal was reported");
     } else {
-        let saved = fs::read(path("unacknowledged.binlog")).expect("what was cut off");
-        assert!(saved.ends_with(&bytes[remaining.len()..]), "what went is lost");
+        let saved = fs::read(path("unacknowledged.binlog")).expect("read the saved tail");
+        assert!(saved.ends_with(&bytes[remaining.len()..]), "the removed tail was not saved");
     }
 }
 
@@ -46,22 +46,22 @@ pub(crate) fn torn_relay_log(bytes: &[u8]) {
     fs::write(&log, bytes).expect("write");
     let Ok(removed) = torn_relay::truncate(dir.path()) else { return };
     let remaining = fs::read(&log).expect("read");
-    assert!(bytes.starts_with(&remaining), "something was changed before the end");
+    assert!(bytes.starts_with(&remaining), "truncation changed the retained bytes");
     assert_eq!((bytes.len() - remaining.len()) as u64, removed);
-    assert!(torn_relay::truncate(dir.path()).is_ok_and(|again| again == 0), "a second start cuts more");
+    assert!(torn_relay::truncate(dir.path()).is_ok_and(|again| again == 0), "truncation is not idempotent");
 }
 
 /// The archiver's scan gives the same result for any buffer size.
 pub(crate) fn archive_scan(bytes: &[u8]) {
     for engine in [EngineKind::Mysql, EngineKind::Mariadb] {
         let expected = fuzzing::binary_log(engine, bytes, bytes.len().max(1));
-        assert_eq!(fuzzing::binary_log(engine, bytes, 7), expected, "{engine}: by small buffers");
+        assert_eq!(fuzzing::binary_log(engine, bytes, 7), expected, "{engine}: buffer size changes the scan");
     }
-    assert_eq!(fuzzing::segment(bytes, 7), fuzzing::segment(bytes, bytes.len().max(1)), "by small buffers");
+    assert_eq!(fuzzing::segment(bytes, 7), fuzzing::segment(bytes, bytes.len().max(1)), "buffer size changes the scan");
 }
 
 fn binlog_event(kind: u8, body: &[u8]) -> Vec<u8> {
-    let size = u32::try_from(19 + body.len()).expect("short").to_le_bytes();
+    let size = u32::try_from(19 + body.len()).expect("length fits").to_le_bytes();
     [&[0, 0, 0, 100, kind, 1, 0, 0, 0], &size[..], &[0, 0, 0, 0, 1, 0], body].concat()
 }
 

@@ -8,12 +8,12 @@ use serde::de::DeserializeOwned;
 
 fn round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8]) {
     let Ok(message) = serde_json::from_slice::<T>(bytes) else { return };
-    let encoded = serde_json::to_vec(&message).expect("what was read can be written");
-    assert!(serde_json::from_slice::<T>(&encoded).is_ok(), "what was written can be read");
+    let encoded = serde_json::to_vec(&message).expect("encode the parsed message");
+    assert!(serde_json::from_slice::<T>(&encoded).is_ok(), "the encoded message does not parse");
 }
 
 fn encode<T: Serialize>(message: &T) -> Vec<u8> {
-    serde_json::to_vec(message).expect("a message")
+    serde_json::to_vec(message).expect("encode the message")
 }
 
 /// Messages between the agent and the supervisor.

@@ -19,19 +19,19 @@ pub(crate) fn run(bytes: &[u8]) {
 
 fn check_pair<T: FromStr + Display + PartialEq + Debug>(one: &str, other: &str, wrap: fn(T) -> Position, copy: fn(&T) -> T) {
     let Ok(one) = one.parse::<T>() else { return };
-    assert_eq!(one.to_string().parse::<T>().ok().as_ref(), Some(&one), "written and read again");
+    assert_eq!(one.to_string().parse::<T>().ok().as_ref(), Some(&one), "the round trip changed the position");
     let one_position = wrap(copy(&one));
-    assert!(one_position.contains(&one_position), "{one} contains itself");
+    assert!(one_position.contains(&one_position), "{one} must contain itself");
     let Ok(other) = other.parse::<T>() else { return };
     let other = wrap(other);
     let (is_superset, is_subset) = (one_position.contains(&other), other.contains(&one_position));
     if is_superset && is_subset {
-        assert_eq!(one_position, other, "each contains the other");
+        assert_eq!(one_position, other, "positions that contain each other must be equal");
     }
     assert_eq!(
         one_position.missing_from(&other) == Some(0),
         is_superset,
-        "{other} lacks nothing that {one_position} has, or it does"
+        "`missing_from` and `contains` disagree on {one_position} and {other}"
     );
     let _ = (one_position.amount(), one_position.without_errant(&other, &["1".to_owned()]));
 }

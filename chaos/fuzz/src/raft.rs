@@ -36,8 +36,8 @@ struct LogId {
 pub(crate) fn messages(bytes: &[u8]) {
     for reencode in MESSAGES {
         let Ok(first) = reencode(bytes) else { continue };
-        let second = reencode(&first).expect("what was written can be read");
-        assert_eq!(String::from_utf8_lossy(&second), String::from_utf8_lossy(&first), "changed on its way");
+        let second = reencode(&first).expect("parse the encoded message");
+        assert_eq!(String::from_utf8_lossy(&second), String::from_utf8_lossy(&first), "re-encoding changed the message");
     }
 }
 
@@ -54,8 +54,8 @@ pub(crate) fn messages_seeds() -> Vec<Vec<u8>> {
         json!({ "vote": vote(), "meta": snapshot_meta(), "data": "{}" }),
     ];
     let seeds = messages.map(|message| message.to_string().into_bytes());
-    assert!(seeds.iter().all(|seed| MESSAGES.iter().any(|reencode| reencode(seed).is_ok())), "a seed that is no message");
-    assert!(MESSAGES.iter().all(|reencode| seeds.iter().any(|seed| reencode(seed).is_ok())), "a message without a seed");
+    assert!(seeds.iter().all(|seed| MESSAGES.iter().any(|reencode| reencode(seed).is_ok())), "a seed does not parse");
+    assert!(MESSAGES.iter().all(|reencode| seeds.iter().any(|seed| reencode(seed).is_ok())), "a message type has no seed");
     seeds.into()
 }
 
@@ -72,7 +72,7 @@ pub(crate) fn log(bytes: &[u8]) {
     }
     let mut previous = records.get("purged").map(|record| decode::<LogId>(record).index);
     for (index, entry) in entries {
-        assert_eq!(decode::<Entry>(&entry).log_id.index, index, "an entry in another one's place");
+        assert_eq!(decode::<Entry>(&entry).log_id.index, index, "an entry is stored under the wrong index");
         assert!(previous.is_none_or(|previous| previous.checked_add(1) == Some(index)), "{index} follows {previous:?}");
         previous = Some(index);
     }
@@ -98,7 +98,7 @@ pub(crate) fn log_seeds() -> Vec<Vec<u8>> {
     ];
     for seed in &seeds {
         let (entries, records) = parse_rows(seed);
-        open(entries, records).expect("a log that is whole opens");
+        open(entries, records).expect("open an intact Raft log");
     }
     seeds.into()
 }
@@ -117,8 +117,8 @@ fn parse_rows(bytes: &[u8]) -> (Rows<u64>, Rows<String>) {
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> T {
-    let stored: Versioned<T> = serde_json::from_slice(bytes).expect("what has opened can be read");
-    assert_eq!(stored.version, 1, "another format was taken for this one");
+    let stored: Versioned<T> = serde_json::from_slice(bytes).expect("decode a record of an accepted Raft log");
+    assert_eq!(stored.version, 1, "an unknown format version was accepted");
     stored.data
 }
 

@@ -57,14 +57,14 @@ struct TestServer {
 
 impl TestServer {
     fn start() -> Self {
-        let token = NamedTempFile::new().expect("a file");
+        let token = NamedTempFile::new().expect("create the token file");
         std::fs::write(token.path(), TOKEN).expect("write");
         let options = ApiOptions {
             token_file: Some(token.path().to_owned()),
             request_timeout: Duration::from_millis(20),
             ..ApiOptions::new(SocketAddr::from(([127, 0, 0, 1], 0)))
         };
-        let metrics = Metrics::registry("shop", "db-1").and_then(|registry| Metrics::register(&registry)).expect("figures");
+        let metrics = Metrics::registry("shop", "db-1").and_then(|registry| Metrics::register(&registry)).expect("metrics");
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
         let api = {
             let _guard = runtime.enter();
@@ -86,9 +86,9 @@ pub(crate) fn run(bytes: &[u8]) {
         body.len()
     );
     let mut stream = TcpStream::connect(SERVER.get_or_init(TestServer::start).api.address()).expect("connect");
-    stream.set_read_timeout(Some(READ_TIMEOUT)).expect("a limit");
+    stream.set_read_timeout(Some(READ_TIMEOUT)).expect("set the read timeout");
     // Avoid TIME_WAIT, or thousands of connections would use up all ports.
-    set_socket_linger(&stream, Some(Duration::ZERO)).expect("end at once");
+    set_socket_linger(&stream, Some(Duration::ZERO)).expect("set SO_LINGER");
     // The server may reject the request before reading all of it.
     let _ = stream.write_all(request.as_bytes());
     let mut response = [0; 9];

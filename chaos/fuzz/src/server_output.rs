@@ -37,12 +37,12 @@ pub(crate) fn run(bytes: &[u8]) {
     static RUNTIME: OnceLock<Runtime> = OnceLock::new();
     let runtime = RUNTIME.get_or_init(|| tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime"));
     let text = String::from_utf8_lossy(bytes).into_owned();
-    let engine = Postgres::new(config()).expect("a sound configuration");
+    let engine = Postgres::new(config()).expect("a valid configuration");
     let before: BTreeSet<String> = engine.start_request().args.into_iter().collect();
     engine.record_start_failure(&text);
     for added in engine.start_request().args.iter().filter(|arg| !before.contains(*arg)) {
         let name = added.split('=').next().unwrap_or_default();
-        assert!(RAISABLE_PARAMETERS.contains(&name), "the server's words set {added}");
+        assert!(RAISABLE_PARAMETERS.contains(&name), "text in the server log set {added}");
     }
     let _ = InitdbArgs::read(&text);
     let host = StubHost(text);

@@ -13,7 +13,7 @@ pub(crate) fn run(bytes: &[u8]) {
         let settings = &config.settings;
         let min_lease =
             settings.renew_interval() + settings.rpc_timeout() + std::time::Duration::from_millis(settings.stop_budget_ms);
-        assert!(min_lease < settings.lease(), "a lease of {:?} ends before it is given up", settings.lease());
+        assert!(min_lease < settings.lease(), "a lease of {:?} expires before the primary can stop", settings.lease());
         let _ = (config.own_info(), config.member_infos(), config.switchover_timeout(), config.stop_timeout());
         let _ = (settings.suspicion_timeout(), settings.closed_stream_timeout(), settings.heartbeat_ms());
     }

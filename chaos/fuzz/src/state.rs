@@ -13,8 +13,8 @@ pub(crate) fn run(bytes: &[u8]) {
         state.apply(command);
         let _ = (state.timeline(), state.timeline_ahead());
     }
-    let stored = serde_json::to_vec(&state).expect("a state can be written");
-    serde_json::from_slice::<ClusterState>(&stored).expect("a state can be read");
+    let stored = serde_json::to_vec(&state).expect("serialize the state");
+    serde_json::from_slice::<ClusterState>(&stored).expect("deserialize the state");
 }
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {

@@ -203,8 +203,8 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
     stopped.map(|stopped| cluster.start_member(stopped)).transpose()?;
     let view = cluster.wait_healthy(HEALTH_TIMEOUT).await?;
     let primary = view.primary.context("no primary")?;
-    let (copies, needed) = (count_clones(cluster)?, total + usize::from(options.one_away && options.by_position));
-    ensure!(copies == needed || cluster.engine() == EngineKind::Postgres, "{copies} copies were made, and {needed} needed");
+    let (clones, needed) = (count_clones(cluster)?, total + usize::from(options.one_away && options.by_position));
+    ensure!(clones == needed || cluster.engine() == EngineKind::Postgres, "{clones} copies were made, and {needed} needed");
     let gap = writers.take_longest_outage();
     log(&format!("{primary} serves; no writer waited longer than {:.2} s", gap.as_secs_f64()));
     let after = Snapshot::of_member(cluster, primary).await?;

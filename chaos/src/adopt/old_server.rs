@@ -60,13 +60,13 @@ impl<'a> OldServer<'a> {
         data: &Path,
         port: u16,
     ) -> Result<Self> {
-        let etc = cluster.base_dir().join(name);
+        let config_dir = cluster.base_dir().join(name);
         let data = data.display().to_string();
-        for dir in [etc.clone(), etc.join("conf.d"), data.clone().into()] {
+        for dir in [config_dir.clone(), config_dir.join("conf.d"), data.clone().into()] {
             fs::create_dir(&dir).with_context(|| format!("make {}", dir.display()))?;
             chown(&dir, SERVER_UID, SERVER_UID)?;
         }
-        let old = Self { cluster, config_dir: etc, data_dir: data, port, binaries: binaries.clone(), child: None };
+        let old = Self { cluster, config_dir, data_dir: data, port, binaries: binaries.clone(), child: None };
         match cluster.engine() {
             EngineKind::Postgres => postgres::create(&old)?,
             _ => mysql_family::create(&old)?,
@@ -98,7 +98,7 @@ impl<'a> OldServer<'a> {
 
     /// Runs a tool of the server's package and waits for it.
     pub(super) fn run_tool(&self, name: &str, args: &[String]) -> Result<()> {
-        let output = self.cluster.tool_command_of(&self.binaries, name)?.args(args).stdin(Stdio::null()).output()?;
+        let output = self.cluster.tool_command_from(&self.binaries, name)?.args(args).stdin(Stdio::null()).output()?;
         let printed = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).join("\n");
         ensure!(output.status.success(), "{name}: {printed}");
         Ok(())
@@ -110,7 +110,7 @@ impl<'a> OldServer<'a> {
             engine => mysql_family::server_command(self, engine),
         };
         let log = File::options().create(true).append(true).open(self.cluster.base_dir().join("logs/old-server.log"))?;
-        let mut command: Command = self.cluster.tool_command_of(&self.binaries, binary)?;
+        let mut command: Command = self.cluster.tool_command_from(&self.binaries, binary)?;
         command.args(args).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         self.child = Some(command.spawn().context("start the old server")?);
         let db = match self.cluster.engine() {

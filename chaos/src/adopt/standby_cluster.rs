@@ -120,7 +120,7 @@ async fn run_steps(first: &Cluster, second: &Cluster, options: &Options) -> Resu
     }
     first.wait_healthy(HEALTH_TIMEOUT).await?;
 
-    let copies = count_clones(second);
+    let clones = count_clones(second);
     for number in 0..options.kills {
         let (view, primary) = (first.view().await?, first.primary().await?);
         first.kill_server(primary)?;
@@ -136,7 +136,7 @@ async fn run_steps(first: &Cluster, second: &Cluster, options: &Options) -> Resu
             .await?;
         log(&format!("{primary} and {other} of the second site were killed: both sites recovered"));
     }
-    ensure!(count_clones(second) == copies, "a member of the second site was recloned");
+    ensure!(count_clones(second) == clones, "a member of the second site was recloned");
 
     match options.only {
         Some(Stage::Change) => swap_roles(second, first, writers, &log).await,
@@ -209,14 +209,14 @@ async fn lose_site(new: &Cluster, old: &Cluster, log: &impl Fn(&str)) -> Result<
     retry_regentctl(new, "take-over --lost", &["take-over", "--lost", "--yes"]).await?;
     writers.wait_progress().await.context("at the first site")?;
     log(&format!("the site that served was lost, and the other one serves after {:.1} s", lost_at.elapsed().as_secs_f64()));
-    let copies = count_clones(old);
+    let clones = count_clones(old);
     start_all_members(old)?;
     let diverged = |member: &&MemberView| member.why_not.contains("regentctl reclone");
     let is_settled = |view: &ClusterView| {
         is_replicating_standby(view, old.database_members().count() - view.members.iter().filter(diverged).count())
     };
     let view = old.wait_until("each member of the lost site follows, or keeps its data", HEALTH_TIMEOUT, is_settled).await?;
-    ensure!(count_clones(old) == copies, "unreplicated writes were discarded without a command");
+    ensure!(count_clones(old) == clones, "unreplicated writes were discarded without a command");
     for member in view.members.iter().filter(diverged) {
         let reclone = regentctl(old, &["reinit", &member.id.to_string(), "--force", "--yes"])?;
         ensure!(reclone.status.success(), "regentctl reclone {}: {}", member.id, output_text(&reclone));
@@ -260,14 +260,14 @@ async fn check_split_brain(standby: &Cluster, active: &Cluster, log: &impl Fn(&s
     start_all_members(active)?;
     active.wait_healthy(HEALTH_TIMEOUT).await.context("the abandoned site, in isolation")?;
     insert_row(active, 1002).await?;
-    let copies = count_clones(standby);
+    let clones = count_clones(standby);
     start_all_members(standby)?;
     let all_diverged = |view: &ClusterView| {
         let diverged = view.members.iter().filter(|member| member.why_not.contains("regentctl reclone")).count();
         view.primary.is_some_and(MemberId::is_source) && diverged >= standby.database_members().count()
     };
     standby.wait_until("the last site to return blocks writes and keeps its data", HEALTH_TIMEOUT, all_diverged).await?;
-    ensure!(count_clones(standby) == copies, "the users' writes on that site were discarded");
+    ensure!(count_clones(standby) == clones, "the users' writes on that site were discarded");
     log("split brain: the last site to return blocks writes and keeps its data");
     for member in standby.database_members() {
         let reclone = regentctl(standby, &["reinit", &member.id.to_string(), "--force", "--yes"])?;

@@ -79,7 +79,7 @@ impl<'a> Launcher<'a> {
 
     fn start_one(&mut self, name: PoolName, endpoint: SocketAddr, timeouts: bool) -> Result<Pool> {
         self.started_count += 1;
-        let Self { clients_dir, scratch, account, started_count: started } = *self;
+        let Self { clients_dir, scratch, account, started_count } = *self;
         let pgbouncer =
             (name.client == Client::Pgbouncer).then(|| proxies::start_pgbouncer(endpoint, account, scratch)).transpose()?;
         let address = pgbouncer.as_ref().map_or(endpoint, |proxy| proxy.address);
@@ -93,9 +93,9 @@ impl<'a> Launcher<'a> {
             ("DB_NAME", account.database.clone()),
             ("DB_TIMEOUTS", timeouts.to_string()),
             ("WORKERS", WORKERS.to_string()),
-            ("FIRST_ID", (started * IDS_PER_POOL).to_string()),
+            ("FIRST_ID", (started_count * IDS_PER_POOL).to_string()),
         ]);
-        let process = Process::start(&format!("{}-{}-{started}", name.client, name.path), command, scratch)?;
+        let process = Process::start(&format!("{}-{}-{started_count}", name.client, name.path), command, scratch)?;
         let output = BufReader::new(process.open_stdout()?);
         Ok(Pool { name, process, pgbouncer, output, partial_line: Vec::new(), requests: Vec::new() })
     }

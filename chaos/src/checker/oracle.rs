@@ -204,10 +204,10 @@ impl Oracle {
         true
     }
 
-    fn add_conflict(&mut self, reason: &'static str, ack: Attempt, rival: Option<Attempt>) {
+    fn add_conflict(&mut self, reason: &'static str, ack: Attempt, conflicting_ack: Option<Attempt>) {
         self.conflict_count += 1;
         if self.conflicts.len() < MAX_EXAMPLES {
-            self.conflicts.push(Conflict { reason, ack, conflicting_ack: rival });
+            self.conflicts.push(Conflict { reason, ack, conflicting_ack });
         }
     }
 }

@@ -154,8 +154,8 @@ impl Builder {
 
     /// Starts no member: each waits for [`Cluster::start_member`].
     #[must_use]
-    pub fn manual_start(mut self, idle: bool) -> Self {
-        self.manual_start = idle;
+    pub fn manual_start(mut self, manual: bool) -> Self {
+        self.manual_start = manual;
         self
     }
 
@@ -200,7 +200,7 @@ impl Builder {
         self
     }
 
-    /// Changes any setting.
+    /// Edits the initial cluster settings.
     #[must_use]
     pub fn settings(mut self, change: impl FnOnce(&mut Settings)) -> Self {
         change(&mut self.settings);
@@ -237,8 +237,8 @@ impl Builder {
 
     /// Delay before an exited process is restarted; 100 ms by default.
     #[must_use]
-    pub fn restart_delay(mut self, pause: Duration) -> Self {
-        self.restart_delay = pause;
+    pub fn restart_delay(mut self, delay: Duration) -> Self {
+        self.restart_delay = delay;
         self
     }
 

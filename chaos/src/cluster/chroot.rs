@@ -24,11 +24,11 @@ impl Cluster {
     /// # Errors
     /// When the servers have no root file system of their own.
     pub fn tool_command(&self, name: &str) -> Result<Command> {
-        self.tool_command_of(&self.binaries, name)
+        self.tool_command_from(&self.binaries, name)
     }
 
     /// Like [`Cluster::tool_command`], for a version that may differ from the members'.
-    pub fn tool_command_of(&self, binaries: &Binaries, name: &str) -> Result<Command> {
+    pub fn tool_command_from(&self, binaries: &Binaries, name: &str) -> Result<Command> {
         let (mut command, root) = self.mount_command(binaries)?;
         let server = binaries.find_server(self.engine())?.server;
         let bin_dir = server.parent().map(|dir| dir.display().to_string()).unwrap_or_default();

@@ -92,8 +92,8 @@ impl Cluster {
         self.kill_members(&[id], Some(downtime)).map(|mut killed| killed.remove(0))
     }
 
-    /// Simulates a power cut: kills all processes of all members at once, and restarts them after `downtime`.
-    pub fn power_cycle_all(&self, downtime: Duration) -> Result<Vec<SignalledProcesses>> {
+    /// Kills all processes of all members at once, and restarts them after `downtime`.
+    pub fn kill_all_members(&self, downtime: Duration) -> Result<Vec<SignalledProcesses>> {
         let all: Vec<MemberId> = self.members().iter().map(|member| member.id).collect();
         self.kill_members(&all, Some(downtime))
     }
@@ -256,11 +256,11 @@ impl Cluster {
     fn server_finder(&self, id: MemberId) -> Result<ServerFinder> {
         let data = self.layout.data_dir(self.member(id)?);
         let supervisor = self.supervisor_restarter(id)?.pid().with_context(|| format!("{id} has no running supervisor"))?;
-        let data_parent = data.parent().context("find the data directory's parent")?.to_owned();
+        let volume_dir = data.parent().context("find the data directory's parent")?.to_owned();
         Ok(ServerFinder {
             supervisor_pid: supervisor,
             regent_binary: self.supervisor_restarter(id)?.resolve_path(&self.regent_binary),
-            volume_dir: data_parent,
+            volume_dir,
         })
     }
 }

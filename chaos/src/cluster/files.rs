@@ -18,7 +18,7 @@ use super::{Account, disk};
 const MAX_TAIL_BYTES: u64 = 64 * 1024;
 
 /// Creates the cluster's directories. The server's user owns the data and run directories.
-pub(crate) fn create_directories(layout: &Layout, binary: &ServerBinary, disks: bool) -> Result<()> {
+pub(crate) fn create_directories(layout: &Layout, binary: &ServerBinary, separate_disks: bool) -> Result<()> {
     create_dir(&layout.base_dir, 0o755)?;
     create_dir(&layout.log_dir(), 0o755)?;
     create_dir(&layout.base_dir.join("secrets"), 0o700)?;
@@ -29,7 +29,7 @@ pub(crate) fn create_directories(layout: &Layout, binary: &ServerBinary, disks: 
     };
     for member in &layout.members {
         create_dir(&layout.member_dir(member), 0o755)?;
-        if disks {
+        if separate_disks {
             disk::create(layout, member)?;
         }
         create_dir(&layout.raft_dir(member), 0o700)?;
@@ -91,7 +91,7 @@ pub(crate) fn write_configs(
     settings: &Value,
     parameters: &BTreeMap<String, String>,
     binary: &ServerBinary,
-    joining: bool,
+    last_member_joins: bool,
 ) -> Result<()> {
     let members: Vec<Value> = layout.members.iter().map(member_list_entry).collect();
     for (index, member) in layout.members.iter().enumerate() {
@@ -99,7 +99,7 @@ pub(crate) fn write_configs(
         if !member.witness && !parameters.is_empty() {
             config["database"]["server_settings"] = json!(parameters);
         }
-        if joining {
+        if last_member_joins {
             let bootstrap_count = layout.members.len().saturating_sub(1);
             config["join"] = layout.members.iter().map(Member::peer_address).collect();
             config["tls"] = json!({ "ca": layout.tls_dir().join("ca.pem"), "ca_key": layout.tls_dir().join("ca.key") });

@@ -104,7 +104,7 @@ mod tests {
 
     #[test]
     fn current_process_is_listed_with_its_binary() {
-        let current = Process::read(i32::try_from(std::process::id()).expect("pid")).expect("me");
+        let current = Process::read(i32::try_from(std::process::id()).expect("pid")).expect("read this process");
         assert!(current.runs_binary(&std::env::current_exe().expect("exe")));
         assert!(all().iter().any(|process| process.pid == current.pid));
     }

@@ -160,7 +160,7 @@ mod tests {
         let (number, base) = (slot.number, slot.base_dir.clone());
         let marker = "REGENT_CHAOS_MARK=left-by-a-test".to_owned();
         slot.write_resources(Some(&Resources { env_marker: marker, base: base.clone(), ..Resources::default() }))
-            .expect("ledger");
+            .expect("record resources");
         fs::create_dir_all(base.join("m1/db")).expect("files");
         let (name, value) = ("REGENT_CHAOS_MARK", "left-by-a-test");
         let mut orphan = std::process::Command::new("sleep").arg("600").env(name, value).spawn().expect("orphan");

@@ -30,9 +30,9 @@ pub(super) struct Round {
 }
 
 impl Round {
-    pub(super) fn new(record: &WriteLog) -> Self {
+    pub(super) fn new(write_log: &WriteLog) -> Self {
         let event = EventReport { kind: "kill -9 primary".into(), verdict: "ok".into(), ..EventReport::default() };
-        Self { event, fault_ns: record.now_ns(), failed: false }
+        Self { event, fault_ns: write_log.now_ns(), failed: false }
     }
 
     /// Time of undisturbed writing before the next kill: one to three seconds.
@@ -54,14 +54,14 @@ impl Round {
     }
 
     /// Kills the primary and waits for recovery. On failure, `self.event` keeps the results collected so far.
-    pub(super) async fn run(&mut self, cluster: &Cluster, record: &WriteLog, (number, total): (u32, u32)) -> Result<()> {
+    pub(super) async fn run(&mut self, cluster: &Cluster, write_log: &WriteLog, (number, total): (u32, u32)) -> Result<()> {
         let before = cluster.wait_healthy(HEALTH_TIMEOUT).await?;
         let victim = before.primary.context("find the primary")?;
         self.event.member = victim.to_string();
         print!("round {number}/{total}: kill -9 {victim}");
         // Flush now, because the newline is printed only when the round is over.
         let _best_effort = std::io::stdout().flush();
-        self.fault_ns = record.now_ns();
+        self.fault_ns = write_log.now_ns();
         let killed = cluster.kill_server(victim)?;
         let served = cluster.wait_primary_after(before.epoch, cluster.failover_timeout()).await?;
         self.event.successor = served.primary.map(|id| id.to_string()).unwrap_or_default();
@@ -73,13 +73,13 @@ impl Round {
             self.event.rejoin_method = "restart".into();
         }
         self.event.phases_ms = phase_durations(&healthy, before.epoch);
-        self.measure_write_gap(record).await
+        self.measure_write_gap(write_log).await
     }
 
     /// Measures the longest gap between acknowledgements around the kill.
-    async fn measure_write_gap(&mut self, record: &WriteLog) -> Result<()> {
+    async fn measure_write_gap(&mut self, write_log: &WriteLog) -> Result<()> {
         let deadline = Instant::now() + ACK_TIMEOUT;
-        while record.last_ack().is_none_or(|ack| ack.at_ns <= self.fault_ns) {
+        while write_log.last_ack().is_none_or(|ack| ack.at_ns <= self.fault_ns) {
             ensure_in_time!(
                 Instant::now() < deadline,
                 "the cluster is healthy but no write was acknowledged for {ACK_TIMEOUT:?}"
@@ -87,8 +87,8 @@ impl Round {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         let lookback_ns = u64::try_from(GAP_LOOKBACK.as_nanos()).unwrap_or(0);
-        let acks = record.acks_since(self.fault_ns.saturating_sub(lookback_ns));
-        let now = record.now_ns();
+        let acks = write_log.acks_since(self.fault_ns.saturating_sub(lookback_ns));
+        let now = write_log.now_ns();
         self.event.gap_ms = largest_gap(&acks, self.fault_ns, now).duration_ms(now);
         Ok(())
     }

@@ -21,7 +21,7 @@ pub(super) struct ControllerKiller {
 impl ControllerKiller {
     /// Kills one pod every 5 to 15 s, in the namespace of `kubectl`.
     pub(super) fn start(kubectl: Kubectl, seed: u64) -> Self {
-        let (counter, killed) = tokio::sync::watch::channel(0);
+        let (counter, kill_count) = tokio::sync::watch::channel(0);
         let task = tokio::spawn(async move {
             let mut random = StdRng::seed_from_u64(seed);
             loop {
@@ -33,7 +33,7 @@ impl ControllerKiller {
                 }
             }
         });
-        Self { kill_count: killed, task }
+        Self { kill_count, task }
     }
 
     /// Number of kills so far.

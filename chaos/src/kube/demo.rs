@@ -145,21 +145,21 @@ impl Demo {
         prepare_table(&targets, SERVICE_TIMEOUT).await?;
         clear_table(&targets, SERVICE_TIMEOUT).await?;
         let dir = RunDir::create()?;
-        let record = Arc::new(WriteLog::create(dir.path.join("acknowledgements"))?);
+        let write_log = Arc::new(WriteLog::create(dir.path.join("acknowledgements"))?);
         let mut conditions = RunConditions::detect().with_run(&testbed.settings, Load::light(), seed);
         conditions.server_version = server_version(&targets).await.unwrap_or_default();
         conditions.members = testbed.replicas();
         conditions.isolation = "pods of a Kubernetes, client outside of their nodes, through the ClusterIP".to_owned();
         let report = Report { engine: testbed.engine.to_string(), conditions, ..Report::default() };
-        let slice = SliceWatch::start(testbed.kubectl.namespace(), &testbed.cluster, &record);
-        let probe = ServiceProbe::start(slice.changes(), Arc::clone(&targets), testbed.service, Arc::clone(&record));
+        let slice_watch = SliceWatch::start(testbed.kubectl.namespace(), &testbed.cluster, &write_log);
+        let probe = ServiceProbe::start(slice_watch.changes(), Arc::clone(&targets), testbed.service, Arc::clone(&write_log));
         let mut demo = Self {
-            slice_watch: slice,
+            slice_watch,
             probe,
             stop: stop_signals()?,
             testbed,
-            verifier: Verifier::new(&record),
-            write_log: record,
+            verifier: Verifier::new(&write_log),
+            write_log,
             targets,
             report,
             addresses: AddressHistory::default(),
@@ -175,20 +175,10 @@ impl Demo {
         let pause = Duration::from_millis(self.random.random_range(1500..3000));
         tokio::time::sleep(pause).await;
         let event = EventReport { kind: fault.to_string(), verdict: "ok".into(), ..EventReport::default() };
-        let (testbed, record, slice, probe) = (&self.testbed, &*self.write_log, &self.slice_watch, &self.probe);
-        let (fault_ns, other_gaps) = (record.now_ns(), Vec::new());
-        let mut round = Round {
-            testbed,
-            write_log: record,
-            slice_watch: slice,
-            probe,
-            options,
-            stop: &self.stop,
-            fault,
-            event,
-            fault_ns,
-            other_gaps,
-        };
+        let (testbed, write_log, slice_watch, probe) = (&self.testbed, &*self.write_log, &self.slice_watch, &self.probe);
+        let (fault_ns, other_gaps) = (write_log.now_ns(), Vec::new());
+        let mut round =
+            Round { testbed, write_log, slice_watch, probe, options, stop: &self.stop, fault, event, fault_ns, other_gaps };
         let result = round.run().await;
         let Round { mut event, fault_ns, other_gaps, .. } = round;
         if let Ok((pods, view)) = self.testbed.wait_healthy(Duration::ZERO, |_| None).await {

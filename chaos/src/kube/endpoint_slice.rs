@@ -41,15 +41,15 @@ pub(super) struct SliceWatch {
 
 impl SliceWatch {
     /// Watches the EndpointSlice of `cluster`. If it is missing or access is denied, no change is ever reported.
-    pub(super) fn start(namespace: &str, cluster: &str, record: &Arc<WriteLog>) -> Self {
+    pub(super) fn start(namespace: &str, cluster: &str, write_log: &Arc<WriteLog>) -> Self {
         let (sender, changes) = watch::channel(None);
         let watch = Self { history: Arc::default(), changes, child: Arc::default(), stop: Arc::default() };
         let (history, child, stop) = (Arc::clone(&watch.history), Arc::clone(&watch.child), Arc::clone(&watch.stop));
-        let (namespace, slice, record) = (namespace.to_owned(), format!("{cluster}-primary-v4"), Arc::clone(record));
+        let (namespace, slice, write_log) = (namespace.to_owned(), format!("{cluster}-primary-v4"), Arc::clone(write_log));
         thread::spawn(move || {
             while !stop.load(Ordering::Relaxed) {
                 run_watch(&namespace, &slice, &child, &stop, |change| {
-                    if record_epoch(&history, change.epoch, record.now_ns()) {
+                    if record_epoch(&history, change.epoch, write_log.now_ns()) {
                         sender.send_replace(Some(change));
                     }
                 });

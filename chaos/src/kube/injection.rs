@@ -70,7 +70,7 @@ impl<'a> Injection<'a> {
         pod: &'a Pod,
         options: &'a Options,
     ) -> Result<Self> {
-        let switches = PowerControl::new(&testbed.kubectl, options);
+        let power = PowerControl::new(&testbed.kubectl, options);
         let undo = match fault {
             Fault::PowerOff => Undo::PowerOn(vec![pod.node.clone()]),
             Fault::PowerCut => Undo::PowerOn(nodes(pods)),
@@ -95,7 +95,7 @@ impl<'a> Injection<'a> {
             _ => None,
         };
         let (delayed_kill, reverted) = (OnceLock::new(), AtomicBool::new(false));
-        Ok(Self { fault, testbed, options, pods, pod, shell, power: switches, delayed_kill, undo, reverted })
+        Ok(Self { fault, testbed, options, pods, pod, shell, power, delayed_kill, undo, reverted })
     }
 
     /// Injects the fault. For a drain, rollout or upgrade, waits until the operation has finished.

@@ -49,7 +49,7 @@ pub(super) struct Round<'a> {
 }
 
 /// The cluster before the fault.
-struct Baseline {
+struct PreFaultState {
     pods: Vec<Pod>,
     view: ClusterView,
     primary: MemberId,
@@ -69,7 +69,7 @@ impl Round<'_> {
     }
 
     /// Waits for a healthy cluster. For a rolling update, it moves the primary to the pod that is updated last.
-    async fn prepare(&self) -> Result<Baseline> {
+    async fn prepare(&self) -> Result<PreFaultState> {
         let (mut pods, mut view) = self.testbed.wait_healthy(HEALTH_TIMEOUT, |_| None).await?;
         let last = format!("{}-0", self.testbed.cluster);
         for attempt in 1..=MAX_SWITCHOVERS {
@@ -88,10 +88,10 @@ impl Round<'_> {
         let primary = view.primary.context("find the primary")?;
         let name = primary_name(&view);
         let pod = pods.iter().find(|pod| pod.name == name).with_context(|| format!("find the pod of {primary}"))?.clone();
-        Ok(Baseline { pods, view, primary, primary_pod: pod })
+        Ok(PreFaultState { pods, view, primary, primary_pod: pod })
     }
 
-    async fn inject_and_wait(&mut self, before: &Baseline, injection: &Injection<'_>) -> Result<()> {
+    async fn inject_and_wait(&mut self, before: &PreFaultState, injection: &Injection<'_>) -> Result<()> {
         let (fault_ns, fault_at) = (self.write_log.now_ns(), Instant::now());
         self.fault_ns = fault_ns;
         injection.inject().await?;
@@ -112,7 +112,7 @@ impl Round<'_> {
     }
 
     /// Waits for the fault's expected effect on the primary.
-    async fn wait_for_effect(&self, before: &Baseline) -> Result<()> {
+    async fn wait_for_effect(&self, before: &PreFaultState) -> Result<()> {
         let old = before.view.epoch;
         match self.fault.expected_effect() {
             ExpectedEffect::NewEpoch => {
@@ -157,7 +157,7 @@ impl Round<'_> {
         Ok(())
     }
 
-    fn measure(&mut self, fault_ns: u64, fault_at: Instant, before: &Baseline, healthy: &ClusterView) {
+    fn measure(&mut self, fault_ns: u64, fault_at: Instant, before: &PreFaultState, healthy: &ClusterView) {
         self.event.healthy_again_ms = Some(fault_at.elapsed().as_secs_f64() * 1000.0);
         self.event.successor = primary_name(healthy);
         let victim = healthy.members.iter().find(|member| member.id == before.primary);
@@ -180,7 +180,7 @@ impl Round<'_> {
 
 /// Describes an effect of the fault that the pods do not show yet. The round waits for it, because a cluster looks healthy until
 /// the fault is detected.
-fn pending_effect(fault: Fault, before: &Baseline, pods: &[Pod]) -> Option<String> {
+fn pending_effect(fault: Fault, before: &PreFaultState, pods: &[Pod]) -> Option<String> {
     let is_recreated = |old: &Pod| pods.iter().any(|pod| pod.name == old.name && pod.uid != old.uid);
     match fault {
         Fault::KillServer | Fault::KillAgent | Fault::ApiDown | Fault::ApiDownKill => None,
@@ -249,24 +249,24 @@ mod tests {
         Pod { name: name.into(), uid: uid.into(), restarts, ready: true, ..Pod::default() }
     }
 
-    fn baseline() -> Baseline {
+    fn pre_fault() -> PreFaultState {
         let pods = vec![pod("db-0", "a", 0), pod("db-1", "b", 1)];
-        Baseline { primary_pod: pods[0].clone(), pods, view: ClusterView::default(), primary: MemberId(1) }
+        PreFaultState { primary_pod: pods[0].clone(), pods, view: ClusterView::default(), primary: MemberId(1) }
     }
 
     #[test]
     fn fault_is_pending_until_pods_show_its_effect() {
-        let untouched = baseline().pods;
+        let untouched = pre_fault().pods;
         for fault in Fault::ALL {
             let is_done = matches!(fault, Fault::KillServer | Fault::KillAgent | Fault::ApiDown | Fault::ApiDownKill);
-            assert_eq!(pending_effect(fault, &baseline(), &untouched).is_none(), is_done, "{fault}");
+            assert_eq!(pending_effect(fault, &pre_fault(), &untouched).is_none(), is_done, "{fault}");
         }
         let restarted = [pod("db-0", "a", 1), pod("db-1", "b", 1)];
-        assert_eq!(pending_effect(Fault::UpgradeAgent, &baseline(), &restarted), None);
-        assert!(pending_effect(Fault::DeletePod, &baseline(), &restarted).is_some());
+        assert_eq!(pending_effect(Fault::UpgradeAgent, &pre_fault(), &restarted), None);
+        assert!(pending_effect(Fault::DeletePod, &pre_fault(), &restarted).is_some());
         let one_new = [pod("db-0", "c", 0), pod("db-1", "b", 1)];
-        assert_eq!(pending_effect(Fault::DeletePod, &baseline(), &one_new), None);
-        assert!(pending_effect(Fault::RollingUpdate, &baseline(), &one_new).is_some_and(|reason| reason.starts_with("db-1")));
+        assert_eq!(pending_effect(Fault::DeletePod, &pre_fault(), &one_new), None);
+        assert!(pending_effect(Fault::RollingUpdate, &pre_fault(), &one_new).is_some_and(|reason| reason.starts_with("db-1")));
     }
 
     #[test]

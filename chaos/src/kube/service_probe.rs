@@ -32,20 +32,20 @@ impl ServiceProbe {
         mut changes: watch::Receiver<Option<SliceChange>>,
         targets: Arc<Targets>,
         service: SocketAddr,
-        record: Arc<WriteLog>,
+        write_log: Arc<WriteLog>,
     ) -> Self {
-        let reached: Arc<Mutex<Vec<EpochObservation>>> = Arc::default();
-        let (shared, mut task) = (Arc::clone(&reached), JoinSet::new());
+        let reached_epochs: Arc<Mutex<Vec<EpochObservation>>> = Arc::default();
+        let (shared, mut task) = (Arc::clone(&reached_epochs), JoinSet::new());
         task.spawn(async move {
             while changes.changed().await.is_ok() {
                 let Some(change) = changes.borrow_and_update().clone() else { continue };
                 let query: Arc<str> = identity_query(targets.engine, &change).into();
                 if probe(&changes, &targets, service, &query).await {
-                    record_epoch(&shared, change.epoch, record.now_ns());
+                    record_epoch(&shared, change.epoch, write_log.now_ns());
                 }
             }
         });
-        Self { reached_epochs: reached, _task: task }
+        Self { reached_epochs, _task: task }
     }
 
     /// When a connection first reached the primary of an epoch after `epoch`, in ns since the write log began.

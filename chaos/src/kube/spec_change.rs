@@ -19,7 +19,7 @@ const PARAMETER: &str = "max_connections";
 /// Version suffix of a fake patch release, which is the same image under another tag.
 const PATCH_SUFFIX: &str = ".99";
 
-/// Patches to a `Database`'s spec. `undo` reverts them, and is `None` if they may stay.
+/// Patches to a `Database`'s spec. `undo` reverts them, and is `None` if they need no reverting.
 pub(super) struct SpecChange {
     /// Applied in order, each with the status message to wait for. An empty message waits for the `Settled` condition.
     patches: Vec<(Value, &'static str)>,

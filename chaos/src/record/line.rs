@@ -16,8 +16,8 @@ impl fmt::Display for Attempt {
             Outcome::Failed => 'F',
             Outcome::Unknown => 'U',
         };
-        let Server { member, timeline: token } = self.server.unwrap_or(Server { member: 0, timeline: 0 });
-        write!(f, "{} {} {} {} {outcome} {member} {token}", self.id, self.writer, self.sent_ns, self.ended_ns)
+        let Server { member, timeline } = self.server.unwrap_or(Server { member: 0, timeline: 0 });
+        write!(f, "{} {} {} {} {outcome} {member} {timeline}", self.id, self.writer, self.sent_ns, self.ended_ns)
     }
 }
 

@@ -87,21 +87,21 @@ impl RunConditions {
     #[must_use]
     pub fn summary(&self) -> String {
         let Self {
-            server_version: server,
+            server_version,
             profile,
             durability,
             cores,
             cpu,
             kernel,
             writers,
-            write_interval_ms: spacing_ms,
+            write_interval_ms,
             build,
             load_before,
             seed,
             ..
         } = self;
         format!(
-            "{server} · {profile} profile, {durability} · {writers} writer(s), one write each {spacing_ms} ms · \
+            "{server_version} · {profile} profile, {durability} · {writers} writer(s), one write each {write_interval_ms} ms · \
              {cores} x {cpu}, Linux {kernel}, load {load_before} · {build} build · seed {seed}"
         )
     }

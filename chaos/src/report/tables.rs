@@ -57,10 +57,10 @@ impl Report {
     }
 
     pub(super) fn format_totals(&self) -> String {
-        let Self { rounds, acknowledged, lost, phantom, double_writers, timed_out: stuck, failed, skipped, .. } = self;
+        let Self { rounds, acknowledged, lost, phantom, double_writers, timed_out, failed, skipped, .. } = self;
         format!(
             "{rounds} rounds, {acknowledged} writes acknowledged, {lost} lost, {phantom} phantom, \
-             {double_writers} by a second writer, {stuck} rounds stuck, {failed} failed, {skipped} skipped"
+             {double_writers} by a second writer, {timed_out} rounds stuck, {failed} failed, {skipped} skipped"
         )
     }
 }

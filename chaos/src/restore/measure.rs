@@ -27,7 +27,7 @@ use crate::workload::{Load, Session, TABLE_TIMEOUT, Targets, Workload, prepare_t
 /// The default interval between WAL or binlog uploads.
 const UPLOAD_INTERVAL_S: u64 = 5;
 /// Slightly less than the time between the starts of two uploads.
-const BEFORE_NEXT_UPLOAD: Duration = Duration::from_millis(UPLOAD_INTERVAL_S * 900 - 50);
+const WORST_CASE_ARCHIVE_AGE: Duration = Duration::from_millis(UPLOAD_INTERVAL_S * 900 - 50);
 /// Time limit for a statement that writes one MiB.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Long enough that no member restarts during the run.
@@ -73,19 +73,19 @@ async fn measure(cluster: &Cluster, options: &Options) -> Result<()> {
     println!("{:.2} s to plan a restore", started.elapsed().as_secs_f64());
 
     wait_archiver_idle(cluster).await?;
-    let record = Arc::new(WriteLog::create(cluster.base_dir().join("acknowledgements"))?);
-    let writers = Workload::start(&targets, &record, Load::saturated())?;
+    let write_log = Arc::new(WriteLog::create(cluster.base_dir().join("acknowledgements"))?);
+    let writers = Workload::start(&targets, &write_log, Load::saturated())?;
     let (cpu_before, bytes_before, started) = (archivers.cpu_time()?, stored_bytes(cluster).await?, Instant::now());
     sleep(Duration::from_secs(options.seconds)).await;
     let cpu_share = (archivers.cpu_time()? - cpu_before).as_secs_f64() / started.elapsed().as_secs_f64();
     println!("{:.2} % of one processor for the archive, at {:.0} writes/s", cpu_share * 100.0, {
-        record.totals().acked as f64 / started.elapsed().as_secs_f64()
+        write_log.totals().acked as f64 / started.elapsed().as_secs_f64()
     });
     let upload_rate = stored_bytes(cluster).await?.saturating_sub(bytes_before) as f64 / started.elapsed().as_secs_f64();
     println!("{:.0} KiB/s to the repository: {:.3} % of a 1 Gbit/s link", upload_rate / 1024.0, upload_rate * 8.0 / 1e7);
 
     wait_for_worst_case(cluster).await?;
-    cluster.power_cycle_all(DOWNTIME)?;
+    cluster.kill_all_members(DOWNTIME)?;
     drop(archivers);
     writers.stop().await?;
     let scratch = ScratchCluster::new(cluster, &targets)?;
@@ -101,7 +101,7 @@ async fn measure(cluster: &Cluster, options: &Options) -> Result<()> {
     println!("{elapsed:.1} s to restore the base backup: {speed:.2} of the speed of `cp`");
     let rows = scratch.read_row_ids().await?;
     let (mut last_acked, mut last_restored) = (0, 0);
-    for attempt in record.attempts()? {
+    for attempt in write_log.attempts()? {
         let attempt = attempt?;
         if attempt.outcome == Outcome::Acked {
             last_acked = attempt.ended_ns.max(last_acked);
@@ -146,7 +146,7 @@ async fn wait_for_worst_case(cluster: &Cluster) -> Result<()> {
     }
     let stored = Duration::from_millis(backup_status(cluster).await?.stored_ms.context("a recovery target")?);
     let age = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH + stored).unwrap_or_default();
-    sleep(BEFORE_NEXT_UPLOAD.saturating_sub(age)).await;
+    sleep(WORST_CASE_ARCHIVE_AGE.saturating_sub(age)).await;
     Ok(())
 }
 

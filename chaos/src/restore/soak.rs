@@ -108,12 +108,12 @@ async fn run_rounds(cluster: &Cluster, rounds: usize, seed: u64, problems: &mut 
     let key = write_secret(cluster, "backup.key", age::pq::Identity::generate().to_string().expose_secret())?;
     let repository =
         Repository { url: Bucket::URL.to_owned(), options_file: Some(bucket.options_file.clone()), key_file: Some(key) };
-    let record = Arc::new(WriteLog::create(cluster.base_dir().join("acknowledgements"))?);
+    let write_log = Arc::new(WriteLog::create(cluster.base_dir().join("acknowledgements"))?);
     let mut archivers = Archivers::start(cluster, &repository, 1)?;
     let load = Load { write_interval: Duration::from_millis(4), ..Load::light() };
-    let writers = Workload::start(&targets, &record, load)?;
+    let writers = Workload::start(&targets, &write_log, load)?;
     let scratch = ScratchCluster::new(cluster, &targets)?;
-    let mut soak = Soak { cluster, repository, bucket, scratch, write_log: record, rng: StdRng::seed_from_u64(seed) };
+    let mut soak = Soak { cluster, repository, bucket, scratch, write_log, rng: StdRng::seed_from_u64(seed) };
     soak.poll_dry_run("--latest", "MiB, verified").await?;
     let faults = [
         ClusterFault::None,
@@ -229,9 +229,9 @@ impl Soak<'_> {
 
     async fn verify_restore(&self, at: Timestamp) -> Result<String> {
         // Convert `at` to nanoseconds since the write log began.
-        let (now, target_ns) = (Timestamp::now(), self.write_log.now_ns());
+        let (now, now_ns) = (Timestamp::now(), self.write_log.now_ns());
         let age: SignedDuration = now.duration_since(at);
-        let target_ns = i128::from(target_ns) - age.as_nanos();
+        let target_ns = i128::from(now_ns) - age.as_nanos();
         let target_ns = u64::try_from(target_ns).context("a recovery target before the first write")?;
         let target = at.to_string();
         self.poll_dry_run(&format!("--at={target}"), "dry run").await?;

@@ -15,8 +15,8 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(60);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Compares every member's rows with the clients' write log. `target_ns` is the recovery target, in ns since that log began.
-pub(super) async fn check_members(targets: &Targets, record: &WriteLog, target_ns: u64) -> Result<()> {
-    let attempts: Vec<Attempt> = record.attempts()?.collect::<Result<_, _>>()?;
+pub(super) async fn check_members(targets: &Targets, write_log: &WriteLog, target_ns: u64) -> Result<()> {
+    let attempts: Vec<Attempt> = write_log.attempts()?.collect::<Result<_, _>>()?;
     let deadline = Instant::now() + APPLY_TIMEOUT;
     for target in &targets.members {
         // Retry the connection, because a replica counts as healthy shortly before it accepts clients.
@@ -46,8 +46,8 @@ pub(super) async fn check_members(targets: &Targets, record: &WriteLog, target_n
 ///
 /// # Errors
 /// If rows are missing or unexpected. The message lists the first ones, with their times relative to `target_ns`.
-pub(super) fn check_rows(record: &WriteLog, rows: &BTreeSet<u64>, target_ns: u64) -> Result<()> {
-    let attempts: Vec<Attempt> = record.attempts()?.collect::<Result<_, _>>()?;
+pub(super) fn check_rows(write_log: &WriteLog, rows: &BTreeSet<u64>, target_ns: u64) -> Result<()> {
+    let attempts: Vec<Attempt> = write_log.attempts()?.collect::<Result<_, _>>()?;
     let diff = compare_at(&attempts, rows, target_ns);
     let describe = |ids: &[u64]| {
         let examples = attempts.iter().filter(|attempt| ids.contains(&attempt.id)).take(5);

@@ -61,7 +61,7 @@ pub enum Requirement {
     Ipv6,
 }
 
-/// A row on one engine: the unit that is scheduled.
+/// A scenario variant on one engine: the unit that is scheduled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Case<'a> {
     pub row: &'a Row,

@@ -91,10 +91,10 @@ pub(super) async fn majority_lost(round: &mut Round<'_>) -> Result<()> {
     round.wait_for_write(round.cluster.failover_timeout()).await.map(drop)
 }
 
-/// All members lose power.
+/// All members are killed at once, and restart.
 pub(super) async fn all_restarted(round: &mut Round<'_>) -> Result<()> {
     let primary = round.primary()?;
-    let killed = round.cluster.power_cycle_all(Duration::from_millis(500))?;
+    let killed = round.cluster.kill_all_members(Duration::from_millis(500))?;
     round.mark_fault(primary, killed.first().map_or(round.fault_at, |killed| killed.signalled_at));
     round.gap_in_stats = false;
     round.wait_for_write(Duration::from_secs(60)).await.map(drop)

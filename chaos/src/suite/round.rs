@@ -41,20 +41,20 @@ impl<'a> Round<'a> {
         name: &str,
         cluster: &'a Cluster,
         targets: &'a Arc<Targets>,
-        record: &'a Arc<WriteLog>,
+        write_log: &'a Arc<WriteLog>,
         rng: &'a mut StdRng,
-        before: ClusterView,
+        initial_view: ClusterView,
     ) -> Self {
-        let member = before.primary.map(|id| id.to_string()).unwrap_or_default();
+        let member = initial_view.primary.map(|id| id.to_string()).unwrap_or_default();
         let event = EventReport { kind: name.to_owned(), member, ..EventReport::default() };
         Self {
             cluster,
-            initial_view: before,
+            initial_view,
             event,
             fault_at: Instant::now(),
             gap_in_stats: true,
             targets,
-            write_log: record,
+            write_log,
             rng,
             extra_load: None,
         }

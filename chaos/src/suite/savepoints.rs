@@ -21,11 +21,11 @@ pub(super) async fn primary_killed(round: &mut Round<'_>) -> Result<()> {
     round.wait_failover(primary).await.map(drop)
 }
 
-/// All members lose power.
-pub(super) async fn all_power_cycled(round: &mut Round<'_>) -> Result<()> {
+/// All members are killed at once, and restart.
+pub(super) async fn all_members_killed(round: &mut Round<'_>) -> Result<()> {
     let primary = round.primary()?;
     let _job = open_transaction(round, primary).await?;
-    let killed = round.cluster.power_cycle_all(Duration::from_millis(500))?;
+    let killed = round.cluster.kill_all_members(Duration::from_millis(500))?;
     round.mark_fault(primary, killed.first().map_or(round.fault_at, |killed| killed.signalled_at));
     round.gap_in_stats = false;
     round.wait_for_write(Duration::from_secs(60)).await.map(drop)

@@ -75,7 +75,7 @@ pub struct Testbed {
     seed: u64,
     promotions: Promotions,
     /// Row IDs up to this one were found on all members.
-    verified_id: u64,
+    last_verified_id: u64,
 }
 
 impl TestbedSpec {
@@ -98,7 +98,7 @@ impl TestbedSpec {
 impl FaultRun {
     /// Always adds the event to the report. Returns an error if there was any problem.
     fn add_to_report(self, name: &str, result: Result<()>, report: &mut Report) -> Result<()> {
-        let Self { mut event, gap_in_stats: gap_counts, mut problems } = self;
+        let Self { mut event, gap_in_stats, mut problems } = self;
         report.failed += u64::from(!problems.is_empty());
         if let Err(error) = result {
             report.count_error(&error);
@@ -107,7 +107,7 @@ impl FaultRun {
         name.clone_into(&mut event.kind);
         event.verdict = if problems.is_empty() { "ok".to_owned() } else { problems.join("; ") };
         event.verdict.truncate(event.verdict.char_indices().nth(300).map_or(event.verdict.len(), |(at, _)| at));
-        report.add(event, gap_counts);
+        report.add(event, gap_in_stats);
         ensure!(problems.is_empty(), "{name}: {}", problems.join("; "));
         Ok(())
     }
@@ -129,10 +129,10 @@ impl Testbed {
             return Err(error);
         }
         let targets = Arc::new(Targets::of(&cluster)?);
-        let record = Arc::new(WriteLog::create(cluster.base_dir().join("ack-record"))?);
+        let write_log = Arc::new(WriteLog::create(cluster.base_dir().join("ack-record"))?);
         prepare_table(&targets, TABLE_TIMEOUT).await?;
-        let observer = Some(Observer::start(&targets, &record));
-        Ok(Self { spec, cluster, targets, write_log: record, observer, seed, promotions: Promotions::default(), verified_id: 0 })
+        let observer = Some(Observer::start(&targets, &write_log));
+        Ok(Self { spec, cluster, targets, write_log, observer, seed, promotions: Promotions::default(), last_verified_id: 0 })
     }
 
     #[must_use]
@@ -192,8 +192,8 @@ impl Testbed {
             anyhow::Ok(after)
         };
         let outcome = outcome.await;
-        let (event, gap_counts, fault_ns, load) = round.finish();
-        (run.event, run.gap_in_stats) = (event, gap_counts);
+        let (event, gap_in_stats, fault_ns, load) = round.finish();
+        (run.event, run.gap_in_stats) = (event, gap_in_stats);
         let stopped = match load {
             Some(extra) => extra.stop().await.and(workload.stop().await),
             None => workload.stop().await,
@@ -270,7 +270,7 @@ impl Testbed {
         let primary = after.primary.context("a healthy cluster has a primary")?;
         let mut members = vec![primary.0];
         members.extend(self.cluster.database_members().map(|member| member.id.0).filter(|id| *id != primary.0));
-        let verified = verify(&self.targets, &self.write_log, &members, self.verified_id, APPLY_TIMEOUT).await?;
+        let verified = verify(&self.targets, &self.write_log, &members, self.last_verified_id, APPLY_TIMEOUT).await?;
         let lost = verified.iter().map(|one| one.presence.lost).max().unwrap_or_default();
         let phantom = verified.iter().map(|one| one.presence.phantom + one.presence.duplicate).max().unwrap_or_default();
         event.lost = Some(lost);
@@ -287,7 +287,7 @@ impl Testbed {
             let (actual, expected) = (&other.presence, &verified[0].presence);
             problems.push(format!("m{} holds other rows than the primary: {actual:?}, the primary: {expected:?}", other.member));
         }
-        self.verified_id = self.write_log.newest_id();
+        self.last_verified_id = self.write_log.newest_id();
         Ok(problems)
     }
 
@@ -351,7 +351,7 @@ fn rng_for(seed: u64, fault: &Fault, report: &Report) -> StdRng {
     StdRng::seed_from_u64(hasher.finish())
 }
 
-/// Fills in what the cluster itself reports about the event.
+/// Copies the new primary, the promotion phases and the rejoin method from the cluster's status.
 fn fill_event_details(event: &mut EventReport, before: &ClusterView, after: &ClusterView) {
     event.successor = after.primary.map(|id| id.to_string()).unwrap_or_default();
     if let Some(entry) = after.history.iter().rev().find(|entry| entry.epoch > before.epoch) {
@@ -413,7 +413,7 @@ mod tests {
         let mut report = Report::default();
         let result = FaultRun::default().add_to_report("server killed", Err(anyhow!("m2 cannot be read")), &mut report);
         assert!(result.is_err() && !report.passed());
-        let event = report.events.first().expect("its event");
+        let event = report.events.first().expect("the fault is reported");
         assert_eq!((event.kind.as_str(), event.verdict.as_str()), ("server killed", "m2 cannot be read"));
     }
 }

@@ -51,13 +51,14 @@ struct Samples {
 
 impl Observer {
     #[must_use]
-    pub fn start(targets: &Arc<Targets>, record: &Arc<WriteLog>) -> Self {
+    pub fn start(targets: &Arc<Targets>, write_log: &Arc<WriteLog>) -> Self {
         let (stop, samples) = (CancellationToken::new(), Arc::new(Mutex::new(Samples::default())));
         let mut tasks = JoinSet::new();
         for target in targets.members.iter().copied() {
-            let (targets, record, samples, stop) = (Arc::clone(targets), Arc::clone(record), Arc::clone(&samples), stop.clone());
+            let (targets, write_log, samples, stop) =
+                (Arc::clone(targets), Arc::clone(write_log), Arc::clone(&samples), stop.clone());
             tasks.spawn(async move {
-                let _stopped = stop.run_until_cancelled(poll_server(targets, target, record, samples)).await;
+                let _stopped = stop.run_until_cancelled(poll_server(targets, target, write_log, samples)).await;
             });
         }
         Self { stop, samples, tasks }
@@ -76,7 +77,7 @@ impl Observer {
     }
 }
 
-async fn poll_server(targets: Arc<Targets>, target: Target, record: Arc<WriteLog>, samples: Arc<Mutex<Samples>>) {
+async fn poll_server(targets: Arc<Targets>, target: Target, write_log: Arc<WriteLog>, samples: Arc<Mutex<Samples>>) {
     let sql = match targets.engine {
         EngineKind::Postgres => "SELECT CASE WHEN pg_is_in_recovery() THEN 0 ELSE 1 END::bigint",
         _ => "SELECT CAST(@@global.read_only = 0 AS SIGNED)",
@@ -85,9 +86,9 @@ async fn poll_server(targets: Arc<Targets>, target: Target, record: Arc<WriteLog
         let result: Result<(), SessionError> = async {
             let mut session = Session::open(&targets, target.database, QUERY_TIMEOUT).await?;
             loop {
-                let sent = record.now_ns();
+                let sent = write_log.now_ns();
                 let writable = session.query_number(sql, QUERY_TIMEOUT).await? == 1;
-                let received = record.now_ns();
+                let received = write_log.now_ns();
                 samples.lock().unwrap_or_else(PoisonError::into_inner).add(target.member, writable.then_some((sent, received)));
                 sleep(POLL_INTERVAL).await;
             }

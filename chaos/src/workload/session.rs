@@ -27,7 +27,7 @@ pub enum Session {
     Postgres(Box<PgConnection>),
 }
 
-/// A connection failed.
+/// A connection attempt or a query failed.
 #[derive(Debug, thiserror::Error)]
 pub enum SessionError {
     /// An error from the driver or the server.

@@ -62,7 +62,7 @@ pub async fn clear_table(targets: &Targets, timeout: Duration) -> Result<()> {
     execute_on_primary(targets, &format!("TRUNCATE TABLE {TABLE}"), timeout).await.with_context(|| format!("empty table {TABLE}"))
 }
 
-/// Runs a statement through whichever router answers first.
+/// Tries the statement through each router in turn, until it succeeds.
 async fn execute_on_primary(targets: &Targets, sql: &str, timeout: Duration) -> Result<()> {
     let deadline = Instant::now() + timeout;
     let mut last_error = anyhow::anyhow!("the cluster has no member with a database");
@@ -91,12 +91,12 @@ async fn execute_on_primary(targets: &Targets, sql: &str, timeout: Duration) -> 
 /// If a member cannot be read.
 pub async fn verify(
     targets: &Targets,
-    record: &WriteLog,
+    write_log: &WriteLog,
     members: &[u64],
     after: u64,
     timeout: Duration,
 ) -> Result<Vec<MemberRows>> {
-    let (outcomes, until) = (record.outcomes(), record.newest_id());
+    let (outcomes, until) = (write_log.outcomes(), write_log.newest_id());
     let deadline = Instant::now() + timeout;
     loop {
         let expired = Instant::now() > deadline;
@@ -113,7 +113,7 @@ pub async fn verify(
 ///
 /// # Errors
 /// The error in `outcome`, or a failure if the primary lacks acknowledged rows.
-pub async fn check_after_timeout<T>(outcome: Result<T>, cluster: &Cluster, record: &WriteLog) -> Result<T> {
+pub async fn check_after_timeout<T>(outcome: Result<T>, cluster: &Cluster, write_log: &WriteLog) -> Result<T> {
     // An asynchronous cluster is allowed to lose writes.
     if !outcome.as_ref().is_err_and(is_timeout) || cluster.durability() == Durability::Async {
         return outcome;
@@ -121,7 +121,7 @@ pub async fn check_after_timeout<T>(outcome: Result<T>, cluster: &Cluster, recor
     let read = async {
         let view = cluster.wait_primary_after(regent_core::Epoch(0), QUERY_TIMEOUT).await?;
         let primary = view.primary.context("find the primary")?;
-        verify(&Targets::of(cluster)?, record, &[primary.0], 0, QUERY_TIMEOUT).await
+        verify(&Targets::of(cluster)?, write_log, &[primary.0], 0, QUERY_TIMEOUT).await
     };
     match read.await {
         // Only lost rows count: a write in flight has no outcome yet and would look like a phantom row.
@@ -132,12 +132,12 @@ pub async fn check_after_timeout<T>(outcome: Result<T>, cluster: &Cluster, recor
     }
 }
 
-/// How many of the acknowledged writes with ids in `(after, until]` are missing, on the member that lacks most.
+/// How many of the acknowledged writes with ids in `(after, until]` are missing, on the member that lost the most.
 ///
 /// # Errors
 /// If a member cannot be read.
-pub async fn lost_between(targets: &Targets, record: &WriteLog, members: &[u64], after: u64, until: u64) -> Result<u64> {
-    let verified = check_members(targets, members, &record.outcomes(), after, until).await?;
+pub async fn lost_between(targets: &Targets, write_log: &WriteLog, members: &[u64], after: u64, until: u64) -> Result<u64> {
+    let verified = check_members(targets, members, &write_log.outcomes(), after, until).await?;
     Ok(verified.iter().map(|one| one.presence.lost).max().unwrap_or_default())
 }
 

@@ -29,16 +29,16 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn new(number: u32, targets: Arc<Targets>, record: Arc<WriteLog>, load: Load, stop: CancellationToken) -> Self {
-        let router = usize::try_from(number).unwrap_or(0) % targets.members.len().max(1);
+    pub(super) fn new(number: u32, targets: Arc<Targets>, write_log: Arc<WriteLog>, load: Load, stop: CancellationToken) -> Self {
+        let router_index = usize::try_from(number).unwrap_or(0) % targets.members.len().max(1);
         let stuck_slots = Arc::new(Semaphore::new(MAX_STUCK));
         Self {
             number,
             targets,
-            write_log: record,
+            write_log,
             load,
             stop,
-            router_index: router,
+            router_index,
             connection: None,
             stuck_statements: JoinSet::new(),
             stuck_slots,
@@ -123,9 +123,9 @@ impl Writer {
 }
 
 /// Sends the write and records its outcome. Returns the session if it is reusable, and whether the write was acknowledged.
-async fn insert(mut session: Session, record: Arc<WriteLog>, attempt: Attempt, deadline: Instant) -> (Option<Session>, bool) {
+async fn insert(mut session: Session, write_log: Arc<WriteLog>, attempt: Attempt, deadline: Instant) -> (Option<Session>, bool) {
     let result = timeout_at(deadline, session.insert(attempt.id, attempt.writer)).await;
-    let ended_ns = record.now_ns();
+    let ended_ns = write_log.now_ns();
     let (outcome, usable) = match result {
         Ok(Ok(outcome)) => (outcome, true),
         Ok(Err((outcome, error))) => {
@@ -134,6 +134,6 @@ async fn insert(mut session: Session, record: Arc<WriteLog>, attempt: Attempt, d
         }
         Err(_) => (Outcome::Unknown, false),
     };
-    record.add(&Attempt { ended_ns, outcome, ..attempt });
+    write_log.add(&Attempt { ended_ns, outcome, ..attempt });
     (usable.then_some(session), outcome == Outcome::Acked)
 }

@@ -35,7 +35,7 @@ fn files(directory: &str, suffix: &str) -> BTreeMap<String, PathBuf> {
 }
 
 #[test]
-fn every_case_is_planned_for_at_least_one_seed_in_400() {
+fn ci_plans_every_scenario_variant_for_at_least_one_seed_in_400() {
     let table = table();
     let planned: Vec<_> = (0..SEEDS).flat_map(|seed| plan(&table, seed, &[])).collect();
     for case in table.cases() {

@@ -97,21 +97,21 @@ async fn killed_member_restarts_with_new_processes_after_downtime() {
     let before = cluster.server_pids(M1).expect("server");
     let killed = cluster.kill_member(M1, Duration::from_secs(3)).expect("kill");
     assert!(killed.pids.len() >= 5, "{killed:?}");
-    wait_for("end of the server", || before.iter().all(|pid| !is_alive(*pid)));
+    wait_for("server exit", || before.iter().all(|pid| !is_alive(*pid)));
     assert_eq!(cluster.start_count(M1, Component::Agent).expect("starts"), 1);
-    wait_for("second agent", || cluster.start_count(M1, Component::Agent).is_ok_and(|starts| starts == 2));
+    wait_for("agent restart", || cluster.start_count(M1, Component::Agent).is_ok_and(|starts| starts == 2));
     assert_eq!(cluster.start_count(M2, Component::Agent).expect("starts"), 1);
-    cluster.shut_down().await.expect("clean end");
+    cluster.shut_down().await.expect("shut down");
 }
 
 #[tokio::test]
-async fn killing_server_does_not_affect_agent_or_supervisor() {
+async fn kill_server_signals_only_the_server_processes() {
     let fixture = Fixture::new();
     let cluster = fixture.start(Isolation::Loopback).await;
     let server = cluster.server_pids(M2).expect("server");
     let killed = cluster.kill_server(M2).expect("kill");
     assert_eq!(killed.pids, server);
-    wait_for("end of the server", || server.iter().all(|pid| !is_alive(*pid)));
+    wait_for("server exit", || server.iter().all(|pid| !is_alive(*pid)));
     assert_eq!(cluster.start_count(M2, Component::Agent).expect("starts"), 1);
 }
 
@@ -123,7 +123,7 @@ async fn a_stopped_member_stays_down_until_it_is_started() {
     tokio::time::sleep(Duration::from_millis(200)).await;
     assert_eq!(cluster.start_count(M3, Component::Supervisor).expect("starts"), 1);
     cluster.start_member(M3).expect("start");
-    wait_for("second supervisor", || cluster.start_count(M3, Component::Supervisor).is_ok_and(|starts| starts == 2));
+    wait_for("supervisor restart", || cluster.start_count(M3, Component::Supervisor).is_ok_and(|starts| starts == 2));
 }
 
 #[tokio::test]
@@ -162,7 +162,7 @@ async fn partitions_block_only_the_named_traffic_and_heal() {
     assert!(can_reach(&cluster, "m1", M2));
 
     // This blocks only the agents' port, which the probe does not use.
-    cluster.partition_agents(&[M1], &[M2, M3]).expect("cut agents");
+    cluster.partition_agents(&[M1], &[M2, M3]).expect("partition the agents");
     assert!(can_reach(&cluster, "m1", M2));
     cluster.heal_partitions().expect("heal");
 
@@ -193,19 +193,19 @@ async fn chrooted_member_sees_its_directories_at_the_same_path() {
         return;
     }
     let fixture = Fixture::new();
-    let Ok(source) = Binaries::for_this_machine(EngineKind::Mysql) else {
+    let Ok(binaries) = Binaries::for_this_machine(EngineKind::Mysql) else {
         regent_testkit::skip("no root file system");
         return;
     };
-    let Binaries::Rootfs(root) = &source else { return };
+    let Binaries::Rootfs(root) = &binaries else { return };
     let stub = fixture.dir.path().join("regent");
     // The stub checks the paths from inside the root file system.
     let script = "#!/bin/sh\ncase $1 in\n certs) mkdir -p \"$3\" ;;\n agent) exec sleep 6000 ;;\n \
         supervise) chroot \"${11}\" /bin/sh -c 'cd \"$0\" && echo seen >\"$0/seen\" && ls /dev/shm /proc/self && \
         (env -i setsid sleep 6003 &) ; exec sleep 6001' \"$7\" ;;\nesac\n";
-    fs::write(&stub, script).expect("stand-in");
+    fs::write(&stub, script).expect("write the stub");
     let builder =
-        Cluster::builder(EngineKind::Mysql).binaries(source.clone()).regent_binary(stub).runtime_dir(fixture.runtime_dir());
+        Cluster::builder(EngineKind::Mysql).binaries(binaries.clone()).regent_binary(stub).runtime_dir(fixture.runtime_dir());
     let cluster = builder.start().await.expect("start");
     let cluster_base = cluster.base_dir().to_string_lossy().into_owned();
     let marker = cluster.base_dir().join("m1/run/seen");
@@ -224,9 +224,9 @@ async fn chrooted_member_sees_its_directories_at_the_same_path() {
         all.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(|pid| is_sleep(pid) && in_cluster(pid)).count()
     };
     // Only their working directory links these processes to the cluster, not their parent or environment.
-    wait_for("three strays", || orphans() == 3);
+    wait_for("set of three orphans", || orphans() == 3);
     let inside = root.join(fixture.runtime_dir().strip_prefix("/").expect("absolute"));
-    cluster.shut_down().await.expect("clean end");
+    cluster.shut_down().await.expect("shut down");
     assert_eq!(orphans(), 0, "processes outlive their cluster");
     assert!(!inside.exists(), "the cached root file system was changed: {}", inside.display());
 }

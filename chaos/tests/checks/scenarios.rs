@@ -35,7 +35,7 @@ fn unknown_scenario_name_fails_without_running_anything() {
 }
 
 #[test]
-fn unknown_name_to_omit_is_refused() {
+fn without_flag_rejects_an_unknown_scenario_name() {
     run_chaos(&["scenario", "--list", "--without=nodse"], &[]).assert_failed_after(0);
 }
 

@@ -59,7 +59,7 @@ async fn wait_archived(history: &BackupHistory, position: Option<&Position>) -> 
         }
         ensure_in_time!(
             Instant::now() < deadline,
-            "{position:?} is not stored after {ARCHIVE_TIMEOUT:?}: {:?}",
+            "{position:?} is not archived after {ARCHIVE_TIMEOUT:?}: {:?}",
             catalogue.lineage().last()
         );
         sleep(Duration::from_millis(200)).await;
@@ -93,12 +93,12 @@ async fn check_archiving(cluster: &Cluster) -> Result<()> {
     let history = BackupHistory::open(&repository, &initial.name, &initial.cluster_id);
     let catalogue = wait_archived(&history, None).await?;
     let first = &catalogue.lineage()[0];
-    let start = catalogue.required_position(first).context("the log begins somewhere")?;
+    let start = catalogue.required_position(first).context("find the archive's start position")?;
 
     let targets = Arc::new(Targets::of(cluster)?);
-    let record = Arc::new(WriteLog::create(cluster.base_dir().join("ack-record"))?);
+    let write_log = Arc::new(WriteLog::create(cluster.base_dir().join("ack-record"))?);
     prepare_table(&targets, TABLE_TIMEOUT).await?;
-    let workload = Workload::start(&targets, &record, Load::light())?;
+    let workload = Workload::start(&targets, &write_log, Load::light())?;
     sleep(WRITE_PERIOD).await;
     let middle = Timestamp::now();
     let old_primary = cluster.primary().await?;
@@ -112,9 +112,8 @@ async fn check_archiving(cluster: &Cluster) -> Result<()> {
     archivers.insert(primary, start_archiver(cluster, primary)?);
     sleep(WRITE_PERIOD / 2).await;
     workload.stop().await?;
-    let position = cluster.view_of(cluster.primary().await?).await?;
-    let position =
-        position.members.iter().find(|member| Some(member.id) == position.primary).and_then(|member| member.held.clone());
+    let view = cluster.view_of(cluster.primary().await?).await?;
+    let position = view.members.iter().find(|member| Some(member.id) == view.primary).and_then(|member| member.held.clone());
     let position = position.context("a position")?;
     wait_archived(&history, Some(&position)).await?;
 
@@ -127,12 +126,17 @@ async fn check_archiving(cluster: &Cluster) -> Result<()> {
     ensure!(catalogue.window().len() == 1, "there are gaps: {:?}", catalogue.window());
 
     let all = fetch_log_until(&history, &catalogue, &RecoveryTarget::Latest, &cluster.base_dir().join("all")).await?;
-    ensure!(all.reaches.contains(&position), "the store reaches {}", all.reaches);
+    ensure!(all.reaches.contains(&position), "the archive ends at {}", all.reaches);
     cross_check(cluster, &start, &all)?;
     let half = fetch_log_until(&history, &catalogue, &RecoveryTarget::At(middle), &cluster.base_dir().join("half")).await?;
     ensure!(all.reaches.contains(&half.reaches) && !half.reaches.contains(&all.reaches), "{} of {}", half.reaches, all.reaches);
     cross_check(cluster, &start, &half)?;
-    common::log(&format!("{} writes, {} pieces; {middle}: {}", record.totals().acked, catalogue.lineage().len(), half.reaches));
+    common::log(&format!(
+        "{} writes, {} pieces; {middle}: {}",
+        write_log.totals().acked,
+        catalogue.lineage().len(),
+        half.reaches
+    ));
     Ok(())
 }
 
@@ -150,7 +154,7 @@ fn cross_check(cluster: &Cluster, base: &Position, log: &Log) -> Result<()> {
                 text.split("GTID_NEXT= '").skip(1).filter_map(|rest| rest.split('\'').next()).filter(|gtid| gtid.contains(':'));
             let found = gtids.map(str::parse::<GtidSet>).collect::<Result<Vec<_>, _>>()?;
             let found = found.iter().fold(base.clone(), |all, one| all.union(one));
-            ensure!(found == *end, "mysqlbinlog finds {found}, we {end}");
+            ensure!(found == *end, "mysqlbinlog finds {found}, Regent finds {end}");
         }
         (Position::Mariadb(base), Position::Mariadb(end)) => {
             let text = run_tool(cluster, "mariadb-binlog", &log.files, false)?;
@@ -161,19 +165,19 @@ fn cross_check(cluster: &Cluster, base: &Position, log: &Log) -> Result<()> {
             let found = gtids.map(str::parse::<MariadbGtids>).collect::<Result<Vec<_>, _>>()?;
             let found = found.iter().fold(base.to_string(), |all, one| format!("{all},{one}"));
             let found: MariadbGtids = found.parse()?;
-            ensure!(found == *end, "mariadb-binlog finds {found}, we {end}");
+            ensure!(found == *end, "mariadb-binlog finds {found}, Regent finds {end}");
         }
         (Position::Postgres(_), Position::Postgres(end)) => {
             let is_segment = |file: &&PathBuf| file.file_name().is_some_and(|name| name.len() == 24);
             let last = log.files.iter().rfind(is_segment).context("a segment")?;
             let text = run_tool(cluster, "pg_waldump", std::slice::from_ref(last), true)?;
-            let last_line = text.lines().rfind(|line| line.contains("error in WAL record")).context("an end of the log")?;
+            let last_line = text.lines().rfind(|line| line.contains("error in WAL record")).context("find the end of the WAL")?;
             // Accept any position at a page boundary, where `pg_waldump` reports the page instead of the LSN.
             let same = last_line.contains(&end.lsn.to_string()) || end.lsn.0.is_multiple_of(8192);
-            ensure!(same, "pg_waldump: {last_line}; we: {}", end.lsn);
-            ensure!(end.lsn > Lsn(0), "nothing was stored");
+            ensure!(same, "pg_waldump: {last_line}; Regent: {}", end.lsn);
+            ensure!(end.lsn > Lsn(0), "no WAL was archived");
         }
-        _ => bail!("another engine"),
+        _ => bail!("the positions belong to different engines"),
     }
     Ok(())
 }

@@ -107,13 +107,13 @@ async fn router_metric(cluster: &Cluster, id: MemberId, name: &str, label: &str)
     Ok(lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum())
 }
 
-async fn survives_flood(cluster: &Cluster, record: Arc<WriteLog>) -> Result<()> {
+async fn survives_flood(cluster: &Cluster, write_log: Arc<WriteLog>) -> Result<()> {
     let before = cluster.wait_bootstrapped().await?;
     let primary = before.primary.context("a primary")?;
     let targets = Arc::new(Targets::of(cluster)?);
     prepare_table(&targets, TABLE_TIMEOUT).await?;
-    let writers = Workload::start(&targets, &record, Load::light())?;
-    let (stop, failures, start_ns) = (AtomicBool::new(false), AtomicU32::new(0), record.now_ns());
+    let writers = Workload::start(&targets, &write_log, Load::light())?;
+    let (stop, failures, start_ns) = (AtomicBool::new(false), AtomicU32::new(0), write_log.now_ns());
     let flooded = async {
         let open = flood(cluster, primary).await;
         for _ in 0..FLOOD_SECONDS {
@@ -142,11 +142,11 @@ async fn survives_flood(cluster: &Cluster, record: Arc<WriteLog>) -> Result<()> 
     ensure!(metric(cluster, primary, "regent_api_connections_sent_away_total").await? > 0.0, "the API evicted no connection");
     let after = cluster.view().await?;
     ensure!(after.epoch == before.epoch, "the flood cost the primary its lease: {}", after.status);
-    let now = record.now_ns();
-    let gap = largest_gap(&record.acks_since(start_ns), start_ns, now).duration_ms(now);
+    let now = write_log.now_ns();
+    let gap = largest_gap(&write_log.acks_since(start_ns), start_ns, now).duration_ms(now);
     let failures = failures.load(Ordering::Relaxed);
     ensure_in_time!(failures == 0, "{failures} probes got no answer; the longest took {longest:?}");
-    ensure!(peak_memory < MEMORY_MAX, "an agent takes {} MiB", peak_memory / 1024.0 / 1024.0);
+    ensure!(peak_memory < MEMORY_MAX, "an agent uses {} MiB", peak_memory / 1024.0 / 1024.0);
     common::log(&format!(
         "{} silent and slow connections: longest probe {} ms, longest gap of a writer {gap:.0} ms, most memory of an agent {:.0} MiB",
         open.len(),
@@ -159,14 +159,14 @@ async fn survives_flood(cluster: &Cluster, record: Arc<WriteLog>) -> Result<()> 
     cluster.kill_server(primary)?;
     cluster.wait_primary_after(before.epoch, cluster.failover_timeout()).await?;
     cluster.wait_healthy(RECOVERY_TIMEOUT).await?;
-    let now = cluster.primary().await?;
-    let wiped = cluster.members().iter().map(|member| member.id).find(|id| *id != now).context("a replica")?;
+    let new_primary = cluster.primary().await?;
+    let wiped = cluster.members().iter().map(|member| member.id).find(|id| *id != new_primary).context("a replica")?;
     cluster.stop_member(wiped)?;
-    std::fs::remove_dir_all(cluster.data_dir(wiped)?).context("lose the data")?;
+    std::fs::remove_dir_all(cluster.data_dir(wiped)?).context("remove the data directory")?;
     cluster.start_member(wiped)?;
     cluster.wait_healthy(RECOVERY_TIMEOUT).await?;
     writers.stop().await?;
-    for rows in verify(&targets, &record, &[1, 2, 3], 0, RECOVERY_TIMEOUT).await? {
+    for rows in verify(&targets, &write_log, &[1, 2, 3], 0, RECOVERY_TIMEOUT).await? {
         rows.ensure_intact()?;
     }
     Ok(())

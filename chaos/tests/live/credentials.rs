@@ -38,7 +38,7 @@ const CONFIG_CHANGE_ARGS: [&str; 3] = ["config", "set", "failover.max_lag=7"];
 /// Runs the `regentctl` next to the agent binary against these addresses.
 fn regentctl_at(addresses: &str, arguments: &[&str]) -> Result<Output> {
     let test_binary = std::env::current_exe().context("find this program")?;
-    let binary = test_binary.ancestors().nth(2).context("the directory of programs")?.join("regentctl");
+    let binary = test_binary.ancestors().nth(2).context("find the binary directory")?.join("regentctl");
     let mut command = Command::new(&binary);
     command.args(["--address", addresses]).args(arguments).env("HOME", "/nowhere");
     command.output().with_context(|| format!("run {}", binary.display()))
@@ -56,31 +56,31 @@ fn ok_stdout(output: &Output) -> Result<String> {
 }
 
 fn path_str(path: &Path) -> Result<&str> {
-    path.to_str().context("a path of plain text")
+    path.to_str().context("a UTF-8 path")
 }
 
-async fn rotate_credentials(cluster: &Cluster, record: Arc<WriteLog>) -> Result<()> {
+async fn rotate_credentials(cluster: &Cluster, write_log: Arc<WriteLog>) -> Result<()> {
     let before = cluster.wait_bootstrapped().await?;
     let targets = Arc::new(Targets::of(cluster)?);
     prepare_table(&targets, TABLE_TIMEOUT).await?;
-    let workload = Workload::start(&targets, &record, Load::light())?;
+    let workload = Workload::start(&targets, &write_log, Load::light())?;
     tokio::time::sleep(WRITE_PERIOD).await;
-    let start_ns = record.now_ns();
+    let start_ns = write_log.now_ns();
 
     rotate_ca(cluster).await?;
     rotate_token(cluster)?;
     rotate_passwords(cluster, &targets).await?;
 
     tokio::time::sleep(WRITE_PERIOD).await;
-    let acks = record.acks_since(start_ns);
+    let acks = write_log.acks_since(start_ns);
     let gap = acks.windows(2).map(|pair| pair[1].at_ns - pair[0].at_ns).max().unwrap_or(u64::MAX) / 1_000_000;
     workload.stop().await?;
     let after = cluster.wait_healthy(cluster.failover_timeout()).await?;
     ensure!((after.epoch, after.primary) == (before.epoch, before.primary), "the primary changed: {:?}", after.history.last());
-    for rows in verify(&targets, &record, &[1, 2, 3], 0, Duration::from_secs(120)).await? {
+    for rows in verify(&targets, &write_log, &[1, 2, 3], 0, Duration::from_secs(120)).await? {
         rows.ensure_intact()?;
     }
-    common::log(&format!("{} writes acknowledged, 0 lost, no failover, longest gap {gap} ms", record.totals().acked));
+    common::log(&format!("{} writes acknowledged, 0 lost, no failover, longest gap {gap} ms", write_log.totals().acked));
     ensure_in_time!(gap < MAX_GAP_MS, "clients waited for {gap} ms");
     database_ca::verify_member_certificates(cluster).await?;
     Ok(())
@@ -101,7 +101,7 @@ async fn removed_member_is_rejected(cluster: &Cluster) -> Result<()> {
     let removed = (1..=3).map(MemberId).find(|id| *id != primary).context("a replica")?;
     let name = cluster.member(removed)?.name.clone();
     let try_change = || change_with_cert(cluster, primary, &cluster.tls_dir(), &name);
-    ok_stdout(&try_change()?).context("a member's certificate is good")?;
+    ok_stdout(&try_change()?).context("use the certificate before the member's removal")?;
     let token = cluster.token_file();
     ok_stdout(&regentctl(cluster, &["--token-file", path_str(&token)?, "member", "remove", &name, "--force", "--yes"])?)?;
     let refused = try_change()?;
@@ -168,7 +168,7 @@ async fn rotate_ca(cluster: &Cluster) -> Result<()> {
     let stopped = (1..=3).map(MemberId).find(|id| *id != primary).context("a replica")?;
     let name = cluster.member(stopped)?.name.clone();
     let try_stolen = || change_with_cert(cluster, primary, &stolen, "client");
-    ok_stdout(&try_stolen()?).context("the certificate is good before")?;
+    ok_stdout(&try_stolen()?).context("use the old certificate before the rotation")?;
 
     cluster.stop_member(stopped)?;
     let dir = path_str(&tls)?;
@@ -196,15 +196,15 @@ fn rotate_token(cluster: &Cluster) -> Result<()> {
     let try_token = |token: &Path| -> Result<Output> {
         regentctl(cluster, &[&["--token-file", path_str(token)?][..], &CONFIG_CHANGE_ARGS].concat())
     };
-    ok_stdout(&try_token(&old)?).context("the token is good before")?;
+    ok_stdout(&try_token(&old)?).context("use the old token before the rotation")?;
     let new = "0123456789abcdef0123456789abcdef";
     fs::write(&file, format!("{new}\n{}", fs::read_to_string(&old)?))?;
     for token in [&old, &file] {
-        ok_stdout(&try_token(token)?).context("both tokens are good meanwhile")?;
+        ok_stdout(&try_token(token)?).context("use both tokens during the rotation")?;
     }
     fs::write(&file, new)?;
-    ok_stdout(&try_token(&file)?).context("the new token is good after")?;
-    ensure!(try_token(&old)?.status.code() == Some(4), "the old token is good after");
+    ok_stdout(&try_token(&file)?).context("use the new token after the rotation")?;
+    ensure!(try_token(&old)?.status.code() == Some(4), "the old token was not rejected after the rotation");
     Ok(())
 }
 
@@ -228,7 +228,7 @@ async fn rotate_passwords(cluster: &Cluster, targets: &Targets) -> Result<()> {
     let args = ["passwords", "rotate", "--yes", "--file", path_str(&admin)?, "--file", path_str(&replication)?];
     ok_stdout(&regentctl(cluster, &args)?)?;
     let new = fs::read_to_string(&replication)?.lines().next().unwrap_or_default().to_owned();
-    ensure!(new != old, "no new password was made");
+    ensure!(new != old, "the password did not change");
     let new_login = login(&new);
     let deadline = Instant::now() + RELOAD_TIMEOUT;
     while Session::open(&new_login, address, LOGIN_TIMEOUT).await.is_err()

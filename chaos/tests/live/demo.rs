@@ -40,7 +40,7 @@ impl ChaosCli {
     /// Reads the output up to `wanted`, which may end in the middle of a line.
     fn read_until(&mut self, wanted: &str) -> String {
         let (mut output, mut byte) = (Vec::new(), [0]);
-        let out = self.child.stdout.as_mut().expect("its output");
+        let out = self.child.stdout.as_mut().expect("stdout is piped");
         while !output.ends_with(wanted.as_bytes()) {
             let read = out.read(&mut byte).expect("read the program's output");
             assert_eq!(read, 1, "the output ended without '{wanted}': {}", String::from_utf8_lossy(&output));
@@ -52,10 +52,10 @@ impl ChaosCli {
     /// Sends SIGINT, like Ctrl-C, and waits for the exit.
     fn interrupt(&mut self) -> ExitStatus {
         let pid = Pid::from_child(&self.child);
-        kill_process(pid, Signal::INT).expect("interrupt it");
+        kill_process(pid, Signal::INT).expect("send SIGINT");
         let mut status = None;
-        wait_for("its end", || {
-            status = self.child.try_wait().expect("inspect it");
+        wait_for("exit", || {
+            status = self.child.try_wait().expect("poll the exit status");
             status.is_some()
         });
         status.expect("a status")
@@ -105,8 +105,8 @@ fn read_process(pid: u32) -> Option<Process> {
 /// The cluster's directory, if this process is an agent. It is two levels above the agent's configuration file.
 fn cluster_dir(pid: u32) -> Option<PathBuf> {
     let line = fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
-    let settings = PathBuf::from(line.split('\0').find(|word| word.ends_with("/regent.yaml"))?);
-    Some(settings.parent()?.parent()?.to_owned())
+    let config_file = PathBuf::from(line.split('\0').find(|word| word.ends_with("/regent.yaml"))?);
+    Some(config_file.parent()?.parent()?.to_owned())
 }
 
 fn wait_for(what: &str, mut accept: impl FnMut() -> bool) {

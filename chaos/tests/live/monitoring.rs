@@ -44,7 +44,7 @@ impl Balancer {
         }
         let file = cluster.base_dir().join("haproxy.cfg");
         std::fs::write(&file, text)?;
-        let arguments = ["-db", "-f", file.to_str().context("a plain path")?];
+        let arguments = ["-db", "-f", file.to_str().context("a UTF-8 path")?];
         Ok(Self { _program: Program::start("haproxy", "haproxy", &arguments), socket })
     }
 
@@ -105,7 +105,7 @@ async fn check_metrics(cluster: &Cluster, primary: MemberId) -> Result<()> {
         ensure!(metric_value(&text, "regent_writable") == Some(f64::from(u8::from(is_primary))), "{id}: writable");
         ensure!(
             metric_value(&text, "regent_raft_fsync_duration_seconds_count") > Some(0.0),
-            "{id}: no sync of the log was timed"
+            "{id}: no Raft log fsync was measured"
         );
         let age = metric_value(&text, "regent_report_age_seconds");
         ensure!(age.is_some_and(|age| age < 5.0), "{id}: the age of its reports is {age:?}");
@@ -158,7 +158,7 @@ async fn monitor_failover(cluster: &Cluster) -> Result<()> {
     let new = healthy.primary.context("a primary")?;
     balancer.wait_for_backends(new, &replica_ids(cluster, new)).await?;
     let log = |id: MemberId| cluster.logs().into_iter().find(|path| path.ends_with(format!("m{}-agent.log", id.0)));
-    let primary_log = log(served.primary.context("a primary")?).context("its log")?;
+    let primary_log = log(served.primary.context("a primary")?).context("find the agent log")?;
     ensure!(log_contains(&primary_log, entry.epoch, "Promote"), "{} has no line of {}", primary_log.display(), entry.epoch);
     let is_logged = cluster.logs().iter().any(|path| log_contains(path, entry.epoch, "promoting"));
     ensure!(is_logged, "no log names the member promoted in {}", entry.epoch);

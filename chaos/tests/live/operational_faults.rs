@@ -54,7 +54,7 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(8);
 struct Harness {
     cluster: Cluster,
     targets: Arc<Targets>,
-    record: Arc<WriteLog>,
+    write_log: Arc<WriteLog>,
 }
 
 impl Harness {
@@ -64,7 +64,7 @@ impl Harness {
             let reason = find_member(view, id).map(|member| member.why_not.clone()).unwrap_or_default();
             expected.iter().all(|text| reason.contains(text))
         };
-        let view = self.cluster.wait_until(&format!("{expected:?} beside {id}"), STATUS_TIMEOUT, has_reason).await?;
+        let view = self.cluster.wait_until(&format!("{id} to report {expected:?}"), STATUS_TIMEOUT, has_reason).await?;
         println!("  {id}: {}", find_member(&view, id).map(|member| member.why_not.clone()).unwrap_or_default());
         Ok(())
     }
@@ -99,9 +99,9 @@ impl Harness {
 
     /// Checks that writes are still acknowledged.
     async fn wait_for_writes(&self) -> Result<()> {
-        let before = self.record.totals().acked;
+        let before = self.write_log.totals().acked;
         for _ in 0..200 {
-            if self.record.totals().acked > before + 5 {
+            if self.write_log.totals().acked > before + 5 {
                 return Ok(());
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -122,9 +122,7 @@ impl Harness {
                     .iter()
                     .all(|member| member.why_not.is_empty() && member.position_amount.is_some_and(|reached| reached >= target))
             };
-            self.cluster
-                .wait_until("no reason beside any member, and what was written by all", HEALTH_TIMEOUT, caught_up)
-                .await?;
+            self.cluster.wait_until("all members to catch up and to report no problem", HEALTH_TIMEOUT, caught_up).await?;
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
         Ok(())
@@ -134,10 +132,10 @@ impl Harness {
     async fn wrong_password(&self) -> Result<()> {
         println!("wrong password");
         self.ensure_replica(FAULTY).await?;
-        let settings = self.cluster.config_file(FAULTY)?;
-        let original = fs::read_to_string(&settings)?;
+        let config_file = self.cluster.config_file(FAULTY)?;
+        let original = fs::read_to_string(&config_file)?;
         fs::write(self.cluster.base_dir().join("secrets/wrong"), "not the password\n")?;
-        fs::write(&settings, original.replace("secrets/admin\"", "secrets/wrong\""))?;
+        fs::write(&config_file, original.replace("secrets/admin\"", "secrets/wrong\""))?;
         let server = self.cluster.server_pids(FAULTY)?;
         self.cluster.kill_agent(FAULTY)?;
         self.wait_unhealthy_reason(FAULTY, &["denied", "check the password files"]).await?;
@@ -146,7 +144,7 @@ impl Harness {
         self.wait_for_writes().await?;
         let after = self.cluster.server_pids(FAULTY)?;
         ensure!(after.first() == server.first(), "a healthy server was stopped for the agent's wrong password");
-        fs::write(&settings, original)?;
+        fs::write(&config_file, original)?;
         self.cluster.kill_agent(FAULTY)?;
         self.wait_recovered().await
     }
@@ -154,18 +152,18 @@ impl Harness {
     /// The database port is taken by the member's own router, which listens before the server starts.
     async fn port_in_use(&self) -> Result<()> {
         println!("port in use");
-        let (settings, ports) = (self.cluster.config_file(FAULTY)?, &self.cluster.member(FAULTY)?.ports);
-        let original = fs::read_to_string(&settings)?;
+        let (config_file, ports) = (self.cluster.config_file(FAULTY)?, &self.cluster.member(FAULTY)?.ports);
+        let original = fs::read_to_string(&config_file)?;
         let mut wrong: serde_json::Value = serde_json::from_str(&original).context("read the settings")?;
         wrong["database"]["port"] = ports.read_write.into();
         self.cluster.stop_member(FAULTY)?;
-        fs::write(&settings, wrong.to_string())?;
+        fs::write(&config_file, wrong.to_string())?;
         self.cluster.start_member(FAULTY)?;
         let hint = format!("stop the process that listens on port {}", ports.read_write);
         self.wait_unhealthy_reason(FAULTY, &["Address already in use", &hint, "`database.port`"]).await?;
         self.wait_for_writes().await?;
         self.cluster.stop_member(FAULTY)?;
-        fs::write(&settings, original)?;
+        fs::write(&config_file, original)?;
         self.cluster.start_member(FAULTY)?;
         self.wait_recovered().await
     }
@@ -196,7 +194,7 @@ impl Harness {
         self.wait_for_writes().await?;
         let failed = self.metric(FAULTY, "regent_operation_failures_total", "operation=\"start\"").await?;
         ensure!(failed >= 1.0, "no failed start was counted");
-        ensure!(fingerprint(&dir)? == before, "data of others were changed");
+        ensure!(fingerprint(&dir)? == before, "the foreign data directory was modified");
         self.cluster.stop_member(FAULTY)?;
         fs::remove_dir_all(&dir)?;
         fs::rename(&saved, &dir)?;
@@ -283,7 +281,7 @@ impl Harness {
         let before = self.cluster.wait_healthy(HEALTH_TIMEOUT).await?;
         let primary = before.primary.context("the primary")?;
         let admin = self.admin_targets()?;
-        let server = admin.members.iter().find(|target| target.member == primary.0).context("its server")?.database;
+        let server = admin.members.iter().find(|target| target.member == primary.0).context("find the server")?.database;
         let mut backup = Session::open(&admin, server, REPLY_TIMEOUT).await?;
         backup.execute("FLUSH TABLES WITH READ LOCK".to_owned()).await?;
         self.wait_unhealthy_reason(primary, &["writes are locked", "let it finish"]).await?;
@@ -298,7 +296,7 @@ impl Harness {
 
     /// The only server with all writes appears permanently lost. Only an operator may force the failover.
     async fn degraded_primary_lost(&self) -> Result<()> {
-        println!("the only copy is lost");
+        println!("the degraded primary is lost");
         self.wait_recovered().await?;
         let before = self.cluster.view().await?;
         let primary = before.primary.context("the primary")?;
@@ -321,15 +319,15 @@ impl Harness {
     async fn final_checks(&self) -> Result<()> {
         self.check_no_loss().await?;
         // The writers have stopped, so even the forced failover must lose nothing.
-        self.degraded_primary_lost().await.context("the only copy is lost")?;
+        self.degraded_primary_lost().await.context("the degraded primary is lost")?;
         self.check_no_loss().await
     }
 
     async fn check_no_loss(&self) -> Result<()> {
-        for rows in verify(&self.targets, &self.record, &[1, 2, 3], 0, Duration::from_secs(120)).await? {
+        for rows in verify(&self.targets, &self.write_log, &[1, 2, 3], 0, Duration::from_secs(120)).await? {
             rows.ensure_intact()?;
         }
-        println!("  {} writes acknowledged, 0 lost", self.record.totals().acked);
+        println!("  {} writes acknowledged, 0 lost", self.write_log.totals().acked);
         Ok(())
     }
 }
@@ -412,13 +410,13 @@ async fn run_faults(engine: EngineKind, data_root: &Path, previous: Option<(Engi
     let outcome = async {
         cluster.wait_healthy(HEALTH_TIMEOUT).await?;
         let targets = Arc::new(Targets::of(&cluster)?);
-        let record = Arc::new(WriteLog::create(cluster.base_dir().join("ack-record"))?);
+        let write_log = Arc::new(WriteLog::create(cluster.base_dir().join("ack-record"))?);
         prepare_table(&targets, TABLE_TIMEOUT).await?;
-        Ok((targets, record))
+        Ok((targets, write_log))
     };
-    let (targets, record) = outcome.await.map_err(|error: anyhow::Error| error.context(cluster.log_tails(20)))?;
-    let workload = Workload::start(&targets, &record, Load { write_interval: WRITE_INTERVAL, ..Load::light() })?;
-    let harness = Harness { cluster, targets, record };
+    let (targets, write_log) = outcome.await.map_err(|error: anyhow::Error| error.context(cluster.log_tails(20)))?;
+    let workload = Workload::start(&targets, &write_log, Load { write_interval: WRITE_INTERVAL, ..Load::light() })?;
+    let harness = Harness { cluster, targets, write_log };
     let outcome = async {
         harness.wrong_password().await.context("wrong password")?;
         // Skip this fault on PostgreSQL, which also listens on 127.0.0.1 and starts if it can bind either address.
@@ -452,7 +450,7 @@ async fn run_faults(engine: EngineKind, data_root: &Path, previous: Option<(Engi
     let stopped = workload.stop().await;
     let outcome = match outcome.and_then(|_| stopped.map(drop)) {
         Ok(()) => harness.final_checks().await,
-        failed => check_after_timeout(failed, &harness.cluster, &harness.record).await,
+        failed => check_after_timeout(failed, &harness.cluster, &harness.write_log).await,
     };
     let outcome = outcome.inspect_err(|_| eprintln!("{}", harness.cluster.log_tails(30)));
     let shutdown = harness.cluster.shut_down().await;
@@ -480,7 +478,7 @@ async fn agents_on_full_disks(cluster: &Cluster) -> Result<()> {
         // A majority must persist each change.
         let patch = serde_json::json!({ "failover": { "min_interval_ms": interval } }).to_string();
         while let Err(error) = change_settings(cluster, &patch).await {
-            ensure_in_time!(started.elapsed() < HEALTH_TIMEOUT, "agents on full disks agree on nothing: {error:#}");
+            ensure_in_time!(started.elapsed() < HEALTH_TIMEOUT, "no Raft commit on full disks: {error:#}");
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     }
@@ -490,7 +488,7 @@ async fn agents_on_full_disks(cluster: &Cluster) -> Result<()> {
 
 #[test]
 fn operational_faults_are_reported_with_remedy_and_change_no_data() {
-    let Some(_lock) = common::lock_and_build("bad days") else { return };
+    let Some(_lock) = common::lock_and_build("operational faults") else { return };
     if !rustix::process::geteuid().is_root() {
         regent_testkit::skip("small volumes need root");
         return;
@@ -504,12 +502,12 @@ fn operational_faults_are_reported_with_remedy_and_change_no_data() {
             regent_testkit::skip(format!("no server of {engine}: {error:#}"));
             continue;
         }
-        println!("bad days of {engine}");
+        println!("operational faults on {engine}");
         let started = std::time::Instant::now();
         let outcome = runtime.block_on(run_faults(engine, data_root.path(), previous.take()));
         Verdict::of(outcome.context(engine)).assert_passed();
         Verdict::of(runtime.block_on(all_disks_full(engine)).context("full disks everywhere").context(engine)).assert_passed();
-        println!("bad days of {engine}: {:.0} s", started.elapsed().as_secs_f64());
+        println!("operational faults on {engine}: {:.0} s", started.elapsed().as_secs_f64());
         previous = Some((engine, data_root.path().join(engine.as_str())));
     }
 }

@@ -43,8 +43,8 @@ pub(crate) fn with_write_log(
     scenario: impl AsyncFn(&Cluster, Arc<WriteLog>) -> Result<()>,
 ) -> impl AsyncFn(&Cluster) -> Result<()> {
     async move |cluster: &Cluster| {
-        let record = Arc::new(WriteLog::create(cluster.base_dir().join("ack-record"))?);
-        check_after_timeout(scenario(cluster, Arc::clone(&record)).await, cluster, &record).await
+        let write_log = Arc::new(WriteLog::create(cluster.base_dir().join("ack-record"))?);
+        check_after_timeout(scenario(cluster, Arc::clone(&write_log)).await, cluster, &write_log).await
     }
 }
 

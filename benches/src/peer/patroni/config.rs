@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 
 /// Seconds that Patroni waits for an unreachable leader. This is the smallest value that it accepts.
 const TTL: u32 = 20;
-/// Seconds: the smallest that Patroni accepts.
+/// Seconds between Patroni's HA cycles, at their minimum.
 const LOOP_WAIT: u32 = 1;
-/// Seconds: the smallest that Patroni accepts.
+/// Seconds for which Patroni retries etcd and PostgreSQL operations, at their minimum.
 const RETRY_TIMEOUT: u32 = 3;
 /// Any one replica's acknowledgement is enough, as in Regent's `sync`.
 const SYNCHRONOUS_MODE: &str = "quorum";
@@ -26,7 +26,7 @@ pub(super) struct Ports {
 
 impl Ports {
     /// From four free ports.
-    pub(super) fn of(free: &[u16]) -> Self {
+    pub(super) fn from_slice(free: &[u16]) -> Self {
         Self { postgres: free[0], rest: free[1], etcd: free[2], etcd_peer: free[3] }
     }
 }
@@ -124,7 +124,7 @@ mod tests {
     fn ttl_covers_loop_wait_and_two_retries() {
         let summary = summary();
         let value = |name: &str| -> u32 {
-            let rest = summary.split_once(&format!("{name} ")).expect("named").1;
+            let rest = summary.split_once(&format!("{name} ")).expect("find the setting").1;
             rest.split(',').next().expect("value").parse().expect("number")
         };
         assert!(value("loop_wait") + 2 * value("retry_timeout") <= value("ttl"), "{summary}");
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn every_member_lists_all_etcd_nodes() {
-        let all: Vec<Ports> = [[1, 2, 3, 4], [5, 6, 7, 8], [9, 10, 11, 12]].iter().map(|free| Ports::of(free)).collect();
+        let all: Vec<Ports> = [[1, 2, 3, 4], [5, 6, 7, 8], [9, 10, 11, 12]].iter().map(|free| Ports::from_slice(free)).collect();
         let settings = settings(&all, 1);
         assert_eq!(settings["etcd3"]["hosts"], json!(["127.0.0.1:3", "127.0.0.1:7", "127.0.0.1:11"]));
         assert!(

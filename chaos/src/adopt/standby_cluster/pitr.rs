@@ -35,7 +35,7 @@ pub(super) async fn restore_active_site(active: &Cluster, standby: &Cluster, log
     insert_row(active, 2002).await?;
     wait_same_rows(active, standby).await.context("before the restore")?;
 
-    let copies = count_clones(standby);
+    let clones = count_clones(standby);
     retry_regentctl(active, "restore", &["restore", &format!("--at={target}"), "--yes"]).await?;
     active.wait_healthy(HEALTH_TIMEOUT).await.context("the restored site")?;
     insert_row(active, 2003).await?;
@@ -45,10 +45,10 @@ pub(super) async fn restore_active_site(active: &Cluster, standby: &Cluster, log
             is_replicating_standby(view, standby.database_members().count())
         })
         .await?;
-    let rows = Connector::application(active, router_ports(active)[0]);
-    let rows = rows.query("SELECT DISTINCT writer FROM moved WHERE writer > 2000 ORDER BY writer").await?;
+    let db = Connector::application(active, router_ports(active)[0]);
+    let rows = db.query("SELECT DISTINCT writer FROM moved WHERE writer > 2000 ORDER BY writer").await?;
     ensure!(rows == ["2001", "2003"], "the restored site has {rows:?}");
-    ensure!(count_clones(standby) >= copies + standby.database_members().count(), "a member of the other site was not recloned");
+    ensure!(count_clones(standby) >= clones + standby.database_members().count(), "a member of the other site was not recloned");
     log("the primary site was restored to an earlier time, and the standby recloned");
     Ok(())
 }

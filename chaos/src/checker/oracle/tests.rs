@@ -15,8 +15,8 @@ fn ack(member: u64, sent_ns: u64, ended_ns: u64) -> Attempt {
     Attempt { id: ended_ns, writer: 0, sent_ns, ended_ns, outcome: Outcome::Acked, server: Some(Server { member, timeline: 0 }) }
 }
 
-fn ack_on_timeline(member: u64, token: u64, sent_ns: u64, ended_ns: u64) -> Attempt {
-    Attempt { server: Some(Server { member, timeline: token }), ..ack(member, sent_ns, ended_ns) }
+fn ack_on_timeline(member: u64, timeline: u64, sent_ns: u64, ended_ns: u64) -> Attempt {
+    Attempt { server: Some(Server { member, timeline }), ..ack(member, sent_ns, ended_ns) }
 }
 
 fn count_violations(members: &[u64], acks: &[Attempt]) -> u64 {

@@ -38,7 +38,7 @@ impl<'a> ForeignServer<'a> {
                  --general-log=ON --general-log-file={dir}/general.log"
             )
         };
-        let (init, serve) = match cluster.engine() {
+        let (init_command, server_command) = match cluster.engine() {
             EngineKind::Postgres => (
                 format!("initdb -D {dir}/data --auth=trust --no-sync"),
                 format!(
@@ -57,13 +57,13 @@ impl<'a> ForeignServer<'a> {
             ),
         };
         // No path here contains a space.
-        let (program, args) = init.split_once(' ').context("a program and its words")?;
+        let (program, args) = init_command.split_once(' ').context("split the command line")?;
         foreign.run(program, args.split(' '))?;
         let log = File::create(foreign.dir.join("server.log"))?;
-        let (program, args) = serve.split_once(' ').context("a program and its words")?;
+        let (program, args) = server_command.split_once(' ').context("split the command line")?;
         let mut command = cluster.tool_command(program)?;
         command.args(args.split(' ')).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        foreign.server = Some(command.spawn().context("start the stranger")?);
+        foreign.server = Some(command.spawn().context("start the foreign server")?);
         Ok(foreign)
     }
 

@@ -26,15 +26,15 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The peak resident memory of a member's agent, according to the kernel.
 fn peak_memory_mib(cluster: &Cluster, member: MemberId) -> Result<f64> {
-    let settings = cluster.config_file(member)?.display().to_string();
+    let config_file = cluster.config_file(member)?.display().to_string();
     let read = |path: PathBuf| fs::read(path).map(|text| String::from_utf8_lossy(&text).into_owned()).unwrap_or_default();
     let processes = fs::read_dir("/proc")?.flatten().map(|entry| entry.path());
     let mut agents = processes.filter(|process| {
         let line = read(process.join("cmdline"));
-        line.contains("\0agent\0") && line.contains(&settings)
+        line.contains("\0agent\0") && line.contains(&config_file)
     });
     let status = read(agents.next().context("no agent runs")?.join("status"));
-    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).context("no figure of memory")?;
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).context("find VmHWM")?;
     Ok(peak.trim().trim_end_matches(" kB").parse::<f64>()? / 1024.0)
 }
 
@@ -60,7 +60,7 @@ pub(crate) async fn check_memory_limit(cluster: &Cluster) -> Result<f64> {
     let primary = view.primary.context("a primary")?;
     // Impersonate a Raft follower, whose own requests can safely be delayed.
     let mut ids = cluster.members().iter().map(|member| member.id);
-    let faulty = ids.find(|id| *id != primary && Some(*id) != view.leader).context("a member that only follows")?;
+    let faulty = ids.find(|id| *id != primary && Some(*id) != view.leader).context("find a Raft follower")?;
     let files = certs::files(&cluster.tls_dir(), faulty);
     let tls = Tls::load(&files.ca, &files.cert, &files.key)?;
     // Any member may send this request, and it changes nothing.

@@ -21,7 +21,7 @@ impl Harness {
         change_settings(&self.cluster, r#"{"max_backlog_ms":200}"#).await?;
         let primary = self.cluster.wait_healthy(HEALTH_TIMEOUT).await?.primary.context("the primary")?;
         self.set_replicas_slow(primary, true).await?;
-        let clients = Workload::start(&self.targets, &self.record, Load::clients(32).allow_for_contention(32))?;
+        let clients = Workload::start(&self.targets, &self.write_log, Load::clients(32).allow_for_contention(32))?;
         let result = async {
             let started = Instant::now();
             while self.metric(primary, "regent_commit_delay_seconds", "").await? < 0.03 {
@@ -61,7 +61,7 @@ impl Harness {
             _ => "binlog_group_commit_sync_delay",
         };
         let admin = self.admin_targets()?;
-        let server = admin.members.iter().find(|target| target.member == member.0).context("its server")?.database;
+        let server = admin.members.iter().find(|target| target.member == member.0).context("find the server")?.database;
         let started = Instant::now();
         loop {
             let mut session = Session::open(&admin, server, REPLY_TIMEOUT).await?;

@@ -45,7 +45,7 @@ impl Harness {
         println!("  {FAULTY}: {difference:?}");
         ensure!(difference.table.ends_with(".wronged") && difference.wrong, "{difference:?}");
         let is_evicted = |view: &ClusterView| !view.sync.members.contains(&FAULTY);
-        self.cluster.wait_until("a sync set without it", STATUS_TIMEOUT, is_evicted).await?;
+        self.cluster.wait_until("the replica to leave the sync set", STATUS_TIMEOUT, is_evicted).await?;
         self.wait_for_writes().await?;
         self.cluster.wait_healthy(HEALTH_TIMEOUT).await?;
         self.wait_for_sum(expected_sum).await?;
@@ -53,7 +53,7 @@ impl Harness {
             verify_status(view)
                 .is_some_and(|status| status.differences.is_empty() && status.proven_at_ms.is_some_and(|at| at > start_ms))
         };
-        self.cluster.wait_until("a proof that it is equal", HEALTH_TIMEOUT, is_verified).await?;
+        self.cluster.wait_until("the recloned replica to pass verification", HEALTH_TIMEOUT, is_verified).await?;
         self.wait_recovered().await
     }
 
@@ -115,7 +115,7 @@ impl Harness {
     /// An admin session. PostgreSQL accepts the admin only on its Unix socket, so there it uses the application account.
     async fn session(&self, id: MemberId) -> Result<Session> {
         let targets = if self.is_postgres() { (*self.targets).clone() } else { self.admin_targets()? };
-        let server = targets.members.iter().find(|target| target.member == id.0).context("its server")?.database;
+        let server = targets.members.iter().find(|target| target.member == id.0).context("find the server")?.database;
         Ok(Session::open(&targets, server, REPLY_TIMEOUT).await?)
     }
 }

@@ -20,7 +20,7 @@ impl Harness {
         // Raise `detach_after`, so that a slow reply does not make a client open a second connection.
         let load =
             Load { write_interval: Duration::from_millis(50), detach_after: Duration::from_secs(3), ..Load::clients(CLIENTS) };
-        let clients = Workload::start(&self.targets, &self.record, load)?;
+        let clients = Workload::start(&self.targets, &self.write_log, load)?;
         let recovered = async {
             self.wait_for_writes().await?;
             self.cluster.kill_server(before.primary.context("the primary")?)?;
@@ -32,7 +32,7 @@ impl Harness {
         clients.stop().await?;
         let primary = recovered?.primary.context("the primary")?;
         let admin = self.admin_targets()?;
-        let server = admin.members.iter().find(|target| target.member == primary.0).context("its server")?.database;
+        let server = admin.members.iter().find(|target| target.member == primary.0).context("find the server")?.database;
         let started = Instant::now();
         loop {
             // Retry failed logins, because the clients' last connections may still occupy every slot.
@@ -43,7 +43,7 @@ impl Harness {
             if current.as_ref().is_ok_and(|limit| *limit == MAX_CONNECTIONS) {
                 break;
             }
-            ensure_in_time!(started.elapsed() < STATUS_TIMEOUT, "the limit is not what it was: {current:?}");
+            ensure_in_time!(started.elapsed() < STATUS_TIMEOUT, "max_connections was not restored: {current:?}");
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
         self.set_max_connections("DEFAULT").await?;
