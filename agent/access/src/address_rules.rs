@@ -64,7 +64,7 @@ pub fn remote_clients(listen: IpAddr, allowed: Vec<Network>) -> Vec<Network> {
     allowed.into_iter().filter(|network| !listen.to_canonical().is_loopback() && !network.is_loopback()).collect()
 }
 
-/// One warning for each rule and way in which it is bypassed.
+/// One warning for each way in which a rule is bypassed.
 #[must_use]
 pub fn bypass_warnings(rules: &[Rule], forwarders: &[Forwarder]) -> Vec<String> {
     let mut warnings = Vec::new();

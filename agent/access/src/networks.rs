@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The length of `::ffff:0:0/96`.
-const MAPPED_PREFIX: u8 = 96;
+const IPV4_MAPPED_PREFIX_LEN: u8 = 96;
 
 /// A network in CIDR notation, or one address. An IPv4-mapped IPv6 address counts as IPv4.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +33,7 @@ impl Network {
     }
 
     fn canonical(network: IpNet) -> Self {
-        match (network.addr().to_canonical(), network.prefix_len().checked_sub(MAPPED_PREFIX)) {
+        match (network.addr().to_canonical(), network.prefix_len().checked_sub(IPV4_MAPPED_PREFIX_LEN)) {
             (address @ IpAddr::V4(_), Some(prefix)) => Self(IpNet::new_assert(address, prefix)),
             _ => Self(network),
         }

@@ -72,10 +72,10 @@ pub struct Coordinator {
     pub(crate) promoted_at: Option<(Epoch, Clocks)>,
     /// How long Raft took to commit the last promotion.
     pub(crate) promotion_commit_ms: f64,
-    pub(crate) promote_sent: Option<Clocks>,
+    pub(crate) promote_sent_at: Option<Clocks>,
     pub(crate) follow_sent: BTreeMap<MemberId, (Ballot, Epoch, Clocks)>,
-    pub(crate) initialise_sent: Option<Clocks>,
-    pub(crate) leadership_transfer_sent: Option<Clocks>,
+    pub(crate) initialise_sent_at: Option<Clocks>,
+    pub(crate) leadership_transfer_sent_at: Option<Clocks>,
     pub(crate) primary_replaced_at: Option<Clocks>,
     /// The last aborted switchover request. It is ignored while its removal from the cluster state is still being committed.
     pub(crate) ended_switchover_id: Option<u64>,
@@ -124,10 +124,10 @@ impl Coordinator {
             write_rate: 0.0,
             promoted_at: None,
             promotion_commit_ms: 0.0,
-            promote_sent: None,
+            promote_sent_at: None,
             follow_sent: BTreeMap::new(),
-            initialise_sent: None,
-            leadership_transfer_sent: None,
+            initialise_sent_at: None,
+            leadership_transfer_sent_at: None,
             primary_replaced_at: None,
             ended_switchover_id: None,
             switchover_blocked: None,
@@ -142,7 +142,7 @@ impl Coordinator {
         coordinator.on_state(now, state);
         // Discard the orders that `on_state` queued. Housekeeping sends them later, with this term's ballot.
         coordinator.outputs.clear();
-        (coordinator.promote_sent, coordinator.primary_replaced_at) = (None, None);
+        (coordinator.promote_sent_at, coordinator.primary_replaced_at) = (None, None);
         coordinator.follow_sent.clear();
         coordinator
     }
@@ -173,14 +173,14 @@ impl Coordinator {
             self.bootstrap(now);
             return;
         }
-        if self.waits_for_start(now) {
+        if self.waits_for_cluster_start(now) {
             return;
         }
         let trigger = match self.replacement {
             None => self.reason_to_replace(now),
             Some(_) => self
                 .new_forced_request()
-                .filter(|_| self.may_be_forced(now))
+                .filter(|_| self.may_force_replacement(now))
                 .map(|request| (PromotionReason::Forced, request.reason.clone())),
         };
         if let Some((reason, message)) = trigger {
@@ -204,7 +204,7 @@ impl Coordinator {
         self.reports.retain(|id, _| !current.is_removed(*id) && (!id.is_source() || current.is_standby()));
         if self.state.epoch > before {
             self.promoted_at = Some((self.state.epoch, now));
-            self.promote_sent = None;
+            self.promote_sent_at = None;
             self.lease_renewed_at = None;
             self.signs_of_life = silence::SignsOfLife::default();
             let primary_report = self.state.primary.as_ref().and_then(|primary| self.reports.get(&primary.member));

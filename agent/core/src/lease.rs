@@ -162,7 +162,7 @@ mod tests {
     fn holder_counts_lease_from_sending_the_request() {
         let mut holder = Holder::default();
         let request = holder.request(clocks_at(0));
-        let deadline = holder.granted(request, Epoch(1), LEASE).expect("a match");
+        let deadline = holder.granted(request, Epoch(1), LEASE).expect("a pending request");
         assert!(!deadline.over_for_holder(clocks_at(2999)) && deadline.over_for_holder(clocks_at(3000)));
     }
 
@@ -204,7 +204,7 @@ mod tests {
         let mut holder = Holder::default();
         let request = holder.request(clocks_at(9000));
         grantor.remember(Epoch(1), Nonce(7), LEASE, clocks_at(9800));
-        let deadline = holder.granted(request, Epoch(1), LEASE).expect("a match");
+        let deadline = holder.granted(request, Epoch(1), LEASE).expect("a pending request");
         assert!(deadline.over_for_holder(clocks_at(12_000)));
         assert!(!grantor.all_expired(Epoch(1), LEASE, clocks_at(12_829)));
         assert!(grantor.all_expired(Epoch(1), LEASE, clocks_at(12_830)));

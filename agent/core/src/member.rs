@@ -201,10 +201,10 @@ impl Member {
         let mut lease = Holder::default();
         // Start request numbers at a random offset, so that a late reply to the previous agent process matches no new request.
         lease.start_above((config.incarnation & 0xFFFF_FFFF) << 20);
-        let vacated_durable = record.vacated;
+        let stepped_down_epoch = record.vacated;
         Self {
             config,
-            stepped_down_epoch: vacated_durable,
+            stepped_down_epoch,
             receiver_sync_version: 0,
             sync_version_seq: 0,
             unsynced_seq: 0,

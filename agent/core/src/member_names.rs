@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_become_names_only_once() {
+    fn member_ids_are_replaced_by_names_idempotently() {
         for (text, expected) in [
             ("m1's lease (m2, m1):\nstart m2.", "shop-0's lease (shop-1, shop-0):\nstart shop-1."),
             ("'x' on m1: `regentctl reclone m2` or m1", "'x' on shop-0: `regentctl reclone shop-1` or shop-0"),
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn identifiers_quotes_and_ambiguous_ids_stay() {
+    fn embedded_quoted_and_ambiguous_member_ids_are_not_replaced() {
         for text in [
             "/data/m1 m1.pem app.m1 regent_m1 m1-a m1:5432 m01 ém1",
             r#"'m1' `m1` `a m1` x="a \" m1 b" 'it's m1 here'"#,

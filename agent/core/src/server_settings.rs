@@ -122,16 +122,16 @@ pub fn is_tolerated(engine: EngineKind, option: &str, value: &str) -> bool {
         return false;
     }
     let name = canonical_name(option);
-    let is_later =
-        |managed: &str| FORMERLY_ALLOWED.split_whitespace().any(|later| later == managed) || is_ignored(engine, managed);
+    let was_allowed =
+        |managed: &str| FORMERLY_ALLOWED.split_whitespace().any(|allowed| allowed == managed) || is_ignored(engine, managed);
     if engine == EngineKind::Postgres {
-        return is_later(&name);
+        return was_allowed(&name);
     }
     // An abbreviation may stand for several settings, so tolerate it only if all of them are tolerated.
     let name = strip_prefixes(&name);
     let matches =
         |managed: &&String| managed.starts_with(name) || managed.strip_suffix('*').is_some_and(|prefix| name.starts_with(prefix));
-    managed_mysql_family(engine).iter().filter(matches).all(|managed| is_later(managed))
+    managed_mysql_family(engine).iter().filter(matches).all(|managed| was_allowed(managed))
 }
 
 fn check_strictly(engine: EngineKind, option: &str, value: &str) -> Result<(), BadServerSetting> {

@@ -24,7 +24,7 @@ pub fn serving_primary(view: &ClusterView) -> Option<&MemberView> {
 
 /// The epoch in which the other site has stopped its writes for the cluster `successor`.
 #[must_use]
-pub fn stopped_for(view: &ClusterView, successor: &str) -> Option<Epoch> {
+pub fn hand_over_epoch(view: &ClusterView, successor: &str) -> Option<Epoch> {
     let is_match = view.handed_over.as_ref().is_some_and(|to| to.heir == successor);
     (is_match && view.primary.is_some_and(MemberId::is_source)).then_some(view.epoch)
 }
@@ -36,7 +36,8 @@ pub fn final_position<'a>(view: &'a ClusterView, successor: &str, epoch: Epoch) 
     view.handed_over.as_ref().filter(|to| to.heir == successor && view.epoch > epoch)
 }
 
-/// This site's hand-over of writes, until it has seen the other site serve. Meanwhile it must neither fence nor unfence that site.
+/// The pending hand-over, if the other site has not been seen serving yet. While it is pending, this site must neither fence nor
+/// unfence the other.
 #[must_use]
 pub fn unconfirmed_hand_over(state: &ClusterState) -> Option<&HandedOver> {
     state.primary.as_ref()?.handed_over.as_ref()

@@ -1,11 +1,11 @@
 //! Repeats some fields of the JSON status under clearer ("standard") key names. The keys of earlier releases stay for
 //! compatibility, and only those are stored or parsed.
 
-/// A released key and its standard spelling.
-type Spelling = (&'static str, &'static str);
+/// A legacy key and its clearer alias.
+type KeyAlias = (&'static str, &'static str);
 
-/// The keys or API paths that hold an object, and the spellings of its fields.
-const SPELLINGS: &[(&[&str], &[Spelling])] = &[
+/// The keys or API paths that hold an object, and the aliases of its fields.
+const KEY_ALIASES: &[(&[&str], &[KeyAlias])] = &[
     (&["/cluster", "members", "regent", "line"], &[("life", "incarnation")]),
     (&["/cluster"], &[("kept_by", "pre_restore_member")]),
     (&["sync"], &[("floor", "min_promotion_position")]),
@@ -56,7 +56,7 @@ pub fn with_standard_keys(root: &str, json: &str) -> String {
                 let start = starts.pop().flatten();
                 if let Some(start) = start {
                     let parent = starts.iter().rev().flatten().next().map_or(root, |outer| key_of(&output[*outer..]));
-                    if let Some(copy) = respelled(parent, &output[start..]) {
+                    if let Some(copy) = field_with_standard_key(parent, &output[start..]) {
                         output.insert_str(start, &copy);
                     }
                 }
@@ -76,10 +76,10 @@ fn key_of(field: &str) -> &str {
 }
 
 /// `field` under its standard key, with a trailing comma.
-fn respelled(parent: &str, field: &str) -> Option<String> {
+fn field_with_standard_key(parent: &str, field: &str) -> Option<String> {
     let key = key_of(field);
-    let mut spellings = SPELLINGS.iter().filter(|(parents, _)| parents.contains(&parent)).flat_map(|(_, keys)| *keys);
-    let (_, standard) = spellings.find(|(released, _)| *released == key)?;
+    let mut aliases = KEY_ALIASES.iter().filter(|(parents, _)| parents.contains(&parent)).flat_map(|(_, keys)| *keys);
+    let (_, standard) = aliases.find(|(legacy, _)| *legacy == key)?;
     Some(field.trim_end().replacen(key, standard, 1) + ",")
 }
 
@@ -91,7 +91,7 @@ mod tests {
     use crate::view::{ClusterView, MemberView};
 
     #[test]
-    fn only_fields_at_listed_paths_are_repeated() {
+    fn only_fields_at_listed_paths_get_alias_keys() {
         let text = "é\",\"doing\":[{\\";
         let status = json!({ "bases": [{}, { "founding": "a" }], "other": { "doing": [1, 2] }, "trouble": text });
         let bases = json!([{}, { "founding": "a", "backup_history": "a" }]);
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn the_released_types_parse_the_output() {
+    fn status_with_alias_keys_deserializes_to_the_same_view() {
         let member = MemberView { certificate: Some(Box::default()), verify: Some(Box::default()), ..MemberView::default() };
         let view = ClusterView { members: vec![member], ..ClusterView::default() };
         assert_eq!(from_str::<ClusterView>(&with_standard_keys("/cluster", &json!(view).to_string())).unwrap(), view);

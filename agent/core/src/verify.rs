@@ -137,7 +137,7 @@ pub enum VerifyRequest {
         /// The position that a replica must have applied first. `None` for a primary.
         #[serde(default)]
         reach: Option<String>,
-        /// The requester's [`Look::digest_version`].
+        /// The requester's [`ChunkRead::digest_version`].
         #[serde(default)]
         digest_version: u8,
     },

@@ -77,7 +77,7 @@ struct State {
 
 impl Condition {
     /// How long the condition must hold before it alerts, since an ordinary failover or restart causes some briefly.
-    fn hold_ms(self) -> u64 {
+    fn min_duration_ms(self) -> u64 {
         match self {
             Self::NotWritable => 2_000,
             Self::BackupFailing => 10_000,
@@ -118,7 +118,7 @@ impl Alerts {
         match finding {
             Finding::Present(detail) => {
                 state.present_since_ms = Some(since_ms);
-                if state.firing || now_ms - since_ms < condition.hold_ms() {
+                if state.firing || now_ms - since_ms < condition.min_duration_ms() {
                     return None;
                 }
                 state.firing = true;

@@ -1,4 +1,4 @@
-//! The journals of all members together, as the audit log and as the SLA report.
+//! Combines the journals of all members into the audit log and the SLA report.
 
 use std::ops::Range;
 use std::str::FromStr;

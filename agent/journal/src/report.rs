@@ -13,13 +13,13 @@ use crate::uptime::Span;
 use crate::{Entry, Event, Restore};
 
 /// Tolerance for clock skew between members, and for imprecise event times.
-const SLACK_MS: u64 = 1000;
+const CLOCK_TOLERANCE_MS: u64 = 1000;
 /// The journal may learn this late that the cluster accepted writes.
 const EVIDENCE_DELAY_MS: u64 = 3000;
 /// After a failover, commits may wait this long for a replica.
-const RECOVERY_MS: u64 = 60_000;
+const FAILOVER_RECOVERY_MS: u64 = 60_000;
 /// A new cluster may take this long to accept its first write.
-const BOOTSTRAP_MS: u64 = 600_000;
+const BOOTSTRAP_GRACE_MS: u64 = 600_000;
 
 /// What the service level agreement promises.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
@@ -185,8 +185,8 @@ fn measured_period(entries: &[Entry], spans: &[Range<u64>], period: Range<u64>, 
     });
     let start = match (bootstrap_ms, spans.first()) {
         // Writes before the bootstrap mean that the cluster was bootstrapped again, so measure the whole period.
-        (Some(at_ms), Some(first)) if first.start + SLACK_MS < at_ms => 0,
-        (Some(at_ms), Some(first)) if first.start < at_ms + BOOTSTRAP_MS => first.start,
+        (Some(at_ms), Some(first)) if first.start + CLOCK_TOLERANCE_MS < at_ms => 0,
+        (Some(at_ms), Some(first)) if first.start < at_ms + BOOTSTRAP_GRACE_MS => first.start,
         (at_ms, _) => at_ms.unwrap_or(0),
     };
     period.start.max(start).min(end)..end
@@ -204,8 +204,8 @@ fn gaps(spans: &[Range<u64>], period: &Range<u64>) -> Vec<Range<u64>> {
 }
 
 fn outage(entries: &[Entry], gap: &Range<u64>) -> Outage {
-    let first = entries.partition_point(|entry| entry.at_ms + SLACK_MS < gap.start);
-    let during = entries[first..].iter().take_while(|entry| entry.at_ms <= gap.end + SLACK_MS);
+    let first = entries.partition_point(|entry| entry.at_ms + CLOCK_TOLERANCE_MS < gap.start);
+    let during = entries[first..].iter().take_while(|entry| entry.at_ms <= gap.end + CLOCK_TOLERANCE_MS);
     let causes = during.filter_map(|entry| Some((cause(entry, gap)?, entry.summary.clone())));
     let stall = || is_stall(&entries[first..], gap).then(|| (Cause::NotWritable, "Commits stalled".to_owned()));
     let (cause, detail) = causes.max_by_key(|(cause, _)| *cause).or_else(stall).unwrap_or_default();
@@ -232,7 +232,7 @@ fn cause(entry: &Entry, gap: &Range<u64>) -> Option<Cause> {
                 PromotionReason::Bootstrap => None,
                 _ if promotion.is_restore() => explains(duration_ms).then_some(Cause::Restore),
                 PromotionReason::Switchover => explains(duration_ms).then_some(Cause::Switchover),
-                _ => explains(duration_ms + RECOVERY_MS).then_some(Cause::Failover),
+                _ => explains(duration_ms + FAILOVER_RECOVERY_MS).then_some(Cause::Failover),
             }
         }
         Event::Restore(restore) if !restore.drill && !restore.is_cancelled() && explains(restore.duration_ms) => {

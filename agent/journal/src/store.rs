@@ -13,7 +13,7 @@ const SEGMENT_BYTES: u64 = 256 << 10;
 const SEGMENTS_MAX: usize = 128;
 /// Limits the entries kept in memory while the disk fails. They stay readable, so the alert about a full volume is still sent.
 const BACKLOG_MAX: usize = 1000;
-const PAGE_MAX: usize = 1000;
+const PAGE_ENTRIES_MAX: usize = 1000;
 
 /// The journal of one member. Every method blocks.
 #[derive(Debug)]
@@ -84,13 +84,13 @@ impl Store {
         let mut entries = Vec::new();
         for first in &segments[start..] {
             entries.extend(self.entries_of(*first)?.into_iter().filter(|entry| entry.seq > after));
-            if entries.len() > PAGE_MAX {
+            if entries.len() > PAGE_ENTRIES_MAX {
                 break;
             }
         }
         entries.extend(self.backlog.iter().filter(|entry| entry.seq > after).cloned());
-        let next = (entries.len() > PAGE_MAX).then(|| entries[PAGE_MAX - 1].seq);
-        entries.truncate(PAGE_MAX);
+        let next = (entries.len() > PAGE_ENTRIES_MAX).then(|| entries[PAGE_ENTRIES_MAX - 1].seq);
+        entries.truncate(PAGE_ENTRIES_MAX);
         Ok(Page { entries, next })
     }
 

@@ -1,7 +1,7 @@
 //! Messages between `regent proxy` and the agents.
 //!
-//! Each request is a `POST` with a JSON body and a bearer token, over TLS. The proxy always calls, so agents need no list of
-//! proxies. Unknown fields are ignored, which lets neighbouring releases work together.
+//! Each request is a `POST` with a JSON body and a bearer token, over TLS. Only the proxy sends requests, so agents need no list
+//! of proxies. Unknown fields are ignored, which lets neighbouring releases work together.
 
 pub mod programs;
 mod verifier;
@@ -81,14 +81,14 @@ pub struct View {
     pub epoch: Epoch,
     /// The primary of that epoch. A standby cluster has none.
     pub primary: Option<Primary>,
-    /// The agent has had no contact with a majority for one lease.
+    /// Quorum is lost: the agent has had no contact with a majority for one lease.
     pub cut_off: bool,
     /// The primary has every commit that was acknowledged in this epoch or a later one. `None` until the agent knows how
     /// `epoch` began.
     pub lossless_since: Option<Epoch>,
     /// Set by the primary's agent from before a planned demotion until it is refused or a newer epoch begins.
     pub drain: Option<Drain>,
-    /// A random ID, set while the agent waits for each proxy's list of sessions that cannot move.
+    /// A random request ID, set while the agent waits for each proxy to list the sessions that a switchover would close.
     pub survey: Option<u64>,
 }
 
@@ -125,7 +125,7 @@ pub struct Drain {
     pub budget_ms: u64,
 }
 
-/// Reports that all sessions are held, or the result of a survey.
+/// Reports that all sessions are held (for a drain), or which sessions a switchover would close (for a survey).
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Report {
     /// See [`Watch::proxy`].

@@ -12,6 +12,7 @@ use crate::membership::{InactiveVoters, Roster};
 use crate::message::AckedWrites;
 use crate::position::WalPosition;
 use crate::settings::InitialSettings;
+use crate::standby::OtherSite;
 use crate::state::{BranchPoints, HistoryEntry, MemberInfo};
 use crate::verify::{Budget, Pass, PassCursor, StepResult, VerifyView};
 use crate::versions::Version;
@@ -95,7 +96,7 @@ pub(crate) mod settings {
 }
 
 pub(crate) mod standby {
-    pub use crate::standby::{serving_primary as serving, undo_hand_over as take_back};
+    pub use crate::standby::{hand_over_epoch as stopped_for, serving_primary as serving, undo_hand_over as take_back};
 }
 
 pub(crate) mod state {
@@ -263,6 +264,13 @@ impl Settings {
     }
     pub fn are_plain(&self) -> bool {
         self.are_backward_compatible()
+    }
+}
+
+#[doc(hidden)]
+impl OtherSite {
+    pub fn may_replace(&self, state: &ClusterState) -> bool {
+        self.may_overwrite_local_data(state)
     }
 }
 

@@ -24,7 +24,7 @@ impl Coordinator {
             self.status = format!("bootstrap: waiting for {}", missing.join(", "));
             return;
         }
-        if self.replacement.is_some() || self.initialise_sent.is_some_and(|at| now.at_least_since(at) < INITIALISE_RETRY) {
+        if self.replacement.is_some() || self.initialise_sent_at.is_some_and(|at| now.at_least_since(at) < INITIALISE_RETRY) {
             return;
         }
         let report = |id: &MemberId| self.fresh_report(now, *id);
@@ -34,7 +34,7 @@ impl Coordinator {
             [] => {
                 if let Some(first) = members.first().copied() {
                     self.status = format!("bootstrap: {first} initialises the database");
-                    self.initialise_sent = Some(now);
+                    self.initialise_sent_at = Some(now);
                     self.outputs.push_back(Output::Send { to: first, order: Order::Initialise { ballot: self.ballot } });
                 }
             }
@@ -77,7 +77,7 @@ impl Coordinator {
             forced: false,
             life: None,
         };
-        self.initialise_sent = Some(now);
+        self.initialise_sent_at = Some(now);
         self.log(format!("bootstrap: promoting {member}"));
         self.propose(Command::Appoint(promotion));
     }

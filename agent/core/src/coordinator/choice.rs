@@ -185,7 +185,7 @@ fn rejection_reason(
 
 /// Whether `target` lacks only errant transactions of `other`, such as a logged `FLUSH`. They make `other` look more advanced,
 /// which must not roll back a switchover to `target`.
-fn lacks_only_errant(state: &ClusterState, target: &Candidate, other: &Candidate) -> bool {
+fn lacks_only_errant_transactions(state: &ClusterState, target: &Candidate, other: &Candidate) -> bool {
     let start = state.primary.as_ref().and_then(|primary| primary.began_at.as_ref());
     let has_history = start.is_some_and(|start| target.position.contains(&acked_part(state, &other.position, start)));
     has_history && !target.wrong && target.position.timeline().is_none()
@@ -213,10 +213,10 @@ fn is_better(
     if lags(candidate) != lags(rival) {
         return lags(rival);
     }
-    if preferred == Some(id) && lacks_only_errant(state, candidate, rival) {
+    if preferred == Some(id) && lacks_only_errant_transactions(state, candidate, rival) {
         return true;
     }
-    if preferred == Some(other) && lacks_only_errant(state, rival, candidate) {
+    if preferred == Some(other) && lacks_only_errant_transactions(state, rival, candidate) {
         return false;
     }
     let contains = (candidate.position.contains(&rival.position), rival.position.contains(&candidate.position));

@@ -1,5 +1,5 @@
-//! Decides whether the old epoch has ended and which member to promote, from the answers of the replicas that have stopped
-//! replicating for the failover ("frozen").
+//! Decides whether the old epoch has ended, and which member to promote. It uses the answers of the "frozen" replicas, which have
+//! stopped replicating for the failover.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -99,7 +99,7 @@ impl Coordinator {
         let reason = || Ineligible::For("did not reach the old primary's last write".to_owned());
         let if_behind = |id: &MemberId| (!self.has_caught_up(*id)).then(reason);
         let expired = self.candidate_wait_expired(now, replacement);
-        let no_writes = self.never_served(now, replacement);
+        let no_writes = self.former_primary_never_served(now, replacement);
         let candidate = |(id, timed): (&MemberId, &TimedAnswer)| {
             let FrozenAnswer { mut position, unfit, memory, received, .. } = timed.answer.clone();
             // The primary may also have been primary in an earlier epoch, and its discarded writes from then look like current
@@ -148,7 +148,7 @@ impl Coordinator {
     /// Whether the former primary wrote nothing in its epoch: it never accepted the promotion, or lost data in a reboot before it
     /// became writable. The position that every candidate must have reached (`sync.floor`) then includes every acknowledged
     /// write.
-    fn never_served(&self, now: Clocks, replacement: &Replacement) -> bool {
+    fn former_primary_never_served(&self, now: Clocks, replacement: &Replacement) -> bool {
         let Some(report) = self.fresh_report(now, replacement.former_primary) else { return false };
         let is_behind =
             self.state.sync.floor.as_ref().zip(report.position.as_ref()).is_some_and(|(min, position)| !position.contains(min));

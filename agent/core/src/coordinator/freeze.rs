@@ -42,24 +42,24 @@ impl Coordinator {
         let order = Order::Freeze { ballot, epoch, reach: replacement.final_position.clone(), forced };
         for (id, _) in self.state.databases().filter(|(id, _)| *id != replacement.former_primary) {
             let answered = replacement.answers.get(&id).is_some_and(|answered| answered.answer.unfit.is_none());
-            let just_sent = replacement.freeze_sent.get(&id).is_some_and(|at| now.at_least_since(*at) < ORDER_RETRY);
+            let just_sent = replacement.freeze_sent_at.get(&id).is_some_and(|at| now.at_least_since(*at) < ORDER_RETRY);
             if !answered && !just_sent {
-                replacement.freeze_sent.insert(id, now);
+                replacement.freeze_sent_at.insert(id, now);
                 replacement.answers.entry(id).and_modify(|answered| answered.is_current = false);
                 self.outputs.push_back(Output::Send { to: id, order: order.clone() });
             }
         }
     }
 
-    /// Immediately asks again each member that is still applying, to learn the moment when it finishes. Skipped once another
-    /// member is being promoted, because the new primary's commits would wait for the repeated freeze to end.
+    /// Repeats the freeze at once for each member that is still applying, to learn when it finishes. Skipped once another member
+    /// is being promoted, because the new primary's commits would wait for the repeated freeze to end.
     pub(super) fn poll_appliers(&mut self, now: Clocks) {
         let Some(replacement) = self.replacement.as_mut().filter(|replacement| replacement.stage == Stage::Freezing) else {
             return;
         };
         let is_due = |timed: &TimedAnswer| timed.is_current && timed.answer.unfit == Some(Ineligible::Applies);
         if replacement.answers.values().any(is_due) {
-            replacement.freeze_sent.retain(|id, _| !replacement.answers.get(id).is_some_and(is_due));
+            replacement.freeze_sent_at.retain(|id, _| !replacement.answers.get(id).is_some_and(is_due));
             self.send_freeze(now);
         }
     }

@@ -12,7 +12,7 @@ use crate::retry::{self, Policy};
 use crate::state::{Phase, Primary, PromotionReason, SyncMode};
 use crate::time::Clocks;
 
-/// The order to replicate from the primary is repeated at this interval until the replica's reports show that it does.
+/// A `Follow` order is repeated at this interval until the replica reports that it replicates from the primary.
 const FOLLOW_RETRY: Duration = Duration::from_millis(500);
 pub(super) const PROMOTE_RETRY: Duration = Duration::from_millis(300);
 /// Raft leadership moves no sooner than this after a promotion. An election would delay reconnecting replicas and clients.
@@ -32,7 +32,7 @@ impl Coordinator {
         match primary.phase {
             Phase::Appointed => {
                 self.status = format!("{} was selected as primary in {} and is being promoted", primary.member, primary.epoch);
-                let just_sent = self.promote_sent.is_some_and(|at| now.at_least_since(at) < PROMOTE_RETRY);
+                let just_sent = self.promote_sent_at.is_some_and(|at| now.at_least_since(at) < PROMOTE_RETRY);
                 if !just_sent {
                     self.send_promote(now, primary.member, primary.epoch, None);
                 }
@@ -89,7 +89,7 @@ impl Coordinator {
 
     /// Moves Raft leadership off the primary's host, so that losing that host costs no election.
     fn move_leadership(&mut self, now: Clocks, primary: MemberId) {
-        let just_sent = self.leadership_transfer_sent.is_some_and(|at| now.at_least_since(at) < LEADERSHIP_TRANSFER_RETRY);
+        let just_sent = self.leadership_transfer_sent_at.is_some_and(|at| now.at_least_since(at) < LEADERSHIP_TRANSFER_RETRY);
         let just_promoted = self.promoted_at.is_some_and(|(_, at)| now.at_least_since(at) < LEADERSHIP_TRANSFER_DELAY);
         if self.me != primary
             || just_sent
@@ -104,7 +104,7 @@ impl Coordinator {
         let newest =
             self.reports.iter().filter(|(id, _)| is_eligible(id)).min_by_key(|(id, last)| (now.at_least_since(last.at), **id));
         if let Some(to) = newest.map(|(id, _)| *id) {
-            self.leadership_transfer_sent = Some(now);
+            self.leadership_transfer_sent_at = Some(now);
             self.log(format!("transferring Raft leadership to {to}: this member is primary"));
             self.outputs.push_back(Output::Transfer { to });
         }

@@ -114,7 +114,7 @@ impl Coordinator {
                     replacement.ballot = ballot;
                     replacement.stage = Stage::Freezing;
                     replacement.answers.clear();
-                    replacement.freeze_sent.clear();
+                    replacement.freeze_sent_at.clear();
                 }
             }
             // Outcome unknown. Neither resume replication nor grant a lease until the state shows a commit or leadership is lost.
@@ -157,7 +157,7 @@ impl Coordinator {
             (request, self.state.settings.lease_ms)
         });
         let required_acks = if self.state.sync.mode == SyncMode::Sync { self.state.sync.required_acks } else { 0 };
-        self.promote_sent = Some(now);
+        self.promote_sent_at = Some(now);
         self.outputs.push_back(Output::Send {
             to: member,
             order: Order::Promote {

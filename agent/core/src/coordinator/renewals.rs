@@ -31,7 +31,7 @@ impl Coordinator {
         let late = lags(&report) && self.reports.get(&from).is_some_and(|before| lags(&before.report));
         self.reports.insert(from, LastReport { at: now, nonce, report, late });
         let (Some(epoch), Some(nonce)) = (lease_for, nonce) else {
-            self.reply(token, self.report_reply(now, request));
+            self.reply(token, self.reply_without_lease(now, request));
             return;
         };
         self.cancel_failover(now, from, epoch);
@@ -49,7 +49,7 @@ impl Coordinator {
     }
 
     /// The reply to a member that asks for no lease.
-    fn report_reply(&self, now: Clocks, request: u64) -> RenewReply {
+    fn reply_without_lease(&self, now: Clocks, request: u64) -> RenewReply {
         let primary = self.state.primary.as_ref().and_then(|primary| self.fresh_report(now, primary.member));
         RenewReply::Noted {
             request,
@@ -63,7 +63,7 @@ impl Coordinator {
 
     /// Records the primary's position, but never a lower one: a restarted primary reports a lower position until its recovery ends.
     fn record_primary_position(&mut self, now: Clocks, from: MemberId, report: &Report) {
-        let is_primary = self.state.primary.as_ref().is_some_and(|is_primary| is_primary.member == from);
+        let is_primary = self.state.primary.as_ref().is_some_and(|primary| primary.member == from);
         let Some(position) = report.position.as_ref().filter(|_| is_primary) else { return };
         let went_back = |(_, last): &(Clocks, Position)| last.contains(position) && !position.contains(last);
         if !self.last_position.as_ref().is_some_and(went_back) {
@@ -84,7 +84,7 @@ impl Coordinator {
 
     /// Tracks the primary's recent peak write rate, with a slow decay.
     fn record_write_rate(&mut self, now: Clocks, from: MemberId, report: &Report) {
-        let is_primary = self.state.primary.as_ref().is_some_and(|is_primary| is_primary.member == from);
+        let is_primary = self.state.primary.as_ref().is_some_and(|primary| primary.member == from);
         let before = self.reports.get(&from).filter(|_| is_primary);
         let Some((before, new)) = before.zip(report.position.as_ref()) else { return };
         let written = before.report.position.as_ref().and_then(|old| old.missing_from(new)).unwrap_or(0);

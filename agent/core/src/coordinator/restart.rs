@@ -46,7 +46,7 @@ impl Coordinator {
         let wrong_target = replacement.reason == PromotionReason::Switchover
             && chosen.is_some_and(|chosen| replacement.target.is_some_and(|to| to != chosen));
         let unsuited = candidate.is_some_and(|candidate| candidate.outruns || candidate.wrong);
-        let is_start = chosen.is_some() && self.can_start_with(now, replacement.former_primary);
+        let is_start = chosen.is_some() && self.can_start_cluster_with(now, replacement.former_primary);
         (wrong_target || is_start || (died && (recent || unsuited))) && now.at_least_since(replacement.started) < timeout
     }
 

@@ -16,7 +16,7 @@ use crate::time::Clocks;
 
 /// A replication message this long after the last lease renewal shows that the server has outlived its agent. The margin is
 /// needed because a host can fail a whole interval after a renewal, and the replicas' message times are imprecise.
-const OUTLIVED_MARGIN: Duration = Duration::from_millis(1500);
+const SERVER_ALIVE_MARGIN: Duration = Duration::from_millis(1500);
 
 /// The evidence that the newest epoch's primary is alive.
 #[derive(Debug, Default)]
@@ -96,7 +96,7 @@ impl Coordinator {
             return self
                 .signs_of_life
                 .server_heard_at
-                .is_some_and(|at| at.at_least_since(last) > OUTLIVED_MARGIN && now.at_least_since(at) <= timeout);
+                .is_some_and(|at| at.at_least_since(last) > SERVER_ALIVE_MARGIN && now.at_least_since(at) <= timeout);
         }
         let mut receivers = self.reports_of_others(now, primary).filter_map(|report| report.receiver);
         receivers.any(|receiver| receiver.connected && Duration::from_millis(receiver.silent_ms) < settings.suspicion_timeout())

@@ -85,7 +85,7 @@ impl Coordinator {
     }
 
     /// Whether a forced request may override the primary change in progress.
-    pub(super) fn may_be_forced(&self, now: Clocks) -> bool {
+    pub(super) fn may_force_replacement(&self, now: Clocks) -> bool {
         let vacated = self.replacement.as_ref().is_some_and(|replacement| replacement.stepped_down);
         !self.state.is_standby() || vacated || self.forced_cutover_refusal(now).is_none()
     }
@@ -135,7 +135,7 @@ impl Coordinator {
             (_, "") => "standby of the source server: regentctl cutover promotes this cluster".to_owned(),
             (_, problem) => format!("standby of the source server: {problem}"),
         };
-        let just_sent = self.promote_sent.is_some_and(|at| now.at_least_since(at) < PROMOTE_RETRY);
+        let just_sent = self.promote_sent_at.is_some_and(|at| now.at_least_since(at) < PROMOTE_RETRY);
         if primary.phase == Phase::Appointed && !just_sent {
             self.send_promote(now, primary.member, primary.epoch, None);
         }
@@ -146,12 +146,12 @@ impl Coordinator {
     /// A witness cannot connect to the source, so it transfers Raft leadership to a database member.
     fn move_leadership_off_witness(&mut self, now: Clocks) {
         let witness = self.state.members.get(&self.me).is_some_and(|info| info.witness);
-        if !witness || self.leadership_transfer_sent.is_some_and(|at| now.at_least_since(at) < FENCE_TIMEOUT) {
+        if !witness || self.leadership_transfer_sent_at.is_some_and(|at| now.at_least_since(at) < FENCE_TIMEOUT) {
             return;
         }
         let target = self.state.active_databases().map(|(id, _)| id).find(|id| self.fresh_report(now, *id).is_some());
         if let Some(to) = target {
-            self.leadership_transfer_sent = Some(now);
+            self.leadership_transfer_sent_at = Some(now);
             self.log(format!("transferring Raft leadership to {to}: a witness cannot connect to the source server"));
             self.outputs.push_back(Output::Transfer { to });
         }

@@ -12,7 +12,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Coordinator {
     /// Whether nothing is to be decided, because the cluster is stopped or its servers are still starting.
-    pub(super) fn waits_for_start(&mut self, now: Clocks) -> bool {
+    pub(super) fn waits_for_cluster_start(&mut self, now: Clocks) -> bool {
         self.starting_since = self.state.is_starting().then(|| self.starting_since.unwrap_or(now));
         if self.state.stopped {
             self.status = Reason::ClusterStopped.tag("the cluster is stopped: `regentctl start` starts it");
@@ -27,7 +27,7 @@ impl Coordinator {
     }
 
     /// Whether the start of a stopped cluster can promote the same primary again.
-    pub(super) fn can_start_with(&self, now: Clocks, former: MemberId) -> bool {
+    pub(super) fn can_start_cluster_with(&self, now: Clocks, former: MemberId) -> bool {
         self.state.is_starting() && self.fresh_report(now, former).is_some()
     }
 

@@ -16,14 +16,13 @@ fn classify_exit(reason: &str) -> PromotionReason {
 impl Coordinator {
     pub(super) fn on_notice(&mut self, now: Clocks, notice: Notice) {
         let Notice { from, epoch, what } = notice;
-        let is_primary =
-            self.state.primary.as_ref().is_some_and(|is_primary| is_primary.member == from && is_primary.epoch == epoch);
+        let is_primary = self.state.primary.as_ref().is_some_and(|primary| primary.member == from && primary.epoch == epoch);
         if !is_primary {
             return;
         }
         match what {
             NoticeKind::Exited { reason } => self.ensure_replacement(now, classify_exit(&reason), &reason),
-            // Not treated as a crash: a lost host or container is not awaited, however recent its promotion.
+            // Not treated as a crash: the failover never waits for a lost host or container, even just after a promotion.
             NoticeKind::Lost { reason } => self.ensure_replacement(now, PromotionReason::Silent, &reason),
             NoticeKind::Vacated { reason, position } => {
                 self.ensure_replacement(now, classify_exit(&reason), &reason);

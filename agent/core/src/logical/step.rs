@@ -59,11 +59,11 @@ impl fmt::Display for Step {
 #[must_use]
 pub fn next_step(record: &MigrationRecord, source: &BTreeMap<String, SourceDatabase>, is_refused: bool) -> Option<Step> {
     let fingerprint = |name: &String| record.copies.get(name).and_then(Option::as_ref);
-    let reason = |name: &String, source: &SourceDatabase| match record.copies.get(name)? {
-        Some(fingerprint) => invalid_reason(fingerprint, source),
-        None => (is_refused && source.last_mark.is_some()).then_some("the last attempt was interrupted"),
+    let reason = |name: &String, database: &SourceDatabase| match record.copies.get(name)? {
+        Some(fingerprint) => invalid_reason(fingerprint, database),
+        None => (is_refused && database.last_mark.is_some()).then_some("the last attempt was interrupted"),
     };
-    let abandon = source.iter().find_map(|(name, source)| Some(Step::GiveUp(name.clone(), reason(name, source)?)));
+    let abandon = source.iter().find_map(|(name, database)| Some(Step::GiveUp(name.clone(), reason(name, database)?)));
     if abandon.is_some() || is_refused {
         return abandon;
     }
@@ -91,7 +91,7 @@ pub fn pending_tables<'a>(copies: impl IntoIterator<Item = &'a Progress>) -> Opt
 /// Describes how far the cluster is behind the source.
 #[must_use]
 pub fn describe_lag(source: &BTreeMap<String, SourceDatabase>) -> String {
-    let behind = source.values().filter_map(|source| source.behind).max().unwrap_or(0);
-    pending_tables(source.values().filter_map(|source| source.here.as_ref()))
+    let behind = source.values().filter_map(|database| database.behind).max().unwrap_or(0);
+    pending_tables(source.values().filter_map(|database| database.here.as_ref()))
         .unwrap_or_else(|| format!("{} KiB behind", behind >> 10))
 }

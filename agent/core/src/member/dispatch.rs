@@ -20,8 +20,8 @@ impl Member {
         match input {
             Input::Tick => {}
             Input::State(state) => self.on_state(state),
-            Input::DeadManSwitch { can_suspend, suspended, ignores_deadline: exempt } => {
-                self.fencing.on_switch_state(can_suspend, suspended, exempt)
+            Input::DeadManSwitch { can_suspend, suspended, ignores_deadline } => {
+                self.fencing.on_switch_state(can_suspend, suspended, ignores_deadline)
             }
             Input::SupervisorUp { nonce, running, armed, empty } => self.on_supervisor_up(now, nonce, running, armed, empty),
             Input::SupervisorDown => self.on_supervisor_down(),

@@ -43,9 +43,9 @@ pub(super) struct Fencing {
 }
 
 impl Fencing {
-    pub(super) fn on_switch_state(&mut self, can_suspend: bool, suspended: bool, exempt: bool) {
+    pub(super) fn on_switch_state(&mut self, can_suspend: bool, suspended: bool, ignores_deadline: bool) {
         (self.can_suspend, self.suspended) = (can_suspend, suspended);
-        self.unenforced_deadline = self.unenforced_deadline.or_else(|| exempt.then(|| Deadline(Clocks::default())));
+        self.unenforced_deadline = self.unenforced_deadline.or_else(|| ignores_deadline.then(|| Deadline(Clocks::default())));
     }
 
     pub(super) fn on_adopted(&mut self, now: Clocks) {
@@ -63,7 +63,7 @@ impl Fencing {
     }
 
     pub(super) fn on_deadline_armed(&mut self, deadline: Deadline) {
-        self.unenforced_deadline.take_if(|exempt| deadline.0.raw > exempt.0.raw);
+        self.unenforced_deadline.take_if(|unenforced| deadline.0.raw > unenforced.0.raw);
     }
 }
 
@@ -89,8 +89,8 @@ impl Member {
     #[must_use]
     pub fn may_add_voter(&self) -> bool {
         let may_be_writable = self.record.appointed.is_some_and(|(epoch, _)| epoch > self.record.vacated);
-        let may_be_exempt = self.fencing.unenforced_deadline.is_some() || self.supervisor.is_none();
-        self.state.members.len() > 1 && !(may_be_writable && may_be_exempt)
+        let may_ignore_deadline = self.fencing.unenforced_deadline.is_some() || self.supervisor.is_none();
+        self.state.members.len() > 1 && !(may_be_writable && may_ignore_deadline)
     }
 
     pub(crate) fn misses_renewals(&self, now: Clocks) -> bool {

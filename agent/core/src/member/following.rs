@@ -141,8 +141,8 @@ impl Member {
     /// Whether this member may acknowledge in `epoch`, according to the cluster state or to an order with a newer sync set.
     pub(super) fn in_sync_set(&self, epoch: Epoch) -> bool {
         match self.sync_set_from_order {
-            Some((hinted, version, is_member))
-                if hinted == epoch && (self.state.epoch < epoch || version > self.state.sync.version) =>
+            Some((order_epoch, version, is_member))
+                if order_epoch == epoch && (self.state.epoch < epoch || version > self.state.sync.version) =>
             {
                 is_member
             }

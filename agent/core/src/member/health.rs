@@ -91,7 +91,7 @@ impl Health {
         match error {
             None => drop(self.failing.remove(&kind)),
             Some(error) => {
-                let first = self.failing.get(&kind).map_or((now, took), |results| results.first_failure);
+                let first = self.failing.get(&kind).map_or((now, took), |failing| failing.first_failure);
                 self.failing.insert(kind, FailingProbe { first_failure: first, last_duration: took, error });
             }
         }

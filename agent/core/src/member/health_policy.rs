@@ -15,9 +15,9 @@ use crate::time::Clocks;
 
 /// If a kill would lead to a restart rather than a failover, probes may fail for this many times `health_budget_ms`.
 const RESTART_BUDGETS: u32 = 4;
-/// After this many kills in a row, each server gets at least [`PROBATION`] to recover.
+/// After this many kills in a row, each server gets at least [`RECOVERY_GRACE`] to recover.
 const KILLS_MAX: u32 = 5;
-const PROBATION: Duration = Duration::from_secs(600);
+const RECOVERY_GRACE: Duration = Duration::from_secs(600);
 
 /// What the member knows about the cause of failing probes.
 #[derive(Debug, Default)]
@@ -120,7 +120,7 @@ impl Member {
         let age = self.primary_age(now);
         let is_stalled = self.health.is_stalled(now, self.health_budget());
         let timeout = if is_stalled { self.state.stall_timeout() } else { self.state.health_timeout(age) };
-        if !is_stalled && age < PROBATION && self.state.unhealthy_streak() >= KILLS_MAX {
+        if !is_stalled && age < RECOVERY_GRACE && self.state.unhealthy_streak() >= KILLS_MAX {
             return None;
         }
         let candidates = || self.other_databases().into_iter().filter(|id| self.state.is_candidate(*id));
@@ -147,7 +147,7 @@ impl Member {
     }
 
     fn recent_replica_kills(&self, now: Clocks) -> u32 {
-        if self.started_at.is_some_and(|at| now.at_least_since(at) < PROBATION) { self.stalls.replica_kills } else { 0 }
+        if self.started_at.is_some_and(|at| now.at_least_since(at) < RECOVERY_GRACE) { self.stalls.replica_kills } else { 0 }
     }
 
     fn kill_unhealthy(&mut self, now: Clocks, failure: &str) {

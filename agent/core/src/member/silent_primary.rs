@@ -33,7 +33,7 @@ pub enum Responder {
     Server,
 }
 
-/// What a silent primary means for the receiver.
+/// The next action on the receiver while the primary's replication stream is silent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReceiverStep {
     Pause,

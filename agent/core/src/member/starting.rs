@@ -34,7 +34,7 @@ impl Member {
         starting && matches!(self.server, Server::Down { .. })
     }
 
-    /// Whether this server has replicated from no other since it was primary, and no other primary is serving.
+    /// Whether this server has not replicated since it was primary, and no other primary is serving.
     pub(super) fn may_end_recovery(&self) -> bool {
         self.record.wrote_last && (self.failover_pending || !self.is_replaced())
     }

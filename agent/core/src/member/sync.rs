@@ -70,13 +70,12 @@ pub struct AttachedReplica {
 pub(crate) struct SyncDriver {
     /// How many acknowledgements the server waits for. `None` if unknown after an agent restart.
     server_required_acks: Option<u32>,
-    /// The replicas that were listed on the server when its rule was last set.
-    rule_members: BTreeSet<MemberId>,
+    /// The replicas last listed in the server's synchronous replication settings.
+    configured_replicas: BTreeSet<MemberId>,
     connected_replicas: BTreeMap<MemberId, (AttachedReplica, Clocks)>,
     polled_at: Option<Clocks>,
     missing_since: BTreeMap<MemberId, Clocks>,
-    /// Since when too few replicas have been acknowledging.
-    too_few_since: Option<Clocks>,
+    too_few_acks_since: Option<Clocks>,
     /// The last time at which a local fault may have made the replicas look absent. The degrade timeout counts from here.
     timer_reset_at: Option<Clocks>,
     /// Since when commits have waited without progress. Replicas may look attached and yet not acknowledge.
@@ -107,7 +106,7 @@ pub(crate) struct SyncDriver {
     reboot_losses: BTreeMap<MemberId, u64>,
     /// The sync set version that this agent last committed to Raft. Decisions wait until the local cluster state has that
     /// version.
-    await_version: u64,
+    committed_version: u64,
     step: Step,
     not_before: Option<Clocks>,
     /// No account is locked or unlocked before this time. Set after a failure, because a backup may block account changes for
@@ -169,7 +168,7 @@ impl SyncDriver {
     /// Whether no change is running, no replica is missing, and no commit is stalled.
     pub(crate) fn is_idle(&self) -> bool {
         let quiet = self.running_op.is_none() && self.proposal.is_none() && self.step == Step::Idle && !self.needs_barrier_commit;
-        quiet && self.missing_since.is_empty() && self.too_few_since.is_none() && self.stalled_since.is_none()
+        quiet && self.missing_since.is_empty() && self.too_few_acks_since.is_none() && self.stalled_since.is_none()
     }
 
     pub(super) fn on_promoted(&mut self, required_acks: u32) {
@@ -194,7 +193,7 @@ impl SyncDriver {
         let Some(pending) = self.proposal.take_if(|pending| pending.id == id) else { return };
         match applied {
             Some(Applied::Changed) => {
-                self.await_version = pending.change.version + 1;
+                self.committed_version = pending.change.version + 1;
                 self.needs_barrier_commit = false;
                 self.had_acks |= pending.change.floor.is_some();
                 self.step = if pending.releases_commits { Step::Release } else { Step::Idle };
@@ -302,7 +301,7 @@ impl Member {
         if self.is_suspended() || self.health.is_hung() || (is_stale && self.health.may_wait_long(now)) {
             // The server can neither list its replicas nor change its rule. Do not degrade: that would only prevent a failover to
             // up-to-date replicas.
-            self.sync.too_few_since = None;
+            self.sync.too_few_acks_since = None;
             return;
         }
         let ttl = POLL_TTL.max(self.health.overload_timeout(now).unwrap_or_default());
@@ -314,7 +313,7 @@ impl Member {
         if self.sync.running_op.is_some() || self.sync.proposal.is_some() || !polled {
             return;
         }
-        self.track_missing(now);
+        self.track_missing_replicas(now);
         match std::mem::take(&mut self.sync.step) {
             Step::Release if backing_off => self.sync.step = Step::Release,
             Step::Release => self.start_sync_op(SyncOp::SetRule { required_acks: 0 }),
@@ -326,7 +325,7 @@ impl Member {
             Step::Commit { members, acks, min_position } => {
                 self.propose_sync(now, SyncMode::Sync, members, acks, Some(min_position), false);
             }
-            Step::Idle if backing_off || self.state.sync.version < self.sync.await_version => {}
+            Step::Idle if backing_off || self.state.sync.version < self.sync.committed_version => {}
             Step::Idle => self.decide_sync(now, epoch),
         }
     }
@@ -381,7 +380,7 @@ impl Member {
         match mode {
             SyncMode::Sync if acks == 0 => self.sync.needs_barrier_commit = false,
             SyncMode::Sync if self.has_enough_acks(&set, acks) && !self.are_acks_stalled(now) => {
-                self.sync.too_few_since = None;
+                self.sync.too_few_acks_since = None;
                 self.sync.step = Step::Confirm { members: set, acks };
             }
             SyncMode::Sync => self.degrade_after_timeout(now, set, acks),

@@ -18,7 +18,7 @@ pub struct Join {
     pub id: Option<MemberId>,
     pub info: MemberInfo,
     pub engine: EngineKind,
-    /// Whether its agent can read settings that are not [backward compatible](crate::Settings::are_plain). Older agents omit it.
+    /// Whether its agent can read settings that fail [`crate::Settings::are_backward_compatible`]. Older agents omit it.
     #[serde(default)]
     pub reads_all_settings: bool,
     /// Whether its agent supports flow control: see [`super::Report::brakes`].

@@ -36,19 +36,19 @@ impl Settings {
     #[must_use]
     pub fn with_stall_tolerance(self, stall_tolerance_ms: u64) -> Self {
         let Self { lease_ms, rpc_timeout_ms, stop_budget_ms, kill_budget_ms, health_budget_ms, .. } = Self::default();
-        let classic =
+        let base =
             Self { stall_tolerance_ms, lease_ms, rpc_timeout_ms, stop_budget_ms, kill_budget_ms, health_budget_ms, ..self };
         if stall_tolerance_ms == 0 {
-            return classic;
+            return base;
         }
         // Only an `async` failover waits for the lease to expire, so only there is the lease kept short. In other modes, replicas
         // fence the old primary by no longer acknowledging its commits.
-        let margin_ms = if classic.durability == Durability::Async { FENCING_MARGIN_MS } else { RESTART_MARGIN_MS };
+        let margin_ms = if base.durability == Durability::Async { FENCING_MARGIN_MS } else { RESTART_MARGIN_MS };
         Self {
             lease_ms: stall_tolerance_ms.saturating_add(margin_ms),
             rpc_timeout_ms: (stall_tolerance_ms / 5).clamp(rpc_timeout_ms, 5000),
             health_budget_ms: stall_tolerance_ms.saturating_add(PROBE_MARGIN_MS),
-            ..classic
+            ..base
         }
     }
 

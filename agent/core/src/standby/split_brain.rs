@@ -36,8 +36,7 @@ pub struct OtherSite {
 pub enum Verdict {
     /// The other site takes no writes.
     Idle,
-    /// The site that was declared lost is a standby now. Record that, so that the site is not fenced again unless it is declared
-    /// lost again.
+    /// The lost site has rejoined as a standby. Clear its lost flag, which ends automatic fencing.
     Settle,
     /// The other site was promoted after this one. Warn only.
     Superseded,
@@ -78,7 +77,7 @@ impl OtherSite {
             Verdict::Foreign
         } else if declared_lost && self.is_from_leader && primary.writable && just_restarted(&view, state, started_ms, now_ms) {
             Verdict::StepDown
-        } else if declared_lost && !served_meanwhile(&view, state) {
+        } else if declared_lost && !remote_served_since_cutover(&view, state) {
             Verdict::Fence
         } else {
             Verdict::SplitBrain
@@ -88,7 +87,7 @@ impl OtherSite {
     /// Whether a reclone from the other site may discard this site's data. The clock offset may have arisen after the promotions,
     /// so the check must pass both with and without correcting for it.
     #[must_use]
-    pub fn may_replace(&self, state: &ClusterState) -> bool {
+    pub fn may_overwrite_local_data(&self, state: &ClusterState) -> bool {
         [&self.view, &self.clock_corrected_view()]
             .iter()
             .all(|view| lineage::may_be_replaced(state, self.replicated.as_ref(), &view.history))
@@ -112,7 +111,7 @@ pub(super) fn promoted_later(view: &ClusterView, local: Option<&HistoryEntry>) -
 }
 
 /// Whether the other site got a primary after this site's cutover and before this site's latest promotion.
-fn served_meanwhile(view: &ClusterView, state: &ClusterState) -> bool {
+fn remote_served_since_cutover(view: &ClusterView, state: &ClusterState) -> bool {
     let remote = view.history.iter().rfind(|entry| entry.outcome == Outcome::Served);
     remote.is_some_and(|remote| {
         last_cutover(&state.history).is_some_and(|cutover| cutover.at_ms < remote.at_ms)
@@ -132,7 +131,7 @@ pub(super) fn just_restarted(view: &ClusterView, state: &ClusterState, started_m
             && now_ms.saturating_sub(newest.at_ms) < RECENT_PROMOTION_MS
             && outage_start.saturating_sub(started_ms) < RECENT_START_MS
     };
-    served_meanwhile(view, state)
+    remote_served_since_cutover(view, state)
         && state.last_promotion().is_some_and(is_restart)
         && remote.is_some_and(|remote| remote.at_ms < started_ms)
 }

@@ -133,7 +133,7 @@ fn remote_write_stop_counts_only_if_the_handover_names_this_cluster() {
     let position: crate::Position = crate::Position::Mysql("".parse().expect("parse an empty GTID set"));
     let to = Some(HandedOver { heir: "b".to_owned(), held: position });
     let stopped = ClusterView { primary: Some(MemberId::SOURCE), epoch: Epoch(4), handed_over: to, ..cluster_view([9, 9, 9]) };
-    assert_eq!(stopped_for(&stopped, "b"), Some(Epoch(4)));
-    assert_eq!(stopped_for(&stopped, "c"), None);
-    assert_eq!(stopped_for(&ClusterView { handed_over: None, ..stopped }, "b"), None);
+    assert_eq!(hand_over_epoch(&stopped, "b"), Some(Epoch(4)));
+    assert_eq!(hand_over_epoch(&stopped, "c"), None);
+    assert_eq!(hand_over_epoch(&ClusterView { handed_over: None, ..stopped }, "b"), None);
 }

@@ -17,10 +17,10 @@ pub fn choose_upstream(
 ) -> Option<String> {
     let is_caught_up = |member: &&MemberView| member.position_amount.is_some_and(|amount| amount >= own_position);
     let is_running = |member: &&MemberView| member.server == ServerStatus::Running && !member.database_address.is_empty();
-    let all = || view.members.iter().filter(|member| member.role == Role::Replica).filter(is_running);
+    let running_replicas = || view.members.iter().filter(|member| member.role == Role::Replica).filter(is_running);
     let is_verified = |member: &&MemberView| is_verified(&member.database_address);
     let is_consistent = |member: &&MemberView| member.verify.as_ref().is_none_or(|verify| verify.wrong_table().is_none());
-    let replicas = || all().filter(is_consistent).filter(is_verified);
+    let replicas = || running_replicas().filter(is_consistent).filter(is_verified);
     // The current upstream is kept even if it briefly leaves the sync set.
     let same = replicas().find(|member| current == Some(member.database_address.as_str()));
     // In `async` mode, a replica that has left the sync set never rejoins it, so do not require membership.
@@ -32,7 +32,7 @@ pub fn choose_upstream(
         SyncMode::Async => replicas().next().is_none(),
         SyncMode::Degraded | SyncMode::Outside => true,
     };
-    let none_usable = || all().next().is_some() && replicas().next().is_none();
+    let none_usable = || running_replicas().next().is_some() && replicas().next().is_none();
     let primary = || serving_primary(view).filter(is_verified).filter(|_| has_no_successor() || none_usable());
     same.or_else(best).or_else(primary).map(|member| member.database_address.clone())
 }

@@ -167,10 +167,10 @@ impl Pass {
         match outcome {
             Comparison::Pending => {}
             Comparison::Started { end } => self.cursor.end = self.cursor.end.take().or(end),
-            Comparison::Equal { last_key: until, read_time: read } => {
-                if read < TARGET_READ_TIME {
+            Comparison::Equal { last_key: until, read_time } => {
+                if read_time < TARGET_READ_TIME {
                     self.chunk_rows = (self.chunk_rows * 2).min(MAX_CHUNK_ROWS);
-                } else if read > TARGET_READ_TIME * 3 {
+                } else if read_time > TARGET_READ_TIME * 3 {
                     self.chunk_rows = (self.chunk_rows / 2).max(1);
                 }
                 self.hot_range.take_if(|(hot_end, _)| until.as_ref() == Some(&*hot_end));

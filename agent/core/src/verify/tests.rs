@@ -146,7 +146,7 @@ impl Simulation {
                 self.advance(time);
                 return None;
             }
-            PassStep::Differs { .. } | PassStep::Done => unreachable!("the end"),
+            PassStep::Differs { .. } | PassStep::Done => unreachable!("the caller handles final steps"),
         })
     }
 
@@ -216,7 +216,7 @@ fn interrupted_consistency_check_resumes_at_its_cursor() {
         }
     }
     let text = serde_json::to_string(pass.cursor()).expect("JSON");
-    let cursor: PassCursor = serde_json::from_str(&text).expect("a place");
+    let cursor: PassCursor = serde_json::from_str(&text).expect("a cursor");
     let mut pass = Pass::new(cursor, CPU_PERCENT, 1);
     let tables = pass.next(Duration::ZERO);
     pass.on_result(Duration::ZERO, world.execute(tables).expect("tables"));
@@ -238,7 +238,7 @@ fn constant_writes_on_replica_are_a_mismatch() {
             }
         }
     }
-    panic!("it is never told: {:?}", pass.cursor());
+    panic!("the mismatch was never reported: {:?}", pass.cursor());
 }
 
 #[test]

@@ -45,7 +45,7 @@ fn create() -> Command {
 }
 
 fn create_standby() -> Command {
-    let Command::Create { created, settings, members } = create() else { unreachable!("it creates") };
+    let Command::Create { created, settings, members } = create() else { unreachable!("create() returns Create") };
     Command::CreateStandby { created, settings, members }
 }
 

@@ -32,7 +32,7 @@ fn promoting_coordinator() -> (Coordinator, u64) {
     let (mut coordinator, ballot) = failing_over();
     let outputs = coordinator.step(clock_at(3), freeze_reply(C, ballot));
     let proposed = |output: &Output| if let Output::Propose { id, .. } = output { Some(*id) } else { None };
-    let id = outputs.iter().find_map(proposed).expect("an appointment");
+    let id = outputs.iter().find_map(proposed).expect("a promotion");
     (coordinator, id)
 }
 
@@ -100,7 +100,7 @@ const ROWS: &[Row] = &[
             let mut coordinator = elected_coordinator(C);
             let outputs = coordinator.step(clock_at(10), Input::Renew { token: 7, renew: renew(A, false) });
             let read = |output: &Output| if let Output::Read { id } = output { Some(*id) } else { None };
-            let id = outputs.iter().find_map(read).expect("a round");
+            let id = outputs.iter().find_map(read).expect("a read-index round");
             (coordinator, 11, Input::ReadDone { id, ok: true })
         },
         then: |output| matches!(output, Output::Reply { token: 7, reply: RenewReply::Granted { epoch: Epoch(1), .. } }),
@@ -147,11 +147,11 @@ const ROWS: &[Row] = &[
 #[test]
 fn every_coordinator_input_produces_its_expected_output() {
     let (mut inputs, mut outputs) = (BTreeSet::new(), BTreeSet::new());
-    for Row { description: what, given, then } in ROWS {
+    for Row { description, given, then } in ROWS {
         let (mut coordinator, ms, event) = given();
         inputs.insert(input_name(&event));
         let produced = coordinator.step(clock_at(ms), event);
-        let matched = produced.iter().find(|output| then(output)).unwrap_or_else(|| panic!("{what}: {produced:#?}"));
+        let matched = produced.iter().find(|output| then(output)).unwrap_or_else(|| panic!("{description}: {produced:#?}"));
         outputs.insert(output_name(matched));
     }
     assert_covered(INPUTS, &inputs);

@@ -15,7 +15,7 @@ fn former_primary(engine: EngineKind) -> (Harness, Option<Op>) {
     let mut b = Harness::with_engine(engine, before.member.record().clone(), &serving_cluster());
     let closed = ServerFacts { writable: false, open: false, ..server_facts(0) };
     b.step(Input::Status(Box::new(closed.clone())));
-    let (id, _) = op(&b.order(follow(ballot(4, 1), Epoch(3), A))).expect("it follows");
+    let (id, _) = op(&b.order(follow(ballot(4, 1), Epoch(3), A))).expect("replication starts");
     b.step(Input::OpDone { id, outcome: OpOutcome::Done });
     let receiver = Some(Receiver { connected: true, silent_ms: 0, receives: false });
     let next = op(&b.step(Input::Status(Box::new(ServerFacts { receiver, ..closed })))).map(|(_, op)| op);
@@ -69,7 +69,7 @@ fn a_replica_keeps_its_readers_when_the_primary_changes() {
 #[test]
 fn postgres_primary_admits_clients_again_after_an_interrupted_demotion() {
     let mut b = Harness::with_engine(EngineKind::Postgres, Record::default(), &serving_cluster());
-    let (id, _) = start_promotion(&mut b).expect("it promotes");
+    let (id, _) = start_promotion(&mut b).expect("the promotion starts");
     b.step(Input::OpDone { id, outcome: OpOutcome::Done });
     assert_eq!(op_after_ms(&mut b, 0, Input::Status(Box::new(ServerFacts { open: false, ..server_facts(9) }))), Some(Op::Admit));
 }

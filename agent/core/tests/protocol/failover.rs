@@ -17,7 +17,7 @@ use super::support::{
 
 /// A was selected again while degraded, and its agent never got the order to promote.
 #[test]
-fn member_that_missed_its_promote_order_is_selected_again() {
+fn member_that_missed_its_promote_command_is_selected_again() {
     let mut state = serving_cluster();
     let (members, version) = (state.sync.members.clone(), state.sync.version);
     let change = SyncChange {
@@ -94,7 +94,7 @@ fn primary_with_reverted_data_is_not_restarted_if_a_replica_is_ahead() {
 /// B replied to the freeze of epoch 1 and was selected, but never got the order to promote. C lacks transactions that B had when
 /// it was selected. So only B can be promoted, and its freeze does not apply to a newer epoch.
 #[test]
-fn member_still_frozen_for_an_older_epoch_is_selected_again() {
+fn member_whose_replication_was_stopped_by_an_earlier_failover_is_selected_again() {
     let mut state = serving_cluster();
     let first = promotion(&state, B, 9, &[B, C]);
     assert_eq!(state.apply(Command::Appoint(first)), Applied::Changed);
@@ -165,7 +165,7 @@ fn switchover_requires_the_old_primarys_final_position_even_if_it_arrives_late()
     }
     assert!(!late, "no freeze order was sent: {}", coordinator.status());
     assert_eq!(selected.first(), Some(&(A, PromotionReason::Restart)), "{}", coordinator.status());
-    let reason = reason.expect("an appointment");
+    let reason = reason.expect("a promotion");
     assert!(reason.starts_with("asked; ") && reason.contains("m2: did not reach the old primary's last write"), "{reason}");
 }
 
@@ -297,10 +297,10 @@ fn async_failover_enforces_max_lag_whatever_the_dead_primary_reports() {
     let settings = Settings { failover: rules, ..state.settings.clone() };
     assert_eq!(state.apply(Command::SetSettings { settings }), Applied::Changed);
     for (case, heard, relayed, expected) in [
-        ("heard by this leader", true, None, "lags by 91, more than max_lag 5"),
-        ("told by another", false, Some(position(100)), "lags by 91, more than max_lag 5"),
-        ("not at all", false, None, "the last position of the former primary is unknown"),
-        ("close enough", false, Some(position(12)), ""),
+        ("reported to this leader", true, None, "lags by 91, more than max_lag 5"),
+        ("relayed by replicas", false, Some(position(100)), "lags by 91, more than max_lag 5"),
+        ("never reported", false, None, "the last position of the former primary is unknown"),
+        ("within max_lag", false, Some(position(12)), ""),
     ] {
         let mut coordinator = Coordinator::new(C, 5, Arc::new(state.clone()), clock_at(0));
         let mut selected = Vec::new();

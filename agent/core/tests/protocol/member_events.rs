@@ -37,7 +37,7 @@ fn idle_replica() -> Harness {
 /// B follows A in epoch 1.
 fn following_replica(state: &ClusterState) -> Harness {
     let mut b = Harness::start(Record::default(), state);
-    let (id, _) = op(&b.order(follow(ballot(2, 2), Epoch(1), A))).expect("it follows");
+    let (id, _) = op(&b.order(follow(ballot(2, 2), Epoch(1), A))).expect("replication starts");
     b.step(Input::OpDone { id, outcome: OpOutcome::Done });
     b
 }
@@ -52,7 +52,7 @@ fn freeze_outcome() -> OpOutcome {
 }
 
 /// B serves epoch 2. No other member replied when it was promoted.
-fn promoted_alone() -> Harness {
+fn promoted_without_replicas() -> Harness {
     let mut state = serving_cluster();
     assert_eq!(state.apply(Command::Appoint(promotion(&state, B, 5, &[]))), Applied::Changed);
     let served = Command::Serving { member: B, epoch: Epoch(2), phases_ms: std::collections::BTreeMap::new() };
@@ -68,12 +68,12 @@ fn pending_id(outputs: &[Output]) -> u64 {
         Output::SyncOp { id, .. } | Output::Propose { id, .. } => Some(*id),
         _ => None,
     };
-    outputs.iter().find_map(id_of).unwrap_or_else(|| panic!("nothing to answer in {outputs:?}"))
+    outputs.iter().find_map(id_of).unwrap_or_else(|| panic!("no pending request in {outputs:?}"))
 }
 
-/// [`promoted_alone`], after B found no replica connected. B is unlocking both replicas' accounts, in case they were locked.
+/// [`promoted_without_replicas`], with no replica connected. B is unlocking both replicas' accounts, in case they were locked.
 fn unlocking_primary() -> (Harness, u64) {
-    let mut b = promoted_alone();
+    let mut b = promoted_without_replicas();
     let first = pending_id(&b.step(Input::Attached(Vec::new())));
     let second = pending_id(&b.step(Input::SyncOpDone { id: first, outcome: Ok(None) }));
     (b, second)
@@ -82,15 +82,15 @@ fn unlocking_primary() -> (Harness, u64) {
 /// Grants B a lease for epoch 2, and returns the deadline with which it arms the dead-man's switch.
 fn grant_lease(b: &mut Harness) -> Deadline {
     let grant = lease_grant(b).expect("the member requests a lease");
-    armed_deadline(&b.step(grant)).map(|(_, deadline)| deadline).expect("it arms")
+    armed_deadline(&b.step(grant)).map(|(_, deadline)| deadline).expect("the dead-man's switch is armed")
 }
 
 /// B is demoting for a switchover. Also returns the operation's id.
 fn demoting_primary() -> (Harness, u64) {
     let mut b = promoted_primary();
     let order = Order::Demote { ballot: ballot(4, 1), epoch: Epoch(2) };
-    let (prepared, _) = op(&b.order(order)).expect("it prepares");
-    let (id, _) = op(&b.step(Input::OpDone { id: prepared, outcome: OpOutcome::Done })).expect("it demotes");
+    let (prepared, _) = op(&b.order(order)).expect("the demotion is prepared");
+    let (id, _) = op(&b.step(Input::OpDone { id: prepared, outcome: OpOutcome::Done })).expect("the demotion starts");
     (b, id)
 }
 
@@ -258,7 +258,7 @@ const ROWS: &[Row] = &[
         given: || {
             let mut b = promoted_primary();
             let order = Order::Demote { ballot: ballot(4, 1), epoch: Epoch(2) };
-            let (id, _) = op(&b.order(order)).expect("it prepares");
+            let (id, _) = op(&b.order(order)).expect("the demotion is prepared");
             (b, Input::OpDone { id, outcome: OpOutcome::Done })
         },
         then: |output| matches!(output, Output::Op { op: Op::Demote, .. }),
@@ -399,7 +399,7 @@ const ROWS: &[Row] = &[
     },
     Row {
         description: "a new primary unlocks the replicas that its predecessor may have locked out",
-        given: || (promoted_alone(), Input::Attached(Vec::new())),
+        given: || (promoted_without_replicas(), Input::Attached(Vec::new())),
         then: |output| matches!(output, Output::SyncOp { op: SyncOp::Include(A), .. }),
     },
     Row {
@@ -485,7 +485,7 @@ const ROWS: &[Row] = &[
             let mut state = serving_cluster();
             set_sync_members(&mut state, &[C]);
             let mut b = Harness::start(Record::default(), &state);
-            let (id, _) = op(&b.order(follow(ballot(2, 2), Epoch(1), A))).expect("it follows");
+            let (id, _) = op(&b.order(follow(ballot(2, 2), Epoch(1), A))).expect("replication starts");
             b.step(Input::Differs { table: "shop.orders".to_owned() });
             (b, Input::OpDone { id, outcome: OpOutcome::Done })
         },
@@ -518,14 +518,14 @@ fn persisted_input(outputs: &[Output]) -> Input {
 #[test]
 fn every_member_input_produces_its_expected_output() {
     let (mut inputs, mut outputs, mut orders, mut ops) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-    for Row { description: what, given, then } in ROWS {
-        let (mut machine, event) = given();
+    for Row { description, given, then } in ROWS {
+        let (mut harness, event) = given();
         inputs.insert(input_name(&event));
         if let Input::Order { order, .. } = &event {
             orders.insert(order_name(order));
         }
-        let produced = machine.step(event);
-        let matched = produced.iter().find(|output| then(output)).unwrap_or_else(|| panic!("{what}: {produced:#?}"));
+        let produced = harness.step(event);
+        let matched = produced.iter().find(|output| then(output)).unwrap_or_else(|| panic!("{description}: {produced:#?}"));
         outputs.insert(output_name(matched));
         if let Output::Op { op, .. } = matched {
             ops.insert(op.name());

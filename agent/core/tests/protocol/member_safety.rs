@@ -16,7 +16,7 @@ use super::support::{
 };
 
 #[test]
-fn stale_follow_order_does_not_undo_a_freeze() {
+fn stale_follow_command_does_not_resume_replication_stopped_for_failover() {
     let mut b = Harness::start(Record::default(), &serving_cluster());
     assert!(matches!(b.freeze(ballot(2, 1), Epoch(1), 5), Some(Answer::Frozen(_))));
     let outputs = b.order(follow(ballot(1, 9), Epoch(1), A));
@@ -25,7 +25,7 @@ fn stale_follow_order_does_not_undo_a_freeze() {
 }
 
 #[test]
-fn a_freeze_is_answered_only_once_it_is_durable() {
+fn replica_reports_its_failover_position_only_once_the_replication_stop_is_durable() {
     let mut b = Harness::start(Record::default(), &serving_cluster());
     let outputs = b.step(Input::Order {
         token: 1,
@@ -39,7 +39,7 @@ fn a_freeze_is_answered_only_once_it_is_durable() {
 }
 
 #[test]
-fn a_frozen_replica_receives_nothing_after_a_restart() {
+fn replication_stopped_for_failover_stays_stopped_after_an_agent_restart() {
     let state = serving_cluster();
     let mut b = Harness::start(Record::default(), &state);
     b.freeze(ballot(2, 1), Epoch(1), 5);
@@ -53,7 +53,7 @@ fn a_frozen_replica_receives_nothing_after_a_restart() {
 }
 
 #[test]
-fn follow_order_with_a_newer_ballot_resumes_replication_after_a_freeze() {
+fn newer_follow_command_resumes_replication_stopped_for_failover() {
     let mut b = Harness::start(Record::default(), &serving_cluster());
     b.freeze(ballot(2, 1), Epoch(1), 5);
     let outputs = b.order(follow(ballot(2, 2), Epoch(1), A));
@@ -61,7 +61,7 @@ fn follow_order_with_a_newer_ballot_resumes_replication_after_a_freeze() {
 }
 
 #[test]
-fn replication_setup_is_interrupted_only_by_a_different_accepted_order() {
+fn replication_setup_is_interrupted_only_by_a_new_valid_command() {
     let supersedes = |outputs: &[Output]| outputs.iter().any(|output| matches!(output, Output::Supersede));
     let mut b = Harness::start(Record::default(), &serving_cluster());
     assert!(op(&b.order(follow(ballot(2, 2), Epoch(1), A))).is_some(), "replication setup starts although A may be dead");
@@ -75,13 +75,13 @@ fn replication_setup_is_interrupted_only_by_a_different_accepted_order() {
 }
 
 #[test]
-fn order_to_follow_an_older_epoch_is_refused() {
+fn follow_command_for_an_older_epoch_is_refused() {
     let mut b = Harness::start(Record { newest: Epoch(4), ..Record::default() }, &serving_cluster());
     assert!(refused(&b.order(follow(ballot(9, 1), Epoch(3), C))));
 }
 
 #[test]
-fn promotion_in_a_frozen_epoch_is_refused() {
+fn promotion_is_refused_in_an_epoch_whose_failover_has_begun() {
     let mut b = Harness::start(Record::default(), &serving_cluster());
     b.freeze(ballot(2, 1), Epoch(2), 5);
     assert!(refused(&b.order(promote(3, Epoch(2)))));
@@ -104,7 +104,7 @@ fn promotion_waits_until_the_dead_mans_switch_is_armed() {
     let granted = RenewReply::Granted { request, epoch: Epoch(2), lease_ms: 1000, peers: Vec::new(), sole_voter: false };
     let outputs = b.step(Input::Renewed(granted));
     assert!(op(&outputs).is_none(), "the dead-man's switch is not armed yet");
-    let (epoch, deadline) = armed_deadline(&outputs).expect("it arms");
+    let (epoch, deadline) = armed_deadline(&outputs).expect("the dead-man's switch is armed");
     let outputs = b.step(Input::Armed { epoch, deadline, ok: true });
     assert!(matches!(op(&outputs), Some((_, Op::Promote { .. }))));
 }
@@ -138,7 +138,7 @@ fn restarted_agent_requests_the_lease_once_the_supervisor_connects() {
 #[test]
 fn killed_primary_steps_down_only_after_its_server_exits() {
     let mut b = Harness::start(Record::default(), &serving_cluster());
-    let (id, _) = start_promotion(&mut b).expect("it promotes");
+    let (id, _) = start_promotion(&mut b).expect("the promotion starts");
     let failed = OpOutcome::Failed { reason: "disk".to_owned(), refused: false, diverged: false, unknown: false };
     let killed = b.step(Input::OpDone { id, outcome: failed });
     assert!(killed.iter().any(|output| matches!(output, Output::Kill { .. })));

@@ -45,7 +45,7 @@ fn boot_id_is_persisted_before_receiving_without_fsync() {
         }
         outputs = b.persist(&outputs);
     }
-    panic!("it does not follow");
+    panic!("replication never started");
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn rebooted_replica_reports_its_loss_until_it_reaches_a_new_min_position() {
     );
     let mut b = running_member(5, record, &state);
     let Some(AckedWrites::Lost(loss)) = acked_writes(b.freeze(ballot(2, 1), Epoch(1), 9)) else {
-        panic!("it has lost its memory")
+        panic!("B reported no lost writes")
     };
     assert_eq!(b.persisted.lost, Some(loss), "the loss is persisted across agent restarts");
 
@@ -125,7 +125,7 @@ fn clean_stop_clears_the_unsynced_marker() {
     for (outcome, marker) in [(ready_at(9), None), (OpOutcome::Done, Some(4))] {
         let record = Record { unsynced: Some(4), ..Record::default() };
         let mut b = running_member(4, record, &with_memory_acks(serving_cluster()));
-        let Some((id, Op::Stop)) = op(&b.step(Input::Leave { patience: Duration::ZERO })) else { panic!("it stops") };
+        let Some((id, Op::Stop)) = op(&b.step(Input::Leave { patience: Duration::ZERO })) else { panic!("no stop began") };
         b.step(Input::Exited { reason: "stopped".to_owned() });
         let outputs = b.step(Input::OpDone { id, outcome });
         let exits = |outputs: &[Output]| outputs.iter().any(|output| matches!(output, Output::Done));
@@ -182,5 +182,5 @@ fn primary_proposes_a_new_min_position_for_a_rebooted_replica() {
             }
         }
     }
-    panic!("C never counts again: {:?}", state.sync);
+    panic!("no sync set change covered C's loss: {:?}", state.sync);
 }

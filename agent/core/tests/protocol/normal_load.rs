@@ -26,10 +26,10 @@ fn reported_ineligibility(outputs: &[Output]) -> Option<Option<Ineligible>> {
 
 /// A freeze is the failover order to stop receiving and report the position.
 #[test]
-fn replica_that_is_still_applying_has_its_eligibility_rechecked_on_each_freeze() {
+fn replica_that_is_still_applying_rechecks_its_eligibility_on_each_failover_poll() {
     let mut b = Harness::start(Record::default(), &serving_cluster());
     let freeze = Order::Freeze { ballot: ballot(2, 1), epoch: Epoch(1), reach: None, forced: false };
-    let (id, _) = op(&b.order(freeze.clone())).expect("it freezes");
+    let (id, _) = op(&b.order(freeze.clone())).expect("the receiver stops");
     assert_eq!(
         reported_ineligibility(&b.step(Input::OpDone { id, outcome: freeze_outcome(Some(Ineligible::Applies)) })),
         Some(Some(Ineligible::Applies))
@@ -234,12 +234,12 @@ fn replica_with_inconsistent_rows_leaves_the_sync_set_only_if_two_replicas_remai
 #[test]
 fn new_mysql_primary_has_routers_limit_clients_until_a_replica_acks() {
     let awaits = |outputs: Vec<Output>| {
-        outputs.into_iter().find_map(|output| if let Output::Announce(news) = output { Some(news.awaits_replica) } else { None })
+        outputs.into_iter().find_map(|output| if let Output::Announce(sent) = output { Some(sent.awaits_replica) } else { None })
     };
     let attached =
         |acknowledges, seeks| Input::Attached(vec![AttachedReplica { member: C, acknowledges, streaming: true, seeks }]);
     let mut b = Harness::start(Record::default(), &serving_cluster());
-    let (id, _) = start_promotion(&mut b).expect("it promotes");
+    let (id, _) = start_promotion(&mut b).expect("the promotion starts");
     assert_eq!(awaits(b.step(Input::OpDone { id, outcome: OpOutcome::Done })), Some(true));
     assert_eq!(awaits(b.step(attached(false, false))), None);
     assert_eq!(awaits(b.step(attached(true, true))), None);
@@ -253,14 +253,14 @@ fn busy_primary(state: ClusterState, rates: [u64; 2]) -> Harness {
     b.step(Input::State(Arc::new(state)));
     for round in 1..=8 {
         b.now += 500;
-        let request = lease_request_id(&b.step(Input::Tick)).expect("it renews");
+        let request = lease_request_id(&b.step(Input::Tick)).expect("the member requests a lease");
         b.step(Input::Status(Box::new(server_facts(round * 500))));
         b.step(Input::Attached(
             [A, C].map(|member| AttachedReplica { member, acknowledges: true, streaming: true, seeks: false }).into(),
         ));
-        let summary = |(member, rates): (MemberId, u64)| PeerSummary {
+        let summary = |(member, rate): (MemberId, u64)| PeerSummary {
             position: Some(position(round * 500)),
-            unapplied: Some(round * (1000 - rates) / 2),
+            unapplied: Some(round * (1000 - rate) / 2),
             ..peer(member, true)
         };
         let peers = [A, C].into_iter().zip(rates).map(summary).collect();

@@ -15,7 +15,7 @@ fn idle_replica_ticks_rarely_and_renews_on_time() {
     let mut b = Harness::start(Record::default(), &serving_cluster());
     let started = b.order(follow(ballot(2, 1), Epoch(1), A));
     assert_eq!(b.member.pace(clock_at(b.now)), TICK, "an operation is under way");
-    let (id, _) = op(&started).expect("it follows");
+    let (id, _) = op(&started).expect("replication starts");
     b.step(Input::OpDone { id, outcome: OpOutcome::Done });
     let interval = Settings::fast().renew_interval();
     let (mut ticks, mut renewed, since) = (0_u32, Vec::new(), b.now);
@@ -35,7 +35,7 @@ fn following_replica() -> Harness {
     let mut state = serving_cluster();
     state.settings = Settings::default();
     let mut b = Harness::start(Record::default(), &state);
-    let (id, _) = op(&b.order(follow(ballot(2, 1), Epoch(1), A))).expect("it follows");
+    let (id, _) = op(&b.order(follow(ballot(2, 1), Epoch(1), A))).expect("replication starts");
     b.step(Input::OpDone { id, outcome: OpOutcome::Done });
     b
 }

@@ -37,7 +37,7 @@ fn each_failed_promotion_doubles_the_timeout_up_to_a_limit() {
 }
 
 #[test]
-fn unreachable_member_gets_no_extra_time() {
+fn promotion_timeout_is_not_extended_for_an_unreachable_member() {
     assert_eq!(seconds_until_replaced(after_failed_promotions(3), false), 5);
 }
 

@@ -20,7 +20,7 @@ fn diverged_replica(record: Record, state: &ClusterState) -> Harness {
     let mut b = Harness::start(record, state);
     let primary = state.primary.as_ref().expect("a primary");
     let outputs = b.order(follow(ballot(2, 1), primary.epoch, primary.member));
-    let (id, operation) = op(&outputs).expect("it follows");
+    let (id, operation) = op(&outputs).expect("replication starts");
     assert!(matches!(operation, Op::Follow { .. }));
     b.step(Input::OpDone { id, outcome: diverged() });
     b
@@ -90,7 +90,7 @@ fn newer_sync_set_is_persisted_before_it_is_acted_on() {
     evicted.sync.version += 1;
     evicted.sync.members.remove(&B);
     let mut b = Harness::start(Record { has_data: true, ..Record::default() }, &state);
-    let (id, _) = op(&b.order(follow(ballot(2, 1), Epoch(1), A))).expect("it follows");
+    let (id, _) = op(&b.order(follow(ballot(2, 1), Epoch(1), A))).expect("replication starts");
     b.step(Input::OpDone { id, outcome: OpOutcome::Done });
     let outputs = b.step(Input::State(Arc::new(evicted.clone())));
     assert!(op(&outputs).is_none(), "{outputs:?}");
@@ -146,8 +146,8 @@ fn diverged_member_is_rewound_once_if_supported_and_then_recloned() {
     let replica = Record { has_data: true, ..Record::default() };
     for (what, engine, record, rewinds) in [
         ("a former primary", EngineKind::Postgres, former.clone(), true),
-        ("its engine has no rewind", EngineKind::Mysql, former, false),
-        ("it followed one that nobody else knows", EngineKind::Postgres, replica, true),
+        ("an engine without rewind", EngineKind::Mysql, former, false),
+        ("a replica of an abandoned timeline", EngineKind::Postgres, replica, true),
     ] {
         let ops = ops_when_diverged(engine, record, |_| OpOutcome::Done);
         let rewind = |op: &Op| if let Op::Reclone { rewind, .. } = op { Some(*rewind) } else { None };
@@ -162,7 +162,7 @@ fn start_first_reclone() -> (Harness, u64) {
     let mut state = serving_cluster();
     set_sync_members(&mut state, &[C]);
     let mut b = Harness::start(Record { has_data: true, ..Record::default() }, &state);
-    let (id, _) = op(&b.order(follow(ballot(2, 1), Epoch(1), A))).expect("it follows");
+    let (id, _) = op(&b.order(follow(ballot(2, 1), Epoch(1), A))).expect("replication starts");
     let started = b.step(Input::OpDone { id, outcome: diverged() });
     let Some((id, Op::Reclone { .. })) = op(&started) else { panic!("{started:?}") };
     (b, id)
@@ -258,7 +258,7 @@ fn server_running_on_incomplete_data_is_killed() {
 /// If the new primary fails too, the failover waits for a former primary that is ahead. So a diverged member must still answer
 /// the freeze (the order to stop receiving and report its position).
 #[test]
-fn diverged_member_replies_to_a_freeze_as_unfit_for_promotion() {
+fn diverged_member_reports_its_failover_position_but_is_ineligible_for_promotion() {
     let mut state = serving_cluster();
     assert_eq!(state.apply(Command::Appoint(promotion(&state, C, 9, &[A]))), Applied::Changed);
     let freeze = |term, forced| Order::Freeze { ballot: ballot(term, 1), epoch: Epoch(2), reach: None, forced };
@@ -284,7 +284,7 @@ fn diverged_member_replies_to_a_freeze_as_unfit_for_promotion() {
 
 /// Kills B's server while it follows A. Returns the id of the start operation that follows.
 fn crash_and_restart(b: &mut Harness) -> u64 {
-    let (id, _) = op(&b.order(follow(ballot(2, 1), Epoch(1), A))).expect("it follows");
+    let (id, _) = op(&b.order(follow(ballot(2, 1), Epoch(1), A))).expect("replication starts");
     b.step(Input::Exited { reason: "killed".to_owned() });
     let outputs = b.step(Input::OpDone { id, outcome: diverged() });
     match op(&outputs) {
@@ -315,7 +315,7 @@ fn replica_that_cannot_apply_what_it_received_is_recloned() {
 }
 
 #[test]
-fn replica_that_cannot_apply_acknowledged_writes_refuses_a_freeze() {
+fn replica_that_cannot_apply_acknowledged_writes_takes_no_part_in_a_failover() {
     let freeze = || Order::Freeze { ballot: ballot(3, 1), epoch: Epoch(1), reach: None, forced: false };
     let mut b = Harness::start(Record { has_data: true, ..Record::default() }, &serving_cluster());
     let id = crash_and_restart(&mut b);
@@ -324,9 +324,9 @@ fn replica_that_cannot_apply_acknowledged_writes_refuses_a_freeze() {
 
     // The freeze arrives before the server dies.
     let mut b = Harness::start(Record { has_data: true, ..Record::default() }, &serving_cluster());
-    let (id, _) = op(&b.order(freeze())).expect("it freezes");
+    let (id, _) = op(&b.order(freeze())).expect("the receiver stops");
     b.step(Input::Exited { reason: "killed".to_owned() });
-    let (id, _) = op(&b.step(Input::OpDone { id, outcome: ready_at(9) })).expect("it starts");
+    let (id, _) = op(&b.step(Input::OpDone { id, outcome: ready_at(9) })).expect("the server starts");
     assert!(refused(&b.step(Input::OpDone { id, outcome: diverged() })));
 }
 
@@ -364,7 +364,7 @@ fn refused_reclone_for_inconsistent_rows_stays_pending_across_a_server_start() {
     let mut state = serving_cluster();
     set_sync_members(&mut state, &[C]);
     let mut b = Harness::start(Record { has_data: true, ..Record::default() }, &state);
-    let (id, _) = op(&b.order(follow(ballot(2, 1), Epoch(1), A))).expect("it follows");
+    let (id, _) = op(&b.order(follow(ballot(2, 1), Epoch(1), A))).expect("replication starts");
     b.step(Input::Differs { table: "t".to_owned() });
     let (id, reclone) = op(&b.step(Input::OpDone { id, outcome: OpOutcome::Done })).expect("the reclone starts");
     assert!(matches!(reclone, Op::Reclone { .. }), "{reclone:?}");

@@ -32,8 +32,8 @@ fn mysql_family_accepts_but_ignores_managed_parameters_that_the_first_release_al
     for (engine, specific) in [(EngineKind::Mysql, REFUSED_MYSQL), (EngineKind::Mariadb, REFUSED_MARIADB)] {
         let refused: Vec<&str> =
             [REFUSED_MYSQL_FAMILY, specific, REFUSED_PREFIXES].into_iter().flat_map(str::split_whitespace).collect();
-        for owned in managed_mysql_family(engine) {
-            let abbreviations = (1..=owned.trim_end_matches('*').len()).map(|end| &owned[..end]);
+        for managed in managed_mysql_family(engine) {
+            let abbreviations = (1..=managed.trim_end_matches('*').len()).map(|end| &managed[..end]);
             for name in abbreviations.filter(|name| !refused.iter().any(|refused| refused.starts_with(name))) {
                 for name in [name.to_owned(), format!("loose-skip-{name}")] {
                     assert_eq!(check_value(engine, &name, "OFF"), Ok(()), "{engine}");

@@ -109,7 +109,7 @@ fn health_timeout_backs_off_when_no_failover_is_possible() {
     assert!(!killed(budget * 2));
     b.step(member::Input::Probed { kind: ProbeKind::Kept, took: budget, error: None });
     for factor in [8, 16, 16] {
-        let mut entry = state.history.back().cloned().expect("an appointment");
+        let mut entry = state.history.back().cloned().expect("a promotion");
         entry.why = "unhealthy: kept probe fails".to_owned();
         state.history.push_back(entry);
         assert_eq!(state.health_timeout(Duration::MAX), budget * factor);
@@ -187,7 +187,7 @@ fn coordinator_reports_the_remaining_lease() {
     assert_eq!(coordinator.lease_left(clock_at(1)), None);
     let outputs = coordinator.step(clock_at(100), Input::Renew { token: 1, renew: renew(A, false) });
     let read = outputs.iter().find_map(|output| if let Output::Read { id } = output { Some(*id) } else { None });
-    coordinator.step(clock_at(100), Input::ReadDone { id: read.expect("a round"), ok: true });
+    coordinator.step(clock_at(100), Input::ReadDone { id: read.expect("a read-index round"), ok: true });
     let left = |ms| coordinator.lease_left(clock_at(ms)).expect("granted").as_millis();
     assert_eq!((left(100), left(610), left(9000)), (1010, 500, 0));
 }
@@ -202,7 +202,7 @@ fn recorded_data_loss_is_corrected_when_the_former_primary_returns() {
         let record = Record { has_data: true, ..Record::default() };
         let mut b = Harness::start(record, &state);
         b.step(member::Input::Status(Box::new(member::ServerFacts { writable: false, ..server_facts(12) })));
-        let (id, _) = op(&b.order(follow(ballot(2, 1), Epoch(2), C))).expect("it follows");
+        let (id, _) = op(&b.order(follow(ballot(2, 1), Epoch(2), C))).expect("replication starts");
         b.step(member::Input::OpDone { id, outcome: diverged() });
         let mut request = renew(A, false);
         request.report = b.member.report(clock_at(b.now));

@@ -73,7 +73,7 @@ fn each_incarnation_keeps_its_system_id_across_upgrade_and_rollback() {
     assert!(!state.apply(select(&state, A, 1, "17")).is_done());
     // The only surviving member has not been recloned yet.
     let mut lost = state.clone();
-    let Command::Appoint(last) = select(&lost, B, 0, "17") else { unreachable!("it appoints") };
+    let Command::Appoint(last) = select(&lost, B, 0, "17") else { unreachable!("select() returns Appoint") };
     assert_eq!(lost.apply(Command::Appoint(PromotionDecision { forced: true, ..last })), Applied::Changed);
     assert_eq!(lost.system_id, "17");
     assert_eq!(state.apply(upgrade(2, true)), Applied::Changed);
@@ -152,9 +152,9 @@ fn former_primary(record: Record, state: &ClusterState) -> Harness {
 const STOPPED: Input = Input::SupervisorUp { nonce: NONCE, running: false, armed: None, empty: false };
 
 /// The operation that starts once the member record is durable.
-fn op_after_sync(machine: &mut Harness, outputs: &[Output]) -> Option<Op> {
+fn op_after_persist(harness: &mut Harness, outputs: &[Output]) -> Option<Op> {
     assert_eq!(op(outputs), None, "no operation starts before the record is durable");
-    op(&machine.persist(outputs)).map(|(_, op)| op)
+    op(&harness.persist(outputs)).map(|(_, op)| op)
 }
 
 fn served_by(member: MemberId) -> ClusterState {
@@ -189,7 +189,7 @@ fn restored_data_are_swapped_in_before_the_server_restarts() {
     start_restore(&mut state, false);
     let mut b = former_primary(Record::default(), &state);
     let outputs = b.step(STOPPED);
-    assert_eq!(op_after_sync(&mut b, &outputs), Some(Op::TakeIn { now: 0, life: 1, new: true }));
+    assert_eq!(op_after_persist(&mut b, &outputs), Some(Op::TakeIn { now: 0, life: 1, new: true }));
     let outputs = b.step(Input::OpDone { id: 1, outcome: OpOutcome::Done });
     assert_eq!(op(&outputs).map(|(_, op)| op), Some(Op::Start));
     b.persist(&outputs);
@@ -209,7 +209,7 @@ fn interrupted_data_swap_is_finished_before_any_other_operation() {
 
 /// The restore is cancelled and B is selected as primary with its pre-restore data, just as it is about to swap them out.
 #[test]
-fn member_refuses_promotion_and_failover_orders_during_a_data_swap() {
+fn member_refuses_promotion_and_failover_commands_during_a_data_directory_swap() {
     let record = Record { exchange: Some(DataSwap { life: 1, new: true }), has_data: true, ..Record::default() };
     let mut b = Harness::start(record, &serving_cluster());
     assert!(refused(&b.order(promote(3, Epoch(2)))));
@@ -233,7 +233,7 @@ fn cancelled_undo_keeps_the_restored_data() {
         Record { vacated: Epoch(3), newest: Epoch(3), life: 0, lives: 2, kept: [1].into(), has_data: true, ..Record::default() };
     let mut b = Harness::unconnected(regent_core::EngineKind::Mysql, record, &state);
     let outputs = b.step(STOPPED);
-    assert_eq!(op_after_sync(&mut b, &outputs), Some(Op::TakeIn { now: 0, life: 1, new: false }));
+    assert_eq!(op_after_persist(&mut b, &outputs), Some(Op::TakeIn { now: 0, life: 1, new: false }));
 }
 
 #[test]

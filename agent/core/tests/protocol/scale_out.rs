@@ -13,7 +13,7 @@ use super::support::{
 };
 
 /// B serves epoch 2. No other member replied when it was promoted.
-fn promoted_alone() -> ClusterState {
+fn promoted_without_replicas() -> ClusterState {
     let mut state = serving_cluster();
     assert_eq!(state.apply(Command::Appoint(promotion(&state, B, 5, &[]))), Applied::Changed);
     let served = Command::Serving { member: B, epoch: Epoch(2), phases_ms: BTreeMap::new() };
@@ -23,7 +23,7 @@ fn promoted_alone() -> ClusterState {
 
 /// B serves epoch 2 with an empty sync set, as in a cluster that had no other member.
 fn empty_sync_set() -> ClusterState {
-    let mut state = promoted_alone();
+    let mut state = promoted_without_replicas();
     state.sync.members.clear();
     state.sync.required_acks = 0;
     state
@@ -42,7 +42,7 @@ fn report_round_with(b: &mut Harness, attached: &[MemberId], acknowledges: impl 
     b.now += 300;
     let mut outputs = b.step(Input::Tick);
     let peers = vec![peer(A, acknowledges(A)), peer(C, acknowledges(C))];
-    let request = lease_request_id(&outputs).expect("it renews");
+    let request = lease_request_id(&outputs).expect("the member requests a lease");
     outputs.extend(b.step(Input::Renewed(RenewReply::Granted {
         request,
         epoch: Epoch(2),
@@ -71,7 +71,7 @@ fn joining_replicas_start_acknowledging_before_commits_wait_for_them() {
         for output in outputs {
             match output {
                 Output::SyncOp { id, op: SyncOp::Include(_) } => next.extend(b.step(Input::SyncOpDone { id, outcome: Ok(None) })),
-                Output::SyncOp { op, .. } => panic!("{op:?}, and nobody could acknowledge"),
+                Output::SyncOp { op, .. } => panic!("{op:?} ran before any replica could acknowledge"),
                 Output::Propose { proposal, .. } => {
                     let Command::SetSync(change) = *proposal else { continue };
                     assert_eq!((change.mode, change.required_acks), (SyncMode::Degraded, 1));
@@ -84,7 +84,7 @@ fn joining_replicas_start_acknowledging_before_commits_wait_for_them() {
         next.extend(streaming_round(&mut b));
         outputs = next;
     }
-    panic!("nobody is taken into the sync set");
+    panic!("no replica joined the sync set");
 }
 
 /// Executes B's outputs as its server and Raft would. Returns whether B degraded to asynchronous replication.
@@ -113,7 +113,7 @@ fn execute(b: &mut Harness, state: &mut ClusterState, mut outputs: Vec<Output>) 
 /// change would cause the next.
 #[test]
 fn first_primary_waits_for_replicas_to_reconnect_once_they_have_connected_before() {
-    let mut state = promoted_alone();
+    let mut state = promoted_without_replicas();
     let mut b = promoted_primary();
     b.step(Input::State(Arc::new(state.clone())));
     let outputs = b.step(Input::Attached(Vec::new()));
@@ -137,7 +137,7 @@ fn first_primary_waits_for_replicas_to_reconnect_once_they_have_connected_before
 
 #[test]
 fn commits_wait_for_a_second_replica_only_after_it_has_joined_the_sync_set() {
-    let (mut b, mut state) = (promoted_primary(), promoted_alone());
+    let (mut b, mut state) = (promoted_primary(), promoted_without_replicas());
     (state.sync.mode, state.sync.members, state.sync.required_acks) = (SyncMode::Sync, [A].into(), 1);
     // A fourth member, which is down.
     state.members.insert(MemberId(4), state.members[&A].clone());

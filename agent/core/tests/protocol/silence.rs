@@ -65,7 +65,7 @@ fn a_member_reports_at_once_to_a_new_leader_and_when_it_has_lost_its_primary() {
     let renews = |outputs: &[Action]| outputs.iter().any(|output| matches!(output, Action::Renew(_)));
     let mut b = Harness::start(Record::default(), &serving_cluster());
     let started = b.order(follow(ballot(2, 1), Epoch(1), A));
-    let (id, _) = op(&started).expect("it follows");
+    let (id, _) = op(&started).expect("replication starts");
     b.step(Event::OpDone { id, outcome: OpOutcome::Done });
     let mut status = |connected| {
         let receiver = Some(Receiver { connected, silent_ms: 0, receives: false });

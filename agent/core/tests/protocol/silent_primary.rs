@@ -13,7 +13,7 @@ pub(crate) fn replica(engine: EngineKind, tolerance_ms: u64) -> Harness {
     let state = ClusterState { settings: Settings::default().with_stall_tolerance(tolerance_ms), ..serving_cluster() };
     let mut b = Harness::with_engine(engine, Record::default(), &state);
     b.step(status(None));
-    let (id, _) = op(&b.order(follow(ballot(2, 2), Epoch(1), A))).expect("it follows");
+    let (id, _) = op(&b.order(follow(ballot(2, 2), Epoch(1), A))).expect("replication starts");
     b.step(Input::OpDone { id, outcome: OpOutcome::Done });
     b
 }
@@ -37,7 +37,7 @@ fn probes_primary(outputs: &[Output]) -> bool {
 fn paused_replica() -> Harness {
     let mut b = replica(EngineKind::Mysql, 5000);
     b.step(silent_status());
-    let (id, pause) = op(&b.step(primary_probe_result(Responder::Neither))).expect("it pauses");
+    let (id, pause) = op(&b.step(primary_probe_result(Responder::Neither))).expect("the receiver pauses");
     assert_eq!(pause, Op::PauseReceiver);
     b.step(Input::OpDone { id, outcome: OpOutcome::Done });
     b.step(status(None));
@@ -79,8 +79,8 @@ fn a_silent_receiver_is_restarted_once_after_its_own_host_was_paused() {
     let mut b = replica(EngineKind::Mysql, 5000);
     b.step(Input::AgentResumed);
     b.step(silent_status());
-    let (id, pause) = op(&b.step(primary_probe_result(Responder::Server))).expect("it pauses");
-    let (id, resume) = op(&b.step(Input::OpDone { id, outcome: OpOutcome::Done })).expect("it resumes");
+    let (id, pause) = op(&b.step(primary_probe_result(Responder::Server))).expect("the receiver pauses");
+    let (id, resume) = op(&b.step(Input::OpDone { id, outcome: OpOutcome::Done })).expect("the receiver resumes");
     assert!(matches!((pause, resume), (Op::PauseReceiver, Op::Follow { .. })));
     b.step(Input::OpDone { id, outcome: OpOutcome::Done });
     b.step(silent_status());

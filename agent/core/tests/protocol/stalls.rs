@@ -143,11 +143,11 @@ fn a_suspended_primary_that_is_being_replaced_is_killed() {
 #[test]
 fn sole_voter_is_not_fenced_and_adds_a_voter_only_once_fencing_is_armed() {
     let mut b = primary(single_member());
-    let (epoch, exempt) = armed_deadline(&renew(&mut b, false)).expect("it arms");
+    let (epoch, exempt) = armed_deadline(&renew(&mut b, false)).expect("the dead-man's switch is armed");
     assert_eq!(b.member.fence_action(), Fence::Never);
     assert!(!kills(&wait(&mut b, 600_000)) && !b.member.is_suspended());
     b.step(Input::State(Arc::new(state())));
-    let (_, enforced) = armed_deadline(&renew(&mut b, false)).expect("it arms");
+    let (_, enforced) = armed_deadline(&renew(&mut b, false)).expect("the dead-man's switch is armed");
     assert_eq!(b.member.fence_action(), Fence::Suspend);
     for (deadline, is_enforced) in [(exempt, false), (enforced, true)] {
         b.step(Input::Armed { epoch, deadline, ok: true });

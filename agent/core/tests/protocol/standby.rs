@@ -366,7 +366,7 @@ fn is_handed_over(state: &ClusterState) -> bool {
 
 /// Otherwise this cluster would fence the other site again after that site's own cutover, and newer writes would be lost.
 #[test]
-fn site_declared_lost_is_fenced_only_once_per_declaration() {
+fn confirming_a_forced_cutover_ends_automatic_fencing_of_the_lost_site() {
     let mut state = standby();
     declare_lost(&mut state);
     let late = Command::Settle { epoch: Epoch(state.epoch.0 - 1) };

@@ -42,7 +42,7 @@ fn starting_replica_streams_only_from_the_primary_it_was_told_to_follow() {
 }
 
 #[test]
-fn only_the_last_writer_ends_recovery_by_itself_and_then_restarts() {
+fn former_primary_ends_recovery_and_restarts_only_if_it_has_not_replicated_since() {
     let (record, state) = last_primary();
     let (mut b, id) = restarted(record.clone(), &state);
     assert_eq!(b.member.startup_action(), StartupAction::EndRecovery);

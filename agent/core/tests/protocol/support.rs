@@ -147,9 +147,9 @@ impl Harness {
 
     /// Like [`Harness::start`], with a server of `engine`.
     pub(crate) fn with_engine(engine: EngineKind, record: Record, state: &ClusterState) -> Self {
-        let mut machine = Self::unconnected(engine, record, state);
-        machine.step(Input::SupervisorUp { nonce: NONCE, running: true, armed: None, empty: false });
-        machine
+        let mut harness = Self::unconnected(engine, record, state);
+        harness.step(Input::SupervisorUp { nonce: NONCE, running: true, armed: None, empty: false });
+        harness
     }
 
     /// B before it has connected to its supervisor.
@@ -168,9 +168,9 @@ impl Harness {
             boot,
             drain: DRAIN_TIMEOUT,
         };
-        let mut machine = Self { member: Member::new(config, record.clone()), persisted: record, now: 0 };
-        machine.step(Input::State(Arc::new(state.clone())));
-        machine
+        let mut harness = Self { member: Member::new(config, record.clone()), persisted: record, now: 0 };
+        harness.step(Input::State(Arc::new(state.clone())));
+        harness
     }
 
     /// Handles one input. Nothing is persisted until [`Harness::persist`].
@@ -309,7 +309,7 @@ pub(crate) fn start_promotion(b: &mut Harness) -> Option<(u64, Op)> {
 /// B, which serves epoch 2.
 pub(crate) fn promoted_primary() -> Harness {
     let mut b = Harness::start(Record::default(), &serving_cluster());
-    let (id, _) = start_promotion(&mut b).expect("it promotes");
+    let (id, _) = start_promotion(&mut b).expect("the promotion starts");
     b.step(Input::OpDone { id, outcome: OpOutcome::Done });
     b
 }

@@ -55,7 +55,7 @@ fn promotion_after_crash(versions: [&str; 3], counts: [u64; 2], down_ms: u64) ->
             }
         }
     }
-    panic!("nobody was appointed: {}", coordinator.status());
+    panic!("no member was promoted: {}", coordinator.status());
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn clock_skew_does_not_inflate_the_lag_of_a_recently_caught_up_replica() {
     let mut b = Harness::start(member::Record::default(), &serving_cluster());
     let mut outputs = b.order(follow(Ballot { term: 5, attempt: 1 }, Epoch(1), A));
     outputs.extend(b.step(member::Input::Tick));
-    let (id, _) = op(&outputs).expect("it follows");
+    let (id, _) = op(&outputs).expect("replication starts");
     b.step(member::Input::OpDone { id, outcome: member::OpOutcome::Done });
     let mut lag_after = |ms: u64, lag_ms: u64, count: u64, connected: bool| {
         b.now += ms;

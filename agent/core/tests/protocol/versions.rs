@@ -120,7 +120,7 @@ fn dump_loads_into_a_later_major_version_but_never_an_earlier_one() {
 
 #[test]
 fn mysql_clones_within_a_major_version_and_old_releases_need_an_exact_match() {
-    let clones = |own, source| Version::of(own).expect("own").can_clone(Version::of(source).expect("source"));
+    let clones = |own, source| Version::of(own).expect("a version").can_clone(Version::of(source).expect("a version"));
     assert!(clones("8.4.5", "8.4.2") && clones("8.0.33", "8.0.33"));
     assert!(!clones("9.7.0", "8.4.5") && !clones("8.0.40", "8.0.33"));
 }

@@ -19,7 +19,7 @@ impl Member {
                 "the synchronous replication settings change while a proposal is unanswered"
             );
             self.sync.server_required_acks = Some(*required_acks);
-            self.sync.rule_members = self.other_databases();
+            self.sync.configured_replicas = self.other_databases();
         }
         self.sync.running_op = Some((self.last_op_id, op.clone()));
         self.outputs.push_back(Output::SyncOp { id: self.last_op_id, op });
@@ -61,7 +61,7 @@ impl Member {
                 // The Raft entry with which this agent allowed the release is still the newest, so retry without a new proposal.
                 self.sync.step = Step::Release;
             }
-            (SyncOp::Confirm | SyncOp::SetRule { .. }, _) => self.abort_stricter_rule(now),
+            (SyncOp::Confirm | SyncOp::SetRule { .. }, _) => self.abort_ack_increase(now),
             (SyncOp::Include(member), Err(error)) => {
                 self.sync.unlock_errors.insert(member, error);
                 self.sync.accounts_not_before = Some(now.plus(RETRY_PAUSE));
@@ -69,9 +69,9 @@ impl Member {
         }
     }
 
-    /// The stricter rule could not be confirmed. Before it releases waiting client commits, this agent must commit `Degraded`
-    /// mode to Raft again.
-    pub(super) fn abort_stricter_rule(&mut self, now: Clocks) {
+    /// The higher acknowledgement count could not be confirmed. Before it releases waiting client commits, this agent must commit
+    /// `Degraded` mode to Raft again.
+    pub(super) fn abort_ack_increase(&mut self, now: Clocks) {
         self.sync.not_before = Some(now.plus(CONFIRM_RETRY));
         if self.state.sync.mode == SyncMode::Degraded && self.state.settings.durability == Durability::Sync {
             let (members, acks) = (self.state.sync.members.clone(), self.state.sync.required_acks);

@@ -32,8 +32,7 @@ pub(super) struct Backlog {
 /// A replica that streams and is behind.
 #[derive(Clone, Copy, Debug)]
 struct LaggingReplica {
-    /// When its lag last shrank.
-    gained_at: Clocks,
+    lag_shrank_at: Clocks,
     /// When it was last seen streaming. Only a long interruption restarts the catch-up timeout.
     streamed_at: Clocks,
     /// Its smallest distance so far, as [`Position::missing_from`] counts it, and its smallest apply lag in ms.
@@ -78,14 +77,14 @@ impl Backlog {
         let (missing, lag) = self.missing_and_lag(report);
         // How many of the latest writes a replica lacks depends only on when it was polled, so count them as 0.
         let min_lag = (if reported == Progress::Received { 0 } else { missing }, lag);
-        let start = LaggingReplica { gained_at: now, streamed_at: now, min_lag };
+        let start = LaggingReplica { lag_shrank_at: now, streamed_at: now, min_lag };
         let behind = self.lagging_replicas.entry(member).or_insert(start);
         if now.at_least_since(behind.streamed_at) >= CATCH_UP_TIMEOUT {
             *behind = start;
         }
         behind.streamed_at = now;
         if min_lag.0 < behind.min_lag.0 || min_lag.1 < behind.min_lag.1 {
-            behind.gained_at = now;
+            behind.lag_shrank_at = now;
             behind.min_lag = (min_lag.0.min(behind.min_lag.0), min_lag.1.min(behind.min_lag.1));
         }
     }
@@ -94,7 +93,8 @@ impl Backlog {
     pub(super) fn progress(&self, now: Clocks, member: MemberId, report: Option<&PeerSummary>) -> Progress {
         let reported = self.reported_progress(report);
         let timeout = if reported == Progress::Received { APPLY_TIMEOUT } else { CATCH_UP_TIMEOUT };
-        let timed_out = self.lagging_replicas.get(&member).is_some_and(|behind| now.at_least_since(behind.gained_at) >= timeout);
+        let timed_out =
+            self.lagging_replicas.get(&member).is_some_and(|behind| now.at_least_since(behind.lag_shrank_at) >= timeout);
         if timed_out { Progress::Applied } else { reported }
     }
 

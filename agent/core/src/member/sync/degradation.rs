@@ -16,7 +16,7 @@ use crate::time::Clocks;
 /// hang.
 const MAX_RECEIVE_WAIT: Duration = Duration::from_secs(60);
 /// How long a new primary waits before it updates the minimum promotion position.
-const SETTLE_TIME: Duration = Duration::from_secs(1);
+const MIN_POSITION_UPDATE_DELAY: Duration = Duration::from_secs(1);
 
 impl Member {
     pub(super) fn has_enough_acks(&self, set: &BTreeSet<MemberId>, acks: u32) -> bool {
@@ -30,7 +30,7 @@ impl Member {
 
     /// Whether commits depend on a replica that needs a reclone, and no other replica can join the set. Such a replica
     /// acknowledges writes that it cannot apply, so it is useless in a failover, and it must leave the set to be recloned.
-    fn depends_on_diverged(&self, now: Clocks, set: &BTreeSet<MemberId>, acks: u32) -> bool {
+    fn depends_on_diverged_replica(&self, now: Clocks, set: &BTreeSet<MemberId>, acks: u32) -> bool {
         let diverged = |member: &MemberId| self.sync.peer(*member, now).is_some_and(|peer| peer.wants_reclone);
         let live: Vec<&MemberId> = set.iter().filter(|member| self.sync.streams(**member, true)).collect();
         let has_spare = self.other_databases().difference(set).any(|member| self.sync.peer(*member, now).is_some());
@@ -51,7 +51,7 @@ impl Member {
     /// commits return.
     pub(super) fn degrade_after_timeout(&mut self, now: Clocks, set: BTreeSet<MemberId>, required: u32) {
         let stalled = self.sync.stalled_since;
-        let since = self.sync.too_few_since.get_or_insert_with(|| stalled.unwrap_or(now)).max_with(self.sync.timer_reset_at);
+        let since = self.sync.too_few_acks_since.get_or_insert_with(|| stalled.unwrap_or(now)).max_with(self.sync.timer_reset_at);
         let never_had_replica = !self.sync.had_acks && self.state.primary.as_ref().is_some_and(|primary| primary.alone);
         let timeout = Duration::from_millis(if never_had_replica { 0 } else { self.state.settings.sync.degrade_after_ms });
         if now.at_least_since(since) >= timeout && self.state.settings.durability == Durability::Sync && required > 0 {
@@ -70,7 +70,7 @@ impl Member {
             }
             // The previous agent may have committed `Degraded` and died before it released waiting commits, so propose it again.
             SyncMode::Degraded if !released => self.propose_sync(now, SyncMode::Degraded, set, required, None, true),
-            _ => self.sync.too_few_since = None,
+            _ => self.sync.too_few_acks_since = None,
         }
     }
 
@@ -78,12 +78,12 @@ impl Member {
     pub(super) fn maintain_sync(&mut self, now: Clocks, epoch: Epoch) {
         let required = self.state.sync.required_acks;
         let set = self.state.sync.members.clone();
-        let stuck = self.state.settings.durability == Durability::Sync && self.depends_on_diverged(now, &set, required);
+        let stuck = self.state.settings.durability == Durability::Sync && self.depends_on_diverged_replica(now, &set, required);
         if !self.has_enough_acks(&set, required) || self.are_acks_stalled(now) || stuck {
             self.degrade_after_timeout(now, set, required);
             return;
         }
-        self.sync.too_few_since = None;
+        self.sync.too_few_acks_since = None;
         self.sync.had_acks |= required > 0;
         if required == 0 {
             self.enable_sync(now, epoch, set);
@@ -104,7 +104,7 @@ impl Member {
             self.exclude(member);
             return;
         }
-        if !self.sync.rule_members.is_empty() && self.sync.rule_members != self.other_databases() {
+        if !self.sync.configured_replicas.is_empty() && self.sync.configured_replicas != self.other_databases() {
             // The membership changed, so update the server's replica list. Listing members outside the set is safe: they cannot
             // acknowledge.
             self.start_sync_op(SyncOp::SetRule { required_acks: required });
@@ -145,7 +145,7 @@ impl Member {
     /// PostgreSQL: whether the minimum promotion position is on an old timeline. A position on the new timeline lets a former
     /// primary detect at once that it has diverged. `false` while replicas and clients still reconnect after a promotion.
     fn min_position_is_stale(&self, now: Clocks) -> bool {
-        let settled = self.serving_since.is_some_and(|since| now.at_least_since(since) > SETTLE_TIME);
+        let settled = self.serving_since.is_some_and(|since| now.at_least_since(since) > MIN_POSITION_UPDATE_DELAY);
         let timeline = self.state.sync.floor.as_ref().and_then(Position::timeline);
         settled && timeline.is_some_and(|timeline| self.state.timeline().is_some_and(|newest| timeline < newest))
     }
@@ -163,7 +163,7 @@ impl Member {
     /// Returns to `Sync`: commits the members, awaits their receivers, sets and confirms the rule, and commits the mode.
     pub(super) fn recover_sync(&mut self, now: Clocks, epoch: Epoch) {
         let acks = self.state.wanted_acks();
-        self.sync.too_few_since = None;
+        self.sync.too_few_acks_since = None;
         if let Some(member) = self.sync.to_disconnect.pop_first() {
             self.sync.connected_replicas.remove(&member);
             self.exclude(member);

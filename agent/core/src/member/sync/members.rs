@@ -121,16 +121,17 @@ impl Member {
         let timeout = Duration::from_millis(self.state.settings.sync.evict_after_ms);
         let absent =
             |member: &MemberId| self.sync.missing_since.get(member).is_some_and(|since| now.at_least_since(*since) >= timeout);
-        let rest = |gone: &MemberId| set.iter().filter(|member| *member != gone && self.sync.streams(**member, true)).count();
+        let ackers_without =
+            |evicted: &MemberId| set.iter().filter(|member| *member != evicted && self.sync.streams(**member, true)).count();
         let replacements = || {
             let joiners = self.join_candidates(now, epoch, set.len() - 1, Progress::Applied);
             joiners.into_iter().filter(|member| !self.is_last_resort(*member, now)).count()
         };
         let should_evict = |member: &MemberId| {
             let must = absent(member) || self.must_leave(*member, now);
-            must || (self.is_last_resort(*member, now) && rest(member) + replacements() > self.needed_replicas())
+            must || (self.is_last_resort(*member, now) && ackers_without(member) + replacements() > self.needed_replicas())
         };
-        let suffices = |member: &MemberId| rest(member) as u64 >= u64::from(required);
+        let suffices = |member: &MemberId| ackers_without(member) as u64 >= u64::from(required);
         set.iter().copied().find(|member| !self.sync.excluded.contains_key(member) && suffices(member) && should_evict(member))
     }
 
@@ -139,7 +140,7 @@ impl Member {
         self.state.wanted_acks().max(1) as usize
     }
 
-    pub(super) fn track_missing(&mut self, now: Clocks) {
+    pub(super) fn track_missing_replicas(&mut self, now: Clocks) {
         // A member's earlier absence does not count after it rejoins the set.
         let set = &self.state.sync.members;
         self.sync.missing_since.retain(|member, _| set.contains(member));
@@ -153,9 +154,9 @@ impl Member {
         let new: Vec<MemberId> = self.other_databases().difference(&self.sync.tracked_accounts).copied().collect();
         self.sync.tracked_accounts.extend(new.iter().copied());
         self.sync.maybe_locked.extend(new);
-        if self.sync.server_required_acks.is_some_and(|rule| rule > 0) && self.sync.rule_members.is_empty() {
+        if self.sync.server_required_acks.is_some_and(|rule| rule > 0) && self.sync.configured_replicas.is_empty() {
             // The promotion has already listed the other members in the server's synchronous replication settings.
-            self.sync.rule_members = self.other_databases();
+            self.sync.configured_replicas = self.other_databases();
         }
     }
 

@@ -116,9 +116,9 @@ impl Range {
 
     fn on_local_read(&mut self, local: ChunkRead) -> Comparison {
         let Some(primary) = &self.primary_read else { return Comparison::Pending };
-        let (read, digest) = (local.read().max(primary.read()), local.seen);
+        let (read_time, digest) = (local.read().max(primary.read()), local.seen);
         if digest == primary.seen {
-            return Comparison::Equal { last_key: primary.until.clone(), read_time: read };
+            return Comparison::Equal { last_key: primary.until.clone(), read_time };
         }
         if self.local_digest.as_ref() != Some(&digest) {
             self.identical_mismatches = 0;
