@@ -147,7 +147,7 @@ mod tests {
     fn read(bytes: &[u8]) -> Result<ClientRules, String> {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("rules");
-        std::fs::write(&path, bytes).expect("written");
+        std::fs::write(&path, bytes).expect("write the rules file");
         RulesSource { rules: TextSource::File(path), maps: None }.read()
     }
 

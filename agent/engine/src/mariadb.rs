@@ -104,7 +104,7 @@ impl Mariadb {
         }
         let target = |port| Target::new("127.0.0.1", port, accounts::ADMIN, &config.admin_password).without_tls();
         let persistent = || PersistentConnection::new(target(config.admin_port).unlogged());
-        let logged_write = Arc::default();
+        let binlog_write_mutex = Arc::default();
         Ok(Self {
             control: Arc::new(persistent()),
             monitor: persistent(),
@@ -114,8 +114,8 @@ impl Mariadb {
             client_target: target(config.port),
             binlog_target: target(config.admin_port),
             pending_marker: Mutex::new(None),
-            events: events::Events::new(target(config.admin_port), Arc::clone(&logged_write)),
-            binlog_write_mutex: logged_write,
+            events: events::Events::new(target(config.admin_port), Arc::clone(&binlog_write_mutex)),
+            binlog_write_mutex,
             write_lock: Mutex::default(),
             receiver_activity: StdMutex::default(),
             relay_logs_replayed: AtomicBool::new(false),

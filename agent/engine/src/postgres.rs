@@ -161,7 +161,7 @@ struct RunState {
     pending_reset: Option<Secret>,
     archive: archiving::ArchiveState,
     /// Whether `archive_mode` was off at the last status query.
-    archive_is_off: bool,
+    is_archive_mode_off: bool,
     cdc: cdc::CdcState,
 }
 
@@ -297,11 +297,11 @@ impl Lifecycle for Postgres {
     }
 
     async fn initialise(&self, host: &dyn Host, members: &[MemberId]) -> Result<(), EngineError> {
-        self.initialise_now(host, members).await
+        self.initialise_data_dir(host, members).await
     }
 
     async fn stopped_position(&self, host: &dyn Host) -> Result<Option<Position>, EngineError> {
-        self.stopped_position_now(host).await
+        self.read_shutdown_position(host).await
     }
 
     async fn recover(&self, host: &dyn Host, deadline: Duration) -> Result<(), EngineError> {
@@ -314,7 +314,7 @@ impl Lifecycle for Postgres {
     fn disconnect(&self) {}
 
     async fn prepare_stop(&self, deadline: Duration) -> Result<(), EngineError> {
-        self.checkpoint_now(Call::new("prepare the shutdown", deadline)).await
+        self.run_checkpoint(Call::new("prepare the shutdown", deadline)).await
     }
 }
 
@@ -322,7 +322,7 @@ impl Lifecycle for Postgres {
 impl Health for Postgres {
     async fn status(&self, deadline: Duration) -> Result<Status, EngineError> {
         let call = Call::new("read the server's state", deadline);
-        session::retry_on_conflict(|| self.status_now(call)).await
+        session::retry_on_conflict(|| self.query_status(call)).await
     }
 
     async fn check_latent_faults(&self, deadline: Duration) -> Result<(), EngineError> {
@@ -340,7 +340,7 @@ impl Health for Postgres {
     }
 
     async fn probe_write(&self, deadline: Duration) -> Result<(), EngineError> {
-        self.probe_write_now(Call::new("write a probe", deadline)).await
+        self.run_write_probe(Call::new("write a probe", deadline)).await
     }
 
     async fn server_counters(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::ServerCounters, EngineError> {
@@ -364,15 +364,15 @@ impl Replication for Postgres {
         wait_for: Option<&Position>,
         deadline: Duration,
     ) -> Result<FrozenState, EngineError> {
-        self.stop_streaming_now(host, wait_for, Call::new("freeze", deadline)).await
+        self.stop_streaming_at(host, wait_for, Call::new("freeze", deadline)).await
     }
 
     async fn follow(&self, upstream: &Upstream, deadline: Duration) -> Result<(), EngineError> {
-        self.follow_now(upstream, Call::new("follow", deadline)).await
+        self.follow_upstream(upstream, Call::new("follow", deadline)).await
     }
 
     async fn promote(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError> {
-        self.promote_now(rule, Call::new("promote", deadline)).await
+        self.promote_standby(rule, Call::new("promote", deadline)).await
     }
 
     /// Asks the caller to stop the server, because sessions cannot be made read-only. Call
@@ -380,7 +380,7 @@ impl Replication for Postgres {
     async fn demote(&self, deadline: Duration) -> Result<Demoted, EngineError> {
         self.disconnect_consumers(deadline).await;
         // Cache the timeline history now: it is needed once the server is stopped, and cannot be read then.
-        self.status_now(Call::new("demote", deadline)).await?;
+        self.query_status(Call::new("demote", deadline)).await?;
         if let Err(error) = self.drain_clients().await {
             tracing::warn!(%error, "The shutdown terminates the remaining client sessions");
         }
@@ -398,7 +398,7 @@ impl Replication for Postgres {
     }
 
     async fn admit_clients(&self, open: bool, deadline: Duration) -> Result<(), EngineError> {
-        self.admit_clients_now(open, Call::new("admit clients", deadline)).await
+        self.admit_or_block_clients(open, Call::new("admit clients", deadline)).await
     }
 
     async fn close_clients(&self, deadline: Duration) -> Result<(), EngineError> {
@@ -411,7 +411,7 @@ impl Replication for Postgres {
     }
 
     async fn replay_blockers(&self, deadline: Duration) -> Result<Vec<String>, EngineError> {
-        self.replay_blockers_now(Call::new("find what blocks replay", deadline)).await
+        self.query_replay_blockers(Call::new("find what blocks replay", deadline)).await
     }
 }
 
@@ -422,11 +422,11 @@ impl SyncReplication for Postgres {
     }
 
     async fn set_sync_rule(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError> {
-        self.set_rule_now(rule, Call::new("configure synchronous replication", deadline)).await
+        self.apply_rule(rule, Call::new("configure synchronous replication", deadline)).await
     }
 
     async fn confirm_sync_rule(&self, deadline: Duration) -> Result<Position, EngineError> {
-        self.confirm_rule_now(Call::new("confirm synchronous replication", deadline)).await
+        self.confirm_rule_with_test_commit(Call::new("confirm synchronous replication", deadline)).await
     }
 
     async fn exclude_replica(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError> {
@@ -441,7 +441,7 @@ impl SyncReplication for Postgres {
 #[async_trait]
 impl Reclone for Postgres {
     async fn reclone(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
-        self.reclone_now(host, donor).await
+        self.reclone_member(host, donor).await
     }
 
     fn clone_donor_job(&self, _stdout: &Path) -> Option<Job> {
@@ -449,7 +449,7 @@ impl Reclone for Postgres {
     }
 
     /// Nothing to do: the server itself streams base backups.
-    async fn set_serving_clone(&self, _begins: bool, _deadline: Duration) -> Result<(), EngineError> {
+    async fn set_serving_clone(&self, _is_starting: bool, _deadline: Duration) -> Result<(), EngineError> {
         Ok(())
     }
 }
@@ -518,7 +518,7 @@ impl Tls for Postgres {
     }
 
     async fn renew_certificate(&self, host: &dyn Host, new: Certificate, deadline: Duration) -> Result<(), EngineError> {
-        self.renew_certificate_now(host, new, Call::new("renew the server's certificate", deadline)).await
+        self.install_certificate(host, new, Call::new("renew the server's certificate", deadline)).await
     }
 
     /// Nothing to do, because the agent issues the certificate together with its chain.
@@ -549,11 +549,11 @@ impl WalRecovery for Postgres {
     }
 
     async fn end_recovery(&self, host: &dyn Host) -> Result<(), EngineError> {
-        self.end_recovery_now(host).await
+        self.finish_crash_recovery(host).await
     }
 
     async fn rewind(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
-        self.rewind_now(host, donor).await
+        self.rewind_to_donor(host, donor).await
     }
 
     async fn skip_timeline_ids(&self, host: &dyn Host, next: u32, deadline: Duration) -> Result<(), EngineError> {
@@ -580,7 +580,7 @@ impl WalRetention for Postgres {
     }
 
     fn set_replica_free_space(&self, free_bytes: Option<u64>) {
-        self.state().cdc.set_replica_space(free_bytes);
+        self.state().cdc.set_replica_free_bytes(free_bytes);
     }
 }
 
@@ -591,6 +591,6 @@ impl ClientControl for Postgres {
     }
 
     async fn end_dead_clients(&self, deadline: Duration) -> Result<(), EngineError> {
-        self.end_dead_clients_now(Call::new("end the sessions of dead clients", deadline)).await
+        self.terminate_dead_clients(Call::new("end the sessions of dead clients", deadline)).await
     }
 }

@@ -174,8 +174,8 @@ impl ReplicationTls {
     pub async fn write_anchors(&self, host: &dyn Host) -> Result<(), EngineError> {
         let missing: Vec<(MemberId, String)> = {
             let inner = self.inner();
-            let known = inner.anchors().filter(|(member, anchors)| inner.written_anchors.get(member) != Some(*anchors));
-            known.map(|(member, anchors)| (member, anchors.clone())).collect()
+            let changed = inner.anchors().filter(|(member, anchors)| inner.written_anchors.get(member) != Some(*anchors));
+            changed.map(|(member, anchors)| (member, anchors.clone())).collect()
         };
         if missing.is_empty() {
             return Ok(());

@@ -62,13 +62,8 @@ impl Secret {
     }
 
     fn from_parts(text: String, file: Option<PathBuf>) -> Self {
-        let first = Node { text, next: OnceLock::new() };
-        Self(Arc::new(SecretState {
-            first_node: first,
-            current_index: AtomicUsize::new(0),
-            receiver_index: AtomicUsize::new(0),
-            file,
-        }))
+        let first_node = Node { text, next: OnceLock::new() };
+        Self(Arc::new(SecretState { first_node, current_index: AtomicUsize::new(0), receiver_index: AtomicUsize::new(0), file }))
     }
 
     /// The plaintext that a server accepted last. Use it only to send it to a server.
@@ -176,12 +171,12 @@ mod tests {
     #[test]
     fn cloned_secrets_share_the_current_password_and_reread_the_password_file() {
         let file = tempfile::NamedTempFile::new().expect("a file");
-        std::fs::write(file.path(), "old\n").expect("written");
+        std::fs::write(file.path(), "old\n").expect("write the password file");
         let secret = Secret::in_file("old", file.path());
         let clone = secret.clone();
         let revealed = clone.reveal();
         assert_eq!((secret.other_passwords(), secret.wanted().as_deref()), (vec![], Some("old")));
-        std::fs::write(file.path(), "new\nold\n").expect("written");
+        std::fs::write(file.path(), "new\nold\n").expect("write the password file");
         assert_eq!((clone.other_passwords(), clone.wanted().as_deref()), (vec!["new".to_owned()], Some("new")));
         secret.prefer("new");
         assert_eq!((clone.reveal(), revealed, clone.other_passwords()), ("new", "old", vec!["old".to_owned()]));

@@ -89,7 +89,7 @@ pub struct Upstream {
 }
 
 impl Upstream {
-    /// Makes a wait for the replica's backlog time out at once if a newer order arrives. Otherwise the agent would have to
+    /// Makes a wait for the replica's backlog time out at once if a newer command arrives. Otherwise the agent would have to
     /// interrupt `follow`, and then kill the server because the outcome is unknown.
     pub(crate) async fn unless_superseded<T>(
         &self,

@@ -12,14 +12,14 @@ use crate::mysql_family::session::{Call, PersistentConnection};
 pub fn account_rule(user: &str, host: &str, is_locked: bool) -> Rule {
     let is_any_host = matches!(host, "%" | "");
     let networks = if is_any_host { Some(Network::all_addresses()) } else { parse_network(host).map(|one| vec![one]) };
-    // Privileges are not compared. Assume that a host-specific account and an any-host account have different privileges.
-    let terms = (!is_locked).then_some(usize::from(is_any_host));
+    // Grants are not read, so assume two privilege classes: 0 for a specific host, 1 for any host. `None` means locked.
+    let privilege_class = (!is_locked).then_some(usize::from(is_any_host));
     let name = format!("the account '{}'@'{}'", user.escape_debug(), host.escape_debug());
     Rule::new(
         name,
         vec![if user.is_empty() { NameMatcher::All } else { NameMatcher::Only(vec![user.to_owned()]) }],
         networks,
-        terms,
+        privilege_class,
     )
 }
 

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use super::lines::{Line, Word, parse_lines};
 
-const MAX_REPORTED: usize = 3;
+const MAX_REPORTED_PROBLEMS: usize = 3;
 
 /// Returns the problems in a `pg_hba.conf`, with line numbers.
 pub(super) fn hba_problems(text: &str) -> Vec<String> {
@@ -28,7 +28,7 @@ pub(super) fn line_problem(line: &Line) -> Option<String> {
 
 fn problems(lines: &[Line], check: impl Fn(&Line) -> Option<String>) -> Vec<String> {
     let check = |line: &Line| invalid_utf8(line).or_else(|| check(line));
-    lines.iter().filter_map(|line| Some(format!("line {}: {}", line.number, check(line)?))).take(MAX_REPORTED).collect()
+    lines.iter().filter_map(|line| Some(format!("line {}: {}", line.number, check(line)?))).take(MAX_REPORTED_PROBLEMS).collect()
 }
 
 /// Rejects a line that is not UTF-8, because its names would not match the intended users or databases.

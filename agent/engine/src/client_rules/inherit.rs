@@ -60,9 +60,9 @@ fn convert_line(mut line: Line, routers: &[String]) -> Result<(Vec<String>, Vec<
     let Some(method) = line.fields.get(method_index).map(|field| field[0].text.clone()) else {
         return Ok((Vec::new(), Vec::new()));
     };
-    let is_narrow = !is_any_address(&address);
+    let is_specific_address = !is_any_address(&address);
     let mut warnings = Vec::new();
-    if method == "ident" || method == "trust" && is_narrow {
+    if method == "ident" || method == "trust" && is_specific_address {
         line.fields.truncate(method_index);
         line.fields.push(vec![Word { text: "md5".to_owned(), quoted: false }]);
         warnings.push(format!(
@@ -72,15 +72,15 @@ fn convert_line(mut line: Line, routers: &[String]) -> Result<(Vec<String>, Vec<
     if let Some(reason) = check::line_problem(&line) {
         return Err(refused(&line, reason));
     }
-    if is_narrow && method == "reject" {
+    if is_specific_address && method == "reject" {
         warnings.push(format!("line {number} does not reject routed clients ({address})"));
-    } else if is_narrow && routers.is_empty() {
+    } else if is_specific_address && routers.is_empty() {
         warnings.push(format!("line {number} does not admit routed clients: it is for {address}"));
-    } else if is_narrow {
+    } else if is_specific_address {
         warnings.push(format!("line {number} applies to all routed clients, from any address (it was for {address})"));
     }
     let mut converted = vec![format_line(&line.fields)];
-    if is_narrow && method != "reject" {
+    if is_specific_address && method != "reject" {
         converted.extend(routers.iter().filter(|router| **router != address).map(|router| {
             let mut fields = line.fields.clone();
             fields.splice(3..method_index, [vec![Word { text: router.clone(), quoted: false }]]);
@@ -149,7 +149,7 @@ host all all all scram-sha-256
         assert_eq!(lines[9], "host shop +\"the staff\" 10.0.0.1/32 ldap ldapserver=l \"ldapbinddn=cn=a, dc=b\"");
         assert_eq!(lines[11..], ["host all old 10.9.0.0/16 reject", "host all all all scram-sha-256"]);
         let warnings: Vec<&str> =
-            inherited.told.iter().map(|warnings| &warnings[..warnings.find(" (").expect("for whom")]).collect();
+            inherited.told.iter().map(|warning| &warning[..warning.find(" (").expect("find the parenthesis")]).collect();
         let routed_warning = |number| format!("line {number} applies to all routed clients, from any address");
         assert_eq!(warnings[0], "line 3 allowed logins without a password");
         assert_eq!(warnings[1..4], [3, 4, 5].map(routed_warning));

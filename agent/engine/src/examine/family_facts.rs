@@ -201,7 +201,7 @@ impl Facts {
             active_sources,
             gtids,
             replicas: reader.names(&replicas).await?,
-            binlog_filters: reader.filters(kind).await?,
+            binlog_filters: reader.binlog_filters(kind).await?,
             bypass_accounts: reader.names(&bypassing).await?,
         })
     }
@@ -245,7 +245,7 @@ impl FactReader<'_> {
         Ok((hosts(rows.iter().collect()), hosts(active)))
     }
 
-    async fn filters(&mut self, kind: EngineKind) -> Result<Vec<String>, EngineError> {
+    async fn binlog_filters(&mut self, kind: EngineKind) -> Result<Vec<String>, EngineError> {
         let version = self.names("SELECT VERSION() AS name").await?.concat();
         let rows = self.rows(binlog_status_sql(kind, &version)).await?;
         let options = rows.iter().flat_map(|row| ["Binlog_Do_DB", "Binlog_Ignore_DB"].map(|name| (name, row.text(name))));

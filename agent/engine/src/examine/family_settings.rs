@@ -30,7 +30,7 @@ const HIDDEN_OPTIONS: [(&str, &str, &str); 3] = [
 
 /// Kept even if not set explicitly: Regent's defaults differ from the server's, and for some of them MySQL does not report
 /// whether they were set.
-const ALWAYS_KEPT: [&str; 10] = [
+const ALWAYS_KEPT_VARIABLES: [&str; 10] = [
     "binlog_expire_logs_seconds",
     "character_set_server",
     "collation_server",
@@ -44,7 +44,7 @@ const ALWAYS_KEPT: [&str; 10] = [
 ];
 
 /// Specific to the old installation, or meaningless under the supervisor, which captures the server's log.
-const HOST_SPECIFIC: [&str; 10] = [
+const HOST_SPECIFIC_VARIABLES: [&str; 10] = [
     "basedir",
     "character_sets_dir",
     "hostname",
@@ -99,7 +99,7 @@ impl Settings {
                 settings.kept.insert(name, value);
             }
         }
-        for name in ALWAYS_KEPT {
+        for name in ALWAYS_KEPT_VARIABLES {
             if let Some(value) = facts.variables.get(name) {
                 settings.kept.remove(&format!("loose_{name}"));
                 settings.kept.insert(name.to_owned(), value.clone());
@@ -139,7 +139,7 @@ impl Login {
 
 fn is_host_specific(name: &str, value: &str) -> bool {
     // Members disable the X protocol, so they would not recognize `mysqlx_` options.
-    HOST_SPECIFIC.contains(&name) || name.starts_with("mysqlx_") || (name == "tmpdir" && value == "/tmp")
+    HOST_SPECIFIC_VARIABLES.contains(&name) || name.starts_with("mysqlx_") || (name == "tmpdir" && value == "/tmp")
 }
 
 /// The libraries of plugins that are loaded by option rather than by `INSTALL PLUGIN`. For MySQL, only keyrings, which must load

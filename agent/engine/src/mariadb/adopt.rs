@@ -20,11 +20,11 @@ impl Mariadb {
     pub(super) async fn adopt_data(&self, host: &dyn Host, members: &[MemberId], old_gtids: &str) -> Result<(), EngineError> {
         // A password-reset start creates the agent's account. It also resets the user accounts that are configured with the given
         // password, so pass a dummy that none has.
-        let renewal = self.password_reset_start(&Secret::new("\0"));
-        host.call_supervisor(Rpc::Start(renewal.start), SQL_TIMEOUT).await?;
+        let password_reset = self.password_reset_start(&Secret::new("\0"));
+        host.call_supervisor(Rpc::Start(password_reset.start), SQL_TIMEOUT).await?;
         let result = async {
             wait_until_up(self, host, ADOPT_ACTION).await?;
-            host.call_supervisor(Rpc::Write { files: renewal.after }, SQL_TIMEOUT).await?;
+            host.call_supervisor(Rpc::Write { files: password_reset.after }, SQL_TIMEOUT).await?;
             self.create_objects(members, old_gtids).await
         };
         let result = result.await;
@@ -48,11 +48,11 @@ impl Mariadb {
 
     pub(super) async fn undo_adoption(&self, host: &dyn Host) -> Result<(), EngineError> {
         // Use a password-reset start, which recreates the agent's account: an interrupted attempt may have dropped it.
-        let renewal = self.password_reset_start(&Secret::new("\0"));
-        host.call_supervisor(Rpc::Start(renewal.start), SQL_TIMEOUT).await?;
+        let password_reset = self.password_reset_start(&Secret::new("\0"));
+        host.call_supervisor(Rpc::Start(password_reset.start), SQL_TIMEOUT).await?;
         let result = async {
             wait_until_up(self, host, UNDO_ACTION).await?;
-            host.call_supervisor(Rpc::Write { files: renewal.after }, SQL_TIMEOUT).await?;
+            host.call_supervisor(Rpc::Write { files: password_reset.after }, SQL_TIMEOUT).await?;
             let call = Call::new(UNDO_ACTION, SQL_TIMEOUT);
             let mut session = self.control(&call).await?;
             session.run(&call, "DROP DATABASE IF EXISTS regent").await?;

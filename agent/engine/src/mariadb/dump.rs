@@ -211,7 +211,7 @@ mod tests {
         let config = config(&[("innodb_log_group_home_dir", "/fast"), ("lower_case_table_names", "1")]);
         let loader = loader_config(&config);
         let dump_args = ["--databases", "--", "mysql", "shop"].map(str::to_owned).to_vec();
-        let Job::Tool { args, secrets, .. } = dump_job(&loader, (&endpoint(), None), dump_args) else { panic!("a tool") };
+        let Job::Tool { args, secrets, .. } = dump_job(&loader, (&endpoint(), None), dump_args) else { panic!("not a tool") };
         let count: usize = args[3].parse().expect("a number");
         assert_eq!(&args[4 + count - 2..4 + count], ["mysql", "shop"]);
         let server = &args[4 + count..];
@@ -224,7 +224,9 @@ mod tests {
     fn source_is_verified_if_a_ca_is_configured() {
         let secrets = |ca: Option<&str>| {
             let from = (&endpoint(), ca.map(str::to_owned));
-            let Job::Tool { secrets, .. } = dump_job(&loader_config(&config(&[])), from, Vec::new()) else { panic!("a tool") };
+            let Job::Tool { secrets, .. } = dump_job(&loader_config(&config(&[])), from, Vec::new()) else {
+                panic!("not a tool")
+            };
             secrets
         };
         assert!(secrets(None)[0].text.contains("\nloose-disable-ssl-verify-server-cert\n"));

@@ -194,7 +194,7 @@ mod tests {
     #[test]
     fn options_that_override_user_settings_are_all_refused_as_user_settings() {
         let args = start(&config(&[("slow_query_log", "ON")])).args;
-        let index = args.iter().position(|arg| arg == "--slow_query_log=ON").expect("the user's");
+        let index = args.iter().position(|arg| arg == "--slow_query_log=ON").expect("find the user's option");
         for arg in &args[index + 1..] {
             let name = arg.trim_start_matches('-').split('=').next().unwrap_or_default();
             assert!(server_settings::check(EngineKind::Mariadb, name).is_err(), "{name} is overridden and not refused");

@@ -37,8 +37,8 @@ const START_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// Stops the receiver, after catching up to `catch_up_to` if given, and returns the position for a failover.
 pub(super) async fn freeze(sql: &mut Session, call: &Call, catch_up_to: Option<&Position>) -> Result<FrozenState, EngineError> {
-    if let Some(Position::Mariadb(goal)) = catch_up_to {
-        catch_up(sql, &call.within(call.remaining() * 3 / 4), &goal.newest_per_domain()).await?;
+    if let Some(Position::Mariadb(target)) = catch_up_to {
+        catch_up(sql, &call.within(call.remaining() * 3 / 4), &target.newest_per_domain()).await?;
     }
     sql.run(call, "STOP SLAVE IO_THREAD").await?;
     let (state, unfit) = match drain(sql, call, APPLY_TIMEOUT).await {
@@ -103,22 +103,22 @@ fn backlog_has_one_server_id(state: &ServerState) -> bool {
     state.channel.as_ref().is_some_and(|channel| origins(&channel.received_gtids) == origins(&state.slave_pos))
 }
 
-/// Waits until `goal` is applied or the deadline passes. A timeout is no error, because the caller compares positions.
-async fn catch_up(sql: &mut Session, call: &Call, goal: &str) -> Result<(), EngineError> {
+/// Waits until `target` is applied or the deadline passes. A timeout is no error, because the caller compares positions.
+async fn catch_up(sql: &mut Session, call: &Call, target: &str) -> Result<(), EngineError> {
     loop {
         let state = ServerState::read(sql, call).await?;
         let is_stopped = state.channel.as_ref().is_none_or(|channel| !channel.applying);
-        if has_reached(&state.newest_gtids()?, goal) || is_stopped || call.remaining() < Duration::from_millis(20) {
+        if has_reached(&state.newest_gtids()?, target) || is_stopped || call.remaining() < Duration::from_millis(20) {
             return Ok(());
         }
-        wait_applied(sql, call, goal, DRAIN_POLL).await?;
+        wait_applied(sql, call, target, DRAIN_POLL).await?;
     }
 }
 
 /// Waits for at most one poll interval.
-async fn wait_applied(sql: &mut Session, call: &Call, goal: &str, timeout: Duration) -> Result<(), EngineError> {
+async fn wait_applied(sql: &mut Session, call: &Call, target: &str, timeout: Duration) -> Result<(), EngineError> {
     let slice = timeout_seconds(DRAIN_POLL.min(timeout).min(call.remaining().saturating_sub(Duration::from_millis(10))));
-    Ok(sql.run(call, &format!("SELECT MASTER_GTID_WAIT({}, {slice})", literal(goal))).await?)
+    Ok(sql.run(call, &format!("SELECT MASTER_GTID_WAIT({}, {slice})", literal(target))).await?)
 }
 
 /// Applies all completely received transactions within `timeout`. The receiver must be stopped.

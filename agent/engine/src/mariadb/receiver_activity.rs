@@ -8,7 +8,7 @@ use super::state::{self, Channel, ServerState};
 use crate::types::ReceiverStatus;
 
 /// After this time, a partly received transaction no longer counts as being in transfer.
-const PARTIAL_TIMEOUT: Duration = Duration::from_secs(1);
+const PARTIAL_TRANSACTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// A longer gap means that polling was interrupted, for example by a pause of this host.
 const MAX_POLL_GAP: Duration = Duration::from_millis(1500);
 
@@ -44,7 +44,7 @@ impl ReceiverActivity {
         let idle = self.traffic_at.filter(|_| !has_traffic).map_or(Duration::ZERO, age);
         (
             u64::try_from(idle.as_millis()).unwrap_or(u64::MAX),
-            self.partial_received_at.is_some_and(|at| age(at) < PARTIAL_TIMEOUT),
+            self.partial_received_at.is_some_and(|at| age(at) < PARTIAL_TRANSACTION_TIMEOUT),
         )
     }
 }
@@ -101,6 +101,6 @@ mod tests {
         (channel.source_position, channel.received_gtids) = ("2097252".to_owned(), "0-1-8".to_owned());
         assert!(!activity.observe(&channel, Instant::now()).1);
         (channel.source_position, channel.received_heartbeats) = ("2097300".to_owned(), 1);
-        assert!(!activity.observe(&channel, Instant::now()).1, "there is nothing to send");
+        assert!(!activity.observe(&channel, Instant::now()).1, "a heartbeat means that nothing is in transfer");
     }
 }

@@ -7,7 +7,7 @@
 //! ```text
 //!   relay.000002  … 0-1-6 | 0-1-7      applied: gtid_slave_pos = 0-1-7
 //!   relay.000003  0-1-8 | 0-1-9 | 0-1-…(torn)
-//!                 ^ start   ^ goal; what follows was never acknowledged
+//!                 ^ start   ^ target; what follows was never acknowledged
 //! ```
 
 use std::collections::BTreeMap;
@@ -63,12 +63,12 @@ pub(super) async fn replay(sql: &mut Session, call: &Call) -> Result<(), EngineE
     let state = ServerState::read(sql, &call.within(SQL_TIMEOUT)).await?;
     let backlog = Backlog::read(sql, call, &state).await?;
     let Some((file, offset)) = &backlog.first_unapplied else { return Ok(()) };
-    let goal = backlog.target_gtids.values().map(|(_, gtid)| gtid.as_str()).collect::<Vec<_>>().join(",");
-    if goal.is_empty() {
+    let target = backlog.target_gtids.values().map(|(_, gtid)| gtid.as_str()).collect::<Vec<_>>().join(",");
+    if target.is_empty() {
         return Ok(());
     }
     memory_tables::open(sql, call).await;
-    tracing::info!(from = state.slave_pos, to = goal, file, "applying the relay logs from before the restart");
+    tracing::info!(from = state.slave_pos, to = target, file, "applying the relay logs from before the restart");
     // Use one applier thread and a dummy `MASTER_LOG_FILE`. A parallel applier that starts in the middle of a relay log compares
     // that name, and crashes the server with signal 11 if it is empty (seen on MariaDB 11.8.6).
     let from =
@@ -76,25 +76,25 @@ pub(super) async fn replay(sql: &mut Session, call: &Call) -> Result<(), EngineE
     let batch =
         format!("SET GLOBAL slave_parallel_threads=0; CHANGE MASTER TO MASTER_USE_GTID=no, {from}; START SLAVE SQL_THREAD");
     sql.run(&call.within(SQL_TIMEOUT), &batch).await?;
-    wait_until_applied(sql, call, &goal).await?;
+    wait_until_applied(sql, call, &target).await?;
     // Stopping the applier rolls back an incomplete last transaction, which was never acknowledged.
     Ok(sql.run(&call.within(SQL_TIMEOUT), &format!("STOP SLAVE SQL_THREAD; {PARALLEL_APPLY}")).await?)
 }
 
-async fn wait_until_applied(sql: &mut Session, call: &Call, goal: &str) -> Result<(), EngineError> {
+async fn wait_until_applied(sql: &mut Session, call: &Call, target: &str) -> Result<(), EngineError> {
     loop {
         let slice = call.remaining().saturating_sub(Duration::from_millis(20)).min(Duration::from_millis(500)).as_secs_f64();
         let step = &call.within(SQL_TIMEOUT);
-        sql.run(step, &format!("SELECT MASTER_GTID_WAIT({}, {slice:.3})", literal(goal))).await?;
+        sql.run(step, &format!("SELECT MASTER_GTID_WAIT({}, {slice:.3})", literal(target))).await?;
         let state = ServerState::read(sql, step).await?;
-        if has_reached(&state.slave_pos, goal) {
+        if has_reached(&state.slave_pos, target) {
             return Ok(());
         }
         let applying = state.channel.as_ref().is_some_and(|channel| channel.applying);
         if !applying {
             let channel = state.channel.unwrap_or_default();
             let fault = if channel.diverged() { Fault::Diverged } else { Fault::Server };
-            return Err(call.error(fault, format!("the relay logs could not be applied up to {goal}: {}", channel.error())));
+            return Err(call.error(fault, format!("the relay logs could not be applied up to {target}: {}", channel.error())));
         }
         if call.remaining() < Duration::from_millis(50) {
             return Err(call.error(Fault::Timeout, format!("the relay logs are applied only up to {}", state.slave_pos)));

@@ -104,39 +104,39 @@ pub(super) fn sequence_per_domain(text: &str) -> BTreeMap<u64, u64> {
     numbers
 }
 
-/// Whether `position` has reached `goal` in each of its domains. Within one history, comparing sequence numbers suffices.
-pub(super) fn has_reached(position: &str, goal: &str) -> bool {
+/// Whether `position` has reached `target` in each of its domains. Within one history, comparing sequence numbers suffices.
+pub(super) fn has_reached(position: &str, target: &str) -> bool {
     let current = sequence_per_domain(position);
-    sequence_per_domain(goal).iter().all(|(domain, number)| current.get(domain).is_some_and(|newest| newest >= number))
+    sequence_per_domain(target).iter().all(|(domain, number)| current.get(domain).is_some_and(|newest| newest >= number))
 }
 
-/// The number of transactions by which `position` is behind `goal`.
-pub(super) fn transactions_behind(position: &str, goal: &str) -> u64 {
+/// The number of transactions by which `position` is behind `target`.
+pub(super) fn transactions_behind(position: &str, target: &str) -> u64 {
     let current = sequence_per_domain(position);
     let gap = |(domain, number): (u64, u64)| number.saturating_sub(current.get(&domain).copied().unwrap_or_default());
-    sequence_per_domain(goal).into_iter().map(gap).fold(0, u64::saturating_add)
+    sequence_per_domain(target).into_iter().map(gap).fold(0, u64::saturating_add)
 }
 
 impl ServerState {
     pub(super) async fn read(sql: &mut Session, call: &Call) -> Result<Self, SqlError> {
-        let mut snapshot = Self::default();
+        let mut state = Self::default();
         for row in sql.rows(call, STATE_SQL).await? {
             if row.has("binlog_state") {
-                snapshot.read_variables(&row);
+                state.read_variables(&row);
             } else if row.has("Slave_IO_Running") {
                 // Regent uses only the default channel.
                 if row.text("Connection_name").is_empty() {
-                    snapshot.channel = Some(Channel::read(&row));
+                    state.channel = Some(Channel::read(&row));
                 }
             } else {
                 match row.text("Variable_name") {
-                    "Rpl_semi_sync_slave_status" => snapshot.acks_active = row.flag("Value"),
-                    "Rpl_semi_sync_master_wait_sessions" => snapshot.waiting_commits = row.number("Value").unwrap_or(0).min(1),
+                    "Rpl_semi_sync_slave_status" => state.acks_active = row.flag("Value"),
+                    "Rpl_semi_sync_master_wait_sessions" => state.waiting_commits = row.number("Value").unwrap_or(0).min(1),
                     _ => {}
                 }
             }
         }
-        Ok(snapshot)
+        Ok(state)
     }
 
     fn read_variables(&mut self, row: &Row) {

@@ -10,7 +10,7 @@ use super::write::semi_sync_value;
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::clients;
-use crate::mysql_family::session::{Call, FOREIGN_ACK_WARNING, Session, literal};
+use crate::mysql_family::session::{Call, NONMEMBER_ACK_WARNING, Session, literal};
 use crate::types::{Attached, SyncRule};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
@@ -69,8 +69,8 @@ pub(super) async fn list_replicas(sql: &mut Session, call: &Call) -> Result<Vec<
 /// Kills the dump threads of all non-members if any of them uses semi-sync, because MariaDB reports only how many replicas
 /// acknowledge, not which. A non-member may read the binlog, but its acknowledgement would release a commit that no member has.
 async fn kill_nonmember_semisync(sql: &mut Session, call: &Call, threads: &[DumpThread]) -> Result<(), EngineError> {
-    let foreign: Vec<&DumpThread> = threads.iter().filter(|thread| thread.replica.is_none()).collect();
-    if foreign.is_empty() {
+    let nonmembers: Vec<&DumpThread> = threads.iter().filter(|thread| thread.replica.is_none()).collect();
+    if nonmembers.is_empty() {
         return Ok(());
     }
     let members = threads.iter().filter(|thread| thread.replica.as_ref().is_some_and(|replica| replica.acknowledges)).count();
@@ -78,8 +78,8 @@ async fn kill_nonmember_semisync(sql: &mut Session, call: &Call, threads: &[Dump
     if count.and_then(|row| row.number("Value")).unwrap_or(0) <= members as u64 {
         return Ok(());
     }
-    for DumpThread { id, user, .. } in foreign {
-        tracing::warn!(user, "{FOREIGN_ACK_WARNING}");
+    for DumpThread { id, user, .. } in nonmembers {
+        tracing::warn!(user, "{NONMEMBER_ACK_WARNING}");
         clients::run_kill(sql, call, &format!("KILL CONNECTION {id}")).await?;
     }
     Ok(())

@@ -15,7 +15,7 @@ const UNSAFE_TABLES: &str = "\
     WHERE TABLE_SCHEMA NOT IN ('information_schema', 'performance_schema', 'mysql', 'sys', 'regent') \
     AND TABLE_TYPE IN ('BASE TABLE', 'SYSTEM VERSIONED') AND ENGINE IN ('Aria', 'MyISAM', 'ARCHIVE', 'CSV') \
     ORDER BY name LIMIT 4";
-const MAX_LISTED: usize = 3;
+const MAX_LISTED_TABLES: usize = 3;
 /// The scan reads every table's definition, so the pause after it is this many times its duration.
 const PAUSE_FACTOR: u32 = 1000;
 const MIN_INTERVAL: Duration = Duration::from_secs(60);
@@ -54,8 +54,8 @@ impl Mariadb {
         if tables.is_empty() {
             return Ok(());
         }
-        let more = if tables.len() > MAX_LISTED { " and others" } else { "" };
-        let names = tables[..tables.len().min(MAX_LISTED)].join(", ");
+        let more = if tables.len() > MAX_LISTED_TABLES { " and others" } else { "" };
+        let names = tables[..tables.len().min(MAX_LISTED_TABLES)].join(", ");
         Err(call.error(Fault::CrashUnsafe, format!("after a crash, {names}{more} may differ from the replicas")))
     }
 

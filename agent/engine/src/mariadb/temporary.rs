@@ -57,10 +57,10 @@ impl TemporaryOps for Mariadb {
     async fn begin(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("apply the binlog", deadline);
         let mut sql = self.control(&call).await?;
-        let snapshot = ServerState::read(&mut sql, &call.within(SQL_TIMEOUT)).await?;
-        if snapshot.is_fresh_clone() {
+        let state = ServerState::read(&mut sql, &call.within(SQL_TIMEOUT)).await?;
+        if state.is_fresh_clone() {
             // The base backup's transactions are in no local binlog, so seed the binlog's GTID state with them.
-            let set_gtids = format!("SET GLOBAL gtid_binlog_state={}", literal(&snapshot.slave_pos));
+            let set_gtids = format!("SET GLOBAL gtid_binlog_state={}", literal(&state.slave_pos));
             sql.run(&call.within(SQL_TIMEOUT), &set_gtids).await?;
         }
         if !temporary::memory_tables(&mut sql, &call).await?.is_empty() {

@@ -49,7 +49,7 @@ pub(super) fn outdated_error() -> EngineError {
 
 /// Whether the system tables have an older major version than the server. `mariadb-upgrade` refuses newer ones.
 pub(super) async fn is_needed(sql: &mut Session, call: &Call, config: &Config) -> Result<bool, EngineError> {
-    Ok(read_versions(sql, call, config).await?.is_some_and(|row| is_mismatch(&row) && newer_version(&row).is_none()))
+    Ok(read_versions(sql, call, config).await?.is_some_and(|row| major_differs(&row) && newer_version(&row).is_none()))
 }
 
 /// The system tables' major version, if it is newer than the server's. The server then cannot use the procedures, events and
@@ -69,7 +69,7 @@ fn newer_version(row: &Row) -> Option<String> {
     (recorded > running).then(|| format!("{}.{}", recorded.0, recorded.1))
 }
 
-fn is_mismatch(row: &Row) -> bool {
+fn major_differs(row: &Row) -> bool {
     let running = major_version(row.text("now"));
     running.is_some() && running != recorded_version(row.text("noted"))
 }
@@ -108,10 +108,10 @@ mod tests {
             let columns = [("now", "11.8.9-MariaDB-0+deb13u1"), ("noted", recorded)];
             Row::new(columns.map(|(name, value)| (name.to_owned(), Some(value.to_owned()))).to_vec())
         };
-        assert!(is_mismatch(&row("10.11.6-MariaDB")) && is_mismatch(&row("11.4.2-MariaDB")) && is_mismatch(&row("")));
-        assert!(!is_mismatch(&row("11.8.2-MariaDB")));
+        assert!(major_differs(&row("10.11.6-MariaDB")) && major_differs(&row("11.4.2-MariaDB")) && major_differs(&row("")));
+        assert!(!major_differs(&row("11.8.2-MariaDB")));
         let newer = ["12.3.3-MariaDB", "11.8.2-MariaDB", "10.11.6-MariaDB", ""].map(|recorded| newer_version(&row(recorded)));
         assert_eq!(newer, [Some("12.3".to_owned()), None, None, None]);
-        assert!(!is_mismatch(&row("uuid = 1\ntool_name = mariadb-backup\nserver_version = 11.8.9-MariaDB-log\n")));
+        assert!(!major_differs(&row("uuid = 1\ntool_name = mariadb-backup\nserver_version = 11.8.9-MariaDB-log\n")));
     }
 }

@@ -88,9 +88,9 @@ impl Mariadb {
     }
 }
 
-fn update_sql(account: &Row, priv_: &str) -> String {
+fn update_sql(account: &Row, priv_json: &str) -> String {
     let (user, host) = (literal(account.text("name")), literal(account.text("host")));
-    format!("UPDATE mysql.global_priv SET Priv = {priv_} WHERE User = {user} AND Host = {host}")
+    format!("UPDATE mysql.global_priv SET Priv = {priv_json} WHERE User = {user} AND Host = {host}")
 }
 
 /// `None` if the account needs no change.
@@ -121,8 +121,8 @@ fn rotate_sql(account: &Row, request: &NewPassword, hash: &str) -> Result<Option
     Ok(Some(update_sql(account, &format!("JSON_SET({changed}, '$.auth_or', {methods}, '$.{OLD_PASSWORD_KEY}', {record})"))))
 }
 
-fn with_password(priv_: &str, hash: &str, now: u64) -> String {
-    format!("JSON_SET({priv_}, '$.authentication_string', '{hash}', '$.password_last_changed', {now})")
+fn with_password(priv_json: &str, hash: &str, now: u64) -> String {
+    format!("JSON_SET({priv_json}, '$.authentication_string', '{hash}', '$.password_last_changed', {now})")
 }
 
 fn expire_sql(account: &Row) -> String {
@@ -130,13 +130,13 @@ fn expire_sql(account: &Row) -> String {
 }
 
 /// The SQL expression that removes the old password. Keeps any authentication methods that users have added since the rotation.
-fn without_old_password(account: &Row, priv_: &str) -> String {
+fn without_old_password(account: &Row, priv_json: &str) -> String {
     let path = account.optional("place").and_then(|path| path.strip_suffix(".authentication_string"));
     match path {
-        Some(_) if account.number("ways") == Some(2) => format!("JSON_REMOVE({priv_}, '$.auth_or', '$.{OLD_PASSWORD_KEY}')"),
-        Some(path) => format!("JSON_REMOVE({priv_}, {}, '$.{OLD_PASSWORD_KEY}')", literal(path)),
+        Some(_) if account.number("ways") == Some(2) => format!("JSON_REMOVE({priv_json}, '$.auth_or', '$.{OLD_PASSWORD_KEY}')"),
+        Some(path) => format!("JSON_REMOVE({priv_json}, {}, '$.{OLD_PASSWORD_KEY}')", literal(path)),
         // After a user's ALTER USER, `auth_or` has only the current password, so remove the whole list.
-        None if account.number("ways") == Some(0) => format!("JSON_REMOVE({priv_}, '$.auth_or', '$.{OLD_PASSWORD_KEY}')"),
-        None => format!("JSON_REMOVE({priv_}, '$.{OLD_PASSWORD_KEY}')"),
+        None if account.number("ways") == Some(0) => format!("JSON_REMOVE({priv_json}, '$.auth_or', '$.{OLD_PASSWORD_KEY}')"),
+        None => format!("JSON_REMOVE({priv_json}, '$.{OLD_PASSWORD_KEY}')"),
     }
 }

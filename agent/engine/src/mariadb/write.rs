@@ -81,14 +81,14 @@ pub(super) fn semi_sync_value(call: &Call, rule: &SyncRule) -> Result<&'static s
     }
 }
 
-/// Removes a promoted server's old channel, and starts the event scheduler if the user wants `events`.
-pub(super) async fn finish_promotion(sql: &mut Session, call: &Call, events: bool) -> Result<(), SqlError> {
+/// Removes a promoted server's old channel, and starts the event scheduler if `wants_events` is set.
+pub(super) async fn finish_promotion(sql: &mut Session, call: &Call, wants_events: bool) -> Result<(), SqlError> {
     // Do nothing if the server has been fenced or has become a replica since the promotion.
     let state = ServerState::read(sql, call).await?;
     if state.read_only {
         return Ok(());
     }
-    if events {
+    if wants_events {
         sql.run(call, "SET GLOBAL event_scheduler=ON").await?;
     }
     if state.channel.is_some() { sql.run(call, "RESET SLAVE ALL").await } else { Ok(()) }
@@ -99,7 +99,7 @@ pub(super) async fn demote(
     sql: &mut Session,
     call: &Call,
     target: &Target,
-    events: bool,
+    wants_events: bool,
 ) -> Result<(Demoted, Option<Session>), EngineError> {
     if let Err(failed) = set_read_only(sql, call, call.remaining().saturating_sub(DEMOTE_RESERVE)).await {
         if failed.number == 0 {
@@ -108,12 +108,12 @@ pub(super) async fn demote(
         let blockers = describe_blockers(sql, call).await.unwrap_or_default();
         return Err(call.error(Fault::Refused, format!("writes could not be stopped in time: {blockers}")));
     }
-    if events {
+    if wants_events {
         sql.run(call, "SET GLOBAL event_scheduler=OFF").await?;
     }
     kill_in_flight_ddl(sql, call).await?;
     end_xa_clients(sql, call).await?;
-    let lock = match write_lock::acquire(sql, call, target, events).await {
+    let lock = match write_lock::acquire(sql, call, target, wants_events).await {
         Ok(lock) => lock,
         Err(error) => return Err(abort_demotion(sql, call, &error.detail).await),
     };
@@ -138,14 +138,14 @@ pub(super) async fn set_read_only(sql: &mut Session, call: &Call, timeout: Durat
 /// DDL, so that DDL would be acknowledged but missing from the final position.
 async fn kill_in_flight_ddl(sql: &mut Session, call: &Call) -> Result<(), EngineError> {
     loop {
-        let late = sql.rows(call, &format!("SELECT id {FROM_CLIENT_SESSIONS} {IN_FLIGHT_DDL}")).await?;
-        if late.is_empty() {
+        let ddl_sessions = sql.rows(call, &format!("SELECT id {FROM_CLIENT_SESSIONS} {IN_FLIGHT_DDL}")).await?;
+        if ddl_sessions.is_empty() {
             return Ok(());
         }
         if call.remaining() < DEMOTE_RESERVE / 2 {
             return Err(abort_demotion(sql, call, "DDL is still running").await);
         }
-        kill_soft(sql, call, "QUERY", &late).await?;
+        kill_soft(sql, call, "QUERY", &ddl_sessions).await?;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -202,7 +202,7 @@ pub(super) async fn soft_fence(
     sql: &mut Session,
     call: &Call,
     target: &Target,
-    events: bool,
+    wants_events: bool,
 ) -> Result<Option<Session>, EngineError> {
     admit_clients(sql, call, false).await?;
     let timeout = call.remaining().saturating_sub(TIME_RESERVE);
@@ -214,11 +214,11 @@ pub(super) async fn soft_fence(
     if !state.read_only {
         return Err(call.error(Fault::Server, "read_only was switched off outside Regent"));
     }
-    if events {
+    if wants_events {
         sql.run(call, "SET GLOBAL event_scheduler=OFF").await?;
     }
     end_clients(sql, call).await?;
-    write_lock::acquire(sql, call, target, events).await
+    write_lock::acquire(sql, call, target, wants_events).await
 }
 
 /// Admits clients, or keeps new ones out.

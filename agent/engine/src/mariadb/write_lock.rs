@@ -29,9 +29,9 @@ pub(super) async fn acquire(
     sql: &mut Session,
     call: &Call,
     target: &Target,
-    events: bool,
+    wants_events: bool,
 ) -> Result<Option<Session>, EngineError> {
-    if !events && sql.row(call, BYPASS_ACCOUNTS).await?.is_none() {
+    if !wants_events && sql.row(call, BYPASS_ACCOUNTS).await?.is_none() {
         return Ok(None);
     }
     let mut session = target.connect(call).await?;

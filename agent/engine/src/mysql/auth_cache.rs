@@ -60,9 +60,9 @@ impl AuthCache {
         let (port, known) = (self.port, Arc::clone(&self.accounts));
         tokio::spawn(async move {
             let entries = known.lock().unwrap_or_else(PoisonError::into_inner).clone();
-            for LoginState { user, password, refused_passwords: refused } in entries {
+            for LoginState { user, password, refused_passwords } in entries {
                 let passwords = spawn_blocking(move || password.known()).await.unwrap_or_default();
-                for text in passwords.into_iter().filter(|text| !refused.contains(text)) {
+                for text in passwords.into_iter().filter(|text| !refused_passwords.contains(text)) {
                     let target = Target::new("127.0.0.1", port, &user, &Secret::new(text.clone()));
                     let Err(error) = target.connect(&Call::new("log in for clients without TLS", LOGIN_TIMEOUT)).await else {
                         continue;

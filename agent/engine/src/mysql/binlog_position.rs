@@ -96,7 +96,7 @@ mod tests {
     const SERVER: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
 
     fn position(file: &str, offset: u64) -> BinlogPosition {
-        BinlogPosition::new(&pseudo_uuid(SERVER), file, offset).expect("a place")
+        BinlogPosition::new(&pseudo_uuid(SERVER), file, offset).expect("a position")
     }
 
     #[test]
@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn positions_of_different_servers_are_unrelated() {
-        let other = BinlogPosition::new(&pseudo_uuid(&SERVER.replace("3e11", "4e11")), "binlog.000001", 4).expect("a place");
+        let other = BinlogPosition::new(&pseudo_uuid(&SERVER.replace("3e11", "4e11")), "binlog.000001", 4).expect("a position");
         assert!(!position("binlog.000002", 4).gtids().contains(&other.gtids()));
         assert!(has_pseudo_uuid(&format!("{SERVER}:1-5,{}", other.gtids())) && !has_pseudo_uuid(&format!("{SERVER}:1-5:7-9")));
     }

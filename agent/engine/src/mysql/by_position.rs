@@ -109,10 +109,10 @@ impl Mysql {
         session: &mut Session,
         call: &Call,
     ) -> Result<(), EngineError> {
-        let flag = semi_sync_sql(endpoint);
+        let ack_sql = semi_sync_sql(endpoint);
         match state.channel.as_ref().filter(|channel| channel.applier_on && self.is_configured_for(channel, endpoint)) {
             Some(channel) if channel.receiver_state == "ON" => return Ok(()),
-            Some(_) => session.run(call, &format!("STOP REPLICA IO_THREAD; {flag}; START REPLICA IO_THREAD")).await?,
+            Some(_) => session.run(call, &format!("STOP REPLICA IO_THREAD; {ack_sql}; START REPLICA IO_THREAD")).await?,
             None => {
                 // A file and offset can exist in any server's binlog, so resume only once a reported position shows that the
                 // source is the same server.
@@ -123,7 +123,8 @@ impl Mysql {
                 let lost = || call.error(Fault::Diverged, UNKNOWN_POSITION_ERROR);
                 let (options, applied) =
                     (self.receiver_options(endpoint), state.file_pos().ok_or_else(lost)?.change_source_options());
-                let sql = format!("RESET REPLICA ALL; {flag}; CHANGE REPLICATION SOURCE TO {options}, {applied}; START REPLICA");
+                let sql =
+                    format!("RESET REPLICA ALL; {ack_sql}; CHANGE REPLICATION SOURCE TO {options}, {applied}; START REPLICA");
                 session.run(call, &sql).await?;
                 self.config.replication_password.mark_on_receiver();
             }

@@ -68,7 +68,7 @@ mod tests {
         assert!(DonorRelay::start_if_needed("10.0.0.2", 1).await.expect("no relay").is_none());
         let donor = TcpListener::bind("[::1]:0").await.expect("listen");
         let port = donor.local_addr().expect("an address").port();
-        let relay = DonorRelay::start_if_needed("::1", port).await.expect("a relay").expect("needed");
+        let relay = DonorRelay::start_if_needed("::1", port).await.expect("start the relay").expect("IPv6 needs a relay");
         let mut recipient = TcpStream::connect(("127.0.0.1", relay.port())).await.expect("connect");
         recipient.write_all(b"data?").await.expect("write");
         let mut received = [0; 5];

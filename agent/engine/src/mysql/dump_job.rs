@@ -83,7 +83,7 @@ mod tests {
             SourceEndpoint { host: "old".to_owned(), port: 3306, login, password, is_site: false, closed_by_hand: false };
         let dump_args = ["--databases", "--", "mysql", "shop"].map(str::to_owned).to_vec();
         let job = mysql.dump_job(&endpoint, dump_args, Path::new("/data.new"));
-        let Job::Tool { args, secrets, .. } = job else { panic!("a tool") };
+        let Job::Tool { args, secrets, .. } = job else { panic!("not a tool job") };
         let count: usize = args[3].parse().expect("a number");
         assert_eq!(&args[4 + count - 2..4 + count], ["mysql", "shop"]);
         let server = &args[4 + count..];

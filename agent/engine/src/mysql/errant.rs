@@ -39,7 +39,7 @@ impl ErrantTransactions for Mysql {
         let missing = found.minus(&executed_gtids(sql, call).await?);
         for (source, number) in missing.gtids() {
             // `super_read_only` allows empty transactions, so hold the control connection to keep a demotion out until the commit.
-            let _role = self.control(call).await?;
+            let _control_guard = self.control(call).await?;
             let call = &call.within(COMMIT_TIMEOUT);
             let busy = format!("SELECT @@GLOBAL.read_only OR LOCATE({}, @@GLOBAL.gtid_owned) AS busy", literal(source));
             if sql.row(call, &busy).await?.is_none_or(|row| row.flag("busy")) {

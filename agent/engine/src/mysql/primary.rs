@@ -176,7 +176,7 @@ impl Mysql {
     /// server ends that wait without committing.
     pub(super) async fn fence(&self, call: &Call) -> Result<(), EngineError> {
         let mut session = match self.control.lock(&call.within(CONTROL_TIMEOUT)).await {
-            Ok(lease) => FenceSession::Control(lease),
+            Ok(guard) => FenceSession::Control(guard),
             Err(_) => FenceSession::Dedicated(Box::new(self.admin_port.connect(call).await?)),
         };
         let session = session.get();
@@ -215,7 +215,7 @@ pub(super) fn sync_rule_sql(rule: &SyncRule) -> String {
 impl FenceSession<'_> {
     fn get(&mut self) -> &mut Session {
         match self {
-            Self::Control(lease) => lease,
+            Self::Control(guard) => guard,
             Self::Dedicated(session) => session,
         }
     }

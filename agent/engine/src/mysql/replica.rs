@@ -226,10 +226,10 @@ impl Mysql {
     /// the server joins a thread that polls once a second. So the receiver starts first, then semi-sync is disabled, and then the
     /// applier, which semi-sync would block, starts.
     async fn rejoin_as_replica(&self, upstream: &Upstream, session: &mut Session, call: &Call) -> Result<(), EngineError> {
-        let flag = semi_sync_sql(upstream);
+        let ack_sql = semi_sync_sql(upstream);
         let options = self.receiver_options(upstream);
         let sql = format!(
-            "STOP REPLICA; {flag}; CHANGE REPLICATION SOURCE TO {options}, SOURCE_AUTO_POSITION = 1; START REPLICA IO_THREAD; \
+            "STOP REPLICA; {ack_sql}; CHANGE REPLICATION SOURCE TO {options}, SOURCE_AUTO_POSITION = 1; START REPLICA IO_THREAD; \
              {SOURCE_SEMI_SYNC_OFF}; START REPLICA SQL_THREAD"
         );
         Ok(session.run(call, &sql).await?)
@@ -243,10 +243,10 @@ impl Mysql {
         session: &mut Session,
         call: &Call,
     ) -> Result<(), EngineError> {
-        let flag = semi_sync_sql(upstream);
+        let ack_sql = semi_sync_sql(upstream);
         let options = self.receiver_options(upstream);
         if state.channel.is_none() {
-            let sql = format!("{flag}; CHANGE REPLICATION SOURCE TO {options}, SOURCE_AUTO_POSITION = 1; START REPLICA");
+            let sql = format!("{ack_sql}; CHANGE REPLICATION SOURCE TO {options}, SOURCE_AUTO_POSITION = 1; START REPLICA");
             return Ok(session.run(call, &sql).await?);
         }
         let start = "STOP REPLICA IO_THREAD; START REPLICA SQL_THREAD";
@@ -258,7 +258,7 @@ impl Mysql {
             }
             tracing::info!(error = %failed, "replacing the replication channel that was cloned from the donor");
             let sql = format!(
-                "RESET REPLICA ALL; {flag}; CHANGE REPLICATION SOURCE TO {options}, SOURCE_AUTO_POSITION = 1; START REPLICA"
+                "RESET REPLICA ALL; {ack_sql}; CHANGE REPLICATION SOURCE TO {options}, SOURCE_AUTO_POSITION = 1; START REPLICA"
             );
             return Ok(session.run(call, &sql).await?);
         }
@@ -267,12 +267,12 @@ impl Mysql {
         if !channel.applier_on {
             if self.is_configured_for(channel, upstream) && !channel.diverged() {
                 // Start the receiver anyway: it can acknowledge commits while the applier is stopped.
-                session.run(call, &format!("{flag}; START REPLICA IO_THREAD")).await?;
+                session.run(call, &format!("{ack_sql}; START REPLICA IO_THREAD")).await?;
             }
             let fault = if channel.diverged() { Fault::Diverged } else { Fault::Server };
             return Err(call.error(fault, format!("the applier is not running: {}", channel.applier_error.1)));
         }
-        let sql = format!("{flag}; CHANGE REPLICATION SOURCE TO {options}; START REPLICA IO_THREAD");
+        let sql = format!("{ack_sql}; CHANGE REPLICATION SOURCE TO {options}; START REPLICA IO_THREAD");
         Ok(session.run(call, &sql).await?)
     }
 
@@ -410,7 +410,7 @@ mod tests {
     #[test]
     fn primarys_own_uncommitted_transactions_are_not_errant() {
         let call = Call { action: "test", deadline: tokio::time::Instant::now() };
-        let missing = parse_gtids(&format!("{A}:7-9:tag:2,{B}:3"), &call).expect("a set");
+        let missing = parse_gtids(&format!("{A}:7-9:tag:2,{B}:3"), &call).expect("parse the GTID set");
         assert_eq!(errant_gtids(&missing, A).to_string(), format!("{B}:3"));
         assert_eq!(errant_gtids(&missing, ""), missing);
     }

@@ -246,7 +246,7 @@ mod tests {
     #[test]
     fn every_option_that_regent_overrides_is_refused_as_a_user_parameter() {
         let args = arguments(&config(&[("sql_mode", "ANSI")]), Acknowledge::Disk);
-        let index = args.iter().position(|arg| arg == "--sql-mode=ANSI").expect("the user's");
+        let index = args.iter().position(|arg| arg == "--sql-mode=ANSI").expect("find the user's option");
         for arg in &args[index + 1..] {
             let name = arg.trim_start_matches('-').split('=').next().unwrap_or_default();
             assert!(server_settings::check(EngineKind::Mysql, name).is_err(), "{name} is overridden and not refused");

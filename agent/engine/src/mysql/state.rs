@@ -120,8 +120,8 @@ impl State {
     pub(super) async fn stop_receiver_and_read(session: &mut Session, call: &Call) -> Result<Self, EngineError> {
         let sql = format!("STOP REPLICA IO_THREAD;{SERVER_SQL};{STOPPED_CHANNEL_SQL}");
         let state = Self::query(&sql, session, call).await?;
-        let idle = state.channel.as_ref().is_some_and(|channel| !channel.applier_on || channel.is_by_position());
-        if idle { Self::read(session, call).await } else { Ok(state) }
+        let needs_full_state = state.channel.as_ref().is_some_and(|channel| !channel.applier_on || channel.is_by_position());
+        if needs_full_state { Self::read(session, call).await } else { Ok(state) }
     }
 
     async fn query(sql: &str, session: &mut Session, call: &Call) -> Result<Self, EngineError> {

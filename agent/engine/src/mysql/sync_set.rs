@@ -11,7 +11,7 @@ use super::{Mysql, accounts};
 use crate::config::replication_account;
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::clients;
-use crate::mysql_family::session::{Call, FOREIGN_ACK_WARNING, Row, Session, literal};
+use crate::mysql_family::session::{Call, NONMEMBER_ACK_WARNING, Row, Session, literal};
 use crate::types::{Attached, SyncRule};
 
 /// Lists the connected binlog readers. A semi-sync replica is recognized by a user variable in its session.
@@ -127,7 +127,7 @@ async fn kill_nonmember_semi_sync(row: &Row, session: &mut Session, call: &Call)
         return Ok(());
     }
     let (user, host) = (row.text("user"), row.text("host"));
-    tracing::warn!(user, host, "{FOREIGN_ACK_WARNING}");
+    tracing::warn!(user, host, "{NONMEMBER_ACK_WARNING}");
     clients::run_kill(session, call, &format!("KILL {}", row.text("id"))).await
 }
 

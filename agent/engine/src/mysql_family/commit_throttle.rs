@@ -13,7 +13,7 @@ use super::session::{Call, PersistentConnection};
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
 
-/// More commits than ever wait together, and a number that no user would choose.
+/// The commit count that marks a delay as Regent's: larger than any commit group, and a number that no user would choose.
 const MARKER_COUNT: u64 = 99_997;
 
 pub(crate) struct CommitThrottle {
@@ -36,10 +36,8 @@ impl ThrottleState {
     fn observe(&mut self, commits: u64, us: u64) -> [bool; 2] {
         let is_marked = commits == MARKER_COUNT;
         let is_ours = [is_marked, if self.own_delays.is_empty() { is_marked } else { self.own_delays.contains(&us) }];
-        for ((user_values, value), _) in
-            self.user_values.iter_mut().zip([commits, us]).zip(is_ours).filter(|(_, is_ours)| !is_ours)
-        {
-            *user_values = value.to_string();
+        for ((saved, value), _) in self.user_values.iter_mut().zip([commits, us]).zip(is_ours).filter(|(_, is_ours)| !is_ours) {
+            *saved = value.to_string();
         }
         is_ours
     }

@@ -36,8 +36,8 @@ pub(crate) struct Events {
 }
 
 impl Events {
-    pub(crate) fn new(logged: Target, lock: Arc<Mutex<()>>) -> Self {
-        Self { binlogged_target: logged, write_lock: lock, recorded_statuses: Arc::default() }
+    pub(crate) fn new(binlogged_target: Target, lock: Arc<Mutex<()>>) -> Self {
+        Self { binlogged_target, write_lock: lock, recorded_statuses: Arc::default() }
     }
 
     /// After a promotion, gives each event the status that it had on the former primary. Runs in the background.
@@ -123,18 +123,19 @@ pub(crate) async fn review_restored(session: &mut Session, call: &Call, handover
     Ok(notes)
 }
 
-/// Reports the enabled events of a partially restored database, and disables them if `hold` is set. Call it after
+/// Reports the enabled events of a partially restored database, and disables them if `should_disable` is set. Call it after
 /// [`review_restored`].
 pub(crate) async fn review_database(
     session: &mut Session,
     call: &Call,
     database: &str,
-    hold: bool,
+    should_disable: bool,
 ) -> Result<Vec<String>, EngineError> {
     let (events, mut notes) = (session.rows(call, &format!("{LIST_EVENTS_SQL} WHERE STATUS <> 'DISABLED'")).await?, Vec::new());
     for event in events.iter().filter(|event| event.text("db") == database) {
         notes.push(
-            disable_or_warn(session, call, event, hold, "runs as soon as it is restored. --hold-events disables it").await?,
+            disable_or_warn(session, call, event, should_disable, "runs as soon as it is restored. --hold-events disables it")
+                .await?,
         );
     }
     Ok(notes)
@@ -144,11 +145,11 @@ async fn disable_or_warn(
     session: &mut Session,
     call: &Call,
     event: &Row,
-    hold: bool,
+    should_disable: bool,
     warning: &str,
 ) -> Result<String, EngineError> {
     let name = format!("event {}.{}", event.text("db"), event.text("name"));
-    if !hold {
+    if !should_disable {
         return Ok(format!("{name} {warning}"));
     }
     disable(session, call, event).await?;

@@ -20,7 +20,7 @@ const HOUR: u64 = 3600;
 /// MariaDB's maximum: 99 days.
 const MAX_EXPIRY_S: u64 = 99 * 86_400;
 /// An expiry that Regent raised is this many seconds past a whole hour, so that a restarted agent can tell it from the user's.
-const MARKER_S: u64 = 7;
+const RAISED_MARKER_S: u64 = 7;
 
 /// The user's expiry in seconds, as last read from the server. 0 if it was never read.
 #[derive(Debug, Default)]
@@ -37,7 +37,7 @@ pub(crate) async fn retain(
     let current = sql.row(call, "SELECT @@GLOBAL.binlog_expire_logs_seconds AS now").await?.and_then(|row| row.number("now"));
     // 0 keeps binlogs forever.
     let Some(current) = current.filter(|current| *current > 0) else { return Ok(()) };
-    let is_raised = current % HOUR == MARKER_S;
+    let is_raised = current % HOUR == RAISED_MARKER_S;
     if !is_raised {
         cache.0.store(current, Ordering::Relaxed);
     }
@@ -75,7 +75,7 @@ fn configured_expiry(settings: &[(String, String)]) -> u64 {
 /// The expiry that keeps all unarchived binlogs. Rounded up to whole hours, so that it rarely changes.
 fn needed_expiry(normal: u64, archived: &ArchivedLog) -> u64 {
     let needed = archived.age.as_secs() + HOUR;
-    if needed <= normal { normal } else { (needed.next_multiple_of(HOUR) + HOUR).min(MAX_EXPIRY_S - HOUR) + MARKER_S }
+    if needed <= normal { normal } else { (needed.next_multiple_of(HOUR) + HOUR).min(MAX_EXPIRY_S - HOUR) + RAISED_MARKER_S }
 }
 
 #[cfg(test)]
@@ -95,8 +95,8 @@ mod tests {
         };
         assert_eq!(needed_expiry(DEFAULT_EXPIRY_S, &lag(0)), DEFAULT_EXPIRY_S);
         assert_eq!(needed_expiry(DEFAULT_EXPIRY_S, &lag(22)), DEFAULT_EXPIRY_S);
-        assert_eq!(needed_expiry(DEFAULT_EXPIRY_S, &lag(23)), 26 * HOUR + MARKER_S);
-        assert_eq!(needed_expiry(DEFAULT_EXPIRY_S, &lag(24 * 365)), MAX_EXPIRY_S - HOUR + MARKER_S);
+        assert_eq!(needed_expiry(DEFAULT_EXPIRY_S, &lag(23)), 26 * HOUR + RAISED_MARKER_S);
+        assert_eq!(needed_expiry(DEFAULT_EXPIRY_S, &lag(24 * 365)), MAX_EXPIRY_S - HOUR + RAISED_MARKER_S);
     }
 
     #[test]

@@ -132,13 +132,12 @@ impl Profiler for MysqlProfiler {
     }
 
     async fn unused_indexes(&self, deadline: Duration) -> Result<UnusedIndexes, EngineError> {
-        let Dialect {
-            index_stats_enabled: counts_index_use, index_stats_hint: counting_hint, unused_condition: is_unused, ..
-        } = *self.dialect;
+        let Dialect { index_stats_enabled, index_stats_hint, unused_condition, .. } = *self.dialect;
         let call = Call::new("find unused indexes", deadline);
         let mut connection = self.connection.lock(&call).await?;
-        if !connection.row(&call, &format!("SELECT {counts_index_use} AS counts")).await?.is_some_and(|row| row.flag("counts")) {
-            return Ok(UnusedIndexes { indexes: Vec::new(), incomplete: Some(counting_hint.to_owned()) });
+        if !connection.row(&call, &format!("SELECT {index_stats_enabled} AS counts")).await?.is_some_and(|row| row.flag("counts"))
+        {
+            return Ok(UnusedIndexes { indexes: Vec::new(), incomplete: Some(index_stats_hint.to_owned()) });
         }
         // Skip full-text indexes, whose use neither engine counts.
         let sql = format!(
@@ -147,7 +146,7 @@ impl Profiler for MysqlProfiler {
                AND z.table_name = s.table_name AND z.index_name = s.index_name AND z.stat_name = 'size' \
              WHERE s.table_schema NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema', 'regent') \
                AND s.non_unique = 1 AND s.seq_in_index = 1 AND s.index_type <> 'FULLTEXT' \
-               AND (s.table_schema, s.table_name, s.index_name) {is_unused} ORDER BY bytes DESC LIMIT {INDEXES_MAX}"
+               AND (s.table_schema, s.table_name, s.index_name) {unused_condition} ORDER BY bytes DESC LIMIT {INDEXES_MAX}"
         );
         let rows = connection.rows(&call, &sql).await?;
         let index = |row: &Row| Index {

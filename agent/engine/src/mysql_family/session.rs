@@ -47,7 +47,7 @@ pub(crate) const DIVERGENCE_ERRORS: &[u64] = &[
     1125, 1128, 1304, 1305, 1359, 1360, 1507, 1517, 1537, 1539, 1826,
 ];
 
-pub(crate) const FOREIGN_ACK_WARNING: &str = "Disconnected a non-member replica that acknowledged commits; switch \
+pub(crate) const NONMEMBER_ACK_WARNING: &str = "Disconnected a non-member replica that acknowledged commits; switch \
      rpl_semi_sync_replica_enabled (rpl_semi_sync_slave_enabled) off there";
 
 /// An engine call's action and deadline, which all its statements share.

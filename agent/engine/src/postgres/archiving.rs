@@ -50,7 +50,7 @@ pub struct ArchiveReport {
 
 impl Postgres {
     pub(super) async fn maintain_archive(&self, host: &dyn Host, call: Call) -> Result<ArchiveReport, EngineError> {
-        if self.state().archive_is_off {
+        if self.state().is_archive_mode_off {
             return Ok(ArchiveReport::default());
         }
         // A short timeout, because health probes share this connection.

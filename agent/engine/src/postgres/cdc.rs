@@ -27,7 +27,7 @@ use crate::types::SyncRule;
 pub(super) const SLOT_SYNC_SINCE: u32 = 17;
 
 /// An inactive slot is reported once it retains this many bytes, or a quarter of the free disk space.
-const WARN_BYTES: u64 = 1 << 30;
+const SLOT_WARN_BYTES: u64 = 1 << 30;
 
 /// SQL for the bytes of WAL that a slot retains.
 pub(super) const RETAINED_WAL_SQL: &str = "pg_wal_lsn_diff(CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END, restart_lsn)";
@@ -85,7 +85,7 @@ impl CdcState {
         self.was_primary = true;
     }
 
-    pub(super) fn set_replica_space(&mut self, free_bytes: Option<u64>) {
+    pub(super) fn set_replica_free_bytes(&mut self, free_bytes: Option<u64>) {
         self.replica_free_bytes = free_bytes;
     }
 
@@ -204,8 +204,7 @@ impl Postgres {
             };
             if retention_limit(&slot, free_space, replica_space).is_some_and(|limit| slot.kept_bytes > limit) {
                 drop_slot(&mut session, &slot).await;
-            } else if !slot.active && slot.kept_bytes > free_space.map_or(WARN_BYTES, |free_space| WARN_BYTES.min(free_space / 4))
-            {
+            } else if !slot.active && slot.kept_bytes > free_space.map_or(SLOT_WARN_BYTES, |free| SLOT_WARN_BYTES.min(free / 4)) {
                 let (name, retained) = (&slot.name, slot.kept_bytes >> 20);
                 let message = || format!("slot {name} retains {retained} MiB of WAL, and has no active consumer");
                 report.trouble.get_or_insert_with(|| call.error(Fault::Reader, message()));

@@ -1,4 +1,4 @@
-//! The read-only role of consistency checks. The primary creates it when a check first needs it.
+//! The read-only role for consistency checks. The primary creates it when a check first needs it.
 
 use super::session::{Call, Target, identifier, literal};
 use super::sync_rule::skip_login_triggers_sql;

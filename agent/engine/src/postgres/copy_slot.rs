@@ -14,7 +14,7 @@ use super::Postgres;
 use super::session::{Call, SessionGuard, Target, literal};
 use crate::error::EngineError;
 
-/// Appended to a member's account name to name the slot, which must outlast the clone's replay until it streams.
+/// The slot's name is the member's account name plus this suffix. The slot must last until the clone has replayed and streams.
 pub(super) const CLONE_SLOT_SUFFIX: &str = "_copy";
 
 /// The error that a stream gets when its slot is removed.

@@ -10,7 +10,7 @@ use crate::error::EngineError;
 use crate::tcp_table;
 
 impl Postgres {
-    pub(super) async fn end_dead_clients_now(&self, call: Call) -> Result<(), EngineError> {
+    pub(super) async fn terminate_dead_clients(&self, call: Call) -> Result<(), EngineError> {
         // Reading the kernel's TCP socket table takes milliseconds, so skip it unless the retransmission count has changed.
         let retries = tcp_table::retry_count();
         let before = std::mem::replace(&mut self.state().tcp_retries, retries);

@@ -120,8 +120,8 @@ async fn compare_with_upstream(
     }
     let size = row.parse::<u64>("segment").filter(|size| *size > 0).unwrap_or(16 << 20);
     let number = replica.lsn.0 / size;
-    let per_file = (1_u64 << 32) / size;
-    let name = format!("{:08X}{:08X}", number / per_file, number % per_file);
+    let segments_per_4gib = (1_u64 << 32) / size;
+    let name = format!("{:08X}{:08X}", number / segments_per_4gib, number % segments_per_4gib);
     // Look for the segment on any timeline, because a fork copies it. If it is missing and later segments exist, it was removed.
     let sql = format!("SELECT 1 FROM pg_ls_waldir() WHERE length(name) = 24 AND substr(name, 9) = '{name}'");
     if primary.rows(&sql).await?.is_empty() && number < upstream.lsn.0 / size {
@@ -137,7 +137,7 @@ async fn compare_with_upstream(
         // A primary sends the fork's segment from the next timeline's file. That file is missing if the primary knew of the
         // timeline but never received it, or if the file was renamed for archiving.
         let number = fork.0 / size;
-        let name = format!("{next:08X}{:08X}{:08X}", number / per_file, number % per_file);
+        let name = format!("{next:08X}{:08X}{:08X}", number / segments_per_4gib, number % segments_per_4gib);
         if fork.0 % size != 0 && primary.rows(&format!("SELECT 1 FROM pg_ls_waldir() WHERE name = '{name}'")).await?.is_empty() {
             return Ok(Diagnosis::Diverged(format!(
                 "the primary has no WAL segment {name}, which this replica needs to switch timelines"

@@ -67,7 +67,7 @@ fn default_privileges_sql(application: &Application) -> String {
 }
 
 impl Postgres {
-    pub(super) async fn initialise_now(&self, host: &dyn Host, members: &[MemberId]) -> Result<(), EngineError> {
+    pub(super) async fn initialise_data_dir(&self, host: &dyn Host, members: &[MemberId]) -> Result<(), EngineError> {
         self.check_version(host, true).await?;
         bootstrap::begin_init(host).await?;
         self.initdb(host).await?;
@@ -200,7 +200,7 @@ impl Postgres {
         session.run(&format!("CREATE DATABASE {} OWNER {owner}", identifier(database))).await
     }
 
-    pub(super) async fn reclone_now(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
+    pub(super) async fn reclone_member(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
         // Create a replication slot only if the donor's agent will drop it later. On a server outside this cluster, the slot
         // would retain WAL forever.
         self.copy_from_donor(host, donor, CopyPurpose::Member { follows: donor.keeps_log }).await
@@ -286,7 +286,7 @@ impl Postgres {
         Some(FileContent { path: self.config.run_dir.join(DONOR_CA), text })
     }
 
-    pub(super) async fn stopped_position_now(&self, host: &dyn Host) -> Result<Option<Position>, EngineError> {
+    pub(super) async fn read_shutdown_position(&self, host: &dyn Host) -> Result<Option<Position>, EngineError> {
         let args = vec!["-D".to_owned(), self.config.data_dir.display().to_string()];
         let text = run_tool_for_output(host, "run pg_controldata", Tool::PgControldata, args).await?;
         let Some((timeline, checkpoint)) = shutdown_checkpoint(&text) else { return Ok(None) };

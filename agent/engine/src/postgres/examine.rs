@@ -16,8 +16,8 @@ const LARGEST_SEGMENT: u64 = 32 << 20;
 /// Preloaded libraries of other HA managers, which promote on their own.
 const HA_MANAGERS: [&str; 3] = ["repmgr", "pg_auto_failover", "pgautofailover"];
 
-pub(crate) async fn run_preflight(access: &SocketLogin) -> Result<PreflightReport, EngineError> {
-    Ok(build_report(&Facts::read(access).await?))
+pub(crate) async fn run_preflight(login: &SocketLogin) -> Result<PreflightReport, EngineError> {
+    Ok(build_report(&Facts::read(login).await?))
 }
 
 fn build_report(facts: &Facts) -> PreflightReport {
@@ -42,52 +42,52 @@ fn build_report(facts: &Facts) -> PreflightReport {
 }
 
 fn collect_findings(facts: &Facts) -> Vec<Finding> {
-    let about = Finding::for_objects;
+    let finding = Finding::for_objects;
     let mut findings: Vec<Finding> = [
-        about(
+        finding(
             true,
             &facts.tablespaces,
             "tablespaces outside of the data directory",
             "ALTER TABLE … SET TABLESPACE pg_default (ALTER DATABASE for whole databases), then DROP TABLESPACE",
         ),
-        about(
+        finding(
             true,
             &facts.unlogged_relations,
             "unlogged tables and sequences would lose their contents: a member's server begins as a standby, which empties them",
             "ALTER TABLE or ALTER SEQUENCE … SET LOGGED, or TRUNCATE where the rows do not matter",
         ),
-        about(true, &facts.reserved_roles, "roles with names that Regent reserves", "ALTER ROLE … RENAME TO …, or drop them"),
-        about(
+        finding(true, &facts.reserved_roles, "roles with names that Regent reserves", "ALTER ROLE … RENAME TO …, or drop them"),
+        finding(
             true,
             &facts.logical_slots,
             "logical replication slots: with wal_level=replica the server does not start",
             "stop their consumers, then SELECT pg_drop_replication_slot('…')",
         ),
-        about(
+        finding(
             true,
             &facts.physical_slots,
             "replication slots of standbys that will not be members: they would retain WAL indefinitely",
             "stop those standbys, then SELECT pg_drop_replication_slot('…')",
         ),
-        about(
+        finding(
             true,
             &facts.standbys,
             "standbys or backups stream from it",
             "run `regent adopt --set-aside` on its replicas' machines to stop them and keep their data; stop any other consumers",
         ),
-        about(
+        finding(
             true,
             &facts.stale_collations,
             "the collation has changed since the indexes were built",
             "REINDEX DATABASE in each, then ALTER DATABASE … REFRESH COLLATION VERSION",
         ),
-        about(
+        finding(
             false,
             &facts.roles_without_password,
             "these roles have no password and cannot log in where members require one",
             "ALTER ROLE … PASSWORD",
         ),
-        about(
+        finding(
             false,
             &facts.extensions,
             "every member needs these extensions in the same version",
@@ -98,7 +98,7 @@ fn collect_findings(facts: &Facts) -> Vec<Finding> {
     .flatten()
     .collect();
     if !facts.custom_rules.is_empty() {
-        findings.extend(about(
+        findings.extend(finding(
             true,
             &facts.rule_errors,
             "its client authentication rules, which would be migrated, have errors",

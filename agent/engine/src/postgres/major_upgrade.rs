@@ -34,7 +34,7 @@ const INITDB_PROPERTIES: &str = "\
     (SELECT count(*) FROM pg_tablespace WHERE oid > 16383)::text AS spaces FROM pg_database d WHERE datname = 'template0'";
 
 /// Removes a column option that only version 17.12 knows, and that `pg_upgrade` would pass to the new version.
-const DROP_ATTVER: &str = "\
+const DROP_ATTVER_OPTION_SQL: &str = "\
     UPDATE pg_attribute SET attoptions = nullif(ARRAY(SELECT o FROM unnest(attoptions) o WHERE o NOT LIKE 'pg\\_attver=%'), '{}') \
     WHERE attoptions::text LIKE '%pg\\_attver=%'";
 
@@ -55,7 +55,7 @@ const COLLATED_INDEXES: &str = "\
 impl MajorUpgrade for Postgres {
     async fn prepare_old_cluster(&self, deadline: Duration) -> Result<UpgradeProfile, EngineError> {
         self.promote(&SyncRule::none(), deadline).await?;
-        self.run_in_each_database(Call::new(ACTION, deadline), DROP_ATTVER).await?;
+        self.run_in_each_database(Call::new(ACTION, deadline), DROP_ATTVER_OPTION_SQL).await?;
         self.block_user_code(Call::new(ACTION, deadline)).await?;
         let carried = self.subscription_statements(Call::new(ACTION, deadline)).await?;
         let mut session = self.control.lock(Call::new(ACTION, deadline)).await?;

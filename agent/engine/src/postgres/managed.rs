@@ -48,7 +48,7 @@ const FIXED_PARAMETERS: &[(&str, &str)] = &[
     ("password_encryption", "scram-sha-256"),
     // Short, because the startup process can miss a promote signal, and then sleeps this long before it promotes.
     ("wal_retrieve_retry_interval", "100ms"),
-    // The stock value, for CDC consumers. Replicas ask for a shorter one when they connect.
+    // PostgreSQL's default, for CDC consumers. Replicas ask for a shorter one when they connect.
     ("wal_sender_timeout", "60s"),
     ("wal_receiver_status_interval", "1s"),
 ];

@@ -123,11 +123,11 @@ impl Postgres {
         flushed: &[(MemberId, Lsn)],
     ) -> Result<(), EngineError> {
         let enabled = self.syncs_slots();
-        let (is_clean, is_due) = {
+        let (has_no_slots, is_due) = {
             let cdc = &self.state().cdc;
             (cdc.has_no_member_slots, cdc.maintained_at.is_none_or(|at| at.elapsed() >= CHECK_INTERVAL))
         };
-        if self.major() < SLOT_SYNC_SINCE || (is_clean && !enabled) {
+        if self.major() < SLOT_SYNC_SINCE || (has_no_slots && !enabled) {
             return Ok(());
         }
         let rule = self.active_sync_rule(session).await?;

@@ -111,7 +111,7 @@ impl PartialRestore for Postgres {
                 self.clean_up(primary.config).await?;
                 match &plan.load {
                     Load::Table(table) => Box::pin(table.run(&plan, &mut source, live, &primary)).await?,
-                    Load::Database { rename_sql: publish } => Box::pin(load::database(&plan, &mut source, live, publish)).await?,
+                    Load::Database { rename_sql } => Box::pin(load::database(&plan, &mut source, live, rename_sql)).await?,
                 }
             }
             (Destination::Primary(_), _) => {}

@@ -34,7 +34,7 @@ const WRITE_PROBE_SQL: &str =
     "SELECT pg_logical_emit_message(true, 'regent', 'probe')::text, current_setting('synchronous_standby_names') AS names";
 
 impl Postgres {
-    pub(super) async fn promote_now(&self, rule: &SyncRule, call: Call) -> Result<(), EngineError> {
+    pub(super) async fn promote_standby(&self, rule: &SyncRule, call: Call) -> Result<(), EngineError> {
         sync_rule::check(&call, rule)?;
         let started = Instant::now();
         let names = sync_rule::standby_names(rule);
@@ -79,7 +79,7 @@ impl Postgres {
         }
     }
 
-    pub(super) async fn probe_write_now(&self, call: Call) -> Result<(), EngineError> {
+    pub(super) async fn run_write_probe(&self, call: Call) -> Result<(), EngineError> {
         let mut session = self.status.lock(call).await?;
         if !self.rule_differs(session.row(WRITE_PROBE_SQL).await?.text("names")) {
             return Ok(());
@@ -93,7 +93,7 @@ impl Postgres {
         Ok(())
     }
 
-    pub(super) async fn admit_clients_now(&self, open: bool, call: Call) -> Result<(), EngineError> {
+    pub(super) async fn admit_or_block_clients(&self, open: bool, call: Call) -> Result<(), EngineError> {
         let mut session = self.control.lock(call).await?;
         self.set_client_access(&mut session, open).await?;
         self.control.target().wait_for_postmaster(&call).await?;
@@ -108,7 +108,7 @@ impl Postgres {
         Ok(())
     }
 
-    pub(super) async fn checkpoint_now(&self, call: Call) -> Result<(), EngineError> {
+    pub(super) async fn run_checkpoint(&self, call: Call) -> Result<(), EngineError> {
         let target = self.control.target().clone().with_setting("statement_timeout", &CHECKPOINT_TIMEOUT.as_millis().to_string());
         target.connect(call).await?.run("CHECKPOINT").await
     }

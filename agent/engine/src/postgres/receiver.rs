@@ -44,7 +44,7 @@ pub(super) const END_SLOT_SYNC: &str =
 pub(super) const ASYNC_SUFFIX: &str = "_async";
 
 impl Postgres {
-    pub(super) async fn stop_streaming_now(
+    pub(super) async fn stop_streaming_at(
         &self,
         host: &dyn Host,
         target: Option<&Position>,
@@ -88,7 +88,7 @@ impl Postgres {
         .await
     }
 
-    pub(super) async fn follow_now(&self, upstream: &Upstream, call: Call) -> Result<(), EngineError> {
+    pub(super) async fn follow_upstream(&self, upstream: &Upstream, call: Call) -> Result<(), EngineError> {
         let mut session = self.control.lock(call).await?;
         let progress = wal::progress(&mut session).await?;
         if !progress.in_recovery {

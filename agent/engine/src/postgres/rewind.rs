@@ -60,7 +60,7 @@ async fn connect_with_retry(primary: &Target) -> Result<SessionGuard<'_>, Engine
 }
 
 impl Postgres {
-    pub(super) async fn rewind_now(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
+    pub(super) async fn rewind_to_donor(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
         let account = replication_account(self.config.member);
         let primary = Target::to_member(&self.config, Some(donor.member), &donor.host, donor.port);
         if let Some(Diagnosis::WalRemoved(reason)) = &self.state().diagnosis {

@@ -179,9 +179,9 @@ const STANDBY_MINIMUM_PARAMETERS: [&str; 5] =
 /// The parameters that kept a standby from starting, each with its required minimum.
 pub(super) fn parse_required_minimums(log_tail: &str) -> Vec<(String, u64)> {
     let parse_line = |line: &str| {
-        let (setting, minimums) = line.split_once(" is a lower setting than on the primary server, where its value was ")?;
+        let (setting, minimum) = line.split_once(" is a lower setting than on the primary server, where its value was ")?;
         let name = setting.split(" = ").next()?.rsplit(' ').next().filter(|name| STANDBY_MINIMUM_PARAMETERS.contains(name))?;
-        Some((name.to_owned(), minimums.trim_end().trim_end_matches('.').parse().ok()?))
+        Some((name.to_owned(), minimum.trim_end().trim_end_matches('.').parse().ok()?))
     };
     log_tail.lines().filter_map(parse_line).collect()
 }
@@ -276,7 +276,7 @@ mod tests {
     #[test]
     fn only_managed_parameters_override_user_settings() {
         let args = standby_start(&config(&[("work_mem", "8MB")]), 17).args;
-        let user_arg = args.iter().position(|arg| arg == "work_mem=8MB").expect("the user's");
+        let user_arg = args.iter().position(|arg| arg == "work_mem=8MB").expect("find the user's option");
         for arg in args[user_arg + 1..].iter().filter(|arg| *arg != "-c") {
             let name = arg.split('=').next().unwrap_or_default();
             assert!(server_settings::check(EngineKind::Postgres, name).is_err(), "{name} is overridden and not refused");

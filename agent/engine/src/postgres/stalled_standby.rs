@@ -120,12 +120,12 @@ impl Postgres {
         while let Err(error) = call_supervisor(host, detach.clone(), REPLY_TIMEOUT).await {
             call.pause(POLL_INTERVAL, &error.detail).await?;
         }
-        self.stop_streaming_now(host, None, call).await?;
+        self.stop_streaming_at(host, None, call).await?;
         self.state().stall = StallState::default();
         Ok(())
     }
 
-    pub(super) async fn end_recovery_now(&self, host: &dyn Host) -> Result<(), EngineError> {
+    pub(super) async fn finish_crash_recovery(&self, host: &dyn Host) -> Result<(), EngineError> {
         call_supervisor(host, Rpc::Stop { how: StopMode::Fast, kill_after_ms: 60_000 }, STOP_TIMEOUT).await?;
         self.check_version(host, false).await?;
         let mut start = settings::recovery_only_start(&self.config, self.major(), &self.state().min_settings);

@@ -28,7 +28,7 @@ const REPLAY_PAUSED_MESSAGE: &str = "WAL replay is paused, manually or because m
      primary's: restart this server, one replica at a time";
 
 impl Postgres {
-    pub(super) async fn status_now(&self, call: Call) -> Result<Status, EngineError> {
+    pub(super) async fn query_status(&self, call: Call) -> Result<Status, EngineError> {
         let mut session = self.status.lock(call).await?;
         let rows = session.rows_prepared(&status_sql()).await?;
         let row = session.first(rows)?;
@@ -36,7 +36,7 @@ impl Postgres {
         let position = wal::reported_position(&mut session, &progress).await?;
         drop(session);
         self.state().cache_timeline(&position);
-        self.state().archive_is_off = row.text("archive_mode") == "off";
+        self.state().is_archive_mode_off = row.text("archive_mode") == "off";
         let receiver = (progress.in_recovery && !progress.conninfo.is_empty()).then(|| self.receiver_status(&row));
         if receiver.as_ref().is_some_and(|receiver| !receiver.diverged) {
             self.diagnose_if_due(&position, DIAGNOSE_AFTER);
@@ -55,7 +55,7 @@ impl Postgres {
     }
 
     /// The sessions that block replay: the lock holders or, for other recovery conflicts, those with the oldest transactions.
-    pub(super) async fn replay_blockers_now(&self, call: Call) -> Result<Vec<String>, EngineError> {
+    pub(super) async fn query_replay_blockers(&self, call: Call) -> Result<Vec<String>, EngineError> {
         let sql = format!(
             "SELECT startup_wait, format('session %s of %s@%s', pid, usename, coalesce(host(client_addr), 'localhost')) AS session \
              FROM pg_stat_activity, (SELECT wait_event AS startup_wait, pg_blocking_pids(pid) AS holders \

@@ -99,7 +99,7 @@ async fn current_standby_names(session: &mut SessionGuard<'_>) -> Result<String,
 }
 
 impl Postgres {
-    pub(super) async fn set_rule_now(&self, rule: &SyncRule, call: Call) -> Result<(), EngineError> {
+    pub(super) async fn apply_rule(&self, rule: &SyncRule, call: Call) -> Result<(), EngineError> {
         check(&call, rule)?;
         let mut session = self.control.lock(call).await?;
         let desired = standby_names(rule);
@@ -172,7 +172,7 @@ impl Postgres {
         Ok(())
     }
 
-    pub(super) async fn confirm_rule_now(&self, call: Call) -> Result<Position, EngineError> {
+    pub(super) async fn confirm_rule_with_test_commit(&self, call: Call) -> Result<Position, EngineError> {
         let mut session = self.control.lock(call).await?;
         self.enforce_rule(&mut session).await?;
         let names = current_standby_names(&mut session).await?;

@@ -81,7 +81,7 @@ impl Postgres {
         self.control.target().wait_for_postmaster(&call).await
     }
 
-    pub(super) async fn renew_certificate_now(&self, host: &dyn Host, new: Certificate, call: Call) -> Result<(), EngineError> {
+    pub(super) async fn install_certificate(&self, host: &dyn Host, new: Certificate, call: Call) -> Result<(), EngineError> {
         self.config.wire.renew(host, EngineKind::Postgres, new).await?;
         let target = self.status.target().clone();
         let mut session = target.connect(call).await?;

@@ -156,7 +156,7 @@ fn roles_sql(first: &str, second: &str, keep_until: u64) -> String {
 }
 
 fn parse_role(row: &Row, password: &str) -> Role {
-    let has_new = row.parse("iterations").is_some_and(|iterations| {
+    let has_requested_password = row.parse("iterations").is_some_and(|iterations| {
         hex::decode(row.text("salt"))
             .ok()
             .zip(hex::decode(row.text("stored")).ok())
@@ -166,7 +166,7 @@ fn parse_role(row: &Row, password: &str) -> Role {
         name: row.text("name").to_owned(),
         can_login: row.flag("usable"),
         expires_at: row.parse("until"),
-        has_requested_password: has_new,
+        has_requested_password,
     }
 }
 
@@ -229,8 +229,8 @@ mod tests {
         NewPassword { account: "app".to_owned(), password: Secret::new("x"), keep_until, now: 100 }
     }
 
-    fn role(name: &str, until: Option<u64>, has_new: bool) -> Role {
-        Role { name: name.to_owned(), can_login: true, expires_at: until, has_requested_password: has_new }
+    fn role(name: &str, until: Option<u64>, has_requested_password: bool) -> Role {
+        Role { name: name.to_owned(), can_login: true, expires_at: until, has_requested_password }
     }
 
     #[test]

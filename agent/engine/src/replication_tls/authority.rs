@@ -126,8 +126,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("server-ca.pem");
         let first = Authority::open(&file).expect("a CA").certificate().to_owned();
-        assert_eq!(Authority::open(&file).expect("the same").certificate(), first);
+        assert_eq!(Authority::open(&file).expect("reopen the CA").certificate(), first);
         fs::write(&file, "torn").expect("write");
-        assert_ne!(Authority::open(&file).expect("another").certificate(), first);
+        assert_ne!(Authority::open(&file).expect("replace the corrupt CA").certificate(), first);
     }
 }

@@ -178,7 +178,7 @@ mod tests {
     fn unverifiable_certificate_reports_the_remedy() {
         let (_dir, authority) = authority();
         let issued = authority.issue(&[], DAY).expect("a certificate");
-        let leaf = issued.chain.split_inclusive("-----END CERTIFICATE-----\n").next().expect("the first");
+        let leaf = issued.chain.split_inclusive("-----END CERTIFICATE-----\n").next().expect("the leaf certificate");
         let tls = parse(leaf).identity("db1");
         assert!(tls.speaks && tls.anchors.is_empty() && tls.trouble.contains("append the CA's"), "{tls:?}");
         assert_eq!(tls.pin, leaf, "the leaf certificate is pinned");

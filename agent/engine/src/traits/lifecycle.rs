@@ -49,7 +49,7 @@ pub trait Lifecycle: Send + Sync {
 
     /// Recovers state that the server would otherwise lose. Called once after each start, before any other request.
     ///
-    /// Only MariaDB needs it, to apply relay logs that the server would discard and to set the position of a fresh clone.
+    /// MariaDB, for example, applies relay logs that the server would discard, and sets the position of a fresh clone.
     ///
     /// # Errors
     /// Following a primary now could lose received transactions. Retry, and report no position for a failover until this call

@@ -1,4 +1,4 @@
-//! Roles and synchronous replication.
+//! Primary and replica roles, and synchronous replication.
 
 use std::time::Duration;
 

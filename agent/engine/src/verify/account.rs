@@ -1,4 +1,4 @@
-//! The account of consistency checks on MySQL and MariaDB. It has only `SELECT`, so it cannot call a stored function.
+//! The account for consistency checks on MySQL and MariaDB. It has only `SELECT`, so it cannot call a stored function.
 
 use std::sync::{Arc, Mutex, PoisonError};
 

@@ -9,7 +9,7 @@ use crate::mysql_family::session::{Session, identifier, literal};
 use crate::mysql_family::tokens;
 
 /// "Unknown table", as returned for `information_schema.LIBRARIES`, which only MySQL 9 has.
-const NO_SUCH_CATALOG: u16 = 1109;
+const ER_UNKNOWN_TABLE: u16 = 1109;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -41,7 +41,7 @@ pub(crate) struct Program {
 impl Kind {
     /// A query for each object's type, name, trigger table and attribute checksums, in the order in which to create them.
     fn list_sql(self, database: &str, name: Option<&str>) -> String {
-        let (catalog, prefix, keyword, parent, facts, order) = match self {
+        let (catalog, prefix, keyword, parent, attributes, order) = match self {
             Self::Library => ("LIBRARIES", "LIBRARY", "'LIBRARY'", "''", "LIBRARY_DEFINITION", "2"),
             Self::Routine => {
                 ("ROUTINES", "ROUTINE", "ROUTINE_TYPE", "''", "DEFINER, SECURITY_TYPE, SQL_MODE, ROUTINE_DEFINITION", "1, 2")
@@ -60,11 +60,11 @@ impl Kind {
             }
         };
         let named = name.map(|name| format!(" AND {prefix}_NAME = {}", literal(name))).unwrap_or_default();
-        let facts: Vec<String> = facts.split(", ").map(|fact| format!("CRC32({fact})")).collect();
+        let attributes: Vec<String> = attributes.split(", ").map(|attribute| format!("CRC32({attribute})")).collect();
         format!(
             "SELECT {keyword} AS keyword, {prefix}_NAME AS name, {parent} AS parent, CONCAT_WS(' ', {}) AS facts, {prefix}_SCHEMA AS db \
              FROM information_schema.{catalog} WHERE {prefix}_SCHEMA = {}{named} ORDER BY {order}",
-            facts.join(", "),
+            attributes.join(", "),
             literal(database)
         )
     }
@@ -78,7 +78,7 @@ impl Program {
         let mut all = Vec::new();
         for kind in [Kind::Library, Kind::Routine, Kind::View, Kind::Trigger, Kind::Event] {
             let rows = match session.rows(&statement_call(), &kind.list_sql(database, None)).await {
-                Err(failed) if kind == Kind::Library && failed.number == NO_SUCH_CATALOG => continue,
+                Err(failed) if kind == Kind::Library && failed.number == ER_UNKNOWN_TABLE => continue,
                 rows => rows?,
             };
             // Filter again, because some of MariaDB's catalog tables compare database names case-insensitively.

@@ -14,9 +14,9 @@ const CHUNK_LEN: u64 = 256 << 10;
 
 /// Copies the `count` rows that `session` sees.
 pub(super) async fn copy(session: &mut Session, table: &Table, count: u64, sink: &mut Sink<'_>) -> Result<(), EngineError> {
-    let plan = RowCopier::new(table);
-    if count > 0 && plan.copy_small_rows(session, sink).await? < count {
-        plan.copy_large_rows(session, sink).await?;
+    let copier = RowCopier::new(table);
+    if count > 0 && copier.copy_small_rows(session, sink).await? < count {
+        copier.copy_large_rows(session, sink).await?;
     }
     Ok(())
 }

@@ -75,7 +75,7 @@ impl Table {
         let columns = session
             .rows(&statement_call(), &format!("SELECT * FROM information_schema.COLUMNS {filter} ORDER BY ORDINAL_POSITION"))
             .await?;
-        let facts = COMPARED_COLUMNS
+        let catalog_queries = COMPARED_COLUMNS
             .map(|(view, list)| format!("SELECT CONCAT_WS(' ', '{view}', {list}) FROM information_schema.{view} {filter}"));
         let mut table = Self {
             database: database.to_owned(),
@@ -83,10 +83,10 @@ impl Table {
             storage: Storage::of(&info),
             create: CreateTable::parse(&create.text(1)),
             columns: Columns::read(info.text("TABLE_TYPE"), columns.iter()),
-            definition_lines: query_first_column(session, &facts.join("; "))
+            definition_lines: query_first_column(session, &catalog_queries.join("; "))
                 .await?
                 .iter()
-                .map(|fact| fact.replace(" utf8_", " utf8mb3_"))
+                .map(|line| line.replace(" utf8_", " utf8mb3_"))
                 .collect(),
         };
         if table.columns.is_versioned && table.columns.all.iter().all(|column| column.kind != Kind::RowEnd) {
@@ -174,7 +174,7 @@ impl Table {
 
     /// The first part of this definition that `copy` lacks.
     pub(super) fn first_difference(&self, copy: &Self) -> Option<String> {
-        let facts_of = |table: &Self| -> BTreeSet<String> {
+        let lines_of = |table: &Self| -> BTreeSet<String> {
             table
                 .definition_lines
                 .iter()
@@ -182,7 +182,7 @@ impl Table {
                 .chain(table.create.constraints().map(|name| format!("constraint {name}")))
                 .collect()
         };
-        facts_of(self).difference(&facts_of(copy)).next().map(|fact| format!("it lacks \"{fact}\""))
+        lines_of(self).difference(&lines_of(copy)).next().map(|line| format!("it lacks \"{line}\""))
     }
 }
 

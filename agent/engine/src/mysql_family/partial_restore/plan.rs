@@ -21,12 +21,12 @@ pub(super) struct Plan {
 
 impl Plan {
     pub(super) async fn read(source: &mut Source, part: &Part, into: &str) -> Result<Self, EngineError> {
-        let options = source.database_options(&part.database).await?;
+        let database_options = source.database_options(&part.database).await?;
         let (tables, programs, dependent_views, report) = Default::default();
         let mut plan = Self {
             part: part.clone(),
             target_database: into.to_owned(),
-            database_options: options,
+            database_options,
             tables,
             programs,
             dependent_views,

@@ -17,7 +17,7 @@ impl Row {
         Self::new(row.columns().iter().map(|column| (column.name().to_owned(), text(column.ordinal()))).collect())
     }
 
-    /// The column's text; empty when it is NULL or there is no such column. Names match in any case, because versions differ in it.
+    /// The column's text; empty when it is NULL or there is no such column. Names ignore case, which varies by server version.
     pub(crate) fn text(&self, column: &str) -> &str {
         self.optional(column).unwrap_or_default()
     }

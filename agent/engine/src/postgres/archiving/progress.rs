@@ -100,18 +100,18 @@ impl ArchiverStatus {
 }
 
 fn segment_name(timeline: u32, number: u64, size: u64) -> String {
-    let per_file = (1_u64 << 32) / size;
-    format!("{timeline:08X}{:08X}{:08X}", number / per_file, number % per_file)
+    let segments_per_4gib = (1_u64 << 32) / size;
+    format!("{timeline:08X}{:08X}{:08X}", number / segments_per_4gib, number % segments_per_4gib)
 }
 
 /// The segments after `newest` up to the last fork in `ancestors`, each named by the timeline on which it is complete.
 fn segments_after(newest: &str, ancestors: &[(u32, Lsn)], size: u64) -> Vec<String> {
-    let per_file = (1_u64 << 32) / size;
+    let segments_per_4gib = (1_u64 << 32) / size;
     let hex_at = |from: usize| newest.get(from..from + 8).and_then(|digits| u64::from_str_radix(digits, 16).ok());
     let (Some(high), Some(low), Some((_, end))) = (hex_at(8), hex_at(16), ancestors.last()) else { return Vec::new() };
     let name = |number: u64| {
         let complete = ancestors.iter().find(|(_, fork)| fork.0 >= (number + 1) * size);
         complete.map(|(timeline, _)| segment_name(*timeline, number, size))
     };
-    (high * per_file + low + 1..end.0 / size).filter_map(name).collect()
+    (high * segments_per_4gib + low + 1..end.0 / size).filter_map(name).collect()
 }

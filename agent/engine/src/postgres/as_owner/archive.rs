@@ -123,8 +123,8 @@ impl<'a> Archive<'a> {
         batch: &Batch<'_>,
     ) -> Result<(), EngineError> {
         let owners = batch.owners.iter().map(|owner| literal(owner)).collect::<Vec<_>>().join(", ");
-        let of_others = format!("{NAMES_FINGERPRINT} pg_get_userbyid(owner) NOT IN ({owners}, 'pg_database_owner')");
-        let before = if to.is_live { None } else { Some(admin.row(&of_others).await?) };
+        let fingerprint_sql = format!("{NAMES_FINGERPRINT} pg_get_userbyid(owner) NOT IN ({owners}, 'pg_database_owner')");
+        let before = if to.is_live { None } else { Some(admin.row(&fingerprint_sql).await?) };
         let options = admin.default_options().await?;
         let objects = batch.entries.iter().flat_map(|entry| self.toc.objects(entry)).collect();
         let login = OwnerLogin::create(source, admin, &batch.owners, &objects).await?;
@@ -141,7 +141,7 @@ impl<'a> Archive<'a> {
         // Fail if another role's object was replaced, as a schema's owner may do. A later batch would run the replacement as that
         // role.
         if let Some(before) = before
-            && admin.row(&of_others).await?.text("fingerprint") != before.text("fingerprint")
+            && admin.row(&fingerprint_sql).await?.text("fingerprint") != before.text("fingerprint")
         {
             let reason = format!("a function of {owners} dropped or renamed another role's object during the load");
             return Err(EngineError::new(ACTION, Fault::Refused, reason));

@@ -98,13 +98,13 @@ const RULE_ERRORS: &str = "SELECT 'pg_hba.conf, line ' || line_number || ': ' ||
     UNION ALL SELECT 'pg_ident.conf, line ' || line_number || ': ' || error FROM pg_ident_file_mappings WHERE error IS NOT NULL";
 
 impl Facts {
-    pub(super) async fn read(access: &SocketLogin) -> Result<Self, EngineError> {
+    pub(super) async fn read(login: &SocketLogin) -> Result<Self, EngineError> {
         let call = Call::new("query the old server", TIMEOUT);
-        let port = access.socket.trim_start_matches(".s.PGSQL.").parse().unwrap_or(5432);
-        let target = Target::new("localhost", port, &access.user, &access.password).with_socket(access.directory.clone());
+        let port = login.socket.trim_start_matches(".s.PGSQL.").parse().unwrap_or(5432);
+        let target = Target::new("localhost", port, &login.user, &login.password).with_socket(login.directory.clone());
         let target = target.with_setting("statement_timeout", "300000").with_setting("lc_messages", "C");
-        let session = target.connect(call).await.map_err(|error| explain_denied(error, &access.user))?;
-        Self::query(&target, session, &access.user).await
+        let session = target.connect(call).await.map_err(|error| explain_denied(error, &login.user))?;
+        Self::query(&target, session, &login.user).await
     }
 
     /// Runs the queries in an existing session. `target` opens the sessions in the other databases.

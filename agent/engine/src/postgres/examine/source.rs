@@ -117,47 +117,47 @@ pub(in crate::postgres) async fn settings(
 }
 
 fn collect_findings(facts: &Facts, source: &SourceFacts, members: &[MemberId]) -> Vec<Finding> {
-    let about = Finding::for_objects;
+    let finding = Finding::for_objects;
     let accounts = members.iter().map(|member| replication_account(*member)).collect::<Vec<_>>().join(",");
     let mut findings: Vec<Finding> = [
-        about(
+        finding(
             true,
             &facts.tablespaces,
             "tablespaces outside of the data directory, which cannot be cloned",
             "ALTER TABLE … SET TABLESPACE pg_default (ALTER DATABASE for whole databases), then DROP TABLESPACE",
         ),
-        about(true, &source.reserved_roles, "roles with names that Regent reserves", "ALTER ROLE … RENAME TO …, or drop them"),
-        about(
+        finding(true, &source.reserved_roles, "roles with names that Regent reserves", "ALTER ROLE … RENAME TO …, or drop them"),
+        finding(
             false,
             &source.subscriptions,
             "subscriptions write to it, so its writes cannot be blocked",
             "ALTER SUBSCRIPTION … DISABLE right before the cutover, and enable it in the cluster afterwards",
         ),
-        about(
+        finding(
             false,
             &source.standbys,
             "it has its own standbys: an HA manager would mistake the cutover for a crash, and promote one of them",
             "pause the manager (Patroni, repmgr, Pacemaker) before the cutover, and stop these standbys after it",
         ),
-        about(
+        finding(
             false,
             &source.unlogged_relations,
             "unlogged tables and sequences come without their contents",
             "ALTER TABLE … SET LOGGED where they matter",
         ),
-        about(
+        finding(
             false,
             &facts.logical_slots,
             "logical replication slots are not migrated",
             "recreate each consumer's slot in the cluster",
         ),
-        about(
+        finding(
             false,
             &facts.extensions,
             "every member needs these extensions in the same version",
             "install their packages there before it starts",
         ),
-        about(
+        finding(
             false,
             &facts.custom_rules,
             "pg_hba.conf rules that are not migrated: any client with a password can connect from anywhere",

@@ -61,7 +61,7 @@ impl LogicalMigration {
             } else if progress.equal_tables.contains(&table.name) {
                 continue;
             }
-            match self.is_equal(&mut sessions, &table).await.map_err(|error| error.with_object(&table.name))? {
+            match self.table_matches_source(&mut sessions, &table).await.map_err(|error| error.with_object(&table.name))? {
                 true => drop(progress.equal_tables.insert(table.name)),
                 false => progress.difference = Some(format!("the rows of {}", table.name)),
             }
@@ -73,7 +73,7 @@ impl LogicalMigration {
         Ok(())
     }
 
-    async fn is_equal(&self, sessions: &mut Sessions<'_>, table: &Relation) -> Result<bool, EngineError> {
+    async fn table_matches_source(&self, sessions: &mut Sessions<'_>, table: &Relation) -> Result<bool, EngineError> {
         if sessions.have_same_rows(table).await? {
             return Ok(true);
         }

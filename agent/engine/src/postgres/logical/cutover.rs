@@ -66,7 +66,7 @@ impl LogicalMigration {
         control.set_call(call);
         pairs.iter_mut().flat_map(|pair| [&mut pair.source, &mut pair.local]).for_each(|session| session.set_call(call));
         fence_source(&mut control, state, &exempt).await?;
-        self.check_complete(&mut control, state).await?;
+        self.check_can_cut_over(&mut control, state).await?;
         self.wait_until_applied(&mut pairs).await?;
         for pair in &mut pairs {
             self.finish_database(pair, state).await?;
@@ -136,7 +136,7 @@ impl LogicalMigration {
     }
 
     /// Refuses if the source has a new database, or a prepared transaction, which only the source could commit.
-    async fn check_complete(&self, control: &mut SessionGuard<'_>, state: &MigrationRecord) -> Result<(), EngineError> {
+    async fn check_can_cut_over(&self, control: &mut SessionGuard<'_>, state: &MigrationRecord) -> Result<(), EngineError> {
         let call = control.call();
         let prepared = format!(
             "SELECT gid AS name FROM pg_prepared_xacts p (xid, gid, at, who, datname) WHERE {}",

@@ -23,11 +23,11 @@ pub(super) async fn plan(source: &Postgres, live: Option<&Postgres>, database: &
         literal(database)
     );
     let properties = source.query_names_in(database, &properties).await?.concat();
-    let publish = format!("ALTER DATABASE {STAGING} RENAME TO {0}; ALTER DATABASE {0} {properties}", identifier(into));
+    let rename_sql = format!("ALTER DATABASE {STAGING} RENAME TO {0}; ALTER DATABASE {0} {properties}", identifier(into));
     if name != database {
         rename(source, database, name, live.is_some()).await?;
     }
-    let (target, mut plan) = (source.admin_target(name), Plan::new(name, Load::Database { rename_sql: publish }));
+    let (target, mut plan) = (source.admin_target(name), Plan::new(name, Load::Database { rename_sql }));
     let mut session = target.connect(Call::new(ACTION, LONG_TIMEOUT)).await?;
     check_roles(live, query_names(&mut session, REFERENCED_ROLES_SQL).await?).await?;
     plan.report.left_out = query_names(&mut session, OMITTED_OBJECTS_SQL).await?;

@@ -67,13 +67,13 @@ impl Graph {
         transitive_closure(tables, |id| edges(&self.used_by, id, "ai").collect())
     }
 
-    /// The objects outside `parts` that `roots` depend on. The search stops at an object for which `exists` holds.
-    pub(super) fn dependencies_of(&self, roots: &Ids, parts: &Ids, exists: impl Fn(&Object) -> bool) -> Ids {
+    /// The objects outside `table_objects` that `roots` depend on. The search stops at an object for which `exists` holds.
+    pub(super) fn dependencies_of(&self, roots: &Ids, table_objects: &Ids, exists: impl Fn(&Object) -> bool) -> Ids {
         let next = |id: Id| -> Vec<Id> {
             let object = &self.objects[&id];
             match object.kind.as_str() {
                 _ if roots.contains(&id) => edges(&self.uses, id, "nai").collect(),
-                _ if parts.contains(&id) || object.has_rows() => Vec::new(),
+                _ if table_objects.contains(&id) || object.has_rows() => Vec::new(),
                 // Follow an array type to its element type, and an extension member to its extension, because the report names
                 // those.
                 _ if exists(object) => edges(&self.uses, id, "ie").filter(|owner| exists(&self.objects[owner])).collect(),
@@ -83,12 +83,13 @@ impl Graph {
                 _ => edges(&self.uses, id, "naie").chain(edges(&self.used_by, id, "ai")).collect(),
             }
         };
-        &transitive_closure(roots, next) - parts
+        &transitive_closure(roots, next) - table_objects
     }
 
-    /// The other objects that `DROP … CASCADE` of `parts` would remove.
-    pub(super) fn dependents(&self, parts: &Ids) -> Ids {
-        &transitive_closure(parts, |id| edges(&self.used_by, id, "ni").chain(edges(&self.uses, id, "i")).collect()) - parts
+    /// The other objects that `DROP … CASCADE` of `table_objects` would remove.
+    pub(super) fn dependents(&self, table_objects: &Ids) -> Ids {
+        &transitive_closure(table_objects, |id| edges(&self.used_by, id, "ni").chain(edges(&self.uses, id, "i")).collect())
+            - table_objects
     }
 
     /// The objects that have a statement of their own: no row type, array type or member of an extension.

@@ -58,10 +58,11 @@ pub(super) enum Step {
 
 impl Plan {
     pub(super) fn new(database: &str, load: Load) -> Self {
-        let options = ["--no-password", "--no-publications", "--no-subscriptions", "--strict-names"].map(str::to_owned).to_vec();
+        let dump_options =
+            ["--no-password", "--no-publications", "--no-subscriptions", "--strict-names"].map(str::to_owned).to_vec();
         Self {
             database: database.to_owned(),
-            dump_options: options,
+            dump_options,
             steps: Vec::new(),
             digests: Vec::new(),
             load,
@@ -251,9 +252,9 @@ impl<'a> Source<'a> {
     }
 }
 
-type Login = (Vec<(String, String)>, Vec<FileContent>);
+type EnvAndFiles = (Vec<(String, String)>, Vec<FileContent>);
 
-fn job(tool: Tool, args: Vec<String>, (env, secrets): Login, [stdin, stdout]: [Option<PathBuf>; 2]) -> Job {
+fn job(tool: Tool, args: Vec<String>, (env, secrets): EnvAndFiles, [stdin, stdout]: [Option<PathBuf>; 2]) -> Job {
     Job::Tool { tool, args, env, secrets, stdin, stdout, timeout_ms: LONG_TIMEOUT.as_secs() * 1000 }
 }
 

@@ -160,11 +160,11 @@ impl Planner<'_> {
     /// Drops foreign keys, triggers and rules: all of them for a copy, otherwise those that need a table that the primary lacks.
     async fn drop_cross_references(&mut self) -> Result<(), EngineError> {
         let graph = Graph::read(&mut self.session).await?;
-        let parts = graph.with_attached_objects(&self.tables);
-        let dependents = if self.is_copy { Ids::new() } else { graph.dependents(&parts) };
+        let table_objects = graph.with_attached_objects(&self.tables);
+        let dependents = if self.is_copy { Ids::new() } else { graph.dependents(&table_objects) };
         let lost =
             graph.top_level(&dependents).filter(|object| self.primary_objects.is_none() || !self.exists_on_primary(object));
-        let published = graph.top_level(&parts).filter(|object| object.kind == "publication relation");
+        let published = graph.top_level(&table_objects).filter(|object| object.kind == "publication relation");
         let left_out: Vec<String> = lost.chain(published).map(Object::to_string).collect();
         self.plan.report.left_out.extend(left_out);
         // Warn about every OID column, because the catalog does not record whether it refers to large objects.
@@ -185,7 +185,7 @@ impl Planner<'_> {
         );
         for link in self.session.rows(&links).await? {
             let id = dependencies::id(&link, "");
-            let needs = graph.dependencies_of(&Ids::from([id]), &parts, |object| self.exists_on_primary(object));
+            let needs = graph.dependencies_of(&Ids::from([id]), &table_objects, |object| self.exists_on_primary(object));
             if self.is_copy || graph.top_level(&needs).any(|object| object.has_rows() && !self.exists_on_primary(object)) {
                 self.session.run(link.text("cut")).await?;
                 self.plan.report.left_out.push(graph.objects[&id].to_string());
@@ -227,11 +227,12 @@ impl Planner<'_> {
         ))
         .await?;
         let graph = Graph::read(&mut self.session).await?;
-        let parts = graph.with_attached_objects(&self.tables);
+        let table_objects = graph.with_attached_objects(&self.tables);
         let stays = |object: &Object| object.kind != "sequence" && self.exists_on_primary(object);
-        let needs = graph.dependencies_of(&parts, &parts, stays);
-        let own =
-            graph.top_level(&parts).filter(|object| ["table", "foreign table", STATISTICS_KIND].contains(&object.kind.as_str()));
+        let needs = graph.dependencies_of(&table_objects, &table_objects, stays);
+        let own = graph
+            .top_level(&table_objects)
+            .filter(|object| ["table", "foreign table", STATISTICS_KIND].contains(&object.kind.as_str()));
         let needed = graph.top_level(&needs).filter(|object| !stays(object) && MOVABLE_KINDS.contains(&object.kind.as_str()));
         let mut moved: Vec<&Object> = own.chain(needed).collect();
         // Move functions first, because their identities name argument types that may move too.
@@ -241,7 +242,7 @@ impl Planner<'_> {
             "SELECT format('DROP SEQUENCE IF EXISTS %I.%I CASCADE', {0}, relname) AS name FROM pg_class \
              WHERE relkind = 'S' AND oid IN ({1}) AND to_regclass(format('%I.%I', {0}, relname))::oid NOT IN ({1})",
             literal(schema),
-            oid_list(&(&parts | &needs))
+            oid_list(&(&table_objects | &needs))
         ))
         .await?;
         for Object { kind, identity } in moved {
@@ -252,20 +253,20 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// The objects outside `parts` that the restore must create. Refuses what cannot be loaded.
-    fn missing_dependencies(&mut self, graph: &Graph, parts: &Ids) -> Result<Ids, EngineError> {
+    /// The objects outside `table_objects` that the restore must create. Refuses what cannot be loaded.
+    fn missing_dependencies(&mut self, graph: &Graph, table_objects: &Ids) -> Result<Ids, EngineError> {
         // A copy that is written to a file must create its own schema and sequences.
         let in_file = |object: &Object| {
             self.primary_objects.is_none() && self.is_copy && ["schema", "sequence"].contains(&object.kind.as_str())
         };
         let exists = |object: &Object| self.exists_on_primary(object) && !in_file(object);
         let (shared, missing): (Ids, Ids) =
-            graph.dependencies_of(parts, parts, exists).iter().partition(|id| exists(&graph.objects[id]));
+            graph.dependencies_of(table_objects, table_objects, exists).iter().partition(|id| exists(&graph.objects[id]));
         let refuse = |reason: String| Err(EngineError::new(ACTION, Fault::Refused, reason));
         if let Some(table) = graph.top_level(&missing).find(|object| object.has_rows()) {
             return refuse(format!("it depends on {table}, which the cluster lacks: restore that first, or the whole database"));
         }
-        let mut relations = parts.iter().filter(|id| id.0 == PG_CLASS_OID).map(|id| &graph.objects[id]);
+        let mut relations = table_objects.iter().filter(|id| id.0 == PG_CLASS_OID).map(|id| &graph.objects[id]);
         if let Some(conflict) = relations.find(|object| {
             self.primary_objects.is_some() && self.exists_on_primary(object) && !object.identity.starts_with("pg_toast.")
         }) {
@@ -282,44 +283,44 @@ impl Planner<'_> {
     /// Adds the restore steps to the plan, and returns all objects that they create.
     async fn add_steps(&mut self, attach: String, owner: BTreeSet<String>) -> Result<Ids, EngineError> {
         let graph = Graph::read(&mut self.session).await?;
-        let parts = graph.with_attached_objects(&self.tables);
-        let missing = self.missing_dependencies(&graph, &parts)?;
+        let table_objects = graph.with_attached_objects(&self.tables);
+        let missing = self.missing_dependencies(&graph, &table_objects)?;
         let of_kind =
             |ids: &Ids, kind: &str| -> Ids { ids.iter().copied().filter(|id| graph.objects[id].kind == kind).collect() };
         let (schemas, sequences) = (of_kind(&missing, "schema"), of_kind(&missing, "sequence"));
-        let (create_schemas, statistics) = (self.create_schemas_sql(&schemas).await?, of_kind(&parts, STATISTICS_KIND));
-        let restored = &parts | &missing;
+        let (create_schemas, statistics) = (self.create_schemas_sql(&schemas).await?, of_kind(&table_objects, STATISTICS_KIND));
+        let restored = &table_objects | &missing;
         if self.primary_objects.is_none() {
             self.plan.steps.push(Step::Sql(format!("{}{create_schemas}", exact_output_sql())));
             self.plan.steps.push(Step::Definitions(&(&missing - &schemas) - &sequences));
-            self.dump_tables(&graph, &parts, &sequences).await?;
+            self.dump_tables(&graph, &table_objects, &sequences).await?;
             self.plan.steps.extend([Step::Definitions(statistics), Step::Sql(format!("{}{attach}", exact_output_sql()))]);
             return Ok(restored);
         }
         self.plan.steps.push(Step::Sql(format!("BEGIN;\n{}", exact_output_sql())));
-        self.dump_tables(&graph, &parts, &Ids::new()).await?;
+        self.dump_tables(&graph, &table_objects, &Ids::new()).await?;
         self.plan.steps.push(Step::Sql(format!("{}{attach}COMMIT;\n", exact_output_sql())));
         let mut set_sequences = String::new();
         for Object { identity, .. } in sequences.iter().map(|id| &graph.objects[id]) {
             let set = format!("format('SELECT setval(%L, %L, %L);', {}, last_value, is_called)", literal(identity));
             set_sequences.extend(query_names(&mut self.session, &format!("SELECT {set} AS name FROM {identity}")).await?);
         }
-        let undo = graph.top_level(&missing).map(|object| format!("DROP {object}")).collect();
+        let undo_statements = graph.top_level(&missing).map(|object| format!("DROP {object}")).collect();
         let missing = &missing - &schemas;
         self.plan.load = Load::Table(TableLoad {
             owner,
-            table_objects: parts,
+            table_objects,
             statistics,
             create_schemas,
             missing_dependencies: missing,
             set_sequences,
-            undo_statements: undo,
+            undo_statements,
         });
         Ok(restored)
     }
 
     /// Adds the steps that create, fill and compare the tables and `sequences`.
-    async fn dump_tables(&mut self, graph: &Graph, parts: &Ids, sequences: &Ids) -> Result<(), EngineError> {
+    async fn dump_tables(&mut self, graph: &Graph, table_objects: &Ids, sequences: &Ids) -> Result<(), EngineError> {
         let mut args: Vec<String> =
             (&self.tables | sequences).iter().map(|id| format!("--table={}", graph.objects[id].identity)).collect();
         // Dump in UTF-8 if a table name is not ASCII, because pg_dump reads its arguments in the encoding of the dump.
@@ -327,7 +328,7 @@ impl Planner<'_> {
         args.extend(self.primary_objects.is_some().then(|| "--no-privileges".to_owned()));
         let dump =
             |sections: &[&str]| Step::Dump(sections.iter().map(|name| format!("--section={name}")).chain(args.clone()).collect());
-        let compared = oid_list(&(parts | sequences).into_iter().filter(|id| id.0 == PG_CLASS_OID).collect());
+        let compared = oid_list(&(table_objects | sequences).into_iter().filter(|id| id.0 == PG_CLASS_OID).collect());
         self.plan.steps.push(dump(&["pre-data", "data"]));
         // Check the rows before adding foreign keys, which lock live tables until the commit.
         self.plan.add_row_check(&mut self.session, &format!("oid IN ({compared})"), None).await?;

@@ -101,7 +101,7 @@ impl Target {
         self
     }
 
-    /// The same local server and database, for a role that is no superuser. The settings are those of [`Self::new`].
+    /// The same local server and database, for a non-superuser role. The settings are those of [`Self::new`].
     pub(crate) fn unprivileged(&self, user: &str, password: &Secret) -> Self {
         Self { socket: self.socket.clone(), ..Self::new(&self.host, self.port, user, password).in_database(&self.database) }
     }
