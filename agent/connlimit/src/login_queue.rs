@@ -13,7 +13,7 @@ pub(crate) struct LoginQueue<T> {
     capacity: usize,
     max_per_network: usize,
     /// A counter that supplies connection IDs and round-robin positions.
-    clock: u64,
+    last_sequence: u64,
     holders: BTreeMap<u64, Holder<T>>,
     waiting_networks: BTreeMap<IpAddr, NetworkWaiters<T>>,
     /// The networks with waiters, in round-robin order.
@@ -38,8 +38,8 @@ struct NetworkWaiters<T> {
 
 impl<T: Clone> LoginQueue<T> {
     pub(crate) fn new(capacity: usize) -> Self {
-        let (holders, groups, turns) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        Self { capacity, max_per_network: capacity - capacity / 4, clock: 0, holders, waiting_networks: groups, turns }
+        let (holders, waiting_networks, turns) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        Self { capacity, max_per_network: capacity - capacity / 4, last_sequence: 0, holders, waiting_networks, turns }
     }
 
     /// Grants a slot or queues the connection ([`LoginQueue::has_slot`]). Returns its ID, and the tags of the connections to wake.
@@ -137,8 +137,8 @@ impl<T: Clone> LoginQueue<T> {
     }
 
     fn next_sequence(&mut self) -> u64 {
-        self.clock += 1;
-        self.clock
+        self.last_sequence += 1;
+        self.last_sequence
     }
 }
 

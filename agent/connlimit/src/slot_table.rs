@@ -14,16 +14,16 @@ const NETWORK_MASK: u128 = !0 << 64;
 pub(crate) struct SlotTable<T> {
     limits: Limits,
     /// A counter that supplies connection IDs and the order in which connections became idle.
-    clock: u64,
+    last_sequence: u64,
     slots: BTreeMap<u64, SlotEntry<T>>,
     per_address: BTreeMap<IpAddr, usize>,
     /// The IDs of each network's idle connections, keyed by when they became idle.
     idle: BTreeMap<IpAddr, BTreeMap<u64, u64>>,
     /// Networks ordered by their number of idle connections, then by the longest idle time.
-    eviction_order: BTreeSet<Rank>,
+    eviction_order: BTreeSet<EvictionRank>,
 }
 
-type Rank = (usize, Reverse<u64>, IpAddr);
+type EvictionRank = (usize, Reverse<u64>, IpAddr);
 
 #[derive(Debug)]
 struct SlotEntry<T> {
@@ -35,7 +35,7 @@ struct SlotEntry<T> {
 impl<T> SlotTable<T> {
     pub(crate) fn new(limits: Limits) -> Self {
         let (slots, per_address) = (BTreeMap::new(), BTreeMap::new());
-        Self { limits, clock: 0, slots, per_address, idle: BTreeMap::new(), eviction_order: BTreeSet::new() }
+        Self { limits, last_sequence: 0, slots, per_address, idle: BTreeMap::new(), eviction_order: BTreeSet::new() }
     }
 
     /// Returns the new connection's ID and the tag of the evicted one, or `None` if no slot is available.
@@ -115,9 +115,9 @@ impl<T> SlotTable<T> {
 
     fn update_idle(&mut self, network: IpAddr, change: impl FnOnce(&mut BTreeMap<u64, u64>)) {
         let idle = self.idle.entry(network).or_default();
-        let before = rank(network, idle);
+        let before = eviction_rank(network, idle);
         change(idle);
-        let after = rank(network, idle);
+        let after = eviction_rank(network, idle);
         if idle.is_empty() {
             self.idle.remove(&network);
         }
@@ -128,12 +128,12 @@ impl<T> SlotTable<T> {
     }
 
     fn next_sequence(&mut self) -> u64 {
-        self.clock += 1;
-        self.clock
+        self.last_sequence += 1;
+        self.last_sequence
     }
 }
 
-fn rank(network: IpAddr, idle: &BTreeMap<u64, u64>) -> Option<Rank> {
+fn eviction_rank(network: IpAddr, idle: &BTreeMap<u64, u64>) -> Option<EvictionRank> {
     idle.keys().next().map(|since| (idle.len(), Reverse(*since), network))
 }
 

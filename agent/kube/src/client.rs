@@ -83,7 +83,7 @@ impl KubeClient {
     /// Creates the client, which connects at the first request. `timeout` applies to each request.
     ///
     /// # Errors
-    /// When token or certificates cannot be read.
+    /// When the token or the certificates cannot be read.
     pub fn open(source: Source, timeout: Duration) -> Result<Self, AccessError> {
         let client = Mutex::new(connect(&source, timeout)?);
         Ok(Self { source, timeout, client, failures: AtomicU32::new(0) })

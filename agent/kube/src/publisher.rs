@@ -67,8 +67,8 @@ impl Publisher {
     ) -> Self {
         let targets = options.repoint.targets(&options.cluster, &options.pod, options.port);
         let (sender, published) = watch::channel(None);
-        let epochs = Mutex::new(vec![None; targets.len()]);
-        let shared = Arc::new(Shared { client, options, metrics, recorder, published_epochs: epochs, published: sender });
+        let published_epochs = Mutex::new(vec![None; targets.len()]);
+        let shared = Arc::new(Shared { client, options, metrics, recorder, published_epochs, published: sender });
         for (index, target) in targets.into_iter().enumerate() {
             tokio::spawn(Worker::new(Arc::clone(&shared), index, target, state.clone()).run());
         }
@@ -92,7 +92,7 @@ impl Shared {
         let mut epochs = self.published_epochs.lock().unwrap_or_else(PoisonError::into_inner);
         let before = epochs[index].filter(|(stored, _)| *stored == epoch);
         epochs[index] = Some((epoch, wrote || before.is_some_and(|(_, wrote)| wrote)));
-        let all_published = epochs.iter().all(|epochs| epochs.is_some_and(|(stored, _)| stored == epoch));
+        let all_published = epochs.iter().all(|entry| entry.is_some_and(|(stored, _)| stored == epoch));
         let is_reported = self.published.borrow().map(|published| published.epoch) == Some(epoch);
         if all_published {
             self.metrics.set_published(Some(true));

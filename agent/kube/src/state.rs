@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn a_live_lease_gives_the_right_to_publish() {
+    fn valid_lease_allows_publishing() {
         assert_eq!(primary(Duration::from_millis(1)).leased_epoch(NOW), Some(Epoch(7)));
     }
 

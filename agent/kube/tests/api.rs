@@ -107,9 +107,9 @@ async fn agent_resuming_after_a_freeze_does_not_reclaim_the_service() {
         if errors(Some("conflict")) == 1.0 {
             return;
         }
-        println!("what it had read came after the other one's write: once more");
+        println!("the old primary's read came after the new primary's write: retrying");
     }
-    panic!("it never wrote what it had read before");
+    panic!("the old primary never attempted a write with a stale object");
 }
 
 #[tokio::test]
@@ -123,10 +123,10 @@ async fn admission_policy_lets_the_epoch_only_increase() {
     agent.set_state(PublishState::Other);
     let account = kube_client(&server.create_account("agent", rules(Repoint::EndpointSlice)).await);
     let path = server.slice_path();
-    wait_for("the Role is in force", || async { account.get(&path).await.ok() }).await;
+    wait_for("the Role takes effect", || async { account.get(&path).await.ok() }).await;
     let changes: [(&str, bool, Mutation); 8] = [
         ("an older epoch", false, |slice| slice["metadata"]["annotations"]["regent.dev/epoch"] = json!("8")),
-        ("an older epoch, as text newer", false, |slice| slice["metadata"]["annotations"]["regent.dev/epoch"] = json!("10x")),
+        ("a non-numeric epoch", false, |slice| slice["metadata"]["annotations"]["regent.dev/epoch"] = json!("10x")),
         ("another holder", false, |slice| slice["metadata"]["annotations"]["regent.dev/holder"] = json!("db-1")),
         ("no epoch", false, |slice| slice["metadata"]["annotations"] = json!({ "regent.dev/holder": "db-0" })),
         ("no label", false, |slice| slice["metadata"]["labels"] = json!({ "kubernetes.io/service-name": "db-primary" })),
@@ -206,7 +206,7 @@ async fn emptied_endpoint_is_repaired() {
     let mut slice = server.slice().await;
     slice["endpoints"] = json!([]);
     server.admin.put(&server.slice_path(), &slice, TIMEOUT).await.unwrap();
-    wait_for("the endpoint is there again", || async { (server.slice_state().await.2 == ["db-0"]).then_some(()) }).await;
+    wait_for("the endpoint is restored", || async { (server.slice_state().await.2 == ["db-0"]).then_some(()) }).await;
 }
 
 #[tokio::test]
@@ -248,7 +248,7 @@ async fn pod_role_labels_follow_the_endpoint_slice() {
         let containers = json!([{ "name": "db", "image": "db" }]);
         let spec = json!({ "metadata": { "name": pod.name }, "spec": { "containers": containers, "automountServiceAccountToken": false } });
         let pods = server.core_path("pods");
-        let created = wait_for("the account is known", || async { server.admin.post(&pods, &spec).await.ok() }).await;
+        let created = wait_for("the pod is created", || async { server.admin.post(&pods, &spec).await.ok() }).await;
         pod.uid = created["metadata"]["uid"].as_str().unwrap().to_owned();
         agents.push(Agent::start(&server.config, pod, Repoint::PodLabel));
     }
@@ -264,7 +264,7 @@ async fn pod_role_labels_follow_the_endpoint_slice() {
     wait_for("db-0 is labelled", || async { (roles().await == ["primary", "none"]).then_some(()) }).await;
     agents[0].set_state(PublishState::Other);
     agents[1].promote(2, LEASE);
-    wait_for("db-1 is labelled, and db-0 no more", || async { (roles().await == ["replica", "primary"]).then_some(()) }).await;
+    wait_for("the role labels are swapped", || async { (roles().await == ["replica", "primary"]).then_some(()) }).await;
 
     // The slice names a pod that was replaced by one of the same name. The replacement must not be relabelled.
     let mut replaced = pod(&server.namespace, 1);
@@ -272,7 +272,7 @@ async fn pod_role_labels_follow_the_endpoint_slice() {
     let replaced = Agent::start(&server.config, replaced, Repoint::PodLabel);
     agents[1].set_state(PublishState::Other);
     replaced.promote(3, LEASE);
-    wait_for("the slice names it", || async { (server.slice_state().await.0 == "3").then_some(()) }).await;
+    wait_for("the slice points to the replaced pod", || async { (server.slice_state().await.0 == "3").then_some(()) }).await;
     replaced.set_state(PublishState::Other);
     agents[0].promote(4, LEASE);
     wait_for("db-0 is labelled", || async { (roles().await[0] == "primary").then_some(()) }).await;
@@ -342,7 +342,7 @@ async fn event_flood_is_rate_limited() {
         agent.record(PodEvent::normal("SyncRestored", "Replicate", format!("number {number}")));
     }
     agent.wait_metric("regent_events_total", Some("ok"), 20.0).await;
-    wait_for("the rest is counted", || async {
+    wait_for("all events are counted as sent or dropped", || async {
         let metric = |name, label| agent.metric(name, label).unwrap_or(0.0);
         (metric("regent_events_total", Some("ok")) + metric("regent_events_dropped_total", None) >= 200.0).then_some(())
     })
@@ -371,7 +371,7 @@ async fn agent_permissions_are_minimal_for_each_repoint_method() {
             number += 1;
             let account = kube_client(&server.create_account(&format!("agent-{number}"), rules).await);
             let expected: Vec<&Grant> = without.into_iter().collect();
-            let condition = format!("{repoint:?} without {without:?}: exactly that is denied");
+            let condition = format!("{repoint:?} without {without:?}: only that permission is denied");
             wait_for(&condition, || async {
                 (denied_grants(&server, &account, &grants, number).await == expected).then_some(())
             })
@@ -386,7 +386,7 @@ async fn agent_permissions_are_minimal_for_each_repoint_method() {
 type Grant = (String, String);
 
 fn grants_of(rules: &Value) -> Vec<Grant> {
-    let texts = |value: &Value| -> Vec<String> { serde_json::from_value(value.clone()).expect("texts") };
+    let texts = |value: &Value| -> Vec<String> { serde_json::from_value(value.clone()).expect("a list of strings") };
     let expand = |rule: &Value| {
         let resources = texts(&rule["resources"]);
         assert_eq!(resources.len(), 1);
@@ -436,7 +436,7 @@ async fn denied_grants<'r>(
                 let object = server.admin.get(&path).await.expect("the object");
                 is_denied(&account.put(&path, &object, TIMEOUT).await)
             }
-            other => panic!("no request is known that needs {other:?}: add one, or take the right away"),
+            other => panic!("no request is known that needs {other:?}: add one, or remove the permission"),
         };
         if refused {
             denied.push(grant);
@@ -461,7 +461,7 @@ async fn agent_detects_that_its_pod_was_scaled_down() {
     let Some(server) = server().await else { return };
     let account = kube_client(&server.create_account("agent", rules(Repoint::EndpointSlice)).await);
     let last = pod(&server.namespace, 2);
-    wait_for("the Role is in force", || async { regent_kube::is_scaled_down(&account, &last).await.ok() }).await;
+    wait_for("the Role takes effect", || async { regent_kube::is_scaled_down(&account, &last).await.ok() }).await;
     assert_eq!(regent_kube::is_scaled_down(&account, &last).await, Ok(false), "the StatefulSet does not exist");
     let template =
         json!({ "metadata": { "labels": { "a": "b" } }, "spec": { "containers": [{ "name": "x", "image": "none" }] } });

@@ -61,8 +61,8 @@ impl DnsCache {
         Self::with_lookup(|host| Box::pin(system_lookup(host)), FRESH_TTL)
     }
 
-    fn with_lookup(lookup: Lookup, fresh: Duration) -> Arc<Self> {
-        Arc::new(Self { lookup, fresh_ttl: fresh, hosts: Mutex::default(), changed: Notify::new() })
+    fn with_lookup(lookup: Lookup, fresh_ttl: Duration) -> Arc<Self> {
+        Arc::new(Self { lookup, fresh_ttl, hosts: Mutex::default(), changed: Notify::new() })
     }
 
     /// Resolves `host:port`. The caller's deadline bounds the first query for a host.
@@ -81,19 +81,19 @@ impl DnsCache {
         self.resolve_with(address, Duration::ZERO, Duration::MAX).await
     }
 
-    async fn resolve_with(self: &Arc<Self>, address: &str, fresh: Duration, expiry: Duration) -> io::Result<Vec<SocketAddr>> {
+    async fn resolve_with(self: &Arc<Self>, address: &str, fresh_ttl: Duration, expiry: Duration) -> io::Result<Vec<SocketAddr>> {
         if let Ok(literal) = address.parse() {
             return Ok(vec![literal]);
         }
         let failed = |reason: &str| io::Error::other(format!("resolve {address}: {reason}"));
         let (host, port) = split_host_port(address).ok_or_else(|| failed("expected HOST:PORT"))?;
-        let Entry { last_answer: last, query } = self.refresh(host, fresh);
+        let Entry { last_answer: last, query } = self.refresh(host, fresh_ttl);
         // Counted from the start of the query, so that a hung DNS server does not delay every connection.
         let deadline = query.as_ref().map_or_else(Instant::now, |(started, _)| *started + STALE_FALLBACK_DELAY);
         let answer = async { query?.1.wait_for(Option::is_some).await.ok()?.clone() };
         let found = match last.filter(|last| last.age() < expiry) {
             None => answer.await.ok_or_else(|| failed("the DNS lookup was cancelled"))?.map_err(|reason| failed(&reason))?,
-            Some(last) if last.age() < fresh => last.addresses,
+            Some(last) if last.age() < fresh_ttl => last.addresses,
             Some(last) => timeout_at(deadline, answer).await.ok().flatten().and_then(Result::ok).unwrap_or(last.addresses),
         };
         Ok(found.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
@@ -117,10 +117,10 @@ impl DnsCache {
     }
 
     /// Takes one of the [`Self::answers`] of an earlier process, for use while DNS fails.
-    pub fn restore(&self, host: String, addresses: Vec<IpAddr>, resolved: SystemTime) {
+    pub fn restore(&self, host: String, addresses: Vec<IpAddr>, resolved_at: SystemTime) {
         // If the clock was set back, the age is unknown, so treat the answer as expired.
-        let age_when_stored = resolved.elapsed().unwrap_or(EXPIRY).max(self.fresh_ttl);
-        let answer = CachedAnswer { addresses, resolved_at: resolved, stored_at: Instant::now(), age_when_stored };
+        let age_when_stored = resolved_at.elapsed().unwrap_or(EXPIRY).max(self.fresh_ttl);
+        let answer = CachedAnswer { addresses, resolved_at, stored_at: Instant::now(), age_when_stored };
         self.hosts().entry(host).or_default().last_answer.get_or_insert(answer);
     }
 
@@ -129,11 +129,11 @@ impl DnsCache {
         self.changed.notified().await;
     }
 
-    /// Starts a query unless one is running or the last answer is younger than `fresh`.
-    fn refresh(self: &Arc<Self>, host: &str, fresh: Duration) -> Entry {
+    /// Starts a query unless one is running or the last answer is younger than `fresh_ttl`.
+    fn refresh(self: &Arc<Self>, host: &str, fresh_ttl: Duration) -> Entry {
         let mut hosts = self.hosts();
         let entry = hosts.entry(host.to_owned()).or_default();
-        if entry.query.is_none() && entry.last_answer.as_ref().is_none_or(|last| last.age() >= fresh) {
+        if entry.query.is_none() && entry.last_answer.as_ref().is_none_or(|last| last.age() >= fresh_ttl) {
             let (sender, receiver) = watch::channel(None);
             tokio::spawn(Arc::clone(self).query(host.to_owned(), sender));
             entry.query = Some((Instant::now(), receiver));
@@ -149,9 +149,8 @@ impl DnsCache {
                 if entry.last_answer.as_ref().is_none_or(|last| addresses.iter().any(|ip| !last.addresses.contains(ip))) {
                     self.changed.notify_one();
                 }
-                let (resolved, stored) = (SystemTime::now(), Instant::now());
-                entry.last_answer =
-                    Some(CachedAnswer { addresses, resolved_at: resolved, stored_at: stored, age_when_stored: Duration::ZERO });
+                let (resolved_at, stored_at) = (SystemTime::now(), Instant::now());
+                entry.last_answer = Some(CachedAnswer { addresses, resolved_at, stored_at, age_when_stored: Duration::ZERO });
             }
         }
         waiters.send_replace(Some(answer));
@@ -199,7 +198,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_live_answer_replaces_a_restored_one() {
+    async fn fresh_dns_answer_replaces_one_saved_before_a_restart() {
         let cache = DnsCache::with_lookup(|_| Box::pin(async { Ok(vec![[10, 0, 0, 2].into()]) }), FRESH_TTL);
         cache.restore("db-1".to_owned(), vec![[10, 0, 0, 1].into()], SystemTime::now());
         assert_eq!(cache.resolve("db-1:5432").await.unwrap()[0].to_string(), "10.0.0.2:5432");

@@ -9,7 +9,7 @@ use regent_core::state::{BranchPoints, HandedOver};
 use regent_core::view::ClusterView;
 use regent_core::{ClusterState, MemberId};
 use regent_engine::traits::DatabaseEngine;
-use regent_engine::{EngineError, Permit, SourceEndpoint};
+use regent_engine::{EngineError, PasswordReset, Permit, SourceEndpoint, Status};
 use regent_supervisor::protocol::{Rpc, RpcReply};
 
 use crate::config::source::ConfigSource;
@@ -59,7 +59,7 @@ pub(crate) mod pod_bootstrap {
 }
 
 pub(crate) mod pod_existing_data {
-    pub use crate::pod::existing_data::{check_absent as refuse, find_data_dir as place};
+    pub use crate::pod::existing_data::{SET_ASIDE_NAME as ASIDE, check_absent as refuse, find_data_dir as place};
 }
 
 pub(crate) mod pod_install {
@@ -299,6 +299,10 @@ impl SupervisorLink {
 
 #[doc(hidden)]
 impl TemporaryServer {
+    pub async fn start_renewed(&self, reset: PasswordReset) -> Result<Status, EngineError> {
+        self.start_with_password_reset(reset).await
+    }
+
     pub fn still_runs(&self) -> Result<(), EngineError> {
         self.check_running()
     }

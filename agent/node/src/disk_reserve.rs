@@ -22,7 +22,7 @@ const RESERVE_BYTES: u64 = 16 << 20;
 /// The reserve is released below this many free bytes, because the next write may fail.
 const MIN_FREE: u64 = 4 << 20;
 /// The reserve is allocated only if this many bytes are free.
-const ALLOCATE_ABOVE: u64 = 8 * RESERVE_BYTES;
+const MIN_FREE_TO_ALLOCATE: u64 = 8 * RESERVE_BYTES;
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// How long the server's start waits for the volume to be expanded.
 const EXPANSION_TIMEOUT: Duration = Duration::from_secs(300);
@@ -67,7 +67,7 @@ fn allocate(directory: &Path) -> io::Result<()> {
     let path = directory.join(FILE);
     // Check the size too, because an interrupted allocation leaves a file that reserves nothing.
     let exists = fs::metadata(&path).is_ok_and(|reserve| reserve.len() == RESERVE_BYTES);
-    if exists || free(directory)? < ALLOCATE_ABOVE {
+    if exists || free(directory)? < MIN_FREE_TO_ALLOCATE {
         return Ok(());
     }
     let reserve = fs::create(&path).and_then(|file| Ok(fallocate(&file, FallocateFlags::empty(), 0, RESERVE_BYTES)?));
@@ -94,7 +94,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join(FILE);
         allocate(directory.path()).unwrap();
-        if free(directory.path()).unwrap() < ALLOCATE_ABOVE {
+        if free(directory.path()).unwrap() < MIN_FREE_TO_ALLOCATE {
             assert!(!file.exists());
             return;
         }

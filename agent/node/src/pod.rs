@@ -73,14 +73,14 @@ pub async fn start() -> anyhow::Result<(Config, PodContext)> {
     if !environment.witness {
         ports::reserve([environment.port, environment.admin_port]);
     }
-    let access = |timeout| KubeClient::open(Source::InCluster, timeout).map(Arc::new);
+    let open_client = |timeout| KubeClient::open(Source::InCluster, timeout).map(Arc::new);
     let context = PodContext {
         pod: environment.pod.clone(),
         cluster: environment.cluster.clone(),
         repoint: environment.repoint,
         port: environment.slice_port,
-        service: access(SERVICE_TIMEOUT)?,
-        other: access(API_TIMEOUT)?,
+        service: open_client(SERVICE_TIMEOUT)?,
+        other: open_client(API_TIMEOUT)?,
     };
     fs::create_dir_all(&environment.state_dir)
         .map_err(|error| anyhow::anyhow!("cannot create the agent's directory {}: {error}", environment.state_dir.display()))?;

@@ -44,14 +44,14 @@ use crate::shared::Shared;
 use crate::standby;
 
 /// The most self-sent events handled in one loop iteration.
-const LOCAL_BATCH: usize = 64;
+const MAX_LOCAL_EVENTS_PER_STEP: usize = 64;
 const QUEUE_LEN: usize = 1024;
 /// The most coordinator commands ("orders"), and the most lease renewals, that may await a reply.
-const PENDING_MAX: usize = 256;
+const MAX_PENDING_REPLIES: usize = 256;
 /// A longer gap between steps means that the process was stalled, because the loop normally ticks at least twice in this time.
 const STALL_THRESHOLD: Duration = pace::IDLE_TICK.saturating_mul(3);
 
-/// The loop's own state.
+/// The state machines, and the channels that carry their inputs and outputs.
 pub(crate) struct Runtime {
     shared: Arc<Shared>,
     config: Arc<regent_node::config::Config>,
@@ -64,7 +64,7 @@ pub(crate) struct Runtime {
     state_tx: watch::Sender<Arc<regent_core::ClusterState>>,
     leadership: watch::Receiver<regent_consensus::Leadership>,
     record_tx: watch::Sender<(u64, Record)>,
-    dead_man_tx: mpsc::Sender<execute::SwitchRequest>,
+    dead_man_tx: mpsc::Sender<execute::DeadManRequest>,
     local_events: VecDeque<Event>,
     next_token: u64,
     pending_orders: BTreeMap<u64, OrderCaller>,
@@ -81,11 +81,11 @@ pub(crate) struct Runtime {
     router: regent_router::RouterHandle,
     probes: BTreeMap<String, ProbeView>,
     /// The Unix time at which the server's position was last queried.
-    position_at_ms: Option<u64>,
+    position_polled_ms: Option<u64>,
     reclone_progress: Option<f64>,
     leader_view: Option<ClusterView>,
     bootstrap_proposed_at: Option<Clocks>,
-    info_proposed_at: Option<Clocks>,
+    member_info_proposed_at: Option<Clocks>,
     /// Since when the local Raft timings have differed from the cluster settings.
     timings_differ_since: Option<Clocks>,
     last_step_at: Clocks,
@@ -97,8 +97,8 @@ pub(crate) struct Runtime {
     span: FailoverSpan,
     outage: outage::OutageLog,
     journal: Arc<crate::journal::Journal>,
-    snapshot_at: Option<Clocks>,
-    view_fetched_at: Option<Clocks>,
+    status_published_at: Option<Clocks>,
+    leader_view_fetched_at: Option<Clocks>,
     done: bool,
 }
 
@@ -139,7 +139,7 @@ impl Runtime {
                 () = tokio::time::sleep_until(next_tick) => next_tick = self.tick(),
             }
             // Bounded, so that self-sent events cannot starve events from other sources.
-            for _ in 0..LOCAL_BATCH {
+            for _ in 0..MAX_LOCAL_EVENTS_PER_STEP {
                 let Some(event) = self.local_events.pop_front() else { break };
                 self.handle(event);
             }
@@ -153,7 +153,7 @@ impl Runtime {
         if self.routing.is_holding_clients() {
             return interval.min(pace::TICK);
         }
-        if self.is_watched() { interval.min(status::FETCH_INTERVAL) } else { interval }
+        if self.is_status_watched() { interval.min(status::FETCH_INTERVAL) } else { interval }
     }
 
     /// Runs the timers, and returns the deadline for the next tick.
@@ -204,19 +204,19 @@ impl Runtime {
         }
     }
 
-    /// Returns a new key for `pending_orders` or `pending_renewals`, and drops their oldest entries beyond [`PENDING_MAX`].
+    /// Returns a new key for `pending_orders` or `pending_renewals`, and drops the oldest beyond [`MAX_PENDING_REPLIES`].
     pub(crate) fn new_token(&mut self) -> u64 {
         self.next_token += 1;
-        while self.pending_orders.len() > PENDING_MAX {
+        while self.pending_orders.len() > MAX_PENDING_REPLIES {
             self.pending_orders.pop_first();
         }
-        while self.pending_renewals.len() > PENDING_MAX {
+        while self.pending_renewals.len() > MAX_PENDING_REPLIES {
             self.pending_renewals.pop_first();
         }
         self.next_token
     }
 
-    /// Publishes the results of a step: flags for the probes, the route and the status snapshot.
+    /// Publishes the results of a step: flags for the probes, the route and the cached status.
     fn after_step(&mut self) {
         let now = clock::now();
         self.shared.last_loop_ms.store(u64::try_from(now.raw.as_millis()).unwrap_or(0), Ordering::Relaxed);
@@ -227,10 +227,10 @@ impl Runtime {
             | update(&shared.serving, self.member.is_serving())
             | update(&shared.suspended, self.member.is_suspended())
         {
-            shared.probe_now.notify_waiters();
+            shared.wake_probes.notify_waiters();
         }
-        let pace = self.member.poll_interval(now);
-        self.shared.poll_interval.send_if_modified(|before| std::mem::replace(before, pace) != pace);
+        let interval = self.member.poll_interval(now);
+        self.shared.poll_interval.send_if_modified(|before| std::mem::replace(before, interval) != interval);
         let delay = self.member.commit_delay().unwrap_or_default();
         self.shared.commit_delay.send_if_modified(|before| std::mem::replace(before, delay) != delay);
         let draining = up && self.member.is_draining();
@@ -238,12 +238,12 @@ impl Runtime {
         self.shared.unattached_replicas.store(self.member.unattached_replicas(now), Ordering::Relaxed);
         self.shared.may_add_voter.store(self.member.may_add_voter(), Ordering::Relaxed);
         self.shared.wrote_last.store(self.member.record().wrote_last, Ordering::Relaxed);
-        self.shared.startup_aid.send_replace(self.member.startup_action());
+        self.shared.startup_action.send_replace(self.member.startup_action());
         self.update_route(now);
         if let Some(kube) = &self.kube {
             kube.update_role(&self.member, now);
         }
         self.journal.observe_writability(&self.member, now);
-        self.refresh_snapshot(now);
+        self.refresh_cached_status(now);
     }
 }

@@ -116,7 +116,7 @@ impl Journal {
     }
 
     /// Like `read`, but the last page ends with the still ongoing writable span, whose `seq` is 0.
-    pub(crate) async fn read_to_present(self: &Arc<Self>, after_seq: u64) -> io::Result<Page> {
+    pub(crate) async fn read_with_open_span(self: &Arc<Self>, after_seq: u64) -> io::Result<Page> {
         let open = self.open_span();
         let mut page = self.read(after_seq).await?;
         if let Some(span) = open.filter(|_| page.next.is_none()) {

@@ -118,10 +118,10 @@ fn publish_state_of(member: &Member, now: Clocks) -> PublishState {
 
 fn is_equivalent(old: PublishState, new: PublishState) -> bool {
     match (old, new) {
-        (PublishState::Primary { epoch, until, .. }, PublishState::Primary { epoch: new_epoch, until: end, .. }) => {
+        (PublishState::Primary { epoch, until, .. }, PublishState::Primary { epoch: new_epoch, until: new_until, .. }) => {
             epoch == new_epoch
-                && until.0.boot.abs_diff(end.0.boot) < DEADLINE_TOLERANCE
-                && until.0.raw.abs_diff(end.0.raw) < DEADLINE_TOLERANCE
+                && until.0.boot.abs_diff(new_until.0.boot) < DEADLINE_TOLERANCE
+                && until.0.raw.abs_diff(new_until.0.raw) < DEADLINE_TOLERANCE
         }
         (old, new) => old == new,
     }

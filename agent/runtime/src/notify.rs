@@ -136,10 +136,10 @@ impl Notifier {
         }
         let retry_after =
             reply.headers().get(RETRY_AFTER).and_then(|seconds| seconds.to_str().ok()?.parse().ok()).map(Duration::from_secs);
-        let pause = retry_after
+        let retry_delay = retry_after
             .unwrap_or_else(|| if status.is_server_error() { RETRY_DELAY } else { REFUSED_RETRY_DELAY })
             .clamp(RETRY_DELAY, RETRY_AFTER_MAX);
-        Err(Failure { error: format!("the receiver answered {status}"), retry_delay: pause })
+        Err(Failure { error: format!("the receiver answered {status}"), retry_delay })
     }
 }
 

@@ -38,7 +38,7 @@ pub(crate) struct Shared {
     pub(crate) server_up: AtomicBool,
     /// See [`regent_core::member::Member::is_suspended`].
     pub(crate) suspended: AtomicBool,
-    /// As a number (see [`regent_api::ServerFacts`]); 0 while it is not known.
+    /// The server version as a number (see [`regent_api::ServerFacts`]); 0 while it is not known.
     pub(crate) server_version: AtomicU32,
     /// Whether this member is the serving primary.
     pub(crate) serving: AtomicBool,
@@ -54,8 +54,8 @@ pub(crate) struct Shared {
     pub(crate) volume: watch::Sender<Option<VolumeView>>,
     /// Increases whenever an operation begins or ends, which invalidates status queries in flight.
     pub(crate) operation_counter: AtomicU64,
-    pub(crate) probe_now: Notify,
-    pub(crate) saturation: crate::server::cpu_saturation::CpuSaturation,
+    pub(crate) wake_probes: Notify,
+    pub(crate) saturation: crate::server::cpu_saturation::ServerSaturation,
     /// See [`regent_core::member::Member::poll_interval`].
     pub(crate) poll_interval: watch::Sender<std::time::Duration>,
     /// The flow control delay for each commit. See [`regent_core::member::Member::commit_delay`].
@@ -70,12 +70,12 @@ pub(crate) struct Shared {
     pub(crate) unreachable_reason: watch::Sender<Option<String>>,
     /// Why the data volume cannot be used.
     pub(crate) mount_error: watch::Sender<Option<String>>,
-    pub(crate) errant_suspects: watch::Sender<Option<crate::server::errant::Suspects>>,
+    pub(crate) errant_suspects: watch::Sender<Option<crate::server::errant::ErrantSuspects>>,
     /// MariaDB: the [transaction count](regent_core::Position::amount) at which the last repair of errant transactions reset the
     /// binlog.
-    pub(crate) binlog_reset_at: AtomicU64,
+    pub(crate) binlog_reset_position: AtomicU64,
     /// How to help a starting server finish its WAL recovery.
-    pub(crate) startup_aid: watch::Sender<StartupAction>,
+    pub(crate) startup_action: watch::Sender<StartupAction>,
     /// No quorum was confirmed for a whole lease.
     pub(crate) quorum_lost: AtomicBool,
     /// Unix time of the last request for the cluster status.
@@ -85,7 +85,7 @@ pub(crate) struct Shared {
     /// The time of the event loop's last iteration, by `CLOCK_MONOTONIC_RAW`.
     pub(crate) last_loop_ms: AtomicU64,
     /// The cached status, without the history.
-    pub(crate) snapshot: RwLock<Arc<(MemberView, ClusterView)>>,
+    pub(crate) cached_status: RwLock<Arc<(MemberView, ClusterView)>>,
     pub(crate) consensus: OnceLock<Consensus>,
     /// The connection to the supervisor.
     pub(crate) host: OnceLock<Arc<dyn Host>>,
@@ -183,7 +183,7 @@ impl Shared {
         Some(Box::new((*self.tls.view()).clone()))
     }
 
-    pub(crate) fn record_plain_rejoin(&self) {
+    pub(crate) fn record_rejoin_without_repair(&self) {
         let mut rejoin = self.rejoin_method.write().unwrap_or_else(std::sync::PoisonError::into_inner);
         if rejoin.is_empty() {
             "follow".clone_into(&mut rejoin);
@@ -191,7 +191,7 @@ impl Shared {
     }
 
     /// Whether a replaced data directory still exists. Clears the flag.
-    pub(crate) fn take_old_data(&self) -> bool {
+    pub(crate) fn take_old_data_flag(&self) -> bool {
         self.has_old_data.swap(false, Ordering::Relaxed)
     }
 

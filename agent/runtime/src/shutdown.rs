@@ -19,15 +19,15 @@ const RPC_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) const POLL: Duration = Duration::from_millis(100);
 /// A switchover is abandoned only after this many consecutive polls without a candidate, since a single poll may just go
 /// unanswered.
-const NO_TARGET_ROUNDS: u32 = 3;
-/// How long a primary delays a switchover that appears impossible. Long enough for `NO_TARGET_ROUNDS` polls.
+const NO_CANDIDATE_POLLS: u32 = 3;
+/// How long a primary delays a switchover that appears impossible. Long enough for `NO_CANDIDATE_POLLS` polls.
 const SWITCHOVER_WAIT: Duration = Duration::from_secs(1);
 
 /// Shuts the member down within `budget`, after a switchover if it is the primary and one is possible.
 pub(crate) async fn leave(preflight: Preflight, budget: Duration) {
     let (shared, started) = (Arc::clone(&preflight.shared), Instant::now());
     let send_leave = |budget| shared.send(Event::Member(Box::new(Input::Leave { patience: budget })));
-    let ordinary = async {
+    let normal_shutdown = async {
         if own_role(&shared) == Role::Primary {
             let _timed_out = timeout(SWITCHOVER_WAIT.min(budget / 4), until_switchover_is_possible(&shared)).await;
             return preflight.leave_when_ready(budget.saturating_sub(started.elapsed())).await;
@@ -36,13 +36,13 @@ pub(crate) async fn leave(preflight: Preflight, budget: Duration) {
         send_leave(budget.saturating_sub(started.elapsed())).await;
     };
     // Skip the switchover if no member can take over. This also runs on a replica, whose promotion may be under way.
-    let shortcut = async {
+    let skip_switchover = async {
         if timeout(budget, until_no_candidate(&shared)).await.is_ok() {
             tracing::info!("No member can take over: shutting the primary down without a switchover");
             send_leave(Duration::ZERO).await;
         }
     };
-    tokio::join!(ordinary, shortcut);
+    tokio::join!(normal_shutdown, skip_switchover);
 }
 
 async fn await_primary_shutdown(shared: &Arc<Shared>) {
@@ -63,7 +63,7 @@ async fn until_switchover_is_possible(shared: &Arc<Shared>) {
 
 async fn until_no_candidate(shared: &Arc<Shared>) {
     let mut rounds = 0;
-    while rounds < NO_TARGET_ROUNDS {
+    while rounds < NO_CANDIDATE_POLLS {
         sleep(POLL).await;
         let no_target =
             shared.serving.load(Ordering::Relaxed) && !can_switch_over(&shared.state(), shared.me, &peer_statuses(shared).await);
@@ -83,5 +83,5 @@ pub(crate) async fn peer_statuses(shared: &Arc<Shared>) -> Vec<MemberView> {
 }
 
 fn own_role(shared: &Shared) -> Role {
-    shared.snapshot.read().unwrap_or_else(PoisonError::into_inner).0.role
+    shared.cached_status.read().unwrap_or_else(PoisonError::into_inner).0.role
 }

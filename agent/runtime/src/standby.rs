@@ -45,7 +45,7 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the other site is polled for its primary, and for the server to replicate from.
 const DISCOVERY_INTERVAL: Duration = Duration::from_millis(700);
-/// How often the former source is checked to be still fenced after the cutover.
+/// How often to check, after the cutover, that the former source is still fenced.
 const FENCE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Runs on each member, but manages the external primary only on the Raft leader.
@@ -87,17 +87,17 @@ impl Standby {
 
     /// Runs on each member. Tracks which server of the other site to replicate from, and which to route clients to.
     async fn track_site_servers(self: Arc<Self>) {
-        let mut routed = String::new();
+        let mut announced_address = String::new();
         loop {
             sleep(DISCOVERY_INTERVAL).await;
             let state = self.shared.state();
             let Some((external, site)) = self.site() else { continue };
             if !state.is_standby() {
-                routed.clear();
+                announced_address.clear();
                 site.reset();
                 continue;
             }
-            let local = self.shared.snapshot.read().unwrap_or_else(PoisonError::into_inner).0.position_amount;
+            let local = self.shared.cached_status.read().unwrap_or_else(PoisonError::into_inner).0.position_amount;
             // Ignore a local position from before the site was restored: it would exceed that of every server there.
             let local = local.filter(|_| external.lineage_relation(&state) == LineageRelation::Near);
             site.refresh_trust().await;
@@ -106,8 +106,8 @@ impl Standby {
                 tracing::debug!(%error, "Cannot set up connections to the other site's servers yet");
             }
             let address = external.address();
-            if !address.is_empty() && routed != address && state.is_primary_in(MemberId::SOURCE, state.epoch) {
-                routed.clone_from(&address);
+            if !address.is_empty() && announced_address != address && state.is_primary_in(MemberId::SOURCE, state.epoch) {
+                announced_address.clone_from(&address);
                 self.shared.send(Event::Announce(self.announcement(&state, state.epoch, true))).await;
             }
         }
@@ -148,7 +148,7 @@ impl Standby {
 
     async fn run(self: Arc<Self>) {
         let mut setup = SourceSetup::default();
-        let mut checked = None;
+        let mut fence_checked_at = None;
         loop {
             let state = self.shared.state();
             sleep(state.settings.renew_interval().min(PROBE_TIMEOUT)).await;
@@ -169,8 +169,8 @@ impl Standby {
                 self.send_report(report).await;
             } else if is_primary && state.was_standby() {
                 let pause = if state.is_source_lost() { PROBE_TIMEOUT } else { FENCE_CHECK_INTERVAL };
-                if checked.is_none_or(|at: Instant| at.elapsed() > pause) {
-                    checked = Some(Instant::now());
+                if fence_checked_at.is_none_or(|at: Instant| at.elapsed() > pause) {
+                    fence_checked_at = Some(Instant::now());
                     self.check_fenced(&state).await;
                 }
             }

@@ -32,12 +32,12 @@ impl Volume {
             let path = volume.path(path);
             fs::create_dir(&path).expect("create the directory");
             chown(&path, Some(user), Some(GROUP)).expect("chown as root");
-            fs::set_permissions(&path, Permissions::from_mode(mode)).expect("its mode");
+            fs::set_permissions(&path, Permissions::from_mode(mode)).expect("set the permissions");
         }
         for name in ["record.json", "raft/log"] {
             let path = volume.path("regent-agent").join(name);
             fs::write(&path, name).expect("a file");
-            fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("its mode");
+            fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("set the permissions");
             chown(&path, Some(DB_UID), Some(GROUP)).expect("chown as root");
         }
         volume
@@ -49,13 +49,13 @@ impl Volume {
 
     fn run(&self, user: u32, args: &[&str]) -> Output {
         let args = args.iter().map(|arg| if *arg == "FOLDER" { self.path("regent-agent").into_os_string() } else { arg.into() });
-        Command::new(&self.binary).args(args).uid(user).gid(GROUP).output().expect("it runs")
+        Command::new(&self.binary).args(args).uid(user).gid(GROUP).output().expect("run regent")
     }
 
     /// Runs the command of the `regent-install` container.
     fn install(&self, flags: &[&str]) -> Output {
         let target = self.path("program");
-        let args = [&["install", "--make", "FOLDER"][..], flags, &[target.to_str().expect("plain letters")]].concat();
+        let args = [&["install", "--make", "FOLDER"][..], flags, &[target.to_str().expect("a UTF-8 path")]].concat();
         self.run(DB_UID, &args)
     }
 
@@ -114,7 +114,7 @@ fn agent_directory_moves_to_a_dedicated_user_and_back_without_duplicates() {
 fn or_group_flag_falls_back_to_group_access_if_the_directory_swap_fails() {
     let volume = Volume::new();
     // The sticky bit prevents renaming another user's directory.
-    fs::set_permissions(volume.path(""), Permissions::from_mode(0o3775)).expect("its mode");
+    fs::set_permissions(volume.path(""), Permissions::from_mode(0o3775)).expect("set the permissions");
     assert_ok(&volume.install(&["--share"]));
     let refused = volume.run(AGENT_UID, &["folder", "FOLDER"]);
     assert!(!refused.status.success() && stderr(&refused).contains("cannot swap"), "{}", stderr(&refused));

@@ -74,14 +74,14 @@ impl Member {
 
     /// Sets the listen ports. Port 0 picks a free one.
     fn set_ports(&mut self, ports: &str) {
-        let line = self.config.lines().find(|line| line.starts_with("listen:")).expect("a line").to_owned();
+        let line = self.config.lines().find(|line| line.starts_with("listen:")).expect("find the `listen` line").to_owned();
         self.replace(&line, &format!("listen: {{ host: 127.0.0.1, {ports} }}"));
     }
 
     /// Runs `regent <command> --config` until it exits.
     fn run(&self, command: &str) -> Output {
         let file = self.path("regent.yaml");
-        fs::write(&file, &self.config).expect("settings");
+        fs::write(&file, &self.config).expect("write the configuration");
         let mut regent = Command::new(env!("CARGO_BIN_EXE_regent"));
         regent.args([command, "--config"]).arg(&file).env("RUST_LOG", "off").stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = regent.spawn().expect("regent starts");
@@ -93,7 +93,7 @@ impl Member {
             }
             std::thread::sleep(Duration::from_millis(10));
         }
-        child.wait_with_output().expect("its output")
+        child.wait_with_output().expect("read the output")
     }
 
     /// Asserts that `regent <command>` fails without touching the data directory. Returns its stderr.
@@ -238,7 +238,7 @@ fn a_directory_of_another_member_or_cluster_is_refused() {
     fs::write(member.path("agent/record.json"), record).expect("a record");
     let stderr = member.run_failing("agent");
     assert!(stderr.contains("belongs to member 2 of cluster bakery, not to member 1 of shop: check `directory`"), "{stderr}");
-    assert_eq!(fs::read_to_string(member.path("agent/record.json")).expect("still there"), record);
+    assert_eq!(fs::read_to_string(member.path("agent/record.json")).expect("read the record"), record);
 }
 
 /// A free port below the ephemeral range, so that no outgoing connection takes it. Each test has its own 100 ports.
@@ -293,7 +293,7 @@ fn start_single_with(mut member: Member, api: u16) -> (Member, ChildGuard) {
     member.config.push_str(&format!("token_file: {}\n", member.path("token").display()));
     fs::remove_dir_all(member.path("data/db")).expect("emptied");
     let file = member.path("regent.yaml");
-    fs::write(&file, &member.config).expect("settings");
+    fs::write(&file, &member.config).expect("write the configuration");
     let mut regent = Command::new(env!("CARGO_BIN_EXE_regent"));
     regent.args(["run", "--config"]).arg(&file).env("RUST_LOG", "off").stdout(Stdio::null()).stderr(Stdio::null());
     let running = ChildGuard(regent.spawn().expect("regent starts"));

@@ -31,7 +31,7 @@ fn start(dir: &Path, name: &str, settings: &str) -> Agent {
         "cluster: shop\nengine: mysql\nwitness: true\ndirectory: {base}/{name}\ntls: {{ development: {base}/tls }}\n{settings}"
     );
     std::fs::write(file.with_extension("token"), TOKEN).expect("token");
-    std::fs::write(&file, format!("{config}token_file: {base}/{name}.token\n")).expect("settings");
+    std::fs::write(&file, format!("{config}token_file: {base}/{name}.token\n")).expect("write the configuration");
     let mut regent = Command::new(env!("CARGO_BIN_EXE_regent"));
     regent.args(["agent", "--config"]).arg(&file).env("RUST_LOG", "off").stdout(Stdio::null());
     Agent(regent.spawn().expect("regent starts"))

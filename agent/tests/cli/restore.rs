@@ -31,11 +31,11 @@ impl Fixture {
         for name in ["admin", "replication"] {
             fs::write(base.join(name), "a password\n").expect("password");
         }
-        fs::write(base.join("copy/file"), "rows").expect("a copy");
+        fs::write(base.join("copy/file"), "rows").expect("write a file to back up");
         // Provide a stub server, because even a dry run asks the server for its version.
-        fs::write(base.join("mariadbd"), "#!/bin/sh\necho 'mariadbd  Ver 11.8.2-MariaDB'\n").expect("a program");
-        fs::set_permissions(base.join("mariadbd"), PermissionsExt::from_mode(0o755)).expect("a mode");
-        let fixture = Self { backup_time: "2026-11-21T10:00:00Z".parse().expect("an instant"), dir };
+        fs::write(base.join("mariadbd"), "#!/bin/sh\necho 'mariadbd  Ver 11.8.2-MariaDB'\n").expect("write the stub server");
+        fs::set_permissions(base.join("mariadbd"), PermissionsExt::from_mode(0o755)).expect("set the permissions");
+        let fixture = Self { backup_time: "2026-11-21T10:00:00Z".parse().expect("a timestamp"), dir };
         fixture.back_up(HISTORY_ID, None);
         fixture
     }
@@ -48,7 +48,7 @@ impl Fixture {
     /// Creates the backup history `id` with one base backup.
     async fn create_history(&self, id: &str, key_file: Option<PathBuf>) {
         let url = format!("file://{}", self.path("store").display());
-        let repo = Repository::open(&StoreSettings { store: url, key_file, ..StoreSettings::default() }).expect("a store");
+        let repo = Repository::open(&StoreSettings { store: url, key_file, ..StoreSettings::default() }).expect("repository");
         let history = BackupHistory::open(&repo, "shop", id);
         let header = HistoryRecord { cluster: "shop".into(), id: id.into(), engine: EngineKind::Mariadb, at: self.backup_time };
         history.initialize(&header).await.expect("initialize the backup history");
@@ -57,7 +57,7 @@ impl Fixture {
 
     fn add_base_backup(&self, id: &str) {
         let repo = StoreSettings { store: format!("file://{}", self.path("store").display()), ..StoreSettings::default() };
-        let history = BackupHistory::open(&Repository::open(&repo).expect("a store"), "shop", id);
+        let history = BackupHistory::open(&Repository::open(&repo).expect("repository"), "shop", id);
         tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -94,7 +94,7 @@ impl Fixture {
              supervisor: {{ socket: {base}/run/s, command: [{base}/mariadbd] }}\ntls: {{ development: {base}/tls }}\n"
         );
         let file = self.path("regent.yaml");
-        fs::write(&file, config).expect("settings");
+        fs::write(&file, config).expect("write the configuration");
         let repo = format!("file://{base}/store");
         let mut regent = Command::new(env!("CARGO_BIN_EXE_regent"));
         regent.arg("restore").arg("--config").arg(&file).args(args).env_remove("RUST_LOG");
@@ -116,7 +116,7 @@ impl Fixture {
 /// Writes a key file that only its owner can read.
 fn write_key(path: PathBuf, text: &str) -> PathBuf {
     fs::write(&path, text).expect("written");
-    fs::set_permissions(&path, PermissionsExt::from_mode(0o600)).expect("a mode");
+    fs::set_permissions(&path, PermissionsExt::from_mode(0o600)).expect("set the permissions");
     path
 }
 
@@ -160,13 +160,13 @@ fn restore_request_is_validated_before_anything_is_changed() {
 #[test]
 fn incomplete_backup_is_reported_and_an_older_one_is_used() {
     let mut fixture = Fixture::new();
-    fixture.backup_time = "2026-11-22T10:00:00Z".parse().expect("an instant");
+    fixture.backup_time = "2026-11-22T10:00:00Z".parse().expect("a timestamp");
     fixture.add_base_backup(HISTORY_ID);
     let backups = fixture.path(&format!("store/shop/{HISTORY_ID}/base"));
     let remove_part = |day: &str| {
         let is_of_day = |name: &String| fs::read_to_string(backups.join(name).join("manifest.json")).expect("read").contains(day);
-        let name = file_names(&backups).into_iter().find(is_of_day).expect("a base");
-        fs::remove_file(backups.join(&name).join("part/00000000")).expect("a part");
+        let name = file_names(&backups).into_iter().find(is_of_day).expect("find the base backup");
+        fs::remove_file(backups.join(&name).join("part/00000000")).expect("remove a backup part");
         name
     };
     let newer = remove_part("2026-11-22T");

@@ -16,7 +16,7 @@ impl Server {
         INSTALLED.get_or_init(install).await;
         let slices = self.slices_path();
         self.create(&slices, Self::new_slice("probe-v4", "regent")).await;
-        wait_for("the policy refuses an epoch that is no number", || async {
+        wait_for("the policy refuses a non-numeric epoch", || async {
             let path = format!("{slices}/probe-v4");
             let mut probe = self.admin.get(&path).await.expect("the probe");
             probe["metadata"]["annotations"]["regent.dev/epoch"] = json!("x");

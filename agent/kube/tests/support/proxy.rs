@@ -25,7 +25,7 @@ pub(crate) struct Proxy {
 impl Proxy {
     pub(crate) async fn start(config: &kube::Config) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let address = listener.local_addr().expect("its number");
+        let address = listener.local_addr().expect("read the listener's address");
         let uri = &config.cluster_url;
         let upstream = format!("{}:{}", uri.host().expect("a host"), uri.port_u16().unwrap_or(443));
         let (link, mut receiver) = watch::channel(Link::Open);

@@ -198,8 +198,8 @@ impl Config {
         };
         let text = std::fs::read_to_string(file).map_err(|error| invalid(error.to_string()))?;
         let from_file: BTreeMap<String, String> = serde_saphyr::from_str(&text).map_err(|error| invalid(error.to_string()))?;
-        let given: BTreeSet<String> = database.server_settings.keys().map(|name| canonical_name(name)).collect();
-        database.server_settings.extend(from_file.into_iter().filter(|(name, _)| !given.contains(&canonical_name(name))));
+        let inline_names: BTreeSet<String> = database.server_settings.keys().map(|name| canonical_name(name)).collect();
+        database.server_settings.extend(from_file.into_iter().filter(|(name, _)| !inline_names.contains(&canonical_name(name))));
         Ok(())
     }
 

@@ -37,9 +37,9 @@ const IGNORED_PARAMETERS: [&str; 8] = [
 pub fn warning(config: &Config) -> Option<String> {
     let database = config.database.as_ref()?;
     let root = config.supervisor.as_ref().and_then(|supervisor| supervisor.root.clone()).unwrap_or_else(|| "/".into());
-    let mut given: BTreeSet<String> = database.server_settings.keys().map(|name| canonical_name(name)).collect();
+    let mut configured: BTreeSet<String> = database.server_settings.keys().map(|name| canonical_name(name)).collect();
     // Count the data directory's `postgresql.conf` as configured, because an adoption moves most parameters there.
-    given.extend(parameter_names(
+    configured.extend(parameter_names(
         config.engine,
         &fs::read_to_string(database.data_dir.join("postgresql.conf")).unwrap_or_default(),
     ));
@@ -50,7 +50,7 @@ pub fn warning(config: &Config) -> Option<String> {
         .filter_map(|file| {
             let text = fs::read_to_string(&file).ok()?;
             let mut names = parameter_names(config.engine, &text);
-            names.retain(|name| !given.contains(name));
+            names.retain(|name| !configured.contains(name));
             let names: Vec<String> = names.into_iter().collect();
             (!names.is_empty()).then(|| format!("{} ({})", file.display(), names.join(", ")))
         })

@@ -149,8 +149,8 @@ impl Site {
         for outcome in futures_util::future::join_all(requests).await {
             match outcome {
                 Ok((is_leader, view, offset)) => {
-                    let beats = |(other, best, _): &(bool, ClusterView, i64)| {
-                        view.is_newer(best) || (is_leader && !other && !best.is_newer(&view))
+                    let beats = |(best_is_leader, best, _): &(bool, ClusterView, i64)| {
+                        view.is_newer(best) || (is_leader && !best_is_leader && !best.is_newer(&view))
                     };
                     if best.as_ref().is_none_or(beats) {
                         best = Some((is_leader, view, offset));

@@ -27,7 +27,7 @@ async fn publish(ca: PathBuf, namespace: String, cluster: String, client: Arc<Ku
         // A mounted Secret is in memory, so this does not block. A failed read is retried at the next poll.
         let certificates = fs::read_to_string(&ca).ok().filter(|text| !text.trim().is_empty());
         polls += 1;
-        if let Some(certificates) = certificates.filter(|now| published.as_ref() != Some(now) || polls % REPUBLISH_POLLS == 0) {
+        if let Some(certificates) = certificates.filter(|pem| published.as_ref() != Some(pem) || polls % REPUBLISH_POLLS == 0) {
             match publish_cluster_ca(&client, (&namespace, &cluster), &certificates, super::API_TIMEOUT).await {
                 Ok(written) => {
                     if written {

@@ -12,7 +12,7 @@ const DATA_DIR_MARKERS: [&str; 2] = ["PG_VERSION", "ibdata1"];
 /// Search depth below the volume's root. The deepest path of a known image is `18/docker`.
 const SEARCH_DEPTH: u32 = 2;
 /// Part of the name of each directory that was set aside when Regent adopted an existing database.
-pub const ASIDE: &str = "before-regent";
+pub const SET_ASIDE_NAME: &str = "before-regent";
 /// The supervisor creates this directory at its first start. If it exists, the volume has already passed the check.
 const REGENT_DIR: &str = "regent";
 
@@ -42,7 +42,7 @@ fn find_marker(dir: &Path, depth: u32) -> Option<PathBuf> {
     if marker.is_some() || depth == 0 {
         return marker;
     }
-    let is_ours = |name: &OsStr| name == REGENT_DIR || name.to_string_lossy().contains(ASIDE);
+    let is_ours = |name: &OsStr| name == REGENT_DIR || name.to_string_lossy().contains(SET_ASIDE_NAME);
     let is_other = |entry: &fs::DirEntry| entry.file_type().is_ok_and(|kind| kind.is_dir()) && !is_ours(&entry.file_name());
     let mut subdirs = fs::read_dir(dir).ok()?.flatten().filter(is_other);
     subdirs.find_map(|entry| find_marker(&entry.path(), depth - 1))

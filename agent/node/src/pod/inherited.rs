@@ -111,8 +111,8 @@ pub(super) fn apply(config: &mut Config) -> anyhow::Result<()> {
     if let Some(database) = &mut config.database {
         // Unset the path of a file that was not inherited. A path to a missing file would lock out all clients. Without a path,
         // any client with a valid password may connect.
-        for (file, own) in [(&mut database.client_rules_file, RULES_FILE), (&mut database.client_maps_file, MAPS_FILE)] {
-            file.take_if(|path| *path == directory.join(own) && !path.exists());
+        for (file, name) in [(&mut database.client_rules_file, RULES_FILE), (&mut database.client_maps_file, MAPS_FILE)] {
+            file.take_if(|path| *path == directory.join(name) && !path.exists());
         }
     }
     config.merge_settings_file().map_err(|message| anyhow!(message))

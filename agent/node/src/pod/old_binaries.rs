@@ -83,13 +83,13 @@ pub fn binary_dir(binary: &Path) -> anyhow::Result<PathBuf> {
 }
 
 fn clear(target: &Path) -> anyhow::Result<()> {
-    let (mark, mut others) = (target.join(OWNER_MARKER), Vec::new());
+    let (marker, mut entries) = (target.join(OWNER_MARKER), Vec::new());
     for entry in fs::read_dir(target).with_context(|| format!("cannot read {}", target.display()))? {
-        others.push(entry?.path());
+        entries.push(entry?.path());
     }
-    ensure!(others.is_empty() || mark.exists(), "{} holds other files: specify an empty directory", target.display());
-    fs::write(&mark, "").with_context(|| format!("cannot write {}", mark.display()))?;
-    for path in others.iter().filter(|path| **path != mark) {
+    ensure!(entries.is_empty() || marker.exists(), "{} holds other files: specify an empty directory", target.display());
+    fs::write(&marker, "").with_context(|| format!("cannot write {}", marker.display()))?;
+    for path in entries.iter().filter(|path| **path != marker) {
         let removed = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
         removed.with_context(|| format!("cannot remove {}", path.display()))?;
     }
@@ -101,7 +101,7 @@ fn path_under(target: &Path, path: &Path) -> PathBuf {
 }
 
 fn has_prefix(name: &OsStr, prefixes: &[&str]) -> bool {
-    prefixes.iter().any(|start| name.as_encoded_bytes().starts_with(start.as_bytes()))
+    prefixes.iter().any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes()))
 }
 
 /// Follows symlinks. Dangling ones point to manuals that images omit, and are skipped.
@@ -128,7 +128,7 @@ fn copy_libraries(dirs: &[&Path], to: &Path) -> anyhow::Result<()> {
     for dir in dirs {
         for entry in fs::read_dir(dir)?.flatten() {
             let (path, name) = (entry.path(), entry.file_name());
-            let is_module = path.extension().is_none_or(|end| end == "so");
+            let is_module = path.extension().is_none_or(|ext| ext == "so");
             if !path.is_file() || !is_module || has_prefix(&name, &JIT_PREFIXES) {
                 continue;
             }

@@ -102,11 +102,11 @@ pub fn take(dir: &Path, opt_out: &str, or_share: bool) -> anyhow::Result<()> {
 }
 
 /// The warning to show if [`take`] left the directory owned by the database user. The check runs only once.
-pub fn warning(home: &Path) -> Option<String> {
+pub fn warning(agent_dir: &Path) -> Option<String> {
     static IS_SHARED: OnceLock<bool> = OnceLock::new();
     let is_shared = IS_SHARED.get_or_init(|| {
         let database_uid = std::env::var(SUPERVISOR_USER).ok().and_then(|user| user.parse::<u32>().ok());
-        database_uid.is_some() && fs::metadata(home).ok().map(|metadata| metadata.uid()) == database_uid
+        database_uid.is_some() && fs::metadata(agent_dir).ok().map(|metadata| metadata.uid()) == database_uid
     });
     is_shared.then(|| format!("{SHARED_WARNING}; regent.dev/agent-user: database silences this warning"))
 }

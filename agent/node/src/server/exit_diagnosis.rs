@@ -51,7 +51,7 @@ pub fn unusable(tail: &str) -> Option<(String, bool)> {
     if has_all(&["prepared transactions!", "--tc-heuristic-recover"]) {
         return Some(("it has prepared transactions and no binlog to resolve them".to_owned(), false));
     }
-    if DOWNGRADE_MESSAGES.iter().any(|markers| tail.contains(markers)) {
+    if DOWNGRADE_MESSAGES.iter().any(|message| tail.contains(message)) {
         return Some((Reason::DataTooNew.tag(DATA_TOO_NEW), true));
     }
     let emptied = MISSING_DATA_MESSAGES.iter().any(|markers| has_all(markers));

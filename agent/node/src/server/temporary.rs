@@ -96,10 +96,10 @@ impl TemporaryServer {
         let mut settings = config.engine_config(me).map_err(|message| anyhow!(message))?.context("no database server")?;
         // Drop parameters that point outside the data directory, because the files there belong to the member's live server. If
         // this server runs on the member's own data, keep those that locate the data.
-        let is_own = |name: &str| {
+        let locates_data = |name: &str| {
             data_dir == database.data_dir && (regent_engine::relocates_data(name) || canonical_name(name) == "innodb_directories")
         };
-        settings.server_settings.retain(|(name, _)| is_own(name) || !regent_engine::is_external_path(config.engine, name));
+        settings.server_settings.retain(|(name, _)| locates_data(name) || !regent_engine::is_external_path(config.engine, name));
         settings.data_dir = data_dir.to_owned();
         // No client authentication rules are needed, because only this process connects.
         settings.client_rules = None;
@@ -197,10 +197,10 @@ impl TemporaryServer {
     ///
     /// # Errors
     /// As [`TemporaryServer::start`].
-    pub async fn start_renewed(&self, renewal: PasswordReset) -> Result<Status, EngineError> {
-        let status = self.start_with(renewal.start).await?;
-        if !renewal.after.is_empty() {
-            self.host().call_supervisor(Rpc::Write { files: renewal.after }, RPC_TIMEOUT).await?;
+    pub async fn start_with_password_reset(&self, reset: PasswordReset) -> Result<Status, EngineError> {
+        let status = self.start_with(reset.start).await?;
+        if !reset.after.is_empty() {
+            self.host().call_supervisor(Rpc::Write { files: reset.after }, RPC_TIMEOUT).await?;
         }
         Ok(status)
     }

@@ -14,7 +14,7 @@ use super::exchange;
 /// In the directory shared with the archiver: one fork ID per line, the newest last. A rolled-back restore needs the earlier IDs.
 const FILE: &str = "backup-forks";
 
-/// The current history ID. `incarnation` numbers the cluster's data, and changes with each in-place restore. Blocking I/O.
+/// The current history ID. `incarnation` identifies the cluster's data, and changes with each in-place restore. Blocking I/O.
 pub fn current(directory: &Path, cluster_id: &str, incarnation: u64) -> String {
     let root = history_id(cluster_id, incarnation);
     read(directory).lines().rfind(|id| fork::is_fork_of(id, &root)).map_or_else(|| root.clone(), str::to_owned)

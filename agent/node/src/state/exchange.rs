@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
+use super::{backup_status, restore_request};
 pub use crate::compat::state_exchange::*;
 use regent_sys::file::write_shared;
 use regent_sys::fs::{self, OpenOptions, Permissions};
@@ -44,12 +45,12 @@ pub fn create(agent_dir: &Path) -> io::Result<()> {
 /// Removes a restore request that became stale while an older agent, which ignores the exchange directory, was running. The
 /// restore would otherwise run again. A request that the agent still waits for is kept.
 fn drop_stale_request(agent_dir: &Path, dir: &Path) -> io::Result<()> {
-    let (request_file, legacy_status) = (dir.join(LEGACY_FILES[1]), agent_dir.join(LEGACY_FILES[0]));
+    let (request_file, legacy_status) = (dir.join(restore_request::REQUEST_FILE), agent_dir.join(backup_status::FILE));
     // A regular file shows that an older agent has run, because the current agent keeps a symlink here.
     let older_ran = fs::symlink_metadata(legacy_status).is_ok_and(|metadata| metadata.is_file());
     let (true, Ok(request)) = (older_ran, read(&request_file)) else { return Ok(()) };
     let progress = match read(&agent_dir.join(PROGRESS_FILE)) {
-        // Keep the request: only the agent's dedicated user can read the progress file, so that user decides.
+        // Keep the request: this user cannot read the progress file. Leave the check to the agent's dedicated user.
         Err(error) if error.kind() != ErrorKind::NotFound => return Ok(()),
         progress => progress.unwrap_or_default(),
     };
@@ -61,7 +62,7 @@ fn drop_stale_request(agent_dir: &Path, dir: &Path) -> io::Result<()> {
 /// Copies the legacy backup status to an existing exchange directory elsewhere, so that the server keeps retaining unarchived WAL
 /// or binlog.
 pub fn migrate_status(agent_dir: &Path, dir: &Path) {
-    let (from, to) = (agent_dir.join(LEGACY_FILES[0]), dir.join(LEGACY_FILES[0]));
+    let (from, to) = (agent_dir.join(backup_status::FILE), dir.join(backup_status::FILE));
     let copied = match fs::symlink_metadata(&to) {
         Err(error) if error.kind() == ErrorKind::NotFound => read(&from).and_then(|content| write_shared(&to, &content)),
         _ => Ok(()),
@@ -75,8 +76,8 @@ pub fn migrate_status(agent_dir: &Path, dir: &Path) {
 pub(crate) fn link_legacy_status(agent_dir: &Path) {
     let temp = agent_dir.join("backup.link");
     let _stale = fs::remove_file(&temp);
-    let linked = fs::symlink(Path::new(FOLDER).join(LEGACY_FILES[0]), &temp)
-        .and_then(|()| fs::rename(&temp, agent_dir.join(LEGACY_FILES[0])));
+    let linked = fs::symlink(Path::new(FOLDER).join(backup_status::FILE), &temp)
+        .and_then(|()| fs::rename(&temp, agent_dir.join(backup_status::FILE)));
     if let Err(error) = linked {
         tracing::debug!(%error, "Cannot publish the backup status for older agents");
     }

@@ -16,7 +16,7 @@ const FILE: &str = "final-position.json";
 #[derive(Debug, Serialize, Deserialize)]
 pub struct FinalPosition {
     pub cluster_id: String,
-    /// The number of the cluster's data, which changes with each in-place restore.
+    /// Identifies the version of the cluster's data. It changes with each in-place restore.
     #[serde(rename = "life")]
     pub incarnation: u64,
     pub epoch: Epoch,

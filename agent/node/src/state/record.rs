@@ -119,7 +119,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let file = RecordFile::new(dir.path(), "demo", 1);
         file.write(&Record { vacated: Epoch(3), ..Record::default() }).expect("written");
-        file.read().expect("a newcomer's");
+        file.read().expect("read a joining member's record");
         fs::remove_file(&file.path).expect("removed");
         assert_eq!(file.read(), Ok(Record::default()), "a new member gets the default record");
         fs::create_dir(dir.path().join("raft")).expect("a directory");

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 pub const FILES: [&str; 2] = [".regent-cut", "regent.cut"];
 
 /// How long a busy disk may delay the next marker.
-const MAX_DELAY: Duration = Duration::from_secs(10);
+const MAX_MARKER_DELAY: Duration = Duration::from_secs(10);
 /// Enough to find the newest write, because the server's logs are in the data directory or one level below.
 const SCAN_DEPTH: u32 = 1;
 
@@ -88,7 +88,7 @@ pub fn verify(data: &Path, id: &str) -> anyhow::Result<Mark> {
         marked_at = marked_at.max(mtime(path)?);
     }
     let last = newest_mtime(data, SCAN_DEPTH)?;
-    ensure!(last <= marked_at + MAX_DELAY, "{STALE_MARKERS}");
+    ensure!(last <= marked_at + MAX_MARKER_DELAY, "{STALE_MARKERS}");
     Ok(second)
 }
 
@@ -128,15 +128,15 @@ mod tests {
                 version: String::new(),
                 held: None,
             };
-            fs::write(data.join(name), serde_json::to_vec(&mark).expect("a mark")).expect("written");
+            fs::write(data.join(name), serde_json::to_vec(&mark).expect("serialize the marker")).expect("written");
         }
         fs::create_dir(data.join("pg_wal")).expect("create pg_wal");
         let log = fs::File::create(data.join("pg_wal/1")).expect("create a WAL file");
-        log.set_modified(SystemTime::now() + Duration::from_secs(delay_s)).expect("dated");
+        log.set_modified(SystemTime::now() + Duration::from_secs(delay_s)).expect("set the mtime");
         assert!(is_from_snapshot(data, "a") && !is_from_snapshot(data, "b"));
         assert!(verify(data, "b").is_err(), "a volume from another snapshot is rejected");
         let result = verify(data, "a");
-        remove(data).expect("ended");
+        remove(data).expect("remove the markers");
         assert!(!is_from_snapshot(data, "a"));
         result
     }

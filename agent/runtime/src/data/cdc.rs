@@ -92,9 +92,9 @@ impl CdcManager {
             return;
         }
         match wal.check_cdc_consumers(SQL_TIMEOUT).await {
-            Ok(Some(changes)) => {
-                self.shared.conditions.record(Source::CdcConsumers, changes.trouble.as_ref());
-                *self.shared.cdc.server_health.write().unwrap_or_else(PoisonError::into_inner) = changes;
+            Ok(Some(health)) => {
+                self.shared.conditions.record(Source::CdcConsumers, health.trouble.as_ref());
+                *self.shared.cdc.server_health.write().unwrap_or_else(PoisonError::into_inner) = health;
             }
             Ok(None) => return,
             Err(error) => {
@@ -184,7 +184,7 @@ impl CdcManager {
 
     async fn view(&self, member: MemberId) -> Option<MemberView> {
         if member == self.shared.me {
-            let snapshot = self.shared.snapshot.read().unwrap_or_else(PoisonError::into_inner);
+            let snapshot = self.shared.cached_status.read().unwrap_or_else(PoisonError::into_inner);
             return Some(snapshot.0.clone());
         }
         match self.shared.consensus().call(member, PeerRequest::MemberStatus, RPC_TIMEOUT).await {
@@ -231,7 +231,7 @@ mod tests {
         let view = MemberView {
             role: Role::Replica,
             server: ServerStatus::Running,
-            why_not: "a reader of changes is away".to_owned(),
+            why_not: "a CDC consumer is disconnected".to_owned(),
             capture: capture(true),
             ..MemberView::default()
         };

@@ -22,7 +22,7 @@ const ARCHIVER_EXPIRY_MS: u64 = 24 * 3600 * 1000;
 
 impl Prober {
     /// Runs until the agent exits.
-    pub(crate) async fn maintain_logs(self) {
+    pub(crate) async fn maintain_log_retention(self) {
         let (mut last_check, mut is_retaining): (Option<Instant>, _) = (None, true);
         loop {
             tick::sleep(POLL_INTERVAL).await;

@@ -247,14 +247,14 @@ fn validate(shared: &Shared, cluster: &ClusterView, target: &RestoreAction) -> R
 /// Has the archiver run `regent restore`, and returns the output.
 async fn run_in_archiver(shared: &Shared, request: &RestoreRequest) -> Result<String, ActError> {
     let deadline = Instant::now() + REPLY_TIMEOUT;
-    let output = run_while(shared, request, || Instant::now() < deadline).await.map_err(ActError::Conflict)?;
+    let output = run_in_archiver_while(shared, request, || Instant::now() < deadline).await.map_err(ActError::Conflict)?;
     output.ok_or_else(|| {
         ActError::Unavailable("`regent archive` does not answer: the backup repository may be slow; try again".to_owned())
     })
 }
 
 /// Like [`run_in_archiver`], but waits as long as `keep_waiting` holds. Returns `None` if the command is still running.
-pub(crate) async fn run_while(
+pub(crate) async fn run_in_archiver_while(
     shared: &Shared,
     request: &RestoreRequest,
     keep_waiting: impl Fn() -> bool,
@@ -348,7 +348,7 @@ fn last_line(output: &str) -> String {
 /// read the Raft command that swaps the data directories.
 async fn become_primary(preflight: &Preflight, job: &mut RestoreJob) -> Result<(), String> {
     let shared = &*preflight.shared;
-    let mut requested = Instant::now();
+    let mut requested_at = Instant::now();
     let deadline = Instant::now() + PROMOTION_TIMEOUT;
     let (mut reason, mut ready_since): (_, Option<Instant>) = (String::new(), None);
     while Instant::now() < deadline {
@@ -367,7 +367,7 @@ async fn become_primary(preflight: &Preflight, job: &mut RestoreJob) -> Result<(
                 Err(error) => reason = error.to_string(),
             }
         } else if let (Next::Propose(command), Some(Phase::Serving)) = (next, cluster.phase_of(cluster.epoch)) {
-            let blocker = switchover_blocker(preflight, &cluster, job.switchover_attempts, requested.elapsed()).await?;
+            let blocker = switchover_blocker(preflight, &cluster, job.switchover_attempts, requested_at.elapsed()).await?;
             let _guard = CANCEL_LOCK.lock().await;
             if !job.is_active(shared) {
                 return Ok(());
@@ -376,7 +376,7 @@ async fn become_primary(preflight: &Preflight, job: &mut RestoreJob) -> Result<(
             reason = match blocker {
                 Some(blocker) => blocker,
                 None => {
-                    requested = Instant::now();
+                    requested_at = Instant::now();
                     shared
                         .consensus()
                         .propose(*command, PROPOSE_TIMEOUT)

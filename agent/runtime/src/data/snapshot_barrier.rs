@@ -53,7 +53,7 @@ struct MarkerWriter {
     primary_clock: (u64, Instant),
 }
 
-/// Not called on a witness.
+/// Gives the barrier its engine. Not called on a witness.
 pub(crate) fn init(shared: &Shared, engine: &Arc<dyn DatabaseEngine>) {
     let _once = shared.snapshot_barrier.engine.set(Arc::clone(engine));
 }

@@ -97,18 +97,18 @@ pub(crate) fn time_limit_s(shared: &Shared, target: &RestoreAction) -> Option<u3
 pub(crate) async fn finish(shared: &Shared, state: &watch::Receiver<Arc<ClusterState>>) -> Result<(), String> {
     // An empty PID file tells the archiver that the server has stopped. Each server start removes that empty file. A killed
     // server leaves its PID in the file, and the copy of its data then needs WAL replay.
-    let stop = Rpc::Write { files: vec![FileContent { path: "postmaster.pid".into(), text: String::new() }] };
+    let clear_pid = Rpc::Write { files: vec![FileContent { path: "postmaster.pid".into(), text: String::new() }] };
     let mut attempts = 1..WRITE_ATTEMPTS;
-    while let Err(error) = shared.host().call_supervisor(stop.clone(), RPC_TIMEOUT).await {
+    while let Err(error) = shared.host().call_supervisor(clear_pid.clone(), RPC_TIMEOUT).await {
         if attempts.next().is_none() {
             return Err(format!("cannot record that the server has stopped: {error}"));
         }
         sleep(Duration::from_secs(1)).await;
     }
     let request = restore::new_request(shared, Some(RestoreAction::Upgrade(UpgradeStep::End)), false);
-    let stop = restore::run_while(shared, &request, || is_upgrade_due(&state.borrow(), shared.me)).await?;
+    let output = restore::run_in_archiver_while(shared, &request, || is_upgrade_due(&state.borrow(), shared.me)).await?;
     // The task that drives the upgrade removes the partial copy.
-    stop.map(drop).ok_or_else(|| "the upgrade was cancelled".to_owned())
+    output.map(drop).ok_or_else(|| "the upgrade was cancelled".to_owned())
 }
 
 /// Cancels the upgrade on an operator's request. A member that holds all writes then serves, and the task that drives the upgrade

@@ -13,7 +13,7 @@ impl Runtime {
     pub(crate) fn handle(&mut self, event: Event) {
         match event {
             Event::Member(input) => self.member_step(*input),
-            Event::StatusPolled(polled_ms) => self.position_at_ms = Some(polled_ms),
+            Event::StatusPolled(polled_ms) => self.position_polled_ms = Some(polled_ms),
             Event::Coordinator { term, input } => {
                 if self.coordinator.as_ref().is_some_and(|(current, _)| *current == term) {
                     self.coordinator_step(*input);

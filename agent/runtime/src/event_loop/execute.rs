@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-pub(crate) use dead_man_switch::{SwitchRequest, drive_switch};
+pub(crate) use dead_man_switch::{DeadManRequest, drive_dead_man_switch};
 use regent_consensus::ProposeError;
 use regent_core::message::{Answer, Notice, PeerReply, PeerRequest};
 use regent_core::state::{Applied, Command};
@@ -38,8 +38,8 @@ impl Runtime {
             member::Output::Supersede => std::mem::take(&mut self.op_superseded).cancel(),
             member::Output::SyncOp { id, op } => self.run_sync_op(id, op),
             member::Output::Arm { epoch, deadline } => self.arm(epoch, deadline),
-            member::Output::Suspend { epoch } => self.send_to_switch(SwitchRequest::Suspend(epoch)),
-            member::Output::Disarm { epoch } => self.send_to_switch(SwitchRequest::Disarm(epoch)),
+            member::Output::Suspend { epoch } => self.send_to_dead_man_switch(DeadManRequest::Suspend(epoch)),
+            member::Output::Disarm { epoch } => self.send_to_dead_man_switch(DeadManRequest::Disarm(epoch)),
             member::Output::Kill { reason } => self.kill(reason),
             member::Output::ProbePrimary(primary) => self.probe_primary(primary),
             member::Output::Renew(renew) => self.send_renewal(renew),
@@ -105,7 +105,7 @@ impl Runtime {
             tracing::info!(op = name, ms = elapsed.as_secs_f64() * 1000.0, ok, "Operation done");
             shared.operation_counter.fetch_add(1, Ordering::Relaxed);
             shared.send(Event::Member(Box::new(member::Input::OpDone { id, outcome }))).await;
-            shared.probe_now.notify_waiters();
+            shared.wake_probes.notify_waiters();
         });
     }
 
@@ -115,7 +115,7 @@ impl Runtime {
         let exited = self.server_exited.clone();
         spawn(async move {
             let outcome = tokio::select! {
-                outcome = executor.run_sync(op) => outcome,
+                outcome = executor.run_sync_set_op(op) => outcome,
                 () = exited.cancelled() => Err("the server has exited".to_owned()),
             };
             shared.send(Event::Member(Box::new(member::Input::SyncOpDone { id, outcome }))).await;

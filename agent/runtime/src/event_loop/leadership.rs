@@ -53,7 +53,7 @@ impl Runtime {
             self.leader = leader;
             // This member may have been elected after its address changed. Propose the new address now, because no lease renewal
             // reaches this member until the address is committed.
-            self.info_proposed_at = None;
+            self.member_info_proposed_at = None;
             self.propose_member_info();
             self.member_step(member::Input::Leader);
         }

@@ -1,4 +1,4 @@
-//! Persists the time at which the cluster last accepted writes across agent restarts, and adds write stalls to the metrics.
+//! Remembers across agent restarts when the cluster last accepted writes, and adds write stalls to the metrics.
 //!
 //! That time is stored as the mtime of an empty file. Setting it needs no free space and cannot be torn. It is not synced, so
 //! after a power loss an outage may look longer than it was.

@@ -12,7 +12,7 @@ use regent_node::external::ExternalPrimary;
 use super::Runtime;
 use crate::compat::older_agents;
 
-const INFO_RETRY_DELAY: Duration = Duration::from_secs(5);
+const MEMBER_INFO_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Applying new Raft timings causes an election, so wait until all members should have the new settings and the primary a new
 /// lease.
 const RAFT_RESTART_DELAY: Duration = Duration::from_secs(2);
@@ -22,7 +22,7 @@ impl Runtime {
         let state = Arc::clone(&self.state.borrow_and_update().state);
         self.state_tx.send_replace(Arc::clone(&state));
         // Forces a status refresh, because the next event may be a long time away.
-        self.snapshot_at = None;
+        self.status_published_at = None;
         let before = self.member.state();
         let leader_moved = self.leader.is_some_and(|(leader, _)| before.members.get(&leader) != state.members.get(&leader));
         older_agents::on_settings_change(&self.shared, &before.settings, &state.settings);
@@ -87,14 +87,14 @@ impl Runtime {
         let info = self.config.own_info();
         let directory = Some(self.shared.directory_id);
         let now = clock::now();
-        let is_pending = self.info_proposed_at.is_some_and(|at| now.at_least_since(at) < INFO_RETRY_DELAY);
+        let is_pending = self.member_info_proposed_at.is_some_and(|at| now.at_least_since(at) < MEMBER_INFO_RETRY_DELAY);
         let state = self.member.state();
         let is_bound = state.directories.get(&self.shared.me) == directory.as_ref();
         let is_current = state.members.get(&self.shared.me).is_none_or(|known| *known == info && is_bound);
         if is_pending || is_current || !self.shared.consensus().is_admitted() {
             return;
         }
-        self.info_proposed_at = Some(now);
+        self.member_info_proposed_at = Some(now);
         self.execute(member::Output::Propose {
             id: 0,
             proposal: Box::new(regent_core::state::Command::AddMember { id: self.shared.me, info, directory }),

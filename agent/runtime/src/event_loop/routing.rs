@@ -35,7 +35,7 @@ pub(crate) struct Routing {
     /// The replicated state shows that the primary is serving.
     serving: bool,
     /// When a quorum last confirmed a leader.
-    quorum_at: Clocks,
+    quorum_confirmed_at: Clocks,
     /// When each recent primary was last routed to as primary. No reads are routed to it during its drain period.
     recent_primaries: BTreeMap<MemberId, Clocks>,
     last_route: Option<Route>,
@@ -45,7 +45,7 @@ impl Routing {
     /// Counts the quorum as confirmed at `now`, so that after the agent's start, clients wait for one lease before they are
     /// refused.
     pub(crate) fn new(now: Clocks) -> Self {
-        Self { quorum_at: now, ..Self::default() }
+        Self { quorum_confirmed_at: now, ..Self::default() }
     }
 
     /// Applies the primary's announcement, which arrives before the replicated state but may be lost.
@@ -118,14 +118,14 @@ impl Routing {
     pub(crate) fn on_quorum(&mut self, now: Clocks, age_ms: u64) {
         let age = Duration::from_millis(age_ms);
         let at = Clocks { boot: now.boot.saturating_sub(age), raw: now.raw.saturating_sub(age) };
-        if at.raw > self.quorum_at.raw {
-            self.quorum_at = at;
+        if at.raw > self.quorum_confirmed_at.raw {
+            self.quorum_confirmed_at = at;
         }
     }
 
     /// Whether no quorum was confirmed for a whole lease, so that this agent's knowledge may be stale.
     pub(crate) fn has_lost_quorum(&self, now: Clocks, lease: Duration) -> bool {
-        now.at_most_since(self.quorum_at) > lease
+        now.at_most_since(self.quorum_confirmed_at) > lease
     }
 }
 
@@ -210,7 +210,7 @@ mod tests {
         }
     }
 
-    /// In epoch 2 member 1 serves.
+    /// The routing state while the primary of epoch 2 is serving.
     fn serving() -> Routing {
         let mut routing = Routing::new(clocks_at(0));
         routing.enter_epoch(1, Epoch(2));

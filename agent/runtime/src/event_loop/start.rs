@@ -83,7 +83,7 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<PodContext>, t
     let record = records.read().map_err(|message| anyhow!(message))?;
     let engine = make_engine(&config, me)?;
     // Set up the replication certificate before anything starts the server.
-    let certifier = engine.as_ref().map(|engine| replication_tls::CertIssuer::new(&config, me, engine.as_ref())).transpose()?;
+    let cert_issuer = engine.as_ref().map(|engine| replication_tls::CertIssuer::new(&config, me, engine.as_ref())).transpose()?;
     if let Some(engine) = &engine {
         engine.replication_tls().set_runtime(traffic.clone());
     }
@@ -124,8 +124,8 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<PodContext>, t
         }
         restore::resume(Preflight { shared: Arc::clone(&shared), engine: Some(Arc::clone(engine)) });
         crate::frontend::proxy_protocol::start(&config, engine, state_rx.clone(), router.handle());
-        if let Some(certifier) = certifier {
-            replication_tls::TlsManager::new(&shared, engine, state_rx.clone(), certifier).start();
+        if let Some(cert_issuer) = cert_issuer {
+            replication_tls::TlsManager::new(&shared, engine, state_rx.clone(), cert_issuer).start();
         }
         Prober { shared: Arc::clone(&shared), engine: Arc::clone(engine), state: state_rx }.start();
     }
@@ -161,8 +161,8 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<PodContext>, t
         record,
     );
     let outage = super::outage::OutageLog::open(&config.directory, &mut member);
-    let (switch, requests) = mpsc::channel(64);
-    tokio::spawn(super::execute::drive_switch(Arc::clone(&shared), requests));
+    let (dead_man_tx, requests) = mpsc::channel(64);
+    tokio::spawn(super::execute::drive_dead_man_switch(Arc::clone(&shared), requests));
     let kube = in_pod.map(|in_pod| KubernetesReporter::start(in_pod, &shared, &config.directory, &registry)).transpose()?;
     let runtime = Runtime {
         shared: Arc::clone(&shared),
@@ -175,7 +175,7 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<PodContext>, t
         state_tx,
         leadership: consensus.leadership(),
         record_tx: records,
-        dead_man_tx: switch,
+        dead_man_tx,
         local_events: std::collections::VecDeque::new(),
         next_token: 0,
         pending_orders: BTreeMap::new(),
@@ -188,11 +188,11 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<PodContext>, t
         proxy_view: ProxyView::default(),
         router: router.handle(),
         probes: BTreeMap::new(),
-        position_at_ms: None,
+        position_polled_ms: None,
         reclone_progress: None,
         leader_view: None,
         bootstrap_proposed_at: None,
-        info_proposed_at: None,
+        member_info_proposed_at: None,
         timings_differ_since: None,
         last_step_at: regent_node::clock::now(),
         published_epoch: None,
@@ -202,8 +202,8 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<PodContext>, t
         span: FailoverSpan::default(),
         outage,
         journal,
-        snapshot_at: None,
-        view_fetched_at: None,
+        status_published_at: None,
+        leader_view_fetched_at: None,
         done: false,
     };
     runtime.run(events).await;
@@ -243,20 +243,20 @@ fn new_shared(
         disk_responds: AtomicBool::new(true),
         volume: watch::Sender::default(),
         operation_counter: AtomicU64::new(0),
-        probe_now: Notify::new(),
-        saturation: crate::server::cpu_saturation::CpuSaturation::default(),
+        wake_probes: Notify::new(),
+        saturation: crate::server::cpu_saturation::ServerSaturation::default(),
         poll_interval: watch::Sender::new(regent_core::pace::STATUS_POLL),
         crash_reason: watch::Sender::default(),
         downgrade_warning: watch::Sender::default(),
         unreachable_reason: watch::Sender::default(),
         mount_error: watch::Sender::default(),
         errant_suspects: watch::Sender::default(),
-        binlog_reset_at: AtomicU64::new(0),
-        startup_aid: watch::Sender::default(),
+        binlog_reset_position: AtomicU64::new(0),
+        startup_action: watch::Sender::default(),
         quorum_lost: AtomicBool::new(false),
         status_requested_ms: AtomicU64::new(0),
         last_loop_ms: AtomicU64::new(0),
-        snapshot: RwLock::new(Arc::default()),
+        cached_status: RwLock::new(Arc::default()),
         consensus: OnceLock::new(),
         host: OnceLock::new(),
         rejoin_method: RwLock::default(),
@@ -450,7 +450,7 @@ tls: { development: /tls }
             };
             let [first, second, third] = thread::scope(|scope| {
                 let agents = [1, 2, 3].map(|id| scope.spawn(move || start(id)));
-                agents.map(|agent| agent.join().expect("it starts"))
+                agents.map(|agent| agent.join().expect("join the thread"))
             });
             assert!(first == second && first == third, "{first}, {second}, {third}");
         }

@@ -18,7 +18,7 @@ use regent_node::clock;
 use super::{Event, Runtime};
 
 const WRITE_PROBE: &str = "write";
-const SNAPSHOT_MAX_AGE: Duration = Duration::from_millis(100);
+const CACHED_STATUS_MAX_AGE: Duration = Duration::from_millis(100);
 /// How often a follower fetches the leader's view while a client is watching.
 pub(crate) const FETCH_INTERVAL: Duration = Duration::from_millis(200);
 /// A larger clock skew causes a warning. A smaller one may be network latency.
@@ -27,7 +27,7 @@ const CERT_WARNING_DAYS: u64 = 30;
 /// A client counts as watching for this long after its last request.
 const WATCH_WINDOW_MS: u64 = 5000;
 /// The approximate duration of a failover without backlog.
-const PROMOTION_MS: u64 = 100;
+const BASE_FAILOVER_MS: u64 = 100;
 /// A replica that needs longer to apply its backlog gets a warning, ms.
 const HIGH_BACKLOG_MS: u64 = 2000;
 
@@ -78,7 +78,7 @@ impl Runtime {
         view.commit_delay_us = self.member.commit_delay().and_then(|delay| u64::try_from(delay.as_micros()).ok());
         view.says_writable = self.member.reports_writable();
         view.held = report.position;
-        view.held_ms = self.position_at_ms.filter(|_| view.held.is_some());
+        view.held_ms = self.position_polled_ms.filter(|_| view.held.is_some());
         view.leaving = self.member.expects_shutdown();
         view.server_tls = self.shared.db_tls.view();
         view.client_rules = self.shared.client_rules.own_fingerprint();
@@ -104,7 +104,7 @@ impl Runtime {
     }
 
     /// The member views according to the leader's reports, and the leader's status message.
-    fn reported_views(&self, now: Clocks, leader: Option<MemberId>, cut_off: bool) -> (BTreeMap<MemberId, MemberView>, String) {
+    fn reported_views(&self, now: Clocks, leader: Option<MemberId>, isolated: bool) -> (BTreeMap<MemberId, MemberView>, String) {
         let state = self.member.state();
         let primary_pos = self.primary_position(now);
         let mut members: BTreeMap<MemberId, MemberView> = BTreeMap::new();
@@ -149,7 +149,7 @@ impl Runtime {
                 view.why_not =
                     Reason::MemberUnreachable.tag(format!("{UNREACHABLE} since {} became Raft leader", self.shared.me));
             }
-        } else if let Some(view) = self.leader_view.as_ref().filter(|_| !cut_off) {
+        } else if let Some(view) = self.leader_view.as_ref().filter(|_| !isolated) {
             status.clone_from(&view.status);
             members.extend(view.members.iter().map(|member| (member.id, member.clone())));
         }
@@ -164,9 +164,9 @@ impl Runtime {
     pub(crate) fn brief_view(&self, now: Clocks) -> ClusterView {
         let state = self.member.state();
         // Show no leader without a quorum, because Raft keeps reporting the last known leader.
-        let cut_off = self.routing.has_lost_quorum(now, state.settings.quorum_timeout());
-        let leader = self.leadership.borrow().leader.filter(|_| !cut_off);
-        let (mut members, mut status) = self.reported_views(now, leader, cut_off);
+        let isolated = self.routing.has_lost_quorum(now, state.settings.quorum_timeout());
+        let leader = self.leadership.borrow().leader.filter(|_| !isolated);
+        let (mut members, mut status) = self.reported_views(now, leader, isolated);
         members.insert(self.shared.me, MemberView { server_tls: None, ..self.member_view(now) });
         let raft = self.shared.consensus().metrics();
         for (id, view) in &mut members {
@@ -223,44 +223,44 @@ impl Runtime {
         }
     }
 
-    /// Refreshes the status snapshot from which API requests are answered.
-    pub(crate) fn refresh_snapshot(&mut self, now: Clocks) {
+    /// Refreshes the cached status from which API requests are answered.
+    pub(crate) fn refresh_cached_status(&mut self, now: Clocks) {
         if !self.member.is_serving() {
             // Drop the write probe's result, which would be stale when this member next becomes primary.
             self.probes.remove(WRITE_PROBE);
         }
-        let changed = self.member.role() != self.shared.snapshot.read().map_or(Role::Detached, |views| views.0.role);
-        if !changed && self.snapshot_at.is_some_and(|at| now.at_most_since(at) < SNAPSHOT_MAX_AGE) {
+        let changed = self.member.role() != self.shared.cached_status.read().map_or(Role::Detached, |views| views.0.role);
+        if !changed && self.status_published_at.is_some_and(|at| now.at_most_since(at) < CACHED_STATUS_MAX_AGE) {
             return;
         }
-        self.snapshot_at = Some(now);
+        self.status_published_at = Some(now);
         // Omit the server's certificates, which only other agents need.
         let member = MemberView { server_tls: None, ..self.member_view(now) };
         let cluster = self.brief_view(now);
         let raft = self.shared.consensus().metrics();
         self.metrics.observe_raft(&raft, cluster.leader);
-        let mut slot = self.shared.snapshot.write().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut slot = self.shared.cached_status.write().unwrap_or_else(std::sync::PoisonError::into_inner);
         *slot = Arc::new((member, cluster));
     }
 
     /// Whether a client has recently requested the cluster status.
-    pub(crate) fn is_watched(&self) -> bool {
+    pub(crate) fn is_status_watched(&self) -> bool {
         is_recent(&self.shared.status_requested_ms)
     }
 
     /// Only the leader has the other members' reports, so a follower fetches its view while a client is watching. For health
     /// checks and scrapes alone, it fetches only at the idle tick rate.
     pub(crate) fn fetch_leader_view(&mut self) {
-        if self.coordinator.is_some() || !(self.is_watched() || is_recent(&self.shared.scraped_ms)) {
+        if self.coordinator.is_some() || !(self.is_status_watched() || is_recent(&self.shared.scraped_ms)) {
             self.leader_view = None;
             return;
         }
         let now = clock::now();
-        let period = if self.is_watched() { FETCH_INTERVAL } else { pace::IDLE_TICK };
-        if self.view_fetched_at.is_some_and(|at| now.at_most_since(at) < period * 3 / 4) {
+        let period = if self.is_status_watched() { FETCH_INTERVAL } else { pace::IDLE_TICK };
+        if self.leader_view_fetched_at.is_some_and(|at| now.at_most_since(at) < period * 3 / 4) {
             return;
         }
-        self.view_fetched_at = Some(now);
+        self.leader_view_fetched_at = Some(now);
         let Some(leader) = self.leadership.borrow().leader.filter(|leader| *leader != self.shared.me) else { return };
         let shared = Arc::clone(&self.shared);
         tokio::spawn(async move {
@@ -292,8 +292,8 @@ fn candidate_apply_ms(id: MemberId, report: &Report, state: &ClusterState) -> Op
 }
 
 fn backlog_warning(apply_ms: u64, state: &ClusterState) -> Option<String> {
-    let is_off = state.settings.max_backlog_ms == 0 && state.engine() != Some(EngineKind::Postgres);
-    (is_off && apply_ms > HIGH_BACKLOG_MS).then(|| {
+    let lacks_flow_control = state.settings.max_backlog_ms == 0 && state.engine() != Some(EngineKind::Postgres);
+    (lacks_flow_control && apply_ms > HIGH_BACKLOG_MS).then(|| {
         format!(
             "a failover would wait about {} s for its backlog, and flow control is off: \
              `regentctl config set max_backlog_ms={DEFAULT_BACKLOG_MS}` turns it on",
@@ -348,7 +348,7 @@ fn view_from_report(id: MemberId, report: &Report, state: &ClusterState, primary
             _ => None,
         },
         lag_ms: report.lag_ms.filter(|_| !primary),
-        estimated_failover_ms: candidate_apply_ms(id, report, state).map(|ms| ms.saturating_add(PROMOTION_MS)),
+        estimated_failover_ms: candidate_apply_ms(id, report, state).map(|ms| ms.saturating_add(BASE_FAILOVER_MS)),
         lease_ms: None,
         writable: report.role == Role::Primary && primary && report.epoch == state.epoch && report.vacated < state.epoch,
         says_writable: false,

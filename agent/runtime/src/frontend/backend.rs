@@ -42,7 +42,7 @@ const ACTION_TIMEOUT: Duration = Duration::from_secs(5);
 const LEADER_WAIT: Duration = Duration::from_secs(2);
 /// How long a status request waits for the leader's view. A member list without reports would confuse operators.
 const VIEW_TIMEOUT: Duration = Duration::from_millis(1500);
-/// For one request to the leader or to the local event loop.
+/// The timeout of one request to the leader or to the local event loop.
 const RPC_TIMEOUT: Duration = Duration::from_millis(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The agent is alive if its event loop has run within this.
@@ -121,8 +121,8 @@ impl AgentBackend {
         self.shared.leader_view(leader, RPC_TIMEOUT, with_history).await
     }
 
-    fn snapshot(&self) -> Arc<(MemberView, ClusterView)> {
-        Arc::clone(&self.shared.snapshot.read().unwrap_or_else(std::sync::PoisonError::into_inner))
+    fn cached_status(&self) -> Arc<(MemberView, ClusterView)> {
+        Arc::clone(&self.shared.cached_status.read().unwrap_or_else(std::sync::PoisonError::into_inner))
     }
 
     /// Waits briefly for a Raft leader. There is none while the leadership moves away from a new primary.
@@ -147,18 +147,18 @@ impl AgentBackend {
 #[async_trait]
 impl Backend for AgentBackend {
     fn member(&self) -> MemberView {
-        self.snapshot().0.clone()
+        self.cached_status().0.clone()
     }
 
     fn cluster(&self) -> ClusterView {
         self.shared.status_requested_ms.store(clock::wall_ms(), Ordering::Relaxed);
         let state = self.shared.state();
-        ClusterView { history: state.history.iter().cloned().collect(), ..self.snapshot().1.clone() }
+        ClusterView { history: state.history.iter().cloned().collect(), ..self.cached_status().1.clone() }
     }
 
     fn glance(&self) -> ClusterView {
         self.shared.scraped_ms.store(clock::wall_ms(), Ordering::Relaxed);
-        self.snapshot().1.clone()
+        self.cached_status().1.clone()
     }
 
     /// Queries the leader instead of a cache, so that a completed command is visible on every member.
@@ -239,8 +239,8 @@ impl Backend for AgentBackend {
     }
 
     async fn restore(&self) -> Result<Option<RestoreStatus>, ActError> {
-        let (home, exchange) = (self.shared.agent_dir.clone(), self.shared.exchange_dir.clone());
-        let status = tokio::task::spawn_blocking(move || restore::status(&home, &exchange));
+        let (agent_dir, exchange) = (self.shared.agent_dir.clone(), self.shared.exchange_dir.clone());
+        let status = tokio::task::spawn_blocking(move || restore::status(&agent_dir, &exchange));
         let status = timeout(RPC_TIMEOUT, status).await.ok().and_then(Result::ok);
         status.ok_or_else(|| ActError::Unavailable("disk I/O timed out on this member: try again".to_owned()))
     }

@@ -26,7 +26,7 @@ const PERSISTENT_FAULTS: [Fault; 13] = [
     Fault::Reader,
 ];
 /// These faults should be fixed eventually, but neither make the member unhealthy nor raise an alert.
-const WARNING_ONLY: [Fault; 2] = [Fault::CrashUnsafe, Fault::SettingsFile];
+const MINOR_FAULTS: [Fault; 2] = [Fault::CrashUnsafe, Fault::SettingsFile];
 
 /// The check that found a condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,7 +66,7 @@ impl Conditions {
 
     /// Records the latest result from `source`.
     pub(crate) fn record(&self, source: Source, error: Option<&EngineError>) {
-        let error = error.filter(|error| PERSISTENT_FAULTS.contains(&error.fault) || WARNING_ONLY.contains(&error.fault));
+        let error = error.filter(|error| PERSISTENT_FAULTS.contains(&error.fault) || MINOR_FAULTS.contains(&error.fault));
         let mut active = self.lock();
         let before = active.get(&source).map(|error| error.fault);
         if before == error.map(|error| error.fault) {
@@ -116,7 +116,7 @@ impl Conditions {
 
     /// Appends the conditions that the health evaluation omits to the member's `reason`.
     pub(crate) fn append_to(&self, mut reason: String) -> String {
-        let applies = |source: &Source, error: &EngineError| *source != Source::Operation && !WARNING_ONLY.contains(&error.fault);
+        let applies = |source: &Source, error: &EngineError| *source != Source::Operation && !MINOR_FAULTS.contains(&error.fault);
         for (_, error) in self.lock().iter().filter(|(source, error)| applies(source, error)) {
             if !reason.contains(&error.detail) {
                 reason = if reason.is_empty() { error.to_string() } else { format!("{reason}; {error}") };
@@ -131,7 +131,7 @@ impl Conditions {
 
     /// Problems that an operator should fix although the member works.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        self.lock().values().filter(|error| WARNING_ONLY.contains(&error.fault)).map(ToString::to_string).collect()
+        self.lock().values().filter(|error| MINOR_FAULTS.contains(&error.fault)).map(ToString::to_string).collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Source, EngineError>> {

@@ -63,7 +63,7 @@ impl Diagnostics for AgentDiagnostics {
     async fn read(&self, topic: Topic) -> Result<Value, ActError> {
         let lines = |log: String| json!({ "lines": log.lines().collect::<Vec<_>>() });
         match topic {
-            Topic::Journal { after } => match self.journal.read_to_present(after).await {
+            Topic::Journal { after } => match self.journal.read_with_open_span(after).await {
                 Ok(page) => Ok(json!(page)),
                 Err(error) => Err(ActError::Unavailable(format!("cannot read the journal: {error}"))),
             },

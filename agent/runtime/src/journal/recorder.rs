@@ -123,7 +123,7 @@ impl Recorder {
         if self.checkpoint.watch.needs_leader_view() {
             shared.scraped_ms.store(now_ms, Ordering::Relaxed);
         }
-        let snapshot = Arc::clone(&shared.snapshot.read().unwrap_or_else(PoisonError::into_inner));
+        let snapshot = Arc::clone(&shared.cached_status.read().unwrap_or_else(PoisonError::into_inner));
         let state = shared.state();
         let schedule = self.schedule.as_ref().filter(|_| !state.is_standby());
         // The event loop takes this lock, so it is released before any file is read.

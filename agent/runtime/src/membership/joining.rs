@@ -45,7 +45,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How often a joining member logs what it waits for.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a restarted bootstrap member may take to load the voters from its Raft log.
-const LOG_LOAD_WAIT: Duration = Duration::from_secs(5);
+const RAFT_LOAD_WAIT: Duration = Duration::from_secs(5);
 /// Time for a removed member's server to shut down cleanly. Then the process exits, which ends its lease.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -106,7 +106,7 @@ pub(crate) async fn resolve_identity(
     if let Some(id) = config.configured_id().filter(|_| config.is_bootstrap_member()) {
         let tls = load_tls(config, Some(id))?;
         let round = JoinClient { config, tls: tls.clone(), id: Some(id), directory_id }.query_peers(&[]).await;
-        if let Some(reason) = round.missed_follow_hint(config).filter(|_| config.join.is_empty()) {
+        if let Some(reason) = round.missed_restore_hint(config).filter(|_| config.join.is_empty()) {
             bail!(reason);
         }
         match (round.admitted, round.refusal) {
@@ -123,9 +123,9 @@ pub(crate) async fn resolve_identity(
 
 /// Requests admission until it is granted. Serves the API while it waits.
 async fn join(config: &Arc<Config>, directory_id: u64, metrics: &Arc<Metrics>, logs: &LogControl) -> anyhow::Result<Membership> {
-    let own_certificate = matches!(config.tls, TlsFiles::Files { .. });
+    let has_own_certificate = matches!(config.tls, TlsFiles::Files { .. });
     let tls = load_tls(config, None)?;
-    let id = if own_certificate { tls.member() } else { config.configured_id().filter(|_| !config.is_bootstrap_member()) };
+    let id = if has_own_certificate { tls.member() } else { config.configured_id().filter(|_| !config.is_bootstrap_member()) };
     let joining = Arc::new(JoiningBackend::new(config, logs));
     let mut api: Option<Api> = None;
     let client = JoinClient { config, tls, id, directory_id };
@@ -235,7 +235,7 @@ impl JoinRound {
 
     /// A hint that the peers that refuse this member have not run `regent restore --follow` after an offline restore. The advice
     /// in their refusal would remove this member, which has the restored data.
-    fn missed_follow_hint(&self, config: &Config) -> Option<String> {
+    fn missed_restore_hint(&self, config: &Config) -> Option<String> {
         let reason = self.refusal.as_ref().filter(|_| self.admitted.is_none() && !self.refused_by.is_empty())?;
         with_suffix(&config.directory, ".before").exists().then(|| {
             format!(
@@ -278,8 +278,8 @@ pub(crate) fn maintain_membership(config: &Arc<Config>, membership: &Membership,
                 if round.removed && rejoins {
                     leaving::mark_removed(&config.directory, shared.me);
                 }
-                let missed_follow = round.missed_follow_hint(&config).filter(|_| !admitted);
-                leave(&shared, missed_follow.as_ref().unwrap_or(reason)).await;
+                let missed_restore = round.missed_restore_hint(&config).filter(|_| !admitted);
+                leave(&shared, missed_restore.as_ref().unwrap_or(reason)).await;
                 return;
             }
             if bootstraps && consensus.metrics().voters.is_empty() && may_bootstrap(&config, &shared, &round, started) {
@@ -308,7 +308,7 @@ fn is_bootstrapper(config: &Config, shared: &Shared) -> bool {
 /// Requires that *every* other member reports no cluster, because an emptied directory must never bootstrap a second one.
 fn may_bootstrap(config: &Config, shared: &Shared, round: &JoinRound, started: Instant) -> bool {
     // After a restart the Raft log may still be loading, and the voters appear a moment later.
-    let log_loaded = !shared.consensus().is_admitted() || shared.consensus().was_empty() || started.elapsed() > LOG_LOAD_WAIT;
+    let log_loaded = !shared.consensus().is_admitted() || shared.consensus().was_empty() || started.elapsed() > RAFT_LOAD_WAIT;
     let mut others = config.members.iter().map(|member| MemberId(member.id)).filter(|id| *id != shared.me);
     log_loaded && round.admitted.is_none() && others.all(|other| round.unclustered.contains(&other))
 }

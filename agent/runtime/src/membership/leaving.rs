@@ -38,7 +38,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Time for each node's kube-proxy to route to a new primary. Before that, kube-proxy may batch changes for a second or more,
 /// which the wait covers by adding half of `hand_over_delay_ms`.
-const PROXY_SYNC_TIME: Duration = Duration::from_millis(400);
+const KUBE_PROXY_SYNC_TIME: Duration = Duration::from_millis(400);
 /// How long to wait for a new primary after the local server has stopped.
 const SUCCESSOR_WAIT: Duration = Duration::from_secs(3);
 /// The longest that leaving the cluster may delay the exit of an agent that has otherwise shut down.
@@ -116,7 +116,7 @@ impl Departure {
         loop {
             let state = Arc::clone(&state.borrow_and_update().state);
             if state.primary.as_ref().is_some_and(|primary| primary.member != me && primary.phase == Phase::Serving) {
-                return sleep(PROXY_SYNC_TIME + Duration::from_millis(self.config.hand_over_delay_ms) / 2).await;
+                return sleep(KUBE_PROXY_SYNC_TIME + Duration::from_millis(self.config.hand_over_delay_ms) / 2).await;
             }
             if self.shared.server_up.load(Ordering::Relaxed) {
                 last_up = Instant::now();

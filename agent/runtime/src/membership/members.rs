@@ -96,7 +96,7 @@ async fn admit(shared: &Shared, state: &ClusterState, join: Join) -> JoinReply {
         (None, Some(id)) if state.members.contains_key(&id) => id,
         (None, requested) => {
             if let Some(reason) =
-                shared.stateful_set.as_deref().and_then(|set| foreign_set_error(set, &join.info.name, join.info.witness))
+                shared.stateful_set.as_deref().and_then(|set| other_stateful_set_error(set, &join.info.name, join.info.witness))
             {
                 return JoinReply::Never(reason);
             }
@@ -126,7 +126,7 @@ pub(crate) fn database_stateful_set(own: &str, witness: bool) -> &str {
 
 /// Refuses a pod of another StatefulSet. If that StatefulSet were deleted, its pods would remain members, and the cluster could
 /// lose its quorum.
-fn foreign_set_error(set: &str, name: &str, witness: bool) -> Option<String> {
+fn other_stateful_set_error(set: &str, name: &str, witness: bool) -> Option<String> {
     let pod_set = name.rsplit_once('-').map_or(name, |(pod_set, _)| pod_set);
     (database_stateful_set(pod_set, witness) != set).then(|| {
         format!(
@@ -285,10 +285,10 @@ mod tests {
 
     #[test]
     fn only_pods_of_the_clusters_stateful_set_are_admitted() {
-        assert_eq!(foreign_set_error("db", "db-3", false), None);
-        assert_eq!(foreign_set_error("db", "db-witness-0", true), None);
-        assert!(foreign_set_error("db", "db-witness-0", false).is_some());
-        assert!(foreign_set_error("db", "db-new-0", false).is_some_and(|reason| reason.contains("StatefulSet db:")));
-        assert!(foreign_set_error("db-new", "db-0", false).is_some());
+        assert_eq!(other_stateful_set_error("db", "db-3", false), None);
+        assert_eq!(other_stateful_set_error("db", "db-witness-0", true), None);
+        assert!(other_stateful_set_error("db", "db-witness-0", false).is_some());
+        assert!(other_stateful_set_error("db", "db-new-0", false).is_some_and(|reason| reason.contains("StatefulSet db:")));
+        assert!(other_stateful_set_error("db-new", "db-0", false).is_some());
     }
 }

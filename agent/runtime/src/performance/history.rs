@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn two_days_of_distinct_statements_stay_bounded_and_keep_the_heaviest() {
+    fn history_stays_bounded_over_two_days_and_keeps_the_top_statement() {
         let mut history = History::default();
         for minute in 0..2880 {
             let mut sessions: Vec<_> = (1..12).map(|id| session(id, &format!("TABLE t{minute}_{id}"), 1000)).collect();

@@ -62,9 +62,9 @@ impl Prober {
                 continue;
             }
             match clients.apply_client_rules(self.shared.host(), TIMEOUT).await {
-                Ok(admission) => {
-                    self.shared.conditions.record(Source::ClientRules, admission.trouble.as_ref());
-                    self.shared.client_rules.fingerprints().own = admission.print;
+                Ok(applied) => {
+                    self.shared.conditions.record(Source::ClientRules, applied.trouble.as_ref());
+                    self.shared.client_rules.fingerprints().own = applied.print;
                 }
                 Err(error) => tracing::debug!(%error, "Cannot determine the server's client authentication rules"),
             }

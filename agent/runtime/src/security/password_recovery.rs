@@ -17,7 +17,7 @@ pub(crate) struct PasswordRecovery {
 }
 
 impl PasswordRecovery {
-    /// For a member in a pod, whose Secret has all passwords.
+    /// Enables recovery for a member in a pod, whose Secret has all passwords.
     pub(crate) fn in_pod(config: &Config) -> Self {
         let path = config.database.as_ref().map(|database| database.admin_password_file.with_file_name("application"));
         let password = path.map(|path| read_user_password(&path).unwrap_or_else(|_| Secret::new("")));

@@ -87,16 +87,16 @@ pub(crate) async fn handle_request(
     // A primary has no receiver.
     let uses = in_use == expected && (shared.serving.load(Relaxed) || current[1].is_on_receiver());
     let is_valid = |desired: &[String; 2]| check_replication_password(engine.kind(), &desired[1]).is_ok();
-    let knows = read_desired(&current)
+    let knows = desired_passwords(&current)
         .await
         .is_some_and(|desired| is_valid(&desired) && proof(nonce, [&desired[0], &desired[1]]) == expected);
     PeerReply::Passwords(Passwords { knows, uses })
 }
 
 /// The passwords that the files specify, as `[admin, replication]`. All password pairs in this module have that order.
-async fn read_desired(current: &[Secret; 2]) -> Option<[String; 2]> {
-    let [admin, member] = current.clone();
-    spawn_blocking(move || Some([admin.wanted()?, member.wanted()?])).await.ok()?
+async fn desired_passwords(current: &[Secret; 2]) -> Option<[String; 2]> {
+    let [admin, replication] = current.clone();
+    spawn_blocking(move || Some([admin.wanted()?, replication.wanted()?])).await.ok()?
 }
 
 impl RotationStatus {
@@ -120,7 +120,7 @@ impl Rotation {
     /// Runs one step, and returns what the rotation waits for.
     async fn poll(&mut self) -> Result<String, EngineError> {
         let current = self.engine.password_rotation().current_passwords().map(Clone::clone);
-        let Some(desired) = read_desired(&current).await else { return Ok(String::new()) };
+        let Some(desired) = desired_passwords(&current).await else { return Ok(String::new()) };
         let is_primary = self.shared.serving.load(Relaxed);
         if let Err(reason) = check_replication_password(self.engine.kind(), &desired[1]) {
             return Ok(format!("{reason}: put a different password first in the file on all members; nothing was changed"));

@@ -345,8 +345,8 @@ impl TlsManager {
     /// Checks the server's certificate at startup, periodically, and after operations, which may have restarted the server. The
     /// recheck is delayed, so that its TLS handshake does not slow a change of primary.
     async fn check_certificate(&mut self) {
-        let generation = self.shared.operation_counter.load(Ordering::Relaxed);
-        let pause = |last| if last == Some(generation) { CHECK_INTERVAL } else { RECHECK_DELAY };
+        let operation_count = self.shared.operation_counter.load(Ordering::Relaxed);
+        let pause = |last| if last == Some(operation_count) { CHECK_INTERVAL } else { RECHECK_DELAY };
         if self.last_check.is_some_and(|(last, at)| at.elapsed() < pause(last))
             || self.failed_at.is_some_and(|at| at.elapsed() < RETRY_DELAY)
         {
@@ -354,7 +354,7 @@ impl TlsManager {
         }
         match self.engine.served_certificate_chain(self.shared.host(), SERVER_TIMEOUT).await {
             Ok(chain) => {
-                (self.last_check, self.failed_at) = (Some((Some(generation), Instant::now())), None);
+                (self.last_check, self.failed_at) = (Some((Some(operation_count), Instant::now())), None);
                 let mut tls = self.issuer.trust_material(&chain);
                 let is_ours = chain.is_issued_by(&self.issuer.authority);
                 if !is_ours && tls.trouble.is_empty() && chain.expires_within(WARN_BEFORE) {

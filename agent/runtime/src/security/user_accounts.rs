@@ -37,20 +37,20 @@ pub(crate) fn start(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, conf
     let _once = shared.accounts.engine.set(Arc::clone(engine));
     let (shared, engine) = (Arc::clone(shared), Arc::clone(engine));
     tokio::spawn(async move {
-        // `next` is the next expiry, or 0 if it must be queried.
-        let (mut next, mut warned) = (0, false);
+        // `next_expiry` is 0 if it must be queried.
+        let (mut next_expiry, mut warned) = (0, false);
         loop {
             if timeout_at(tick::nearest_after(Instant::now(), POLL_INTERVAL), shared.accounts.changed.notified()).await.is_ok()
                 || !shared.serving.load(Relaxed)
             {
-                next = 0;
+                next_expiry = 0;
             }
             let now = now();
-            if !shared.serving.load(Relaxed) || now < next {
+            if !shared.serving.load(Relaxed) || now < next_expiry {
                 continue;
             }
             match engine.user_accounts().end_old_passwords(now, SQL_TIMEOUT).await {
-                Ok(expiry) => (next, warned) = (expiry.unwrap_or(u64::MAX).min(now + RESCAN_INTERVAL_S), false),
+                Ok(expiry) => (next_expiry, warned) = (expiry.unwrap_or(u64::MAX).min(now + RESCAN_INTERVAL_S), false),
                 Err(error) => {
                     if !std::mem::replace(&mut warned, true) {
                         tracing::warn!(%error, "An expired password may still be valid; the agent keeps trying to revoke it");

@@ -28,7 +28,7 @@ const RECOVERY_SAMPLES: u32 = 6;
 const SLOW_SYNC_US: u64 = 250_000;
 
 #[derive(Debug, Default)]
-pub(crate) struct CpuSaturation {
+pub(crate) struct ServerSaturation {
     timed_out: Notify,
     saturated: AtomicBool,
     disk_is_slow: AtomicBool,
@@ -64,7 +64,7 @@ impl Sample {
     }
 }
 
-impl CpuSaturation {
+impl ServerSaturation {
     /// Records a probe's result. A timeout starts the sampling.
     pub(crate) fn record_probe(&self, error: Option<&EngineError>) {
         if error.is_some_and(|error| error.fault == Fault::Timeout) {
@@ -96,20 +96,20 @@ impl CpuSaturation {
 
 impl Prober {
     pub(crate) async fn watch_saturation(self) {
-        let load = &self.shared.saturation;
+        let saturation = &self.shared.saturation;
         loop {
-            load.timed_out.notified().await;
-            let (mut calm, mut before) = (0, Sample::default());
-            while calm < RECOVERY_SAMPLES {
-                calm += 1;
+            saturation.timed_out.notified().await;
+            let (mut unsaturated_samples, mut before) = (0, Sample::default());
+            while unsaturated_samples < RECOVERY_SAMPLES {
+                unsaturated_samples += 1;
                 let sample = self.sample().await;
-                let disk = Disk { is_healthy: self.disk_works(), is_slow: load.disk_is_slow.load(Ordering::Relaxed) };
+                let disk = Disk { is_healthy: self.disk_works(), is_slow: saturation.disk_is_slow.load(Ordering::Relaxed) };
                 if sample.is_idle_since(before) {
                     self.shared.send(Event::Member(Box::new(Input::Stalled))).await;
                 } else if sample.is_saturated(before, disk) {
-                    calm = 0;
+                    unsaturated_samples = 0;
                     self.shared.send(Event::Member(Box::new(Input::Crowded))).await;
-                    if !load.saturated.swap(true, Ordering::Relaxed) {
+                    if !saturation.saturated.swap(true, Ordering::Relaxed) {
                         tracing::warn!(
                             "The server responds slowly because of CPU or disk saturation: extending the probe deadlines"
                         );
@@ -118,7 +118,7 @@ impl Prober {
                 before = sample;
                 sleep(self.base_deadline()).await;
             }
-            if load.saturated.swap(false, Ordering::Relaxed) {
+            if saturation.saturated.swap(false, Ordering::Relaxed) {
                 tracing::info!("The server's saturation has ended");
             }
         }

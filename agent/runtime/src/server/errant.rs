@@ -1,7 +1,7 @@
 //! Notices errant transactions on a replica, and starts their repair ([`regent_core::errant`]).
 //!
 //! ```text
-//!   status ─► suspects ─┬─ MySQL:   inspect the binlog ─► the primary "covers" the GTIDs with empty transactions
+//!   status ─► suspects ─┬─ MySQL:   inspect the binlog ─► the primary commits empty transactions for the GTIDs
 //!                       └─ MariaDB: set up replication again, which inspects and resets the binlog (`ops::errant`)
 //! ```
 
@@ -26,11 +26,11 @@ use crate::shared::Shared;
 pub(crate) const INSPECT_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const REPAIR_TIMEOUT: Duration = Duration::from_secs(10);
 /// The suffix of a MariaDB applier's error when it hits an errant transaction.
-const OUT_OF_ORDER: &str = "(1950)";
+const OUT_OF_ORDER_GTID_ERROR: &str = "(1950)";
 
 /// Possibly errant transactions. Any change resets the repair attempts.
 #[derive(Clone, PartialEq)]
-pub(crate) struct Suspects {
+pub(crate) struct ErrantSuspects {
     epoch: Epoch,
     gtids: Option<Position>,
     blocks_applier: bool,
@@ -42,7 +42,7 @@ pub(crate) fn errant_handler(engine: &dyn DatabaseEngine) -> Option<&dyn ErrantT
 
 /// The primary, if it is another member. `None` if the cluster state is outdated, because this member may have been primary since.
 pub(crate) fn remote_primary(shared: &Shared) -> Option<Primary> {
-    let newest = shared.snapshot.read().unwrap_or_else(PoisonError::into_inner).0.epoch;
+    let newest = shared.cached_status.read().unwrap_or_else(PoisonError::into_inner).0.epoch;
     let primary = shared.consensus().state().borrow().state.primary.clone()?;
     let is_current = newest != Epoch::default() && primary.epoch >= newest;
     (is_current && primary.member != shared.me && !primary.member.is_source()).then_some(primary)
@@ -54,11 +54,11 @@ pub(crate) fn observe(shared: &Shared, mut status: Status) -> Status {
         return status;
     }
     let is_standby = shared.consensus().state().borrow().state.is_standby();
-    let blocked = status.receiver.as_mut().filter(|receiver| !is_standby && receiver.error.ends_with(OUT_OF_ORDER));
+    let blocked = status.receiver.as_mut().filter(|receiver| !is_standby && receiver.error.ends_with(OUT_OF_ORDER_GTID_ERROR));
     let blocks_applier = blocked.is_some_and(|receiver| std::mem::take(&mut receiver.diverged));
     let suspects = remote_primary(shared).and_then(|primary| {
         let gtids = errant::suspected_transactions(shared.me, &status.position, &primary);
-        (blocks_applier || gtids.is_some()).then_some(Suspects { epoch: primary.epoch, gtids, blocks_applier })
+        (blocks_applier || gtids.is_some()).then_some(ErrantSuspects { epoch: primary.epoch, gtids, blocks_applier })
     });
     if *shared.errant_suspects.borrow() != suspects {
         shared.errant_suspects.send_replace(suspects);
@@ -75,7 +75,7 @@ pub(crate) async fn would_break_archive(shared: &Shared, position: &Position) ->
     let Some(archived) = log_retention::read_archive_progress(shared).await else { return false };
     let needs_reset =
         remote_primary(shared).is_some_and(|primary| errant::suspected_transactions(shared.me, position, &primary).is_some());
-    let reset_at = shared.binlog_reset_at.load(Ordering::Relaxed);
+    let reset_at = shared.binlog_reset_position.load(Ordering::Relaxed);
     // Ignore a reset beyond the current position: a restore has taken the server back to before it.
     needs_reset || (archived.position.amount() < reset_at && reset_at <= position.amount())
 }
@@ -102,8 +102,8 @@ async fn try_repair(shared: &Shared, engine: &dyn DatabaseEngine) -> bool {
         return false;
     }
     let Some((errant, primary)) = errant_handler(engine).zip(remote_primary(shared)) else { return false };
-    let covered = request_empty_commits(shared, errant, &primary).await;
-    covered.inspect_err(|error| tracing::info!(%error, "Cannot inject empty transactions for errant GTIDs yet")).is_ok()
+    let committed = request_empty_commits(shared, errant, &primary).await;
+    committed.inspect_err(|error| tracing::info!(%error, "Cannot inject empty transactions for errant GTIDs yet")).is_ok()
 }
 
 async fn request_empty_commits(shared: &Shared, errant: &dyn ErrantTransactions, primary: &Primary) -> anyhow::Result<()> {

@@ -13,7 +13,7 @@ use crate::shared::Shared;
 
 /// A check that takes longer appears in the status. It is not abandoned, because the server could not start on a hung volume
 /// either.
-const SLOW_CHECK: Duration = Duration::from_secs(10);
+const SLOW_CHECK_THRESHOLD: Duration = Duration::from_secs(10);
 
 pub(crate) struct MountGuard {
     shared: Arc<Shared>,
@@ -48,7 +48,7 @@ impl MountGuard {
     async fn check(&self, supervisor: Option<u64>) -> bool {
         let Some(mount) = self.mount.clone() else { return true };
         let mut check = spawn_blocking(move || mount.problem(supervisor));
-        let checked = match timeout(SLOW_CHECK, &mut check).await {
+        let checked = match timeout(SLOW_CHECK_THRESHOLD, &mut check).await {
             Ok(checked) => checked,
             Err(_) => {
                 self.shared.mount_error.send_replace(Some("the data volume does not respond".to_owned()));

@@ -202,7 +202,7 @@ impl Executor {
     }
 
     /// Runs one operation on the sync set, the replicas that may acknowledge commits.
-    pub(crate) async fn run_sync(self, op: SyncOp) -> Result<Option<Position>, String> {
+    pub(crate) async fn run_sync_set_op(self, op: SyncOp) -> Result<Option<Position>, String> {
         let timeout = self.state.borrow().settings.sync_change_timeout();
         let result = match &op {
             SyncOp::SetRule { required_acks } => {

@@ -35,7 +35,7 @@ use crate::frontend::conditions::Source;
 use crate::shared::Shared;
 use crate::tick;
 
-const SLOW_PERIOD: Duration = Duration::from_secs(1);
+const PROBE_PERIOD: Duration = Duration::from_secs(1);
 /// Connection probes without a login between two full logins.
 const PINGS_PER_LOGIN: u32 = 4;
 /// How often the databases are checked for non-urgent problems that an operator should fix.
@@ -44,7 +44,7 @@ const DB_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The faults that the database check can find. Any other fault means that the check itself failed.
 const DB_CHECK_FAULTS: [Fault; 4] = [Fault::Collation, Fault::SettingsFile, Fault::CrashUnsafe, Fault::SystemTables];
 /// While the server is down, its volume is probed only in every nth round.
-const DOWN_PROBE_EVERY: u32 = 10;
+const DISK_PROBE_EVERY_WHILE_DOWN: u32 = 10;
 /// Short, because a persistent failure must be detected within the health budget.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const FAST_POLL: Duration = Duration::from_millis(25);
@@ -70,7 +70,7 @@ impl Prober {
         tokio::spawn(self.clone().probe_connect_or_write(ProbeKind::Write));
         tokio::spawn(self.clone().probe_disk());
         tokio::spawn(self.clone().check_databases());
-        tokio::spawn(self.clone().maintain_logs());
+        tokio::spawn(self.clone().maintain_log_retention());
         tokio::spawn(self.clone().apply_client_rules());
         tokio::spawn(self.clone().poll_counters());
         tokio::spawn(self.clone().reap_dead_clients());
@@ -98,7 +98,7 @@ impl Prober {
     /// Waits until the next poll is due or a server event occurs, but at most for `max`.
     async fn wait_for_poll(&self, max: Duration) {
         let (started, mut interval) = (Instant::now(), self.shared.poll_interval.subscribe());
-        let mut wakeup = pin!(self.shared.probe_now.notified());
+        let mut wakeup = pin!(self.shared.wake_probes.notified());
         loop {
             let period = max.min(*interval.borrow_and_update());
             tokio::select! {
@@ -117,12 +117,12 @@ impl Prober {
                 self.shared.conditions.record(Source::Probe("kept"), None);
                 continue;
             }
-            let generation = self.shared.operation_counter.load(Ordering::Relaxed);
+            let operation_count = self.shared.operation_counter.load(Ordering::Relaxed);
             let (started, polled_ms) = (Instant::now(), clock::wall_ms());
             let result = self.engine.status(self.deadline()).await;
             self.record_result("kept", started, result.as_ref().err()).await;
             // Discard the result, which may be stale because an operation ran meanwhile.
-            if generation != self.shared.operation_counter.load(Ordering::Relaxed) {
+            if operation_count != self.shared.operation_counter.load(Ordering::Relaxed) {
                 continue;
             }
             if let Some(version) = result.as_ref().ok().and_then(|status| version_number(&status.version)) {
@@ -147,14 +147,14 @@ impl Prober {
             ProbeKind::Write => shared.serving.load(Ordering::Relaxed),
             _ => shared.server_up.load(Ordering::Relaxed),
         };
-        let (mut period, mut pings) = (SLOW_PERIOD, 0_u32);
+        let (mut period, mut pings) = (PROBE_PERIOD, 0_u32);
         loop {
-            tick::sleep(std::mem::replace(&mut period, SLOW_PERIOD)).await;
+            tick::sleep(std::mem::replace(&mut period, PROBE_PERIOD)).await;
             if !applies(&self.shared) || self.is_suspended() {
                 self.shared.conditions.record(Source::Probe(kind.as_str()), None);
                 continue;
             }
-            let generation = self.shared.operation_counter.load(Ordering::Relaxed);
+            let operation_count = self.shared.operation_counter.load(Ordering::Relaxed);
             let started = Instant::now();
             let result = match kind {
                 // Report a disk error even if the probe succeeds: a full disk may block commits but not the probe's write.
@@ -167,7 +167,7 @@ impl Prober {
             };
             pings = if result.is_ok() { pings.checked_sub(1).unwrap_or(PINGS_PER_LOGIN) } else { 0 };
             self.record_result(kind.as_str(), started, result.as_ref().err()).await;
-            if generation == self.shared.operation_counter.load(Ordering::Relaxed) {
+            if operation_count == self.shared.operation_counter.load(Ordering::Relaxed) {
                 let error = result.err().filter(|error| self.is_unhealthy(kind, error)).map(|error| error.to_string());
                 if error.is_some() {
                     period = RETRY_DELAY;
@@ -217,10 +217,10 @@ impl Prober {
     async fn probe_disk(self) {
         let mut down_rounds = 0_u32;
         loop {
-            tick::sleep(SLOW_PERIOD).await;
+            tick::sleep(PROBE_PERIOD).await;
             if !self.shared.server_up.load(Ordering::Relaxed) {
                 // Keep measuring: if a full disk prevents the server's start, space is freed only after a measurement shows that.
-                if down_rounds.is_multiple_of(DOWN_PROBE_EVERY) {
+                if down_rounds.is_multiple_of(DISK_PROBE_EVERY_WHILE_DOWN) {
                     self.measure_volume().await;
                 }
                 down_rounds = down_rounds.wrapping_add(1);
@@ -234,11 +234,11 @@ impl Prober {
                 probed = self.shared.host().call_supervisor(Rpc::ProbeDisk, self.base_deadline()).await;
             }
             // `Fault::Tool` means that the previous probe has not returned.
-            let late = matches!(&probed, Err(error) if matches!(error.fault, Fault::Timeout | Fault::Tool));
-            if self.shared.disk_responds.swap(!late, Ordering::Relaxed) == late {
-                self.shared.send(Event::Member(Box::new(Input::DiskProbed { stalled: late }))).await;
+            let timed_out = matches!(&probed, Err(error) if matches!(error.fault, Fault::Timeout | Fault::Tool));
+            if self.shared.disk_responds.swap(!timed_out, Ordering::Relaxed) == timed_out {
+                self.shared.send(Event::Member(Box::new(Input::DiskProbed { stalled: timed_out }))).await;
             }
-            self.shared.saturation.record_disk_probe(&probed, late);
+            self.shared.saturation.record_disk_probe(&probed, timed_out);
             match probed {
                 Ok(RpcReply::Probed { free_bytes, size_bytes, .. }) => {
                     if let Some(wal) = self.engine.wal_retention() {
@@ -267,7 +267,7 @@ impl Prober {
 
     async fn measure_volume(&self) {
         let Some(host) = self.shared.host.get() else { return };
-        if let Ok(RpcReply::Probed { free_bytes, size_bytes, .. }) = host.call_supervisor(Rpc::ProbeDisk, SLOW_PERIOD).await {
+        if let Ok(RpcReply::Probed { free_bytes, size_bytes, .. }) = host.call_supervisor(Rpc::ProbeDisk, PROBE_PERIOD).await {
             self.shared.volume.send_replace(Some(VolumeView { size_bytes, free_bytes }));
         }
     }
@@ -279,7 +279,7 @@ impl Prober {
                 continue;
             }
             match self.engine.check_latent_faults(DB_CHECK_TIMEOUT).await {
-                Err(error) if error.fault == Fault::Diverged => self.on_downgrade(&error).await,
+                Err(error) if error.fault == Fault::Diverged => self.on_server_downgrade(&error).await,
                 Err(error) if !DB_CHECK_FAULTS.contains(&error.fault) => tracing::debug!(%error, "Cannot inspect the databases"),
                 result => {
                     self.shared.downgrade_warning.send_replace(None);
@@ -291,12 +291,12 @@ impl Prober {
 
     /// The server is older than the version that last used its data. Reclones from the primary, if the other replicas suffice
     /// meanwhile.
-    async fn on_downgrade(&self, error: &EngineError) {
+    async fn on_server_downgrade(&self, error: &EngineError) {
         let (state, me) = (self.state.borrow().clone(), self.shared.me);
         let peer = state.sync.members.iter().copied().find(|other| *other != me);
         // Do not reclone twice: if a fresh clone has the same problem, the primary's data have it too.
-        let helps = self.shared.rejoin_method() != "reclone";
-        let reclone = helps && !state.paused && peer.is_some_and(|other| can_reclone(&state, me, other));
+        let reclone_may_help = self.shared.rejoin_method() != "reclone";
+        let reclone = reclone_may_help && !state.paused && peer.is_some_and(|other| can_reclone(&state, me, other));
         let reclone = reclone && !self.shared.serving.load(Ordering::Relaxed);
         tracing::warn!(%error, reclone, "The server version is older than its data; a replica is recloned if that is safe");
         let warning = format!(

@@ -1,4 +1,4 @@
-//! Periodically has the primary record which scheduled events are disabled.
+//! On the primary, periodically records which scheduled events are disabled.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -107,7 +107,7 @@ impl Standby {
         report.server = if status.trouble.is_empty() { ServerStatus::Running } else { ServerStatus::Unhealthy };
         // `to_do` does not prevent replication. It says what the operator must do before a cutover.
         report.trouble = if status.trouble.is_empty() { status.to_do } else { status.trouble };
-        if fenced_manually && !is_cloned(&self.shared.snapshot.read().unwrap_or_else(PoisonError::into_inner).1) {
+        if fenced_manually && !is_cloned(&self.shared.cached_status.read().unwrap_or_else(PoisonError::into_inner).1) {
             FENCED_TOO_EARLY.clone_into(&mut report.trouble);
         }
         report.position = Some(status.position);
@@ -144,11 +144,11 @@ impl Standby {
             return Err(reason.clone());
         }
         let ids: Vec<MemberId> = members.iter().copied().collect();
-        let admitted = async {
+        let granted = async {
             let source = self.source().map_err(|error| error.to_string())?;
-            let examined = source.run_preflight(&ids).await.map_err(|error| error.to_string())?;
+            let preflight = source.run_preflight(&ids).await.map_err(|error| error.to_string())?;
             let refusals: Vec<String> =
-                examined.findings.iter().filter(|finding| finding.refuses).map(Finding::to_string).collect();
+                preflight.findings.iter().filter(|finding| finding.refuses).map(Finding::to_string).collect();
             // Members that already have the other site's data keep replicating, whatever users have created there since.
             let has_data = self.site().is_some_and(|(external, _)| external.lineage().is_some());
             if has_data && !refusals.is_empty() {
@@ -158,7 +158,7 @@ impl Standby {
             }
             source.create_member_accounts(&ids).await.map_err(|error| error.to_string())
         };
-        match admitted.await {
+        match granted.await {
             Ok(()) => {
                 tracing::info!(address = self.address(), "Granted the members access to the external primary");
                 (setup.granted_members, setup.last_failure) = (members, None);

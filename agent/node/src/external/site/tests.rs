@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn long_contact_gap_breaks_continuity() {
+fn primary_changes_may_be_missed_after_a_long_gap_in_leader_contact() {
     let site = Site { api_addresses: Vec::new(), token_file: PathBuf::new(), tls: None, state: RwLock::default() };
     let reply_at = |second, from_leader| {
         let mut state = site.write();

@@ -66,8 +66,8 @@ impl SiteTrust {
 
     /// Whether members can replicate from this server. MariaDB also needs its address in the certificate.
     pub(super) fn can_be_upstream(&self, address: &str, engine: Option<EngineKind>) -> bool {
-        let is_named = || self.published.get(&normalize(address)).is_some_and(|tls| tls.named);
-        self.site_anchors(address).is_ok() && (engine != Some(EngineKind::Mariadb) || is_named())
+        let cert_has_address = || self.published.get(&normalize(address)).is_some_and(|tls| tls.named);
+        self.site_anchors(address).is_ok() && (engine != Some(EngineKind::Mariadb) || cert_has_address())
     }
 
     /// The trust anchors of this server only.
@@ -110,24 +110,24 @@ impl Site {
     /// Fetches the servers' trust anchors if a refresh is due.
     pub async fn refresh_trust(&self) {
         {
-            let mut seen = self.write();
-            let members = seen.view.iter().flat_map(|view| &view.members).filter(|member| member.server != ServerStatus::Witness);
+            let mut state = self.write();
+            let members = state.view.iter().flat_map(|view| &view.members).filter(|peer| peer.server != ServerStatus::Witness);
             let addresses = members.map(|member| normalize(&member.database_address));
             let wanted: BTreeSet<String> = addresses.filter(|address| !address.is_empty()).collect();
-            if !seen.server_trust.is_refresh_due(&wanted) {
+            if !state.server_trust.is_refresh_due(&wanted) {
                 return;
             }
-            seen.server_trust.fetched_at = Some(Instant::now());
+            state.server_trust.fetched_at = Some(Instant::now());
         }
         let replies = self.fetch_all().await;
         let failure = replies.iter().find_map(|answer| answer.as_ref().err().cloned()).unwrap_or_default();
-        let fetched = merge(replies.into_iter().flatten().map(|fetched| fetched.servers));
-        let mut seen = self.write();
+        let fetched = merge(replies.into_iter().flatten().map(|view| view.servers));
+        let mut state = self.write();
         if fetched.is_empty() {
             // The previous anchors stay valid until new ones arrive.
-            seen.server_trust.fetch_error = failure;
+            state.server_trust.fetch_error = failure;
         } else {
-            (seen.server_trust.published, seen.server_trust.fetch_error) = (fetched, String::new());
+            (state.server_trust.published, state.server_trust.fetch_error) = (fetched, String::new());
         }
     }
 
@@ -141,7 +141,7 @@ impl Site {
 
     /// Each primary's position at its promotion, from the most up-to-date agent. `None` if no agent replies.
     pub async fn branch_points(&self) -> Option<BranchPoints> {
-        let reported = self.fetch_all().await.into_iter().flatten().map(|reported| reported.beginnings);
+        let reported = self.fetch_all().await.into_iter().flatten().map(|view| view.beginnings);
         reported.max_by_key(BranchPoints::newest)
     }
 
@@ -183,24 +183,24 @@ mod tests {
         let (a, b, new) = (certificate("a"), certificate("b"), certificate("new"));
         let replies = [reply(&[("a:1", &a), ("b:1", &b)]), reply(&[("a:1", &format!("{a}{new}"))])];
         let mut servers = SiteTrust { published: merge(replies.into_iter()), ..SiteTrust::default() };
-        let trusted = servers.site_anchors("a:1").expect("known");
+        let trusted = servers.site_anchors("a:1").expect("look up a known server");
         assert_eq!(trusted.anchors, format!("{a}{b}{new}"), "each anchor appears once");
         assert!(trusted.speaks && trusted.named && !trusted.binds);
         assert_eq!(
-            servers.server_anchors("a:1").expect("known").anchors,
+            servers.server_anchors("a:1").expect("look up a known server").anchors,
             format!("{a}{new}"),
             "other servers' anchors are excluded"
         );
-        assert!(servers.site_anchors("c:1").expect_err("a stranger").contains("c:1"));
+        assert!(servers.site_anchors("c:1").expect_err("look up an unknown server").contains("c:1"));
         let no_tls = ServerTls { known: true, trouble: "it speaks no TLS".to_owned(), ..ServerTls::default() };
         servers.published.insert("c:1".to_owned(), no_tls);
         assert!(servers.site_anchors("c:1").expect_err("no TLS").contains("speaks no TLS"));
-        servers.published.get_mut("b:1").expect("known").named = false;
+        servers.published.get_mut("b:1").expect("look up a known server").named = false;
         let eligible = |engine| ["a:1", "b:1", "c:1"].map(|address| servers.can_be_upstream(address, Some(engine)));
         assert_eq!(eligible(EngineKind::Mysql), [true, true, false]);
         assert_eq!(eligible(EngineKind::Mariadb), [true, false, false]);
         assert!(
-            servers.site_anchors("a:1").expect("known").named,
+            servers.site_anchors("a:1").expect("look up a known server").named,
             "one certificate without its address does not affect the others"
         );
     }

@@ -60,7 +60,7 @@ impl Accounts {
 
 impl EnvReader<'_> {
     /// Reads the variable `name`, or else `<name>_FILE`.
-    fn given_password(&self, name: &str) -> Option<Password> {
+    fn password_from_env(&self, name: &str) -> Option<Password> {
         let text = self.optional(name).map(|text| Password::Text(Secret::new(text)));
         text.or_else(|| self.optional(&format!("{name}_FILE")).map(|path| Password::File(path.into())))
     }
@@ -68,7 +68,7 @@ impl EnvReader<'_> {
     /// A password comes from a variable, from a file, or from the cluster's generated Secret.
     pub(super) fn accounts(&self, engine: EngineKind) -> Accounts {
         let (user, database) = (self.optional(pod_env::APP_USER), self.optional(pod_env::APP_DATABASE));
-        let (given, root) = (self.given_password(pod_env::APP_PASSWORD), self.given_password(pod_env::ROOT_PASSWORD));
+        let (given, root) = (self.password_from_env(pod_env::APP_PASSWORD), self.password_from_env(pod_env::ROOT_PASSWORD));
         let generated = || Password::File(self.path(pod_env::SECRET_DIR, "/etc/regent/secret").join("application"));
         match user {
             // In PostgreSQL images, the password belongs to the superuser unless another user is named.
@@ -80,11 +80,11 @@ impl EnvReader<'_> {
             Some(user) => {
                 let database = database.unwrap_or_else(|| user.clone());
                 let password = given.unwrap_or_else(generated);
-                let other = |name: &str| {
-                    let password = self.given_password(&format!("{name}_PASSWORD"));
+                let extra_account = |name: &str| {
+                    let password = self.password_from_env(&format!("{name}_PASSWORD"));
                     self.optional(name).map(|user| ExtraAccount { user, password })
                 };
-                let (owner, reader) = (other(pod_env::APP_OWNER), other(pod_env::APP_READER));
+                let (owner, reader) = (extra_account(pod_env::APP_OWNER), extra_account(pod_env::APP_READER));
                 Accounts {
                     application: Some(Application { user, database, password, owner, reader }),
                     root_password: root,
@@ -99,8 +99,8 @@ impl Environment {
     /// A password from the environment is written to an in-memory file.
     pub(crate) fn password_files(&self) -> anyhow::Result<PasswordFiles> {
         let application = self.accounts.application.as_ref();
-        let password_of = |other: fn(&Application) -> &Option<ExtraAccount>| {
-            application.and_then(|found| other(found).as_ref()?.password.as_ref())
+        let password_of = |extra_account: fn(&Application) -> &Option<ExtraAccount>| {
+            application.and_then(|found| extra_account(found).as_ref()?.password.as_ref())
         };
         Ok(PasswordFiles {
             application: self.password_file(application.map(|application| &application.password), "application-password")?,

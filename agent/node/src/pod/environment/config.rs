@@ -29,8 +29,8 @@ fn drain_ms(period_seconds: u16) -> u64 {
 impl Environment {
     /// The configuration of a bootstrap member or a joining member.
     pub(crate) fn config(self, bootstraps: bool, passwords: PasswordFiles) -> Config {
-        let own = |port: u16| format!("{}.{}.{}.svc:{port}", self.pod.name, self.subdomain, self.pod.namespace);
-        let (peer, api, database) = (own(PEER_PORT), own(API_PORT), own(self.port));
+        let own_address = |port: u16| format!("{}.{}.{}.svc:{port}", self.pod.name, self.subdomain, self.pod.namespace);
+        let (peer, api, database) = (own_address(PEER_PORT), own_address(API_PORT), own_address(self.port));
         let id = bootstraps.then_some(self.first_member_id);
         let own_entry = id.map(|id| PeerConfig {
             id,
@@ -53,9 +53,9 @@ impl Environment {
         }
         let application = self.accounts.application.as_ref().zip(passwords.application).map(|(application, password_file)| {
             let Application { user, database, owner, reader, .. } = application.clone();
-            let other =
-                |other: Option<ExtraAccount>, password_file| other.map(|other| OtherConfig { user: other.user, password_file });
-            let (owner, reader) = (other(owner, passwords.owner), other(reader, passwords.reader));
+            let to_config =
+                |extra: Option<ExtraAccount>, password_file| extra.map(|extra| OtherConfig { user: extra.user, password_file });
+            let (owner, reader) = (to_config(owner, passwords.owner), to_config(reader, passwords.reader));
             ApplicationConfig { user, password_file, database, owner, reader }
         });
         Config {

@@ -13,7 +13,7 @@ use super::RPC_TIMEOUT;
 use crate::event_loop::{Event, Runtime};
 use crate::shared::Shared;
 
-pub(crate) enum SwitchRequest {
+pub(crate) enum DeadManRequest {
     Arm { epoch: Epoch, deadline: Deadline, request: Box<Rpc> },
     Suspend(Epoch),
     Disarm(Epoch),
@@ -31,12 +31,12 @@ impl Runtime {
             _ => Expiry::Kill,
         };
         let request = Rpc::Arm { nonce: nonce.0, epoch: epoch.0, boot_ns: ns(boot), raw_ns: ns(raw), kill_budget_ms, expiry };
-        self.send_to_switch(SwitchRequest::Arm { epoch, deadline, request: Box::new(request) });
+        self.send_to_dead_man_switch(DeadManRequest::Arm { epoch, deadline, request: Box::new(request) });
     }
 
     /// Requests are queued in order, because an `Arm` that overtook a `Disarm` would kill the next server process at the old
     /// deadline.
-    pub(super) fn send_to_switch(&mut self, request: SwitchRequest) {
+    pub(super) fn send_to_dead_man_switch(&mut self, request: DeadManRequest) {
         if let Err(error) = self.dead_man_tx.try_send(request) {
             tracing::error!(%error, "Cannot send a lease deadline: the supervisor is too slow");
         }
@@ -44,14 +44,14 @@ impl Runtime {
 }
 
 /// Sends the queued requests to the supervisor, one at a time.
-pub(crate) async fn drive_switch(shared: Arc<Shared>, mut requests: mpsc::Receiver<SwitchRequest>) {
+pub(crate) async fn drive_dead_man_switch(shared: Arc<Shared>, mut requests: mpsc::Receiver<DeadManRequest>) {
     while let Some(request) = requests.recv().await {
         // Skip a deadline that has newer requests behind it, so that a slow supervisor gets the newest one next.
-        if matches!(request, SwitchRequest::Arm { .. }) && !requests.is_empty() {
+        if matches!(request, DeadManRequest::Arm { .. }) && !requests.is_empty() {
             continue;
         }
         match request {
-            SwitchRequest::Arm { epoch, deadline, request } => {
+            DeadManRequest::Arm { epoch, deadline, request } => {
                 let result = shared.host().call_supervisor(*request, RPC_TIMEOUT).await;
                 if let Err(error) = &result {
                     tracing::warn!(%epoch, %error, "The supervisor did not accept the lease deadline");
@@ -59,13 +59,13 @@ pub(crate) async fn drive_switch(shared: Arc<Shared>, mut requests: mpsc::Receiv
                 let input = member::Input::Armed { epoch, deadline, ok: result.is_ok() };
                 shared.send(Event::Member(Box::new(input))).await;
             }
-            SwitchRequest::Suspend(epoch) => {
+            DeadManRequest::Suspend(epoch) => {
                 tracing::warn!(%epoch, "Suspending the server: its lease was not renewed");
                 if let Err(error) = shared.host().call_supervisor(Rpc::Suspend { epoch: epoch.0 }, RPC_TIMEOUT).await {
                     tracing::warn!(%epoch, %error, "The supervisor did not suspend the server. It fences it at the lease deadline");
                 }
             }
-            SwitchRequest::Disarm(epoch) => {
+            DeadManRequest::Disarm(epoch) => {
                 if let Err(error) = shared.host().call_supervisor(Rpc::Disarm { epoch: epoch.0 }, RPC_TIMEOUT).await {
                     tracing::warn!(%epoch, %error, "The supervisor did not disarm the dead-man's switch");
                 }

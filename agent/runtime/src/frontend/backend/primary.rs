@@ -142,7 +142,7 @@ impl AgentBackend {
             return self.switchover(to, false, cutover, dry_run).await;
         }
         self.await_leader().await?;
-        let (epoch, snapshot) = (self.checked_epoch(cutover)?, self.snapshot());
+        let (epoch, snapshot) = (self.checked_epoch(cutover)?, self.cached_status());
         if to.is_some() && to == snapshot.1.primary {
             return Err(ActError::Conflict("that member is the primary: it accepts writes again as soon as it can".to_owned()));
         }

@@ -41,7 +41,7 @@ impl Executor {
         // A switchover to this member is blocked until the binlog archive reaches this transaction count. Use the count after the
         // reset: `found` includes the removed transactions, so the archive of an idle primary would never reach its count.
         let amount = self.engine.status(TIMEOUT).await.map_or_else(|_| found.amount(), |status| status.position.amount());
-        self.shared.binlog_reset_at.store(amount, Ordering::Relaxed);
+        self.shared.binlog_reset_position.store(amount, Ordering::Relaxed);
         tracing::warn!(%found, "Reset the binlog to remove errant transactions that changed no data. Use FLUSH LOCAL on a replica");
         Ok(true)
     }

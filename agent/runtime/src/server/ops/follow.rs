@@ -80,7 +80,7 @@ impl Executor {
         if let Some((site, site_state)) = site.zip(site_state) {
             site.set_followed(site_state, &state).await;
         }
-        self.shared.record_plain_rejoin();
+        self.shared.record_rejoin_without_repair();
         self.mark_data_dir();
         self.remove_old_data();
         Ok(OpOutcome::Done)
@@ -94,7 +94,7 @@ impl Executor {
 
     /// Frees the space of the directory that a reclone replaced, now that the new copy replicates.
     fn remove_old_data(&self) {
-        if self.shared.take_old_data() {
+        if self.shared.take_old_data_flag() {
             let shared = Arc::clone(&self.shared);
             tokio::spawn(async move {
                 if let Err(error) = shared.host().call_supervisor(Rpc::Run(Job::RemoveOld), REMOVE_TIMEOUT).await {

@@ -67,11 +67,11 @@ impl Executor {
             None => false,
         };
         if !copied {
-            let pump = fetch(&self.shared, self.engine.as_ref(), primary).await?;
-            donor.stream = pump.as_ref().map(|pump| pump.fifo.clone());
+            let fifo_writer = fetch(&self.shared, self.engine.as_ref(), primary).await?;
+            donor.stream = fifo_writer.as_ref().map(|fifo_writer| fifo_writer.fifo.clone());
             tracing::info!(donor = %self.shared.name_of(primary), "Recloning the database");
             let copied = self.engine.reclone(host, &donor).await;
-            drop(pump);
+            drop(fifo_writer);
             copied?;
         }
         // Clear the lineage (which cluster and restore the data come from) during the swap. Without it, positions are compared.

@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time for a replica of the other site to reach its primary's position.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Transactions that the site's primary lacks for this long were lost there. Until then, a commit may just be waiting for replicas.
-const LOSS_GRACE: Duration = Duration::from_secs(20);
+const MISSING_TRANSACTIONS_GRACE: Duration = Duration::from_secs(20);
 
 impl Executor {
     /// The other site, while this cluster is its standby.
@@ -46,7 +46,7 @@ impl Executor {
     /// positions are compared.
     pub(super) async fn check_lineage(&self, site: &ExternalPrimary) -> Result<(), EngineError> {
         let relation = self.lineage_relation(site);
-        if relation == LineageRelation::Near && self.history_survived(site).await? {
+        if relation == LineageRelation::Near && self.site_has_local_history(site).await? {
             return Ok(());
         }
         let diverged = match relation {
@@ -86,7 +86,7 @@ impl Executor {
                 continue;
             }
             let is_lost = !self.external_primary()?.source_status(TIMEOUT).await?.position.contains(&local);
-            return Err(if site.track_behind(is_lost) > LOSS_GRACE {
+            return Err(if site.track_behind(is_lost) > MISSING_TRANSACTIONS_GRACE {
                 EngineError::new(
                     FOLLOW_OP,
                     Fault::Diverged,
@@ -104,7 +104,7 @@ impl Executor {
     /// Whether the other site still has all local transactions, if this member missed more than one change of primary there.
     /// Positions cannot tell, because MariaDB reuses the sequence numbers of lost transactions. Call it before replicating from
     /// the newest primary.
-    async fn history_survived(&self, site: &ExternalPrimary) -> Result<bool, EngineError> {
+    async fn site_has_local_history(&self, site: &ExternalPrimary) -> Result<bool, EngineError> {
         let Some((local, remote)) = site.lineage().zip(self.site_lineage(site)) else { return Ok(true) };
         let (before, newest) = (local.known.1, remote.known.1);
         if self.engine.kind() != EngineKind::Mariadb
@@ -143,8 +143,8 @@ impl Executor {
     /// Refuses to clone PostgreSQL from another site with an older supervisor, which keeps the other cluster's ID marker. If the
     /// agent were killed before replacing the marker, every start and reclone would be refused.
     pub(super) fn check_supervisor(&self, donor: MemberId) -> Result<(), EngineError> {
-        let is_marked = donor.is_source() && self.site().is_some() && self.engine.kind() == EngineKind::Postgres;
-        if !is_marked || self.shared.clears_cluster_marker.load(Ordering::Relaxed) {
+        let copies_marker = donor.is_source() && self.site().is_some() && self.engine.kind() == EngineKind::Postgres;
+        if !copies_marker || self.shared.clears_cluster_marker.load(Ordering::Relaxed) {
             return Ok(());
         }
         let reason = "the supervisor of this member is older than its agent, and cannot clone from another site: restart it first (on \

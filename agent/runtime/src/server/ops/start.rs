@@ -51,18 +51,18 @@ impl Executor {
         }
         let started = Instant::now();
         let deadline = started + START_TIMEOUT;
-        let (mut logged, mut assisted) = (started, started);
-        let first = loop {
+        let (mut logged_at, mut wal_checked_at) = (started, started);
+        let first_status = loop {
             match self.engine.status(STATUS_TIMEOUT).await {
                 Ok(status) => break status,
                 Err(error) if matches!(error.fault, Fault::Unreachable | Fault::Timeout) && Instant::now() < deadline => {
-                    if logged.elapsed() > LOG_INTERVAL {
-                        logged = Instant::now();
+                    if logged_at.elapsed() > LOG_INTERVAL {
+                        logged_at = Instant::now();
                         tracing::info!(%error, "The server does not answer yet");
                         self.shared.conditions.set_wait_reason(&format!("the server does not answer yet: {error}"));
                     }
-                    if error.fault == Fault::Unreachable && assisted.elapsed() > RECOVERY_WAL_CHECK_INTERVAL {
-                        assisted = Instant::now();
+                    if error.fault == Fault::Unreachable && wal_checked_at.elapsed() > RECOVERY_WAL_CHECK_INTERVAL {
+                        wal_checked_at = Instant::now();
                         if self.set_recovery_wal_source().await? {
                             return Ok(OpOutcome::Waits);
                         }
@@ -90,7 +90,7 @@ impl Executor {
         {
             tracing::warn!(%error, "A file with passwords stays in the data directory until the next start");
         }
-        let verdict = versions::check_version(self.engine.kind(), &first.version);
+        let verdict = versions::check_version(self.engine.kind(), &first_status.version);
         if verdict.refuses(cluster.is_none()) {
             return Err(EngineError::new("start", Fault::Refused, verdict.message));
         }
@@ -138,8 +138,8 @@ impl Executor {
 
     /// Points a server in startup recovery at a WAL source. Returns whether the server waits for WAL that no member can send.
     async fn set_recovery_wal_source(&self) -> Result<bool, EngineError> {
-        let aid = *self.shared.startup_aid.borrow();
-        let source = match aid {
+        let action = *self.shared.startup_action.borrow();
+        let source = match action {
             // The primary's address may still be unknown: the cluster state can arrive just after the command.
             StartupAction::Receive(primary) => {
                 if replication_tls::ensure_trust(&self.shared, &*self.engine, primary).await.is_err() {
@@ -153,12 +153,12 @@ impl Executor {
         let source = source.as_ref().map(|(host, port)| (host.as_str(), *port));
         let Some(recovery) = self.engine.wal_recovery() else { return Ok(false) };
         match recovery.assist_recovery(self.shared.host(), source).await {
-            Ok(true) => match aid {
+            Ok(true) => match action {
                 StartupAction::Find(primary) if self.is_writable(primary).await => {
                     self.shared.send(Event::Member(Box::new(Input::Serves(primary)))).await;
                     Ok(false)
                 }
-                aid => Ok(aid == StartupAction::EndRecovery),
+                action => Ok(action == StartupAction::EndRecovery),
             },
             Ok(false) => Ok(false),
             Err(error) if error.fault == Fault::Diverged => Err(error),

@@ -58,8 +58,8 @@ pub(crate) fn start(shared: &Arc<Shared>, engine: &dyn DatabaseEngine, state: wa
         return;
     }
     let file = ProgressFile::new(&shared.agent_dir);
-    let (saved, shared, saved_at) = (file.read(), Arc::clone(shared), Instant::now());
-    let driver = Driver { shared, verifier, state, file, progress: saved, saved_at, server_restarted: true };
+    let (progress, shared, saved_at) = (file.read(), Arc::clone(shared), Instant::now());
+    let driver = Driver { shared, verifier, state, file, progress, saved_at, server_restarted: true };
     tokio::spawn(driver.run());
 }
 
@@ -99,12 +99,12 @@ impl Driver {
     }
 
     fn is_running(&self) -> bool {
-        self.shared.snapshot.read().unwrap_or_else(std::sync::PoisonError::into_inner).0.server == ServerStatus::Running
+        self.shared.cached_status.read().unwrap_or_else(std::sync::PoisonError::into_inner).0.server == ServerStatus::Running
     }
 
     /// The primary and its epoch, if it is serving and this member is a running replica.
     fn primary(&self) -> Option<(MemberId, Epoch)> {
-        let snapshot = Arc::clone(&self.shared.snapshot.read().unwrap_or_else(std::sync::PoisonError::into_inner));
+        let snapshot = Arc::clone(&self.shared.cached_status.read().unwrap_or_else(std::sync::PoisonError::into_inner));
         let is_replica = snapshot.0.role == Role::Replica && snapshot.0.server == ServerStatus::Running;
         let state = self.state.borrow();
         let primary = state

@@ -54,8 +54,8 @@ fn refusal_reasons(survey: &Survey) -> Option<String> {
 }
 
 /// Why a copied database is not yet known to equal its source.
-fn unverified_reason(database: &str, compared: Option<&CompareProgress>) -> Option<String> {
-    match compared {
+fn unverified_reason(database: &str, progress: Option<&CompareProgress>) -> Option<String> {
+    match progress {
         Some(CompareProgress { is_complete: true, .. }) => None,
         Some(CompareProgress { difference: Some(difference), .. }) => {
             Some(format!("the copy of {database} differs from the source server in {difference}"))
@@ -233,16 +233,16 @@ impl Migration {
     async fn compare(&mut self, logical: &LogicalMigration, record: &MigrationRecord) -> Result<Option<String>, EngineError> {
         let deadline = Instant::now() + COMPARE_BUDGET;
         for database in record.copies.keys() {
-            let compared = self.compare_progress.entry(database.clone()).or_default();
-            if !compared.is_complete {
-                let result = logical.compare(database, compared, deadline).await;
+            let progress = self.compare_progress.entry(database.clone()).or_default();
+            if !progress.is_complete {
+                let result = logical.compare(database, progress, deadline).await;
                 // Back off, because each comparison may block the writers of a table.
-                if result.is_err() || compared.difference.is_some() {
+                if result.is_err() || progress.difference.is_some() {
                     self.copy_backoff.start_next_delay();
                 }
                 result?;
             }
-            if let Some(reason) = unverified_reason(database, Some(compared)) {
+            if let Some(reason) = unverified_reason(database, Some(progress)) {
                 return Ok(Some(reason));
             }
         }
