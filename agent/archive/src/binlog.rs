@@ -26,7 +26,7 @@ use gtid::merge;
 pub(crate) use statements::prepare_replay;
 
 /// A longer query event cannot be the statement that ends a MariaDB transaction.
-const END_QUERY_MAX: usize = 1024;
+const MAX_END_QUERY_LEN: usize = 1024;
 
 /// Binlog event type codes.
 mod kind {
@@ -199,7 +199,7 @@ impl Scanner {
 
     /// Whether the event is decoded, and must therefore be in the buffer completely.
     fn is_decoded(&self, kind: u8, size: usize) -> bool {
-        let short_query = self.engine == EngineKind::Mariadb && kind == kind::QUERY && size <= END_QUERY_MAX;
+        let short_query = self.engine == EngineKind::Mariadb && kind == kind::QUERY && size <= MAX_END_QUERY_LEN;
         let decoded =
             [kind::FORMAT, kind::GTID, kind::PREVIOUS_GTIDS, kind::TAGGED_GTID, kind::MARIADB_GTID, kind::MARIADB_GTID_LIST];
         short_query || decoded.contains(&kind)
@@ -214,14 +214,14 @@ impl Scanner {
                 self.close_txn();
                 let (gtid, micros) =
                     if kind == kind::GTID { untagged_gtid(event) } else { tagged_gtid(event) }.ok_or_else(damaged)?;
-                let at = i64::try_from(micros).ok().and_then(|micros| Timestamp::from_microsecond(micros).ok());
-                return Ok(Some((TxnStart { gtid, timestamp: at.ok_or_else(damaged)?, offset }, false)));
+                let timestamp = i64::try_from(micros).ok().and_then(|micros| Timestamp::from_microsecond(micros).ok());
+                return Ok(Some((TxnStart { gtid, timestamp: timestamp.ok_or_else(damaged)?, offset }, false)));
             }
             kind::MARIADB_GTID => {
                 self.close_txn();
                 let (gtid, flags) = mariadb_gtid(event).ok_or_else(damaged)?;
-                let at = Timestamp::from_second(uint_at(event, 0, 4).unwrap_or(0).cast_signed()).map_err(|_| damaged())?;
-                return Ok(Some((TxnStart { gtid, timestamp: at, offset }, flags & 1 == 1)));
+                let timestamp = Timestamp::from_second(uint_at(event, 0, 4).unwrap_or(0).cast_signed()).map_err(|_| damaged())?;
+                return Ok(Some((TxnStart { gtid, timestamp, offset }, flags & 1 == 1)));
             }
             kind::PREVIOUS_GTIDS => {
                 self.position = merge(&self.position, &Position::Mysql(previous_gtids(event).ok_or_else(damaged)?))

@@ -291,7 +291,7 @@ impl Catalogue {
         match target {
             RecoveryTarget::Latest => {
                 let (base, coverage) = self.usable_bases().max_by_key(|(_, coverage)| coverage.span.to).expect("there is a base");
-                self.check_end(&coverage).map(|()| self.build_plan(base, &coverage, coverage.end, target))
+                self.check_archive_end_readable(&coverage).map(|()| self.build_plan(base, &coverage, coverage.end, target))
             }
             // A target at a base backup's own time needs no replay.
             RecoveryTarget::At(at) if self.bases.iter().any(|base| base.manifest.at == *at) => self.plan_at_time(*at, target),

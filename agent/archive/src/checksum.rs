@@ -5,12 +5,12 @@
 const FIELD_PREFIX: &[u8] = br#","blake3":""#;
 const FIELD_SUFFIX: &[u8] = br#""}"#;
 /// Hexadecimal digits of a BLAKE3 hash that are kept.
-const DIGITS: usize = 16;
+const CHECKSUM_DIGITS: usize = 16;
 
 pub(crate) const MISMATCH_REASON: &str = "its checksum does not match";
 
 pub(crate) fn compute(bytes: &[u8]) -> String {
-    blake3::hash(bytes).to_hex()[..DIGITS].to_owned()
+    blake3::hash(bytes).to_hex()[..CHECKSUM_DIGITS].to_owned()
 }
 
 /// Adds the checksum to a JSON object that has at least one field.
@@ -21,8 +21,8 @@ pub(crate) fn append_to_json(json: &[u8]) -> Vec<u8> {
 
 /// Verifies and parses a record. Records of earlier releases have no checksum, and are accepted unverified.
 pub(crate) fn parse<T: serde::de::DeserializeOwned>(json: &[u8]) -> Result<T, String> {
-    let stamped = json.strip_suffix(FIELD_SUFFIX).and_then(<[u8]>::split_last_chunk::<DIGITS>);
-    match stamped.and_then(|(rest, sum)| Some((rest.strip_suffix(FIELD_PREFIX)?, sum))) {
+    let checksummed = json.strip_suffix(FIELD_SUFFIX).and_then(<[u8]>::split_last_chunk::<CHECKSUM_DIGITS>);
+    match checksummed.and_then(|(rest, sum)| Some((rest.strip_suffix(FIELD_PREFIX)?, sum))) {
         Some((fields, sum)) if compute(fields).as_bytes() != sum => Err(MISMATCH_REASON.to_owned()),
         _ => serde_json::from_slice(json).map_err(|error| format!("it is truncated or corrupt ({error})")),
     }

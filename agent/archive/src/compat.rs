@@ -1,6 +1,9 @@
 //! The names that renamed items had in release `0207943d`. They stay for programs written against it.
 
+use std::sync::Arc;
+
 use jiff::Timestamp;
+use object_store::ObjectStore;
 use regent_core::Position;
 
 use crate::catalogue::{AmbiguousTime, BaseBackup};
@@ -162,6 +165,10 @@ impl Key {
 
 #[doc(hidden)]
 impl Repository {
+    pub fn of(inner: Arc<dyn ObjectStore>, key: Option<Arc<Key>>) -> Self {
+        Self::from_object_store(inner, key)
+    }
+
     pub async fn foundings(&self, cluster: &str) -> Result<Vec<HistoryRecord>, Error> {
         self.histories(cluster).await
     }

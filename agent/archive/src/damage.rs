@@ -13,7 +13,7 @@ use crate::layout::{BaseId, name};
 
 pub(crate) const MISSING_REASON: &str = "it is missing";
 /// The most objects that one message names.
-const LISTED_MAX: usize = 3;
+const MAX_LISTED_OBJECTS: usize = 3;
 
 /// A missing, corrupt or inaccessible object.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,7 +67,7 @@ impl Damage {
     /// Formats the first few entries, and counts the rest.
     pub fn list<'a>(all: impl IntoIterator<Item = &'a Self>) -> String {
         let mut all = all.into_iter();
-        let listed: Vec<String> = all.by_ref().take(LISTED_MAX).map(ToString::to_string).collect();
+        let listed: Vec<String> = all.by_ref().take(MAX_LISTED_OBJECTS).map(ToString::to_string).collect();
         match all.count() {
             0 => listed.join("; "),
             more => format!("{}; and {more} more", listed.join("; ")),

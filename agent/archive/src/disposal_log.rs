@@ -11,7 +11,7 @@ use crate::{Error, Repository};
 pub struct DisposalLog(Repository);
 
 impl DisposalLog {
-    /// Sends no request yet.
+    /// Creates a handle, without contacting the repository.
     #[must_use]
     pub fn open(repo: &Repository, cluster: &str) -> Self {
         Self(repo.subdir(cluster).subdir("disposals"))

@@ -145,9 +145,9 @@ impl BackupHistory {
         let (recorded, archived) = tokio::try_join!(self.recorded_epochs(), self.archived_epochs())?;
         let mut epochs: BTreeSet<EpochId> = recorded.into_iter().chain(archived).collect();
         epochs.retain(|epoch| self.fork_point.is_none_or(|(last, _)| *epoch <= last));
-        let start: Vec<_> =
+        let starts: Vec<_> =
             stream::iter(epochs).map(|epoch| self.epoch_start(epoch)).buffer_unordered(PARALLEL_READS).try_collect().await?;
-        Ok(start.into_iter().flatten().map(|start| (start.reign, start)).collect())
+        Ok(starts.into_iter().flatten().map(|start| (start.reign, start)).collect())
     }
 
     async fn epoch_start(&self, epoch: EpochId) -> Result<Option<EpochStart>, Error> {
@@ -161,7 +161,7 @@ impl BackupHistory {
 
     /// Stores an epoch's start record. It must precede the epoch's first piece.
     pub(crate) async fn begin_epoch(&self, start: &EpochStart) -> Result<(), Error> {
-        self.repo.put_record(&name::epoch(start.reign), start).await
+        self.repo.put_checksummed_json(&name::epoch(start.reign), start).await
     }
 }
 

@@ -40,7 +40,7 @@ impl HotStandby {
     pub fn replay(&mut self, bytes: &[u8]) -> bool {
         if !self.accepts_connections {
             self.scanner.visit(bytes, &mut |lsn, head| {
-                self.accepts_connections = lsn >= self.start_lsn && opens_standby(head, &mut self.next_xid);
+                self.accepts_connections = lsn >= self.start_lsn && enables_connections(head, &mut self.next_xid);
                 !self.accepts_connections
             });
         }
@@ -49,7 +49,7 @@ impl HotStandby {
 }
 
 /// Whether a standby accepts connections after replaying the record that begins with `head`.
-fn opens_standby(head: &[u8], next_xid: &mut Option<u32>) -> bool {
+fn enables_connections(head: &[u8], next_xid: &mut Option<u32>) -> bool {
     match (record_type(head), wal::main_data_offset(head).and_then(|at| head.get(at..at + OLDEST_XID_OFFSET + 4))) {
         (SHUTDOWN_CHECKPOINT, _) => true,
         (RUNNING_XACTS, Some(list)) => {

@@ -10,7 +10,7 @@ use crate::{Error, Repository, object_codec};
 pub struct JournalArchive(Repository);
 
 impl JournalArchive {
-    /// Sends no request yet.
+    /// Creates a handle, without contacting the repository.
     #[must_use]
     pub fn open(repo: &Repository, cluster: &str) -> Self {
         Self(repo.subdir(cluster).subdir("journal"))
@@ -19,8 +19,8 @@ impl JournalArchive {
     /// Stores the entries with these sequence numbers. Idempotent.
     pub async fn put(&self, member: &str, seqs: RangeInclusive<u64>, lines: &[u8]) -> Result<(), Error> {
         let name = format!("{}-{}-{member}", seqs.end(), seqs.start());
-        let sealed = object_codec::encode(lines, self.0.key()).map_err(Error::local("compress", Path::new(&name)))?;
-        match self.0.put(&name, sealed).await {
+        let encoded = object_codec::encode(lines, self.0.key()).map_err(Error::local("compress", Path::new(&name)))?;
+        match self.0.put(&name, encoded).await {
             // An existing object counts as success, because encrypting the same entries again gives different bytes.
             Err(Error::Taken { .. }) => Ok(()),
             stored => stored,
@@ -53,7 +53,7 @@ mod tests {
 
     #[tokio::test]
     async fn expiry_keeps_an_object_with_one_recent_entry() {
-        let repo = Repository::of(std::sync::Arc::new(object_store::memory::InMemory::new()), None);
+        let repo = Repository::from_object_store(std::sync::Arc::new(object_store::memory::InMemory::new()), None);
         let archive = JournalArchive::open(&repo, "shop");
         archive.put("m-1", 1..=4, b"old").await.unwrap();
         archive.put("m-1", 5..=9, b"recent").await.unwrap();

@@ -282,7 +282,7 @@ impl TryFrom<String> for EpochId {
 }
 
 impl Manifest {
-    /// All other fields are empty.
+    /// A manifest with only these three fields set.
     #[must_use]
     pub fn new(engine: EngineKind, position: Position, at: Timestamp) -> Self {
         Self {
@@ -423,7 +423,7 @@ mod tests {
         let (old, new) = (EpochId { generation: 0, epoch: Epoch(9) }, EpochId { generation: 0, epoch: Epoch(10) });
         assert!(old.to_string() < new.to_string());
         assert_eq!(new.to_string().parse(), Ok(new));
-        let base = BaseId::new("2026-11-21T10:00:00Z".parse().expect("an instant"), 7);
+        let base = BaseId::new("2026-11-21T10:00:00Z".parse().expect("a valid timestamp"), 7);
         assert_eq!(base.to_string(), "20261121T100000Z-00000007");
         assert!("../x".parse::<BaseId>().is_err());
         let cluster = "4f0c0000-0000-4000-8000-000000000001";

@@ -18,7 +18,7 @@ pub struct Limits {
     threads: usize,
     idle_threads: Arc<Semaphore>,
     max_rate_mb: Option<NonZeroU32>,
-    /// The time at which the bytes counted so far no longer exceed the rate.
+    /// When the rate limit allows the next transfer.
     ready_at: Arc<Mutex<Instant>>,
 }
 

@@ -50,14 +50,14 @@ impl LogAssembler {
             Position::Mariadb(_) => EngineKind::Mariadb,
             Position::Postgres(_) => EngineKind::Postgres,
         };
-        let cut = if let RecoveryTarget::At(at) = plan.wish { Some(TargetBounds::new(at)) } else { None };
-        let before = if let RecoveryTarget::Before(text) = &plan.wish { binlog::Gtid::parse(text) } else { None };
+        let target_bounds = if let RecoveryTarget::At(at) = plan.wish { Some(TargetBounds::new(at)) } else { None };
+        let target_gtid = if let RecoveryTarget::Before(text) = &plan.wish { binlog::Gtid::parse(text) } else { None };
         Self {
             dest: dest.to_owned(),
             plan,
             engine,
-            target_bounds: cut,
-            target_gtid: before,
+            target_bounds,
+            target_gtid,
             open_file: None,
             has_data: false,
             prefix: Vec::new(),
@@ -111,12 +111,12 @@ impl LogAssembler {
             let at = if self.engine == EngineKind::Postgres { extent.offset } else { *length };
             file.write_all_at(data, at).map_err(Error::local("write a file in", &self.dest))?;
             *length = at + extent.bytes;
-            if let Some((cut, windows)) = self.target_bounds.as_mut().zip(windows.get(index)) {
-                cut.add_windows((self.written_files.len() - 1, at), windows);
+            if let Some((bounds, windows)) = self.target_bounds.as_mut().zip(windows.get(index)) {
+                bounds.add_windows((self.written_files.len() - 1, at), windows);
             }
         }
-        if let Some((cut, (.., length))) = self.target_bounds.as_mut().zip(self.open_file.as_ref()) {
-            cut.add_piece((self.written_files.len() - 1, *length), piece.complete);
+        if let Some((bounds, (.., length))) = self.target_bounds.as_mut().zip(self.open_file.as_ref()) {
+            bounds.add_piece((self.written_files.len() - 1, *length), piece.complete);
         }
         self.archived_positions.insert(piece.reign, piece.reaches.clone());
         self.has_data |= !piece.is_idle();
@@ -171,7 +171,7 @@ impl LogAssembler {
                 {
                     rejected = Some(false);
                 } else if !start.gtid.is_in(&applied) {
-                    is_coarse |= self.target_bounds.as_ref().is_some_and(|cut| cut.is_unsampled((index, start.offset)));
+                    is_coarse |= self.target_bounds.as_ref().is_some_and(|bounds| bounds.is_unsampled((index, start.offset)));
                     rejected = (!self.is_included(index, start)).then_some(true);
                 }
                 rejected.is_none()
@@ -208,7 +208,7 @@ impl LogAssembler {
         match &self.plan.wish {
             RecoveryTarget::Before(_) => self.target_gtid.as_ref() != Some(&start.gtid),
             RecoveryTarget::Latest | RecoveryTarget::At(_) => {
-                self.target_bounds.as_ref().is_none_or(|cut| cut.includes((file, start.offset), start.timestamp))
+                self.target_bounds.as_ref().is_none_or(|bounds| bounds.includes((file, start.offset), start.timestamp))
             }
         }
     }
@@ -222,16 +222,16 @@ impl LogAssembler {
     ) -> Result<u64, Error> {
         let mut scanner = wal::Scanner::new(size, first * size);
         let target = if let RecoveryTarget::Before(text) = &self.plan.wish { text.trim() } else { "" };
-        let (before, limit) = (target.parse::<u32>().ok(), target.parse::<Lsn>().ok());
-        let mut was_found = before.is_none();
+        let (target_xid, target_lsn) = (target.parse::<u32>().ok(), target.parse::<Lsn>().ok());
+        let mut was_found = target_xid.is_none();
         let mut accept = |txn: &wal::TxnEnd| match &self.plan.wish {
             RecoveryTarget::Latest => true,
             RecoveryTarget::At(at) => !txn.is_commit || txn.timestamp < *at,
-            RecoveryTarget::Before(_) if before == Some(txn.xid) => {
+            RecoveryTarget::Before(_) if target_xid == Some(txn.xid) => {
                 was_found = txn.lsn >= range.start;
                 false
             }
-            RecoveryTarget::Before(_) => limit.is_none_or(|limit| txn.lsn < limit.0),
+            RecoveryTarget::Before(_) => target_lsn.is_none_or(|target_lsn| txn.lsn < target_lsn.0),
         };
         let mut next = first;
         while let Some((_, path)) = segments.get(&next) {
@@ -280,11 +280,11 @@ impl LogAssembler {
                 continue;
             }
             // Truncating and extending the segment zeroes its end.
-            let cut = OpenOptions::new().write(true).open(path).and_then(|file| {
+            let zeroed = OpenOptions::new().write(true).open(path).and_then(|file| {
                 file.set_len(size.min(end - start))?;
                 file.set_len(size)
             });
-            cut.map_err(Error::local("truncate", path))?;
+            zeroed.map_err(Error::local("truncate", path))?;
             files.insert(path.clone());
         }
         for (_, path) in self.written_files.iter().filter(|(_, path)| !files.contains(path)) {
@@ -418,7 +418,7 @@ mod tests {
             fs::create_dir(&dest).expect("create the directory");
             let mut files = LogAssembler::new(&dest, plan(target));
             files.add_piece(&piece, &log).expect("written");
-            let log = files.finish().expect("cut");
+            let log = files.finish().expect("truncate at the target");
             assert_eq!(log.reaches.timeline(), Some(timeline));
             assert_eq!(log.files, [dest.join(format!("{timeline:08X}0000000000000000"))]);
             assert!(log.files[0].exists());

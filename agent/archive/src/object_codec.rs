@@ -11,7 +11,7 @@ use crate::error::Error;
 /// The fastest level, because archiving must keep up with a busy primary.
 const ZSTD_LEVEL: i32 = 1;
 /// The limit for a decompressed object in bytes, so that a damaged one cannot exhaust memory.
-const OBJECT_MAX: u64 = 256 << 20;
+const MAX_OBJECT_BYTES: u64 = 256 << 20;
 
 const AGE_MAGIC: &[u8] = b"age-encryption.org/";
 
@@ -83,7 +83,7 @@ impl std::fmt::Debug for Key {
 
 /// Compresses, then encrypts if there is a key. Blocks the thread.
 pub(crate) fn encode(bytes: &[u8], key: Option<&Key>) -> io::Result<Vec<u8>> {
-    if bytes.len() as u64 > OBJECT_MAX {
+    if bytes.len() as u64 > MAX_OBJECT_BYTES {
         return Err(io::Error::other(format!("{} MiB are too much for one object", bytes.len() >> 20)));
     }
     let mut compressor = zstd::bulk::Compressor::new(ZSTD_LEVEL)?;
@@ -99,22 +99,22 @@ pub(crate) fn encode(bytes: &[u8], key: Option<&Key>) -> io::Result<Vec<u8>> {
 
 /// The inverse of [`encode`]. The error is a message for users.
 pub(crate) fn decode(encoded: &[u8], key: Option<&Key>) -> Result<Vec<u8>, String> {
-    let opened = if encoded.starts_with(AGE_MAGIC) {
+    let decoded = if encoded.starts_with(AGE_MAGIC) {
         let mut compressed = Vec::with_capacity(encoded.len());
         decrypt(encoded, key)?.read_to_end(&mut compressed).and_then(|_| decompress(&compressed))
     } else {
         decompress(encoded)
     };
-    opened.map_err(|error| format!("it is damaged ({error})"))
+    decoded.map_err(|error| format!("it is damaged ({error})"))
 }
 
 fn decompress(compressed: &[u8]) -> io::Result<Vec<u8>> {
     // Decompress in one step if the frame states its size, which saves two copies. Objects of earlier releases do not.
-    if let Ok(Some(size @ ..=OBJECT_MAX)) = zstd::zstd_safe::get_frame_content_size(compressed) {
+    if let Ok(Some(size @ ..=MAX_OBJECT_BYTES)) = zstd::zstd_safe::get_frame_content_size(compressed) {
         return zstd::bulk::decompress(compressed, usize::try_from(size).map_err(io::Error::other)?);
     }
     let mut bytes = Vec::new();
-    zstd::Decoder::new(compressed)?.take(OBJECT_MAX).read_to_end(&mut bytes).map(|_| bytes)
+    zstd::Decoder::new(compressed)?.take(MAX_OBJECT_BYTES).read_to_end(&mut bytes).map(|_| bytes)
 }
 
 /// Checks that `key` decrypts an object, from its first few KiB. The error is a message for users.
@@ -147,7 +147,7 @@ mod tests {
     fn key(lines: &str) -> Result<Key, Error> {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(file.path(), format!("# made by age-keygen\n{lines}\n")).expect("written");
-        std::fs::set_permissions(file.path(), PermissionsExt::from_mode(0o600)).expect("a mode");
+        std::fs::set_permissions(file.path(), PermissionsExt::from_mode(0o600)).expect("set the mode");
         Key::read(file.path())
     }
 
@@ -160,20 +160,20 @@ mod tests {
             (classic.to_string().expose_secret().to_owned(), classic.to_public().to_string()),
         ] {
             let (secret, public) = (key(&secret).expect("a key"), key(&public).expect("a key"));
-            let encoded = encode(b"rows", Some(&public)).expect("sealed");
+            let encoded = encode(b"rows", Some(&public)).expect("encrypt");
             assert_eq!(decode(&encoded, Some(&secret)).as_deref(), Ok(&b"rows"[..]));
-            assert!(decode(&encoded, Some(&public)).expect_err("public").contains("secret key file"));
+            assert!(decode(&encoded, Some(&public)).expect_err("public key only").contains("secret key file"));
             assert!(decode(&encoded, None).expect_err("no key").contains("key_file"));
             let other = key(age::x25519::Identity::generate().to_string().expose_secret()).expect("a key");
-            assert!(decode(&encoded, Some(&other)).expect_err("another").contains("another key"));
+            assert!(decode(&encoded, Some(&other)).expect_err("wrong key").contains("another key"));
             // A prefix is enough to check the key, long before a restore.
             let noise: Vec<u8> =
                 (0..200_000_u32).map(|n| n.wrapping_mul(n).wrapping_mul(2_654_435_761).to_le_bytes()[3]).collect();
-            let large = encode(&noise, Some(&public)).expect("sealed");
+            let large = encode(&noise, Some(&public)).expect("encrypt");
             let start = &large[..8 << 10];
             assert_eq!(check_key(start, Some(&secret)), Ok(()));
-            assert!(check_key(start, Some(&public)).expect_err("public").contains("secret key file"));
-            assert!(check_key(start, Some(&other)).expect_err("another").contains("another key"));
+            assert!(check_key(start, Some(&public)).expect_err("public key only").contains("secret key file"));
+            assert!(check_key(start, Some(&other)).expect_err("wrong key").contains("another key"));
         }
         assert!(key("AGE-SECRET-KEY-1NONSENSE").expect_err("refused").to_string().contains("age-keygen"));
     }

@@ -15,7 +15,7 @@ use crate::error::Error;
 /// File bytes per part.
 pub(crate) const PART_SIZE: u64 = 16 << 20;
 /// The most items in one part, however small they are.
-const ITEMS_MAX: usize = 4096;
+const MAX_ITEMS_PER_PART: usize = 4096;
 /// A run of zeros of this length becomes a hole in a sparse file.
 const HOLE_SIZE: usize = 64 << 10;
 static ZEROS: [u8; HOLE_SIZE] = [0; HOLE_SIZE];
@@ -56,7 +56,7 @@ pub(crate) fn plan(root: &Path) -> Result<Vec<Vec<Item>>, Error> {
     let mut parts = vec![Vec::new()];
     let mut free_space = PART_SIZE;
     let mut add = |item: Item, bytes: u64| {
-        if free_space < bytes || parts.last().is_some_and(|part| part.len() >= ITEMS_MAX) {
+        if free_space < bytes || parts.last().is_some_and(|part| part.len() >= MAX_ITEMS_PER_PART) {
             parts.push(Vec::new());
             free_space = PART_SIZE;
         }
@@ -207,13 +207,13 @@ mod tests {
     #[test]
     fn directory_round_trips_with_parts_in_any_order() {
         let (from, to) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
-        let large: Vec<u8> = (0..PART_SIZE + 70_000).map(|number| u8::try_from(number % 251).expect("small")).collect();
+        let large: Vec<u8> = (0..PART_SIZE + 70_000).map(|number| u8::try_from(number % 251).expect("in range")).collect();
         std::fs::create_dir_all(from.path().join("a/empty")).expect("create the directory");
         std::fs::write(from.path().join("a/large"), &large).expect("written");
         std::fs::write(from.path().join("nothing"), "").expect("written");
         std::fs::write(from.path().join("holes"), vec![0; 200_000]).expect("written");
         std::os::unix::fs::symlink("large", from.path().join("a/link")).expect("linked");
-        std::fs::set_permissions(from.path().join("a"), PermissionsExt::from_mode(0o750)).expect("a mode");
+        std::fs::set_permissions(from.path().join("a"), PermissionsExt::from_mode(0o750)).expect("set the mode");
         let parts = plan(from.path()).expect("planned");
         assert!(parts.len() > 1 && parts.iter().all(|part| size(part) <= PART_SIZE));
         for part in parts.iter().rev() {
@@ -221,8 +221,8 @@ mod tests {
         }
         assert_eq!(std::fs::read(to.path().join("a/link")).expect("read"), large);
         assert_eq!(std::fs::read(to.path().join("holes")).expect("read"), vec![0; 200_000]);
-        assert!(to.path().join("a/empty").is_dir() && to.path().join("nothing").metadata().expect("there").len() == 0);
-        assert_eq!(to.path().join("a").metadata().expect("there").permissions().mode() & 0o777, 0o750);
+        assert!(to.path().join("a/empty").is_dir() && to.path().join("nothing").metadata().expect("the file exists").len() == 0);
+        assert_eq!(to.path().join("a").metadata().expect("the file exists").permissions().mode() & 0o777, 0o750);
     }
 
     #[test]
@@ -231,8 +231,8 @@ mod tests {
         let file = |path: &str| Item::File { path: path.into(), mode: 0o600, size: 0, offset: 0, bytes: 0 };
         let link = |to: &str| Item::Link { path: "pg_wal".into(), to: to.into() };
         for items in [vec![file("../out")], vec![link("../.."), file("pg_wal/out")], vec![link("/tmp"), file("pg_wal/out")]] {
-            let list = serde_json::to_vec(&items).expect("a list");
-            let mut part = u32::try_from(list.len()).expect("short").to_le_bytes().to_vec();
+            let list = serde_json::to_vec(&items).expect("serialize the items");
+            let mut part = u32::try_from(list.len()).expect("fits in u32").to_le_bytes().to_vec();
             part.extend(list);
             assert!(write(dir.path(), "part", &part).is_err(), "{items:?}");
             assert_eq!(std::fs::read_dir(dir.path()).expect("a directory").count(), 0, "{items:?}");

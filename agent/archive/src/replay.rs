@@ -143,9 +143,10 @@ mod tests {
         let reaches =
             WalPosition { timeline: 6, lsn: Lsn(0x1C0_0064), ancestors: vec![(4, Lsn(0x180_0010)), (5, Lsn(0x1C0_0010))] };
         let files = names.map(|name| log.join(name)).to_vec();
-        install(&Log { is_coarse: false, files, reaches: Position::Postgres(reaches) }, &dir.path().join("data")).expect("laid");
-        assert_eq!(fs::metadata(wal.join(names[0])).expect("there").len(), 4 << 20);
-        assert_eq!(fs::metadata(wal.join(names[1])).expect("there").len(), 100);
+        install(&Log { is_coarse: false, files, reaches: Position::Postgres(reaches) }, &dir.path().join("data"))
+            .expect("install the WAL");
+        assert_eq!(fs::metadata(wal.join(names[0])).expect("the file exists").len(), 4 << 20);
+        assert_eq!(fs::metadata(wal.join(names[1])).expect("the file exists").len(), 100);
         let history = |name: &str| fs::read_to_string(wal.join(name)).expect("written");
         assert_eq!(history("00000006.history"), "4\t0/1800010\tfrom a backup\n5\t0/1C00010\tfrom a backup\n");
         assert_eq!(history("00000005.history"), "4\t0/1800010\tfrom a backup\n");

@@ -9,12 +9,12 @@ mod counters;
 mod diagnosis;
 mod directory;
 mod http;
-mod numbered;
+mod numbered_listing;
 #[allow(clippy::disallowed_methods, reason = "the administrator controls the options file and the key")]
 mod options;
-mod progress;
 #[cfg(test)]
 mod s3_tests;
+mod stall_timeout;
 
 use std::collections::BTreeSet;
 use std::path::{Path as FilePath, PathBuf};
@@ -44,7 +44,7 @@ pub(crate) use options::read_secret;
 
 /// Timeout for one request to a `file://` repository. Objects have 16 MiB at most.
 const DIR_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout for one HTTP request, with all its pages. It only ends an endlessly slow transfer; the `progress` module detects stalls.
+/// Timeout for one HTTP request, with all its pages. It only ends an endlessly slow transfer; `stall_timeout` detects stalls.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(3600);
 const RETRY_DELAYS: [Duration; 3] = [Duration::from_millis(200), Duration::from_secs(1), Duration::from_secs(3)];
 /// For long-running transfers: the delay between further retries, and how long they continue.
@@ -101,12 +101,12 @@ impl Repository {
         let (inner, root) = options::build(&settings.store, options)?;
         let url = settings.store.trim_end_matches('/').to_owned();
         let request_timeout = if local_path(&url).is_some() { DIR_TIMEOUT } else { HTTP_TIMEOUT };
-        Ok(Self { checksummed_store: checksummed, request_timeout, root, url, ..Self::of(inner, key) })
+        Ok(Self { checksummed_store: checksummed, request_timeout, root, url, ..Self::from_object_store(inner, key) })
     }
 
     /// Wraps any object store, for tests.
     #[must_use]
-    pub fn of(inner: Arc<dyn ObjectStore>, key: Option<Arc<Key>>) -> Self {
+    pub fn from_object_store(inner: Arc<dyn ObjectStore>, key: Option<Arc<Key>>) -> Self {
         Self {
             url: inner.to_string(),
             inner,
@@ -154,7 +154,7 @@ impl Repository {
         &self.url
     }
 
-    /// Whether this is a `file://` repository. Its requests are free, and it may have no clock of its own.
+    /// Whether this is a `file://` repository: requests are not billed, and timestamps may come from this host's clock.
     #[must_use]
     pub fn is_directory(&self) -> bool {
         local_path(&self.url).is_some()
@@ -246,7 +246,7 @@ impl Repository {
     }
 
     /// Like [`Repository::put_json`], with a checksum.
-    pub(crate) async fn put_record<T: Serialize + Sync>(&self, name: &str, value: &T) -> Result<(), Error> {
+    pub(crate) async fn put_checksummed_json<T: Serialize + Sync>(&self, name: &str, value: &T) -> Result<(), Error> {
         let text = serde_json::to_vec_pretty(value).map_err(|error| Error::damaged(name, error))?;
         self.put(name, checksum::append_to_json(&text)).await
     }

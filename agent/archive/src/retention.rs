@@ -94,15 +94,10 @@ impl RetentionPolicy {
     #[must_use]
     pub fn periods<'a>(&self, bases: impl IntoIterator<Item = &'a BaseBackup>, now: Timestamp) -> RetentionPeriods {
         let longest = [(self.days, 1), (self.weeks, 7), (self.months, 31)].map(|(count, days)| (i64::from(count) + 1) * days);
-        let (start, horizon) = (self.window_start(now), days_before(now, longest.into_iter().fold(0, i64::max)));
+        let (window_start, horizon) = (self.window_start(now), days_before(now, longest.into_iter().fold(0, i64::max)));
         let (weeks, months) = bases.into_iter().map(|base| (week(base), month(base))).unzip();
-        RetentionPeriods {
-            now,
-            window_start: start,
-            horizon,
-            weeks: newest_periods(weeks, self.weeks),
-            months: newest_periods(months, self.months),
-        }
+        let (weeks, months) = (newest_periods(weeks, self.weeks), newest_periods(months, self.months));
+        RetentionPeriods { now, window_start, horizon, weeks, months }
     }
 }
 
@@ -160,8 +155,8 @@ impl RetentionPeriods {
         let chains = Chains::new(bases);
         let kept: BTreeSet<&BaseId> = kept.into_iter().flat_map(|id| chains.chain_of(id)).map(|base| &base.id).collect();
         let finished: BTreeSet<&BaseId> = bases.iter().map(|base| &base.id).collect();
-        let old = BaseId::new(self.now.checked_sub(ABORTED_AFTER).unwrap_or(Timestamp::MIN), 0);
-        let aborted = names.iter().filter(|name| !finished.contains(name) && **name < old).cloned();
+        let aborted_before = BaseId::new(self.now.checked_sub(ABORTED_AFTER).unwrap_or(Timestamp::MIN), 0);
+        let aborted = names.iter().filter(|name| !finished.contains(name) && **name < aborted_before).cloned();
         let expired = bases.iter().map(|base| &base.id).filter(|id| !kept.contains(id)).cloned();
         let needed = anchor.and_then(|anchor| catalogue.first_needed_piece(anchor)).map(|piece| (piece.reign, piece.number));
         // If the incarnation ended before the recovery window, its whole archive expires.

@@ -98,8 +98,8 @@ mod tests {
     use super::*;
 
     fn next(text: Option<&str>, last: &str) -> String {
-        let schedule = Schedule::parse(text, "shop").expect("a plan");
-        schedule.next(last.parse().expect("an instant")).expect("a time").to_string()
+        let schedule = Schedule::parse(text, "shop").expect("a valid schedule");
+        schedule.next(last.parse().expect("a valid timestamp")).expect("a time").to_string()
     }
 
     #[test]
@@ -138,8 +138,8 @@ mod tests {
 
     #[test]
     fn backup_counts_only_for_its_own_schedule_slot() {
-        let schedule = Schedule::parse(Some("02:00"), "shop").expect("a plan");
-        let at = |day: u8, hour: u8| format!("2026-11-{day:02}T{hour:02}:10:00Z").parse::<Timestamp>().expect("an instant");
+        let schedule = Schedule::parse(Some("02:00"), "shop").expect("a valid schedule");
+        let at = |day: u8, hour: u8| format!("2026-11-{day:02}T{hour:02}:10:00Z").parse::<Timestamp>().expect("a timestamp");
         let bases = [at(2, 2), at(2, 15), at(4, 2)];
         assert_eq!(schedule.adherence(at(1, 12), at(5, 3), &bases), (3, 2), "the backup of the 5th may still be running");
         assert_eq!(schedule.adherence(at(1, 12), at(5, 12), &bases), (4, 2));

@@ -148,11 +148,11 @@ fn choose_incarnation(
 
 /// The only history that covers the target.
 fn choose_single(plans: Vec<HistoryPlan>) -> Result<HistoryPlan, Refusal> {
-    let (mut good, bad): (Vec<HistoryPlan>, Vec<HistoryPlan>) = plans.into_iter().partition(|plan| plan.found.is_ok());
-    match good.pop() {
-        Some(plan) if good.is_empty() => Ok(plan),
-        Some(plan) => Err(ambiguity_refusal(good.iter().chain([&plan]))),
-        None => Err(merge_refusals(bad.into_iter().filter_map(|plan| plan.found.err()).collect())),
+    let (mut covering, refused): (Vec<HistoryPlan>, Vec<HistoryPlan>) = plans.into_iter().partition(|plan| plan.found.is_ok());
+    match covering.pop() {
+        Some(plan) if covering.is_empty() => Ok(plan),
+        Some(plan) => Err(ambiguity_refusal(covering.iter().chain([&plan]))),
+        None => Err(merge_refusals(refused.into_iter().filter_map(|plan| plan.found.err()).collect())),
     }
 }
 
@@ -189,7 +189,7 @@ mod tests {
     const OTHER_CLUSTER_ID: &str = "91ab0000-0000-4000-8000-000000000002";
 
     fn timestamp(second: i64) -> Timestamp {
-        Timestamp::from_second(second).expect("an instant")
+        Timestamp::from_second(second).expect("a valid timestamp")
     }
 
     /// A data incarnation that can restore every time between `from` and `to`, in seconds.
@@ -205,7 +205,7 @@ mod tests {
             wish: target.clone(),
             reaches: position,
         };
-        let wanted = if let RecoveryTarget::At(instant) = target { *instant } else { timestamp(to) };
+        let wanted = if let RecoveryTarget::At(time) = target { *time } else { timestamp(to) };
         let is_covered = (timestamp(from)..=timestamp(to)).contains(&wanted);
         let (before, after) =
             (Some(timestamp(to)).filter(|to| *to <= wanted), Some(timestamp(from)).filter(|from| *from >= wanted));
@@ -295,7 +295,7 @@ mod tests {
     fn nearest_restorable_times_come_from_all_backup_histories() {
         let histories = [(OWN_CLUSTER_ID, 0, (0, 100)), (OWN_CLUSTER_ID, 1, (200, 300))];
         let selector = HistorySelector::Own(OWN_CLUSTER_ID.to_owned(), Some(1));
-        let error = chosen_history_id(&histories, &selector, &RecoveryTarget::At(timestamp(150))).expect_err("between them");
+        let error = chosen_history_id(&histories, &selector, &RecoveryTarget::At(timestamp(150))).expect_err("in a gap");
         assert!(error.contains(&format!("{} and {}", timestamp(100), timestamp(200))), "{error}");
     }
 }

@@ -222,14 +222,14 @@ fn elapsed(then: Timestamp, now: Timestamp) -> Duration {
 }
 
 impl EpochRun {
-    fn new(epoch: EpochId, next: u64, tail: Tail, after: Option<Position>, complete: Timestamp) -> Self {
+    fn new(epoch: EpochId, next_number: u64, tail: Tail, gap_end: Option<Position>, archived_until: Timestamp) -> Self {
         Self {
             epoch,
-            next_number: next,
+            next_number,
             tail,
-            gap_end: after,
+            gap_end,
             last_extent: None,
-            archived_until: complete,
+            archived_until,
             pending: None,
             unindexed: Vec::new(),
             epoch_start: None,

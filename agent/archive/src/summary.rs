@@ -20,8 +20,8 @@ use crate::lineage::has_reached;
 use crate::retention::MIN_PAUSE;
 
 /// The size of a block, in indexes or in pieces without an index.
-const BLOCK_INDEXES: usize = 8;
-const BLOCK_PIECES: usize = 256;
+const INDEXES_PER_BLOCK: usize = 8;
+const PIECES_PER_BLOCK: usize = 256;
 /// The most transaction ID ranges per block. More than one is needed for wraparound and for long transactions.
 const MAX_XID_RANGES: usize = 8;
 
@@ -105,16 +105,16 @@ pub(crate) fn blocks(listed: &[(EpochId, Vec<Source>)], summary: Vec<Block>) -> 
 
 impl Block {
     fn has_room_for(&self, source: Source) -> bool {
-        let capacity = if source.index.is_some() { BLOCK_INDEXES } else { BLOCK_PIECES };
+        let capacity = if source.index.is_some() { INDEXES_PER_BLOCK } else { PIECES_PER_BLOCK };
         self.kept.is_empty() && self.sources.len() < capacity && self.sources[0].index.is_some() == source.index.is_some()
     }
 
     /// Summarizes all `pieces` of the block. Previously kept headers and those with a `pinned` number are not omitted.
     pub(crate) fn summarize(&mut self, pieces: &[Piece], pinned: impl Fn(u64) -> bool) {
-        let steady: Vec<bool> = pieces.windows(2).map(|pair| is_continuation(&pair[0], &pair[1])).collect();
+        let continues: Vec<bool> = pieces.windows(2).map(|pair| is_continuation(&pair[0], &pair[1])).collect();
         let (mut kept, mut omitted, mut run) = (Vec::new(), BTreeMap::new(), None::<Omitted>);
         for (index, piece) in pieces.iter().enumerate() {
-            let is_inner = index > 0 && steady[index - 1] && steady.get(index) == Some(&true);
+            let is_inner = index > 0 && continues[index - 1] && continues.get(index) == Some(&true);
             if is_inner && !pinned(piece.number) && find(&self.kept, piece.number).is_none() {
                 run.get_or_insert_default().add(piece);
             } else {
@@ -197,10 +197,10 @@ pub(crate) fn is_monotonic(from: &Position, to: &Position) -> bool {
 /// Merges `ranges` into at most [`MAX_XID_RANGES`] covering ranges, closing the narrowest gaps first.
 fn merge_ranges(mut ranges: Vec<(u32, u32)>) -> Vec<(u32, u32)> {
     ranges.sort_unstable();
-    let mut hole = 1_u32;
+    let mut max_gap = 1_u32;
     loop {
         ranges.dedup_by(|next, range| {
-            let is_near = next.0 <= range.1.saturating_add(hole);
+            let is_near = next.0 <= range.1.saturating_add(max_gap);
             if is_near {
                 range.1 = range.1.max(next.1);
             }
@@ -210,6 +210,6 @@ fn merge_ranges(mut ranges: Vec<(u32, u32)>) -> Vec<(u32, u32)> {
             ranges.shrink_to_fit();
             return ranges;
         }
-        hole = hole.saturating_mul(4);
+        max_gap = max_gap.saturating_mul(4);
     }
 }

@@ -242,14 +242,14 @@ pub(crate) mod tests {
         };
         for id in ids {
             let record = |kind: u8, info: u8, body: &[u8]| {
-                let mut record = u32::try_from(24 + body.len()).expect("short").to_le_bytes().to_vec();
+                let mut record = u32::try_from(24 + body.len()).expect("fits in u32").to_le_bytes().to_vec();
                 record.extend(id.to_le_bytes());
                 record.extend([0; 8]);
                 record.extend([info, kind, 0, 0, 0, 0, 0, 0]);
                 record.extend(body);
                 record
             };
-            put(record(10, 0, &vec![255; usize::try_from(size).expect("small")]));
+            put(record(10, 0, &vec![255; usize::try_from(size).expect("in range")]));
             let mut commit = vec![255, 8];
             commit.extend((i64::from(id) * 1_000_000).to_le_bytes());
             put(record(1, 0, &commit));
@@ -260,7 +260,7 @@ pub(crate) mod tests {
             let mut header = vec![0; if long { 40 } else { 24 }];
             header[2] = u8::from(rest > 0);
             header[8..16].copy_from_slice(&at.to_le_bytes());
-            header[16..20].copy_from_slice(&u32::try_from(rest).expect("small").to_le_bytes());
+            header[16..20].copy_from_slice(&u32::try_from(rest).expect("in range").to_le_bytes());
             log.extend(header);
         };
         for record in records {
@@ -272,7 +272,8 @@ pub(crate) mod tests {
                 if (log.len() as u64).is_multiple_of(PAGE_SIZE) {
                     page(&mut log, if rest.len() == record.len() { 0 } else { rest.len() });
                 }
-                let space = usize::try_from(PAGE_SIZE).expect("small") - log.len() % usize::try_from(PAGE_SIZE).expect("small");
+                let space =
+                    usize::try_from(PAGE_SIZE).expect("in range") - log.len() % usize::try_from(PAGE_SIZE).expect("in range");
                 let (fragment, left) = rest.split_at(space.min(rest.len()));
                 log.extend(fragment);
                 rest = left;
@@ -306,7 +307,7 @@ pub(crate) mod tests {
     fn scan_stops_before_a_rejected_commit() {
         let log = sample_wal(700..720, 500);
         let (mut scanner, mut from) = (Scanner::new(SEGMENT, 0), 0);
-        let limit = Timestamp::from_second(PG_EPOCH_S + 710).expect("an instant");
+        let limit = Timestamp::from_second(PG_EPOCH_S + 710).expect("a valid timestamp");
         let stop = scanner.scan(&log, &mut |txn| {
             from = txn.lsn;
             txn.timestamp < limit

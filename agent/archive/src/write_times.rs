@@ -4,8 +4,7 @@
 //! that time. MySQL lets a privileged session set it. Both servers write a transaction to the binlog only at its commit, so the
 //! growth of the file tells the commit time.
 //!
-//! These write times ([`Window`]) are stored after the log bytes of each piece (archived chunk), where earlier releases ignore
-//! them.
+//! These write times ([`Window`]) are stored after the log bytes of each piece (archived chunk), where old releases ignore them.
 
 mod sampler;
 
@@ -95,7 +94,7 @@ impl TargetBounds {
 
     /// Whether the transaction that begins at `start` and claims the time `claimed` was committed before the target.
     pub(crate) fn includes(&self, start: Offset, claimed: Timestamp) -> bool {
-        if self.after_target.is_some_and(|late| start >= late) {
+        if self.after_target.is_some_and(|bound| start >= bound) {
             return false;
         }
         // A claimed time after the archiver saw the transaction must be false, so it does not exclude the transaction.
@@ -108,7 +107,7 @@ impl TargetBounds {
 
     /// Whether no write time was sampled for the transaction at `start`, so that only its own timestamp dates it.
     pub(crate) fn is_unsampled(&self, start: Offset) -> bool {
-        self.window_end.is_none() && start >= self.before_target && self.after_target.is_none_or(|late| start < late)
+        self.window_end.is_none() && start >= self.before_target && self.after_target.is_none_or(|bound| start < bound)
     }
 }
 

@@ -26,7 +26,7 @@ const HISTORY_IDS: [&str; 2] = ["1", "2"];
 const EPOCH: EpochId = EpochId { generation: 0, epoch: Epoch(1) };
 
 fn piece_time(piece: u64) -> Timestamp {
-    Timestamp::from_second(i64::try_from(piece * 5).expect("an instant")).expect("an instant")
+    Timestamp::from_second(i64::try_from(piece * 5).expect("a valid timestamp")).expect("a valid timestamp")
 }
 
 /// The position of a primary whose predecessors have also written.
@@ -59,7 +59,7 @@ fn piece(number: u64) -> Piece {
 /// In bytes.
 fn peak_memory() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").expect("read /proc/self/status");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("its peak");
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("a VmHWM line");
     line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") << 10
 }
 
@@ -72,7 +72,7 @@ async fn catalog_of_eight_busy_days_fits_a_small_container() {
             inner.put(&Path::from(format!("shop/{incarnation}/{name}")), bytes.clone()).await.expect("stored");
         }
     };
-    for first in (1..=PIECES).step_by(usize::try_from(INDEX_SIZE).expect("few")) {
+    for first in (1..=PIECES).step_by(usize::try_from(INDEX_SIZE).expect("in range")) {
         let last = first + INDEX_SIZE - 1;
         let text = serde_json::to_vec(&(first..=last).map(piece).collect::<Vec<_>>()).expect("JSON");
         put(format!("index/{EPOCH}/{first:010}-{last:010}"), zstd::encode_all(&*text, 1).expect("compressed")).await;
@@ -84,7 +84,7 @@ async fn catalog_of_eight_busy_days_fits_a_small_container() {
     let mut newest = serde_json::to_vec(&piece(PIECES + 1)).expect("JSON");
     newest.push(b'\n');
     put(format!("log/{EPOCH}/{:010}", PIECES + 1), newest).await;
-    let repo = Repository::of(inner, None);
+    let repo = Repository::from_object_store(inner, None);
     let manifest = Manifest::new(EngineKind::Mysql, position(0), piece_time(0));
     let copy = tempfile::tempdir().expect("a directory");
     let mut incarnations = Vec::new();
@@ -101,7 +101,7 @@ async fn catalog_of_eight_busy_days_fits_a_small_container() {
     for (incarnation, is_current) in incarnations.iter().zip([false, true]) {
         let check = |catalogue: &Catalogue| {
             assert_eq!((catalogue.lineage().len() as u64, catalogue.newest()), (PIECES + 1, Some(piece_time(PIECES + 1))));
-            let plan = catalogue.plan_restore(&RecoveryTarget::At(piece_time(7))).expect("possible");
+            let plan = catalogue.plan_restore(&RecoveryTarget::At(piece_time(7))).expect("plan the restore");
             assert!(plan.pieces.len() < 10, "the plan has {} log chunks", plan.pieces.len());
         };
         assert!(incarnation.inspect(&periods, is_current, check).await.expect("read").bases.is_empty());

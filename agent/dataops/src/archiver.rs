@@ -121,7 +121,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     LocalSet::new().block_on(&runtime, async {
         let mut signals = StopSignals::listen()?;
         // In a pod, errors are retried: exiting would make the pod unready, and the cause may be fixed meanwhile.
-        let mut exchange = args.source.is_pod().then(pod::state_dir);
+        let mut shared_dir = args.source.is_pod().then(pod::state_dir);
         loop {
             let opened = tokio::select! {
                 opened = Archiver::open(&args.source) => opened,
@@ -129,15 +129,15 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
             };
             match opened {
                 Ok(archiver) => {
-                    exchange = Some(archiver.config.exchange().to_owned());
+                    shared_dir = Some(archiver.config.exchange().to_owned());
                     if Box::pin(archiver.run(&mut signals, &orphaned)).await? == StopCause::Shutdown {
                         return Ok(());
                     }
                 }
                 Err(error) => {
-                    let Some(exchange) = &exchange else { return Err(error) };
+                    let Some(shared_dir) = &shared_dir else { return Err(error) };
                     tracing::error!("{error:#}");
-                    status::record_failure(exchange, &format!("{error:#}")).await;
+                    status::record_failure(shared_dir, &format!("{error:#}")).await;
                     tokio::select! {
                         () = tokio::time::sleep(CONFIG_RETRY_DELAY) => {}
                         () = signals.recv() => return Ok(()),
@@ -268,8 +268,8 @@ impl Archiver {
     /// Sleeps until the next round. Retention reports that arrive meanwhile are published at once.
     async fn idle_until(&mut self, next: Instant) {
         // `interval_s` may be long, so wake earlier to retry the first contact with the agent or a failed final upload.
-        let (has_tail, has_view) = (self.final_position().is_some(), self.last_view.is_some());
-        let is_urgent = has_tail || self.primary.as_ref().is_some_and(PrimaryTasks::suspects_fork);
+        let (has_final_position, has_view) = (self.final_position().is_some(), self.last_view.is_some());
+        let is_urgent = has_final_position || self.primary.as_ref().is_some_and(PrimaryTasks::suspects_fork);
         let retry = if has_view { is_urgent.then_some(FINAL_UPLOAD_RETRY) } else { Some(AGENT_RETRY_DELAY) };
         let next = retry.map_or(next, |pause| next.min(Instant::now() + pause));
         loop {
@@ -281,7 +281,7 @@ impl Archiver {
             };
             tokio::select! {
                 () = sleep_until(next) => return,
-                () = shutdown::await_final_position(self.config.exchange()), if !has_tail => return,
+                () = shutdown::await_final_position(self.config.exchange()), if !has_final_position => return,
                 report = report => self.status.apply_report(report),
             }
             self.status.write().await;

@@ -120,10 +120,10 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let budget = SpaceBudget::of(&dir.path().join("data.base"), &[dir.path()]).expect("measured");
         assert!(budget.reserve >= RESERVE_RANGE[0], "space is reserved on a volume shared with the server");
-        assert!(budget.require(u64::MAX).expect_err("too much").to_string().contains("reserved for the running member"));
+        assert!(budget.require(u64::MAX).expect_err("not enough space").to_string().contains("reserved for the running member"));
         let full = SpaceBudget { reserve: u64::MAX, ..budget };
         let copied = full.guard(std::future::pending::<anyhow::Result<()>>()).await;
-        assert!(copied.expect_err("given up").to_string().contains("copy aborted"));
+        assert!(copied.expect_err("the copy is aborted").to_string().contains("copy aborted"));
         assert_eq!(
             SpaceBudget::of(&dir.path().join("data"), &[]).expect("measured").reserve,
             0,

@@ -61,16 +61,16 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     })
 }
 
-/// Uploads the entries that the agent queues in the shared directory `exchange`, and applies the retention once a day.
-pub(crate) async fn keep_archiving(archive: JournalArchive, exchange: PathBuf) -> Infallible {
+/// Uploads the entries that the agent queues in `shared_dir`, and applies the retention once a day.
+pub(crate) async fn keep_archiving(archive: JournalArchive, shared_dir: PathBuf) -> Infallible {
     // Age follows the monotonic clock, so a forward jump of the wall clock deletes nothing.
     let (started_at, started) = (Duration::from_millis(clock::wall_ms()), Instant::now());
-    let (mut expired, mut was_failing) = (started, false);
+    let (mut last_expiry, mut was_failing) = (started, false);
     loop {
         sleep(UPLOAD_INTERVAL).await;
-        let mut result = upload(&archive, &exchange).await;
-        if result.is_ok() && expired.elapsed() > DAY {
-            expired = Instant::now();
+        let mut result = upload(&archive, &shared_dir).await;
+        if result.is_ok() && last_expiry.elapsed() > DAY {
+            last_expiry = Instant::now();
             let now = (started_at + started.elapsed()).min(Duration::from_millis(clock::wall_ms()));
             let oldest_seq = now.saturating_sub(DAY * RETENTION_DAYS).as_micros().try_into().unwrap_or(0);
             result = archive.expire(oldest_seq).await.map_err(Into::into);
@@ -81,10 +81,10 @@ pub(crate) async fn keep_archiving(archive: JournalArchive, exchange: PathBuf) -
     }
 }
 
-async fn upload(archive: &JournalArchive, exchange: &Path) -> anyhow::Result<()> {
-    let entries = journal_outbox::pending(exchange)?;
+async fn upload(archive: &JournalArchive, shared_dir: &Path) -> anyhow::Result<()> {
+    let entries = journal_outbox::pending(shared_dir)?;
     let Some((first, last)) = entries.first().zip(entries.last()) else { return Ok(()) };
     let lines = entries.iter().map(|entry| Ok(serde_json::to_string(entry)? + "\n")).collect::<anyhow::Result<String>>()?;
     archive.put(&last.member, first.seq..=last.seq, lines.as_bytes()).await?;
-    Ok(journal_outbox::confirm(exchange, last.seq)?)
+    Ok(journal_outbox::confirm(shared_dir, last.seq)?)
 }

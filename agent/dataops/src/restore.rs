@@ -299,8 +299,8 @@ mod tests {
     #[test]
     fn target_time_needs_a_time_zone() {
         let read = |at: &str| TargetArgs { at: Some(at.to_owned()), ..TargetArgs::default() }.recovery_target();
-        let noon = RecoveryTarget::At("2026-11-21T11:00:00Z".parse().expect("an instant"));
-        assert_eq!(read("2026-11-21 12:00:00+01").expect("an instant"), Some(noon));
+        let noon = RecoveryTarget::At("2026-11-21T11:00:00Z".parse().expect("a valid timestamp"));
+        assert_eq!(read("2026-11-21 12:00:00+01").expect("a valid timestamp"), Some(noon));
         assert!(read("2026-11-21 12:00:00").is_err_and(|error| format!("{error:#}").contains("time zone")));
     }
 }

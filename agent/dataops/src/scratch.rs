@@ -202,10 +202,10 @@ mod tests {
         }
         let held_lock = File::create(with_suffix(&base, LOCK_SUFFIX)).expect("a lock");
         flock(&held_lock, FlockOperation::LockExclusive).expect("locked");
-        clear_leftover(&base).expect("left alone");
+        clear_leftover(&base).expect("skip the locked copy");
         assert!(with_suffix(&base, ".new").exists());
         drop(held_lock);
-        clear_leftover(&base).expect("removed");
+        clear_leftover(&base).expect("remove the leftovers");
         assert!(!with_suffix(&base, ".new").exists() && data.join("table").exists());
     }
 }

@@ -122,12 +122,12 @@ mod tests {
 
     #[test]
     fn replay_cache_is_limited_by_free_memory_data_size_and_disk_space() {
-        let beside = ReplaySizing { has_live_server: true, bytes: 1 << 40, spare_bytes: 1 << 40 };
-        assert_eq!([0, 500, 1010, 17_000].map(|free| beside.cache_mb(EngineKind::Mysql, free)), [64, 64, 128, 4096]);
+        let with_live_server = ReplaySizing { has_live_server: true, bytes: 1 << 40, spare_bytes: 1 << 40 };
+        assert_eq!([0, 500, 1010, 17_000].map(|free| with_live_server.cache_mb(EngineKind::Mysql, free)), [64, 64, 128, 4096]);
         let cache = |replay: ReplaySizing| replay.cache_mb(EngineKind::Mysql, 17_000);
-        assert_eq!(cache(ReplaySizing { has_live_server: false, ..beside }), 8192);
-        assert_eq!(cache(ReplaySizing { bytes: 200 << 20, ..beside }), 256);
-        assert_eq!(cache(ReplaySizing { spare_bytes: 600 << 20, ..beside }), 512);
+        assert_eq!(cache(ReplaySizing { has_live_server: false, ..with_live_server }), 8192);
+        assert_eq!(cache(ReplaySizing { bytes: 200 << 20, ..with_live_server }), 256);
+        assert_eq!(cache(ReplaySizing { spare_bytes: 600 << 20, ..with_live_server }), 512);
     }
 
     #[test]

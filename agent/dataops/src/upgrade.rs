@@ -85,16 +85,16 @@ async fn rehearse(config: &Config, me: MemberId, binaries: &BinaryDirs) -> anyho
     RollbackData::of(config)?;
     let live = Agent::new(config.listen.host, config.listen.api)?.settings().await?;
     check_durability(config, live.durability, live.required_acks)?;
-    let work = Workspace::new(config, me, binaries)?;
+    let workspace = Workspace::new(config, me, binaries)?;
     let started = Instant::now();
     let result = async {
-        work.copy_running_server().await?;
+        workspace.copy_running_server().await?;
         let copied = started.elapsed();
-        work.upgrade(true).await?;
+        workspace.upgrade(true).await?;
         anyhow::Ok(copied)
     };
     let result = result.await;
-    work.clear()?;
+    workspace.clear()?;
     let copied = result.context("the rehearsal failed, and nothing was changed")?;
     let upgraded = started.elapsed().saturating_sub(copied);
     println!(
@@ -118,31 +118,31 @@ async fn upgrade(config: &Config, me: MemberId, binaries: &BinaryDirs) -> anyhow
     let record = RecordFile::new(&config.directory, &config.cluster, me.0).read().map_err(anyhow::Error::msg)?;
     let epoch = last_primary_epoch(&record)?;
     check_raft_state(config, me).await?;
-    let work = Workspace::new(config, me, binaries)?;
+    let workspace = Workspace::new(config, me, binaries)?;
     // The supervisor's lock gives exclusive access to the data.
-    let lock = TemporaryServer::open(config, me, work.data(), "a")
+    let lock = TemporaryServer::open(config, me, workspace.data(), "a")
         .await
         .with_context(|| Reason::StillRunning.tag("stop Regent on this member first"))?;
     let started = Instant::now();
     let result = async {
-        work.copy_stopped_server()?;
-        work.upgrade(false).await
+        workspace.copy_stopped_server()?;
+        workspace.upgrade(false).await
     };
     if let Err(error) = result.await {
-        work.clear()?;
+        workspace.clear()?;
         return Err(error.context("the data are unchanged"));
     }
     rollback.set_aside()?;
-    if let Err(error) = work.move_result_to(work.data()) {
+    if let Err(error) = workspace.move_result_to(workspace.data()) {
         rollback.roll_back()?;
         return Err(error);
     }
     lock.close().await?;
-    work.clear()?;
+    workspace.clear()?;
     println!(
         "Upgraded in {:.1} s. The old data are kept in {}.",
         started.elapsed().as_secs_f64(),
-        with_suffix(work.data(), BEFORE_SUFFIX).display()
+        with_suffix(workspace.data(), BEFORE_SUFFIX).display()
     );
     println!("1. On all members, in the configuration file: supervisor.command: [{}]", binaries.new.join("postgres").display());
     println!(

@@ -18,24 +18,24 @@ use crate::{AGENT_DIR, CA_DIR, CONFIG, ETC, TLS_DIR, config_text, host};
 /// The saved plan. It exists from the first change until the member has joined the cluster.
 const PENDING_PLAN: &str = "/var/lib/regent/setup.json";
 
-pub(crate) enum Progress {
+pub(crate) enum SetupState {
     Fresh,
     Interrupted(Plan),
     Configured,
 }
 
-pub(crate) fn progress() -> anyhow::Result<Progress> {
+pub(crate) fn setup_state() -> anyhow::Result<SetupState> {
     match fs::read(PENDING_PLAN) {
         Ok(text) => {
-            Ok(Progress::Interrupted(serde_json::from_slice(&text).with_context(|| format!("{PENDING_PLAN} is damaged"))?))
+            Ok(SetupState::Interrupted(serde_json::from_slice(&text).with_context(|| format!("{PENDING_PLAN} is damaged"))?))
         }
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error).context(PENDING_PLAN),
-        Err(_) if Path::new(CONFIG).exists() => Ok(Progress::Configured),
+        Err(_) if Path::new(CONFIG).exists() => Ok(SetupState::Configured),
         Err(_) => {
             for directory in [AGENT_DIR, CA_DIR, TLS_DIR] {
                 host::require_empty(directory, "it is left from an earlier installation, so move it away")?;
             }
-            Ok(Progress::Fresh)
+            Ok(SetupState::Fresh)
         }
     }
 }

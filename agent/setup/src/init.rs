@@ -11,7 +11,7 @@ use regent_node::config::Config;
 use regent_sys::fs;
 use serde_json::json;
 
-use crate::apply::{self, Progress};
+use crate::apply::{self, SetupState};
 use crate::config_text::{self, Machine, NewCluster};
 use crate::plan::{self, File, Plan, Readers};
 use crate::{CA_DIR, CONFIG, DATA_DIR, ETC, Options, adopt, cluster, host, instance, join_service, server, token};
@@ -55,10 +55,10 @@ fn cluster_name(text: &str) -> Result<String, &'static str> {
 pub fn run(args: &Args) -> anyhow::Result<()> {
     crate::block_on(async {
         let lock = host::lock()?;
-        let plan = match apply::progress()? {
-            Progress::Fresh => Some(plan(args)?),
-            Progress::Interrupted(plan) => Some(plan),
-            Progress::Configured => None,
+        let plan = match apply::setup_state()? {
+            SetupState::Fresh => Some(plan(args)?),
+            SetupState::Interrupted(plan) => Some(plan),
+            SetupState::Configured => None,
         };
         let config =
             plan.as_ref().map_or_else(|| Ok(Config::load(Path::new(CONFIG))?), |plan| config_text::parse(&plan.config))?;
@@ -81,7 +81,7 @@ fn plan(args: &Args) -> anyhow::Result<Plan> {
     let engine = args.engine.map_or_else(|| server::only_engine(&installed), Ok)?;
     let mut instances = instance::find(engine)?;
     let from = args.adoption.from.as_deref().map(fs::canonicalize).transpose().context("cannot use --from")?;
-    let old = plan::to_adopt(&instances, from.as_deref())?;
+    let old = plan::instance_to_adopt(&instances, from.as_deref())?;
     instances.retain(|instance| !instance.has_data && Some(&instance.directory) != from.as_ref());
     let version = old.as_ref().and_then(|old| Version::of(&fs::read_to_string(old.directory.join("PG_VERSION")).ok()?));
     let server = server::choose(&installed, engine, version)?;

@@ -9,7 +9,7 @@ use regent_core::versions::Version;
 use regent_node::config::Config;
 use tokio::time::{Instant, sleep};
 
-use crate::apply::{self, Progress};
+use crate::apply::{self, SetupState};
 use crate::config_text::{self, Machine};
 use crate::instance::{self, Instance};
 use crate::plan::{self, Plan};
@@ -49,15 +49,15 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
 
 async fn join(args: &Args, token: &Token) -> anyhow::Result<()> {
     let ca_path = Path::new(TLS_DIR).join("ca.pem");
-    let mut pending = match apply::progress()? {
-        Progress::Fresh => Some(negotiate(args, token).await?),
-        Progress::Interrupted(plan) => {
+    let mut pending = match apply::setup_state()? {
+        SetupState::Fresh => Some(negotiate(args, token).await?),
+        SetupState::Interrupted(plan) => {
             let ca =
                 plan.files.iter().find(|file| file.path == ca_path).context("`regent init` was interrupted here: repeat it")?;
             require_unchanged(args, token, &config_text::parse(&plan.config)?, &ca.text)?;
             Some(plan)
         }
-        Progress::Configured => {
+        SetupState::Configured => {
             require_unchanged(args, token, &Config::load(Path::new(CONFIG))?, &apply::read(&ca_path)?)?;
             apply::require_running()?;
             None
@@ -105,7 +105,7 @@ async fn negotiate(args: &Args, token: &Token) -> anyhow::Result<Plan> {
         ensure!(plan::is_shareable(&file) || file.exists(), "the configuration names {}: copy it to this host", file.display());
     }
     let _listeners = apply::preflight(&draft)?;
-    protocol::require_open("this host", &cluster.endpoints).await?;
+    protocol::require_reachable("this host", &cluster.endpoints).await?;
     client.call::<()>(Call::Probe(candidate)).await?;
     if args.options.dry_run {
         return Ok(draft);

@@ -124,7 +124,7 @@ async fn handle(args: &Args, request: Request, slot: &Slot) -> anyhow::Result<Va
             let new = Peer::new(view.next_id, candidate.address, candidate.witness, &config);
             let addresses: Vec<String> =
                 [new.peer, new.api, new.database].into_iter().filter(|address| !address.is_empty()).collect();
-            protocol::require_open(&args.listen.ip().to_string(), &addresses).await?;
+            protocol::require_reachable(&args.listen.ip().to_string(), &addresses).await?;
             Value::Null
         }
         Call::Admit(candidate) => json!(admit(&config, &view, candidate)?),

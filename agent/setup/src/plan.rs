@@ -122,7 +122,7 @@ fn systemd_drop_ins(server: &Server, data_dir: &Path) -> anyhow::Result<[File; 2
 }
 
 /// The instance that `regent init` adopts.
-pub(crate) fn to_adopt(instances: &[Instance], from: Option<&Path>) -> anyhow::Result<Option<Instance>> {
+pub(crate) fn instance_to_adopt(instances: &[Instance], from: Option<&Path>) -> anyhow::Result<Option<Instance>> {
     let chosen: Vec<&Instance> =
         instances.iter().filter(|instance| from.map_or(instance.has_data, |from| instance.directory == from)).collect();
     match (&chosen[..], from) {
@@ -175,7 +175,7 @@ mod tests {
             unit: None,
         });
         let adopted =
-            |count, from: Option<&str>| to_adopt(&all[..count], from.map(Path::new)).map(|found| Some(found?.directory));
+            |count, from: Option<&str>| instance_to_adopt(&all[..count], from.map(Path::new)).map(|found| Some(found?.directory));
         assert_eq!(adopted(1, None).unwrap(), None);
         assert_eq!(adopted(2, None).unwrap(), Some("/a".into()));
         assert_eq!(adopted(3, Some("/b")).unwrap(), Some("/b".into()));

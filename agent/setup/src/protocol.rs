@@ -169,7 +169,7 @@ pub(crate) async fn closed_ports(addresses: &[String]) -> Vec<String> {
     join_all(addresses.iter().map(probe)).await.into_iter().flatten().collect()
 }
 
-pub(crate) async fn require_open(from: &str, addresses: &[String]) -> anyhow::Result<()> {
+pub(crate) async fn require_reachable(from: &str, addresses: &[String]) -> anyhow::Result<()> {
     let closed = closed_ports(addresses).await;
     let message = format!("{from} cannot reach {}: allow that in the firewall, between all members", closed.join(", "));
     ensure!(closed.is_empty(), Reason::MemberUnreachable.tag(message));

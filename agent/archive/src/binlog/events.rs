@@ -135,7 +135,7 @@ pub(super) mod tests {
         let mut event = 1_766_000_000_u32.to_le_bytes().to_vec();
         event.push(kind);
         event.extend(7_u32.to_le_bytes());
-        event.extend(u32::try_from(HEADER + body.len()).expect("short").to_le_bytes());
+        event.extend(u32::try_from(HEADER + body.len()).expect("fits in u32").to_le_bytes());
         event.extend([0; 6]);
         event.extend(body);
         event

@@ -62,8 +62,7 @@ impl Catalogue {
         Err(Refusal { why, before: None, after: None })
     }
 
-    /// The first piece (log chunk) archived after the clock was set back from after `at` to before it, and how far the clock was
-    /// behind.
+    /// The first piece (log chunk) archived after the clock was set back across `at`, and how far the clock was behind.
     fn find_clock_reset(&self, at: Timestamp) -> Option<(usize, SignedDuration, &Piece)> {
         let all = self
             .lineage
@@ -119,7 +118,7 @@ mod tests {
     use crate::layout::{EpochId, EpochStart, Piece};
 
     fn timestamp(second: i64) -> Timestamp {
-        Timestamp::from_second(second).expect("an instant")
+        Timestamp::from_second(second).expect("a valid timestamp")
     }
 
     fn piece(reign: EpochId, number: u64, complete: i64) -> Piece {
@@ -161,8 +160,8 @@ mod tests {
                 },
             )
         };
-        let start = BTreeMap::from([start(one, 100, "m1"), start(two, 500, "m2")]);
-        let catalogue = Catalogue::new(Vec::new(), BTreeMap::from(pieces), start);
+        let starts = BTreeMap::from([start(one, 100, "m1"), start(two, 500, "m2")]);
+        let catalogue = Catalogue::new(Vec::new(), BTreeMap::from(pieces), starts);
         let ambiguous = AmbiguousTime { first: "m1".to_owned(), then: "m2".to_owned(), behind: SignedDuration::from_secs(100) };
         for (second, expected) in [(499, None), (550, Some(&ambiguous)), (605, Some(&ambiguous)), (611, None)] {
             assert_eq!(catalogue.ambiguity(timestamp(second)).as_ref(), expected, "{second}");
@@ -179,7 +178,7 @@ mod tests {
             Catalogue::new(Vec::new(), BTreeMap::from([(epoch, pieces)]), BTreeMap::new())
         };
         let (near, far) = (with_jump(100), with_jump(86_400));
-        assert!(near.ambiguity(timestamp(1030)).is_some_and(|twice| twice.to_string().contains("went back by 90 s")));
+        assert!(near.ambiguity(timestamp(1030)).is_some_and(|ambiguity| ambiguity.to_string().contains("went back by 90 s")));
         assert_eq!(
             (near.ambiguity(timestamp(995)), near.ambiguity(timestamp(1101)), near.check_unambiguous(timestamp(1030))),
             (None, None, Ok(()))

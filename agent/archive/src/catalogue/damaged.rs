@@ -48,7 +48,7 @@ impl Catalogue {
     }
 
     /// Fails if damage hides the end of the archive, so that a partial restore is not reported as the latest state.
-    pub(super) fn check_end(&self, coverage: &Coverage) -> Result<(), Refusal> {
+    pub(super) fn check_archive_end_readable(&self, coverage: &Coverage) -> Result<(), Refusal> {
         let from = if coverage.end < self.lineage.len() { self.first_downloaded_piece(coverage.first) } else { coverage.end };
         let skipped = from.checked_sub(1).map(|index| self.lineage[index].id());
         match self.harmful_damage().find(|damage| damage.pieces().is_some_and(|range| Some(*range.end()) > skipped)) {

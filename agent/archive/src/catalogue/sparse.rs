@@ -48,12 +48,12 @@ impl Catalogue {
             return SearchResult { index: self.lineage.partition_point(is_before), uncertain_index: None };
         };
         let index_of = |full: usize| self.full_indexes.partition_point(|other| *other < full);
-        let mut guessed = None;
+        let mut uncertain_index = None;
         let mut probe = |full: usize| {
             let index = index_of(full);
             let result = is_before(&self.lineage[index]);
             if !result && self.full_indexes[index] != full && is_before(&self.lineage[index - 1]) {
-                guessed.get_or_insert(index);
+                uncertain_index.get_or_insert(index);
             }
             result
         };
@@ -64,7 +64,7 @@ impl Catalogue {
             }
             size -= size / 2;
         }
-        SearchResult { index: index_of(low + usize::from(probe(low))), uncertain_index: guessed }
+        SearchResult { index: index_of(low + usize::from(probe(low))), uncertain_index }
     }
 
     /// The pieces that every query needs: where each epoch ends, and where the replay of each base backup starts.
@@ -72,10 +72,10 @@ impl Catalogue {
         let mut indexes: Vec<usize> =
             self.omitted_where(|before, after| !is_monotonic(&before.reaches, &after.reaches)).collect();
         for base in &self.bases {
-            let SearchResult { index, uncertain_index: guessed } = self.first_new_piece(base);
+            let SearchResult { index, uncertain_index } = self.first_new_piece(base);
             indexes.extend([
                 index,
-                guessed.unwrap_or_else(|| self.possible_file_start(index)),
+                uncertain_index.unwrap_or_else(|| self.possible_file_start(index)),
                 self.possible_restart_point(index),
             ]);
         }
@@ -89,13 +89,13 @@ impl Catalogue {
     pub(crate) fn needed_for_target(&self, target: &RecoveryTarget) -> Vec<PieceId> {
         match (target, self.target_txn(target)) {
             (RecoveryTarget::At(at), _) => {
-                let side = |piece: &Piece| (piece.complete >= *at, piece.behind_s > 0 && primary_clock(piece) <= *at);
-                self.with_predecessors(self.omitted_where(|before, after| side(before) != side(after)))
+                let side_of_target = |piece: &Piece| (piece.complete >= *at, piece.behind_s > 0 && primary_clock(piece) <= *at);
+                self.with_predecessors(self.omitted_where(|before, after| side_of_target(before) != side_of_target(after)))
             }
             (_, None | Some(TargetTxn::Xid(_))) => Vec::new(),
             (_, Some(txn)) => {
-                let SearchResult { index, uncertain_index: guessed } = self.search(|piece| !txn.is_in_archive(&piece.reaches));
-                self.with_predecessors([guessed.unwrap_or(index)])
+                let SearchResult { index, uncertain_index } = self.search(|piece| !txn.is_in_archive(&piece.reaches));
+                self.with_predecessors([uncertain_index.unwrap_or(index)])
             }
         }
     }

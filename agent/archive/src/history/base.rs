@@ -15,7 +15,7 @@ use super::{BackupHistory, Progress, ProgressFn, blocking, prepare_dir};
 use crate::catalogue::BaseBackup;
 use crate::error::Error;
 use crate::layout::{BaseId, Manifest, Verified, name};
-use crate::paged::chain::CHAIN_MAX;
+use crate::paged::chain::MAX_CHAIN_LEN;
 use crate::{checksum, object_codec, parts};
 
 /// The checksums of a backup's stored parts. They are kept out of the manifest, because every restore plan reads that.
@@ -102,13 +102,13 @@ impl BackupHistory {
         read: impl FnOnce() -> Result<Vec<u8>, Error> + Send + 'static,
     ) -> Result<StoredPart, Error> {
         let repo = self.repo.clone();
-        let seal = move || {
-            let sealed = object_codec::encode(&read()?, repo.key())
+        let encode = move || {
+            let encoded = object_codec::encode(&read()?, repo.key())
                 .map_err(Error::local("compress", Path::new("a part of the backup")))?;
-            Ok((StoredPart { number, bytes: sealed.len() as u64, checksum: checksum::compute(&sealed) }, sealed))
+            Ok((StoredPart { number, bytes: encoded.len() as u64, checksum: checksum::compute(&encoded) }, encoded))
         };
-        let (part, sealed) = self.repo.limits().run(seal).await?;
-        self.repo.with_long_retry().put(&name::part(base, number), sealed).await.map(|()| part)
+        let (part, encoded) = self.repo.limits().run(encode).await?;
+        self.repo.with_long_retry().put(&name::part(base, number), encoded).await.map(|()| part)
     }
 
     /// Empty for a backup of an earlier release.
@@ -124,12 +124,12 @@ impl BackupHistory {
         consume: impl FnOnce(&str, &[u8]) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let (repo, name) = (self.repo.with_long_retry(), name::part(base, number));
-        let sealed = repo.get(&name).await?;
-        let open = move || {
-            let part = object_codec::decode(&sealed, repo.key()).map_err(|reason| Error::damaged(&name, reason))?;
+        let encoded = repo.get(&name).await?;
+        let decode = move || {
+            let part = object_codec::decode(&encoded, repo.key()).map_err(|reason| Error::damaged(&name, reason))?;
             Ok((consume(&name, &part)?, part.len() as u64))
         };
-        let (result, size) = self.repo.limits().run(open).await?;
+        let (result, size) = self.repo.limits().run(decode).await?;
         self.repo.limits().throttle(size).await;
         Ok(result)
     }
@@ -138,20 +138,20 @@ impl BackupHistory {
         let history = Self::from_repository(self.repo.with_long_retry());
         (manifest.encrypted, manifest.recipients) = (self.repo.key().is_some(), self.repo.recipients());
         (manifest.parts, manifest.stored) = (checksums.parts.len() as u64, checksums.stored);
-        history.repo.put_record(&name::checksums(base), checksums).await?;
+        history.repo.put_checksummed_json(&name::checksums(base), checksums).await?;
         // Check that all parts still exist: if the upload took days, retention may have taken it for aborted and deleted them.
         history.check_complete(base, &manifest).await?;
-        history.repo.put_record(&name::manifest(base), &manifest).await
+        history.repo.put_checksummed_json(&name::manifest(base), &manifest).await
     }
 
     pub(crate) async fn check_complete(&self, base: &BaseId, manifest: &Manifest) -> Result<(), Error> {
-        match self.count_missing(base, manifest).await? {
+        match self.count_missing_parts(base, manifest).await? {
             0 => Ok(()),
             _ => Err(Error::damaged(&base.to_string(), "parts of it were deleted")),
         }
     }
 
-    async fn count_missing(&self, base: &BaseId, manifest: &Manifest) -> Result<u64, Error> {
+    async fn count_missing_parts(&self, base: &BaseId, manifest: &Manifest) -> Result<u64, Error> {
         let mut missing = 0;
         for (base, manifest) in self.chain(base, manifest).await? {
             missing += self.absent_parts(&base, &manifest).await?.len() as u64;
@@ -169,7 +169,7 @@ impl BackupHistory {
     pub(crate) async fn chain(&self, base: &BaseId, manifest: &Manifest) -> Result<Vec<(BaseId, Manifest)>, Error> {
         let mut chain = vec![(base.clone(), manifest.clone())];
         while let Some(parent) = chain[0].1.parent.clone() {
-            if chain.len() == CHAIN_MAX {
+            if chain.len() == MAX_CHAIN_LEN {
                 return Err(Error::damaged(&base.to_string(), "its parents lead to no full backup"));
             }
             let manifest = self.manifest(&parent).await?;
@@ -220,7 +220,7 @@ impl BackupHistory {
 
     /// How many parts of a backup and its ancestors are not in the repository.
     pub async fn missing_parts(&self, base: &BaseBackup) -> Result<u64, Error> {
-        self.count_missing(&base.id, &base.manifest).await
+        self.count_missing_parts(&base.id, &base.manifest).await
     }
 
     /// The names of all base backups, finished or not.
@@ -235,7 +235,7 @@ impl BackupHistory {
     }
 
     pub async fn record_verification(&self, base: &BaseId, verified: &Verified) -> Result<(), Error> {
-        self.repo.put_record(&name::verified(base), verified).await
+        self.repo.put_checksummed_json(&name::verified(base), verified).await
     }
 
     /// Deletes a base backup. Its manifest goes before its parts, so a partly deleted backup is never listed. Idempotent.

@@ -14,7 +14,7 @@ impl BackupHistory {
         let numbers = self.drill_numbers().await?;
         // Number the new outcome so that it sorts last even if this machine's clock is behind.
         let number = numbers.last().map_or(0, |last| last.saturating_add(1)).max(drill.at_ms);
-        self.repo.put_record(&name::drill(number), drill).await?;
+        self.repo.put_checksummed_json(&name::drill(number), drill).await?;
         for old in numbers.iter().rev().skip(RETAINED_DRILLS) {
             if let Err(error) = self.repo.delete(&name::drill(*old)).await {
                 tracing::debug!(%error, "Cannot delete the outcome of an old restore drill");

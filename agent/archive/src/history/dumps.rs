@@ -18,7 +18,7 @@ use crate::retention::RetentionPolicy;
 pub struct Dumps(pub(super) BackupHistory);
 
 impl BackupHistory {
-    /// Sends no request yet.
+    /// Creates a handle, without contacting the repository.
     #[must_use]
     pub fn dumps(&self) -> Dumps {
         Dumps(Self::from_repository(self.repo.subdir(name::DUMPS)))
@@ -161,8 +161,8 @@ mod tests {
 
     #[tokio::test]
     async fn failed_dump_is_deleted_and_finished_dumps_obey_retention_and_maximum_age() {
-        let history =
-            BackupHistory::from_repository(Repository::of(std::sync::Arc::new(object_store::memory::InMemory::new()), None));
+        let repo = Repository::from_object_store(std::sync::Arc::new(object_store::memory::InMemory::new()), None);
+        let history = BackupHistory::from_repository(repo);
         let (dumps, day) = (history.dumps(), |day: i64| Timestamp::from_second(day * 86_400).unwrap());
         let store = async |taken, producer: Result<(), Error>| {
             let manifest = Manifest::new(EngineKind::Mysql, Position::empty(EngineKind::Mysql), day(taken));

@@ -76,7 +76,7 @@ impl BackupHistory {
                 let message = format!("{} holds backups of {}, not of {}", self.repo.url(), known.engine, record.engine);
                 Err(Error::Invalid(Reason::BackupIncompatible.tag(message)))
             }
-            Err(Error::Missing { .. }) => self.repo.put_record(name::HISTORY, record).await,
+            Err(Error::Missing { .. }) => self.repo.put_checksummed_json(name::HISTORY, record).await,
             read => self.tolerate_unreadable(read).map(drop),
         }
     }
@@ -98,7 +98,7 @@ impl BackupHistory {
 
     /// Makes this history a fork.
     pub async fn record_fork(&self, fork: &Fork) -> Result<(), Error> {
-        self.repo.put_record(name::FORK, fork).await
+        self.repo.put_checksummed_json(name::FORK, fork).await
     }
 
     /// A read-only view of this history up to the point of the `fork`.
@@ -110,7 +110,9 @@ impl BackupHistory {
     /// Records whether an operator has abandoned this fork. Deletes no backup.
     pub async fn set_abandoned(&self, is_abandoned: bool) -> Result<(), Error> {
         match (is_abandoned, self.repo.exists(name::ABANDONED).await?) {
-            (true, false) => self.repo.put_record(name::ABANDONED, &serde_json::json!({ "at": Timestamp::now() })).await,
+            (true, false) => {
+                self.repo.put_checksummed_json(name::ABANDONED, &serde_json::json!({ "at": Timestamp::now() })).await
+            }
             (false, true) => self.repo.delete(name::ABANDONED).await,
             _ => Ok(()),
         }
@@ -126,6 +128,6 @@ impl BackupHistory {
         if self.repo.exists(name::PREDECESSOR).await? {
             return Ok(());
         }
-        self.repo.put_record(name::PREDECESSOR, predecessor).await
+        self.repo.put_checksummed_json(name::PREDECESSOR, predecessor).await
     }
 }

@@ -45,7 +45,7 @@ impl BackupHistory {
         let Some(name) = piece.map(|piece| name::piece(piece.reign, piece.number)) else { return Ok(()) };
         let start = self.repo.get_prefix(&name, PREFIX_LEN).await?;
         // Skip the check if the header is longer than the prefix that was read.
-        let Ok((.., sealed)) = Envelope::split(&name, &start) else { return Ok(()) };
-        object_codec::check_key(sealed, self.repo.key()).map_err(|reason| Error::damaged(&name, reason))
+        let Ok((.., encoded)) = Envelope::split(&name, &start) else { return Ok(()) };
+        object_codec::check_key(encoded, self.repo.key()).map_err(|reason| Error::damaged(&name, reason))
     }
 }

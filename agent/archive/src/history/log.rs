@@ -54,9 +54,9 @@ impl BackupHistory {
         let (repo, name) = (self.repo.with_long_retry(), name::piece(piece.reign, piece.number));
         let object = repo.get(&name).await?;
         blocking(move || {
-            let (piece, envelope, sealed) = Envelope::split(&name, &object)?;
+            let (piece, envelope, encoded) = Envelope::split(&name, &object)?;
             let file_header = hex::decode(envelope.file_header).map_err(|reason| Error::damaged(&name, reason))?;
-            Ok((piece, file_header, object_codec::decode(sealed, repo.key()).map_err(|reason| Error::damaged(&name, reason))?))
+            Ok((piece, file_header, object_codec::decode(encoded, repo.key()).map_err(|reason| Error::damaged(&name, reason))?))
         })
         .await
     }
@@ -74,16 +74,16 @@ impl BackupHistory {
         let target = dest.to_owned();
         blocking(move || prepare_dir(&target, total)).await?;
         let mut fetched = stream::iter(pieces).map(|piece| self.fetch_piece(piece)).buffered(PARALLEL_DOWNLOADS);
-        let (mut files, mut done, writers) = (LogAssembler::new(dest, plan.clone()), 0, Writers::default());
-        files.offer_prefix(prefix);
+        let (mut assembler, mut done, writers) = (LogAssembler::new(dest, plan.clone()), 0, Writers::default());
+        assembler.offer_prefix(prefix);
         while let Some((piece, file_header, bytes)) = fetched.try_next().await? {
             done += bytes.len() as u64;
-            files.offer_prefix(file_header);
+            assembler.offer_prefix(file_header);
             let gate = writers.gate();
-            files = blocking(move || gate.run(|| files.add_piece(&piece, &bytes)).map(|()| files)).await?;
+            assembler = blocking(move || gate.run(|| assembler.add_piece(&piece, &bytes)).map(|()| assembler)).await?;
             progress(Progress { done, total });
         }
         let gate = writers.gate();
-        blocking(move || gate.run(|| files.finish())).await
+        blocking(move || gate.run(|| assembler.finish())).await
     }
 }

@@ -110,7 +110,7 @@ impl BackupHistory {
             // Number the new outcome so that it sorts last even if this machine's clock is behind.
             let now = Timestamp::now().as_millisecond().unsigned_abs();
             let number = older.last().map_or(now, |last| now.max(last.saturating_add(1)));
-            self.repo.put_record(&name::outcome(kind, number), outcome).await?;
+            self.repo.put_checksummed_json(&name::outcome(kind, number), outcome).await?;
         }
         let deleted = self.repo.delete_all(older.into_iter().map(|number| name::outcome(kind, number)).collect()).await;
         // Ignore a failed delete if an outcome was stored, so that credentials without delete permission can still record.

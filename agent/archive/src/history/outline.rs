@@ -9,7 +9,7 @@ use std::future::ready;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 
 use super::BackupHistory;
-use super::summaries::BLOCK_DOWNLOADS;
+use super::summaries::PARALLEL_BLOCK_DOWNLOADS;
 use crate::catalogue::{BaseBackup, Catalogue, PieceId, Plan, RecoveryTarget, Refusal, Span};
 use crate::error::Error;
 use crate::layout::{BaseId, EpochId, EpochStart, HistoryRecord, Piece, name};
@@ -135,8 +135,8 @@ impl Outline {
         if !matches!(result, Err(Error::Damaged { name, .. }) if name == name::SUMMARY) {
             return Ok(false);
         }
-        let (bases, skipped) = (self.bases().to_vec(), std::mem::take(&mut self.skipped_bases));
-        *self = Self { skipped_bases: skipped, ..Box::pin(Self::read_log(&self.history, ready(Ok(Vec::new())))).await? };
+        let (bases, skipped_bases) = (self.bases().to_vec(), std::mem::take(&mut self.skipped_bases));
+        *self = Self { skipped_bases, ..Box::pin(Self::read_log(&self.history, ready(Ok(Vec::new())))).await? };
         self.attach_bases(bases).await.map(|()| true)
     }
 
@@ -164,31 +164,32 @@ impl Outline {
         let (stored_blocks, epochs) = (stored.len(), listed.iter().map(|(epoch, _)| *epoch).collect::<Vec<_>>());
         let mut blocks = summary::blocks(&listed, stored);
         let is_growing = |block: &&Block| block.kept.is_empty() && Some(&block.epoch) == epochs.last();
-        let summarized = blocks.len() - blocks.iter().rev().take(GROWING_BLOCKS).take_while(is_growing).count();
+        let summarized_count = blocks.len() - blocks.iter().rev().take(GROWING_BLOCKS).take_while(is_growing).count();
         let unread: Vec<usize> = (0..blocks.len()).filter(|block| blocks[*block].kept.is_empty()).collect();
-        let has_changed = stored_blocks != summarized || unread.first().is_some_and(|block| *block < summarized);
-        let mut loaded = BTreeMap::new();
+        let is_summary_outdated =
+            stored_blocks != summarized_count || unread.first().is_some_and(|block| *block < summarized_count);
+        let mut loaded_headers = BTreeMap::new();
         let headers = history.headers(sources(&blocks, &unread)).zip(stream::iter(unread));
         let summarize = headers.map(|(pieces, block)| {
-            if block < summarized {
+            if block < summarized_count {
                 blocks[block].summarize(&pieces?, |_| false);
             } else {
-                loaded.insert(block, pieces?);
+                loaded_headers.insert(block, pieces?);
             }
             Ok(())
         });
         // Read the epoch records after the listing: each is stored before its pieces, so none is missed.
-        let (starts, ()) = tokio::try_join!(history.epochs(), summarize.try_collect::<()>())?;
-        let (skipped, catalogue) = Default::default();
+        let (epoch_starts, ()) = tokio::try_join!(history.epochs(), summarize.try_collect::<()>())?;
+        let (skipped_bases, catalogue) = Default::default();
         Ok(Self {
             history: history.clone(),
             epochs,
-            epoch_starts: starts,
+            epoch_starts,
             blocks,
-            summarized_count: summarized,
-            loaded_headers: loaded,
-            is_summary_outdated: has_changed,
-            skipped_bases: skipped,
+            summarized_count,
+            loaded_headers,
+            is_summary_outdated,
+            skipped_bases,
             catalogue,
         })
     }
@@ -203,8 +204,7 @@ impl Outline {
             let pins: BTreeSet<PieceId> = self.catalogue.needed_for_bases().into_iter().collect();
             for index in indexes {
                 let block = &mut self.blocks[index];
-                // Unload a block only if its summary gains a needed piece. Otherwise the loop would read the block again and
-                // again.
+                // Unload a block only if its summary gains a needed piece. Otherwise the loop would reread it forever.
                 if pins.iter().any(|pin| block.omits(*pin))
                     && let Some(pieces) = self.loaded_headers.remove(&index)
                 {
@@ -227,7 +227,7 @@ impl Outline {
     /// Loads the first few blocks that omit one of these pieces, and returns their indexes.
     async fn load_batch(&mut self, needed: &[PieceId]) -> Result<Vec<usize>, Error> {
         let mut blocks = self.unloaded_blocks(|block| needed.iter().any(|piece| block.omits(*piece)));
-        blocks.truncate(BLOCK_DOWNLOADS);
+        blocks.truncate(PARALLEL_BLOCK_DOWNLOADS);
         self.load_blocks(&blocks).await?;
         Ok(blocks)
     }

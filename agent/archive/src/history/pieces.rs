@@ -84,8 +84,8 @@ impl BackupHistory {
         let (Some(first), Some(last)) = (pieces.first(), pieces.last()) else { return Ok(()) };
         let name = name::index(first.reign, first.number, last.number);
         let next = pieces.windows(2).map(|pair| {
-            let starts = pair[1].previous_end.clone().filter(|_| pair[0].number + 1 != pair[1].number);
-            Piece { previous_end: starts, ..pair[1].clone() }
+            let previous_end = pair[1].previous_end.clone().filter(|_| pair[0].number + 1 != pair[1].number);
+            Piece { previous_end, ..pair[1].clone() }
         });
         let listed: Vec<Piece> = [first.clone()].into_iter().chain(next).collect();
         let text = serde_json::to_vec(&listed).map_err(|error| Error::damaged(&name, error))?;

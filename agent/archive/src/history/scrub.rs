@@ -149,7 +149,7 @@ impl BackupHistory {
 
     async fn check_piece(&self, (epoch, number): PieceId) -> Result<CheckResult, Error> {
         self.check_object(name::piece(epoch, number), |name, object| {
-            Envelope::split(name, object).map(|(_, envelope, sealed)| (sealed, envelope.body))
+            Envelope::split(name, object).map(|(_, envelope, encoded)| (encoded, envelope.body))
         })
         .await
     }
@@ -165,9 +165,11 @@ impl BackupHistory {
         let bytes = object.as_ref().map_or(0, |object| object.len() as u64);
         repo.limits().throttle(bytes.max(MIN_REQUEST_BYTES)).await;
         let verified = blocking(move || match unwrap(&name, &object?)? {
-            (sealed, Some(sum)) if checksum::compute(sealed) == sum => Ok(()),
+            (encoded, Some(sum)) if checksum::compute(encoded) == sum => Ok(()),
             (_, Some(_)) => Err(Error::damaged(&name, checksum::MISMATCH_REASON)),
-            (sealed, None) => object_codec::decode(sealed, repo.key()).map(drop).map_err(|reason| Error::damaged(&name, reason)),
+            (encoded, None) => {
+                object_codec::decode(encoded, repo.key()).map(drop).map_err(|reason| Error::damaged(&name, reason))
+            }
         });
         let Err(error) = verified.await else { return Ok(CheckResult::Intact(bytes)) };
         let damage = Damage::from_error(&error).ok_or(error)?;

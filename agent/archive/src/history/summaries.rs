@@ -14,23 +14,23 @@ use crate::object_codec;
 use crate::summary::{Block, Source, index_sources};
 
 /// How many blocks are downloaded at once.
-pub(super) const BLOCK_DOWNLOADS: usize = 4;
+pub(super) const PARALLEL_BLOCK_DOWNLOADS: usize = 4;
 /// How many blocks are parsed at once. A parsed block takes some megabytes.
-const BLOCK_PARSERS: usize = 2;
+const PARALLEL_BLOCK_PARSERS: usize = 2;
 
 /// The most pieces that are read one by one in place of a damaged index. It bounds the work that a bogus index name can cause.
-const REREAD_MAX: u64 = 1 << 16;
+const MAX_REREAD_PIECES: u64 = 1 << 16;
 
 /// The objects of one block: compressed indexes with their names, or single headers.
-type Downloaded = (Vec<(String, Source, Result<Bytes, Error>)>, Vec<Piece>);
+type DownloadedBlock = (Vec<(String, Source, Result<Bytes, Error>)>, Vec<Piece>);
 
 /// Fills small gaps in the listed numbers, because a directory listing is not atomic: it can show a new piece but not its
 /// predecessor.
 fn fill_listing_gaps(listed: Vec<(u64, u64)>, mut previous: Option<u64>) -> Vec<(u64, u64)> {
-    const SKIPPED_MAX: usize = 16;
+    const MAX_FILLED_GAP: usize = 16;
     let fill = |(number, bytes): (u64, u64)| {
         let skipped = previous.replace(number).map_or(number, |previous| previous + 1)..number;
-        skipped.take(SKIPPED_MAX).map(|skipped| (skipped, 0)).chain([(number, bytes)])
+        skipped.take(MAX_FILLED_GAP).map(|skipped| (skipped, 0)).chain([(number, bytes)])
     };
     listed.into_iter().flat_map(fill).collect()
 }
@@ -59,14 +59,14 @@ impl BackupHistory {
     /// All headers of each of these blocks, which are given by epoch and sources.
     pub(super) fn headers(&self, blocks: Vec<(EpochId, Vec<Source>)>) -> impl Stream<Item = Result<Vec<Piece>, Error>> + Unpin {
         let download = move |(epoch, sources)| async move { Ok::<_, Error>((epoch, self.download(epoch, sources).await?)) };
-        let downloads = stream::iter(blocks).map(download).buffered(BLOCK_DOWNLOADS);
-        downloads.map_ok(|(epoch, downloaded)| self.parse(epoch, downloaded)).try_buffered(BLOCK_PARSERS)
+        let downloads = stream::iter(blocks).map(download).buffered(PARALLEL_BLOCK_DOWNLOADS);
+        downloads.map_ok(|(epoch, downloaded)| self.parse(epoch, downloaded)).try_buffered(PARALLEL_BLOCK_PARSERS)
     }
 
     /// Parses a block's indexes. Headers that an index lacks, or that a damaged index held, are read from the pieces themselves.
-    async fn parse(&self, epoch: EpochId, (indexes, mut pieces): Downloaded) -> Result<Vec<Piece>, Error> {
-        let parse = |(name, source, sealed): (String, Source, Result<Bytes, Error>)| {
-            (source, sealed.and_then(|sealed| parse_index(&name, &sealed)))
+    async fn parse(&self, epoch: EpochId, (indexes, mut pieces): DownloadedBlock) -> Result<Vec<Piece>, Error> {
+        let parse = |(name, source, encoded): (String, Source, Result<Bytes, Error>)| {
+            (source, encoded.and_then(|encoded| parse_index(&name, &encoded)))
         };
         for (Source { from, to, .. }, parsed) in blocking(move || Ok(indexes.into_iter().map(parse).collect::<Vec<_>>())).await? {
             let mut listed = parsed.or_else(|error| {
@@ -76,7 +76,7 @@ impl BackupHistory {
             listed.retain(|piece| piece.number >= from);
             if (listed.len() as u64) <= to.saturating_sub(from) {
                 let is_absent = |number: &u64| listed.binary_search_by_key(number, |piece| piece.number).is_err();
-                let absent = (from..=to.min(from.saturating_add(REREAD_MAX))).filter(is_absent).collect();
+                let absent = (from..=to.min(from.saturating_add(MAX_REREAD_PIECES))).filter(is_absent).collect();
                 listed.extend(self.find_headers(epoch, absent).await?);
                 listed.sort_by_key(|piece| piece.number);
             }
@@ -85,7 +85,7 @@ impl BackupHistory {
         Ok(pieces)
     }
 
-    async fn download(&self, epoch: EpochId, sources: Vec<Source>) -> Result<Downloaded, Error> {
+    async fn download(&self, epoch: EpochId, sources: Vec<Source>) -> Result<DownloadedBlock, Error> {
         let (mut indexes, mut singles) = (Vec::new(), Vec::new());
         for source in sources {
             match source.index.map(|first| name::index(epoch, first, source.to)) {
@@ -101,13 +101,13 @@ impl BackupHistory {
         // Retry once, because the archiver may replace the summary between the listing and the download.
         for _ in 0..2 {
             let Some((_, name)) = self.summary_names().await?.pop() else { break };
-            let sealed = match self.repo.get(&name).await {
+            let encoded = match self.repo.get(&name).await {
                 Err(Error::Missing { .. }) => continue,
                 Err(Error::Damaged { .. }) => break,
-                sealed => sealed?,
+                encoded => encoded?,
             };
-            let blocks =
-                object_codec::decode(&sealed, None).and_then(|text| serde_json::from_slice(&text).map_err(|why| why.to_string()));
+            let blocks = object_codec::decode(&encoded, None)
+                .and_then(|text| serde_json::from_slice(&text).map_err(|why| why.to_string()));
             return Ok(blocks.inspect_err(|why| tracing::warn!(name, why, "Ignoring the archive summary")).unwrap_or_default());
         }
         Ok(Vec::new())

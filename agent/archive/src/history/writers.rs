@@ -7,14 +7,14 @@ use crate::error::Error;
 
 /// On drop, waits for running writes and rejects new ones, so the directory does not change afterwards.
 #[derive(Debug, Default)]
-pub(crate) struct Writers(Gate);
+pub(crate) struct Writers(WriteGate);
 
 /// A writer's handle. `true` means closed.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Gate(Arc<RwLock<bool>>);
+pub(crate) struct WriteGate(Arc<RwLock<bool>>);
 
 impl Writers {
-    pub(crate) fn gate(&self) -> Gate {
+    pub(crate) fn gate(&self) -> WriteGate {
         self.0.clone()
     }
 }
@@ -25,7 +25,7 @@ impl Drop for Writers {
     }
 }
 
-impl Gate {
+impl WriteGate {
     /// Runs `work` unless the gate is closed. Blocks.
     pub(crate) fn run<T>(&self, work: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
         let closed = self.0.read().unwrap_or_else(PoisonError::into_inner);
@@ -48,16 +48,16 @@ mod tests {
         let (gate, late, flag) = (writers.gate(), writers.gate(), Arc::clone(&wrote));
         let writer = thread::spawn(move || {
             gate.run(|| {
-                start_tx.send(()).expect("heard");
+                start_tx.send(()).expect("signal the start");
                 thread::sleep(Duration::from_millis(50));
                 flag.store(true, Ordering::SeqCst);
                 Ok(())
             })
         });
-        start_rx.recv().expect("begun");
+        start_rx.recv().expect("wait for the writer to start");
         drop(writers);
         assert!(wrote.load(Ordering::SeqCst), "drop returned before the writer finished");
         assert!(late.run(|| Ok(())).is_err());
-        writer.join().expect("ended").expect("whole");
+        writer.join().expect("join the writer").expect("the write succeeds");
     }
 }

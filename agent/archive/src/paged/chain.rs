@@ -8,7 +8,7 @@ use crate::catalogue::BaseBackup;
 use crate::layout::BaseId;
 
 /// The most backups that one restore reads.
-pub(crate) const CHAIN_MAX: usize = 200;
+pub(crate) const MAX_CHAIN_LEN: usize = 200;
 /// A scheduled backup that starts a little earlier than last week's is still the weekly full backup.
 const SCHEDULE_TOLERANCE: SignedDuration = SignedDuration::from_mins(30);
 
@@ -23,7 +23,7 @@ impl<'a> Chains<'a> {
     /// A backup and its ancestors, newest first, as far as they exist.
     pub(crate) fn chain_of(&self, id: &BaseId) -> impl Iterator<Item = &'a BaseBackup> {
         let parent = |base: &&'a BaseBackup| self.0.get(base.manifest.parent.as_ref()?).copied();
-        std::iter::successors(self.0.get(id).copied(), parent).take(CHAIN_MAX)
+        std::iter::successors(self.0.get(id).copied(), parent).take(MAX_CHAIN_LEN)
     }
 
     fn full_backup_of(&self, id: &BaseId) -> Option<&'a BaseBackup> {
@@ -36,7 +36,7 @@ impl<'a> Chains<'a> {
         let newest = *self.0.values().max_by_key(|base| base.manifest.at)?;
         let age = now.duration_since(self.full_backup_of(&newest.id)?.id.time()?);
         let is_recent = age.abs() + SCHEDULE_TOLERANCE < SignedDuration::from_hours(24 * i64::from(full_every_days));
-        let can_extend = self.chain_of(&newest.id).count() < CHAIN_MAX;
+        let can_extend = self.chain_of(&newest.id).count() < MAX_CHAIN_LEN;
         (newest.id.is_paged() && newest.manifest.member == member && is_recent && can_extend).then_some(newest)
     }
 }

@@ -56,9 +56,9 @@ struct Packer {
 }
 
 impl Sink {
-    pub(super) fn new(index: Index, parent: Option<PageHashes>, limits: Limits, output: mpsc::Sender<Output>) -> Self {
+    pub(super) fn new(index: Index, parent_hashes: Option<PageHashes>, limits: Limits, output: mpsc::Sender<Output>) -> Self {
         let (pages, hashes) = Default::default();
-        let packer = Packer { parent_hashes: parent, limits, output, index, pages, hashes, part_count: 0, bytes_read: 0 };
+        let packer = Packer { parent_hashes, limits, output, index, pages, hashes, part_count: 0, bytes_read: 0 };
         Self { entries: BTreeMap::new(), next_entry: 0, packer }
     }
 
@@ -114,12 +114,12 @@ impl Sink {
         self.append(path, bytes)
     }
 
-    /// Ends a file of [`Sink::write`], which frees its buffer.
+    /// Finishes a file that was written with [`Sink::write`], and frees its buffer.
     pub fn close(&mut self, path: &Path) -> Result<(), Error> {
         self.entries.get_mut(path).map_or(Ok(()), |entry| entry.close(&mut self.packer))
     }
 
-    /// Leaves a file out of the backup, although it was added.
+    /// Removes a previously added file from the backup.
     pub fn remove(&mut self, path: &Path) -> Result<(), Error> {
         self.entries.remove(path);
         Ok(())
@@ -136,8 +136,8 @@ impl Sink {
 
     fn add(&mut self, item: Item) -> Result<(), Error> {
         item.check().map_err(|reason| Error::Invalid(format!("the backup would not be restorable: {reason}")))?;
-        let tail = matches!(item, Item::File { .. }).then(Vec::new);
-        self.entries.insert(item.path().to_owned(), Entry { number: self.next_entry, item, partial_page: tail });
+        let partial_page = matches!(item, Item::File { .. }).then(Vec::new);
+        self.entries.insert(item.path().to_owned(), Entry { number: self.next_entry, item, partial_page });
         self.next_entry += 1;
         Ok(())
     }

@@ -23,7 +23,7 @@ fn history(bucket: &Arc<InMemory>, keys: &str) -> BackupHistory {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, keys).unwrap();
     let key = (!keys.is_empty()).then(|| Arc::new(Key::read(file.path()).unwrap()));
-    BackupHistory::open(&Repository::of(bucket.clone(), key), "shop", "1")
+    BackupHistory::open(&Repository::from_object_store(bucket.clone(), key), "shop", "1")
 }
 
 fn options() -> UploadOptions {

@@ -17,7 +17,7 @@ use crate::history::base::Checksums;
 use crate::history::{BackupHistory, Progress, ProgressFn, blocking};
 use crate::layout::{BaseId, Manifest, name};
 
-/// What decides between a full and an incremental backup.
+/// The options that choose between a full and an incremental backup.
 #[derive(Clone, Debug)]
 pub struct UploadOptions {
     /// The member that takes the backup, as in [`Manifest::member`].

@@ -9,7 +9,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, RootCertStore};
 
-use super::progress;
+use super::stall_timeout;
 use crate::error::Error;
 
 /// The client options that [`Connector`] applies.
@@ -69,7 +69,7 @@ impl HttpConnector for Connector {
         }
         let timeout = duration_option(options, ClientConfigKey::Timeout)?.unwrap_or(STALL_TIMEOUT);
         let stall = duration_option(options, ClientConfigKey::ReadTimeout)?.unwrap_or(timeout);
-        Ok(HttpClient::new(progress::Client { inner: client.build().map_err(http_error)?, stall_timeout: stall }))
+        Ok(HttpClient::new(stall_timeout::Client { inner: client.build().map_err(http_error)?, stall_timeout: stall }))
     }
 }
 

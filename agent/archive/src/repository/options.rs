@@ -188,9 +188,9 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("s3");
         std::fs::write(&file, "# keys\naws_access_key_id = a=b\nAWS_SECRET_ACCESS_KEY = \"c\"\n").expect("written");
-        std::fs::set_permissions(&file, PermissionsExt::from_mode(0o644)).expect("a mode");
+        std::fs::set_permissions(&file, PermissionsExt::from_mode(0o644)).expect("set the mode");
         assert!(read(&file).expect_err("refused").to_string().contains("chmod 600"));
-        std::fs::set_permissions(&file, PermissionsExt::from_mode(0o600)).expect("a mode");
+        std::fs::set_permissions(&file, PermissionsExt::from_mode(0o600)).expect("set the mode");
         let options = read(&file).expect("read");
         assert_eq!((options["aws_access_key_id"].as_str(), options["aws_secret_access_key"].as_str()), ("a=b", "c"));
         assert_eq!(read(dir.path()).expect("read options from a directory path").len(), 1);

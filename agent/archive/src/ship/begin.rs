@@ -93,8 +93,8 @@ impl Shipper {
                 }
             }
         });
-        let (tail, after) = start.await?;
-        let mut run = EpochRun::new(primary.reign, number + 1, tail, after, complete);
+        let (tail, gap_end) = start.await?;
+        let mut run = EpochRun::new(primary.reign, number + 1, tail, gap_end, complete);
         (run.last_extent, run.previous_end) = (last, previous_end);
         // Reload the unindexed pieces, so that the next index leaves no gap in which readers would miss pieces.
         run.unindexed = self.history.unindexed_headers(primary.reign).await?;

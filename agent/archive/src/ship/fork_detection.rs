@@ -35,7 +35,7 @@ impl Shipper {
         let own = epochs.values().take_while(|start| !is_foreign(start, primary)).last();
         let reason = match (epochs.values().find(|start| is_foreign(start, primary)), own) {
             (Some(foreign), _) => foreign_epoch_message(foreign.reign),
-            (None, Some(own)) if own.reign < primary.reign && self.continued_elsewhere(own, primary).await? => {
+            (None, Some(own)) if own.reign < primary.reign && self.was_continued_by_another_copy(own, primary).await? => {
                 format!("epoch {} continued with transactions that this server never had", own.reign.epoch)
             }
             (None, _) => return Ok(()),
@@ -50,7 +50,7 @@ impl Shipper {
     }
 
     /// Whether the previous epoch has transactions that this server lacks, and that no crash or failover explains.
-    async fn continued_elsewhere(&self, previous: &EpochStart, primary: &PrimaryInfo) -> Result<bool, Error> {
+    async fn was_continued_by_another_copy(&self, previous: &EpochStart, primary: &PrimaryInfo) -> Result<bool, Error> {
         let is_explained =
             previous.reign.generation != primary.reign.generation || primary.last_loss > Some(previous.reign.epoch);
         let Some(archived) = primary.archived_until.filter(|_| !is_explained) else { return Ok(false) };
@@ -113,7 +113,8 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         std::fs::create_dir(data.path().join("pg_wal")).unwrap();
         std::fs::write(data.path().join("pg_wal/000000010000000000000000"), vec![0; 1 << 20]).unwrap();
-        let history = BackupHistory::open(&Repository::of(Arc::new(object_store::memory::InMemory::new()), None), "shop", "id");
+        let repo = Repository::from_object_store(Arc::new(object_store::memory::InMemory::new()), None);
+        let history = BackupHistory::open(&repo, "shop", "id");
         let shippers = [(); 2].map(|()| Shipper::new(history.clone(), data.path().to_owned()));
         (data, shippers)
     }

@@ -33,12 +33,12 @@ impl Tail {
         let current = Position::Postgres(durable.clone());
         let archived = archived.map(|archived| common_prefix(archived, &current)).filter(|archived| current.contains(archived));
         let at = |lsn: u64| {
-            let next = lsn / size * size;
+            let next_lsn = lsn / size * size;
             Self {
                 wal_dir: wal.clone(),
                 segment_size: size,
-                next_lsn: next,
-                scanner: Scanner::new(size, next),
+                next_lsn,
+                scanner: Scanner::new(size, next_lsn),
                 pending_histories: histories.clone(),
             }
         };
@@ -49,24 +49,19 @@ impl Tail {
             }
         }
         let tail = at(durable.lsn.0);
-        let after = normalize_timeline(WalPosition { lsn: Lsn(tail.next_lsn), ..durable.clone() });
-        Ok(TailStart { tail: super::Tail::Wal(Box::new(tail)), gap_end: Some(Position::Postgres(after)) })
+        let gap_end = normalize_timeline(WalPosition { lsn: Lsn(tail.next_lsn), ..durable.clone() });
+        Ok(TailStart { tail: super::Tail::Wal(Box::new(tail)), gap_end: Some(Position::Postgres(gap_end)) })
     }
 
     pub(super) fn resume(data: &Path, last: &Extent, durable: &WalPosition) -> Result<Self, TailError> {
-        let wal = data.join("pg_wal");
-        let size = segment_size(&wal)?;
+        let wal_dir = data.join("pg_wal");
+        let size = segment_size(&wal_dir)?;
         let (_, number) = parse_segment_name(&last.file, size).ok_or_else(|| TailError::Purged(last.file.clone()))?;
-        let next = number * size;
-        let mut tail = Self {
-            wal_dir: wal,
-            segment_size: size,
-            next_lsn: next,
-            scanner: Scanner::new(size, next),
-            pending_histories: Vec::new(),
-        };
+        let next_lsn = number * size;
+        let mut tail =
+            Self { wal_dir, segment_size: size, next_lsn, scanner: Scanner::new(size, next_lsn), pending_histories: Vec::new() };
         // Scans from the start of the segment, to find the record boundaries.
-        let until = WalPosition { lsn: Lsn(next + last.offset + last.bytes), ..durable.clone() };
+        let until = WalPosition { lsn: Lsn(next_lsn + last.offset + last.bytes), ..durable.clone() };
         while tail.next_lsn < until.lsn.0 {
             tail.read(&until, usize::try_from(size).unwrap_or(usize::MAX))?;
         }

@@ -86,7 +86,7 @@ impl State {
             if meta.len() > size {
                 windows.push(Window { from: size, to: meta.len(), after, before: Timestamp::now().as_microsecond() });
                 self.modified = meta.modified().ok();
-            } else if let Some(modified) = modified.filter(|at| meta.modified().is_ok_and(|meta| meta == *at)) {
+            } else if let Some(modified) = modified.filter(|at| meta.modified().is_ok_and(|mtime| mtime == *at)) {
                 refine_last_write_time(windows, modified);
             }
             if !is_rotated {

@@ -88,9 +88,9 @@ impl ObjectStore for FaultyStore {
     }
 }
 
-fn faulty_history(fault: Fault, every: u32) -> BackupHistory {
-    let store = FaultyStore { inner: InMemory::new(), fault, fault_interval: every, requests: AtomicU32::new(0) };
-    BackupHistory::open(&Repository::of(Arc::new(store), None), "shop", "1")
+fn faulty_history(fault: Fault, fault_interval: u32) -> BackupHistory {
+    let store = FaultyStore { inner: InMemory::new(), fault, fault_interval, requests: AtomicU32::new(0) };
+    BackupHistory::open(&Repository::from_object_store(Arc::new(store), None), "shop", "1")
 }
 
 fn manifest() -> Manifest {
@@ -120,7 +120,7 @@ async fn failed_or_unconfirmed_upload_is_retried_without_duplicates() {
 #[tokio::test]
 async fn full_repository_is_reported_and_lists_no_partial_backup() {
     let history = faulty_history(Fault::Full, 1);
-    let error = back_up(&history).await.expect_err("no room");
+    let error = back_up(&history).await.expect_err("the repository is full");
     assert!(error.is_transient() && error.to_string().contains("full"), "{error}");
     assert!(history.catalogue().await.expect("read").bases().is_empty());
 }
@@ -137,7 +137,7 @@ async fn cancelled_upload_can_be_deleted() {
         () = stored.notified() => {}
     }
     assert_eq!(history.base_names().await.expect("read"), std::slice::from_ref(&base));
-    history.delete_base(&base).await.expect("removed");
+    history.delete_base(&base).await.expect("delete the backup");
     assert!(history.base_names().await.expect("read").is_empty());
 }
 
@@ -146,7 +146,7 @@ async fn history_rejects_a_cluster_with_another_engine() {
     let history = faulty_history(Fault::Fails, 2);
     let record = |engine| HistoryRecord { cluster: "shop".to_owned(), id: "1".to_owned(), engine, at: Timestamp::UNIX_EPOCH };
     history.initialize(&record(EngineKind::Mysql)).await.expect("initialize the backup history");
-    history.initialize(&record(EngineKind::Mysql)).await.expect("known");
+    history.initialize(&record(EngineKind::Mysql)).await.expect("initialize it again");
     let error = history.initialize(&record(EngineKind::Postgres)).await.expect_err("another engine");
     assert!(error.to_string().contains("holds backups of mysql, not of postgres"), "{error}");
 }

@@ -45,7 +45,7 @@ struct Model {
 }
 
 fn timestamp(second: i64) -> Timestamp {
-    Timestamp::from_second(second).expect("an instant")
+    Timestamp::from_second(second).expect("a valid timestamp")
 }
 
 fn epoch_id(epoch: u64) -> EpochId {
@@ -55,7 +55,7 @@ fn epoch_id(epoch: u64) -> EpochId {
 fn gtids(origins: impl IntoIterator<Item = (u64, u64)>) -> Position {
     let mut gtids = MariadbGtids::default();
     for (server, sequence) in origins.into_iter().filter(|(_, sequence)| *sequence > 0) {
-        gtids.insert(0, u32::try_from(server).expect("few"), sequence);
+        gtids.insert(0, u32::try_from(server).expect("in range"), sequence);
     }
     Position::Mariadb(gtids)
 }
@@ -174,7 +174,7 @@ impl Model {
         let position = self.written_txns + excess;
         let writer = if excess > 0 { Some((self.epoch, position)) } else { self.last_gtid_per_server(position).pop() };
         let manifest = Manifest::new(EngineKind::Mariadb, gtids(writer), timestamp(self.now));
-        let id = BaseId::new(timestamp(self.now), u32::try_from(self.bases.len()).expect("few"));
+        let id = BaseId::new(timestamp(self.now), u32::try_from(self.bases.len()).expect("in range"));
         self.bases.push(BaseBackup { id, manifest, verified: None });
         self.windows.push((self.now, self.now));
         self.growing.push(true);
@@ -303,9 +303,10 @@ fn history_replaced_by_a_restore_follows_retention_and_eventually_expires() {
 #[test]
 fn archive_awaiting_its_first_backup_is_kept_even_if_not_known_as_current() {
     let model = Model::run(&[Step::Archive(2)]);
-    let new = model.catalogue();
+    let catalogue = model.catalogue();
     let log_before = |days: i64| {
-        RetentionPolicy::default().periods(new.bases(), timestamp(model.now + days * 86_400)).expired(&new, &[], false).log_before
+        let periods = RetentionPolicy::default().periods(catalogue.bases(), timestamp(model.now + days * 86_400));
+        periods.expired(&catalogue, &[], false).log_before
     };
     assert_eq!(log_before(1), None);
     assert!(log_before(8).is_some(), "the archive must expire eventually");

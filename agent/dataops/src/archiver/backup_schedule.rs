@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     fn minute(minute: i64) -> Timestamp {
-        "2026-11-21T12:00:00Z".parse::<Timestamp>().expect("an instant") + SignedDuration::from_mins(minute)
+        "2026-11-21T12:00:00Z".parse::<Timestamp>().expect("a valid timestamp") + SignedDuration::from_mins(minute)
     }
 
     fn without_base() -> BackupStatus {

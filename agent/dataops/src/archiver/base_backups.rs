@@ -109,19 +109,19 @@ impl BaseBackups {
             return;
         }
         let asked = self.request_file.exists();
-        let [takes_bases, runs_drills] =
+        let [takes_base_backups, runs_drills] =
             self.runs_on_backup_host.map(|on_host| if on_host { self.is_backup_host } else { backup_member(view) == me });
-        let is_eligible = me.is_some() && (takes_bases || runs_drills) && !self.attempts.is_backing_off(Timestamp::now());
+        let is_eligible = me.is_some() && (takes_base_backups || runs_drills) && !self.attempts.is_backing_off(Timestamp::now());
         if !asked {
             let Some(report) = (if is_eligible { primary_status(view).await } else { None }) else { return };
-            if !takes_bases || !self.attempts.is_due(&report, self.schedule.as_ref(), Timestamp::now()) {
+            if !takes_base_backups || !self.attempts.is_due(&report, self.schedule.as_ref(), Timestamp::now()) {
                 if runs_drills {
                     self.drills.start_if_due(&report);
                 }
                 if runs_drills && !waits_for_replica {
                     self.scrubs.start_if_due(&report);
                 }
-                if takes_bases && !waits_for_replica && !report.needs_base && !self.is_busy() {
+                if takes_base_backups && !waits_for_replica && !report.needs_base && !self.is_busy() {
                     self.dumps.start_if_due(&report);
                 }
                 return;

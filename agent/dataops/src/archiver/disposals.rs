@@ -80,11 +80,11 @@ impl Disposals {
         Ok(())
     }
 
-    async fn forward_records(&self, scope: &BackupScope, may_be_first: bool) -> anyhow::Result<bool> {
+    async fn forward_records(&self, scope: &BackupScope, list_if_none_known: bool) -> anyhow::Result<bool> {
         let mut entries = disposals::read(&self.shared_dir);
-        // While no disposal record is known, list the repository only after a disposal run or a scan (`may_be_first`). Requests
+        // While no disposal record is known, list the repository only after a disposal run or a scan. Requests
         // cost money, and most repositories never get a record.
-        if entries.is_empty() && !may_be_first {
+        if entries.is_empty() && !list_if_none_known {
             return Ok(false);
         }
         let log = DisposalLog::open(&scope.store, &scope.cluster);

@@ -33,14 +33,14 @@ struct RunningDrill {
 }
 
 impl Drills {
-    pub(super) fn new(schedule: Option<DrillSchedule>, backup: &Backup, config_args: Vec<OsString>, exchange: PathBuf) -> Self {
-        let after_backup = backup.method == Method::Stream && backup.drill_at.is_none();
+    pub(super) fn new(schedule: Option<DrillSchedule>, backup: &Backup, config_args: Vec<OsString>, shared_dir: PathBuf) -> Self {
+        let runs_after_backup = backup.method == Method::Stream && backup.drill_at.is_none();
         Self {
             schedule,
-            runs_after_backup: after_backup,
+            runs_after_backup,
             last_drilled_backup: None,
             config_args,
-            shared_dir: exchange,
+            shared_dir,
             running: None,
             last_ended_at: None,
         }

@@ -60,8 +60,7 @@ impl HostMonitor {
         }
     }
 
-    /// A replica records most failures in the repository. This reports those that it cannot record there, such as wrong
-    /// credentials.
+    /// A replica records most failures in the repository. This reports those that it cannot, such as wrong credentials.
     async fn check_replica(&mut self, view: &ClusterView) -> String {
         let replica = backup_member(view).filter(|id| Some(*id) != view.primary);
         let Some(replica) = view.members.iter().find(|member| Some(member.id) == replica) else { return String::new() };

@@ -65,17 +65,17 @@ pub(super) struct Inventory {
 }
 
 impl Inventory {
-    /// Adds a history from before a restore or a fork. `is_past`: a restore to an earlier time selects it automatically.
+    /// Adds a history from before a restore or a fork. `is_auto_selected`: a restore to an earlier time uses it by default.
     pub(super) fn add_other_history(
         &mut self,
         history: &HistoryContents<'_>,
         is_owned: bool,
-        is_past: bool,
+        is_auto_selected: bool,
         scope: &BackupScope,
         now: Timestamp,
     ) {
         self.add_objects(history, scope, now);
-        if is_past {
+        if is_auto_selected {
             self.older_windows.extend(recovery_windows(&history.backups));
         }
         let deadline = scope.backup.dispose_after_days.filter(|_| !is_owned);
@@ -241,7 +241,7 @@ mod tests {
     const CLUSTER: &str = "4f0c0000-0000-4000-8000-000000000001";
 
     fn timestamp(second: i64) -> Timestamp {
-        Timestamp::from_second(second).expect("an instant")
+        Timestamp::from_second(second).expect("a valid timestamp")
     }
 
     /// A history with one base backup.

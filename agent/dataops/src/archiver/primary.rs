@@ -112,13 +112,14 @@ impl Archiver {
         if let Some(predecessor) = related::read_predecessor(&self.data_dir) {
             history.record_predecessor(&predecessor).await?;
         }
-        let (shipper, host) = (Shipper::new(history.clone(), self.data_dir.clone()), HostMonitor::from_config(&self.backup));
+        let (shipper, backup_host_monitor) =
+            (Shipper::new(history.clone(), self.data_dir.clone()), HostMonitor::from_config(&self.backup));
         Ok(PrimaryTasks {
             record,
             history,
             shipper,
             retention: None,
-            backup_host_monitor: host,
+            backup_host_monitor,
             next_fork_check: Instant::now(),
             suspected_fork: None,
         })

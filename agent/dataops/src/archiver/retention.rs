@@ -26,7 +26,7 @@ const LIST_INTERVAL: Duration = Duration::from_secs(30);
 /// Shorter interval for a file:// repository, where listing costs nothing.
 const DIR_LIST_INTERVAL: Duration = Duration::from_secs(10);
 /// Each repository request of a full scan delays the next scan by this much. The total is clamped to `RESCAN_RANGE`.
-const RESCAN_PER_REQUEST: Duration = Duration::from_secs(1);
+const DELAY_PER_REQUEST: Duration = Duration::from_secs(1);
 const RESCAN_RANGE: [Duration; 2] = [Duration::from_secs(60), Duration::from_secs(900)];
 
 /// The largest forward jump that counts as a legitimate clock correction.
@@ -160,7 +160,7 @@ impl BackupScope {
         sender: &watch::Sender<RetentionReport>,
         now: Timestamp,
     ) -> Result<String, Error> {
-        let (at, history) = (Instant::now(), self.open_history(&self.history_id));
+        let (scanned_at, history) = (Instant::now(), self.open_history(&self.history_id));
         let listing = Box::pin(self.listing(&history)).await?;
         if let Some(cache) =
             cache.as_ref().filter(|cache| cache.listing == listing && cache.scanned_at.elapsed() < cache.valid_for)
@@ -171,19 +171,20 @@ impl BackupScope {
         let reads = || u32::try_from(self.store.requests().get + self.store.requests().list).unwrap_or(u32::MAX);
         let (before, scan) = (reads(), Box::pin(self.scan(&listing.forks, now)).await?);
         let (valid_for, inventory) =
-            ((RESCAN_PER_REQUEST * (reads() - before)).clamp(RESCAN_RANGE[0], RESCAN_RANGE[1]), Arc::new(scan.inventory.clone()));
+            ((DELAY_PER_REQUEST * (reads() - before)).clamp(RESCAN_RANGE[0], RESCAN_RANGE[1]), Arc::new(scan.inventory.clone()));
         // Publish first, so that users need not wait for the deletions.
-        sender
-            .send_modify(|report| (report.inventory, report.drill) = (Some((at, Arc::clone(&inventory))), listing.drill.clone()));
+        sender.send_modify(|report| {
+            (report.inventory, report.drill) = (Some((scanned_at, Arc::clone(&inventory))), listing.drill.clone())
+        });
         let failure = Box::pin(scan.expire(&self.backup)).await.err();
         let problem = failure.map(|error| format!("cannot delete expired backups: {error}")).unwrap_or_default();
-        let (owned, clock) = (scan.owned_histories, scan.retention_time);
+        let (owned_histories, retention_time) = (scan.owned_histories, scan.retention_time);
         *cache = Some(CachedCatalog {
             listing,
             inventory,
-            owned_histories: owned,
-            retention_time: clock,
-            scanned_at: at,
+            owned_histories,
+            retention_time,
+            scanned_at,
             valid_for,
             problem: problem.clone(),
         });
@@ -192,9 +193,9 @@ impl BackupScope {
 
     async fn listing(&self, history: &BackupHistory) -> Result<Listing, Error> {
         let (dumps, forks) = (history.dumps(), self.store.open_forks(&self.cluster, &self.history_id));
-        let (bases, dumps, outcomes, forks, drill) =
+        let (bases, dumps, task_outcomes, forks, drill) =
             tokio::try_join!(history.base_names(), dumps.names(), history.outcome_names(), forks, history.last_drill())?;
-        Ok(Listing { bases, dumps, task_outcomes: outcomes, forks, drill })
+        Ok(Listing { bases, dumps, task_outcomes, forks, drill })
     }
 }
 
@@ -204,7 +205,7 @@ mod tests {
 
     #[test]
     fn clock_jump_of_a_month_ages_backups_by_an_hour() {
-        let at = |second| Timestamp::from_second(second).expect("an instant");
+        let at = |second| Timestamp::from_second(second).expect("a valid timestamp");
         let after_a_minute = |clock| trusted_time(at(clock), at(0), Duration::from_secs(60));
         assert_eq!([61, 30 * 86_400, -500].map(after_a_minute), [at(61), at(3660), at(-500)]);
     }

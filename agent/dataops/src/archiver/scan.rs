@@ -83,34 +83,35 @@ impl BackupScope {
         let mut outline = own.read_outline().await?;
         let refusal = Box::pin(outline.check(&RecoveryTarget::Latest, &[])).await?.err().map(|refusal| refusal.why);
         let current = CurrentHistory { restore_blocker: refusal, failures: own.incarnation.place.failures().await?, forks };
-        let clock = outline.retention_clock(&self.backup.keep, now);
+        let retention_time = outline.retention_clock(&self.backup.keep, now);
         let owned = || others.iter().filter(|(related, ..)| related.is_owned).map(|(_, listed, _)| listed).chain([&own]);
         // Future-dated backups must not take a weekly or monthly retention slot from the others.
-        let bases = owned().flat_map(|listed| &listed.incarnation.bases).filter(|base| base.manifest.at <= clock);
-        let (spans, dumps) =
-            (self.backup.keep.periods(bases, clock), owned().flat_map(|listed| listed.stored_dumps.bases.clone()));
+        let bases = owned().flat_map(|listed| &listed.incarnation.bases).filter(|base| base.manifest.at <= retention_time);
+        let (periods, dumps) =
+            (self.backup.keep.periods(bases, retention_time), owned().flat_map(|listed| listed.stored_dumps.bases.clone()));
         let mut scan = Scan {
             inventory: Inventory::default(),
-            retention_time: clock,
+            retention_time,
             owned_histories: Vec::new(),
             expiries: Vec::new(),
             dumps: dumps.collect(),
         };
         let is_restorable = current.restore_blocker.is_none();
-        for (related, listed, is_past) in &others {
+        for (related, listed, is_auto_selected) in &others {
             let outline = listed.read_outline().await?;
             let history = listed.contents(&related.id, &outline);
             // Expire a history only if it was replaced before the retention window began. Otherwise it alone may cover part of
             // that window.
-            let is_superseded = related.superseded_at.or(history.backups.log_end) <= Some(self.backup.keep.window_start(clock));
-            scan.inventory.add_other_history(&history, related.is_owned, *is_past, self, now);
+            let is_superseded =
+                related.superseded_at.or(history.backups.log_end) <= Some(self.backup.keep.window_start(retention_time));
+            scan.inventory.add_other_history(&history, related.is_owned, *is_auto_selected, self, now);
             scan.owned_histories.extend(related.is_owned.then(|| related.id.clone()));
             if related.is_owned && is_restorable && is_superseded {
-                scan.expiries.push(self.plan_expiry(&related.id, listed, &outline, &spans, own.stored_dumps.bases.is_empty()));
+                scan.expiries.push(self.plan_expiry(&related.id, listed, &outline, &periods, own.stored_dumps.bases.is_empty()));
             }
         }
         scan.inventory.add_current(&own.contents("", &outline), &current, self, now);
-        scan.expiries.push(self.plan_expiry(&self.history_id, &own, &outline, &spans, true));
+        scan.expiries.push(self.plan_expiry(&self.history_id, &own, &outline, &periods, true));
         scan.owned_histories.push(self.history_id.clone());
         if forks != [self.history_id.clone()] {
             (scan.owned_histories, scan.expiries) = Default::default();
@@ -123,10 +124,10 @@ impl BackupScope {
         id: &str,
         listed: &ListedHistory,
         outline: &Outline,
-        spans: &RetentionPeriods,
+        periods: &RetentionPeriods,
         keeps_newest_dump: bool,
     ) -> ExpiryPlan {
-        let expired = outline.expired(spans, &listed.incarnation.names, id == self.history_id);
+        let expired = outline.expired(periods, &listed.incarnation.names, id == self.history_id);
         ExpiryPlan { history: self.open_history(id), expired, dumps: listed.dumps.clone(), keeps_newest_dump }
     }
 
@@ -138,11 +139,11 @@ impl BackupScope {
             let (mut history, (cluster_id, incarnation)) =
                 (self.open_history(&related.id), regent_archive::layout::split_history_id(&related.id));
             // A history with a higher number belongs to a restore that was rolled back, so it is not selected automatically.
-            let mut is_past = cluster_id == own.0 && incarnation < own.1;
+            let mut is_auto_selected = cluster_id == own.0 && incarnation < own.1;
             if let Some(fork) = forks.iter().find(|fork| fork.parent == related.id) {
-                (history, is_past) = (history.before_fork(fork), true);
+                (history, is_auto_selected) = (history.before_fork(fork), true);
             }
-            others.push((related, ListedHistory::read(history).await?, is_past));
+            others.push((related, ListedHistory::read(history).await?, is_auto_selected));
         }
         Ok(others)
     }

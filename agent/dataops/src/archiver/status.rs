@@ -178,8 +178,7 @@ impl StatusWriter {
         self.extend_window();
     }
 
-    /// Checks in a thread whether other users can read the backups. Uses the previous check's result, so a hung mount delays
-    /// nothing.
+    /// Checks in a thread whether other users can read the backups. Uses the previous result, so a hung mount delays nothing.
     pub(super) fn check_permissions(&mut self, cluster: &str) {
         if let Some(ended) = self.permission_check.take_if(|check| check.is_finished()) {
             self.world_readable = ended.join().unwrap_or(false);
@@ -262,7 +261,7 @@ impl StatusWriter {
 
     fn update_problems(&mut self) {
         // An unreachable repository fails both archiving and scans. Report it once.
-        let store = if self.archiving_error.is_empty() { self.state.retention_problem.as_str() } else { "" };
+        let retention_problem = if self.archiving_error.is_empty() { self.state.retention_problem.as_str() } else { "" };
         let unverified = self.state.unverified_warning.as_ref().filter(|(_, since)| since.elapsed() >= VERIFICATION_DEADLINE);
         self.backup_failure.take_if(|(_, started)| has_base_since(&self.report, *started));
         let problems = self.state.scan_problems.join("; ");
@@ -283,7 +282,7 @@ impl StatusWriter {
             failed,
             &problems,
             &self.state.backup_host_problem,
-            store,
+            retention_problem,
             &drill,
             &lost,
             unverified.map_or("", |(text, _)| text.as_str()),
@@ -318,7 +317,7 @@ mod tests {
 
     fn status(dir: &Path) -> StatusWriter {
         let store = StoreSettings { store: format!("file://{}", dir.display()), ..StoreSettings::default() };
-        StatusWriter::new(dir, (dir, dir.to_owned()), &Repository::open(&store).expect("a store"))
+        StatusWriter::new(dir, (dir, dir.to_owned()), &Repository::open(&store).expect("open the repository"))
     }
 
     #[test]

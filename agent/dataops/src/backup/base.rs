@@ -105,8 +105,8 @@ async fn check_and_upload(
     let tables = ops.scan_all_tables(LONG_TIMEOUT).await.context("the copy cannot be read")?;
     let status = engine.status(SHORT_TIMEOUT).await?;
     let invalid_databases = ops.invalid_databases(SHORT_TIMEOUT).await?;
-    let (dated, stopped) = tokio::join!(manifest_at(config, status.position), server.stop());
-    let dated = dated?;
+    let (partial_manifest, stopped) = tokio::join!(manifest_at(config, status.position), server.stop());
+    let partial_manifest = partial_manifest?;
     stopped?;
     super::keyring::add_to_backup(config, scratch, history.is_encrypted())?;
     phase.done(&format!("{tables} tables read"));
@@ -116,7 +116,7 @@ async fn check_and_upload(
         settings: Some(super::parameters::settings_to_record(config)),
         invalid_databases,
         checked: vec!["started".to_owned(), format!("{tables} tables read"), "stopped".to_owned()],
-        ..dated
+        ..partial_manifest
     };
     let phase = ProgressReport::new("uploading the backup");
     let on_progress = &|progress| {

@@ -51,8 +51,9 @@ async fn reached_at(config: &Config, position: &Position) -> anyhow::Result<Time
     let agent = Agent::new(config.listen.host, config.listen.api)?;
     // Return no time before the archive's end: if a new primary's clock is behind, archive timestamps continue from the old
     // primary's last timestamp.
-    let archive_end =
-        backup_status::read(config.exchange()).and_then(|check| from_unix_ms(check.stored_ms?)).unwrap_or(Timestamp::UNIX_EPOCH);
+    let archive_end = backup_status::read(config.exchange())
+        .and_then(|status| from_unix_ms(status.stored_ms?))
+        .unwrap_or(Timestamp::UNIX_EPOCH);
     let (started, mut had_primary, mut first) = (Instant::now(), Instant::now(), None);
     loop {
         let check = poll_primary(&agent, position).await;
@@ -124,13 +125,13 @@ mod tests {
             let primary = MemberView { id: MemberId(1), held: gtids.map(at), held_ms: read_ms, ..MemberView::default() };
             ClusterView { primary: Some(MemberId(1)), members: vec![primary], ..ClusterView::default() }
         };
-        let now = Timestamp::from_second(100).expect("an instant");
+        let now = Timestamp::from_second(100).expect("a valid timestamp");
         let copy = at("0-2-110");
         // A primary that was itself cloned does not list the server IDs of earlier writers.
-        let gtids = view(Some("0-3-115"), Some(40_000));
+        let ahead = view(Some("0-3-115"), Some(40_000));
         assert_eq!(
-            check_position(&gtids, &copy, now),
-            PositionCheck::Reached(MemberId(1), Timestamp::from_second(40).expect("an instant"))
+            check_position(&ahead, &copy, now),
+            PositionCheck::Reached(MemberId(1), Timestamp::from_second(40).expect("a valid timestamp"))
         );
         assert_eq!(check_position(&view(Some("0-3-115"), None), &copy, now), PositionCheck::Reached(MemberId(1), now));
         assert_eq!(check_position(&view(Some("0-3-109"), Some(40_000)), &copy, now), PositionCheck::Behind);
@@ -139,6 +140,6 @@ mod tests {
             PositionCheck::Unreachable,
             "an unreachable primary may still be writing"
         );
-        assert_eq!(check_position(&ClusterView { primary: None, ..gtids }, &copy, now), PositionCheck::NoPrimary);
+        assert_eq!(check_position(&ClusterView { primary: None, ..ahead }, &copy, now), PositionCheck::NoPrimary);
     }
 }

@@ -68,7 +68,7 @@ async fn stream_files(config: &Config, me: MemberId, sink: Sink) -> anyhow::Resu
         EngineKind::Mysql => bail!("MySQL cannot stream a backup: set `backup.method: copy`"),
     };
     let finished = spawn_blocking(move || sink.finish());
-    let dated = manifest_at(config, streamed.position).await?;
+    let partial_manifest = manifest_at(config, streamed.position).await?;
     finished.await??;
     Ok(Manifest {
         server_version: streamed.server.version,
@@ -77,7 +77,7 @@ async fn stream_files(config: &Config, me: MemberId, sink: Sink) -> anyhow::Resu
         invalid_databases: streamed.invalid_databases,
         checked: streamed.has_checksums.then(|| "page checksums".to_owned()).into_iter().collect(),
         streamed: true,
-        ..dated
+        ..partial_manifest
     })
 }
 

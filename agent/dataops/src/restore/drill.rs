@@ -40,7 +40,7 @@ pub(super) struct Report {
 
 /// Restores everything that was archived, reads every table, and removes the copy. Records the outcome.
 pub(super) async fn run(config: &Config, me: MemberId, plan: &RestorePlan) -> anyhow::Result<Report> {
-    let _claim = scratch::TaskLock::acquire(config, scratch::DRILL_SUFFIX)?;
+    let _task_lock = scratch::TaskLock::acquire(config, scratch::DRILL_SUFFIX)?;
     if !plan.shortfalls.is_empty() {
         let error =
             anyhow::anyhow!("the newest base backup and its WAL or binlog cannot be restored: {}", plan.shortfalls.join("; "));

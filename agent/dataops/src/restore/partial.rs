@@ -90,7 +90,7 @@ impl PartialRequest {
         password: &Secret,
         dry_run: bool,
     ) -> anyhow::Result<()> {
-        let _claim = scratch::TaskLock::acquire(config, scratch::PARTIAL_RESTORE_SUFFIX)?;
+        let _task_lock = scratch::TaskLock::acquire(config, scratch::PARTIAL_RESTORE_SUFFIX)?;
         println!("  only     {}, {}", self.selection, self.describe_destination());
         let report = match &self.output_file {
             Some(file) => Box::pin(self.write_file((config, me), (plan, password), file, dry_run)).await?,
@@ -151,9 +151,9 @@ impl PartialRequest {
         let (partial, context) =
             (with_suffix(file, &format!(".partial-{}", std::process::id())), || format!("cannot write {}", file.display()));
         let new = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial).with_context(context)?;
-        let (mut output, mut nowhere) = (tokio::fs::File::from_std(new), tokio::io::sink());
+        let (mut output, mut null_sink) = (tokio::fs::File::from_std(new), tokio::io::sink());
         let written = with_restored(member, scratch::PARTIAL_RESTORE_SUFFIX, backup, async |server, _| {
-            let script = if dry_run { Script(&mut nowhere) } else { Script(&mut output) };
+            let script = if dry_run { Script(&mut null_sink) } else { Script(&mut output) };
             let report = self.copy(server, member.0, Destination::File(script)).await?;
             output.flush().await.and(output.sync_all().await).with_context(context)?;
             check_absent()?;
@@ -192,7 +192,7 @@ impl PartialRequest {
             eprintln!("Warning: the database {STAGING} may be left. The next `--only` removes it. {error}");
         }
         let report = loaded?;
-        let is_same = check_is_primary(config).await.is_ok_and(|now| now == epoch);
+        let is_same = check_is_primary(config).await.is_ok_and(|current| current == epoch);
         ensure!(
             is_same,
             "the primary changed during the restore, so {} may be incomplete: drop it, and retry on the new primary",
@@ -202,10 +202,10 @@ impl PartialRequest {
     }
 
     async fn copy(&self, server: &TemporaryServer, config: &Config, to: Destination<'_>) -> anyhow::Result<Report> {
-        let (parts, progress) = (server.engine().partial_restore(), ProgressReport::new("copying and comparing"));
-        self.check_space(parts.prepare_source(&self.selection).await?, config)?;
+        let (ops, progress) = (server.engine().partial_restore(), ProgressReport::new("copying and comparing"));
+        self.check_space(ops.prepare_source(&self.selection).await?, config)?;
         create_pipe(&server.run_dir().join(FIFO))?;
-        let report = parts.restore(server.host(), &self.selection, &self.target_name, to, self.disable_events).await?;
+        let report = ops.restore(server.host(), &self.selection, &self.target_name, to, self.disable_events).await?;
         progress.done("done");
         Ok(report)
     }

@@ -36,20 +36,20 @@ impl RestorePlan {
         selector: &HistorySelector,
         request: &SearchRequest,
     ) -> anyhow::Result<Self> {
-        let search::SearchResult { candidate: answer, backups: history, shortfalls, other_damage } =
+        let search::SearchResult { candidate, backups: history, shortfalls, other_damage } =
             Box::pin(search::search(store, cluster, selector, request)).await?;
-        let HistoryPlan { founding: record, found, twice: ambiguity, .. } = answer;
-        let (recovery, base) = found?;
+        let HistoryPlan { founding: record, found, twice: time_ambiguity, .. } = candidate;
+        let (recovery_plan, base) = found?;
         if !store.can_restore() {
-            history.check_key(&recovery).await?;
+            history.check_key(&recovery_plan).await?;
         }
         Ok(Self {
             history,
-            recovery_plan: recovery,
+            recovery_plan,
             base,
             max_reserved_timeline: 0,
             record,
-            time_ambiguity: ambiguity,
+            time_ambiguity,
             shortfalls,
             warnings: Vec::from_iter(other_damage),
         })

@@ -131,19 +131,19 @@ async fn replay_to_target(
 /// Starts the server. A streamed backup of a MariaDB replica may hold transactions that parallel appliers had prepared, which
 /// prevent a start (MDEV-36025). Those transactions come after the backup's position, so roll them back and retry. Users' XA
 /// transactions stay.
-async fn start_server(server: &TemporaryServer, renewal: PasswordReset, mode: OnInterrupt) -> Result<Status, EngineError> {
+async fn start_server(server: &TemporaryServer, reset: PasswordReset, mode: OnInterrupt) -> Result<Status, EngineError> {
     const OPTION: &str = "--tc-heuristic-recover";
-    let started = server.start_renewed(renewal.clone()).await;
+    let started = server.start_renewed(reset.clone()).await;
     if started.is_err()
         && (mode, server.engine().kind()) == (OnInterrupt::Restart, EngineKind::Mariadb)
         && let Ok(RpcReply::Hello(hello)) = server.host().call_supervisor(Rpc::hello(), REQUEST_TIMEOUT).await
         && hello.last_exit.is_some_and(|exit| exit.tail.contains(OPTION))
     {
         eprintln!("Rolling back transactions that the replica had not committed at the end of the backup.");
-        let mut rollback = renewal.clone();
+        let mut rollback = reset.clone();
         rollback.start.args.push(format!("{OPTION}=ROLLBACK"));
         let _always_exits = server.start_renewed(rollback).await;
-        return server.start_renewed(renewal).await;
+        return server.start_renewed(reset).await;
     }
     started
 }
@@ -156,27 +156,27 @@ async fn await_replay(
 ) -> Result<Position, EngineError> {
     let progress = ProgressReport::new("applying the WAL or binlog");
     let total = to.amount().saturating_sub(from.amount());
-    let (mut watch, started, mut is_fed) = (ReplayMonitor::default(), Instant::now(), false);
-    let mut feed = pin!(ops.begin(REPLAY_TIMEOUT));
+    let (mut watch, started, mut log_sent) = (ReplayMonitor::default(), Instant::now(), false);
+    let mut send_log = pin!(ops.begin(REPLAY_TIMEOUT));
     loop {
-        let now = ops.replay_progress(server.host(), REQUEST_TIMEOUT).await?;
-        match watch.observe(&now, to, is_fed, started.elapsed()) {
+        let sample = ops.replay_progress(server.host(), REQUEST_TIMEOUT).await?;
+        match watch.observe(&sample, to, log_sent, started.elapsed()) {
             ReplayState::Running => {}
             ReplayState::Ended => {
-                progress.done(&format!("up to {}", now.position));
-                return Ok(now.position);
+                progress.done(&format!("up to {}", sample.position));
+                return Ok(sample.position);
             }
             ReplayState::Stalled => {
                 let detail = format!("the server has made no progress for {} min", STALL_TIMEOUT.as_secs() / 60);
                 return Err(EngineError::new("replay the WAL or binlog", Fault::Timeout, detail));
             }
         }
-        progress.update_replay(Progress { done: now.position.amount().saturating_sub(from.amount()), total }, to);
+        progress.update_replay(Progress { done: sample.position.amount().saturating_sub(from.amount()), total }, to);
         server.check_running()?;
         tokio::select! {
-            done = &mut feed, if !is_fed => {
+            done = &mut send_log, if !log_sent => {
                 done?;
-                is_fed = true;
+                log_sent = true;
             }
             () = sleep(POLL_INTERVAL) => {}
         }

@@ -263,14 +263,14 @@ mod tests {
         rollback.set_aside().expect("set aside");
         assert_eq!(contents(), [None, None]);
         create("restored");
-        rollback.roll_back().expect("put back");
+        rollback.roll_back().expect("roll back");
         assert_eq!(contents(), [Some("old".to_owned()), Some("old".to_owned())]);
         rollback.set_aside().expect("move the data aside again");
         create("restored");
-        fs::write(rollback.unfinished_marker(), "").expect("a mark");
+        fs::write(rollback.unfinished_marker(), "").expect("write the marker");
         assert!(rollback.remove_retained().is_err(), "retained data is kept while the restore is incomplete");
-        fs::remove_file(rollback.unfinished_marker()).expect("finished");
-        rollback.remove_retained().expect("let go");
+        fs::remove_file(rollback.unfinished_marker()).expect("remove the marker");
+        rollback.remove_retained().expect("delete the retained data");
         assert_eq!(contents(), [Some("restored".to_owned()), Some("restored".to_owned())]);
         assert!(rollback.retained_dirs().iter().all(|retained| !retained.exists()));
     }

@@ -189,7 +189,7 @@ async fn recover(
     report.done(&copy.position.to_string());
     copy.check_complete(&journal.mark)?;
     // Skip the replay if an interrupted attempt has already reached the target.
-    let is_reached = journal.target_position.as_ref().is_some_and(|goal| check_position(goal, &copy.position).is_ok());
+    let is_reached = journal.target_position.as_ref().is_some_and(|target| check_position(target, &copy.position).is_ok());
     let target = args.target_args().recovery_target()?.filter(|_| !is_reached);
     let Some(target) = target else {
         copy.ops.finish_replay(server.host(), &copy.position, LONG_TIMEOUT).await?;
@@ -240,9 +240,9 @@ impl<'s> SnapshotServer<'s> {
         let position = loop {
             attempt += 1;
             engine.prepare_start(server.host()).await?;
-            let renewal = engine.password_reset_start(password);
-            let previous = renewal.start.clone();
-            match start_and_recover(server, ops, renewal).await {
+            let reset = engine.password_reset_start(password);
+            let previous = reset.start.clone();
+            match start_and_recover(server, ops, reset).await {
                 Ok(position) => break position,
                 // Retry if the server exited or paused because a parameter is too low for recovery. The engine then raises that
                 // parameter, which shows as a changed start request.
@@ -281,10 +281,10 @@ impl<'s> SnapshotServer<'s> {
 async fn start_and_recover(
     server: &TemporaryServer,
     ops: &dyn TemporaryOps,
-    renewal: PasswordReset,
+    reset: PasswordReset,
 ) -> Result<Position, EngineError> {
     let (engine, host) = (server.engine(), server.host());
-    let mut started = pin!(server.start_renewed(renewal));
+    let mut started = pin!(server.start_renewed(reset));
     let status = loop {
         if let Ok(status) = timeout(STUCK_CHECK_INTERVAL, &mut started).await {
             break status?;
@@ -304,11 +304,11 @@ async fn start_and_recover(
     }
     let mut last = None;
     loop {
-        let now = ops.replay_progress(host, SHORT_TIMEOUT).await?;
-        if now.is_over && last.as_ref() == Some(&now.position) {
-            return Ok(now.position);
+        let progress = ops.replay_progress(host, SHORT_TIMEOUT).await?;
+        if progress.is_over && last.as_ref() == Some(&progress.position) {
+            return Ok(progress.position);
         }
-        last = Some(now.position);
+        last = Some(progress.position);
         server.check_running()?;
         sleep(POLL_INTERVAL).await;
     }

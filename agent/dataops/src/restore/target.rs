@@ -46,7 +46,7 @@ pub(super) struct TargetDir {
 /// Checks the preconditions of a restore, before anything is changed.
 ///
 /// # Errors
-/// The member is no bootstrap member or already belongs to a cluster, the data directory is not empty, or space is short.
+/// The member is not a bootstrap member or already belongs to a cluster, the data directory is not empty, or space is short.
 pub(super) async fn check(config: &Config, plan: &RestorePlan, args: &Args) -> anyhow::Result<TargetDir> {
     let database = config
         .database
@@ -60,7 +60,7 @@ pub(super) async fn check(config: &Config, plan: &RestorePlan, args: &Args) -> a
         ))
     );
     let data = database.data_dir.clone();
-    let retained = if args.in_place {
+    let rollback_data = if args.in_place {
         rollback::check_all_stopped(config).await?;
         Some(RollbackData::of(config)?)
     } else {
@@ -86,7 +86,7 @@ pub(super) async fn check(config: &Config, plan: &RestorePlan, args: &Args) -> a
     Ok(TargetDir {
         log_dir: with_suffix(&data, ".log"),
         data_dir: data,
-        rollback: retained,
+        rollback: rollback_data,
         budget: None,
         disable_events: hold_events,
         tablespace_mappings: mappings,
@@ -110,8 +110,8 @@ impl TargetDir {
         }
     }
 
-    pub(super) fn with_events_disabled(self, hold_events: bool) -> Self {
-        Self { disable_events: hold_events, ..self }
+    pub(super) fn with_events_disabled(self, disable_events: bool) -> Self {
+        Self { disable_events, ..self }
     }
 
     /// Restores the backup, and leaves the server stopped. After a failure the data directory is empty.
@@ -129,8 +129,8 @@ impl TargetDir {
             ops.place(server.host(), true).await?;
         }
         remove(&self.log_dir)?;
-        if let Some(retained) = &self.rollback {
-            retained.set_aside()?;
+        if let Some(rollback_data) = &self.rollback {
+            rollback_data.set_aside()?;
         }
         let cleared = server.host().call_supervisor(Rpc::Run(Job::BeginData), REMOVE_TIMEOUT).await;
         let restored = match cleared {
@@ -141,8 +141,8 @@ impl TargetDir {
         let finalized = finalize(&server, restored.is_ok()).await;
         let closed = server.close().await;
         // Roll back even if the cleanup failed, so that the member gets its database back.
-        if let (Err(error), Some(retained)) = (&restored, &self.rollback) {
-            retained
+        if let (Err(error), Some(rollback_data)) = (&restored, &self.rollback) {
+            rollback_data
                 .roll_back()
                 .with_context(|| format!("{error:#}; the automatic rollback failed too: retry it with --undo"))?;
         }
@@ -155,10 +155,9 @@ impl TargetDir {
     fn with_replay_cache(&self, config: &Config, plan: &RestorePlan) -> anyhow::Result<Config> {
         let bytes = plan.base.manifest.bytes + plan.log_bytes();
         let budget = self.budget.clone().map_or_else(|| SpaceBudget::of(&self.data_dir, &[]), Ok)?;
-        let is_beside_server = self.budget.is_some() && !config.witness;
-        let replay =
-            ReplaySizing { has_live_server: is_beside_server, bytes, spare_bytes: budget.remaining_after(bytes + HEADROOM) };
-        Ok(if self.budget.is_some() { replay.configure(config) } else { replay.configure_offline(config) })
+        let has_live_server = self.budget.is_some() && !config.witness;
+        let sizing = ReplaySizing { has_live_server, bytes, spare_bytes: budget.remaining_after(bytes + HEADROOM) };
+        Ok(if self.budget.is_some() { sizing.configure(config) } else { sizing.configure_offline(config) })
     }
 
     async fn download_and_replay(

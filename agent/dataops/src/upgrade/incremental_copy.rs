@@ -42,9 +42,9 @@ pub(super) fn sync_dir(from: &Path, to: &Path, started: Option<SystemTime>) -> i
             copied += bytes;
             copy_owner(&meta, &copy)?;
             let written = meta.modified()?;
-            let is_quiet = started.is_none_or(|started| written + MTIME_SLACK < started);
+            let is_mtime_reliable = started.is_none_or(|started| written + MTIME_SLACK < started);
             // Set the time last, so that a partial copy never matches.
-            fs::open(&copy)?.set_modified(if is_quiet { written } else { SystemTime::UNIX_EPOCH })?;
+            fs::open(&copy)?.set_modified(if is_mtime_reliable { written } else { SystemTime::UNIX_EPOCH })?;
         }
         names.insert(name);
     }

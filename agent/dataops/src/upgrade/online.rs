@@ -30,19 +30,19 @@ const MAX_ERROR_CHARS: usize = 2000;
 pub(crate) async fn run_step(config: &Config, step: UpgradeStep, dry_run: bool) -> anyhow::Result<()> {
     let (binaries, [from, to]) = BinaryDirs::in_pod(config)?;
     let me = own_id(config).await?;
-    let work = Workspace::resume(config, me, &binaries)?;
+    let workspace = Workspace::resume(config, me, &binaries)?;
     if step == UpgradeStep::End {
-        return finish(&work).await;
+        return finish(&workspace).await;
     }
     restore::check_preconditions(config)?;
-    work.check_dirs_free()?;
+    workspace.check_dirs_free()?;
     if !dry_run {
         // Free the space that an interrupted run may still use.
         restore::discard(config, me).await?;
-        work.await_stale_servers().await?;
-        work.clear()?;
+        workspace.await_stale_servers().await?;
+        workspace.clear()?;
     }
-    check_space(work.data())?;
+    check_space(workspace.data())?;
     let last = rehearsal(config.exchange()).filter(|last| (last.from, last.to) == (from, to));
     if step == UpgradeStep::Begin {
         let last = last.with_context(|| {
@@ -57,11 +57,11 @@ pub(crate) async fn run_step(config: &Config, step: UpgradeStep, dry_run: bool) 
         println!("Nothing was changed: this was a dry run.");
         return Ok(());
     }
-    work.claim()?;
+    workspace.claim()?;
     if step == UpgradeStep::Begin {
-        return work.precopy().or_else(|error| work.clear().and(Err(error)));
+        return workspace.precopy().or_else(|error| workspace.clear().and(Err(error)));
     }
-    let rehearsed = rehearse(&work).await;
+    let rehearsed = rehearse(&workspace).await;
     let error: String =
         rehearsed.as_ref().err().map(|error| format!("{error:#}").chars().take(MAX_ERROR_CHARS).collect()).unwrap_or_default();
     let report = Rehearsal { from, to, seconds: *rehearsed.as_ref().unwrap_or(&0), at_ms: clock::wall_ms(), error };
@@ -102,18 +102,18 @@ fn check_space(data: &Path) -> anyhow::Result<()> {
 }
 
 /// Returns the expected write downtime in seconds.
-async fn rehearse(work: &Workspace<'_>) -> anyhow::Result<u64> {
+async fn rehearse(workspace: &Workspace<'_>) -> anyhow::Result<u64> {
     let result = async {
-        work.copy_running_server().await?;
-        work.upgrade(true).await
+        workspace.copy_running_server().await?;
+        workspace.upgrade(true).await
     };
     let result = result.await;
-    work.clear()?;
+    workspace.clear()?;
     Ok(result?.as_secs() + 1)
 }
 
-async fn finish(work: &Workspace<'_>) -> anyhow::Result<()> {
-    let data = work.data();
+async fn finish(workspace: &Workspace<'_>) -> anyhow::Result<()> {
+    let data = workspace.data();
     // The agent leaves an empty pid file once the server has exited, cleanly or not. Remove it, so that this step cannot run twice.
     let lock = data.join("postmaster.pid");
     let has_ended = fs::metadata(&lock).is_ok_and(|lock| lock.len() == 0);
@@ -122,22 +122,22 @@ async fn finish(work: &Workspace<'_>) -> anyhow::Result<()> {
     // Every start writes `pg_control` first, so compare its mtime to detect a start that would make the copy inconsistent.
     let last_start = || fs::metadata(data.join("global/pg_control")).and_then(|control| control.modified());
     let stopped = last_start().context("cannot inspect the data")?;
-    work.await_stale_servers().await?;
+    workspace.await_stale_servers().await?;
     let result = async {
-        work.finish_copy()?;
+        workspace.finish_copy()?;
         ensure!(last_start()? == stopped, "the server was started while its data were copied");
-        work.upgrade(false).await
+        workspace.upgrade(false).await
     };
     let took = match result.await {
         Ok(took) => took,
         Err(error) => {
-            work.clear()?;
+            workspace.clear()?;
             return Err(error);
         }
     };
-    work.move_result_to(&restore::ready_dir(data))?;
+    workspace.move_result_to(&restore::ready_dir(data))?;
     fs::open(data.parent().unwrap_or_else(|| Path::new("/")))?.sync_all()?;
-    if let Err(error) = work.clear() {
+    if let Err(error) = workspace.clear() {
         println!("Temporary files remain next to the data until the next upgrade: {error:#}");
     }
     println!("Upgraded in {:.1} s.", took.as_secs_f64());

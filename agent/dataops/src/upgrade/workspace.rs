@@ -57,11 +57,11 @@ pub(super) struct Workspace<'a> {
 
 impl<'a> Workspace<'a> {
     pub(super) fn new(config: &Config, me: MemberId, binaries: &'a BinaryDirs) -> anyhow::Result<Self> {
-        let work = Self::resume(config, me, binaries)?;
+        let workspace = Self::resume(config, me, binaries)?;
         // Remove leftovers of an interrupted upgrade.
-        work.clear()?;
-        work.claim()?;
-        Ok(work)
+        workspace.clear()?;
+        workspace.claim()?;
+        Ok(workspace)
     }
 
     /// Fails if the user has directories with the names that the upgrade needs.
@@ -185,7 +185,7 @@ impl<'a> Workspace<'a> {
         let server = TemporaryServer::open(&self.config, self.me, &self.old_copy_dir, "o").await?;
         server.start().await?;
         let lineage = upgrader(&server)?.prepare_old_cluster(LONG_TIMEOUT).await?;
-        let newest = server.engine().status(SHORT_TIMEOUT).await?.position.timeline();
+        let old_timeline = server.engine().status(SHORT_TIMEOUT).await?.position.timeline();
         server.stop().await?;
         upgrader(&server)?.allow_trust_auth(server.host()).await?;
         server.close().await?;
@@ -203,10 +203,10 @@ impl<'a> Workspace<'a> {
             .with_context(|| self.pg_upgrade_reports())?;
         self.copy_user_files()?;
         server.start_with_all_settings().await.context("the new version does not start with the present settings")?;
-        if let Some(newest) = newest {
+        if let Some(old_timeline) = old_timeline {
             // Skip ahead, so that the upgraded data never reuses a timeline ID of the old data.
             let recovery = server.engine().wal_recovery().context("this engine has no timelines")?;
-            recovery.skip_timeline_ids(server.host(), newest.saturating_add(TIMELINE_GAP), SHORT_TIMEOUT).await?;
+            recovery.skip_timeline_ids(server.host(), old_timeline.saturating_add(TIMELINE_GAP), SHORT_TIMEOUT).await?;
         }
         upgrader(&server)?.finish_upgrade(LONG_TIMEOUT).await?;
         upgrader(&server)?.restore_carried(&old.lineage, LONG_TIMEOUT).await?;
@@ -334,8 +334,7 @@ fn copy(config: &Config, from: &[&Path], to: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Explains a blocked function found in `pg_upgrade`'s log. During the upgrade, Regent makes calls to non-superusers' functions
-/// fail.
+/// Explains a blocked function found in `pg_upgrade`'s log. During the upgrade, Regent blocks non-superusers' functions.
 fn explain_blocked_function(log: &str) -> Option<String> {
     let (name, _) = log.split_once("\"regent blocks ")?.1.split_once('"')?;
     Some(format!(

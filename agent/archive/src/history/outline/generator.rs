@@ -33,7 +33,7 @@ pub(super) fn steps() -> impl Strategy<Value = Vec<Step>> {
         9 => (1..30_u64, 0..3_u64, 0..4_i64).prop_map(|(pieces, writes, seconds)| Step::Archive(pieces, writes, seconds)),
         4 => (-9..4_i64).prop_map(Step::Base),
         1 => (0..3_u64).prop_map(Step::Gap),
-        2 => (1..4_u32, prop_oneof![0..3_u64, 0..50_u64], 0..6_u64).prop_map(|(to, lost, cut)| Step::Failover(to, lost, cut)),
+        2 => (1..4_u32, prop_oneof![0..3_u64, 0..50_u64], 0..6_u64).prop_map(|(to, lost, tail)| Step::Failover(to, lost, tail)),
         1 => prop_oneof![1..30_i64, 600..700_i64].prop_map(Step::ClockBack),
         1 => Just(Step::Overlap),
     ];
@@ -63,7 +63,7 @@ pub(super) struct TestHistory {
 impl TestHistory {
     pub(super) async fn new(backups: BackupHistory, engine: EngineKind) -> Self {
         let (times, transactions) = (vec![timestamp(0)], vec!["nonsense".to_owned()]);
-        let (epochs, after, unindexed) = (vec![(1, 0)], Some(Position::empty(engine)), Vec::new());
+        let (epochs, gap_end, unindexed) = (vec![(1, 0)], Some(Position::empty(engine)), Vec::new());
         let history = Self {
             backups,
             engine,
@@ -74,7 +74,7 @@ impl TestHistory {
             last_piece_number: 0,
             clock_s: 9000,
             archived_until_s: 0,
-            gap_end: after,
+            gap_end,
             unindexed,
         };
         history.start_epoch(None).await;
@@ -101,8 +101,9 @@ impl TestHistory {
                     self.written_txns += lost;
                     self.gap_end = Some(self.position(self.written_txns));
                 }
-                Step::Failover(server, lost, cut) => {
-                    let follows = (self.last_piece_number > cut).then(|| (self.epoch(), self.last_piece_number - cut));
+                Step::Failover(server, lost, pieces_lost) => {
+                    let follows =
+                        (self.last_piece_number > pieces_lost).then(|| (self.epoch(), self.last_piece_number - pieces_lost));
                     (self.written_txns, self.last_piece_number, self.unindexed) =
                         (self.written_txns.saturating_sub(lost), 0, Vec::new());
                     self.epochs.iter_mut().for_each(|(_, before)| *before = self.written_txns.min(*before));

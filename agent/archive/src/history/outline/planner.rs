@@ -9,8 +9,7 @@ use crate::layout::{BaseId, name};
 use crate::paged::chain::Chains;
 
 impl BackupHistory {
-    /// Trusts recorded damage without rechecking it. Damaged catalog objects are skipped here, because every catalog read detects
-    /// them.
+    /// Trusts recorded damage without rechecking it. Damaged catalog objects are skipped: every catalog read detects them.
     pub fn assume_damaged(&self, recorded: &[Damage]) {
         let is_in_log = |damage: &Damage| damage.pieces().is_some() || damage.last_indexed().is_some();
         let is_unread =

@@ -17,8 +17,8 @@ use crate::{
 };
 
 async fn history(engine: EngineKind, steps: &[Step]) -> TestHistory {
-    let mut history =
-        TestHistory::new(BackupHistory::open(&Repository::of(Arc::new(InMemory::new()), None), "shop", "1"), engine).await;
+    let repo = Repository::from_object_store(Arc::new(InMemory::new()), None);
+    let mut history = TestHistory::new(BackupHistory::open(&repo, "shop", "1"), engine).await;
     history.run(steps).await;
     history
 }

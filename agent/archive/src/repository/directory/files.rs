@@ -29,8 +29,8 @@ pub(super) fn put(root: &Path, path: &Path, payload: &PutPayload, overwrite: boo
 /// When running as root: the nearest repository directory above `path` that another user owns. New files get that owner, because
 /// the archiver runs as that user and must be able to read and expire them.
 pub(super) fn non_root_owner(root: &Path, path: &Path) -> Option<Metadata> {
-    let ancestor = path.ancestors().take_while(|ancestor| fs::is_root() && ancestor.starts_with(root));
-    ancestor.filter_map(|ancestor| fs::pin(ancestor).and_then(fs::metadata).ok()).find(|meta| meta.is_dir() && meta.uid() != 0)
+    let ancestors = path.ancestors().take_while(|ancestor| fs::is_root() && ancestor.starts_with(root));
+    ancestors.filter_map(|ancestor| fs::pin(ancestor).and_then(fs::metadata).ok()).find(|meta| meta.is_dir() && meta.uid() != 0)
 }
 
 fn set_owner(file: &File, owner: Option<&Metadata>) -> io::Result<()> {

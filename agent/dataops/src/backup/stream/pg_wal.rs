@@ -59,11 +59,11 @@ impl WalCopy {
     fn read_next(&self, end: &WalPosition) -> anyhow::Result<(PathBuf, Vec<u8>)> {
         let path = Path::new("pg_wal").join(segment_name(self.next_segment.0, self.segment_size, end));
         let full = self.data_dir.join(&path);
-        let gone =
+        let missing =
             || format!("cannot read {}, which the backup needs: raise max_slot_wal_keep_size if it is set", full.display());
-        let mut bytes = fs::read(&full).with_context(gone)?;
+        let mut bytes = fs::read(&full).with_context(missing)?;
         // The server renames a segment before it recycles it, so the read was valid if the name still exists.
-        ensure!(bytes.get(PAGE_ADDRESS) == Some(&self.next_segment.0.to_ne_bytes()) && full.exists(), gone());
+        ensure!(bytes.get(PAGE_ADDRESS) == Some(&self.next_segment.0.to_ne_bytes()) && full.exists(), missing());
         bytes.truncate((end.lsn.0 - self.next_segment.0).try_into()?);
         Ok((path, bytes))
     }

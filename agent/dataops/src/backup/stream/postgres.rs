@@ -39,7 +39,7 @@ const SUBXACT_TIMEOUT: Duration = Duration::from_secs(3600);
 const MAX_REREADS: usize = 50;
 const REREAD_PAUSE: Duration = Duration::from_millis(20);
 
-struct Reader<'a> {
+struct DataDirReader<'a> {
     sink: &'a mut Sink,
     runtime: &'a Runtime,
     supervisor: &'a Supervisor,
@@ -67,14 +67,14 @@ pub(super) async fn stream_files(
             let engine = Postgres::new(settings)?;
             let backup = runtime.block_on(OnlineBackup::start(&engine))?;
             let wal = WalCopy::new(&data, backup.segment_size, backup.start);
-            let (polled, tablespaces, buffer) = (Instant::now(), BTreeMap::new(), vec![0; BUFFER_SIZE]);
-            Reader { sink, runtime, supervisor: &supervisor, backup, wal, wal_polled_at: polled, tablespaces, buffer }
+            let (wal_polled_at, tablespaces, buffer) = (Instant::now(), BTreeMap::new(), vec![0; BUFFER_SIZE]);
+            DataDirReader { sink, runtime, supervisor: &supervisor, backup, wal, wal_polled_at, tablespaces, buffer }
                 .run(&engine, &data)
         }))
         .await
 }
 
-impl Reader<'_> {
+impl DataDirReader<'_> {
     fn run(mut self, engine: &Postgres, data: &Path) -> anyhow::Result<StreamedBackup> {
         let server = self.runtime.block_on(engine.status(QUERY_TIMEOUT))?;
         self.add_dir(data, Path::new(""))?;
@@ -115,7 +115,7 @@ impl Reader<'_> {
                     self.sink.folder(&path, 0o700)?;
                     self.add_dir(&source, &path)?;
                 }
-                rule if meta.is_file() => self.add_file(&source, &path, rule)?,
+                action if meta.is_file() => self.add_file(&source, &path, action)?,
                 _ => {}
             }
         }
@@ -135,7 +135,7 @@ impl Reader<'_> {
         self.add_dir(&source, &inner)
     }
 
-    fn add_file(&mut self, source: &Path, path: &Path, rule: FileAction) -> anyhow::Result<()> {
+    fn add_file(&mut self, source: &Path, path: &Path, action: FileAction) -> anyhow::Result<()> {
         let opened = OpenOptions::new().read(true).custom_flags(OFlags::NOFOLLOW.bits().cast_signed()).open(source);
         let Some(file) = ignore_not_found(opened, source)? else { return Ok(()) };
         let meta = file.metadata()?;
@@ -144,7 +144,7 @@ impl Reader<'_> {
         loop {
             let length = rest.read(&mut self.buffer).with_context(|| format!("cannot read {}", source.display()))?;
             let bytes = &mut self.buffer[..length];
-            if let (FileAction::MainFork { segment }, Some(pages)) = (rule, self.backup.checksummed_pages) {
+            if let (FileAction::MainFork { segment }, Some(pages)) = (action, self.backup.checksummed_pages) {
                 verify_checksums(&file, segment.wrapping_mul(pages), offset, bytes)
                     .with_context(|| source.display().to_string())?;
             }

@@ -22,7 +22,7 @@ use super::fixups::{self, Fixup, checked_relative_path};
 
 const MAGIC: &[u8; 8] = b"XBSTCK01";
 /// Maximum bytes of a path, or of the file with the binlog position.
-const TEXT_MAX: u64 = 1 << 20;
+const MAX_TEXT_LEN: u64 = 1 << 20;
 /// World-readable, because `LOAD_FILE` requires that. The data directory's own mode keeps other users out.
 pub(super) const FILE_MODE: u32 = 0o644;
 
@@ -121,7 +121,7 @@ fn read_path(input: &mut impl Read) -> anyhow::Result<PathBuf> {
 }
 
 fn read_text(input: &mut impl Read, length: u64) -> anyhow::Result<String> {
-    let text = std::io::read_to_string(input.take(length.min(TEXT_MAX)))?;
+    let text = std::io::read_to_string(input.take(length.min(MAX_TEXT_LEN)))?;
     ensure!(text.len() as u64 == length, "the output of mariadb-backup is truncated");
     Ok(text)
 }

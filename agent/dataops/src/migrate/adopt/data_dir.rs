@@ -220,7 +220,7 @@ pub(super) fn unclean_shutdown(dir: &Path, engine: EngineKind, log_index: &str) 
     match engine {
         EngineKind::Postgres => {
             let control = fs::read(dir.join("global/pg_control")).ok()?;
-            (control_file_state(&control)? != SHUT_DOWN).then(|| "its control file shows no clean shutdown".to_owned())
+            (control_file_state(&control)? != DB_SHUTDOWNED).then(|| "its control file shows no clean shutdown".to_owned())
         }
         EngineKind::Mysql | EngineKind::Mariadb => {
             // Read up to the flags of the first event.
@@ -242,8 +242,8 @@ fn newest_binlog(dir: &Path, log_index: &str) -> Option<PathBuf> {
     fs::resolve_untrusted(dir, index.lines().rfind(|line| !line.trim().is_empty())?).ok()
 }
 
-/// PostgreSQL's `DB_SHUTDOWNED` state in `pg_control`.
-const SHUT_DOWN: u32 = 1;
+/// The state in `pg_control` after a clean shutdown.
+const DB_SHUTDOWNED: u32 = 1;
 
 /// The state field of `pg_control`, which follows the system identifier and two version numbers.
 fn control_file_state(control: &[u8]) -> Option<u32> {

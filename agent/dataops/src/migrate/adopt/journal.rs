@@ -67,14 +67,14 @@ pub(super) enum SavedFile {
 }
 
 impl Journal {
-    pub(super) fn new(config: &Config, from: PathBuf, to: PathBuf, old: SourceProfile, unit: Option<String>) -> Self {
+    pub(super) fn new(config: &Config, from: PathBuf, to: PathBuf, source_profile: SourceProfile, unit: Option<String>) -> Self {
         Self {
             step: Step::Inspected,
             cluster: config.cluster.clone(),
             from,
             to,
             unit,
-            source_profile: old,
+            source_profile,
             client_auth: ClientAuthFiles::default(),
             saved_files: BTreeMap::new(),
         }
@@ -129,7 +129,7 @@ impl Journal {
         }
         for name in OVERWRITTEN_FILES {
             let path = self.from.join(name);
-            let text = match read_setting_file(&self.from, name) {
+            let text = match read_config_file(&self.from, name) {
                 Ok(bytes) => Some(SavedFile::from(bytes)),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => None,
                 Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
@@ -146,9 +146,8 @@ impl Journal {
     }
 }
 
-/// Reads a configuration file. A symlink, which may point to a file of root's, is followed with the privileges of the server's
-/// user.
-pub(super) fn read_setting_file(data: &Path, name: &str) -> io::Result<Vec<u8>> {
+/// Reads a configuration file. A symlink, which may point to a file of root's, is followed as the server's user.
+pub(super) fn read_config_file(data: &Path, name: &str) -> io::Result<Vec<u8>> {
     let path = data.join(name);
     if path.is_symlink() && path.is_file() {
         fs::as_owner_of(&fs::metadata(fs::pin(data)?)?, || fs::read(&path))?

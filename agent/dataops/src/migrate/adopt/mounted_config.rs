@@ -15,15 +15,15 @@ const FILE: &str = "mounted-settings";
 
 /// Options that were added or changed since the last check. Empty on the first check. Used only for a warning.
 pub(super) fn changed_options(config: &Config) -> Vec<String> {
-    let Some(now) = read_options(config) else { return Vec::new() };
+    let Some(current) = read_options(config) else { return Vec::new() };
     let path = config.exchange().join(FILE);
     let before = fs::read_to_string(&path).ok();
-    if before.as_ref() != Some(&now)
-        && let Err(error) = fs::create_dir_all(config.exchange()).and_then(|()| write_private(&path, now.as_bytes()))
+    if before.as_ref() != Some(&current)
+        && let Err(error) = fs::create_dir_all(config.exchange()).and_then(|()| write_private(&path, current.as_bytes()))
     {
         println!("Cannot record the contents of mounted configuration files in {}: {error}", path.display());
     }
-    before.map_or_else(Vec::new, |before| added_options(&before, &now))
+    before.map_or_else(Vec::new, |before| added_options(&before, &current))
 }
 
 /// The output of the server's `--print-defaults`. `None` for PostgreSQL.
@@ -37,12 +37,12 @@ pub(super) fn read_options(config: &Config) -> Option<String> {
     output.status.success().then(|| text.lines().skip(1).collect::<Vec<_>>().join(" "))
 }
 
-fn added_options(before: &str, now: &str) -> Vec<String> {
+fn added_options(before: &str, current: &str) -> Vec<String> {
     let options = |text: &str| -> BTreeSet<String> {
         let words = text.trim().split(" --").map(|word| word.trim().trim_start_matches("--").to_owned());
         words.filter(|word| !word.is_empty()).collect()
     };
-    options(now).difference(&options(before)).map(|option| redact(option)).collect()
+    options(current).difference(&options(before)).map(|option| redact(option)).collect()
 }
 
 /// Hides credentials from readers of Kubernetes Events.

@@ -38,8 +38,8 @@ pub(super) struct OldServer {
 pub(super) fn find(dir: &Path) -> Option<OldServer> {
     let dir_id = device_and_inode(dir)?;
     let pids = fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
-    let works_here = |pid: &i32| is_server(*pid) && device_and_inode(&proc_path(*pid, "cwd")) == Some(dir_id);
-    let all: BTreeSet<i32> = pids.filter(works_here).collect();
+    let runs_in_dir = |pid: &i32| is_server(*pid) && device_and_inode(&proc_path(*pid, "cwd")) == Some(dir_id);
+    let all: BTreeSet<i32> = pids.filter(runs_in_dir).collect();
     // The postmaster is the parent of all other PostgreSQL processes.
     let pid = all.iter().copied().find(|pid| parent_pid(*pid).is_none_or(|parent| !all.contains(&parent)))?;
     let owner = fs::metadata(format!("/proc/{pid}")).ok()?;
@@ -55,11 +55,11 @@ impl OldServer {
         password: Option<&Path>,
     ) -> anyhow::Result<PreflightReport> {
         let is_postgres = kind == EngineKind::Postgres;
-        let fits = |socket: &&PathBuf| {
+        let is_sql_socket = |socket: &&PathBuf| {
             let name = socket.file_name().unwrap_or_default().to_string_lossy().into_owned();
             if is_postgres { name.starts_with(".s.PGSQL.") } else { !name.contains("mysqlx") }
         };
-        let socket = self.sockets.iter().find(fits).context("the old server has no Unix socket: configure one")?;
+        let socket = self.sockets.iter().find(is_sql_socket).context("the old server has no Unix socket: configure one")?;
         let (fd, directory) = self.open_dir(socket.parent().context("its socket has no directory")?)?;
         let password = password.map(read_user_password).transpose().map_err(|message| anyhow!(message))?;
         let access = SocketLogin {

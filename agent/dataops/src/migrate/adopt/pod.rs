@@ -50,8 +50,7 @@ fn adopt(args: &AdoptArgs) -> anyhow::Result<()> {
         return Ok(());
     }
     let config = args.source.load_unmerged()?;
-    // Record the options in the mounted configuration files. Later edits have no effect, and are reported by comparison with this
-    // record.
+    // Record the options in the mounted configuration files. Later edits have no effect, and this record reveals them.
     mounted_config::changed_options(&config);
     let me = config.configured_id().unwrap_or(MemberId(1));
     let journal = match Journal::read(&config.directory)? {
@@ -103,7 +102,7 @@ fn begin_adoption(args: &AdoptArgs, config: &Config) -> anyhow::Result<Option<Jo
     // `<mount>/regent/data`
     let volume = database.data_dir.ancestors().nth(2).context("the data directory is not a subdirectory of a volume")?;
     if replica::is_interrupted(volume) {
-        println!("The old replica's data are in {}.", replica::put_aside(volume)?.display());
+        println!("The old replica's data are in {}.", replica::move_to_unused_path(volume)?.display());
     }
     let is_first = pod::is_first_pod()?;
     let bootstraps = is_first && !block_on(pod::is_bootstrapped())?;
@@ -183,7 +182,7 @@ fn set_aside(config: &Config, data: &Path) -> anyhow::Result<()> {
             data.display()
         ))
     );
-    let aside = replica::put_aside(data)?;
+    let aside = replica::move_to_unused_path(data)?;
     println!(
         "The adopted server had all its transactions. Its data are in {}; remove them once all members are healthy.",
         aside.display()

@@ -84,13 +84,13 @@ fn set_aside_blocker(old: &SourceProfile) -> Option<String> {
 }
 
 /// Renames the data directory to an unused path, and returns that path.
-pub(super) fn put_aside(from: &Path) -> anyhow::Result<PathBuf> {
+pub(super) fn move_to_unused_path(from: &Path) -> anyhow::Result<PathBuf> {
     let aside = unused_path(from)?;
     move_aside(from, &aside)?;
     Ok(aside)
 }
 
-/// Whether [`put_aside`] was interrupted in the root of this volume, which then no longer looks like a data directory.
+/// Whether [`move_to_unused_path`] was interrupted in the root of this volume, which then no longer looks like a data directory.
 pub(super) fn is_interrupted(volume: &Path) -> bool {
     volume.join(STAGING_DIR).exists()
 }

@@ -142,7 +142,7 @@ fn restore_files(journal: &Journal) -> anyhow::Result<()> {
     for (name, text) in &journal.saved_files {
         let path = data.join(name);
         match text {
-            Some(text) if super::journal::read_setting_file(data, name).is_ok_and(|now| now == text.as_ref()) => {}
+            Some(text) if super::journal::read_config_file(data, name).is_ok_and(|now| now == text.as_ref()) => {}
             Some(text) => {
                 fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
                 fs::chown(&path, Some(owner.uid()), Some(owner.gid()))?;

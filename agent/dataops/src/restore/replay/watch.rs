@@ -29,18 +29,18 @@ pub(super) struct ReplayMonitor {
 }
 
 impl ReplayMonitor {
-    /// `is_fed` means that the server had been given the whole log before it was polled.
-    pub(super) fn observe(&mut self, now: &ReplayProgress, target: &Position, is_fed: bool, at: Duration) -> ReplayState {
-        let last = self.last_progress.replace(now.clone());
-        let is_same = last.as_ref().is_some_and(|last| last.position == now.position);
-        if !is_same || last.as_ref().is_some_and(|last| last.work != now.work) {
+    /// `log_sent` means that the server had been given the whole log before it was polled.
+    pub(super) fn observe(&mut self, sample: &ReplayProgress, target: &Position, log_sent: bool, at: Duration) -> ReplayState {
+        let last = self.last_progress.replace(sample.clone());
+        let is_same = last.as_ref().is_some_and(|last| last.position == sample.position);
+        if !is_same || last.as_ref().is_some_and(|last| last.work != sample.work) {
             self.active_at = at;
         }
-        let is_idle = is_same && is_fed && now.is_over && last.is_some_and(|last| last.is_over);
+        let is_idle = is_same && log_sent && sample.is_over && last.is_some_and(|last| last.is_over);
         if !is_idle {
             self.advanced_at = at;
         }
-        if is_idle && (check_position(target, &now.position).is_ok() || at.saturating_sub(self.advanced_at) > IDLE_GRACE) {
+        if is_idle && (check_position(target, &sample.position).is_ok() || at.saturating_sub(self.advanced_at) > IDLE_GRACE) {
             ReplayState::Ended
         } else if at.saturating_sub(self.active_at) > STALL_TIMEOUT {
             ReplayState::Stalled
@@ -92,9 +92,9 @@ mod tests {
 
     #[test]
     fn replay_does_not_end_before_the_server_has_received_the_whole_log() {
-        let (mut watch, now) = (ReplayMonitor::default(), ReplayProgress { position: gtids_up_to(9), is_over: true, work: 0 });
+        let (mut watch, sample) = (ReplayMonitor::default(), ReplayProgress { position: gtids_up_to(9), is_over: true, work: 0 });
         let results = [(0, false), (60, false), (61, true)]
-            .map(|(at, is_fed)| watch.observe(&now, &gtids_up_to(9), is_fed, Duration::from_secs(at)));
+            .map(|(at, log_sent)| watch.observe(&sample, &gtids_up_to(9), log_sent, Duration::from_secs(at)));
         assert_eq!(results, [Running, Running, Ended]);
     }
 }

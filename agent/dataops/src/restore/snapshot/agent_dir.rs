@@ -69,14 +69,14 @@ mod tests {
         let (data, agent_dir) = (dir.path().join("data"), dir.path().join("regent-agent"));
         fs::create_dir_all(&data).expect("create the data directory");
         fs::create_dir_all(agent_dir.join("raft")).expect("create the Raft directory");
-        reset(&agent_dir, &data, "a").expect("no copy");
+        reset(&agent_dir, &data, "a").expect("skip a volume that is not from a snapshot");
         assert!(agent_dir.join("raft").exists());
         let mark = r#"{"id":"a","count":3,"at_ms":1,"cluster":"shop","founding":"f","version":"17.6","held":null}"#;
         fs::write(data.join(FILES[0]), mark).expect("written");
         // Simulate an attempt that was interrupted after renaming the old directory.
-        fs::rename(&agent_dir, dir.path().join("regent-agent.a")).expect("put aside");
+        fs::rename(&agent_dir, dir.path().join("regent-agent.a")).expect("rename the directory");
         fs::create_dir(&agent_dir).expect("recreate the agent directory");
-        reset(&agent_dir, &data, "a").expect("renewed");
+        reset(&agent_dir, &data, "a").expect("reset the directory");
         assert!(!agent_dir.join("raft").exists() && !dir.path().join("regent-agent.a").exists());
         fs::write(agent_dir.join("founding"), "nonce").expect("written");
         reset(&agent_dir, &data, "a").expect("repeat the reset");

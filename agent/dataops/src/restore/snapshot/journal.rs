@@ -60,8 +60,8 @@ impl SnapshotJournal {
         Ok(Some(journal))
     }
 
-    pub(super) fn set_target_position(&mut self, agent_dir: &Path, goal: &Position) -> anyhow::Result<()> {
-        self.target_position = Some(goal.clone());
+    pub(super) fn set_target_position(&mut self, agent_dir: &Path, position: &Position) -> anyhow::Result<()> {
+        self.target_position = Some(position.clone());
         self.write(agent_dir)
     }
 
@@ -110,15 +110,15 @@ mod tests {
         for name in FILES {
             fs::write(data.join(name), mark).expect("written");
         }
-        let journal = SnapshotJournal::open(&data, &agent_dir, "a").expect("begun").expect("not finished");
+        let journal = SnapshotJournal::open(&data, &agent_dir, "a").expect("open the journal").expect("not finished");
         assert_eq!(journal.mark.cluster, "shop");
         assert!(!dir.path().join("data.life-0").exists() && data.exists());
         // The bootstrap creates this directory, then is killed.
         fs::create_dir(dir.path().join("data.log")).expect("create the directory");
-        assert_eq!(SnapshotJournal::open(&data, &agent_dir, "a").expect("goes on"), Some(journal));
+        assert_eq!(SnapshotJournal::open(&data, &agent_dir, "a").expect("resume the bootstrap"), Some(journal));
         assert!(dir.path().join("data.log").exists());
-        fs::remove_file(dir.path().join("data.unfinished")).expect("finished");
-        assert_eq!(SnapshotJournal::open(&data, &agent_dir, "a").expect("finished"), None);
+        fs::remove_file(dir.path().join("data.unfinished")).expect("remove the marker");
+        assert_eq!(SnapshotJournal::open(&data, &agent_dir, "a").expect("reopen the journal"), None);
         assert!(SnapshotJournal::open(&data, &agent_dir, "b").is_err(), "a volume from another snapshot is rejected");
     }
 }

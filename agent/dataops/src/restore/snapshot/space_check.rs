@@ -32,6 +32,6 @@ mod tests {
     #[test]
     fn oversized_log_is_rejected_with_a_remedy() {
         let dir = tempfile::tempdir().expect("a directory");
-        assert!(check(dir.path(), u64::MAX).expect_err("too much").to_string().contains("raise `storage`"));
+        assert!(check(dir.path(), u64::MAX).expect_err("not enough space").to_string().contains("raise `storage`"));
     }
 }

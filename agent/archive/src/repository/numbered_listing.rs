@@ -9,9 +9,8 @@ use crate::error::Error;
 
 /// This many consecutive missing numbers end the search in a directory.
 const PROBE_WINDOW: u64 = 256;
-/// After this many names in order, assume that the store sorts its listings and stop early. File systems and S3 Express do not
-/// sort.
-const SORTED_SAMPLE: usize = 500;
+/// After this many names in order, assume sorted listings and stop early. File systems and S3 Express do not sort.
+const MIN_SORTED_NAMES: usize = 500;
 
 impl Repository {
     /// The objects numbered above `after`, or all objects if it is `None`.
@@ -57,7 +56,7 @@ impl Repository {
                 (listed, previous, is_sorted) = (listed + 1, number, is_sorted && previous <= number);
                 if number < before {
                     found.push((number, object.size));
-                } else if is_sorted && listed >= SORTED_SAMPLE {
+                } else if is_sorted && listed >= MIN_SORTED_NAMES {
                     break;
                 }
             }
