@@ -178,22 +178,22 @@ impl RaftDir {
     ) -> Result<(Self, Contents), IdentityError> {
         let io_error = |what, source| IdentityError::Io { what, dir: dir.to_owned(), source };
         create_dir(dir)?;
-        let in_file = Identity::read(dir)?;
-        if let Some(in_file) = &in_file {
-            in_file.check_owner(dir, member, cluster)?;
+        let file_identity = Identity::read(dir)?;
+        if let Some(file_identity) = &file_identity {
+            file_identity.check_owner(dir, member, cluster)?;
             if !dir.join(LOG_FILE).exists() {
                 return Err(IdentityError::LogLost { dir: dir.to_owned(), member });
             }
         }
         let (disk, contents) = Disk::open(&dir.join(LOG_FILE))?;
-        let in_log: Option<Identity> = match contents.meta.get(META_KEY) {
+        let log_identity: Option<Identity> = match contents.meta.get(META_KEY) {
             Some(bytes) => {
                 Some(serde_json::from_slice(bytes).map_err(|error| io_error("read the log's identity", error.into()))?)
             }
             None => None,
         };
-        let mut identity = match (in_log, &in_file) {
-            (Some(in_log), _) => in_log,
+        let mut identity = match (log_identity, &file_identity) {
+            (Some(log_identity), _) => log_identity,
             (None, Some(_)) => return Err(IdentityError::LogLost { dir: dir.to_owned(), member }),
             (None, None) => {
                 let nonce = NonceFile::read(dir)?.map_or_else(rand::random, |file| file.nonce);
@@ -212,11 +212,11 @@ impl RaftDir {
             // The member has not taken part in Raft yet, so it can adopt the most recently assigned ID.
             (identity.member, identity.admitted) = (member, admitted);
         }
-        if in_file.as_ref().is_some_and(|in_file| in_file.nonce != identity.nonce) {
+        if file_identity.as_ref().is_some_and(|file_identity| file_identity.nonce != identity.nonce) {
             return Err(IdentityError::LogLost { dir: dir.to_owned(), member });
         }
         let opened = Self { dir: dir.to_owned(), identity, disk: Arc::new(disk) };
-        if in_file.as_ref() != Some(&opened.identity) || !contents.meta.contains_key(META_KEY) {
+        if file_identity.as_ref() != Some(&opened.identity) || !contents.meta.contains_key(META_KEY) {
             opened.save().await?;
         }
         Ok((opened, contents))

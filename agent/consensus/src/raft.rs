@@ -8,7 +8,7 @@ use regent_core::state::{Applied, Command};
 use crate::store::machine::StateMachine;
 
 openraft::declare_raft_types!(
-    /// Raft over the commands of the cluster. `leader_id_std`: one leader in a term, never two.
+    /// The log holds cluster commands. `leader_id_std` allows at most one leader per term.
     pub(crate) Types:
         D = Command,
         R = Applied,

@@ -130,7 +130,7 @@ async fn leader_keeps_its_majority_while_all_follower_disks_stall() {
     // Both followers have the entry in memory, but not on disk.
     let last = members[0].raft.metrics().borrow_watched().last_log_index.max(Some(1));
     for member in &members[1..] {
-        member.raft.wait(Some(TIMEOUT)).metrics(|metrics| metrics.last_log_index >= last, "it has the entry").await.unwrap();
+        member.raft.wait(Some(TIMEOUT)).metrics(|metrics| metrics.last_log_index >= last, "the new entry").await.unwrap();
     }
     for _ in 0..3 {
         let latency = confirm_latency(&members[0].raft).await;

@@ -4,7 +4,7 @@
 //!   Raft core ──► LogStore ──► mirror (memory: all reads)
 //!                    │
 //!                    └──────► Disk ──► writer thread ──► raft.redb   one transaction, one fsync per call
-//!   Raft's state machine worker ──► Machine ──► watch channel of the applied state
+//!   Raft's state machine worker ──► StateMachine ──► watch channel of the applied state
 //! ```
 //!
 //! The log is small (a few hundred entries between snapshots), so that a copy of it in memory answers all reads and no

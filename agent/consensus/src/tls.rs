@@ -156,7 +156,7 @@ impl Tls {
         Arc::clone(&self.current().server)
     }
 
-    pub(crate) fn server_with_revision(&self) -> (u64, Arc<ServerConfig>) {
+    pub(crate) fn server_config_with_revision(&self) -> (u64, Arc<ServerConfig>) {
         let current = self.current();
         (current.revision, current.server)
     }

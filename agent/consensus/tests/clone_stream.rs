@@ -13,9 +13,9 @@ use regent_core::MemberId;
 async fn donor_streams_fifty_megabytes_in_bounded_memory() {
     let cluster = Cluster::new(3, 3).await;
     let before = rss_kib();
-    let mut donation = cluster.member(2).fetch_clone(MemberId(1), TIMEOUT).await.unwrap();
+    let mut stream = cluster.member(2).fetch_clone(MemberId(1), TIMEOUT).await.unwrap();
     let (mut bytes, mut peak_kib) = (0_usize, 0);
-    while let Some(chunk) = donation.chunk().await.unwrap() {
+    while let Some(chunk) = stream.chunk().await.unwrap() {
         bytes += chunk.len();
         if bytes == chunk.len() {
             // Stall the recipient: the donor must wait for it, while Raft keeps working.

@@ -12,7 +12,7 @@ use crate::protocol::{Event, LINE_MAX, Request};
 const BACKLOG_MAX: usize = 1 << 20;
 
 /// Progress events are dropped above this backlog. Replies never are.
-const PROGRESS_MAX: usize = 64 << 10;
+const PROGRESS_BACKLOG_MAX: usize = 64 << 10;
 
 #[derive(Debug)]
 pub(crate) struct AgentLink {
@@ -71,7 +71,7 @@ impl AgentLink {
     /// Queues an event and writes as much as the socket accepts.
     pub(crate) fn send(&mut self, event: &Event) -> Result<(), Error> {
         let backlog = self.output.len() - self.written;
-        if matches!(event, Event::Progress { .. }) && backlog > PROGRESS_MAX {
+        if matches!(event, Event::Progress { .. }) && backlog > PROGRESS_BACKLOG_MAX {
             return Ok(());
         }
         let line = serde_json::to_vec(event).map_err(|error| Error::Refused(format!("cannot write an event: {error}")))?;

@@ -1,8 +1,8 @@
 //! MySQL and MariaDB: truncates unacknowledged transactions from a former primary's binlog.
 //!
 //! Commits that awaited an acknowledgement at the crash are prepared in the engine and present in the last binlog. Crash recovery
-//! commits those in the binlog and rolls back the rest, and a server that is ahead of its successor must be recloned. So the
-//! binlog is truncated before the start.
+//! commits those in the binlog and rolls back the rest, and a server that is ahead of the new primary (its successor) must be
+//! recloned. So the binlog is truncated before the start.
 //!
 //! ```text
 //!   binlog.000007   … 41 | 42 │ 43 | 44      the successor holds the first 42
@@ -29,7 +29,7 @@ pub use mariadb::{record_start, truncate_prepared};
 pub use mysql::truncate;
 
 /// The binlog index. Its base name comes from `--log-bin`.
-const INDEX: &str = "binlog.index";
+const INDEX_FILE: &str = "binlog.index";
 /// The most recently removed transactions, as a binlog that `mysqlbinlog` can read.
 const SAVED_TAIL: &str = "unacknowledged.binlog";
 /// Enough of an event body to identify its GTID or its table.
@@ -79,14 +79,14 @@ struct TruncationPoint {
 impl UnackedTail {
     fn find(data_dir: &Path, classify: impl FnMut(&Event<'_>) -> Action) -> Result<Option<Self>, Error> {
         let Some(name) = newest_binlog(data_dir)? else { return Ok(None) };
-        let path = fs::resolve_untrusted(data_dir, &name).map_err(Error::path("read", &data_dir.join(INDEX)))?;
+        let path = fs::resolve_untrusted(data_dir, &name).map_err(Error::path("read", &data_dir.join(INDEX_FILE)))?;
         let file = match OpenOptions::new().read(true).write(true).custom_flags(no_follow()).open(&path) {
             Ok(file) => file,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(Error::path("open", &path)(error)),
         };
-        let cut = find_truncation_point(&file, classify).map_err(Error::path("read", &path))?;
-        Ok(cut.map(|cut| Self { name, file, truncation: cut }))
+        let truncation = find_truncation_point(&file, classify).map_err(Error::path("read", &path))?;
+        Ok(truncation.map(|truncation| Self { name, file, truncation }))
     }
 
     /// Saves the transactions to remove, after the format description event that is needed to read them.
@@ -108,15 +108,15 @@ impl UnackedTail {
     /// Returns the number of removed transactions.
     fn truncate(self, data_dir: &Path) -> Result<u64, Error> {
         sync_dir(data_dir)?;
-        let cut = self.file.set_len(self.truncation.offset).and_then(|()| self.file.sync_all());
-        cut.map_err(Error::path("truncate", &data_dir.join(&self.name)))?;
+        let truncated = self.file.set_len(self.truncation.offset).and_then(|()| self.file.sync_all());
+        truncated.map_err(Error::path("truncate", &data_dir.join(&self.name)))?;
         Ok(self.truncation.transactions)
     }
 }
 
 /// The name of the newest binlog, as listed in the index.
 fn newest_binlog(data_dir: &Path) -> Result<Option<String>, Error> {
-    let index = read(&data_dir.join(INDEX))?.unwrap_or_default();
+    let index = read(&data_dir.join(INDEX_FILE))?.unwrap_or_default();
     Ok(index.lines().last().filter(|name| !name.is_empty()).map(str::to_owned))
 }
 
@@ -136,7 +136,7 @@ fn find_truncation_point(file: &File, mut classify: impl FnMut(&Event<'_>) -> Ac
         return Ok(None);
     }
     reader.read_exact(&mut magic)?;
-    let (mut position, mut cut) = (MAGIC.len() as u64, TruncationPoint::default());
+    let (mut position, mut truncation) = (MAGIC.len() as u64, TruncationPoint::default());
     while magic == *MAGIC && size - position >= HEADER as u64 {
         let (mut header, mut body) = ([0; HEADER], [0; BODY_PREFIX_LEN]);
         reader.read_exact(&mut header)?;
@@ -152,19 +152,19 @@ fn find_truncation_point(file: &File, mut classify: impl FnMut(&Event<'_>) -> Ac
         let rest = length - HEADER as u64;
         let body = &mut body[..usize::try_from(rest).unwrap_or(usize::MAX).min(BODY_PREFIX_LEN)];
         reader.read_exact(body)?;
-        match (classify(&Event { kind, server_id: server, body }), cut.transactions) {
-            (Action::Remove, 0) => (cut.offset, cut.transactions) = (position, 1),
-            (Action::Remove, _) => cut.transactions += 1,
+        match (classify(&Event { kind, server_id: server, body }), truncation.transactions) {
+            (Action::Remove, 0) => (truncation.offset, truncation.transactions) = (position, 1),
+            (Action::Remove, _) => truncation.transactions += 1,
             (Action::Neutral, _) | (Action::Keep, 0) => {}
             (Action::Keep | Action::Abort, _) => return Ok(None),
         }
         reader.seek_relative(i64::try_from(rest - body.len() as u64).unwrap_or(i64::MAX))?;
         position += length;
         if is_first {
-            cut.header_end = position;
+            truncation.header_end = position;
         }
     }
-    Ok(Some(cut).filter(|cut| cut.transactions > 0))
+    Ok(Some(truncation).filter(|truncation| truncation.transactions > 0))
 }
 
 #[cfg(test)]
@@ -183,7 +183,7 @@ mod fixtures {
     pub(super) fn run_truncation<T>(flags: u8, log: &[Vec<u8>], truncate: impl FnOnce(&Path) -> T) -> (T, usize) {
         let dir = tempfile::tempdir().unwrap();
         let at = |name: &str| dir.path().join(name);
-        fs::write(at(INDEX), format!("./binlog.000001\n{}\n", NEWEST_BINLOG.0)).unwrap();
+        fs::write(at(INDEX_FILE), format!("./binlog.000001\n{}\n", NEWEST_BINLOG.0)).unwrap();
         let head = [MAGIC.to_vec(), event(FORMAT, 1, flags, &[1; 80])].concat();
         let whole = [head.clone(), log.concat()].concat();
         fs::write(at(NEWEST_BINLOG.0), &whole).unwrap();
@@ -191,7 +191,7 @@ mod fixtures {
         let left = fs::read(at(NEWEST_BINLOG.0)).unwrap();
         assert_eq!(left, whole[..left.len()]);
         if left != whole {
-            assert_eq!(fs::read(at(SAVED_TAIL)).unwrap(), [&head, &whole[left.len()..]].concat(), "what goes is kept");
+            assert_eq!(fs::read(at(SAVED_TAIL)).unwrap(), [&head, &whole[left.len()..]].concat(), "the removed tail is saved");
         }
         (result, left.len() - head.len())
     }

@@ -76,16 +76,16 @@ pub fn abstract_name(socket: &Path) -> Option<PathBuf> {
 }
 
 impl ControlSocket {
-    /// Starts listening, also on the abstract socket if `protected` (as PID 1 of a container). Features that the OS denies are
+    /// Starts listening, also on the abstract socket if `in_container` (as its PID 1). Features that the OS denies are
     /// appended to `denied_features`.
     pub(crate) fn open(
         options: &Options,
-        protected: bool,
+        in_container: bool,
         own_namespace: bool,
         denied_features: &mut Vec<String>,
     ) -> Result<Self, Error> {
         let path = &options.socket;
-        let file = listen(path)?;
+        let file_listener = listen(path)?;
         let agent = Account::of_agent(options)?;
         let agent_uid = agent.as_ref().filter(|_| !rustix::process::geteuid().is_root()).map(|agent| agent.uid);
         match &agent {
@@ -98,7 +98,7 @@ impl ControlSocket {
             }
             None => {}
         }
-        let protected = match protected.then(|| bind_abstract(path)) {
+        let abstract_listener = match in_container.then(|| bind_abstract(path)) {
             Some(Ok(listener)) => Some(listener),
             Some(Err(error)) => {
                 denied_features.push(format!("a protected name for the agent's socket: {error}"));
@@ -106,15 +106,15 @@ impl ControlSocket {
             }
             None => None,
         };
-        let readers = if agent_uid.is_some() { 0o640 } else { 0o600 };
-        let token = protected.is_some().then(|| Token::generate(path, readers)).and_then(|result| match result {
+        let token_mode = if agent_uid.is_some() { 0o640 } else { 0o600 };
+        let token = abstract_listener.is_some().then(|| Token::generate(path, token_mode)).and_then(|result| match result {
             Ok(token) => Some(token),
             Err(error) => {
                 denied_features.push(format!("a token for the agent: {error}"));
                 None
             }
         });
-        Ok(Self { file_listener: file, abstract_listener: protected, token, agent_uid, own_namespace, warned_at: None })
+        Ok(Self { file_listener, abstract_listener, token, agent_uid, own_namespace, warned_at: None })
     }
 
     pub(crate) fn poll_fds(&self) -> [BorrowedFd<'_>; 2] {
@@ -123,11 +123,11 @@ impl ControlSocket {
 
     /// Accepts a pending connection. `Err` is the rate-limited log line about a rejected peer.
     pub(crate) fn accept(&mut self) -> Option<Result<AcceptedClient, String>> {
-        let protected =
+        let from_abstract =
             self.abstract_listener.as_ref().and_then(|listener| listener.accept().ok()).map(|(stream, _)| (stream, true));
-        let (stream, protected) = protected.or_else(|| Some((self.file_listener.accept().ok()?.0, false)))?;
-        let Some(reason) = self.reject_reason(&stream, protected) else {
-            return Some(Ok(AcceptedClient { stream, needs_token: protected && self.token.is_some() }));
+        let (stream, is_abstract) = from_abstract.or_else(|| Some((self.file_listener.accept().ok()?.0, false)))?;
+        let Some(reason) = self.reject_reason(&stream, is_abstract) else {
+            return Some(Ok(AcceptedClient { stream, needs_token: is_abstract && self.token.is_some() }));
         };
         self.warning(&reason).map(Err)
     }
@@ -159,8 +159,8 @@ impl ControlSocket {
             Err(error) => return Some(format!("cannot identify the peer: {error}")),
         };
         let wanted = self.agent_uid.unwrap_or_else(|| rustix::process::geteuid().as_raw());
-        let by_file = !is_abstract && (self.agent_uid.is_none() || peer.uid() == 0);
-        if peer.uid() != wanted && !by_file {
+        let allowed_by_file_mode = !is_abstract && (self.agent_uid.is_none() || peer.uid() == 0);
+        if peer.uid() != wanted && !allowed_by_file_mode {
             return Some(format!("rejected a process of user {}", peer.uid()));
         }
         // A process in another PID namespace has no pid here.
@@ -251,21 +251,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_socket_is_safe_where_only_root_can_change_the_directories_above_it() {
+    fn socket_directory_is_insecure_if_the_servers_user_can_modify_it() {
         let dir = tempfile::tempdir().unwrap();
         let (own, gid) = (fs::metadata(dir.path()).unwrap().uid(), fs::metadata(dir.path()).unwrap().gid());
         let server = |uid: u32, gid: u32| Account { uid, gid, groups: vec![] };
         let (run, socket) = (dir.path().join("run"), dir.path().join("run/s.sock"));
         fs::create_dir(&run).unwrap();
-        let with = |mode: u32, account: &Account| {
+        let insecure_with_mode = |mode: u32, account: &Account| {
             fs::set_permissions(&run, fs::Permissions::from_mode(mode)).unwrap();
             insecure_dir(&socket, account)
         };
         let (other, member) = (server(own + 77, gid + 77), server(own + 77, gid));
-        assert_eq!(with(0o755, &other), None);
-        assert_eq!(with(0o755, &server(own, gid + 77)), Some(run.clone()), "the server's user owns the directory");
-        assert_eq!(with(0o775, &member), Some(run.clone()), "the server's group can write to the directory");
-        assert_eq!((with(0o775, &other), with(0o1777, &other)), (None, None));
-        assert_eq!(with(0o777, &other), Some(run.clone()));
+        assert_eq!(insecure_with_mode(0o755, &other), None);
+        assert_eq!(insecure_with_mode(0o755, &server(own, gid + 77)), Some(run.clone()), "the server's user owns the directory");
+        assert_eq!(insecure_with_mode(0o775, &member), Some(run.clone()), "the server's group can write to the directory");
+        assert_eq!((insecure_with_mode(0o775, &other), insecure_with_mode(0o1777, &other)), (None, None));
+        assert_eq!(insecure_with_mode(0o777, &other), Some(run.clone()));
     }
 }

@@ -64,7 +64,7 @@ pub(crate) struct Setup {
 }
 
 /// The limit on unauthenticated connections. Beyond it the oldest is dropped, because the real agent sends its hello at once.
-const PENDING_MAX: usize = 4;
+const UNAUTHENTICATED_MAX: usize = 4;
 
 /// Everything that the main loop owns.
 #[derive(Debug)]
@@ -74,7 +74,7 @@ struct Daemon {
     socket: ControlSocket,
     agent_link: Option<AgentLink>,
     /// The newest connections that have not authenticated yet.
-    unauthenticated: [Option<AgentLink>; PENDING_MAX],
+    unauthenticated: [Option<AgentLink>; UNAUTHENTICATED_MAX],
     link_count: u64,
     signals: UnixStream,
     sigchld: UnixStream,
@@ -134,7 +134,7 @@ impl Daemon {
         let switch = DeadManSwitch::start(setup.kill_scope, wake.clone(), &mut setup.denied_features)?;
         let worker = Worker::start(setup.options.clone(), setup.account.clone(), wake.clone())?;
         let probe = Probe::start(setup.options.clone(), setup.account.clone(), wake.clone())?;
-        let meter = UsageMeter::start(wake.clone())?;
+        let usage_meter = UsageMeter::start(wake.clone())?;
         // Lock the supervisor's memory, so that killing the server never waits for a page from a hung disk.
         let flags = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
         if let Err(error) = rustix::mm::mlockall(flags) {
@@ -152,7 +152,7 @@ impl Daemon {
             nonce: random_nonce()?,
             socket,
             agent_link: None,
-            unauthenticated: [const { None }; PENDING_MAX],
+            unauthenticated: [const { None }; UNAUTHENTICATED_MAX],
             link_count: 0,
             signals,
             sigchld,
@@ -161,7 +161,7 @@ impl Daemon {
             worker,
             probe,
             probe_ticket: None,
-            usage_meter: meter,
+            usage_meter,
             log,
             server: None,
             job: None,
@@ -177,7 +177,7 @@ impl Daemon {
     /// Sleeps until something happens or the next time limit is reached.
     fn wait(&self) {
         let timeout = self.next_timeout().map(to_timespec);
-        let [listener, protected] = self.socket.poll_fds();
+        let [listener, abstract_listener] = self.socket.poll_fds();
         let link = self.agent_link.as_ref();
         let link_flags = match link {
             Some(link) if link.has_output() => PollFlags::IN | PollFlags::OUT,
@@ -188,7 +188,7 @@ impl Daemon {
         let server = self.server.as_ref();
         let pidfd = server.filter(|server| server.exit.is_none()).map(|server| server.pidfd.as_fd());
         let canary = server.filter(|server| server.exit.is_none()).and_then(|server| server.canary.as_ref());
-        let [one, other] = [0, 1].map(|number| canary.map(|canary| canary.0[number].as_fd()));
+        let [first_canary, second_canary] = [0, 1].map(|number| canary.map(|canary| canary.0[number].as_fd()));
         let server_output = server.and_then(|server| server.output.as_ref()).map(AsFd::as_fd);
         let job_output = self.job.as_ref().and_then(Job::output).map(AsFd::as_fd);
         let interest = |fd: Option<std::os::fd::BorrowedFd<'_>>| if fd.is_some() { PollFlags::IN } else { PollFlags::empty() };
@@ -196,7 +196,7 @@ impl Daemon {
         let outer = if self.setup.has_outer_process { stdout.as_fd() } else { listener };
         let mut fds = [
             PollFd::from_borrowed_fd(listener, PollFlags::IN),
-            PollFd::from_borrowed_fd(protected, PollFlags::IN),
+            PollFd::from_borrowed_fd(abstract_listener, PollFlags::IN),
             PollFd::from_borrowed_fd(link.map_or(listener, AsFd::as_fd), link_flags),
             PollFd::from_borrowed_fd(pending[0].unwrap_or(listener), interest(pending[0])),
             PollFd::from_borrowed_fd(pending[1].unwrap_or(listener), interest(pending[1])),
@@ -206,8 +206,8 @@ impl Daemon {
             PollFd::new(&self.sigchld, PollFlags::IN),
             PollFd::new(&self.wake, PollFlags::IN),
             PollFd::from_borrowed_fd(pidfd.unwrap_or(listener), interest(pidfd)),
-            PollFd::from_borrowed_fd(one.unwrap_or(listener), interest(one)),
-            PollFd::from_borrowed_fd(other.unwrap_or(listener), interest(other)),
+            PollFd::from_borrowed_fd(first_canary.unwrap_or(listener), interest(first_canary)),
+            PollFd::from_borrowed_fd(second_canary.unwrap_or(listener), interest(second_canary)),
             PollFd::from_borrowed_fd(server_output.unwrap_or(listener), interest(server_output)),
             PollFd::from_borrowed_fd(job_output.unwrap_or(listener), interest(job_output)),
             PollFd::from_borrowed_fd(outer, PollFlags::empty()),
@@ -308,7 +308,7 @@ impl Daemon {
 
     /// A connection that presents the token comes from the agent, so it replaces the agent's current connection.
     fn authenticate_pending(&mut self) {
-        for slot in 0..PENDING_MAX {
+        for slot in 0..UNAUTHENTICATED_MAX {
             let Some(mut client) = self.unauthenticated[slot].take() else { continue };
             match client.read().and_then(|()| client.next_request()) {
                 Ok(None) => self.unauthenticated[slot] = Some(client),

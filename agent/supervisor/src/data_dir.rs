@@ -22,7 +22,7 @@ use crate::protocol::RpcReply;
 pub(crate) use access::{restrict_mode, share_run_dir};
 pub use disk_usage::used_bytes;
 pub(crate) use disk_usage::{inspect, probe_file};
-pub(crate) use owner::{check_or_mark, check_owner};
+pub(crate) use owner::{check_owner, claim_data_dir};
 pub(crate) use swap::{prepare_new, prepare_tablespaces, remove_new, remove_old, stage_external_files, swap_in};
 pub(crate) use unfinished::{begin_init, mark_finished, mark_unfinished};
 

@@ -50,12 +50,12 @@ pub(crate) fn prepare_start(options: &Options, account: Option<&Account>, start:
 
 /// Removes a former primary's unacknowledged transactions ([`crate::binlog`]). Returns whether the server may start.
 fn truncate_binlog(options: &Options, start: &Start) -> bool {
-    let cut = match (&start.successor, &start.replaced) {
+    let truncated = match (&start.successor, &start.replaced) {
         (Some(gtids), _) => crate::binlog::truncate(&options.data_dir, gtids).map(Some),
         (_, Some(replaced)) => crate::binlog::truncate_prepared(&options.data_dir, replaced),
         _ => return true,
     };
-    match cut {
+    match truncated {
         Ok(None) => return false,
         Ok(Some(0)) => {}
         Ok(Some(cut)) => {

@@ -23,7 +23,7 @@ pub(crate) const MARKER_VAR: &str = "REGENT_TREE";
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// Binary names that count as database servers at any path.
-const SERVERS: [&str; 4] = ["mysqld", "mariadbd", "postgres", "postmaster"];
+const SERVER_BINARIES: [&str; 4] = ["mysqld", "mariadbd", "postgres", "postmaster"];
 
 /// The marker's value: the parent directory's device and inode, which are the same in every namespace, and the data directory's
 /// name.
@@ -67,7 +67,7 @@ fn is_leftover(pid: Pid, options: &Options, marker: &str, dirs: &[DirectoryId]) 
 /// Checks the executable or, for a script, the first two arguments.
 fn is_server(pid: Pid, options: &Options) -> bool {
     let program = options.command.first().map(Path::new).and_then(Path::file_name).unwrap_or_default().as_bytes();
-    let is_known = |name: &[u8]| name == program || SERVERS.iter().any(|server| server.as_bytes() == name);
+    let is_known = |name: &[u8]| name == program || SERVER_BINARIES.iter().any(|server| server.as_bytes() == name);
     let exe = fs::read_link(proc_fs::path(pid, "exe")).ok();
     // An upgrade may have replaced the running binary, so ignore the kernel's " (deleted)" suffix.
     let exe_name = exe.as_deref().and_then(Path::file_name).map(|name| name.as_bytes()).unwrap_or_default();

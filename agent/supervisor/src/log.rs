@@ -27,15 +27,15 @@ pub(crate) struct Log {
 impl Log {
     pub(crate) fn start() -> Result<Self, Error> {
         let (chunks, queue) = sync_channel::<Vec<u8>>(QUEUE_MAX);
-        let (end, ended) = sync_channel(1);
+        let (done_sender, writer_done) = sync_channel(1);
         let body = move || {
             while let Ok(chunk) = queue.recv() {
                 let _ = std::io::stderr().write_all(&chunk);
             }
-            let _ = end.send(());
+            let _ = done_sender.send(());
         };
         crate::thread::start("log", body)?;
-        Ok(Self { chunks, writer_done: ended, recent: RefCell::new(Tail::new(RECENT_MAX)) })
+        Ok(Self { chunks, writer_done, recent: RefCell::new(Tail::new(RECENT_MAX)) })
     }
 
     /// Logs one line from the supervisor.

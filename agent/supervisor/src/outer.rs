@@ -101,9 +101,9 @@ fn supervise(options: &Options) -> Result<ExitCode, Error> {
     // An unprivileged user namespace maps no other uid, so the agent could not be identified. Use no namespace then.
     let no_namespace = agent.is_some() && !rustix::process::geteuid().is_root();
     // A supervisor with a parent-death signal runs a temporary server, whose directory is private, so skip the warning.
-    let bound = rustix::process::parent_process_death_signal().is_ok_and(|signal| signal.is_some());
+    let is_temporary = rustix::process::parent_process_death_signal().is_ok_and(|signal| signal.is_some());
     if let Some(dir) =
-        account.as_ref().filter(|_| !bound).and_then(|server| control_socket::insecure_dir(&options.socket, server))
+        account.as_ref().filter(|_| !is_temporary).and_then(|server| control_socket::insecure_dir(&options.socket, server))
     {
         eprintln!(
             "regent-supervisor: the server's user can replace the agent's socket, because it can modify {}: put --socket in a \
@@ -127,10 +127,10 @@ fn supervise(options: &Options) -> Result<ExitCode, Error> {
         }
     }
     confine::set_up_mounts(options, false, &mut refused)?;
-    let reach = if is_init { KillScope::Namespace } else { KillScope::Descendants };
+    let kill_scope = if is_init { KillScope::Namespace } else { KillScope::Descendants };
     if !is_init {
-        let own = Some(rustix::process::getpid());
-        rustix::process::set_child_subreaper(own).map_err(Error::system("become a child subreaper"))?;
+        let own_pid = Some(rustix::process::getpid());
+        rustix::process::set_child_subreaper(own_pid).map_err(Error::system("become a child subreaper"))?;
     }
     let in_container = is_init && !rustix::process::geteuid().is_root();
     if in_container && let Err(error) = rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable) {
@@ -139,7 +139,7 @@ fn supervise(options: &Options) -> Result<ExitCode, Error> {
     daemon::run(Setup {
         options: options.clone(),
         account,
-        kill_scope: reach,
+        kill_scope,
         denied_features: refused,
         oom_score_adj,
         has_outer_process: false,
@@ -237,6 +237,6 @@ pub(crate) fn take_signal(signals: &mut UnixStream) -> bool {
 pub(crate) fn is_outer_process_dead() -> bool {
     let stdout = std::io::stdout();
     let mut fds = [PollFd::from_borrowed_fd(stdout.as_fd(), PollFlags::empty())];
-    let now = Timespec { tv_sec: 0, tv_nsec: 0 };
-    matches!(poll(&mut fds, Some(&now)), Ok(1..))
+    let no_wait = Timespec { tv_sec: 0, tv_nsec: 0 };
+    matches!(poll(&mut fds, Some(&no_wait)), Ok(1..))
 }

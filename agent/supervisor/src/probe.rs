@@ -24,7 +24,7 @@ const PROBE_BYTES: usize = 4096;
 pub(crate) enum ProbeTask {
     /// Write and sync.
     Disk,
-    /// Checks or writes the file that names the data's cluster. See [`data_dir::check_or_mark`].
+    /// Checks or writes the file that names the data's cluster. See [`data_dir::claim_data_dir`].
     ClusterMarker { cluster: String, proven: bool },
     /// See [`crate::wal`].
     RepairWal,
@@ -55,11 +55,11 @@ impl Probe {
                         write(&path, account.as_ref()).map_err(Error::path("write and sync", &path))
                     }
                     ProbeTask::ClusterMarker { cluster, proven } => {
-                        data_dir::check_or_mark(&options, account.as_ref(), &cluster, proven).map(|()| RpcReply::Ok)
+                        data_dir::claim_data_dir(&options, account.as_ref(), &cluster, proven).map(|()| RpcReply::Ok)
                     }
                     ProbeTask::RepairWal => files::repair_wal(&options),
-                    ProbeTask::SkipTimelines { next, archive, skip_archiving: withdraw } => {
-                        files::skip_timelines(&options, next, archive, &withdraw)
+                    ProbeTask::SkipTimelines { next, archive, skip_archiving } => {
+                        files::skip_timelines(&options, next, archive, &skip_archiving)
                     }
                     ProbeTask::WriteFiles(all) => files::write_all(&options, account.as_ref(), &all).map(|()| RpcReply::Ok),
                 };

@@ -63,7 +63,7 @@ pub(crate) fn observe(pid: i32) -> Option<ObservedProcess> {
     Some(ObservedProcess { pid: Pid::from_raw(pid)?, parent: rest.next()?.parse().ok()?, zombie })
 }
 
-/// All descendants of `root`, nearest first.
+/// All descendants of `root`, parents before their children.
 pub(crate) fn descendants(root: Pid) -> Vec<ObservedProcess> {
     let all = all_processes();
     let mut found: Vec<ObservedProcess> = Vec::new();

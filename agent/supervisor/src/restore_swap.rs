@@ -40,11 +40,11 @@ pub(crate) fn swap_in(
         return Ok(RpcReply::Ok);
     }
     if !exists(&next)? {
-        let ready = options.sibling(RESTORED);
-        if !use_restored || !exists(&ready)? || exists(&options.sibling(&format!("{RESTORED}{UNFINISHED}")))? {
+        let restored = options.sibling(RESTORED);
+        if !use_restored || !exists(&restored)? || exists(&options.sibling(&format!("{RESTORED}{UNFINISHED}")))? {
             return Ok(RpcReply::Absent);
         }
-        rename(&ready, &next)?;
+        rename(&restored, &next)?;
         sync_dir(options.data_parent())?;
     }
     write_durably(&next.join(INCARNATION_FILE), &format!("{to}\n"), account)?;
@@ -102,8 +102,8 @@ mod tests {
     #[test]
     fn restored_and_pre_restore_data_survive_repeated_undo_and_cancel() {
         let env = Fixture::new(&[("", "old"), (".restored", "backup")]);
-        let check = |from_to, new, expected: &str| {
-            assert_eq!(env.swap(from_to, new), Some(RpcReply::Ok));
+        let check = |from_to, use_restored, expected: &str| {
+            assert_eq!(env.swap(from_to, use_restored), Some(RpcReply::Ok));
             assert_eq!(env.content(""), expected);
         };
         check((0, 1), true, "backup");

@@ -39,7 +39,7 @@ const HISTORY_MAX: u64 = 1 << 20;
 const LONG_HEADER: u64 = 40;
 
 /// The leading bytes of `XLogPageHeaderData` that identify a page.
-const HEADER: u64 = 16;
+const PAGE_ID_LEN: u64 = 16;
 
 /// The unit that a disk writes atomically.
 const SECTOR: usize = 512;
@@ -176,7 +176,7 @@ fn complete_segment(name: SegmentName, child: &Path, parent: &Path, fork: u64) -
     let Some(layout) = source.layout()? else { return Ok(Some(0)) };
     let pages = shared.div_ceil(layout.page_size);
     for page in 0..pages {
-        if !layout.is_written(&source, page, &source.read(page * layout.page_size, HEADER)?) {
+        if !layout.is_written(&source, page, &source.read(page * layout.page_size, PAGE_ID_LEN)?) {
             return Ok(Some(0));
         }
     }
@@ -219,7 +219,7 @@ fn open(path: &Path, write: bool) -> Result<File, Error> {
 struct Segment<'p> {
     path: &'p Path,
     file: File,
-    /// Bytes.
+    /// The file size in bytes.
     size: u64,
     /// The LSN of its first byte.
     start_lsn: u64,
@@ -239,9 +239,9 @@ impl<'p> Segment<'p> {
         let file = open(path, write)?;
         let meta = file.metadata().map_err(Error::path("inspect", path))?;
         let size = meta.len();
-        let begin = (u64::from(name.high) << 32) + u64::from(name.low) * size;
+        let start_lsn = (u64::from(name.high) << 32) + u64::from(name.low) * size;
         let is_segment = meta.is_file() && size.is_power_of_two() && (1 << 20..=1 << 30).contains(&size);
-        Ok(is_segment.then_some(Self { path, file, size, start_lsn: begin }))
+        Ok(is_segment.then_some(Self { path, file, size, start_lsn }))
     }
 
     fn read(&self, offset: u64, bytes: u64) -> Result<Vec<u8>, Error> {

@@ -77,7 +77,7 @@ fn perform(task: Task, options: &Options, account: Option<&Account>) -> Result<R
         Task::StageExternalFiles { dirs, dry_run } => data_dir::stage_external_files(options, account, &dirs, dry_run),
         Task::PrepareTablespaces { dirs } => data_dir::prepare_tablespaces(options, account, &dirs),
         Task::SwapIn => data_dir::swap_in(options),
-        Task::SwapRestoredData { from, to, use_restored: new } => restore_swap::swap_in(options, account, (from, to), new),
+        Task::SwapRestoredData { from, to, use_restored } => restore_swap::swap_in(options, account, (from, to), use_restored),
         Task::RemoveOld => data_dir::remove_old(options),
         Task::RemoveScratch => data_dir::remove_scratch(options),
         Task::FindScripts { dir } => files::find_scripts(options, dir.as_deref()),

@@ -21,7 +21,7 @@ pub(super) struct HeartbeatSchedule {
     slow_interval: Duration,
     last_sent: Option<Instant>,
     /// Remaining heartbeats at the fast rate.
-    fast_left: u32,
+    fast_heartbeats_left: u32,
 }
 
 impl HeartbeatSchedule {
@@ -29,18 +29,18 @@ impl HeartbeatSchedule {
         let fast_interval = Duration::from_millis(timings.heartbeat_ms);
         // Slightly more than half the lease renewal interval, and less than the silence that starts a follower's election timer.
         let slow_interval = (fast_interval * 11 / 4).min(Duration::from_millis(timings.election_min_ms * 11 / 12));
-        Self { fast_interval, slow_interval, last_sent: None, fast_left: 0 }
+        Self { fast_interval, slow_interval, last_sent: None, fast_heartbeats_left: 0 }
     }
 
     /// When the next heartbeat is due. `acked` is the send time of the newest message that all members acknowledged.
     pub(super) fn next_due(&self, now: Instant, acked: Option<Instant>) -> Instant {
         let earliest = self.last_sent.map_or(now, |sent| sent + self.fast_interval);
-        acked.filter(|_| self.fast_left == 0).map_or(earliest, |acked| earliest.max(acked + self.slow_interval))
+        acked.filter(|_| self.fast_heartbeats_left == 0).map_or(earliest, |acked| earliest.max(acked + self.slow_interval))
     }
 
     pub(super) fn record_sent(&mut self, due: Instant, now: Instant) {
         let late = now.saturating_duration_since(due) > self.fast_interval / 2;
-        self.fast_left = if late { FAST_HEARTBEATS } else { self.fast_left.saturating_sub(1) };
+        self.fast_heartbeats_left = if late { FAST_HEARTBEATS } else { self.fast_heartbeats_left.saturating_sub(1) };
         self.last_sent = Some(now);
     }
 }

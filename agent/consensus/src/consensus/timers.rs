@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!   leader      this module sends heartbeats by the [`HeartbeatSchedule`]                             ticker off
-//!   follower    hears its leader: no election is due for as long as the shortest time-out             ticker off
+//!   follower    hears its leader: no election is due for the minimum election timeout                 ticker off
 //!               silence ─► ticker on, until a leader is heard again
 //! ```
 

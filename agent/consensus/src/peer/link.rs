@@ -124,11 +124,11 @@ impl Link {
         let exchange = async {
             let stream = TokioIo::new(self.dial().await.map_err(unreachable)?);
             let handshake = http1::Builder::new().max_buf_size(STREAM_BUFFER).handshake(stream).await;
-            let (mut connection, http) = handshake.map_err(|error| unreachable(error.to_string()))?;
+            let (mut sender, http) = handshake.map_err(|error| unreachable(error.to_string()))?;
             // This task ends with the response body, and its errors reach the body's reader.
             tokio::spawn(http);
             let request = self.request(Method::GET, path, Bytes::new(), timeout).map_err(unreachable)?;
-            connection.send_request(request).await.map_err(|error| CallError::Broken { to: self.to, reason: error.to_string() })
+            sender.send_request(request).await.map_err(|error| CallError::Broken { to: self.to, reason: error.to_string() })
         };
         tokio::time::timeout(timeout, exchange).await.map_err(|_| CallError::Timeout { to: self.to, after: timeout })?
     }

@@ -25,13 +25,13 @@ type Backoffs = BTreeMap<(MemberId, TrafficClass), (u32, u32)>;
 /// Opens missing connections in rounds: at each leader change, and every `period` while one is missing. `period` is also the
 /// connect timeout. A failing link skips 1, 2, 4 … rounds. Ends when Raft stops.
 pub(crate) async fn keep_connected(peers: Arc<Peers>, mut leadership: watch::Receiver<Leadership>, period: Duration) {
-    let mut failed = Backoffs::new();
+    let mut backoffs = Backoffs::new();
     loop {
         let is_leader = leadership.borrow_and_update().leader == Some(peers.own_id);
-        connect_missing(&peers, is_leader, &mut failed, period).await;
+        connect_missing(&peers, is_leader, &mut backoffs, period).await;
         let missing = async {
             sleep(period).await;
-            if failed.is_empty() {
+            if backoffs.is_empty() {
                 let _timed_out = timeout(IDLE_INTERVAL, peers.changed.notified()).await;
             }
         };
@@ -42,27 +42,27 @@ pub(crate) async fn keep_connected(peers: Arc<Peers>, mut leadership: watch::Rec
     }
 }
 
-async fn connect_missing(peers: &Peers, is_leader: bool, failed: &mut Backoffs, deadline: Duration) {
+async fn connect_missing(peers: &Peers, is_leader: bool, backoffs: &mut Backoffs, connect_timeout: Duration) {
     let others = peers.address_book().members().into_iter().filter(|member| *member != peers.own_id);
     let mut due = Vec::new();
     for (member, class) in others.flat_map(|member| TrafficClass::ALL.map(|class| (member, class))) {
-        match failed.get_mut(&(member, class)) {
+        match backoffs.get_mut(&(member, class)) {
             _ if class != TrafficClass::Control && !is_leader => {
                 peers.link(member, class).clear();
-                failed.remove(&(member, class));
+                backoffs.remove(&(member, class));
             }
             Some((left, _)) if *left > 0 => *left -= 1,
             _ => due.push((member, class)),
         }
     }
     let connect =
-        |&(member, class): &(MemberId, TrafficClass)| async move { peers.link(member, class).preconnect(deadline).await };
+        |&(member, class): &(MemberId, TrafficClass)| async move { peers.link(member, class).preconnect(connect_timeout).await };
     let results = join_all(due.iter().map(connect)).await;
     for (key, result) in due.into_iter().zip(results) {
-        let before = failed.remove(&key).map_or(0, |(_, rounds)| rounds);
+        let before = backoffs.remove(&key).map_or(0, |(_, rounds)| rounds);
         if let Err(reason) = result {
             let rounds = (before * 2).clamp(1, MAX_SKIPPED_ROUNDS);
-            failed.insert(key, (rounds, rounds));
+            backoffs.insert(key, (rounds, rounds));
             tracing::debug!(to = %key.0, class = ?key.1, reason, "Cannot open a connection in advance");
         }
     }

@@ -132,7 +132,7 @@ impl Server {
     async fn serve_connection(self: Arc<Self>, stream: TcpStream, slot: Slot, callers: &Arc<Limiter>) -> Result<(), String> {
         socket::configure(&stream, self.dead_peer_timeout).map_err(|error| error.to_string())?;
         let socket = stream.as_fd().try_clone_to_owned().map_err(|error| error.to_string())?;
-        let (revision, config) = self.tls.server_with_revision();
+        let (revision, config) = self.tls.server_config_with_revision();
         // Boxed, so that an idle task holds no memory for a handshake or a request.
         let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, Box::pin(TlsAcceptor::from(config).accept(stream)));
         let stream = tokio::select! {
@@ -147,11 +147,11 @@ impl Server {
             Holder::Client => return Err(format!("{name} is not a member")),
         };
         let chain = chain.map(<[_]>::to_vec).unwrap_or_default();
-        let own_slot = callers
+        let member_slot = callers
             .acquire(limiter_key(self.quota_id(member)))
             .ok_or_else(|| format!("{name} has too many active connections"))?;
         drop(slot);
-        let caller = Caller { member, socket, chain, verified_revision: AtomicU64::new(revision), slot: own_slot };
+        let caller = Caller { member, socket, chain, verified_revision: AtomicU64::new(revision), slot: member_slot };
         tokio::select! {
             served = serve(stream, |request| self.handle(&caller, request)) => served.map_err(|error| error.to_string()),
             () = caller.slot.evicted() => Err(format!("{name} has too many connections")),

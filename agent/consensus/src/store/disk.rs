@@ -78,7 +78,7 @@ pub(crate) struct WriteLatency {
 pub(crate) struct Disk {
     jobs: Sender<Job>,
     queue_slots: Arc<Semaphore>,
-    times: Arc<WriteLatency>,
+    latency: Arc<WriteLatency>,
     failure: watch::Receiver<Option<String>>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -93,7 +93,7 @@ enum Job {
 
 struct Writer {
     database: Database,
-    times: Arc<WriteLatency>,
+    latency: Arc<WriteLatency>,
     failure: watch::Sender<Option<String>>,
     deferred_change: Option<Change>,
 }
@@ -116,11 +116,11 @@ impl Disk {
         let contents = read_all(&database)?;
         let (jobs, receiver) = mpsc::channel();
         let (failure_sender, failure) = watch::channel(None);
-        let times = Arc::new(WriteLatency::default());
-        let writer = Writer { database, times: Arc::clone(&times), failure: failure_sender, deferred_change: None };
+        let latency = Arc::new(WriteLatency::default());
+        let writer = Writer { database, latency: Arc::clone(&latency), failure: failure_sender, deferred_change: None };
         let thread = std::thread::Builder::new().name("raft-disk".to_owned()).spawn(move || writer.run(&receiver))?;
         let queue_slots = Arc::new(Semaphore::new(QUEUE_MAX));
-        Ok((Self { jobs, queue_slots, times, failure, thread: Mutex::new(Some(thread)) }, contents))
+        Ok((Self { jobs, queue_slots, latency, failure, thread: Mutex::new(Some(thread)) }, contents))
     }
 
     /// Queues a change. The writer thread calls `done` once it is on disk. Waits only if the queue is full.
@@ -166,7 +166,7 @@ impl Disk {
     }
 
     pub(crate) fn write_latency(&self) -> Arc<WriteLatency> {
-        Arc::clone(&self.times)
+        Arc::clone(&self.latency)
     }
 
     /// Becomes `Some(reason)` when a write fails, and stays so.
@@ -258,7 +258,7 @@ impl Writer {
         let change = change.merge(self.deferred_change.take());
         let started = Instant::now();
         let result = commit(&self.database, &change);
-        self.times.record(started.elapsed());
+        self.latency.record(started.elapsed());
         result.map_err(|error| {
             let reason = format!("write the Raft log: {error}");
             self.failure.send_replace(Some(reason.clone()));

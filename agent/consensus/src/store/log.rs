@@ -55,7 +55,7 @@ impl LogStore {
 
     /// Whether nothing was ever written: no vote and no entry.
     pub(crate) fn is_empty(&self) -> io::Result<bool> {
-        let mirror = self.read()?;
+        let mirror = self.read_mirror()?;
         Ok(mirror.vote.is_none() && mirror.log.is_empty() && mirror.purged.is_none())
     }
 
@@ -66,7 +66,7 @@ impl LogStore {
 
     /// Whether `vote` is the latest vote and is on disk.
     pub(crate) fn has_vote(&self, vote: &Vote) -> bool {
-        self.read().is_ok_and(|mirror| mirror.vote.as_ref() == Some(vote))
+        self.read_mirror().is_ok_and(|mirror| mirror.vote.as_ref() == Some(vote))
     }
 
     /// Appends entries and sets the vote, in one transaction. No Raft instance may be using the log.
@@ -78,11 +78,11 @@ impl LogStore {
         self.disk.write(change).await
     }
 
-    fn read(&self) -> io::Result<RwLockReadGuard<'_, Mirror>> {
+    fn read_mirror(&self) -> io::Result<RwLockReadGuard<'_, Mirror>> {
         self.mirror.read().map_err(|_| io::Error::other("the Raft log's memory is poisoned by a panic"))
     }
 
-    fn edit(&self) -> io::Result<RwLockWriteGuard<'_, Mirror>> {
+    fn write_mirror(&self) -> io::Result<RwLockWriteGuard<'_, Mirror>> {
         self.mirror.write().map_err(|_| io::Error::other("the Raft log's memory is poisoned by a panic"))
     }
 }
@@ -92,11 +92,11 @@ impl RaftLogReader<Types> for LogStore {
         &mut self,
         range: RB,
     ) -> io::Result<Vec<Entry>> {
-        self.read()?.log.range(range).map(|(index, (_, bytes))| decode_entry(*index, bytes)).collect()
+        self.read_mirror()?.log.range(range).map(|(index, (_, bytes))| decode_entry(*index, bytes)).collect()
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<VoteOf<Types>>> {
-        Ok(self.read()?.vote)
+        Ok(self.read_mirror()?.vote)
     }
 }
 
@@ -104,7 +104,7 @@ impl RaftLogStorage<Types> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
-        let mirror = self.read()?;
+        let mirror = self.read_mirror()?;
         let last = mirror.log.values().next_back().map(|(id, _)| *id).or(mirror.purged);
         Ok(LogState { last_purged_log_id: mirror.purged, last_log_id: last })
     }
@@ -115,7 +115,7 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn save_vote(&mut self, vote: &VoteOf<Types>) -> io::Result<()> {
         self.disk.write(Change::meta_record(VOTE, encode(vote)?)).await?;
-        self.edit()?.vote = Some(*vote);
+        self.write_mirror()?.vote = Some(*vote);
         Ok(())
     }
 
@@ -123,12 +123,12 @@ impl RaftLogStorage<Types> for LogStore {
     /// next term restores it before any decision depends on it.
     async fn save_committed(&mut self, committed: Option<LogIdOf<Types>>) -> io::Result<()> {
         let Some(committed) = committed else { return Ok(()) };
-        self.edit()?.committed = Some(committed);
+        self.write_mirror()?.committed = Some(committed);
         self.disk.write_lazily(Change::meta_record(COMMITTED, encode(&committed)?)).await
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogIdOf<Types>>> {
-        Ok(self.read()?.committed)
+        Ok(self.read_mirror()?.committed)
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
@@ -138,7 +138,7 @@ impl RaftLogStorage<Types> for LogStore {
     {
         let mut change = Change::default();
         {
-            let mut mirror = self.edit()?;
+            let mut mirror = self.write_mirror()?;
             for entry in entries {
                 let (id, bytes) = (entry.log_id(), encode(&entry)?);
                 mirror.log.insert(id.index, (id, bytes.clone()));
@@ -152,14 +152,14 @@ impl RaftLogStorage<Types> for LogStore {
     /// writes stay ordered after it.
     async fn truncate_after(&mut self, last_log_id: Option<LogIdOf<Types>>) -> io::Result<()> {
         let from = last_log_id.map_or(0, |last| last.index + 1);
-        self.edit()?.log.split_off(&from);
+        self.write_mirror()?.log.split_off(&from);
         let remove = Some((Bound::Included(from), Bound::Unbounded));
         self.disk.enqueue(Change { remove, ..Change::default() }).await.map(drop)
     }
 
     async fn purge(&mut self, log_id: LogIdOf<Types>) -> io::Result<()> {
         {
-            let mut mirror = self.edit()?;
+            let mut mirror = self.write_mirror()?;
             mirror.log = mirror.log.split_off(&(log_id.index + 1));
             mirror.purged = Some(log_id);
         }

@@ -184,7 +184,7 @@ async fn failed_write_stops_raft_permanently() {
     let factory = NetworkFactory { peers, append_timeout: Duration::from_secs(1) };
     let raft = Raft::new(1, config, factory, log.clone(), machine).await.unwrap();
     raft.initialize(BTreeMap::from([(1, BasicNode::new("127.0.0.1:1"))])).await.unwrap();
-    raft.wait(Some(Duration::from_secs(10))).current_leader(1, "alone").await.unwrap();
+    raft.wait(Some(Duration::from_secs(10))).current_leader(1, "the only voter leads").await.unwrap();
     raft.client_write(Command::Pause { paused: true }).await.unwrap();
 
     faults.fails.store(true, Ordering::SeqCst);

@@ -46,7 +46,7 @@ async fn removed_member_cannot_propose_clone_or_rejoin_with_its_certificate() {
     let reply = member.call(MemberId(1), propose(true), TIMEOUT).await.unwrap();
     assert!(matches!(&reply, PeerReply::Failed(reason) if reason.contains("m4 was removed from the cluster")), "{reply:?}");
     assert!(!cluster.member(1).state().borrow().state.paused);
-    let Err(error) = member.fetch_clone(MemberId(1), TIMEOUT).await else { panic!("a copy was given") };
+    let Err(error) = member.fetch_clone(MemberId(1), TIMEOUT).await else { panic!("a removed member got a clone") };
     assert!(error.to_string().contains("m4 was removed"), "{error}");
     let join = Join {
         directory: 7,

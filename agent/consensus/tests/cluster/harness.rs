@@ -178,8 +178,8 @@ impl Cluster {
         for id in 1..=size {
             cluster.start(id).await;
         }
-        let first = (1..=voters).map(|id| (MemberId(id), cluster.addresses[&id].to_string())).collect();
-        cluster.members[&1].initialise(first).await.unwrap();
+        let initial_voters = (1..=voters).map(|id| (MemberId(id), cluster.addresses[&id].to_string())).collect();
+        cluster.members[&1].initialise(initial_voters).await.unwrap();
         cluster.leader_among(&(1..=voters).collect::<Vec<_>>()).await;
         cluster
     }

@@ -43,7 +43,7 @@ async fn leader_failure_causes_an_election() {
             _ = wait_leadership(b, |view| view.is_leader) => {}
         }
         let elapsed = started.elapsed();
-        println!("new leader {elapsed:?} after the old one was cut");
+        println!("new leader {elapsed:?} after the old one was isolated");
         slowest = slowest.max(elapsed);
         let next = cluster.leader_among(&others).await;
         assert!(cluster.member(next).leadership().borrow().term > term);
@@ -66,7 +66,7 @@ async fn leadership_is_transferred_on_request() {
         let to = MemberId(leader % 3 + 1);
         let started = Instant::now();
         cluster.member(leader).transfer_leadership(to, TIMEOUT).await.unwrap();
-        println!("handed over in {:?}", started.elapsed());
+        println!("transferred in {:?}", started.elapsed());
         assert_eq!(cluster.leader().await, to.0);
         assert!(cluster.member(leader).transfer_leadership(to, TIMEOUT).await.is_err());
     }

@@ -15,10 +15,10 @@ async fn replicated_state_survives_twenty_member_restarts() {
         assert!(cluster.member(1).propose(pause_command(paused), TIMEOUT).await.unwrap().is_done());
         let id = round % 3 + 1;
         let index = wait_state(cluster.member(id), |applied| applied.state.paused == paused).await.index;
-        let identity = cluster.member(id).identity().nonce;
+        let nonce = cluster.member(id).identity().nonce;
         cluster.stop(id).await;
         cluster.start(id).await;
-        assert_eq!(cluster.member(id).identity().nonce, identity);
+        assert_eq!(cluster.member(id).identity().nonce, nonce);
         assert!(!cluster.member(id).was_empty());
         cluster.member(id).wait_for_recovery(TIMEOUT).await.unwrap();
         let applied = wait_state(cluster.member(id), |applied| applied.index >= index).await;

@@ -148,11 +148,11 @@ async fn diverged_former_primary_is_recloned_and_can_be_promoted() {
     assert!(cluster.position(2).await.contains(&cluster.position(0).await), "the donor contains the clone's position");
     cluster.follow(0, 1, true).await.expect("follow");
     insert(&mut app, 4).await.expect("write");
-    let all = cluster.position(1).await;
-    cluster.wait_position(0, &all).await;
-    let ((copy, _), (third, _)) = (cluster.timed_freeze_receiver(0).await, cluster.timed_freeze_receiver(2).await);
-    assert!(copy.position.contains(&third.position), "{copy:?} {third:?}");
-    assert!(copy.position.contains(&all), "the clone has the whole history: {copy:?}, {all}");
+    let written = cluster.position(1).await;
+    cluster.wait_position(0, &written).await;
+    let ((cloned, _), (third, _)) = (cluster.timed_freeze_receiver(0).await, cluster.timed_freeze_receiver(2).await);
+    assert!(cloned.position.contains(&third.position), "{cloned:?} {third:?}");
+    assert!(cloned.position.contains(&written), "the clone has the whole history: {cloned:?}, {written}");
     cluster.members[1].host.kill9();
     cluster.engine(0).promote(&cluster.sync_rule(0), TIMEOUT).await.expect("promote the clone");
     cluster.follow(2, 0, true).await.expect("m3 follows the clone");
@@ -234,7 +234,7 @@ async fn fence_releases_no_waiting_commit_and_closes_all_sessions() {
     assert!(waiter.await.expect("the waiter").is_err(), "the waiting commit must not be acknowledged");
     cluster.members[1].host.kill9();
     cluster.start(1).await;
-    let receiver = cluster.status(1).await.receiver.expect("a channel");
+    let receiver = cluster.status(1).await.receiver.expect("a receiver");
     assert!(!receiver.connected, "a frozen replica receives nothing after a restart: {receiver:?}");
 }
 
@@ -255,7 +255,7 @@ async fn primary_reports_and_changes_which_replicas_acknowledge_commits() {
     cluster.follow(2, 0, false).await.expect("m3 leaves the sync set");
     cluster.wait_attached(0, &[(2, true), (3, false)]).await;
     // A later password policy that Regent's password violates must not lock a member out.
-    run(&mut cluster.admin(0).await, "INSTALL SONAME 'simple_password_check'").await.expect("a policy");
+    run(&mut cluster.admin(0).await, "INSTALL SONAME 'simple_password_check'").await.expect("set a password policy");
     let started = Instant::now();
     primary.exclude_replica(MemberId(2), TIMEOUT).await.expect("exclude m2");
     println!("exclude: {:.1?}", started.elapsed());
@@ -263,8 +263,8 @@ async fn primary_reports_and_changes_which_replicas_acknowledge_commits() {
     assert!(insert_blocks(&mut app, 2).await, "a replica outside of the sync set acknowledges nothing");
     let mut admin = cluster.admin(0).await;
     let markers = "SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE 'REPLACE INTO regent.marker%'";
-    // Retry, because a slow connection may use up the timeout before `confirm_rule` starts its test write to `regent.marker`.
-    until("a marker that waits", async || {
+    // Retry, because a slow connection may use up the timeout before `confirm_sync_rule` writes to `regent.marker`.
+    until("a blocked marker write", async || {
         let error = primary.confirm_sync_rule(2 * SECOND).await.expect_err("no replica acknowledges");
         assert_eq!(error.fault, Fault::Timeout, "{error}");
         if query_int(&mut admin, markers).await == 0 { Err("none".to_owned()) } else { Ok(()) }
@@ -283,7 +283,7 @@ async fn primary_reports_and_changes_which_replicas_acknowledge_commits() {
     let waiter = tokio::spawn(async move { insert(&mut waiting, 10).await });
     cluster.wait_blocked_commit(0).await;
     assert!(!waiter.is_finished());
-    primary.set_sync_rule(&SyncRule::none(), TIMEOUT).await.expect("release");
+    primary.set_sync_rule(&SyncRule::none(), TIMEOUT).await.expect("switch to async");
     tokio::time::timeout(TIMEOUT, waiter)
         .await
         .in_time("released")
@@ -300,7 +300,7 @@ async fn faults_are_classified_and_agent_connects_at_max_connections() {
     let clients = cluster.exhaust_connections(0).await;
     // Also take the extra connection that the server reserves for administrators.
     let _last = cluster.reserved_connection(0).await;
-    assert_eq!(primary.probe_connect(TIMEOUT).await.expect_err("full").fault, Fault::TooManyConnections);
+    assert_eq!(primary.probe_connect(TIMEOUT).await.expect_err("max_connections").fault, Fault::TooManyConnections);
     primary.status(TIMEOUT).await.expect("status by the extra port");
     primary.probe_write(TIMEOUT).await.expect("write by the extra port");
     drop(clients);
@@ -309,8 +309,8 @@ async fn faults_are_classified_and_agent_connects_at_max_connections() {
     assert_eq!(wrong.status(TIMEOUT).await.expect_err("a wrong password").fault, Fault::Denied);
     let unreachable = Mariadb::new(Config { admin_port: cluster.ports.unused(), ..config.clone() }).expect("an engine");
     assert_eq!(unreachable.status(TIMEOUT).await.expect_err("a closed port").fault, Fault::Unreachable);
-    let owned = Config { server_settings: vec![("sync-binlog".into(), "0".into())], ..config.clone() };
-    assert_eq!(Mariadb::new(owned).expect_err("a managed setting").fault, Fault::Refused);
+    let conflicting = Config { server_settings: vec![("sync-binlog".into(), "0".into())], ..config.clone() };
+    assert_eq!(Mariadb::new(conflicting).expect_err("a managed setting").fault, Fault::Refused);
 
     // A hung primary is reported as a timeout, and delays stopping a replica's receiver by at most the receiver's own timeout.
     cluster.members[0].host.suspend();

@@ -155,8 +155,8 @@ async fn lost_passwords_are_reset_and_servers_resume() {
 async fn user_settings_and_policies_do_not_affect_agent_sessions_or_accounts() {
     let policy = "INSTALL COMPONENT 'file://component_validate_password'; SET GLOBAL authentication_policy = '*,*,', \
          GLOBAL password_require_current = ON, GLOBAL default_password_lifetime = 1";
-    let writes = ["SET GLOBAL super_read_only = OFF", "SET GLOBAL super_read_only = ON"];
-    let cluster = support::user_settings::check(&USER_SETTINGS, "mysql-settings", policy, writes).await;
+    let unlock_and_lock = ["SET GLOBAL super_read_only = OFF", "SET GLOBAL super_read_only = ON"];
+    let cluster = support::user_settings::check(&USER_SETTINGS, "mysql-settings", policy, unlock_and_lock).await;
 
     // A client without TLS can still log in after the change of primary.
     let config = &cluster.members[0].config;

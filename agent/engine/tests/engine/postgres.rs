@@ -62,7 +62,7 @@ async fn new_database_and_its_clone_have_the_documented_wal_sizes() {
     let cluster = Cluster::new("pg-wal-space", 2).await;
     for member in &cluster.members {
         let sql = "SELECT current_setting('min_wal_size') || ' ' || current_setting('max_wal_size')";
-        let sizes: String = sqlx::query_scalar(sql).fetch_one(&mut cluster::superuser(member.port).await).await.expect("ask");
+        let sizes: String = sqlx::query_scalar(sql).fetch_one(&mut cluster::superuser(member.port).await).await.expect("query");
         assert_eq!(sizes, "80MB 1GB");
     }
 }
@@ -79,7 +79,7 @@ async fn promotion_right_after_a_primary_crash_does_not_stall() {
         let member = &cluster.members[new];
         // Stop the receiver and promote right after the primary dies, as the agent does. That is when PostgreSQL can miss a
         // single promote request.
-        member.engine.freeze_receiver(&member.host, None, TIMEOUT).await.expect("freeze");
+        member.engine.freeze_receiver(&member.host, None, TIMEOUT).await.expect("stop the receiver");
         if let Err(error) = member.engine.promote(&SyncRule::none(), TIMEOUT).await {
             panic!("promote: {error}; the server's log ends with:\n{}", member.host.log_tail());
         }
@@ -104,26 +104,26 @@ async fn switchover_loses_no_write_and_former_primary_follows_without_reclone() 
         let (old, new) = (cluster.primary, cluster.replicas()[0]);
         let started = Instant::now();
         cluster.members[old].engine.prepare_stop(TIMEOUT).await.expect("checkpoint");
-        let gap = Instant::now();
+        let downtime_start = Instant::now();
         assert_eq!(cluster.members[old].engine.demote(TIMEOUT).await, Ok(Demoted::StopIt));
         cluster.members[old].stop().await;
-        let stopped = gap.elapsed();
-        let last =
+        let stopped = downtime_start.elapsed();
+        let final_position =
             cluster.members[old].engine.stopped_position(&cluster.members[old].host).await.expect("read the final position");
-        let last = last.expect("a clean stop");
+        let final_position = final_position.expect("a clean stop");
         let target = &cluster.members[new];
-        let state = target.engine.freeze_receiver(&target.host, Some(&last), TIMEOUT).await.expect("freeze");
-        assert!(state.position.contains(&last), "round {round}: the target holds {} and not {last}", state.position);
-        let frozen = gap.elapsed();
+        let state = target.engine.freeze_receiver(&target.host, Some(&final_position), TIMEOUT).await.expect("stop the receiver");
+        assert!(state.position.contains(&final_position), "round {round}: {} lacks {final_position}", state.position);
+        let frozen = downtime_start.elapsed();
         target.engine.promote(&target.sync_rule(1, 3), TIMEOUT).await.expect("promote");
         println!(
             "switchover: stopped {stopped:?}, frozen {frozen:?}, writable {:?}, whole {:?}",
-            gap.elapsed(),
+            downtime_start.elapsed(),
             started.elapsed()
         );
         cluster.primary = new;
         writers.port.store(u64::from(cluster.members[new].port), Ordering::Relaxed);
-        let third = cluster.replicas().into_iter().find(|index| *index != old).expect("a third");
+        let third = cluster.replicas().into_iter().find(|index| *index != old).expect("a third member");
         cluster.follow(third, true).await;
         assert!(cluster.rejoin(old).await, "the former primary has not diverged");
         cluster.wait_attached(0).await;
@@ -136,9 +136,9 @@ async fn a_former_primary_with_writes_beyond_the_fork_has_diverged() {
     let mut cluster = Cluster::new("pg-fork", 2).await;
     // The replica stops receiving, and the primary keeps writing.
     cluster.members[1].freeze_receiver().await;
-    cluster.members[0].engine.set_sync_rule(&SyncRule::none(), TIMEOUT).await.expect("release");
+    cluster.members[0].engine.set_sync_rule(&SyncRule::none(), TIMEOUT).await.expect("switch to async");
     let writers = Writers::new(cluster.members[0].port, 2);
-    writers.wait_for_writes(50, "alone").await;
+    writers.wait_for_writes(50, "without the replica").await;
     writers.stop_and_verify().await;
     cluster.members[0].kill_tree();
     cluster.members[1].engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
@@ -159,7 +159,7 @@ async fn a_former_primary_with_writes_beyond_the_fork_has_diverged() {
         if receiver.diverged { Ok(receiver.error) } else { Err(format!("{receiver:?}\n{}", cluster.logs())) }
     })
     .await;
-    println!("found out after {:?}: {error}", started.elapsed());
+    println!("divergence detected after {:?}: {error}", started.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -188,28 +188,28 @@ async fn primary_falls_back_to_async_returns_to_sync_and_excludes_a_replica() {
     primary.engine.probe_write(TIMEOUT).await.expect("a local write does not wait");
     let refused = primary.engine.confirm_sync_rule(Duration::from_millis(300)).await.expect_err("no replica acknowledges");
     assert_eq!(refused.fault, Fault::Timeout, "{refused}");
-    primary.engine.set_sync_rule(&SyncRule::none(), TIMEOUT).await.expect("release");
+    primary.engine.set_sync_rule(&SyncRule::none(), TIMEOUT).await.expect("switch to async");
     writers.wait_for_writes(50, "degraded").await;
-    assert!(primary.engine.connected_replicas(TIMEOUT).await.expect("attached").iter().all(|replica| !replica.acknowledges));
+    assert!(primary.engine.connected_replicas(TIMEOUT).await.expect("list replicas").iter().all(|replica| !replica.acknowledges));
     // Return to sync mode: enable acknowledgements, set and confirm the sync rule, and check that both replicas have the
     // confirmed LSN.
     cluster.follow(1, true).await;
     cluster.follow(2, true).await;
     cluster.wait_attached(0).await;
-    primary.engine.set_sync_rule(&primary.sync_rule(2, 3), TIMEOUT).await.expect("set the rule");
+    primary.engine.set_sync_rule(&primary.sync_rule(2, 3), TIMEOUT).await.expect("set the sync rule");
     let min_lsn = primary.engine.confirm_sync_rule(TIMEOUT).await.expect("confirm the sync rule");
     for index in [1, 2] {
         let received = cluster.members[index].engine.status(TIMEOUT).await.expect("status").position;
         assert!(received.contains(&min_lsn), "with two acks, both replicas need {min_lsn}, not {received}");
     }
     // An excluded replica cannot reattach by itself.
-    primary.engine.set_sync_rule(&primary.sync_rule(1, 3), TIMEOUT).await.expect("set the rule");
+    primary.engine.set_sync_rule(&primary.sync_rule(1, 3), TIMEOUT).await.expect("set the sync rule");
     let mut rewind = tls::plain_login(primary.port).await.expect("a session like pg_rewind's");
     primary.engine.exclude_replica(MemberId(2), TIMEOUT).await.expect("exclude");
     sqlx::raw_sql("SELECT 1").execute(&mut rewind).await.expect("a session that cannot acknowledge survives");
     drop(rewind);
     tokio::time::sleep(Duration::from_millis(500)).await;
-    let attached = primary.engine.connected_replicas(TIMEOUT).await.expect("attached");
+    let attached = primary.engine.connected_replicas(TIMEOUT).await.expect("list replicas");
     assert!(attached.iter().all(|replica| replica.member != MemberId(2)), "{attached:?}");
     writers.wait_for_writes(50, "with one replica").await;
     primary.engine.include_replica(MemberId(2), TIMEOUT).await.expect("include");
@@ -231,7 +231,7 @@ async fn receiver_stopped_for_failover_stays_stopped_after_a_restart() {
     let (primary, replica) = (&cluster.members[0], &cluster.members[1]);
     let frozen = replica.freeze_receiver().await.position;
     assert_eq!(replica.freeze_receiver().await.position, frozen, "freezing is safe to repeat");
-    primary.engine.set_sync_rule(&SyncRule::none(), TIMEOUT).await.expect("release");
+    primary.engine.set_sync_rule(&SyncRule::none(), TIMEOUT).await.expect("switch to async");
     let writers = Writers::new(primary.port, 2);
     writers.wait_for_writes(50, "without the replica").await;
     replica.kill_tree();
@@ -242,9 +242,9 @@ async fn receiver_stopped_for_failover_stays_stopped_after_a_restart() {
     let status = replica.engine.status(TIMEOUT).await.expect("status");
     assert!(!status.writable && !status.open && status.receiver.is_none(), "{status:?}");
     assert!(connect_app(replica.port).await.is_err(), "a restarted server refuses clients");
-    replica.engine.admit_clients(true, TIMEOUT).await.expect("open");
+    replica.engine.admit_clients(true, TIMEOUT).await.expect("admit clients");
     let reader = connect_app(replica.port).await.expect("an admitted client");
-    replica.engine.admit_clients(false, TIMEOUT).await.expect("close");
+    replica.engine.admit_clients(false, TIMEOUT).await.expect("refuse clients");
     assert!(connect_app(replica.port).await.is_err(), "clients are refused again");
     drop(reader);
     cluster.follow(1, true).await;
@@ -300,7 +300,7 @@ async fn server_errors_map_to_the_right_fault_kind() {
     assert_eq!(hang.fault, Fault::Timeout, "{hang}");
     primary.host.resume();
     primary.engine.probe_connect(TIMEOUT).await.expect("the server has resumed");
-    primary.engine.probe_liveness(TIMEOUT).await.expect("it answers");
+    primary.engine.probe_liveness(TIMEOUT).await.expect("a liveness probe");
     let twice = {
         primary.stop().await;
         primary.engine.initialise(&primary.host, &[MemberId(1)]).await.expect_err("in use")
@@ -339,7 +339,7 @@ async fn replica_with_lower_settings_than_its_primary_reports_it_and_recovers_on
     engine.follow(&cluster.upstream(true), TIMEOUT).await.expect("follow");
     cluster.wait_attached(0).await;
     cluster.members[0].stop().await;
-    engine.freeze_receiver(&next.host, None, TIMEOUT).await.expect("freeze");
+    engine.freeze_receiver(&next.host, None, TIMEOUT).await.expect("stop the receiver");
     engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     cluster.primary = 1;
 

@@ -40,8 +40,8 @@ pub fn truncate_prepared(data_dir: &Path, former_primary: &FormerPrimary) -> Res
     if read(&data_dir.join(START_MARKER))? == newest_binlog(data_dir)? {
         return Ok(Some(0));
     }
-    let mut reader = EventClassifier { data_dir, former_primary, last_sequence: former_primary.successor_holds };
-    let Some(mut tail) = UnackedTail::find(data_dir, |event| reader.classify(event))? else { return Ok(Some(0)) };
+    let mut classifier = EventClassifier { data_dir, former_primary, last_sequence: former_primary.successor_holds };
+    let Some(mut tail) = UnackedTail::find(data_dir, |event| classifier.classify(event))? else { return Ok(Some(0)) };
     let Some((name, end)) = &former_primary.committed else { return Ok(None) };
     // Binlog names sort in numeric order only if they have the same length.
     if name.len() != tail.name.len() || (name, *end) > (&tail.name, tail.truncation.offset) {
@@ -90,10 +90,11 @@ impl EventClassifier<'_> {
         let (database, rest) = plain_name(body.get(8..)?)?;
         let (table, _) = plain_name(rest)?;
         let dir = self.data_dir.join(database);
-        let is_part = |name: &str| name.strip_prefix(table).is_some_and(|rest| rest.starts_with("#P#") && rest.ends_with(".ibd"));
-        let has_parts =
-            || fs::read_dir(&dir).into_iter().flatten().flatten().any(|file| is_part(&file.file_name().to_string_lossy()));
-        (dir.join(format!("{table}.ibd")).exists() || has_parts()).then_some(())
+        let is_partition =
+            |name: &str| name.strip_prefix(table).is_some_and(|rest| rest.starts_with("#P#") && rest.ends_with(".ibd"));
+        let has_partitions =
+            || fs::read_dir(&dir).into_iter().flatten().flatten().any(|file| is_partition(&file.file_name().to_string_lossy()));
+        (dir.join(format!("{table}.ibd")).exists() || has_partitions()).then_some(())
     }
 }
 
@@ -127,14 +128,14 @@ mod tests {
     fn removed_count(log: &[Vec<u8>], successor_holds: u64, committed: Option<(&str, u64)>, setup: fn(&Path)) -> Option<u64> {
         let former_primary =
             FormerPrimary { server: 1, successor_holds, committed: committed.map(|(name, end)| (name.to_owned(), end)) };
-        let (cut, left) = fixtures::run_truncation(1, log, |dir| {
+        let (removed, left) = fixtures::run_truncation(1, log, |dir| {
             fs::create_dir(dir.join("d")).unwrap();
             ["i.ibd", "p#P#p0.ibd", "a.MAD"].iter().for_each(|file| fs::write(dir.join("d").join(file), "").unwrap());
             setup(dir);
             truncate_prepared(dir, &former_primary).unwrap()
         });
-        assert_eq!(left, log[..log.len() - usize::try_from(cut.unwrap_or(0)).unwrap()].concat().len());
-        cut
+        assert_eq!(left, log[..log.len() - usize::try_from(removed.unwrap_or(0)).unwrap()].concat().len());
+        removed
     }
 
     #[test]

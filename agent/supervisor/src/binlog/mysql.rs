@@ -12,7 +12,7 @@ use regent_logformat::binlog::uuid;
 /// Starts a transaction. The body has the flags (1 byte), the server UUID (16), the sequence number (8), and more.
 const GTID: u8 = 33;
 /// Anonymous and tagged GTID events, which this module cannot parse.
-const UNSUPPORTED: [u8; 2] = [34, 42];
+const UNSUPPORTED_GTIDS: [u8; 2] = [34, 42];
 
 /// The (first, last) sequence numbers of each server UUID.
 struct GtidRanges(BTreeMap<String, Vec<(u64, u64)>>);
@@ -33,7 +33,7 @@ fn classify(event: &Event<'_>, own: &str, gtids: &GtidRanges) -> Action {
     match (event.kind, event.body.get(1..17), event.body.get(17..25)) {
         (GTID, Some(server), Some(bytes)) if uuid(server) == own && !gtids.contains(own, number(bytes)) => Action::Remove,
         (GTID, Some(_), Some(_)) => Action::Keep,
-        (kind, ..) if kind == GTID || UNSUPPORTED.contains(&kind) => Action::Abort,
+        (kind, ..) if kind == GTID || UNSUPPORTED_GTIDS.contains(&kind) => Action::Abort,
         _ => Action::Neutral,
     }
 }
@@ -83,9 +83,9 @@ mod tests {
     fn run(flags: u8, log: &[Vec<u8>], gtids: &str) -> (u64, usize) {
         fixtures::run_truncation(flags, log, |dir| {
             std::fs::write(dir.join("auto.cnf"), format!("[auto]\nserver-uuid={OWN_UUID}\n")).unwrap();
-            let cut = truncate(dir, gtids).unwrap();
-            assert_eq!(dir.join("auto.cnf").exists(), cut == 0, "truncation must reset the server UUID so GTIDs are not reused");
-            cut
+            let removed = truncate(dir, gtids).unwrap();
+            assert_eq!(dir.join("auto.cnf").exists(), removed == 0, "a new server UUID must prevent GTID reuse");
+            removed
         })
     }
 

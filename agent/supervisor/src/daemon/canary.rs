@@ -1,4 +1,4 @@
-//! Early detection of a server crash.
+//! Early detection of a server crash, by watching two of its threads (the canary).
 //!
 //! The kernel reports a process exit only after freeing its memory and cancelling its asynchronous I/O: 15 to 60 ms for a
 //! database. All threads but the last, which cleans up, exit in the first millisecond. So two threads are watched. When one
@@ -48,8 +48,8 @@ impl Canary {
     pub(super) fn is_dead(&self) -> bool {
         let [one, other] = &self.0;
         let mut fds = [PollFd::new(one, PollFlags::IN), PollFd::new(other, PollFlags::IN)];
-        let now = Timespec { tv_sec: 0, tv_nsec: 0 };
-        matches!(poll(&mut fds, Some(&now)), Ok(1..))
+        let no_wait = Timespec { tv_sec: 0, tv_nsec: 0 };
+        matches!(poll(&mut fds, Some(&no_wait)), Ok(1..))
     }
 }
 

@@ -87,16 +87,16 @@ impl Server {
 impl Daemon {
     /// Starts the server. The worker thread must already have written the files of `start`.
     pub(super) fn start_server(&mut self, start: &Start) -> Result<RpcReply, Error> {
-        let [program, first @ ..] = self.setup.options.command.as_slice() else {
+        let [program, base_args @ ..] = self.setup.options.command.as_slice() else {
             return Err(Error::Options("no program".to_owned()));
         };
         let program =
-            old_binaries::bin_dir(&self.setup.options).map_or_else(|| PathBuf::from(program), |older| older.join("postgres"));
+            old_binaries::bin_dir(&self.setup.options).map_or_else(|| PathBuf::from(program), |bin_dir| bin_dir.join("postgres"));
         let data_dir = &self.setup.options.data_dir;
         let cwd = if data_dir.is_dir() { data_dir.as_path() } else { self.setup.options.data_parent() };
         let spec = LaunchSpec {
             cwd: cwd.to_path_buf(),
-            args: first.iter().chain(&start.args).cloned().collect(),
+            args: base_args.iter().chain(&start.args).cloned().collect(),
             owned: start.owned.clone(),
             ..self.base_launch_spec(program.clone())
         };

@@ -24,11 +24,11 @@ pub(crate) fn check_owner(options: &Options, start: &Start) -> Result<(), Error>
             )));
         }
     }
-    start.cluster.as_deref().map_or(Ok(()), |cluster| check_or_mark(options, None, cluster, false))
+    start.cluster.as_deref().map_or(Ok(()), |cluster| claim_data_dir(options, None, cluster, false))
 }
 
 /// Writes the cluster marker if ownership is `proven`. Otherwise refuses data that are marked as another cluster's.
-pub(crate) fn check_or_mark(options: &Options, account: Option<&Account>, cluster: &str, proven: bool) -> Result<(), Error> {
+pub(crate) fn claim_data_dir(options: &Options, account: Option<&Account>, cluster: &str, proven: bool) -> Result<(), Error> {
     let (data, file) = (&options.data_dir, options.data_dir.join(FILE));
     let marker = match cluster_marker::read(data) {
         Err(error) if error.kind() != ErrorKind::InvalidData => return Err(Error::path("read", &file)(error)),
@@ -69,7 +69,7 @@ mod tests {
     fn invalid_cluster_marker_is_refused_without_quoting_its_content() {
         let (_dir, options) = data_dirs(&[("", "data")], false);
         fs::write(options.data_dir.join(FILE), "a password").unwrap();
-        let refused = check_or_mark(&options, None, CLUSTER_ONE, false).unwrap_err().to_string();
+        let refused = claim_data_dir(&options, None, CLUSTER_ONE, false).unwrap_err().to_string();
         assert!(refused.contains("holds no cluster ID") && !refused.contains("password"), "{refused}");
     }
 
@@ -80,11 +80,11 @@ mod tests {
             |cluster: &str| Start { foreign: vec!["mysql.ibd".into()], cluster: Some(cluster.into()), ..Start::default() };
         check_owner(&options, &start(CLUSTER_ONE)).unwrap();
         assert_eq!(fs::read_dir(&options.data_dir).unwrap().count(), 1, "inspection creates no files");
-        check_or_mark(&options, None, CLUSTER_ONE, true).unwrap();
+        claim_data_dir(&options, None, CLUSTER_ONE, true).unwrap();
         check_owner(&options, &start(CLUSTER_ONE)).unwrap();
         let refused = check_owner(&options, &start(CLUSTER_TWO)).unwrap_err().to_string();
         assert!(refused.contains("database of another cluster") && !refused.contains(CLUSTER_ONE), "{refused}");
-        check_or_mark(&options, None, CLUSTER_TWO, true).unwrap();
+        claim_data_dir(&options, None, CLUSTER_TWO, true).unwrap();
         check_owner(&options, &start(CLUSTER_TWO)).unwrap();
         fs::write(options.data_dir.join("mysql.ibd"), "").unwrap();
         let refused = check_owner(&options, &start(CLUSTER_TWO)).unwrap_err().to_string();
@@ -98,11 +98,11 @@ mod tests {
         let (_dir, options) = data_dirs(&[("", "old"), (".new", "copy")], false);
         fs::write(options.sibling(".new").join(FILE), CLUSTER_ONE).unwrap();
         swap_in(&options).unwrap();
-        check_or_mark(&options, None, CLUSTER_TWO, false).unwrap();
+        claim_data_dir(&options, None, CLUSTER_TWO, false).unwrap();
         mark_unfinished(&options).unwrap();
         fs::write(options.data_dir.join(FILE), CLUSTER_ONE).unwrap();
         mark_finished(&options).unwrap();
-        check_or_mark(&options, None, CLUSTER_TWO, false).unwrap();
+        claim_data_dir(&options, None, CLUSTER_TWO, false).unwrap();
     }
 
     /// The full clone that follows an interrupted `pg_rewind` must not be refused.
@@ -110,10 +110,10 @@ mod tests {
     fn empty_marker_and_half_rewound_data_belong_to_no_cluster() {
         let (_dir, options) = data_dirs(&[("", "half")], false);
         fs::write(options.data_dir.join(FILE), "").unwrap();
-        check_or_mark(&options, None, CLUSTER_ONE, false).unwrap();
+        claim_data_dir(&options, None, CLUSTER_ONE, false).unwrap();
         fs::write(options.data_dir.join(FILE), CLUSTER_TWO).unwrap();
-        assert!(check_or_mark(&options, None, CLUSTER_ONE, false).is_err());
+        assert!(claim_data_dir(&options, None, CLUSTER_ONE, false).is_err());
         mark_unfinished(&options).unwrap();
-        check_or_mark(&options, None, CLUSTER_ONE, false).unwrap();
+        claim_data_dir(&options, None, CLUSTER_ONE, false).unwrap();
     }
 }

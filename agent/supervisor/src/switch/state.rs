@@ -87,12 +87,12 @@ impl State {
     pub(super) fn next_action_at(&self) -> Option<Clocks> {
         let arm = self.armed.filter(|arm| arm.expiry != Expiry::Ignore)?;
         Some(match (self.suspension, arm.expiry) {
-            (Some(Suspension { started_at: since, confirmed: true }), Expiry::Suspend { limit_ms }) => {
-                since.later_by(Duration::from_millis(limit_ms))
+            (Some(Suspension { started_at, confirmed: true }), Expiry::Suspend { limit_ms }) => {
+                started_at.later_by(Duration::from_millis(limit_ms))
             }
             // After a pause of the whole host, SIGSTOP is sent late. Give it one kill budget to take effect before killing.
-            (Some(Suspension { started_at: since, .. }), _) if arm.deadline.time_left(since) <= arm.kill_budget => {
-                since.later_by(arm.kill_budget)
+            (Some(Suspension { started_at, .. }), _) if arm.deadline.time_left(started_at) <= arm.kill_budget => {
+                started_at.later_by(arm.kill_budget)
             }
             (Some(_), _) => arm.deadline.earlier_by(arm.kill_budget),
             (None, _) => arm.deadline.earlier_by(arm.lead_time()),
@@ -155,8 +155,8 @@ mod tests {
         assert!(state.arm(arm(1, 0), NOW).is_err());
         assert!(state.arm(arm(1, 100), NOW).is_err(), "the kill budget alone takes all the time that is left");
         assert!(state.arm(arm(1, 2 * 3600 * 1000), NOW).is_err());
-        let raw_is_over = ArmRequest { deadline: Clocks { raw_ns: NOW.raw_ns, ..arm(1, 1000).deadline }, ..arm(1, 1000) };
-        assert!(state.arm(raw_is_over, NOW).is_err());
+        let raw_expired = ArmRequest { deadline: Clocks { raw_ns: NOW.raw_ns, ..arm(1, 1000).deadline }, ..arm(1, 1000) };
+        assert!(state.arm(raw_expired, NOW).is_err());
         assert_eq!(state, State::default());
     }
 

@@ -41,7 +41,7 @@ const MAX_TORN_BYTES: u64 = 16 << 20;
 /// Writes the header of the segment after the last written segment, if a record continues there. Returns whether it wrote one.
 /// `segments` belong to one timeline that starts at `fork`, oldest first.
 pub(super) fn repair(pg_wal: &Path, segments: impl DoubleEndedIterator<Item = SegmentName>, fork: u64) -> Result<bool, Error> {
-    let (mut next, mut torn) = (None, 0);
+    let (mut next, mut torn_bytes) = (None, 0);
     for name in segments.rev() {
         let path = pg_wal.join(name.to_string());
         let Some(segment) = Segment::open(&path, name, false)? else { continue };
@@ -60,8 +60,8 @@ pub(super) fn repair(pg_wal: &Path, segments: impl DoubleEndedIterator<Item = Se
         if flags(&first) & FLAG_CONTRECORD == 0 || read_u32(&first, 16).is_none_or(|rest| (rest as u64) < segment.size) {
             break;
         }
-        torn += segment.size;
-        if torn > MAX_TORN_BYTES {
+        torn_bytes += segment.size;
+        if torn_bytes > MAX_TORN_BYTES {
             return Ok(false);
         }
     }

@@ -41,7 +41,7 @@ fn gets_reply(socket: &Path, user: u32) -> bool {
         syswrite(S, "{\"id\":0,\"what\":{\"hello\":{\"version\":6}}}\n"); exit(sysread(S, my $x, 1000) ? 0 : 1)"#;
     let mut command = Command::new("setpriv");
     command.args([format!("--reuid={user}").as_str(), "--regid=65534", "--clear-groups", "perl", "-MSocket", "-e", HELLO]);
-    command.arg(socket).status().expect("runs").success()
+    command.arg(socket).status().expect("run setpriv").success()
 }
 
 /// Models a pod in which the agent has its own user, and no process is root.
@@ -62,7 +62,7 @@ fn only_the_agents_user_can_connect_through_the_shared_group() {
     supervisor.args(support::command(dir.path(), "auto").get_args()).args(["--agent", "65533", "--", "/bin/sleep", "30"]);
     let mut supervisor = supervisor.stdin(Stdio::null()).spawn().unwrap();
     let socket = dir.path().join("run/supervisor.sock");
-    wait_for("the agent's way in", || gets_reply(&socket, 65533));
+    wait_for("a reply to the agent's user", || gets_reply(&socket, 65533));
     assert!(!gets_reply(&socket, 65534), "the database user was accepted as the agent");
     assert!(!gets_reply(&socket, 65532), "another user in the group was accepted as the agent");
     let mode = fs::metadata(dir.path().join("run")).unwrap().permissions().mode();

@@ -54,7 +54,7 @@ fn exit_is_reported_promptly_and_only_after_orphans_are_killed() {
     each_namespace_mode(|namespace| {
         let script = "sleep 3001.$1 &\n(setsid sleep 3002.$1 &)\nread line < ../go\necho last words >&2\nexit 7\n";
         let env = TestEnv::new(namespace, script);
-        let fifo = env.home().join("go");
+        let fifo = env.data_parent().join("go");
         assert!(std::process::Command::new("mkfifo").arg(&fifo).status().unwrap().success());
         let mut agent = env.agent();
         agent.start();
@@ -81,14 +81,14 @@ fn server_is_killed_before_the_lease_deadline_while_the_agent_is_hung_or_gone() 
             env.wait_until_alive(6);
             let deadline = Instant::now() + LEASE_DURATION;
             agent.arm(3, LEASE_DURATION, KILL_BUDGET_MS).unwrap();
-            let frozen = (!is_gone).then_some(agent);
+            let hung_agent = (!is_gone).then_some(agent);
             wait_for("the kill", || env.live_processes().is_empty());
             let early = deadline.saturating_duration_since(Instant::now());
             assert!(early > Duration::ZERO, "server processes outlived the deadline");
             assert!(early <= MS(KILL_BUDGET_MS), "killed {early:?} before the deadline");
-            drop(frozen);
+            drop(hung_agent);
             let mut agent = env.agent();
-            wait_for("the report", || {
+            wait_for("the exit report", || {
                 agent = env.agent();
                 agent.hello.last_exit.is_some()
             });
@@ -268,7 +268,7 @@ fn sigterm_without_an_agent_kills_the_server_and_exits() {
 #[test]
 fn a_start_writes_its_files_and_removes_stale_ones_inside_the_data_directory_only() {
     let env = TestEnv::new("auto", EVASIVE_SERVER);
-    let data = env.home().join("data");
+    let data = env.data_parent().join("data");
     std::fs::write(data.join("stale.lock"), "").unwrap();
     std::fs::write(env.dir.path().join("run/mysql.sock.lock"), "").unwrap();
     let mut agent = env.agent();
@@ -297,9 +297,9 @@ fn disk_probe_reports_its_duration() {
 
 #[test]
 fn runnable_threads_count_as_cpu_saturation_and_sleeping_ones_do_not() {
-    let many = 8 * std::thread::available_parallelism().unwrap().get();
+    let process_count = 8 * std::thread::available_parallelism().unwrap().get();
     for (work, saturated) in [("sleep 3001.$1", false), ("nice -n 19 sh -c 'while :; do :; done'", true)] {
-        let env = TestEnv::new("auto", &format!("for n in $(seq {many}); do {work} & done\necho ready >&2\nwait\n"));
+        let env = TestEnv::new("auto", &format!("for n in $(seq {process_count}); do {work} & done\necho ready >&2\nwait\n"));
         let mut agent = env.agent();
         agent.start();
         agent.wait_for_line(&env, "ready");

@@ -139,20 +139,20 @@ fn a_cancelled_job_beside_a_running_server_leaves_the_server_alone() {
 #[test]
 fn a_copy_is_prepared_swapped_in_and_the_old_one_removed() {
     let env = TestEnv::new("auto", IDLE_SERVER);
-    let data = env.home().join("data");
+    let data = env.data_parent().join("data");
     fs::write(data.join("file"), "old").unwrap();
     let mut agent = env.agent();
     assert_eq!(agent.call(Rpc::Run(Job::PrepareNew)), Ok(RpcReply::Ok));
-    fs::write(env.home().join("data.new/file"), "new").unwrap();
+    fs::write(env.data_parent().join("data.new/file"), "new").unwrap();
     let report = agent.call(Rpc::Run(Job::Inspect));
     assert!(matches!(report, Ok(RpcReply::Inspected { empty: false, has_new: false, free_bytes: 1.., .. })), "{report:?}");
     for _again in 0..2 {
         assert_eq!(agent.call(Rpc::Run(Job::SwapIn)), Ok(RpcReply::Ok));
         assert_eq!(fs::read_to_string(data.join("file")).unwrap(), "new");
-        assert_eq!(fs::read_to_string(env.home().join("data.old/file")).unwrap(), "old");
+        assert_eq!(fs::read_to_string(env.data_parent().join("data.old/file")).unwrap(), "old");
     }
     assert_eq!(agent.call(Rpc::Run(Job::RemoveOld)), Ok(RpcReply::Ok));
-    assert!(!env.home().join("data.old").exists());
+    assert!(!env.data_parent().join("data.old").exists());
 }
 
 #[test]
@@ -231,7 +231,7 @@ impl Drop for RealServer {
     fn drop(&mut self) {
         let _ = self.supervisor.kill();
         let _ = self.supervisor.wait();
-        wait_for("the end of the server", || self.process_count() == 0);
+        wait_for("the server to exit", || self.process_count() == 0);
     }
 }
 
@@ -284,7 +284,7 @@ fn real_postgres_starts_in_its_chroot_and_stops_in_fast_mode() {
     wait_for("postgres again", || server.log().matches("ready to accept connections").count() == 2);
     let started = Instant::now();
     agent.call(Rpc::Kill).unwrap();
-    eprintln!("postgres killed and seen gone in {:?}", started.elapsed());
+    eprintln!("postgres killed and verified gone in {:?}", started.elapsed());
     assert_eq!(server.process_count(), 0);
 }
 

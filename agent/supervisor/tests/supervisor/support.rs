@@ -64,7 +64,7 @@ impl TestEnv {
         Self { dir, supervisor, namespace, marker }
     }
 
-    pub fn home(&self) -> PathBuf {
+    pub fn data_parent(&self) -> PathBuf {
         self.dir.path().join("home")
     }
 
@@ -100,7 +100,7 @@ impl Drop for TestEnv {
     fn drop(&mut self) {
         let _ = self.supervisor.kill();
         let _ = self.supervisor.wait();
-        wait_for("the end of all processes", || {
+        wait_for("all processes to exit", || {
             for line in self.live_processes() {
                 let pid = line.split(' ').next().unwrap().parse().unwrap();
                 let _ =

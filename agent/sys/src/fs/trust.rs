@@ -11,7 +11,7 @@ const GROUP_WRITE: u32 = 0o020;
 const OTHER_WRITE: u32 = 0o002;
 const STICKY: u32 = 0o1000;
 
-/// The unprivileged user who may have chosen a link's text or position.
+/// The unprivileged user who may have chosen a link's target or location.
 #[derive(Clone, Copy)]
 pub(super) enum Author {
     User {
@@ -40,11 +40,11 @@ impl Author {
     /// Whether `file` belongs to this author. A root-owned directory also counts if the author's group may write it, as is common
     /// for the root of a volume.
     pub(super) fn owns(self, file: &Metadata) -> bool {
-        let is_for_group =
+        let is_group_writable_dir =
             file.is_dir() && file.uid() == 0 && file.gid() != 0 && file.mode() & (GROUP_WRITE | STICKY) == GROUP_WRITE;
         match self {
-            Self::User { uid, gid } => file.uid() == uid || (is_for_group && file.gid() == gid),
-            Self::Unknown => file.uid() != 0 || is_for_group,
+            Self::User { uid, gid } => file.uid() == uid || (is_group_writable_dir && file.gid() == gid),
+            Self::Unknown => file.uid() != 0 || is_group_writable_dir,
         }
     }
 }

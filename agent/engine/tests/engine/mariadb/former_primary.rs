@@ -68,11 +68,11 @@ async fn binlog_is_not_truncated_if_an_unacknowledged_row_was_committed() {
 async fn table_rename_missing_from_the_binlog_is_rolled_back() {
     let cluster = with_waiting_commit("mariadb-renamed").await;
     let data = cluster.members[0].host.real_path(&cluster.members[0].host.data_dir());
-    let logged = || std::fs::read_dir(&data).expect("list").flatten().filter(is_binlog).map(size).sum::<u64>();
+    let binlog_bytes = || std::fs::read_dir(&data).expect("list").flatten().filter(is_binlog).map(size).sum::<u64>();
     // The second commit locks the binlog while it waits for the first, so the third cannot be logged.
-    let (before, mut second, mut third) = (logged(), cluster.client(0).await, cluster.client(0).await);
+    let (before, mut second, mut third) = (binlog_bytes(), cluster.client(0).await, cluster.client(0).await);
     tokio::spawn(async move { insert(&mut second, 3).await });
-    until("the second commit in the log", async || if logged() > before { Ok(()) } else { Err(String::new()) }).await;
+    until("the second commit in the log", async || if binlog_bytes() > before { Ok(()) } else { Err(String::new()) }).await;
     tokio::spawn(async move { run(&mut third, "RENAME TABLE u TO v").await });
     let renamed = data.join("app_db/v.ibd");
     until("the new name", async || if renamed.exists() { Ok(()) } else { Err(String::new()) }).await;

@@ -59,7 +59,7 @@ async fn encrypted_tables_are_included_in_clones_and_base_backups() {
     host.swap_in().await;
     host.start(&server).await;
     temporary.detach(TIMEOUT).await.expect("detach from the primary");
-    assert!(temporary.scan_all_tables(TIMEOUT).await.expect("read all") > 1);
+    assert!(temporary.scan_all_tables(TIMEOUT).await.expect("scan all tables") > 1);
     host.kill9();
 
     // The replica must still start after both servers have written to the keyring file.

@@ -59,8 +59,8 @@ async fn server_errors_map_to_the_right_fault_kind() {
     member.engine.probe_connect(TIMEOUT).await.expect("log in with the server's public key, without TLS");
     member.host.kill9();
 
-    let owned = Config { server_settings: vec![("skip-log-bin".into(), "1".into())], ..member.config.clone() };
-    assert_eq!(Mysql::new(owned).err().expect("refused").fault, Fault::Refused);
+    let conflicting = Config { server_settings: vec![("skip-log-bin".into(), "1".into())], ..member.config.clone() };
+    assert_eq!(Mysql::new(conflicting).err().expect("refused").fault, Fault::Refused);
     let again = member.engine.initialise(&member.host, &[MemberId(1)]).await.expect_err("initialise twice");
     assert_eq!(again.fault, Fault::Refused, "{again}");
     let printed = format!("{:?} {:?}", member.engine.start_request(), member.config);

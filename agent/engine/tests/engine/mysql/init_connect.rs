@@ -17,18 +17,18 @@ async fn login_audit_does_not_lock_out_replicas() {
     cluster.wait_attached(0, &[]).await;
     run(&mut admin, "SET GLOBAL init_connect = 'INSERT INTO app_db.t (id) VALUES (CONNECTION_ID())'").await.expect("an audit");
     let attempt = cluster.follow(1, 0, true).await;
-    assert!(primary.connected_replicas(TIMEOUT).await.expect("attached").is_empty(), "the replica connected: {attempt:?}");
-    until("a stream", async || {
+    assert!(primary.connected_replicas(TIMEOUT).await.expect("list replicas").is_empty(), "the replica connected: {attempt:?}");
+    until("the replica to connect", async || {
         binlog.reserve_replica_connections(1, TIMEOUT).await.expect("admit the replica");
         cluster.follow(1, 0, true).await.map_err(|error| error.to_string())?;
-        let attached = primary.connected_replicas(TIMEOUT).await.expect("attached");
+        let attached = primary.connected_replicas(TIMEOUT).await.expect("list replicas");
         if attached.is_empty() { Err("none".to_owned()) } else { Ok(()) }
     })
     .await;
     insert(&mut cluster.client(0).await, 1).await.expect("an acknowledged write");
 
     run(&mut admin, "SET GLOBAL init_connect = 'SET NAMES latin1'").await.expect("set a harmless init_connect");
-    binlog.reserve_replica_connections(1, TIMEOUT).await.expect("poll again");
+    binlog.reserve_replica_connections(1, TIMEOUT).await.expect("reserve a slot again");
     assert_eq!(
         query_int(&mut admin, "SELECT @@GLOBAL.init_connect = 'SET NAMES latin1'").await,
         1,

@@ -12,13 +12,13 @@ use crate::support::sql::query_int;
 
 /// The values of the managed settings that this server has.
 async fn managed_values(session: &mut MySqlConnection) -> BTreeMap<String, String> {
-    let owned = server_settings::managed_mysql_family(EngineKind::Mysql);
-    let is_owned =
-        |name: &str| owned.iter().any(|own| own.strip_suffix('*').map_or(own == name, |family| name.starts_with(family)));
+    let managed = server_settings::managed_mysql_family(EngineKind::Mysql);
+    let is_managed =
+        |name: &str| managed.iter().any(|glob| glob.strip_suffix('*').map_or(glob == name, |prefix| name.starts_with(prefix)));
     let all = "SELECT VARIABLE_NAME, COALESCE(VARIABLE_VALUE, '') FROM performance_schema.global_variables";
     let rows = sqlx::raw_sql(all).fetch_all(session).await.expect("the settings");
     let text = |row: &sqlx::mysql::MySqlRow, column: usize| row.try_get_unchecked::<String, _>(column).expect("text");
-    rows.iter().map(|row| (text(row, 0), text(row, 1))).filter(|(name, _)| is_owned(name)).collect()
+    rows.iter().map(|row| (text(row, 0), text(row, 1))).filter(|(name, _)| is_managed(name)).collect()
 }
 
 fn different_value(value: &str) -> String {

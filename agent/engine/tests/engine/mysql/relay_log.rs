@@ -122,7 +122,7 @@ async fn an_acknowledged_transaction_survives_unapplied_in_the_relay_log() {
     let (frozen, _) = cluster.timed_freeze_receiver(1).await;
     assert!(frozen.position.contains(&written), "{} lacks some of {written}", frozen.position);
     let status = cluster.status(1).await;
-    assert!(!status.receiver.expect("a channel").connected, "a frozen replica received after its restart");
+    assert!(!status.receiver.expect("a receiver").connected, "a frozen replica received after its restart");
     cluster.wait_promotable(1).await;
     cluster.engine(1).promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     assert_eq!(query_int(&mut cluster.client(1).await, "SELECT COUNT(*) FROM t").await, 3);

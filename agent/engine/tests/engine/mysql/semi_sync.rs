@@ -66,11 +66,11 @@ async fn async_fallback_releases_commits_and_return_to_sync_needs_an_acknowledge
     assert_eq!(error.fault, Fault::Timeout, "{error}");
     assert!(!waiting.is_finished());
 
-    primary.set_sync_rule(&SyncRule::none(), TIMEOUT).await.expect("degrade");
+    primary.set_sync_rule(&SyncRule::none(), TIMEOUT).await.expect("switch to async");
     tokio::time::timeout(TIMEOUT, waiting).await.in_time("released").expect("task").expect("committed");
 
     cluster.follow(1, 0, true).await.expect("follow");
-    primary.set_sync_rule(&cluster.sync_rule(0), TIMEOUT).await.expect("rule");
+    primary.set_sync_rule(&cluster.sync_rule(0), TIMEOUT).await.expect("set the sync rule");
     let min_position = primary.confirm_sync_rule(TIMEOUT).await.expect("confirm");
     assert!(cluster.position(1).await.contains(&min_position), "the replica lacks the minimum position");
     // Turn the replica's acknowledgements off and on. Each change is in effect when `follow` returns.
@@ -98,15 +98,15 @@ async fn an_excluded_member_cannot_acknowledge_until_it_is_included() {
     primary.exclude_replica(MemberId(2), TIMEOUT).await.expect("exclude");
     primary.exclude_replica(MemberId(2), TIMEOUT).await.expect("exclude twice");
     primary.exclude_replica(MemberId(9), TIMEOUT).await.expect("exclude a member without an account");
-    assert!(primary.connected_replicas(TIMEOUT).await.expect("attached").is_empty());
+    assert!(primary.connected_replicas(TIMEOUT).await.expect("list replicas").is_empty());
     assert!(insert_blocks(&mut cluster.client(0).await, 1).await, "an excluded member acknowledged");
     tokio::time::sleep(Duration::from_millis(1500)).await;
-    assert!(primary.connected_replicas(TIMEOUT).await.expect("attached").is_empty(), "the excluded member reconnected");
+    assert!(primary.connected_replicas(TIMEOUT).await.expect("list replicas").is_empty(), "the excluded member reconnected");
 
     primary.include_replica(MemberId(3), TIMEOUT).await.expect("include a new member");
     // A later password policy that Regent's password violates must not lock a member out.
     let policy = "SET sql_log_bin = 0; INSTALL COMPONENT 'file://component_validate_password'";
-    run(&mut cluster.admin(0).await, policy).await.expect("a policy");
+    run(&mut cluster.admin(0).await, policy).await.expect("set a password policy");
     primary.include_replica(MemberId(2), TIMEOUT).await.expect("include");
     cluster.follow(1, 0, true).await.expect("follow");
     insert(&mut cluster.client(0).await, 2).await.expect("acknowledged again");

@@ -18,13 +18,13 @@ const SLOW_FSYNC_C: &str = r#"
 #include <string.h>
 #include <unistd.h>
 static char slow[65536];
-static int noted(const char *path, int fd) {
+static int track(const char *path, int fd) {
     if (fd >= 0 && fd < (int) sizeof slow) slow[fd] = strstr(path, "/data.new/") != 0;
     return fd;
 }
 #define OPEN(name) int name(const char *path, int flags, ...) { \
     va_list more; va_start(more, flags); int mode = va_arg(more, int); va_end(more); \
-    return noted(path, ((int (*)(const char *, int, ...)) dlsym(RTLD_NEXT, #name))(path, flags, mode)); }
+    return track(path, ((int (*)(const char *, int, ...)) dlsym(RTLD_NEXT, #name))(path, flags, mode)); }
 OPEN(open)
 OPEN(open64)
 #define SYNC(name) int name(int fd) { \
@@ -43,7 +43,7 @@ fn install_slow_fsync(machine: &TestDir) {
     let server = machine.real_path(&machine.binary("mysqld"));
     fs::rename(&server, server.with_extension("real")).expect("rename the binary");
     fs::write(&server, "#!/bin/sh\nLD_PRELOAD=/slow.so exec \"$0.real\" \"$@\"\n").expect("write");
-    fs::set_permissions(&server, fs::Permissions::from_mode(0o755)).expect("a program");
+    fs::set_permissions(&server, fs::Permissions::from_mode(0o755)).expect("make it executable");
 }
 
 #[tokio::test]

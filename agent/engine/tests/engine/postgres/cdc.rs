@@ -51,7 +51,7 @@ impl Consumer {
     /// Waits for all `wanted` rows. Meanwhile it polls the attached replicas, as the agent does.
     async fn wait_for(&mut self, cluster: &Cluster, wanted: &BTreeSet<i64>) {
         until("the consumer to catch up", async || {
-            cluster.members[cluster.primary].engine.connected_replicas(TIMEOUT).await.expect("attached");
+            cluster.members[cluster.primary].engine.connected_replicas(TIMEOUT).await.expect("list replicas");
             if self.child.try_wait().expect("poll the consumer").is_some() {
                 *self = Self::start(cluster, &Arc::clone(&self.received));
             }
@@ -105,7 +105,7 @@ async fn restart_agents(cluster: &mut Cluster) {
 async fn wait_for_value(cluster: &Cluster, sql: &'static str, wanted: &str) {
     let primary = &cluster.members[cluster.primary];
     until(sql, async || {
-        primary.engine.connected_replicas(TIMEOUT).await.expect("attached");
+        primary.engine.connected_replicas(TIMEOUT).await.expect("list replicas");
         let row = sqlx::raw_sql(sql).fetch_one(&mut superuser(primary.port).await).await.expect("an answer");
         let answer = row.get_unchecked::<String, _>(0);
         if answer == wanted { Ok(()) } else { Err(format!("{answer}\n{}", cluster.logs())) }
@@ -166,7 +166,7 @@ async fn cdc_consumer_gets_exactly_the_committed_rows_across_failovers() {
         for index in cluster.replicas() {
             let port = cluster.members[index].port;
             until("a copy of the slot", async || {
-                cluster.members[cluster.primary].engine.connected_replicas(TIMEOUT).await.expect("attached");
+                cluster.members[cluster.primary].engine.connected_replicas(TIMEOUT).await.expect("list replicas");
                 let sql = "SELECT count(*) FROM pg_replication_slots WHERE synced AND NOT temporary AND slot_name = 'reader'";
                 let row = sqlx::raw_sql(sql).fetch_one(&mut superuser(port).await).await.expect("slots");
                 if row.get_unchecked::<i64, _>(0) == 1 { Ok(()) } else { Err(cluster.logs()) }

@@ -65,19 +65,19 @@ async fn user_hba_rules_apply_only_if_valid_and_the_server_admits_clients() {
         host.start(engine).await;
         engine.recover(&host, TIMEOUT).await.expect("recover");
         engine.served_certificate_chain(&host, TIMEOUT).await.expect("offer TLS");
-        engine.freeze_receiver(&host, None, TIMEOUT).await.expect("freeze");
+        engine.freeze_receiver(&host, None, TIMEOUT).await.expect("stop the receiver");
         assert!(connect_app(port).await.is_err(), "a fenced server admitted a client");
         engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
         connect_app(port).await.expect("log in once clients are admitted");
     };
-    let poll = async |engine: &Postgres| {
-        engine.apply_client_rules(&host, TIMEOUT).await.expect("poll").trouble.map(|error| error.to_string())
+    let apply_rules = async |engine: &Postgres| {
+        engine.apply_client_rules(&host, TIMEOUT).await.expect("apply the rules").trouble.map(|error| error.to_string())
     };
-    let problem = async || poll(&engine).await;
+    let rule_error = async || apply_rules(&engine).await;
     // A restarted agent finds the server running, and toggles the TLS requirement for members.
-    let new_agent = async || {
+    let restart_agent = async || {
         let new = Postgres::new(config.clone()).expect("an engine");
-        let message = until("the wrong line", async || poll(&new).await.ok_or_else(|| "no error".to_owned())).await;
+        let message = until("a rule error", async || apply_rules(&new).await.ok_or_else(|| "no error".to_owned())).await;
         for required in [false, true] {
             new.set_tls_required(&host, required, TIMEOUT).await.expect("change the members' TLS requirement");
         }
@@ -86,7 +86,7 @@ async fn user_hba_rules_apply_only_if_valid_and_the_server_admits_clients() {
 
     engine.initialise(&host, &[MemberId(1)]).await.expect("initialise");
     serve(&engine).await;
-    assert_eq!(problem().await, None);
+    assert_eq!(rule_error().await, None);
     sqlx::raw_sql(CREATE_ROLES).execute(&mut superuser(port).await).await.expect("accounts");
     cert_login(port, &alice).await.expect("log in with a client certificate");
     assert!(cert_login(port, &certificate("alice@example.org")).await.is_err(), "a certificate from an unknown CA");
@@ -97,31 +97,31 @@ async fn user_hba_rules_apply_only_if_valid_and_the_server_admits_clients() {
 
     // The second line is invalid, so the first line, which admits every account, must not apply either.
     write_rules("host all all all md5\nhost all all nowhere//1 md5\n");
-    let message = until("the wrong line", async || problem().await.ok_or_else(|| "no error".to_owned())).await;
+    let message = until("a rule error", async || rule_error().await.ok_or_else(|| "no error".to_owned())).await;
     assert!(message.contains("line 2: ") && message.contains("previous rules"), "{message}");
-    assert!(new_agent().await.contains("previous rules"));
+    assert!(restart_agent().await.contains("previous rules"));
     cert_login(port, &alice).await.expect("the login still works");
     assert!(login(port, "bob", "bob").await.is_err(), "an invalid file was applied");
     host.call_supervisor(Rpc::Stop { how: StopMode::Fast, kill_after_ms: 20_000 }, TIMEOUT).await.expect("stop");
     serve(&engine).await;
     assert!(login(port, "bob", "bob").await.is_err(), "an invalid file was applied");
     std::fs::remove_file(&file).expect("remove");
-    assert!(problem().await.is_some_and(|message| message.contains("cannot be read")));
+    assert!(rule_error().await.is_some_and(|message| message.contains("cannot be read")));
     connect_app(port).await.expect("the login still works");
 
     write_rules("host all all all md5\n");
     until("the new rules", async || {
-        engine.apply_client_rules(&host, TIMEOUT).await.expect("poll");
+        engine.apply_client_rules(&host, TIMEOUT).await.expect("apply the rules");
         login(port, "bob", "bob").await.map_err(|error| error.to_string())
     })
     .await;
-    engine.admit_clients(false, TIMEOUT).await.expect("close");
+    engine.admit_clients(false, TIMEOUT).await.expect("refuse clients");
     assert!(login(port, "bob", "bob").await.is_err(), "a fenced server refuses clients");
 
     // If the user's very first rules are invalid, the default rules stay in effect.
     host.call_supervisor(Rpc::Stop { how: StopMode::Fast, kill_after_ms: 20_000 }, TIMEOUT).await.expect("stop");
     serve(&Postgres::new(Config { client_rules: None, ..config.clone() }).expect("an engine")).await;
     write_rules("host all all nowhere//1 md5\n");
-    assert!(new_agent().await.contains("any client with a password"));
+    assert!(restart_agent().await.contains("any client with a password"));
     login(port, "bob", "bob").await.expect("the login still works");
 }

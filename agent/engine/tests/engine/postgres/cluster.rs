@@ -138,7 +138,7 @@ impl Member {
     }
 
     pub(crate) async fn freeze_receiver(&self) -> FrozenState {
-        self.engine.freeze_receiver(&self.host, None, TIMEOUT).await.expect("freeze")
+        self.engine.freeze_receiver(&self.host, None, TIMEOUT).await.expect("stop the receiver")
     }
 }
 
@@ -164,16 +164,16 @@ impl Cluster {
         first.bootstrap(&cluster.members).await;
         first.freeze_receiver().await;
         first.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote m1");
-        for id in 1..cluster.members.len() {
-            cluster.reclone(id).await;
-            cluster.follow(id, true).await;
+        for index in 1..cluster.members.len() {
+            cluster.reclone(index).await;
+            cluster.follow(index, true).await;
         }
         cluster.wait_attached(0).await;
         first
             .engine
-            .set_sync_rule(&first.sync_rule(1.min(u32::try_from(size).expect("small") - 1), size), TIMEOUT)
+            .set_sync_rule(&first.sync_rule(1.min(u32::try_from(size).expect("a small number") - 1), size), TIMEOUT)
             .await
-            .expect("set the rule");
+            .expect("set the sync rule");
         let mut connection = connect_app(first.port).await.expect("connect as the application");
         sqlx::raw_sql("CREATE TABLE t (n bigint PRIMARY KEY)").execute(&mut connection).await.expect("create the table");
         cluster
@@ -199,11 +199,11 @@ impl Cluster {
         self.members[index].engine.follow(&upstream, TIMEOUT).await.expect("follow");
     }
 
-    /// Waits until all replicas but `missing` of them stream from the primary.
+    /// Waits until the replicas stream from the primary. Up to `missing` of them may be absent.
     pub(crate) async fn wait_attached(&self, missing: usize) {
         let wanted = self.members.len() - 1 - missing;
         until("attached replicas", async || {
-            let attached = self.members[self.primary].engine.connected_replicas(TIMEOUT).await.expect("attached");
+            let attached = self.members[self.primary].engine.connected_replicas(TIMEOUT).await.expect("list replicas");
             let streaming = attached.iter().filter(|replica| replica.streaming).count();
             if streaming >= wanted { Ok(()) } else { Err(format!("{attached:?}\n{}", self.logs())) }
         })
@@ -237,9 +237,9 @@ impl Cluster {
         let member = &self.members[self.primary];
         member.engine.promote(&member.sync_rule(1, self.size()), TIMEOUT).await.expect("promote");
         let writable = started.elapsed();
-        let now = member.engine.status(TIMEOUT).await.expect("status").position;
+        let promoted = member.engine.status(TIMEOUT).await.expect("status").position;
         for state in &states {
-            assert!(now.contains(&state.position), "{now} lacks {}, so that minimum position is unreachable", state.position);
+            assert!(promoted.contains(&state.position), "{promoted} lacks {}, a minimum promotion position", state.position);
         }
         for index in others.into_iter().filter(|index| *index != self.primary) {
             let mut upstream = self.upstream(true);

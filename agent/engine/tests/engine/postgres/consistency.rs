@@ -50,9 +50,9 @@ async fn consistency_check_finds_a_corrupt_byte_without_false_alarms() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     });
-    let (found, progress) = compare(on_primary, on_replica).await;
+    let (differing, progress) = compare(on_primary, on_replica).await;
     println!("under writes: {progress:?}");
-    assert!(found.is_empty() && progress.unproven.is_empty(), "a false alarm: {found:?}, {progress:?}");
+    assert!(differing.is_empty() && progress.unproven.is_empty(), "a false alarm: {differing:?}, {progress:?}");
     writer.abort();
     assert_eq!(row_count(on_primary, "app", "a \" b", "t '; --").await, Some(3));
     assert_eq!(row_count(on_replica, "app", "public", "unlogged").await, None, "an unlogged table is not replicated");
@@ -74,11 +74,11 @@ async fn consistency_check_finds_a_corrupt_byte_without_false_alarms() {
     let mut bytes = std::fs::read(&file).expect("the table's file");
     let at = bytes.windows(15).position(|window| window == b"the value 43210").expect("the row");
     bytes[at] = b'T';
-    std::fs::write(&file, bytes).expect("written");
+    std::fs::write(&file, bytes).expect("write");
     replica.host.start(&replica.engine).await;
     cluster.follow(1, true).await;
-    let (found, _) = compare(on_primary, on_replica).await;
-    assert_eq!(found, ["app.public.ids"], "the block's checksum is wrong");
+    let (differing, _) = compare(on_primary, on_replica).await;
+    assert_eq!(differing, ["app.public.ids"], "the block's checksum is wrong");
 
     // Simulate corruption that page checksums do not detect.
     let ignore_checksums = "ALTER ROLE regent_check SET ignore_checksum_failure = on";
@@ -88,6 +88,6 @@ async fn consistency_check_finds_a_corrupt_byte_without_false_alarms() {
         row_count(on_replica, "app", "public", "ids").await.map(|_| ()).ok_or_else(|| "not yet".to_owned())
     })
     .await;
-    let (found, _) = compare(on_primary, on_replica).await;
-    assert_eq!(found, ["app.public.ids"], "a value is wrong");
+    let (differing, _) = compare(on_primary, on_replica).await;
+    assert_eq!(differing, ["app.public.ids"], "a value is wrong");
 }

@@ -25,7 +25,7 @@ const HARDENING_SQL: &str = "
 
 async fn wait_no_slots(primary: &Member, admin: &mut PgConnection) {
     until("the slots to be dropped", async || {
-        primary.engine.connected_replicas(TIMEOUT).await.expect("attached");
+        primary.engine.connected_replicas(TIMEOUT).await.expect("list replicas");
         let left = sqlx::raw_sql("SELECT slot_name FROM pg_replication_slots").fetch_all(&mut *admin).await.expect("the slots");
         if left.is_empty() { Ok(()) } else { Err(format!("{} left", left.len())) }
     })
@@ -37,7 +37,7 @@ async fn replica_tolerates_hardening_a_bad_config_file_and_a_busy_primary() {
     let cluster = Cluster::new("pg-routine", 2).await;
     let (primary, replica) = (&cluster.members[0], &cluster.members[1]);
     let mut admin = superuser(primary.port).await;
-    sqlx::raw_sql(HARDENING_SQL).execute(&mut admin).await.expect("the rules");
+    sqlx::raw_sql(HARDENING_SQL).execute(&mut admin).await.expect("harden the server");
     replica.stop().await;
 
     // The primary keeps only 64 MiB of WAL, so without a slot it would remove WAL that the clone needs.
@@ -52,7 +52,7 @@ async fn replica_tolerates_hardening_a_bad_config_file_and_a_busy_primary() {
     }
     // With enough free space for the retained WAL, the clone's slot is kept.
     primary.engine.set_free_space(1 << 30);
-    primary.engine.connected_replicas(TIMEOUT).await.expect("attached");
+    primary.engine.connected_replicas(TIMEOUT).await.expect("list replicas");
     cluster.follow(1, true).await;
     cluster.wait_attached(0).await;
     wait_no_slots(primary, &mut admin).await;
@@ -97,7 +97,7 @@ async fn clone_that_lost_its_wal_reports_max_slot_wal_keep_size() {
         sqlx::raw_sql(sql).execute(&mut admin).await.expect(sql);
     }
     cluster.follow(1, true).await;
-    let error = until("the reason", async || match replica.engine.status(TIMEOUT).await.expect("status").receiver {
+    let error = until("divergence", async || match replica.engine.status(TIMEOUT).await.expect("status").receiver {
         Some(receiver) if receiver.diverged => Ok(receiver.error),
         other => Err(format!("{other:?}\n{}", cluster.logs())),
     })

@@ -42,10 +42,10 @@ async fn lost_passwords_are_reset_and_servers_resume() {
         member.kill_tree();
         let before = config(&member.host, member.id, member.port);
         // The application's password is unchanged, because it was not generated for the cluster.
-        let reset = Config { admin_password: Secret::new("an'other"), replication_password: Secret::new("third"), ..before };
-        member.engine = Postgres::new(reset).expect("an engine");
-        let renewal = member.engine.password_reset_start(&Secret::new("made"));
-        member.host.call_supervisor(Rpc::Start(renewal.start), TIMEOUT).await.expect("start the server");
+        let new_config = Config { admin_password: Secret::new("an'other"), replication_password: Secret::new("third"), ..before };
+        member.engine = Postgres::new(new_config).expect("an engine");
+        let reset = member.engine.password_reset_start(&Secret::new("made"));
+        member.host.call_supervisor(Rpc::Start(reset.start), TIMEOUT).await.expect("start the server");
         member.host.wait_ready(&member.engine).await;
     }
     let primary = &cluster.members[0].engine;

@@ -20,9 +20,9 @@ async fn diverged_cluster(name: &str) -> Cluster {
     let written = cluster.members[0].engine.status(TIMEOUT).await.expect("the primary's position").position;
     for replica in &cluster.members[1..] {
         // Commits wait for only one replica, so let each replica catch up to be sure that it has the table.
-        replica.engine.freeze_receiver(&replica.host, Some(&written), TIMEOUT).await.expect("freeze");
+        replica.engine.freeze_receiver(&replica.host, Some(&written), TIMEOUT).await.expect("stop the receiver");
     }
-    cluster.members[0].engine.set_sync_rule(&SyncRule::none(), TIMEOUT).await.expect("release");
+    cluster.members[0].engine.set_sync_rule(&SyncRule::none(), TIMEOUT).await.expect("switch to async");
     write(cluster.members[0].port, 1000).await;
     cluster.members[0].kill_tree();
     for (replica, (first, epoch)) in cluster.members[1..].iter().zip([(2000, 3), (3000, 4)]) {
@@ -51,7 +51,7 @@ async fn diverged_members_are_rewound_and_unreachable_donor_changes_nothing() {
     old.host.start(&old.engine).await;
     cluster.follow(0, true).await;
     cluster.wait_attached(1).await;
-    old.engine.admit_clients(true, TIMEOUT).await.expect("admit");
+    old.engine.admit_clients(true, TIMEOUT).await.expect("admit clients");
     let primary = &cluster.members[1];
     primary.engine.set_sync_rule(&primary.sync_rule(1, 3), TIMEOUT).await.expect("require the rewound member's acknowledgement");
     write(primary.port, 4000).await;
@@ -108,12 +108,12 @@ async fn replicas_follow_across_skipped_timeline_ids() {
     assert_eq!(replica.freeze_receiver().await.position, frozen.position);
     cluster.follow(other, true).await;
     cluster.wait_attached(1).await;
-    replica.engine.admit_clients(true, TIMEOUT).await.expect("admit");
+    replica.engine.admit_clients(true, TIMEOUT).await.expect("admit clients");
     assert_eq!(count_rows(replica.port).await, 100);
 }
 
 async fn timeline(cluster: &Cluster, member: usize) -> u32 {
-    match cluster.members[member].engine.status(TIMEOUT).await.expect("its status").position {
+    match cluster.members[member].engine.status(TIMEOUT).await.expect("status").position {
         Position::Postgres(position) => position.timeline,
         other => panic!("{other}"),
     }
@@ -127,7 +127,7 @@ async fn replica_waiting_for_a_lost_timeline_is_detected_and_rewound() {
     let (next, other) = kill_primary_and_stop_receivers(&cluster).await;
     let third = &cluster.members[other];
     let wal_dir = third.host.real_path(&third.host.data_dir()).join("pg_wal");
-    let Position::Postgres(at) = third.freeze_receiver().await.position else { panic!("a position in the WAL") };
+    let Position::Postgres(at) = third.freeze_receiver().await.position else { panic!("not a WAL position") };
     std::fs::write(wal_dir.join("00000003.history"), format!("{}\t{}\tx\n", at.timeline, at.lsn)).expect("a history file");
     std::os::unix::fs::chown(wal_dir.join("00000003.history"), Some(999), Some(999)).expect("change the file's owner");
     until("the new target", async || {
@@ -141,7 +141,7 @@ async fn replica_waiting_for_a_lost_timeline_is_detected_and_rewound() {
     primary.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     cluster.primary = next;
     cluster.follow(other, true).await;
-    let error = until("the reason", async || match third.engine.status(TIMEOUT).await.expect("its status").receiver {
+    let error = until("divergence", async || match third.engine.status(TIMEOUT).await.expect("status").receiver {
         Some(receiver) if receiver.diverged => Ok(receiver.error),
         other => Err(format!("{other:?}")),
     })

@@ -38,7 +38,7 @@ async fn init_scripts_run_as_the_application_with_superuser_privileges() {
     scripts::script_dir(&host, &all);
     engine.initialise(&host, &[MemberId(1)]).await.expect("initialise");
     host.start(&engine).await;
-    engine.freeze_receiver(&host, None, TIMEOUT).await.expect("freeze");
+    engine.freeze_receiver(&host, None, TIMEOUT).await.expect("stop the receiver");
     engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     let mut client = connect_app(ports.server(0)).await.expect("connect as the application");
     let sql = "SELECT sum(n)::bigint, (SELECT tableowner::text FROM pg_tables WHERE tablename = 'made'), \
@@ -62,7 +62,7 @@ async fn superuser_password_suffices_and_initdb_args_set_the_locale() {
     let engine = Postgres::new(config).expect("an engine");
     engine.initialise(&host, &[MemberId(1)]).await.expect("initialise");
     host.start(&engine).await;
-    engine.freeze_receiver(&host, None, TIMEOUT).await.expect("freeze");
+    engine.freeze_receiver(&host, None, TIMEOUT).await.expect("stop the receiver");
     engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     let options = PgConnectOptions::new_without_pgpass().host("127.0.0.1").port(ports.server(0)).ssl_mode(PgSslMode::Disable);
     let options = options.username("postgres").password("root4").database("shop");

@@ -18,7 +18,7 @@ async fn slow_initdb_does_not_time_out() {
     let initdb = machine.real_path(&machine.binary("initdb"));
     fs::rename(&initdb, initdb.with_extension("real")).expect("rename the binary");
     fs::write(&initdb, "#!/bin/sh\nsleep 150\nexec \"$0.real\" \"$@\"\n").expect("write");
-    fs::set_permissions(&initdb, fs::Permissions::from_mode(0o755)).expect("a program");
+    fs::set_permissions(&initdb, fs::Permissions::from_mode(0o755)).expect("make it executable");
 
     let (host, ports) = (TestHost::new(&machine, "m1"), Ports::reserve());
     let engine = Postgres::new(config(&host, MemberId(1), ports.server(0))).expect("a valid configuration");

@@ -23,11 +23,11 @@ async fn checkpoint(port: u16) -> String {
 
 /// A transaction with 70 subtransactions, and a checkpoint in the middle of it.
 async fn begin_overflowed_transaction(port: u16) -> (PgConnection, String) {
-    let mut job = connect_app(port).await.expect("connect");
-    let steps: String = (0..70).map(|n| format!("SAVEPOINT s{n}; INSERT INTO t VALUES ({n});")).collect();
-    sqlx::raw_sql(AssertSqlSafe(format!("BEGIN; {steps}"))).execute(&mut job).await.expect("start a long transaction");
+    let mut transaction = connect_app(port).await.expect("connect");
+    let savepoints: String = (0..70).map(|n| format!("SAVEPOINT s{n}; INSERT INTO t VALUES ({n});")).collect();
+    sqlx::raw_sql(AssertSqlSafe(format!("BEGIN; {savepoints}"))).execute(&mut transaction).await.expect("begin");
     let redo = checkpoint(port).await;
-    (job, redo)
+    (transaction, redo)
 }
 
 /// Drives the recovery of a server that accepts no connections, as the agent does, until it waits for more WAL or fails.
@@ -47,7 +47,7 @@ async fn assist_recovery(member: &Member, source: Option<u16>) -> Result<(), Eng
 async fn replica_restarted_during_subxid_overflow_streams_and_accepts_clients_after_commit() {
     let cluster = Cluster::new("pg-overflowed", 2).await;
     let (primary, replica) = (&cluster.members[0], &cluster.members[1]);
-    let (mut job, redo) = begin_overflowed_transaction(primary.port).await;
+    let (mut transaction, redo) = begin_overflowed_transaction(primary.port).await;
     until("the replica's checkpoint", async || match checkpoint(replica.port).await {
         at if at == redo => Ok(()),
         at => Err(format!("{at}, not {redo}")),
@@ -60,7 +60,7 @@ async fn replica_restarted_during_subxid_overflow_streams_and_accepts_clients_af
     let source = Some(("127.0.0.1", primary.port));
     assert!(!replica.engine.assist_recovery(&replica.host, source).await.expect("receive"));
     until("a replica that receives and does not acknowledge", async || {
-        match primary.engine.connected_replicas(TIMEOUT).await.expect("attached").as_slice() {
+        match primary.engine.connected_replicas(TIMEOUT).await.expect("list replicas").as_slice() {
             [one] if one.streaming && !one.acknowledges => Ok(()),
             other => Err(format!("{other:?}\n{}", cluster.logs())),
         }
@@ -69,12 +69,12 @@ async fn replica_restarted_during_subxid_overflow_streams_and_accepts_clients_af
     replica.engine.status(Duration::from_secs(1)).await.expect_err("the transaction is still open");
 
     primary.engine.set_sync_rule(&SyncRule::none(), TIMEOUT).await.expect("disable synchronous replication");
-    sqlx::raw_sql("COMMIT").execute(&mut job).await.expect("commit the long transaction");
+    sqlx::raw_sql("COMMIT").execute(&mut transaction).await.expect("commit the long transaction");
     checkpoint(primary.port).await;
     replica.host.wait_ready(&replica.engine).await;
     cluster.follow(1, true).await;
     cluster.wait_attached(0).await;
-    replica.engine.admit_clients(true, TIMEOUT).await.expect("admit");
+    replica.engine.admit_clients(true, TIMEOUT).await.expect("admit clients");
     assert_eq!(count_rows(replica.port).await, 70);
 }
 
@@ -82,7 +82,7 @@ async fn replica_restarted_during_subxid_overflow_streams_and_accepts_clients_af
 async fn primary_that_crashed_during_overflow_ends_recovery_without_a_source() {
     let cluster = Cluster::new("pg-overflowed-alone", 1).await;
     let member = &cluster.members[0];
-    let _job = begin_overflowed_transaction(member.port).await;
+    let _transaction = begin_overflowed_transaction(member.port).await;
     let mut client = connect_app(member.port).await.expect("connect");
     sqlx::raw_sql("INSERT INTO t VALUES (1000)").execute(&mut client).await.expect("a committed write");
     member.kill_tree();
@@ -102,7 +102,7 @@ async fn primary_that_crashed_during_overflow_is_rewound_if_it_diverged() {
     let mut cluster = Cluster::new("pg-overflowed-rewound", 2).await;
     let (old, next) = (&cluster.members[0], &cluster.members[1]);
     old.engine.set_sync_rule(&SyncRule::none(), TIMEOUT).await.expect("disable synchronous replication");
-    let _job = begin_overflowed_transaction(old.port).await;
+    let _transaction = begin_overflowed_transaction(old.port).await;
     next.freeze_receiver().await;
     let mut client = connect_app(old.port).await.expect("connect");
     sqlx::raw_sql("INSERT INTO t VALUES (1000)").execute(&mut client).await.expect("an unreplicated write");
@@ -128,6 +128,6 @@ async fn primary_that_crashed_during_overflow_is_rewound_if_it_diverged() {
     .await;
     cluster.follow(0, true).await;
     cluster.wait_attached(0).await;
-    old.engine.admit_clients(true, TIMEOUT).await.expect("admit");
+    old.engine.admit_clients(true, TIMEOUT).await.expect("admit clients");
     assert_eq!((count_rows(old.port).await, count_rows(next.port).await), (2, 2));
 }

@@ -37,15 +37,14 @@ async fn check_shared_dir_is_refused(cluster: &Cluster, admin: &mut PgConnection
 async fn clone_includes_tablespaces_and_replaces_existing_ones() {
     let mut cluster = Cluster::new("pg-tablespaces", 2).await;
     let primary = &cluster.members[0];
-    primary.engine.set_sync_rule(&SyncRule::none(), TIMEOUT).await.expect("release");
+    primary.engine.set_sync_rule(&SyncRule::none(), TIMEOUT).await.expect("switch to async");
     let mut admin = superuser(primary.port).await;
     check_shared_dir_is_refused(&cluster, &mut admin).await;
     // Use a second machine, because a tablespace has the same path on every member.
     let other = cluster.dir.another_machine();
-    let space = cluster.dir.subdir("space");
-    assert_eq!(other.subdir("space"), space);
-    for sql in [format!("CREATE TABLESPACE fast LOCATION '{}'", space.display()), "GRANT CREATE ON TABLESPACE fast TO app".into()]
-    {
+    let dir = cluster.dir.subdir("space");
+    assert_eq!(other.subdir("space"), dir);
+    for sql in [format!("CREATE TABLESPACE fast LOCATION '{}'", dir.display()), "GRANT CREATE ON TABLESPACE fast TO app".into()] {
         sqlx::raw_sql(AssertSqlSafe(sql)).execute(&mut admin).await.expect("a tablespace");
     }
     let mut writer = connect_app(primary.port).await.expect("connect as the application");
@@ -63,12 +62,12 @@ async fn clone_includes_tablespaces_and_replaces_existing_ones() {
         cluster.follow(1, true).await;
         cluster.wait_attached(0).await;
         let replica = &cluster.members[1];
-        replica.engine.admit_clients(true, TIMEOUT).await.expect("admit");
+        replica.engine.admit_clients(true, TIMEOUT).await.expect("admit clients");
         let mut reader = connect_app(port).await.expect("connect to the replica");
         let row = sqlx::raw_sql("SELECT count(*) FROM spaced").fetch_one(&mut reader).await.expect("count");
         assert_eq!(row.get_unchecked::<i64, _>(0), 1000 * round);
         replica.host.call_supervisor(Rpc::Run(Job::RemoveOld), TIMEOUT).await.expect("remove the old data");
-        let left = std::fs::read_dir(other.real_path(&space)).expect("the tablespace").count();
+        let left = std::fs::read_dir(other.real_path(&dir)).expect("the tablespace").count();
         assert_eq!(left, 2, "the server's directory and the owner marker");
         replica.stop().await;
     }

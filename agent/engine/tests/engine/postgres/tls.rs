@@ -35,23 +35,23 @@ async fn replication_is_encrypted_and_rejects_an_impostor_primary() {
         let upstream = Upstream { port, ..cluster.upstream(true) };
         second.engine.follow(&upstream, TIMEOUT).await.expect("follow");
     };
-    let attached = async || {
+    let wait_streaming = async || {
         until("the stream", async || if is_streaming(&cluster, 1).await { Ok(()) } else { Err(second.host.log_tail()) }).await;
     };
     let mut client = connect_app(first.port).await.expect("connect");
     client.execute("CREATE TABLE words (word text)").await.expect("a table");
 
-    let tap = RecordingProxy::in_front_of(first.port, None).await;
-    follow(tap.port).await;
-    attached().await;
+    let proxy = RecordingProxy::in_front_of(first.port, None).await;
+    follow(proxy.port).await;
+    wait_streaming().await;
     client.execute(sqlx::AssertSqlSafe(format!("INSERT INTO words VALUES ('{SECRET}')"))).await.expect("an acknowledged write");
-    assert!(tap.received_bytes() > 1000 && !tap.has_captured(SECRET), "the row was sent in plain text");
+    assert!(proxy.received_bytes() > 1000 && !proxy.has_captured(SECRET), "the row was sent in plain text");
 
     // A renewed certificate takes effect without interrupting a connection.
     let new = first.host.authority().issue(&["127.0.0.1".to_owned()], 10 * DAY).expect("a certificate");
     first.engine.renew_certificate(&first.host, new, TIMEOUT).await.expect("renew");
     until("the new certificate", async || {
-        let chain = first.engine.served_certificate_chain(&first.host, TIMEOUT).await.expect("poll");
+        let chain = first.engine.served_certificate_chain(&first.host, TIMEOUT).await.expect("a chain");
         if chain.expires_within(11 * DAY) && !chain.expires_within(9 * DAY) { Ok(()) } else { Err("the old one".to_owned()) }
     })
     .await;
@@ -68,7 +68,7 @@ async fn replication_is_encrypted_and_rejects_an_impostor_primary() {
     .await;
     connect_app(first.port).await.expect("a client without TLS");
     follow(first.port).await;
-    attached().await;
+    wait_streaming().await;
 
     // An impostor at m1's address learns nothing, with or without TLS.
     for strip_tls in [None, Some(EngineKind::Postgres)] {
@@ -88,7 +88,7 @@ async fn replication_is_encrypted_and_rejects_an_impostor_primary() {
     let tls = ServerTls { known: true, speaks: true, binds: true, ..ServerTls::default() };
     second.engine.replication_tls().set_peer(MemberId(1), Some(tls));
     follow(first.port).await;
-    attached().await;
+    wait_streaming().await;
     let sql = "SELECT count(*)::int FROM pg_stat_ssl JOIN pg_stat_replication USING (pid) WHERE ssl";
     let encrypted = sqlx::raw_sql(sql).fetch_one(&mut superuser(first.port).await).await.expect("count");
     assert_eq!(sqlx::Row::get_unchecked::<i32, _>(&encrypted, 0), 2, "both replicas by TLS");
@@ -98,7 +98,7 @@ async fn replication_is_encrypted_and_rejects_an_impostor_primary() {
 async fn user_can_disable_tls() {
     let cluster = Cluster::with_settings("pg-own-tls", 1, |_| vec![("ssl".to_owned(), "off".to_owned())]).await;
     let member = &cluster.members[0];
-    let tls = member.engine.served_certificate_chain(&member.host, TIMEOUT).await.expect("poll").identity("127.0.0.1");
+    let tls = member.engine.served_certificate_chain(&member.host, TIMEOUT).await.expect("a chain").identity("127.0.0.1");
     assert!(!tls.speaks && tls.trouble.contains("ssl"), "{tls:?}");
 }
 

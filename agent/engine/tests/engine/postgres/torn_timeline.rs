@@ -47,7 +47,7 @@ async fn server_killed_during_promotion_starts_and_is_promoted_again() {
 /// Simulates a primary that died while sending its new timeline. The standby has the history file and the first `pages` of the
 /// fork segment (0: no segment).
 fn fake_partial_timeline(member: &Member, end: &Position, pages: usize) {
-    let Position::Postgres(end) = end else { panic!("{end} is no position of PostgreSQL") };
+    let Position::Postgres(end) = end else { panic!("{end} is not a PostgreSQL position") };
     let wal_dir = member.host.real_path(&member.host.data_dir()).join("pg_wal");
     let (fork, old) = (end.lsn.0, end.timeline);
     let segment = |timeline: u32| format!("{timeline:08X}{:08X}{:08X}", fork >> 32, (fork & 0xFFFF_FFFF) / SEGMENT_SIZE);
@@ -163,7 +163,7 @@ async fn members_follow_although_their_last_record_is_torn_between_segments() {
         .await
         .expect("write past the torn record");
     for follower in cluster.replicas().into_iter().map(|index| &cluster.members[index]) {
-        follower.engine.admit_clients(true, TIMEOUT).await.expect("admit");
+        follower.engine.admit_clients(true, TIMEOUT).await.expect("admit clients");
         let has_all =
             async || Some(count_rows(follower.port).await).filter(|rows| *rows == 100_000).ok_or_else(|| "too few".to_owned());
         until("all rows to be replayed", has_all).await;

@@ -25,7 +25,7 @@ async fn sql_succeeds(client: &mut PgConnection, sql: &str) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_password_works_until_expiry_across_failover() {
     let cluster = Cluster::new("pg-accounts", 2).await;
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("a clock").as_secs();
+    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("the current time").as_secs();
     let change = |password: &str, grace: Option<u64>| NewPassword {
         account: "app".to_owned(),
         password: Secret::new(password),
@@ -95,7 +95,7 @@ async fn owner_runs_ddl_and_application_can_use_new_tables() {
     let engine = Postgres::new(config).expect("an engine");
     engine.initialise(&host, &[MemberId(1)]).await.expect("initialise");
     host.start(&engine).await;
-    engine.freeze_receiver(&host, None, TIMEOUT).await.expect("freeze");
+    engine.freeze_receiver(&host, None, TIMEOUT).await.expect("stop the receiver");
     engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     let port = ports.server(0);
     let (mut app, mut owner) =

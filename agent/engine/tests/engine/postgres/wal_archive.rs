@@ -55,7 +55,7 @@ impl Scenario {
             skipped.extend((0..archiving.left_out).map(|_| format!("{:?}", archiving.trouble)));
             let mut session = cluster::superuser(primary.port).await;
             let sql = "SELECT coalesce(current_setting('regent.archived', true), '')";
-            let archived: String = sqlx::raw_sql(sql).fetch_one(&mut session).await.expect("ask").get_unchecked(0);
+            let archived: String = sqlx::raw_sql(sql).fetch_one(&mut session).await.expect("query").get_unchecked(0);
             if archived.starts_with(wanted) {
                 return Ok(());
             }
@@ -76,7 +76,7 @@ impl Scenario {
     /// Returns the name of the completed segment.
     async fn switch_wal(&self) -> String {
         let mut session = cluster::superuser(self.cluster.members[self.cluster.primary].port).await;
-        let row = sqlx::raw_sql("SELECT pg_walfile_name(pg_switch_wal())").fetch_one(&mut session).await.expect("switch");
+        let row = sqlx::raw_sql("SELECT pg_walfile_name(pg_switch_wal())").fetch_one(&mut session).await.expect("switch WAL");
         row.get_unchecked(0)
     }
 

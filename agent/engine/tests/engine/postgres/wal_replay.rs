@@ -49,13 +49,13 @@ async fn base_backup_replays_later_wal() {
     copier.copy_for_backup(&host, &donor).await.expect("copy the replica");
     host.swap_in().await;
     host.start(&copier).await;
-    assert!(copier.scan_all_tables(TIMEOUT).await.expect("read all") > 100, "the scan includes the system catalogs");
+    assert!(copier.scan_all_tables(TIMEOUT).await.expect("scan all tables") > 100, "the scan includes the system catalogs");
     host.call_supervisor(Rpc::Stop { how: copier.stop_mode(), kill_after_ms: 20_000 }, TIMEOUT)
         .await
         .expect("stop the base backup's server");
     let mut client = superuser(replica.port).await;
     let slots = sqlx::raw_sql("SELECT count(*) FROM pg_replication_slots").fetch_one(&mut client).await.expect("slots");
-    assert_eq!(slots.get_unchecked::<i64, _>(0), 0, "nothing on the donor waits for a copy that never follows");
+    assert_eq!(slots.get_unchecked::<i64, _>(0), 0, "a base backup leaves no replication slot on the donor");
 
     write(primary.port, 101, 300).await;
     let end = primary.engine.status(TIMEOUT).await.expect("status").position;
@@ -65,9 +65,9 @@ async fn base_backup_replays_later_wal() {
     // The passwords have changed since the backup.
     let current = Config { admin_password: Secret::new("an'other"), ..settings.clone() };
     let server = Postgres::new(current).expect("an engine");
-    let renewal = server.password_reset_start(&Secret::new("made"));
+    let reset = server.password_reset_start(&Secret::new("made"));
     server.prepare_start(&host).await.expect("prepare the start");
-    let start = server.configure_replay(renewal.start, &end);
+    let start = server.configure_replay(reset.start, &end);
     host.call_supervisor(Rpc::Start(start), TIMEOUT).await.expect("start the server");
     host.wait_ready(&server).await;
     let reached = until("the end of the WAL", async || match server.replay_progress(&host, TIMEOUT).await.expect("poll") {

@@ -17,7 +17,7 @@ const SEGMENTS: usize = 30;
 
 async fn write_and_checkpoint(cluster: &Cluster) {
     let mut primary = superuser(cluster.members[0].port).await;
-    sqlx::raw_sql(AssertSqlSafe(WRITE_SEGMENT.repeat(SEGMENTS))).execute(&mut primary).await.expect("written");
+    sqlx::raw_sql(AssertSqlSafe(WRITE_SEGMENT.repeat(SEGMENTS))).execute(&mut primary).await.expect("write");
     sqlx::raw_sql("CHECKPOINT").execute(&mut primary).await.expect("a checkpoint");
     let written = cluster.members[0].engine.status(TIMEOUT).await.expect("status").position;
     let replica = &cluster.members[1];

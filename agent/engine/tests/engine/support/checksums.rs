@@ -72,7 +72,7 @@ async fn read_chunk(server: &dyn Contents, chunk: &TableChunk) -> StepResult {
 pub(crate) async fn row_count(server: &dyn Contents, database: &str, schema: &str, name: &str) -> Option<u64> {
     let table = Table { database: database.to_owned(), schema: schema.to_owned(), name: name.to_owned() };
     let chunk = TableChunk { table, after: None, until: regent_core::verify::ChunkEnd::End };
-    match server.checksum_chunk(&chunk, TIMEOUT).await.expect("poll").seen {
+    match server.checksum_chunk(&chunk, TIMEOUT).await.expect("checksum the table").seen {
         ChunkDigest::Rows { rows, .. } => Some(rows),
         ChunkDigest::Gone | ChunkDigest::Damaged => None,
     }

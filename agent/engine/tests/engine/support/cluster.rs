@@ -114,7 +114,7 @@ impl Cluster {
     /// Stops the replica's receiver as for a failover, after it has reached `target`.
     pub(crate) async fn freeze_receiver(&self, index: usize, target: Option<&Position>) -> FrozenState {
         let member = &self.members[index];
-        member.engine.freeze_receiver(&member.host, target, TIMEOUT).await.expect("freeze")
+        member.engine.freeze_receiver(&member.host, target, TIMEOUT).await.expect("stop the receiver")
     }
 
     /// Stops the receiver, and waits until the replica has applied its relay log and can be promoted.
@@ -161,11 +161,11 @@ impl Cluster {
                     assert!(Command::new("mkfifo").args(["-m", "666"]).arg(&path).status().expect("mkfifo").success());
                 }
                 source.stream = Some(fifo);
-                let donation = from.host.call_supervisor(Rpc::Run(job), TIMEOUT * 4);
-                let (sent, received) = tokio::join!(donation, member.engine.reclone(&member.host, &source));
-                match sent.expect("donate") {
+                let donor_job = from.host.call_supervisor(Rpc::Run(job), TIMEOUT * 4);
+                let (sent, received) = tokio::join!(donor_job, member.engine.reclone(&member.host, &source));
+                match sent.expect("run the donor job") {
                     RpcReply::JobDone { code: 0, .. } => {}
-                    other => panic!("the donation failed: {other:?}"),
+                    other => panic!("the donor job failed: {other:?}"),
                 }
                 received.expect("reclone");
             }
@@ -200,8 +200,8 @@ impl Cluster {
 
     /// Makes commits on m1 wait for one replica, and waits until every replica can acknowledge.
     pub(crate) async fn enable_semi_sync(&self) {
-        self.engine(0).set_sync_rule(&self.sync_rule(0), TIMEOUT).await.expect("set the rule");
-        self.engine(0).confirm_sync_rule(TIMEOUT).await.expect("confirm the rule");
+        self.engine(0).set_sync_rule(&self.sync_rule(0), TIMEOUT).await.expect("set the sync rule");
+        self.engine(0).confirm_sync_rule(TIMEOUT).await.expect("confirm the sync rule");
         let replicas: Vec<MemberId> = self.members[1..].iter().map(|member| member.config.member).collect();
         self.wait_attached(0, &replicas.iter().map(|id| (id.0, true)).collect::<Vec<_>>()).await;
     }
@@ -250,7 +250,7 @@ impl Cluster {
         };
         let wanted: Vec<Attached> = wanted.iter().map(stream).collect();
         until("the attached replicas", async || {
-            let mut found = self.engine(primary).connected_replicas(TIMEOUT).await.expect("attached");
+            let mut found = self.engine(primary).connected_replicas(TIMEOUT).await.expect("list replicas");
             found.sort_by_key(|replica| replica.member);
             if found == wanted { Ok(()) } else { Err(format!("{found:?}")) }
         })

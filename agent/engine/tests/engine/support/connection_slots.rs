@@ -25,12 +25,12 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
     binlog.reserve_replica_connections(0, TIMEOUT).await.expect("reserve no slot");
     assert_eq!(query_int(&mut admin, limit).await, user_limit);
     let attempt = cluster.follow(1, 0, true).await;
-    assert!(primary.connected_replicas(TIMEOUT).await.expect("attached").is_empty(), "a slot was free: {attempt:?}");
+    assert!(primary.connected_replicas(TIMEOUT).await.expect("list replicas").is_empty(), "a slot was free: {attempt:?}");
 
-    until("a stream", async || {
+    until("the replica to connect", async || {
         binlog.reserve_replica_connections(1, TIMEOUT).await.expect("reserve a slot");
         cluster.follow(1, 0, true).await.map_err(|error| error.to_string())?;
-        let attached = primary.connected_replicas(TIMEOUT).await.expect("attached");
+        let attached = primary.connected_replicas(TIMEOUT).await.expect("list replicas");
         if attached.is_empty() { Err("none".to_owned()) } else { Ok(()) }
     })
     .await;

@@ -81,8 +81,8 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str, [unlock, lock]:
         }
     });
     wait_for(&mut replica, "SELECT COUNT(*) > 50 FROM added", 1).await;
-    let (found, progress) = compare(on_primary, on_replica).await;
-    assert!(found.is_empty(), "a false alarm: {found:?}, {progress:?}");
+    let (differing, progress) = compare(on_primary, on_replica).await;
+    assert!(differing.is_empty(), "a false alarm: {differing:?}, {progress:?}");
     println!("under writes: {progress:?}");
     assert!(progress.unproven.iter().all(|table| table.why.contains("change")), "{progress:?}");
     writer.abort();
@@ -96,6 +96,6 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str, [unlock, lock]:
         expected = vec!["app_db.aria", "app_db.bare", "app_db.ids"];
     }
     run(&mut replica, &format!("SET SESSION sql_log_bin = 0; {unlock}; {drift}; {lock}")).await.expect("an unreplicated change");
-    let (found, _) = compare(on_primary, on_replica).await;
-    assert_eq!(found, expected);
+    let (differing, _) = compare(on_primary, on_replica).await;
+    assert_eq!(differing, expected);
 }

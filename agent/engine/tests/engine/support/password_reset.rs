@@ -35,8 +35,8 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
         };
         member.engine = (spec.new_engine)(config.clone()).expect("an engine");
         member.config = config;
-        let renewal = member.engine.password_reset_start(&Secret::new(PASSWORD));
-        member.host.call_supervisor(Rpc::Start(renewal.start), TIMEOUT).await.expect("start the server");
+        let reset = member.engine.password_reset_start(&Secret::new(PASSWORD));
+        member.host.call_supervisor(Rpc::Start(reset.start), TIMEOUT).await.expect("start the server");
         member.host.wait_ready(&*member.engine).await;
         member.engine.recover(&member.host, TIMEOUT).await.expect("recover");
         let status = member.engine.status(TIMEOUT).await.expect("the agent logs in");

@@ -46,6 +46,6 @@ impl Ports {
 
     fn port_at(&self, offset: usize) -> u16 {
         assert!(offset < usize::from(BLOCK_SIZE));
-        self.first + u16::try_from(offset).expect("small")
+        self.first + u16::try_from(offset).expect("a small number")
     }
 }

@@ -81,7 +81,7 @@ impl TestDir {
     }
 
     /// The highest major version in a directory of the root file system.
-    pub(super) fn newest(&self, dir: &str) -> Option<u32> {
+    pub(super) fn newest_version(&self, dir: &str) -> Option<u32> {
         let names = fs::read_dir(self.rootfs.join(dir)).ok()?.flatten();
         names.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).max()
     }

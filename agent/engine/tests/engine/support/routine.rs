@@ -16,7 +16,7 @@ const ENABLED_EVENTS: &str = "SELECT COUNT(*) FROM information_schema.events WHE
      AND sql_mode LIKE '%ANSI_QUOTES%' AND character_set_client = 'latin1'";
 
 /// Probes must close cleanly: operators monitor `Aborted_clients`, and MariaDB logs a warning for each aborted connection.
-async fn probes_abort_no_connection(cluster: &Cluster) {
+async fn check_probes_abort_no_connection(cluster: &Cluster) {
     let mut admin = cluster.admin(0).await;
     let version = "SELECT VERSION() LIKE '%MariaDB%'";
     let schema = if query_int(&mut admin, version).await == 1 { "information_schema" } else { "performance_schema" };
@@ -36,7 +36,7 @@ async fn probes_abort_no_connection(cluster: &Cluster) {
 pub(crate) async fn check_locks_and_events(spec: &'static ServerSpec, test: &str) {
     let cluster = Cluster::serving(spec, test, 2).await;
     cluster.enable_semi_sync().await;
-    probes_abort_no_connection(&cluster).await;
+    check_probes_abort_no_connection(&cluster).await;
     let (primary, replica) = (cluster.engine(0), cluster.engine(1));
     let mut app = cluster.client(0).await;
     let event = "SET sql_mode = 'ANSI_QUOTES', character_set_client = latin1; CREATE EVENT daily ON SCHEDULE EVERY 1 DAY DO DELETE FROM t WHERE id = 0";

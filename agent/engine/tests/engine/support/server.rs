@@ -89,7 +89,7 @@ impl TestHost {
 
     pub(super) fn start_server(&self, start: &Start) -> Result<RpcReply, String> {
         if self.pid().is_some() {
-            return Err("the server runs already".to_owned());
+            return Err("the server is already running".to_owned());
         }
         let data = self.real_path(&self.data_dir());
         for file in &start.remove {
@@ -101,7 +101,7 @@ impl TestHost {
         }
         if let Some(position) = &start.successor {
             println!(
-                "{}: {} transactions given up",
+                "{}: {} transactions truncated",
                 self.name,
                 binlog::truncate(&data, position).map_err(|error| error.to_string())?
             );

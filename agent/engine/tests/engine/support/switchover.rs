@@ -35,7 +35,7 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) -> (Cluster, En
     run(&mut transaction, "COMMIT").await.expect_err("a commit after the final position");
     run(&mut app, "SELECT 1").await.expect_err("a session outlived the demotion");
     assert!(cluster.try_client(0).await.is_err(), "the former primary admits clients");
-    assert_eq!(old.connected_replicas(TIMEOUT).await.expect("attached").len(), 1, "replicas stay attached");
+    assert_eq!(old.connected_replicas(TIMEOUT).await.expect("list replicas").len(), 1, "replicas stay attached");
 
     let frozen = cluster.freeze_receiver(1, Some(&position)).await;
     assert_eq!(frozen.position, position);

@@ -35,7 +35,7 @@ impl RecordingProxy {
     /// With `strip_tls`, it tells clients that the server does not support TLS.
     pub(crate) async fn in_front_of(port: u16, strip_tls: Option<EngineKind>) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("listen");
-        let tap_port = listener.local_addr().expect("an address").port();
+        let proxy_port = listener.local_addr().expect("an address").port();
         let (sent, received) = (Arc::<Mutex<Vec<u8>>>::default(), Arc::<Mutex<Vec<u8>>>::default());
         let (to, from) = (Arc::clone(&sent), Arc::clone(&received));
         let task = tokio::spawn(async move {
@@ -46,7 +46,7 @@ impl RecordingProxy {
                 tokio::spawn(forward(server_reads, client_writes, Arc::clone(&from), strip_tls));
             }
         });
-        Self { port: tap_port, sent, received, task: task.abort_handle() }
+        Self { port: proxy_port, sent, received, task: task.abort_handle() }
     }
 
     /// Whether `text` was captured in either direction.
@@ -118,15 +118,15 @@ pub(crate) async fn check_replication_tls(spec: &'static ServerSpec, test: &str)
         cluster.engine(1).follow(&upstream, TIMEOUT).await
     };
 
-    let tap = RecordingProxy::in_front_of(cluster.members[0].config.port, None).await;
-    follow(tap.port).await.expect("follow m1");
+    let proxy = RecordingProxy::in_front_of(cluster.members[0].config.port, None).await;
+    follow(proxy.port).await.expect("follow m1");
     cluster.wait_receiver(1, |receiver| receiver.is_some_and(|receiver| receiver.connected)).await;
     run(&mut app, &format!("INSERT INTO words VALUES ('{SECRET}')")).await.expect("write");
     wait_for(&mut cluster.admin(1).await, "SELECT COUNT(*) FROM app_db.words", 1).await;
-    assert!(tap.received_bytes() > 1000 && !tap.has_captured(SECRET), "the row was sent in plain text");
+    assert!(proxy.received_bytes() > 1000 && !proxy.has_captured(SECRET), "the row was sent in plain text");
 
     // A renewed certificate takes effect without interrupting any connection.
-    let sent_before = tap.sent_bytes();
+    let sent_before = proxy.sent_bytes();
     let first = &cluster.members[0];
     let authority = first.host.authority();
     let new = authority.issue(&["127.0.0.1".to_owned()], 10 * DAY).expect("a certificate");
@@ -144,11 +144,11 @@ pub(crate) async fn check_replication_tls(spec: &'static ServerSpec, test: &str)
     } else {
         first.engine.renew_certificate(&first.host, new, TIMEOUT).await.expect("renew");
     }
-    let presented = cluster.engine(0).served_certificate_chain(&cluster.members[0].host, TIMEOUT).await.expect("poll");
+    let presented = cluster.engine(0).served_certificate_chain(&cluster.members[0].host, TIMEOUT).await.expect("a chain");
     assert!(presented.expires_within(11 * DAY) && !presented.expires_within(9 * DAY), "the server presents the old certificate");
     run(&mut app, "INSERT INTO words VALUES ('after')").await.expect("the session survives");
     wait_for(&mut cluster.admin(1).await, "SELECT COUNT(*) FROM app_db.words", 2).await;
-    assert!(tap.sent_bytes() - sent_before < 1000, "the stream restarted");
+    assert!(proxy.sent_bytes() - sent_before < 1000, "the stream restarted");
     follow(cluster.members[0].config.port).await.expect("a new session connects");
     cluster.wait_receiver(1, |receiver| receiver.is_some_and(|receiver| receiver.connected)).await;
 
@@ -181,7 +181,7 @@ pub(crate) async fn check_replication_tls(spec: &'static ServerSpec, test: &str)
     // Without DNS, a server is reached by IP address. This certificate has only the host name, so the agent verifies it.
     let new = authority.issue(&["db1".to_owned()], 10 * DAY).expect("a certificate");
     first.engine.renew_certificate(&first.host, new, TIMEOUT).await.expect("renew");
-    let server_tls = first.engine.served_certificate_chain(&first.host, TIMEOUT).await.expect("poll").identity("db1");
+    let server_tls = first.engine.served_certificate_chain(&first.host, TIMEOUT).await.expect("a chain").identity("db1");
     assert!(server_tls.named && !server_tls.numbered, "{server_tls:?}");
     let tls = cluster.engine(1).replication_tls();
     tls.set_peer(MemberId(1), Some(server_tls));
@@ -191,8 +191,8 @@ pub(crate) async fn check_replication_tls(spec: &'static ServerSpec, test: &str)
     tls.set_peer(MemberId(2), Some(own_tls));
     tls.write_anchors(second).await.expect("write the certificate");
     tls.set_ip_fallback(Some(MemberId(1)));
-    let tap = RecordingProxy::in_front_of(cluster.members[0].config.port, None).await;
-    follow(tap.port).await.expect("follow by IP address");
+    let proxy = RecordingProxy::in_front_of(cluster.members[0].config.port, None).await;
+    follow(proxy.port).await.expect("follow by IP address");
     cluster.wait_receiver(1, |receiver| receiver.is_some_and(|receiver| receiver.connected)).await;
     insert(&mut app, 2).await.expect("write");
     wait_for(&mut cluster.admin(1).await, "SELECT COUNT(*) FROM app_db.t", 3).await;
@@ -216,7 +216,7 @@ async fn check_pinned_certificate(
     let leaf = new.chain.split_inclusive("-----END CERTIFICATE-----\n").next().expect("extract the leaf certificate").to_owned();
     let leaf = Certificate { chain: leaf, key: new.key.clone() };
     first.engine.renew_certificate(&first.host, leaf, TIMEOUT).await.expect("renew");
-    let server_tls = first.engine.served_certificate_chain(&first.host, TIMEOUT).await.expect("poll").identity("127.0.0.1");
+    let server_tls = first.engine.served_certificate_chain(&first.host, TIMEOUT).await.expect("a chain").identity("127.0.0.1");
     assert!(server_tls.anchors.is_empty() && !server_tls.pin.is_empty(), "{server_tls:?}");
     let tls = cluster.engine(1).replication_tls();
     tls.set_peer(MemberId(1), Some(server_tls));

@@ -37,7 +37,7 @@ impl TestHost {
         }
         if tool == Tool::InitScripts {
             // Use the real `psql`, because the wrapper in /usr/bin takes the version from the first argument.
-            let psql = self.dir.newest("usr/lib/postgresql").map(|version| format!("/usr/lib/postgresql/{version}/bin:"));
+            let psql = self.dir.newest_version("usr/lib/postgresql").map(|version| format!("/usr/lib/postgresql/{version}/bin:"));
             command.args(["-c", INIT_SCRIPTS, "regent"]);
             command.env("PATH", psql.unwrap_or_default() + "/usr/sbin:/usr/bin:/sbin:/bin");
         }

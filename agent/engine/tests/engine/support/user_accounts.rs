@@ -71,7 +71,7 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
         .await
         .expect_err("the first password is still in use");
     assert_eq!(third.fault, Fault::Refused, "{third}");
-    assert_eq!(users.end_old_passwords(NOW + 59, TIMEOUT).await.expect("poll"), Some(NOW + 60));
+    assert_eq!(users.end_old_passwords(NOW + 59, TIMEOUT).await.expect("the next expiry"), Some(NOW + 60));
     let unknown = NewPassword { account: "nobody".to_owned(), ..password_change("Third.123", None) };
     assert_eq!(users.renew_password(&unknown, TIMEOUT).await.expect_err("no account").fault, Fault::Missing);
 
@@ -82,7 +82,7 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
         client(1, "app", password).await.unwrap_or_else(|error| panic!("{password} after a failover: {error}"));
     }
     let users = cluster.engine(1).user_accounts();
-    assert_eq!(users.end_old_passwords(NOW + 60, TIMEOUT).await.expect("the end"), None);
+    assert_eq!(users.end_old_passwords(NOW + 60, TIMEOUT).await.expect("expire old passwords"), None);
     assert!(client(1, "app", "app").await.is_err(), "the old password has expired");
     client(1, "app", "it's-New.1").await.expect("log in with the new password");
     users.renew_password(&password_change("Third.123", Some(NOW + 60)), TIMEOUT).await.expect("set a third password");
@@ -95,7 +95,7 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
         assert_eq!(client(1, "app", password).await.is_ok(), is_valid, "{password}");
     }
     if spec.kind == EngineKind::Mysql {
-        cluster.engine(1).set_sync_rule(&cluster.sync_rule(1), TIMEOUT).await.expect("the rule");
+        cluster.engine(1).set_sync_rule(&cluster.sync_rule(1), TIMEOUT).await.expect("set the sync rule");
         let fifth = users.renew_password(&password_change("Fifth.123", None), Duration::from_secs(2)).await;
         assert!(fifth.is_err(), "the change waits without a replica's acknowledgement: {fifth:?}");
         client(1, "app", "Fourth.123").await.expect("accounts are not locked, so a replica can come back");
