@@ -18,7 +18,7 @@ const NAME_MAX: usize = 256;
 const TEXT_MAX: usize = 1000;
 
 /// Starts an audit entry before authentication. Keeps only known query flags, because the query may hold a token.
-pub(crate) fn begin(head: &Parts, query: &Query, peer: &Peer) -> Request {
+pub(crate) fn begin_entry(head: &Parts, query: &Query, peer: &Peer) -> Request {
     let flags: Vec<&str> = ["dry_run", "force", "take_over"].into_iter().filter(|name| flag(query, name)).collect();
     let flags = if flags.is_empty() { String::new() } else { format!("?{}", flags.join("&")) };
     Request {
@@ -69,7 +69,7 @@ pub(crate) fn add_parameters(request: &mut Request, path: &str, body: &[u8]) {
 }
 
 /// Completes the entry with the reply's status and error.
-pub(crate) async fn end(request: Request, path: &str, reply: &Reply) -> Request {
+pub(crate) async fn complete_entry(request: Request, path: &str, reply: &Reply) -> Request {
     let Ok(body) = reply.body().clone().collect().await;
     let failure: ErrorReply = serde_json::from_slice(&body.to_bytes()).unwrap_or_default();
     // Keep only the error code for `/passwords`, because a parse error can quote the password.

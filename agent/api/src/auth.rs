@@ -31,7 +31,7 @@ pub(crate) struct Authenticator {
     proxy_token_file: Option<PathBuf>,
     token_needs_tls: bool,
     /// The warning about a token sent over plain HTTP was already logged.
-    warned: AtomicBool,
+    has_warned_of_plaintext: AtomicBool,
     /// The last problem with a token file that was logged.
     file_error: Mutex<String>,
 }
@@ -78,18 +78,18 @@ impl Authenticator {
             let reason = "the token came over plain HTTP, where others may read it: use https, and replace the agents' token";
             return Err((StatusCode::FORBIDDEN, reason.to_owned()));
         }
-        let Some(identity) = self.identify(presented).await.map_err(|reason| self.unusable_file(reason))? else {
+        let Some(identity) = self.identify(presented).await.map_err(|reason| self.token_file_error(reason))? else {
             let reason = "the bearer token is wrong: compare it with the agent's token_file or named_tokens_file";
             return Err((StatusCode::UNAUTHORIZED, reason.to_owned()));
         };
-        if peer.is_remote_plaintext && !self.warned.swap(true, Ordering::Relaxed) {
+        if peer.is_remote_plaintext && !self.has_warned_of_plaintext.swap(true, Ordering::Relaxed) {
             tracing::warn!("a token came over plain HTTP, where others may read it: use https, or set token_needs_tls");
         }
         Ok(identity)
     }
 
     /// Logs a token file problem and returns a generic error, because the caller is not authenticated.
-    fn unusable_file(&self, reason: String) -> Denied {
+    fn token_file_error(&self, reason: String) -> Denied {
         let mut logged = self.file_error.lock().unwrap_or_else(PoisonError::into_inner);
         if *logged != reason {
             tracing::warn!("{reason}");
@@ -101,13 +101,13 @@ impl Authenticator {
     /// Checks the shared token first, so that it still works if the named tokens file is damaged.
     async fn identify(&self, presented: &str) -> Result<Option<Identity>, String> {
         if let Some(file) = &self.token_file
-            && is_listed(file, presented).await?
+            && file_has_token(file, presented).await?
         {
             return Ok(Some(Identity { name: "shared token".to_owned(), role: Role::Admin }));
         }
         if let Some(file) = &self.proxy_token_file
             && tokio::fs::try_exists(file).await.unwrap_or(true)
-            && is_listed(file, presented).await?
+            && file_has_token(file, presented).await?
         {
             return Ok(Some(Identity { name: "proxy token".to_owned(), role: Role::Proxy }));
         }
@@ -121,7 +121,7 @@ impl Authenticator {
 }
 
 /// All lines are compared, so that the time does not tell which one matches.
-async fn is_listed(file: &Path, presented: &str) -> Result<bool, String> {
+async fn file_has_token(file: &Path, presented: &str) -> Result<bool, String> {
     Ok(read_tokens(file).await?.iter().fold(0, |found, token| found | token.as_bytes().ct_eq(presented.as_bytes()).unwrap_u8())
         != 0)
 }

@@ -52,12 +52,12 @@ fn new_stall_tolerance(body: &Value, current: &Settings) -> Value {
     let new_lease = body["lease_ms"].as_u64().filter(|ms| *ms != current.lease_ms);
     let is_too_short = new_lease.is_some_and(|ms| u128::from(ms) < current.quorum_timeout().as_millis());
     // An older client may send back the whole document, with the tolerance unchanged.
-    let is_whole = DERIVED_TIMINGS.iter().all(|name| body.get(name).is_some());
+    let is_whole_document = DERIVED_TIMINGS.iter().all(|name| body.get(name).is_some());
     match body.get(STALL_TOLERANCE) {
         None if new_lease.is_some() => json!(0),
         None => json!(current.stall_tolerance_ms),
         Some(Value::Null) => json!(DEFAULT_STALL_TOLERANCE_MS),
-        Some(echoed) if *echoed == current.stall_tolerance_ms && is_too_short && is_whole => json!(0),
+        Some(echoed) if *echoed == current.stall_tolerance_ms && is_too_short && is_whole_document => json!(0),
         Some(given) => given.clone(),
     }
 }
@@ -142,11 +142,11 @@ mod tests {
     fn patch_changes_only_given_keys_and_null_restores_the_default() {
         let current = Settings { required_acks: 2, ..Settings::default() };
         let patch = json!({ "failover": { "max_lag": 7 }, "durability": "strict" });
-        let patched = apply(patch, &current, EngineKind::Mysql, true).expect("safe");
+        let patched = apply(patch, &current, EngineKind::Mysql, true).expect("valid settings");
         assert_eq!((patched.required_acks, patched.failover.max_lag), (2, 7));
-        let restored = apply(json!({ "required_acks": null }), &patched, EngineKind::Mysql, true).expect("safe");
+        let restored = apply(json!({ "required_acks": null }), &patched, EngineKind::Mysql, true).expect("valid settings");
         assert_eq!((restored.required_acks, restored.failover.max_lag), (0, 7));
-        let put = apply(json!({ "required_acks": 1 }), &patched, EngineKind::Mysql, false).expect("safe");
+        let put = apply(json!({ "required_acks": 1 }), &patched, EngineKind::Mysql, false).expect("valid settings");
         assert_eq!((put.required_acks, put.failover.max_lag), (1, Settings::default().failover.max_lag));
     }
 
@@ -154,7 +154,7 @@ mod tests {
     fn acknowledge_changes_only_when_set_explicitly() {
         let disk = Settings::default();
         let acknowledge = |body: Value, current: &Settings, engine, merge| {
-            to_json(&apply(body, current, engine, merge).expect("safe"))["acknowledge"].clone()
+            to_json(&apply(body, current, engine, merge).expect("valid settings"))["acknowledge"].clone()
         };
         assert_eq!(acknowledge(json!({ "required_acks": 1 }), &disk, EngineKind::Mysql, true), "disk");
         assert_eq!(acknowledge(json!({ "required_acks": 1 }), &disk, EngineKind::Mysql, false), "disk");

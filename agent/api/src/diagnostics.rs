@@ -51,7 +51,7 @@ pub enum Topic {
 
 impl Topic {
     /// `None` if `path` names no topic.
-    pub(crate) fn of(path: &str, query: &Query) -> Option<Result<Self, ActError>> {
+    pub(crate) fn from_path(path: &str, query: &Query) -> Option<Result<Self, ActError>> {
         let number = |name: &str| {
             query
                 .get(name)

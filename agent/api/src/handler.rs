@@ -101,7 +101,7 @@ impl Handler {
             | "/cut"
             | "/notifications/test" => ("POST", &[Method::POST]),
             path if proxy::PATHS.contains(&path) => ("POST", &[Method::POST]),
-            path if path == "/whoami" || Topic::of(path, &query).is_some() => ("GET", &[Method::GET]),
+            path if path == "/whoami" || Topic::from_path(path, &query).is_some() => ("GET", &[Method::GET]),
             path if path.starts_with(MEMBERS_PREFIX) => ("DELETE", &[Method::DELETE]),
             path if public::PATHS.contains(&path) => ("GET, HEAD", &[]),
             _ => return error_reply(StatusCode::NOT_FOUND, "no such path: see /cluster, /patroni, /history, /config, /metrics"),
@@ -133,7 +133,7 @@ impl Handler {
         }
         match actions::parse_action(path, body, self.backend.as_ref(), query) {
             Ok(Some(action @ Action::Switchover { dry_run: true, .. })) if query::flag(query, "proxies") => {
-                named_reply(&self.names(), self.dry_run_with_proxies(action).await)
+                reply_with_member_names(&self.names(), self.dry_run_with_proxies(action).await)
             }
             Ok(Some(action)) => self.run(action).await,
             Ok(None) => error_reply(StatusCode::NOT_FOUND, "no such action"),
@@ -160,7 +160,7 @@ impl Handler {
         match self.backend.check_settings(&settings).await {
             Ok(()) if dry_run => json_reply(StatusCode::OK, &json!({ "dry_run": true, "settings": config::to_json(&settings) })),
             Ok(()) => self.run(Action::SetSettings(settings)).await,
-            Err(error) => named_reply(&self.names(), Err(error)),
+            Err(error) => reply_with_member_names(&self.names(), Err(error)),
         }
     }
 
@@ -173,7 +173,7 @@ impl Handler {
 
     async fn run(&self, action: Action) -> Reply {
         // The names are read first, because the action may remove a member.
-        named_reply(&self.names(), self.backend.run_action(action).await)
+        reply_with_member_names(&self.names(), self.backend.run_action(action).await)
     }
 
     fn names(&self) -> MemberNames {
@@ -182,7 +182,7 @@ impl Handler {
 }
 
 /// The reply to an action, with the member IDs in its messages replaced by member names.
-fn named_reply(names: &MemberNames, mut result: Result<Value, ActError>) -> Reply {
+fn reply_with_member_names(names: &MemberNames, mut result: Result<Value, ActError>) -> Reply {
     use ActError::{Conflict, Invalid, NotReady, Unavailable, Unknown};
     match &mut result {
         Ok(reply) => {

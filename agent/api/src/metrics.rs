@@ -1,7 +1,7 @@
 //! Prometheus metrics: one struct per subsystem, none global. `docs/reference/metrics.md` lists them.
 //!
 //! ```text
-//!   views, at each scrape ──► MemberMetrics, SyncMetrics           gauges
+//!   views, at each scrape ──► MemberMetrics                        gauges
 //!   the agent, as it happens ──► ProbeMetrics, LeaseMetrics, FailoverMetrics, RejoinMetrics, OperationMetrics,
 //!                               RaftMetrics
 //!   /proc/self, at each scrape ──► ProcessMetrics

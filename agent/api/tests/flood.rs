@@ -44,9 +44,9 @@ async fn idle_connection_flood_does_not_block_probes_or_scrapes() {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).expect("raise the open file limit");
     let registry = Metrics::registry("shop", "db-1").expect("labels");
-    let metrics = Arc::new(Metrics::register(&registry).expect("figures"));
+    let metrics = Arc::new(Metrics::register(&registry).expect("register the metrics"));
     let options = ApiOptions::new("127.0.0.1:0".parse().expect("address"));
-    let slots = i64::try_from(options.max_connections).expect("few");
+    let slots = i64::try_from(options.max_connections).expect("the limit fits an i64");
     let api = Api::start(options, Arc::new(FakeAgent::new()), Arc::clone(&metrics)).expect("the API starts");
     let mut scraper = connect("127.0.0.3", api.address()).await;
     assert!(scrape(&mut scraper).await.contains("200 OK"));

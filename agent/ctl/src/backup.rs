@@ -171,7 +171,7 @@ mod tests {
 
     #[test]
     fn backup_summary_shows_age_of_latest_recovery_point_and_problems() {
-        let now = Timestamp::from_second(1_000_000).expect("an instant");
+        let now = Timestamp::from_second(1_000_000).expect("a timestamp");
         let base = BaseStatus { at_ms: 982_000_000, ..BaseStatus::default() };
         let mut status = BackupStatus {
             at_ms: 999_999_000,

@@ -60,7 +60,7 @@ pub(crate) fn find<'a>(view: &'a ClusterView, text: &str) -> Result<&'a MemberVi
     view.named(text).map_or_else(|| find_oldest(view, text), Ok)
 }
 
-/// For a removal, which must not hit the replacement.
+/// Like [`find`], but a shared name means the lost member, because a removal must not hit its replacement.
 fn find_oldest<'a>(view: &'a ClusterView, text: &str) -> Result<&'a MemberView, Failure> {
     let named = view.members.iter().find(|member| member.name == text || member.id.to_string() == text);
     let by_number = || text.parse().ok().and_then(|id| view.members.iter().find(|member| member.id == MemberId(id)));

@@ -31,7 +31,7 @@ pub(crate) async fn run(client: &Client, args: &Restore, output: Output) -> Resu
             };
             runner.ok_or_else(|| Failure::Refused("no member can run a restore".to_owned()))?
         }
-        (None, Some(RestoreAction::Done)) => return finalize(client, &view, args, output).await,
+        (None, Some(RestoreAction::Done)) => return delete_rollback_data(client, &view, args, output).await,
         (None, _) => find_restoring_member(client, &view, to.as_ref()).await?,
     };
     let agent = client.for_members(&[&runner.api_address]);
@@ -143,7 +143,7 @@ fn no_rollback_data_error(finding: &str) -> Failure {
 }
 
 /// `--done`: each member deletes its pre-restore data.
-async fn finalize(client: &Client, view: &ClusterView, args: &Restore, output: Output) -> Result<(), Failure> {
+async fn delete_rollback_data(client: &Client, view: &ClusterView, args: &Restore, output: Output) -> Result<(), Failure> {
     let RollbackData { holders, unreachable } = RollbackData::find(client, view).await;
     let reachable = report_unreachable(view, &unreachable);
     let Some(first) = holders.first() else {

@@ -14,7 +14,7 @@ pub(crate) fn clean_line(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 
-/// Like [`line()`], but keeps line breaks.
+/// Like [`clean_line`], but keeps line breaks.
 pub(crate) fn clean_lines(text: &str) -> String {
     text.replace(|c: char| c.is_control() && c != '\n', " ")
 }

@@ -132,7 +132,7 @@ impl Keyboard {
             let _ = tcsetattr(std::io::stdin(), OptionalActions::Now, &modes);
         }
         let _ = write!(std::io::stdout(), "\x1b[2J\x1b[?25l");
-        let (sender, pressed) = mpsc::channel(16);
+        let (sender, key_presses) = mpsc::channel(16);
         // The thread ends with the process, because a terminal read cannot be cancelled.
         std::thread::spawn(move || {
             for byte in std::io::stdin().lock().bytes().map_while(Result::ok) {
@@ -143,7 +143,7 @@ impl Keyboard {
             // Keep the sender alive, so that a closed stdin does not quit the command.
             std::thread::park();
         });
-        Self { saved_modes, key_presses: pressed }
+        Self { saved_modes, key_presses }
     }
 }
 

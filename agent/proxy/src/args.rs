@@ -21,7 +21,7 @@ pub struct Args {
     #[arg(long, env = "REGENT_PROXY_ALLOW", value_name = "CIDR", value_delimiter = ',', default_value = "0.0.0.0/0,::/0")]
     pub(crate) allow: Vec<Network>,
     /// Follow the agents at these API addresses, separated by commas. The proxy learns of other members from them.
-    #[arg(long, env = "REGENT_PROXY_AGENT", value_name = "HOST:PORT", required = true, value_delimiter = ',', value_parser = agent)]
+    #[arg(long, env = "REGENT_PROXY_AGENT", value_name = "HOST:PORT", required = true, value_delimiter = ',', value_parser = parse_agent_address)]
     pub(crate) agent: Vec<String>,
     /// Verify the agents with this CA certificate.
     #[arg(long, env = "REGENT_PROXY_CACERT", value_name = "FILE")]
@@ -45,13 +45,13 @@ pub struct Args {
     #[arg(long, env = "REGENT_PROXY_TLS_KEY", value_name = "FILE", requires = "tls_cert")]
     pub(crate) tls_key: Option<PathBuf>,
     /// Move these PostgreSQL settings too. List every setting whose name the application computes.
-    #[arg(long, env = "REGENT_PROXY_CUSTOM_SETTING", value_name = "NAME", value_delimiter = ',', value_parser = setting)]
+    #[arg(long, env = "REGENT_PROXY_CUSTOM_SETTING", value_name = "NAME", value_delimiter = ',', value_parser = parse_setting_name)]
     pub(crate) custom_setting: Vec<String>,
     /// Close a client that has waited this long for a primary.
-    #[arg(long, env = "REGENT_PROXY_HOLD_TIMEOUT", value_name = "TIME", default_value = "30s", value_parser = timeout)]
+    #[arg(long, env = "REGENT_PROXY_HOLD_TIMEOUT", value_name = "TIME", default_value = "30s", value_parser = parse_timeout)]
     pub(crate) hold_timeout: Duration,
     /// Wait this long for open transactions after SIGTERM.
-    #[arg(long, env = "REGENT_PROXY_DRAIN_TIMEOUT", value_name = "TIME", default_value = "30s", value_parser = timeout)]
+    #[arg(long, env = "REGENT_PROXY_DRAIN_TIMEOUT", value_name = "TIME", default_value = "30s", value_parser = parse_timeout)]
     pub(crate) drain_timeout: Duration,
     /// Accept at most this many connections.
     #[arg(long, env = "REGENT_PROXY_MAX_CONNECTIONS", value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
@@ -69,7 +69,7 @@ pub(crate) fn host(text: &str) -> Result<String, String> {
     ServerName::try_from(text.trim()).map(|_| text.trim().to_owned()).map_err(|_| "expected a host name or IP address".to_owned())
 }
 
-fn agent(text: &str) -> Result<String, String> {
+fn parse_agent_address(text: &str) -> Result<String, String> {
     let address = text.trim().trim_start_matches("https://").trim_end_matches('/');
     match address.rsplit_once(':') {
         Some((name, port)) if port.parse::<u16>().is_ok() && host(name.trim_matches(['[', ']'])).is_ok() => {
@@ -79,12 +79,12 @@ fn agent(text: &str) -> Result<String, String> {
     }
 }
 
-fn setting(text: &str) -> Result<String, String> {
+fn parse_setting_name(text: &str) -> Result<String, String> {
     let name = text.trim();
     if is_custom_setting(name.as_bytes()) { Ok(name.to_owned()) } else { Err("expected a name such as app.tenant".to_owned()) }
 }
 
-fn timeout(text: &str) -> Result<Duration, String> {
+fn parse_timeout(text: &str) -> Result<Duration, String> {
     regent_sys::duration::parse(text)
         .filter(|time| !time.is_zero() && *time <= TIMEOUT_MAX)
         .ok_or_else(|| "expected a time between 1ms and 1h, such as 30s".to_owned())

@@ -1,9 +1,9 @@
 //! `regent proxy`: keeps client sessions open across a switchover.
 //!
 //! ```text
-//!   agents ──► follow ──► topology ──► Route ──┐
-//!                                              ▼
-//!   client ◄──► relay + Tracker ◄──► server    session: hold, capture, log in again, restore
+//!   agents ──► agent_watch ──► topology ──► Route ──┐
+//!                                                   ▼
+//!   client ◄──► relay + Tracker ◄──► server         session: hold, capture, log in again, restore
 //! ```
 //!
 //! * No request is sent twice, and the proxy never reports an outcome that it does not know.
@@ -16,11 +16,11 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod agent_watch;
 mod agents;
 mod args;
 mod catalog_cache;
 mod error;
-mod follow;
 mod metrics;
 mod mysql;
 mod peer;

@@ -45,7 +45,7 @@ const HANDSHAKES_MAX: usize = 32;
 const HANDSHAKE_GRACE: Duration = Duration::from_secs(3);
 
 /// What all MySQL and MariaDB sessions share.
-pub(crate) struct Common {
+pub(crate) struct SharedState {
     handshake_slots: Arc<LoginSlots>,
     connection_ids: kill::ConnectionIds,
     user_variables: variables::NameCache,
@@ -67,7 +67,7 @@ pub(crate) struct Mysql {
     program_lookup: Option<Lookup>,
 }
 
-impl Default for Common {
+impl Default for SharedState {
     fn default() -> Self {
         let (connection_ids, user_variables, system_variables, stored_programs) = Default::default();
         Self {

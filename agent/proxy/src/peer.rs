@@ -19,7 +19,7 @@ use crate::error::{Cause, Error, Result};
 use crate::tracker::HEAD_MAX;
 
 /// Maximum size of a login message, in bytes.
-pub(crate) const LOGIN_MAX: usize = 128 << 10;
+pub(crate) const LOGIN_BYTES_MAX: usize = 128 << 10;
 const SMALL_READ: usize = 2 << 10;
 const LARGE_READ: usize = 32 << 10;
 /// An idle session frees buffers of at least this capacity.
@@ -86,7 +86,7 @@ impl Peer {
         // Enable dead peer detection, so that a client whose host has died loses its session and its locks.
         socket::prepare(&stream);
         let (input, output, user_timeout) = Default::default();
-        let next_review = Box::pin(sleep(REVIEW_INTERVAL));
+        let next_timeout_check = Box::pin(sleep(REVIEW_INTERVAL));
         Self {
             side,
             stream: Stream::Plain(stream),
@@ -95,7 +95,7 @@ impl Peer {
             read_size: SMALL_READ,
             unflushed: false,
             user_timeout,
-            next_timeout_check: next_review,
+            next_timeout_check,
         }
     }
 

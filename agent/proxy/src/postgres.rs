@@ -38,7 +38,7 @@ const CONNECTION_REJECTED: &str = "08004";
 
 /// What all PostgreSQL sessions share.
 #[derive(Default)]
-pub(crate) struct Common {
+pub(crate) struct SharedState {
     cancel_keys: cancel::Keys,
     catalog: CatalogCache<catalog::Catalog>,
 }
@@ -73,8 +73,8 @@ impl Postgres {
         let (credential, reply) = shared.within_epoch(target.token, login).await?;
         let mut tracker = PostgresTracker::new(&startup);
         tracker.parameters = reply.parameters;
-        let cancel = Registration::new(shared, Backend { target, key: reply.cancel_key, held: false });
-        Ok((Self { shared: Arc::clone(shared), tracker, startup, credential, cancel_registration: cancel }, attachment, server))
+        let cancel_registration = Registration::new(shared, Backend { target, key: reply.cancel_key, held: false });
+        Ok((Self { shared: Arc::clone(shared), tracker, startup, credential, cancel_registration }, attachment, server))
     }
 }
 

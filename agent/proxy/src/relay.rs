@@ -17,7 +17,7 @@ pub(crate) struct Relay {
 }
 
 impl Relay {
-    /// Relays until the transaction or request that `gate` lets finish has ended, and all output is flushed. With [`Gate::Open`],
+    /// Relays until the session reaches the boundary that `gate` names, and all output is flushed. With [`Gate::Open`],
     /// only an error ends it. It is safe to cancel.
     pub(crate) async fn run(&mut self, tracker: &mut impl Tracker, gate: Gate) -> Result<()> {
         poll_fn(|context| self.poll(context, tracker, gate)).await
@@ -55,7 +55,7 @@ impl Relay {
     }
 
     /// Forwards a reply that has already arrived, because it may acknowledge a commit.
-    pub(crate) fn take_last_reply(&mut self, tracker: &mut impl Tracker) {
+    pub(crate) fn forward_pending_reply(&mut self, tracker: &mut impl Tracker) {
         if self.server.poll_read(&mut Context::from_waker(Waker::noop())).is_ready() {
             let _closes_anyway = tracker.forward_server_data(&mut self.server.input, &mut self.client.output);
         }

@@ -24,7 +24,7 @@ use crate::peer::{Peer, Side};
 use crate::postgres::Postgres;
 use crate::protocol::Protocol;
 use crate::shared::Shared;
-use crate::{follow, session, status, tls};
+use crate::{agent_watch, session, status, tls};
 
 const THREADS_MAX: usize = 4;
 /// File descriptors reserved for connections to the agents, the status port and files.
@@ -51,7 +51,7 @@ async fn serve(shared: Arc<Shared>) -> anyhow::Result<()> {
     if let Some(address) = shared.args.status_listen {
         tokio::spawn(status::serve(Arc::clone(&shared), listen(address).await?, started.clone()));
     }
-    follow::start(&shared);
+    agent_watch::start(&shared);
     tokio::spawn(tls::renew(Arc::clone(&shared)));
     tokio::spawn(announce_start(Arc::clone(&shared), started));
     let sessions = TaskTracker::new();

@@ -122,7 +122,7 @@ impl<P: Protocol> Session<'_, P> {
             && self.phase() != Phase::Quitting
         {
             if self.phase() == Phase::Busy && cause != Cause::Protocol {
-                self.relay.take_last_reply(self.protocol.tracker());
+                self.relay.forward_pending_reply(self.protocol.tracker());
             }
             self.shared.metrics.count_closed(cause);
             tracing::info!(client = %self.client_address, user = self.protocol.user_and_id().0, reason = cause.label(), "Closed a session: {error}");

@@ -7,7 +7,7 @@ use crate::error::Cause;
 /// A tracker buffers at most this much of one message. The rest streams through.
 pub(crate) const HEAD_MAX: usize = 1 << 20;
 /// The most state that the proxy keeps for one session.
-pub(crate) const STATE_MAX: usize = 16 << 20;
+pub(crate) const STATE_BYTES_MAX: usize = 16 << 20;
 /// How many follow-ups (requests that read the previous request's result) may pass while new requests are held.
 const FOLLOW_UPS_MAX: u8 = 8;
 

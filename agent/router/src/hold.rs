@@ -26,8 +26,8 @@ pub(crate) struct Hold {
 }
 
 impl Hold {
-    pub(crate) fn new(limiter: Arc<Limiter>, from: IpAddr, timeout: Duration) -> Self {
-        Self { limiter, client_ip: from, slot: None, deadline: Instant::now() + timeout }
+    pub(crate) fn new(limiter: Arc<Limiter>, client_ip: IpAddr, timeout: Duration) -> Self {
+        Self { limiter, client_ip, slot: None, deadline: Instant::now() + timeout }
     }
 
     pub(crate) fn remaining(&self) -> Duration {

@@ -13,14 +13,14 @@
 
 mod compat;
 mod connection;
-mod counted;
+mod counting_stream;
 pub mod fuzzing;
 mod hold;
 mod listener;
 mod memory;
 mod metrics;
 mod pending_login;
-mod polled;
+mod polled_socket;
 mod prefetch;
 mod proxy_protocol;
 mod relay;

@@ -14,10 +14,10 @@ use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
 use crate::connection::Port;
-use crate::counted::CountingStream;
+use crate::counting_stream::CountingStream;
 use crate::metrics::Refusal;
 use crate::pending_login::PendingLogin;
-use crate::polled::PolledSocket;
+use crate::polled_socket::PolledSocket;
 use crate::proxy_protocol::HeaderDetector;
 use crate::relay::Relay;
 
@@ -62,8 +62,8 @@ impl Session<TcpStream> {
         let client = CountingStream::to_client(client, &port.metrics.bytes_out, &login);
         let server =
             CountingStream::to_server(server, &port.metrics.bytes_in, &login, port.proxy_protocol.then(HeaderDetector::default));
-        let (relay, open) = (Relay::new(client, server), Gauged::new(&port.metrics.open));
-        let mut session = Self { port: Arc::clone(port), relay, cancel, slot, open_gauge: open };
+        let (relay, open_gauge) = (Relay::new(client, server), Gauged::new(&port.metrics.open));
+        let mut session = Self { port: Arc::clone(port), relay, cancel, slot, open_gauge };
         tokio::select! {
             biased;
             () = login.evicted(login_slot.as_ref()) => port.metrics.count_refused(Refusal::LoginTimeout),
@@ -84,8 +84,8 @@ impl Session<TcpStream> {
 
     /// Detaches the session from the Tokio runtime, keeping its buffered bytes.
     pub(crate) fn into_polled(self) -> io::Result<Session<PolledSocket>> {
-        let Self { port, relay, cancel, slot, open_gauge: open } = self;
-        Ok(Session { port, relay: relay.try_map(|side| side.try_map(PolledSocket::new))?, cancel, slot, open_gauge: open })
+        let Self { port, relay, cancel, slot, open_gauge } = self;
+        Ok(Session { port, relay: relay.try_map(|side| side.try_map(PolledSocket::new))?, cancel, slot, open_gauge })
     }
 }
 

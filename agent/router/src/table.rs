@@ -109,9 +109,9 @@ mod tests {
     fn sessions_stay_open_without_a_quorum_while_the_primary_may_resume() {
         let no_quorum = |may_resume| Route { refuse: true, may_resume, replicas: Vec::new(), ..route(5, 1, false) };
         let (waiting, tokens) =
-            table(Route { replicas: Vec::new(), ..route(5, 1, true) }).with_route(no_quorum(true)).expect("taken");
+            table(Route { replicas: Vec::new(), ..route(5, 1, true) }).with_route(no_quorum(true)).expect("accepted");
         assert!(tokens.is_empty() && !waiting.admits(true));
-        assert_eq!(waiting.with_route(no_quorum(false)).expect("taken").1.len(), 1);
+        assert_eq!(waiting.with_route(no_quorum(false)).expect("accepted").1.len(), 1);
     }
 
     #[test]
@@ -128,23 +128,23 @@ mod tests {
 
     #[test]
     fn becoming_writable_closes_no_connection() {
-        let (_, tokens) = table(route(5, 1, false)).with_route(route(5, 1, true)).expect("taken");
+        let (_, tokens) = table(route(5, 1, false)).with_route(route(5, 1, true)).expect("accepted");
         assert!(tokens.is_empty());
     }
 
     #[test]
     fn demotion_holds_new_connections_and_closes_sessions_only_on_success() {
         let (demoting, cancelled) =
-            table(route(5, 1, true)).with_route(Route { demoting: true, ..route(5, 1, false) }).expect("taken");
+            table(route(5, 1, true)).with_route(Route { demoting: true, ..route(5, 1, false) }).expect("accepted");
         assert!(cancelled.is_empty() && !demoting.admits(false));
-        let cancelled = |next| demoting.with_route(next).expect("taken").1.len();
+        let cancelled = |next| demoting.with_route(next).expect("accepted").1.len();
         assert_eq!([route(5, 1, true), route(5, 1, false), route(6, 2, false)].map(cancelled), [0, 1, 1]);
     }
 
     #[test]
     fn new_epoch_closes_primary_connections_and_keeps_replica_connections() {
         let before = table(route(5, 1, true));
-        let (after, tokens) = before.with_route(route(6, 2, false)).expect("taken");
+        let (after, tokens) = before.with_route(route(6, 2, false)).expect("accepted");
         tokens.iter().for_each(CancellationToken::cancel);
         assert!(before.primary_cancel.is_cancelled());
         assert!(!after.primary_cancel.is_cancelled());
@@ -154,7 +154,7 @@ mod tests {
     #[test]
     fn new_epoch_closes_connections_even_with_the_same_primary() {
         let before = table(route(5, 1, true));
-        let (_, tokens) = before.with_route(route(6, 1, true)).expect("taken");
+        let (_, tokens) = before.with_route(route(6, 1, true)).expect("accepted");
         tokens.iter().for_each(CancellationToken::cancel);
         assert!(before.primary_cancel.is_cancelled());
     }
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn quorum_loss_closes_primary_and_replica_connections() {
         let before = table(route(5, 1, true));
-        let (_, tokens) = before.with_route(Route { refuse: true, ..route(5, 1, true) }).expect("taken");
+        let (_, tokens) = before.with_route(Route { refuse: true, ..route(5, 1, true) }).expect("accepted");
         tokens.iter().for_each(CancellationToken::cancel);
         assert!(before.primary_cancel.is_cancelled());
         assert!(before.replica_cancels["10.0.0.9:5432"].is_cancelled());
@@ -171,7 +171,7 @@ mod tests {
     #[test]
     fn removing_a_replica_closes_its_connections() {
         let before = table(route(5, 1, true));
-        let (_, tokens) = before.with_route(Route { replicas: Vec::new(), ..route(5, 1, true) }).expect("taken");
+        let (_, tokens) = before.with_route(Route { replicas: Vec::new(), ..route(5, 1, true) }).expect("accepted");
         tokens.iter().for_each(CancellationToken::cancel);
         assert!(before.replica_cancels["10.0.0.9:5432"].is_cancelled());
         assert!(!before.primary_cancel.is_cancelled());

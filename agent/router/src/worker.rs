@@ -13,7 +13,7 @@ use slab::Slab;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use crate::polled::PolledSocket;
+use crate::polled_socket::PolledSocket;
 use crate::session::{Session, Turn};
 
 /// The waker's token. The sockets of session `n` have the tokens `2 n` and `2 n + 1`.
@@ -98,8 +98,8 @@ impl EventLoop {
     fn run(mut self, stop: &CancellationToken) -> io::Result<()> {
         let mut events = Events::with_capacity(EVENTS_MAX);
         loop {
-            let until_review = self.update_user_timeouts();
-            match self.poll.poll(&mut events, if self.unfinished.is_empty() { until_review } else { Some(Duration::ZERO) }) {
+            let until_next_check = self.update_user_timeouts();
+            match self.poll.poll(&mut events, if self.unfinished.is_empty() { until_next_check } else { Some(Duration::ZERO) }) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 polled => polled?,
             }

@@ -12,7 +12,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::polled::PolledSocket;
+use crate::polled_socket::PolledSocket;
 use crate::session::Session;
 use crate::worker::Worker;
 

@@ -56,10 +56,10 @@ pub fn parse(args: impl Iterator<Item = String>) -> Result<Arguments, String> {
     let mut args = args;
     while let Some(flag) = args.next() {
         match flag.as_str() {
-            "--shorten" => arguments.bounds.shorten = true,
+            "--shorten" => arguments.bounds.may_shorten_lease = true,
             "--sole-voter" => arguments.bounds.sole_voter = true,
-            "--memory" => arguments.bounds.memory = true,
-            "--visible" => arguments.bounds.visible = true,
+            "--memory" => arguments.bounds.memory_acks = true,
+            "--visible" => arguments.bounds.client_visible_only = true,
             "--progress" => arguments.check_liveness = true,
             "--json" => arguments.json = true,
             "--list" => arguments.list_safeguards = true,
@@ -93,7 +93,7 @@ fn set_option(arguments: &mut Arguments, name: &str, value: &str) -> Result<(), 
                 "--crashes" => &mut bounds.crashes,
                 "--elections" => &mut bounds.elections,
                 "--ballots" => &mut bounds.ballots,
-                "--versions" => &mut bounds.versions,
+                "--versions" => &mut bounds.sync_versions,
                 "--requests" => &mut bounds.requests,
                 _ => return Err(format!("{name}: unknown")),
             };

@@ -15,19 +15,19 @@ pub struct Bounds {
     /// The highest ballot (the sequence number of elections and failover attempts), at most 7.
     pub ballots: u8,
     /// Limits changes of the sync set (the synchronous replicas): a primary proposes none once the set has this version.
-    pub versions: u8,
+    pub sync_versions: u8,
     /// Lease requests in flight per member, 1 or 2.
     pub requests: u8,
     /// Whether an operator may shorten the lease.
-    pub shorten: bool,
+    pub may_shorten_lease: bool,
     /// Whether the cluster starts with one voter and grows.
     pub sole_voter: bool,
     /// A bit mask of the members that must not be promoted.
     pub nofailover: u8,
     /// Whether replicas acknowledge unsynced writes, which a power failure can lose.
-    pub memory: bool,
+    pub memory_acks: bool,
     /// Check only what clients can observe: lost writes and two writers. Gives longer counterexamples.
-    pub visible: bool,
+    pub client_visible_only: bool,
 }
 
 impl Bounds {
@@ -41,13 +41,13 @@ impl Bounds {
             crashes: 1,
             elections: 0,
             ballots: 3,
-            versions: 4,
+            sync_versions: 4,
             requests: 1,
-            shorten: false,
+            may_shorten_lease: false,
             sole_voter: false,
             nofailover: 0,
-            memory: false,
-            visible: false,
+            memory_acks: false,
+            client_visible_only: false,
         }
     }
 

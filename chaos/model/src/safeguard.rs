@@ -56,7 +56,7 @@ safeguards! {
     /// A member durably records a freeze (it stops receiving for a failover) before it replies.
     FreezeIsDurable "freeze-is-durable" Data [];
     /// A restarted server does not resume replication by itself.
-    ServersStartDetached "servers-start-detached" Data [visible = true];
+    ServersStartDetached "servers-start-detached" Data [client_visible_only = true];
     /// Members refuse orders with an older ballot (the number of an election or failover attempt).
     OrdersCarryBallots "orders-carry-ballots" Data [];
     /// A new coordinator orders nothing before an entry of its own term is applied.
@@ -66,11 +66,11 @@ safeguards! {
     /// A promotion is rejected if the sync set has changed.
     PromotionChecksVersion "appoint-checks-sync-version" Data [];
     /// A failover needs more than `s - k` replies (sync set size minus required acks). A majority is not enough.
-    AnswersExceedSetMinusAcks "answers-exceed-set-minus-acks" Data [members = 4];
+    RepliesOverlapAckQuorum "answers-exceed-set-minus-acks" Data [members = 4];
     /// The receiver stops before the member reports its position.
     StopThenReport "stop-then-report" Data [];
     /// A candidate must have every write that the counted members reported, including members that must not be promoted.
-    UnionOfAllAnswers "union-of-all-answers" Data [nofailover = 2];
+    NofailoverRepliesCount "union-of-all-answers" Data [nofailover = 2];
     /// A candidate must have the minimum promotion position.
     MinPositionRequired "floor-is-required" Data [epochs = 3, ballots = 4];
     /// A promotion records a minimum promotion position.
@@ -78,49 +78,49 @@ safeguards! {
     /// A sync set change records a minimum promotion position.
     MinPositionAtSetSync "floor-at-set-sync" Data [];
     /// A smaller sync set takes effect on the server before it is committed to Raft.
-    TightenServerFirst "tighten-server-first" Data [visible = true];
+    ShrinkOnServerFirst "tighten-server-first" Data [client_visible_only = true];
     /// `Degraded` mode is committed to Raft before waiting client commits are released.
     CommitThenRelease "commit-then-release" Data [];
     /// An agent releases waiting commits only after a `Degraded` that it proposed itself.
-    OwnDegradedCommit "own-degraded-commit" Data [crashes = 2, versions = 6];
+    OwnDegradedCommit "own-degraded-commit" Data [crashes = 2, sync_versions = 6];
     /// A member acknowledges only while it is in the sync set.
-    OnlyTheSetAcknowledges "only-the-set-acknowledges" Data [visible = true];
+    OnlySyncSetAcknowledges "only-the-set-acknowledges" Data [client_visible_only = true];
     /// The minimum promotion position is read only after commits have begun to wait for replicas.
-    MinPositionAfterRule "floor-after-rule" Data [];
+    MinPositionAfterSyncWait "floor-after-rule" Data [];
     /// The sync rule (the server's wait for replicas) is verified to be in effect before it is committed.
-    SyncRuleVerified "rule-is-proved" Data [];
+    SyncWaitVerified "rule-is-proved" Data [];
     /// A member of the sync set does not discard its data for a reclone.
-    SetMemberKeepsData "set-member-keeps-data" Data [];
+    SyncReplicaKeepsData "set-member-keeps-data" Data [];
     /// A member's view of the sync set never goes back, even after an agent restart.
-    ViewNeverGoesBack "view-never-goes-back" Data [crashes = 2, visible = true];
+    SyncViewIsMonotonic "view-never-goes-back" Data [crashes = 2, client_visible_only = true];
     /// A frozen member does not discard its data for a reclone.
     FrozenKeepsData "promise-keeps-data" Data [];
     /// The sync rule does not change while a proposal is pending.
-    OneChangeAtATime "one-act-at-a-time" Data [visible = true];
+    OneChangeAtATime "one-act-at-a-time" Data [client_visible_only = true];
     /// While `Degraded`, only the current primary can be promoted.
     DegradedRefusesFailover "degraded-refuses-failover" Data [];
     /// The wait for replicas takes effect before the server becomes writable.
-    RuleBeforeWrites "rule-before-open" Data [epochs = 3, ballots = 4];
+    SyncWaitBeforeWrites "rule-before-open" Data [epochs = 3, ballots = 4];
     /// The coordinator uses the committed number of required acknowledgements, not the desired one.
     CommittedAcksCount "committed-acks-count" Data [];
     /// The removal of a member leaves the sync set as it is.
-    RemovalKeepsTheSet "removal-keeps-the-set" Data [visible = true];
+    RemovalKeepsSyncSet "removal-keeps-the-set" Data [client_visible_only = true];
     /// A member durably records the newest epoch in which it followed a primary.
     NewestEpochIsDurable "newest-epoch-is-durable" Data [];
     /// A former primary is promoted with all others in its sync set, because they may still be attached to it.
-    ReturningPrimaryCountsAll "returning-primary-counts-all" Data [epochs = 4, ballots = 5];
+    RepromotionUsesFullSyncSet "returning-primary-counts-all" Data [epochs = 4, ballots = 5];
     /// Writes that a replica has acknowledged survive a crash of its server.
     ReceivedIsDurable "received-is-durable" Data [];
     /// The reply of a member that lost unsynced writes in a reboot does not count.
-    RebootedNotCounted "forgetful-are-silent" Data [memory = true];
+    RebootedNotCounted "forgetful-are-silent" Data [memory_acks = true];
     /// A rebooted member counts again only when it has caught up with the minimum promotion position.
-    CaughtUpFirst "caught-up-first" Data [memory = true];
+    CatchUpAfterReboot "caught-up-first" Data [memory_acks = true];
     /// The position that a rebooted member must reach is read after the reboot.
-    PositionAfterReboot "loss-before-floor" Data [memory = true];
+    PositionAfterReboot "loss-before-floor" Data [memory_acks = true];
     /// A candidate that rebooted after its selection is promoted only if it still has the minimum promotion position.
-    RecheckAfterReboot "forgetful-hold-the-floor" Data [memory = true];
+    RecheckAfterReboot "forgetful-hold-the-floor" Data [memory_acks = true];
     /// A freeze for an older epoch does not prevent promoting the current primary again.
-    OldFreezeIsVoid "old-freeze-is-void" Data [crashes = 0, epochs = 3, ballots = 4, versions = 1];
+    OldEpochFreezeIgnored "old-freeze-is-void" Data [crashes = 0, epochs = 3, ballots = 4, sync_versions = 1];
     /// Clocks drift apart by less than the lease's safety margin.
     ClocksWithinMargin "clocks-within-margin" Lease [crashes = 0];
     /// A lease is granted only after a majority has confirmed the leader.
@@ -132,11 +132,11 @@ safeguards! {
     /// A new leader waits until the leases that its predecessors granted have expired.
     NewLeaderWaits "new-leader-waits" Lease [crashes = 0, elections = 1];
     /// A new leader's wait for old leases begins when the votes are counted.
-    WaitFromVotes "wait-from-votes" Lease [crashes = 0, elections = 1];
+    LeaseWaitFromElection "wait-from-votes" Lease [crashes = 0, elections = 1];
     /// A re-elected leader does not rely on what it knew in an earlier term.
-    LeaderForgets "leader-forgets" Lease [crashes = 0, elections = 2];
+    ReelectionResets "leader-forgets" Lease [crashes = 0, elections = 2];
     /// A new leader waits for the longest lease of the epoch.
-    LongestLeaseCounts "longest-lease-counts" Lease [crashes = 0, elections = 1, shorten = true];
+    LongestLeaseCounts "longest-lease-counts" Lease [crashes = 0, elections = 1, may_shorten_lease = true];
     /// No lease is granted during a failover.
     NoGrantInFailover "no-grant-while-replacing" Lease [crashes = 0, epochs = 3];
     /// A primary never resumes an epoch that it has vacated (given up).
@@ -144,9 +144,9 @@ safeguards! {
     /// A member durably records a vacated epoch before it reports it.
     VacatedIsDurable "vacated-is-durable" Lease [];
     /// The supervisor gets its fencing deadline before any command that could make the server writable.
-    ArmedFirst "armed-first" Lease [crashes = 0, epochs = 3];
+    DeadlineBeforeWrites "armed-first" Lease [crashes = 0, epochs = 3];
     /// A deadline that was armed for an older epoch does not cover a newer one.
-    ArmedForOneEpoch "armed-for-one-epoch" Lease [crashes = 0, epochs = 3, shorten = true];
+    DeadlinePerEpoch "armed-for-one-epoch" Lease [crashes = 0, epochs = 3, may_shorten_lease = true];
     /// A lease grant applies only to the request that it answers.
     GrantMatchesRequest "grant-matches-request" Lease [crashes = 0, requests = 2];
     /// A suspended server resumes only under an unexpired lease.

@@ -69,7 +69,7 @@ pub enum Control {
 
 impl Control {
     /// The controls whose violations are frequent enough that the tests must detect them.
-    pub const FOUND: [Self; 27] = [
+    pub const DETECTED_BY_TESTS: [Self; 27] = [
         Self::AcknowledgesOutsideTheSet,
         Self::RecordForgotten,
         Self::ReconnectsByItself,

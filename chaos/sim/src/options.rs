@@ -51,7 +51,7 @@ impl Options {
     #[must_use]
     pub fn from_seed(seed: u64) -> Self {
         let engine = if seed.is_multiple_of(2) { EngineKind::Mysql } else { EngineKind::Mariadb };
-        let (databases, witness) = match seed % 5 {
+        let (database_count, witness) = match seed % 5 {
             0 => (5, false),
             1 => (2, true),
             2 => (3, true),
@@ -64,7 +64,7 @@ impl Options {
         };
         Self {
             seed,
-            database_count: databases,
+            database_count,
             witness,
             engine,
             durability,

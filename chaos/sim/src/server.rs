@@ -192,9 +192,9 @@ impl Server {
     #[must_use]
     pub fn attached_replicas(&self) -> Vec<AttachedReplica> {
         let Some(process) = &self.process else { return Vec::new() };
-        let replica = |(id, attached): (&usize, &Sender)| AttachedReplica {
+        let replica = |(id, sender): (&usize, &Sender)| AttachedReplica {
             member: MemberId(*id as u64 + 1),
-            acknowledges: attached.acknowledges,
+            acknowledges: sender.acknowledges,
             streaming: true,
             seeks: false,
         };
@@ -207,8 +207,7 @@ fn uuid(origin: u32) -> String {
 }
 
 fn add_gtid(position: &mut Position, write: Write) {
-    let newest: &mut Position = position;
-    match newest {
+    match position {
         Position::Mysql(set) => GtidSet::insert(set, &uuid(write.origin), write.sequence, write.sequence),
         Position::Mariadb(gtids) => MariadbGtids::insert(gtids, 0, write.origin, write.sequence),
         Position::Postgres(_) => {}

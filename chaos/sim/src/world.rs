@@ -166,10 +166,10 @@ impl World {
     /// the input when it resumes.
     pub(crate) fn step_member(&mut self, node: usize, incarnation: u64, input: member::Input) {
         let now = self.nodes[node].clock.read(self.now);
-        let paused = self.nodes[node].paused_until;
+        let paused_until = self.nodes[node].paused_until;
         let Some(agent) = self.nodes[node].agent.as_mut().filter(|agent| agent.incarnation == incarnation) else { return };
-        if paused > self.now {
-            self.schedule(paused - self.now, move |world| world.step_member(node, incarnation, input));
+        if paused_until > self.now {
+            self.schedule(paused_until - self.now, move |world| world.step_member(node, incarnation, input));
             return;
         }
         let line = self.options.trace.then(|| format!("{input:?}"));
@@ -188,10 +188,10 @@ impl World {
     /// Delivers an input to the coordinator of `term` if it still exists. A paused agent gets it later.
     pub(crate) fn step_coordinator(&mut self, node: usize, incarnation: u64, term: u64, input: coordinator::Input) {
         let now = self.nodes[node].clock.read(self.now);
-        let paused = self.nodes[node].paused_until;
+        let paused_until = self.nodes[node].paused_until;
         let Some(agent) = self.nodes[node].agent.as_mut().filter(|agent| agent.incarnation == incarnation) else { return };
-        if paused > self.now {
-            self.schedule(paused - self.now, move |world| world.step_coordinator(node, incarnation, term, input));
+        if paused_until > self.now {
+            self.schedule(paused_until - self.now, move |world| world.step_coordinator(node, incarnation, term, input));
             return;
         }
         let Some((_, coordinator)) = agent.coordinator.as_mut().filter(|(current, _)| *current == term) else { return };
@@ -206,9 +206,9 @@ impl World {
         for (index, node) in self.nodes.iter().enumerate() {
             let Some(process) = &node.server.process else { continue };
             let Some(epoch) = process.writable_epoch.filter(|_| process.is_running(self.now)) else { continue };
-            let acking = process.senders.iter().filter(|(replica, attached)| {
+            let acking = process.senders.iter().filter(|(replica, sender)| {
                 let receiver = self.nodes[**replica].server.process.as_ref().and_then(|process| process.receiver.as_ref());
-                attached.acknowledges && receiver.is_some_and(|receiver| receiver.connection == Some(attached.connection))
+                sender.acknowledges && receiver.is_some_and(|receiver| receiver.connection == Some(sender.connection))
             });
             if acking.count() as u64 >= u64::from(process.required_acks) {
                 writers.push(Writer { member: id_of(index), epoch });

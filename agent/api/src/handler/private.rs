@@ -20,7 +20,7 @@ impl Handler {
         B: Body<Data = Bytes>,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
-        let mut record = audit::begin(head, query, &peer);
+        let mut record = audit::begin_entry(head, query, &peer);
         let caller = self.auth.authenticate(peer.clone(), &head.headers).await;
         if let Ok(caller) = &caller {
             audit::add_caller(&mut record, caller, query);
@@ -52,12 +52,12 @@ impl Handler {
                 }
             },
         };
-        self.record(audit::end(record, path, &reply).await);
+        self.record(audit::complete_entry(record, path, &reply).await);
         reply
     }
 
     async fn read_private(&self, caller: &Identity, path: &str, query: &Query) -> Result<Value, ActError> {
-        match Topic::of(path, query).transpose()? {
+        match Topic::from_path(path, query).transpose()? {
             Some(topic) => self.diagnostics()?.read(topic).await,
             None => Ok(json!(caller)),
         }
@@ -74,7 +74,7 @@ impl Handler {
     }
 
     fn diagnostics(&self) -> Result<&dyn Diagnostics, ActError> {
-        self.diagnostics.as_deref().ok_or_else(not_joined)
+        self.diagnostics.as_deref().ok_or_else(not_joined_error)
     }
 
     fn record(&self, request: Request) {
@@ -84,7 +84,7 @@ impl Handler {
     }
 }
 
-pub(super) fn not_joined() -> ActError {
+pub(super) fn not_joined_error() -> ActError {
     ActError::Unavailable("this agent has not joined a cluster yet".to_owned())
 }
 

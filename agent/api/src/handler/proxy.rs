@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::Handler;
-use super::private::not_joined;
+use super::private::not_joined_error;
 use crate::auth::Peer;
 use crate::slot::MovableSlot;
 use crate::{ActError, Action, ProxyBackend};
@@ -48,7 +48,7 @@ impl ProxyHandler {
 
 impl Handler {
     pub(super) async fn handle_proxy(&self, head: &Parts, path: &str, body: &[u8], peer: &Peer) -> Result<Value, ActError> {
-        let proxies = self.proxies.as_ref().ok_or_else(not_joined)?;
+        let proxies = self.proxies.as_ref().ok_or_else(not_joined_error)?;
         if head.extensions.get::<Arc<MovableSlot>>().is_some_and(|slot| !slot.move_to(&proxies.connections)) {
             return Err(ActError::Unavailable(format!("this agent is busy with {CONNECTIONS_MAX} requests of proxies")));
         }

@@ -34,7 +34,7 @@ struct Agent {
 
 fn start_agent(fake: &FakeAgent, member: &str) -> Agent {
     let registry = Metrics::registry("shop", member).expect("labels");
-    let metrics = Arc::new(Metrics::register(&registry).expect("figures"));
+    let metrics = Arc::new(Metrics::register(&registry).expect("register the metrics"));
     KubeMetrics::register(&registry).expect("register the Kubernetes metrics");
     let any: SocketAddr = "127.0.0.1:0".parse().expect("address");
     let router = Router::start(RouterOptions { read_only: Some(any), ..RouterOptions::new(any) }, &registry).expect("router");

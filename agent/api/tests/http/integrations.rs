@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn start(fake: &FakeAgent, member: &str) -> (Api, Arc<Metrics>) {
     let registry = Metrics::registry("shop", member).expect("labels");
-    let metrics = Arc::new(Metrics::register(&registry).expect("figures"));
+    let metrics = Arc::new(Metrics::register(&registry).expect("register the metrics"));
     let any: SocketAddr = "127.0.0.1:0".parse().expect("address");
     // An agent also registers the Kubernetes and router metrics. They stay registered after the router is dropped.
     KubeMetrics::register(&registry).expect("register the Kubernetes metrics");
@@ -154,7 +154,7 @@ async fn haproxy_with_the_usual_configuration_follows_the_primary() {
     let mut session = TcpStream::connect(("127.0.0.1", writes)).await.expect("connect");
     session.read_exact(&mut [0]).await.expect("A answers");
     fake.promote(MemberId(2), PromotionReason::Crash);
-    println!("HAProxy leads writes to the new primary after {:?}", wait_for_letter(writes, 'B').await);
+    println!("HAProxy routes writes to the new primary after {:?}", wait_for_letter(writes, 'B').await);
     wait_for_letter(reads, 'A').await;
     let ended = timeout(TIMEOUT, session.read(&mut [0])).await.in_time("the old session is shut down");
     assert!(matches!(ended, Ok(0) | Err(_)));

@@ -26,7 +26,7 @@ fn options() -> ApiOptions {
 
 fn start(fake: &FakeAgent, options: ApiOptions) -> Api {
     let registry = Metrics::registry("shop", "db-1").expect("labels");
-    let metrics = Metrics::register(&registry).expect("figures");
+    let metrics = Metrics::register(&registry).expect("register the metrics");
     Api::start(options, Arc::new(fake.clone()), Arc::new(metrics)).expect("the API starts")
 }
 
@@ -93,10 +93,10 @@ async fn primary_needs_a_writable_server_and_a_lease_of_the_newest_epoch() {
     let faults: [(&str, Fault); 7] = [
         ("not writable", |fake| fake.with_own_view(|me| me.writable = false)),
         ("no lease", |fake| fake.with_own_view(|me| me.lease_ms = None)),
-        ("lease over", |fake| fake.with_own_view(|me| me.lease_ms = Some(0))),
+        ("lease expired", |fake| fake.with_own_view(|me| me.lease_ms = Some(0))),
         ("server hangs", |fake| fake.with_own_view(|me| me.server = ServerStatus::Unhealthy)),
         ("newer epoch", |fake| fake.with_state(|state| state.cluster.epoch = fake::epoch(8))),
-        ("another appointed", |fake| fake.with_state(|state| state.cluster.primary = Some(MemberId(2)))),
+        ("another primary", |fake| fake.with_state(|state| state.cluster.primary = Some(MemberId(2)))),
         ("vacated", |fake| {
             fake.with_state(|state| state.cluster.phase = Some(Phase::Vacated { reason: "stopped".to_owned(), position: None }));
         }),

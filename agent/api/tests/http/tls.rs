@@ -47,7 +47,7 @@ impl Fixture {
         };
         let fake = FakeAgent::new();
         let registry = Metrics::registry("shop", "db-1").expect("labels");
-        let metrics = Arc::new(Metrics::register(&registry).expect("figures"));
+        let metrics = Arc::new(Metrics::register(&registry).expect("register the metrics"));
         let api = Api::start(options, Arc::new(fake.clone()), metrics).expect("the API starts");
         Self { ca, certs, unprivileged_client, fake, api, _token: token }
     }
@@ -87,8 +87,8 @@ async fn connect(
 async fn only_privileged_certificates_of_the_cluster_ca_allow_changes() {
     let env = Fixture::new(Duration::from_secs(20));
     assert_eq!(env.post(Some(&env.ca.issue("operator", EXPIRY_YEAR)), &[]).await, Ok(200));
-    assert!(env.fake.with_state(|env| env.cluster.paused));
-    let actions = env.fake.with_state(|env| env.actions.len());
+    assert!(env.fake.with_state(|state| state.cluster.paused));
+    let actions = env.fake.with_state(|state| state.actions.len());
 
     assert_eq!(env.post(None, &[]).await, Ok(401), "no certificate");
     assert_eq!(env.post(Some(&env.unprivileged_client), &[]).await, Ok(401), "an unprivileged certificate is rejected");
@@ -97,7 +97,7 @@ async fn only_privileged_certificates_of_the_cluster_ca_allow_changes() {
     assert!(env.post(Some(&foreign), &[BEARER]).await.is_err(), "a token does not make it trusted");
     let expired = env.ca.issue("operator", 2021);
     assert!(env.post(Some(&expired), &[]).await.is_err(), "expired");
-    assert_eq!(env.fake.with_state(|env| env.actions.len()), actions, "no action reaches the agent");
+    assert_eq!(env.fake.with_state(|state| state.actions.len()), actions, "no action reaches the agent");
 
     assert_eq!(env.post(None, &[BEARER]).await, Ok(200), "a token alone is accepted");
     assert_eq!(
@@ -120,7 +120,7 @@ async fn plain_http_allows_reads_and_needs_a_token_for_changes() {
     assert_eq!(get(env.address(), "/primary").await.status, 200);
     assert_eq!(get(env.address(), "/cluster").await.status, 200);
     assert_eq!(send(env.address(), "POST", "/pause", &[], "").await.status, 401);
-    assert!(env.fake.with_state(|env| env.actions.is_empty()));
+    assert!(env.fake.with_state(|state| state.actions.is_empty()));
     assert_eq!(
         send(env.address(), "POST", "/pause", &[BEARER], "").await.status,
         200,

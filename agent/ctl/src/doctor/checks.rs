@@ -30,7 +30,7 @@ const CHECKS: [(&str, Check); 16] = [
     ("timings", Check::Cluster(availability::check_stall_tolerance)),
     ("members", Check::EachMember(availability::check_member)),
     ("ports", Check::EachMember(hosts::check_ports)),
-    ("addresses", Check::Cluster(address_rules::bypasses)),
+    ("addresses", Check::Cluster(address_rules::check_bypasses)),
     ("clocks", Check::EachMember(hosts::check_clock)),
     ("clocks", Check::Cluster(hosts::check_local_clock)),
     ("disks", Check::EachMember(hosts::check_disk)),
@@ -103,6 +103,6 @@ fn is_standby(view: &ClusterView) -> bool {
 }
 
 /// Formats a duration as `12 min` or `3 days`.
-fn format_span(ms: u64) -> String {
+fn format_duration(ms: u64) -> String {
     crate::backup::format_age(jiff::SignedDuration::from_millis(i64::try_from(ms).unwrap_or(i64::MAX)))
 }

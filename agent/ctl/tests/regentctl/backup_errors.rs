@@ -16,8 +16,8 @@ fn backup_fails_on_unknown_subcommand_or_without_a_primary() {
     assert_eq!(regentctl(&["backup", "lst"]).status.code(), Some(2));
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("runtime");
     let fake = FakeAgent::new();
-    fake.with_state(|world| world.cluster.primary = None);
-    let metrics = Arc::new(Metrics::register(&Metrics::registry("shop", "db-1").expect("labels")).expect("figures"));
+    fake.with_state(|state| state.cluster.primary = None);
+    let metrics = Arc::new(Metrics::register(&Metrics::registry("shop", "db-1").expect("labels")).expect("register the metrics"));
     let api = {
         let _guard = runtime.enter();
         let options = ApiOptions::new("127.0.0.1:0".parse().expect("address"));

@@ -39,7 +39,7 @@ impl Fixture {
         std::fs::write(&token, "0123456789abcdef0123\n").expect("written");
         let fake = FakeAgent::new();
         let registry = Metrics::registry("shop", "db-1").expect("labels");
-        let metrics = Arc::new(Metrics::register(&registry).expect("figures"));
+        let metrics = Arc::new(Metrics::register(&registry).expect("register the metrics"));
         let options = ApiOptions { tls, token_file: Some(token), ..ApiOptions::new("127.0.0.1:0".parse().expect("address")) };
         let api = {
             let _guard = runtime.enter();
@@ -112,14 +112,14 @@ fn list_shows_the_members_without_colours_in_a_pipe() {
 fn list_as_json_is_the_cluster_view() {
     let fixture = Fixture::new();
     let view: ClusterView = serde_json::from_str(&stdout_of(&fixture.run(&["list", "-o", "json"]))).expect("a view");
-    assert_eq!(view, fixture.fake.with_state(|world| world.cluster.clone()));
+    assert_eq!(view, fixture.fake.with_state(|state| state.cluster.clone()));
 }
 
 #[test]
 fn list_serving_exits_with_1_without_a_writable_primary() {
     let fixture = Fixture::new();
     assert!(fixture.run(&["list", "--serving"]).status.success());
-    fixture.fake.with_state(|world| world.cluster.phase = None);
+    fixture.fake.with_state(|state| state.cluster.phase = None);
     let listed = fixture.run(&["list", "--serving"]);
     assert_eq!(listed.status.code(), Some(1), "{}", stderr_of(&listed));
     assert!(stdout_of(&listed).contains("db-1") && stderr_of(&listed).contains("no writable primary"), "{}", stderr_of(&listed));
@@ -138,7 +138,7 @@ fn unreachable_address_is_skipped_and_verbose_prints_the_addresses() {
 #[test]
 fn list_prefers_a_member_that_has_a_quorum() {
     let (isolated, connected) = (Fixture::new(), Fixture::new());
-    isolated.fake.with_state(|world| world.cluster.leader = None);
+    isolated.fake.with_state(|state| state.cluster.leader = None);
     let listed = run(isolated.directory.path(), &["-a", &format!("{},{}", isolated.address, connected.address), "list"]);
     assert!(listed.status.success() && !stdout_of(&listed).contains("raft leader NONE"), "{}", stdout_of(&listed));
 }
@@ -199,16 +199,16 @@ fn config_file_provides_addresses_and_token() {
     std::fs::write(&file, format!("addresses:\n- {}\ntoken_file: {}\n", fixture.address, fixture.token_file())).expect("written");
     let paused = run(fixture.directory.path(), &["--config", file.to_str().expect("a UTF-8 path"), "pause"]);
     assert!(paused.status.success(), "{}", stderr_of(&paused));
-    assert!(fixture.fake.with_state(|world| world.cluster.paused));
+    assert!(fixture.fake.with_state(|state| state.cluster.paused));
     assert!(fixture.run(&["resume"]).status.success());
-    assert!(!fixture.fake.with_state(|world| world.cluster.paused));
+    assert!(!fixture.fake.with_state(|state| state.cluster.paused));
 }
 
 #[test]
 fn history_downtime_includes_detection_time() {
     let fixture = Fixture::new();
     assert!(fixture.run(&["switchover", "--to", "db-2", "--yes"]).status.success());
-    fixture.fake.with_state(|world| world.cluster.history.last_mut().unwrap().phases_ms.insert("detect".to_owned(), 41_940.0));
+    fixture.fake.with_state(|state| state.cluster.history.last_mut().unwrap().phases_ms.insert("detect".to_owned(), 41_940.0));
     let text = stdout_of(&fixture.run(&["history"]));
     assert!(text.contains("42.0 s") && text.contains("detect 41.9 s"), "{text}");
 }
@@ -232,7 +232,7 @@ fn switchover_waits_and_prints_downtime_and_phases() {
 #[test]
 fn rolled_back_switchover_fails() {
     let fixture = Fixture::new();
-    fixture.fake.with_state(|world| world.roll_back = true);
+    fixture.fake.with_state(|state| state.roll_back = true);
     let output = fixture.run(&["switchover", "--to", "db-2", "--yes"]);
     assert_eq!(output.status.code(), Some(1), "{}", stdout_of(&output));
     assert!(
@@ -245,7 +245,7 @@ fn rolled_back_switchover_fails() {
 #[test]
 fn switchover_fails_if_another_member_is_promoted() {
     let fixture = Fixture::new();
-    fixture.fake.with_state(|world| world.forced_target = Some(MemberId(3)));
+    fixture.fake.with_state(|state| state.forced_target = Some(MemberId(3)));
     let output = fixture.run(&["switchover", "--to", "db-2", "--yes"]);
     assert_eq!((output.status.code(), stdout_of(&output).as_str()), (Some(1), ""), "{}", stderr_of(&output));
     assert!(stderr_of(&output).contains("did not promote db-2: db-3 is primary in epoch 8"), "{}", stderr_of(&output));
@@ -260,7 +260,7 @@ fn switchover_fails_if_another_member_is_promoted() {
 #[test]
 fn warnings_are_printed_below_the_list() {
     let fixture = Fixture::new();
-    fixture.fake.with_state(|world| world.cluster.members[1].warnings = vec!["PostgreSQL 14.2: upgrade it".to_owned()]);
+    fixture.fake.with_state(|state| state.cluster.members[1].warnings = vec!["PostgreSQL 14.2: upgrade it".to_owned()]);
     let list = stdout_of(&fixture.run(&["list"]));
     assert!(list.ends_with("warning: db-2: PostgreSQL 14.2: upgrade it\n"), "{list}");
 }
@@ -268,7 +268,7 @@ fn warnings_are_printed_below_the_list() {
 #[test]
 fn aborted_switchover_reports_its_reason_also_in_history() {
     let fixture = Fixture::new();
-    fixture.fake.with_state(|world| world.abort = true);
+    fixture.fake.with_state(|state| state.abort = true);
     let output = fixture.run(&["switchover", "--to", "db-2", "--yes"]);
     assert_eq!(output.status.code(), Some(1), "{}", stdout_of(&output));
     assert!(stderr_of(&output).contains("aborted: db-1 refused: a long transaction"), "{}", stderr_of(&output));
@@ -283,8 +283,8 @@ fn dry_run_changes_nothing_and_does_not_prompt() {
     assert!(planned.status.success(), "{}", stderr_of(&planned));
     assert!(stdout_of(&planned).contains("would appoint db-2"));
     let expected = Action::Switchover { to: None, force: false, take_over: false, dry_run: true };
-    assert_eq!(fixture.fake.with_state(|world| world.actions.clone()), [expected]);
-    assert_eq!(fixture.fake.with_state(|world| world.cluster.epoch.0), 7);
+    assert_eq!(fixture.fake.with_state(|state| state.actions.clone()), [expected]);
+    assert_eq!(fixture.fake.with_state(|state| state.cluster.epoch.0), 7);
 }
 
 #[test]
@@ -294,11 +294,11 @@ fn cutover_request_sets_the_take_over_flag() {
         (Some("--lost"), Action::Failover { to: None, allow_data_loss: true, take_over: true, dry_run: false }),
     ] {
         let fixture = Fixture::new();
-        fixture.fake.with_state(|world| world.cluster.primary = Some(MemberId::SOURCE));
+        fixture.fake.with_state(|state| state.cluster.primary = Some(MemberId::SOURCE));
         let arguments: Vec<&str> = ["take-over", "--yes"].into_iter().chain(lost).collect();
         let output = fixture.run(&arguments);
         assert!(output.status.success() && stdout_of(&output).contains("cutover completed"), "{}", stderr_of(&output));
-        assert_eq!(fixture.fake.with_state(|world| world.actions.clone()), [expected]);
+        assert_eq!(fixture.fake.with_state(|state| state.actions.clone()), [expected]);
     }
 }
 
@@ -310,7 +310,7 @@ fn disruptive_commands_require_confirmation() {
         assert_eq!(refused.status.code(), Some(2), "{arguments:?}");
         assert!(stderr_of(&refused).contains("--yes"), "{}", stderr_of(&refused));
     }
-    assert!(fixture.fake.with_state(|world| world.actions.is_empty()));
+    assert!(fixture.fake.with_state(|state| state.actions.is_empty()));
     assert!(fixture.run(&["failover", "--to", "db-3", "--allow-data-loss", "--yes"]).status.success());
     assert!(fixture.run(&["reinit", "db-2", "--force", "--yes"]).status.success());
     assert!(fixture.run(&["recover", "db-1", "--yes"]).status.success());
@@ -319,7 +319,7 @@ fn disruptive_commands_require_confirmation() {
         Action::Reinit { member: MemberId(2), force: true },
         Action::Recover { member: MemberId(1), lost: [MemberId(2), MemberId(3)].into(), dry_run: false },
     ];
-    assert_eq!(fixture.fake.with_state(|world| world.actions.clone()), expected);
+    assert_eq!(fixture.fake.with_state(|state| state.actions.clone()), expected);
 }
 
 #[test]
@@ -335,7 +335,7 @@ fn refusals_have_their_own_exit_codes() {
         (ActError::Unavailable("there is no leader".to_owned()), 3),
         (ActError::Unknown("the leader did not answer".to_owned()), 5),
     ] {
-        fixture.fake.with_state(|world| world.error = Some(error.clone()));
+        fixture.fake.with_state(|state| state.error = Some(error.clone()));
         let refused = fixture.run(&["switchover", "--yes"]);
         assert_eq!(refused.status.code(), Some(code), "{}", stderr_of(&refused));
         assert!(stderr_of(&refused).contains(&error.to_string()), "{}", stderr_of(&refused));
@@ -347,7 +347,7 @@ fn refusals_have_their_own_exit_codes() {
 #[test]
 fn blocked_switchover_and_its_dry_run_report_progress_and_the_blocker() {
     let fixture = Fixture::new();
-    fixture.fake.with_state(|world| world.error = Some(ActError::NotReady("db-2: replay is blocked".to_owned())));
+    fixture.fake.with_state(|state| state.error = Some(ActError::NotReady("db-2: replay is blocked".to_owned())));
     for mode in ["--yes", "--dry-run"] {
         let refused = fixture.run(&["switchover", mode, "--wait", "2s"]);
         let stderr = stderr_of(&refused);
@@ -374,9 +374,9 @@ fn settings_are_shown_checked_and_set() {
     let dry = fixture.run(&["config", "set", "durability=strict", "failover.max_lag=7", "--dry-run"]);
     assert!(dry.status.success(), "{}", stderr_of(&dry));
     assert!(stdout_of(&dry).contains("durability: sync -> strict\nfailover.max_lag: 1048576 -> 7"), "{}", stdout_of(&dry));
-    assert!(fixture.fake.with_state(|world| world.actions.is_empty()));
+    assert!(fixture.fake.with_state(|state| state.actions.is_empty()));
     assert!(fixture.run(&["config", "set", "required_acks=2"]).status.success());
-    assert_eq!(fixture.fake.with_state(|world| world.settings.required_acks), 2);
+    assert_eq!(fixture.fake.with_state(|state| state.settings.required_acks), 2);
     let refused = fixture.run(&["config", "set", "stop_budget_ms=2900"]);
     assert_eq!(refused.status.code(), Some(1));
     assert!(stderr_of(&refused).contains("raise lease_ms"), "{}", stderr_of(&refused));
@@ -394,10 +394,10 @@ fn watch_in_a_pipe_prints_one_line_per_change() {
     std::thread::sleep(std::time::Duration::from_millis(200)); // several polls without a change print nothing
     fixture.fake.promote(MemberId(2), PromotionReason::Crash);
     assert!(next().contains("epoch=8 primary=db-2 phase=serving"));
-    fixture.fake.with_state(|world| world.cluster.paused = true);
+    fixture.fake.with_state(|state| state.cluster.paused = true);
     assert!(next().contains("paused=true"));
-    child.kill().expect("ours");
-    child.wait().expect("ended");
+    child.kill().expect("kill regentctl");
+    child.wait().expect("wait for regentctl");
 }
 
 #[test]
@@ -409,8 +409,8 @@ fn tls_allows_changes_only_with_a_trusted_client_certificate() {
         std::fs::write(&path, text).expect("written");
         path.display().to_string()
     };
-    let identity = |name: &str, authority: &Authority, end_year| {
-        let identity = authority.issue("operator", end_year);
+    let identity = |name: &str, authority: &Authority, expiry_year| {
+        let identity = authority.issue("operator", expiry_year);
         (write(&format!("{name}.pem"), &identity.certificate_pem), write(&format!("{name}.key"), &identity.key_pem))
     };
     let (ca, other_ca) = (write("ca.pem", &trusted.pem), write("other.pem", &foreign.pem));
@@ -429,17 +429,17 @@ fn tls_allows_changes_only_with_a_trusted_client_certificate() {
     assert!(stderr_of(&without_ca).contains("--cacert"), "{}", stderr_of(&without_ca));
 
     assert_eq!(run_tls(&ca, &["pause"]).status.code(), Some(4), "no certificate");
-    for (name, authority, end_year) in [("stranger", &foreign, 2100), ("expired", &trusted, 2021)] {
-        let (cert, key) = identity(name, authority, end_year);
+    for (name, authority, expiry_year) in [("stranger", &foreign, 2100), ("expired", &trusted, 2021)] {
+        let (cert, key) = identity(name, authority, expiry_year);
         let refused = run_tls(&ca, &["--cert", &cert, "--key", &key, "pause"]);
         assert!(!refused.status.success(), "{name}");
         assert!(stderr_of(&refused).contains("certificate"), "{name}: {}", stderr_of(&refused));
-        assert!(!fixture.fake.with_state(|world| world.cluster.paused), "{name}");
+        assert!(!fixture.fake.with_state(|state| state.cluster.paused), "{name}");
     }
     let (cert, key) = identity("operator", &trusted, 2100);
     let paused = run_tls(&ca, &["--cert", &cert, "--key", &key, "pause"]);
     assert!(paused.status.success(), "{}", stderr_of(&paused));
-    assert!(fixture.fake.with_state(|world| world.cluster.paused));
+    assert!(fixture.fake.with_state(|state| state.cluster.paused));
 }
 
 #[test]
@@ -447,7 +447,7 @@ fn in_a_pod_token_is_sent_only_after_verifying_the_member_certificate() {
     let (trusted, foreign) = (Authority::new(), Authority::new());
     let fixture = Fixture::with_tls(Some(ApiCerts::new(trusted.server_config(&trusted.issue("regent-m2", 2100)), None)));
     let (address, token, home) = (fixture.address.to_string(), fixture.token_file(), fixture.directory.path());
-    fixture.fake.with_state(|world| world.cluster.members.iter_mut().for_each(|member| member.api_address.clone_from(&address)));
+    fixture.fake.with_state(|state| state.cluster.members.iter_mut().for_each(|member| member.api_address.clone_from(&address)));
     let back_up = |authority: &Authority| {
         std::fs::write(home.join("ca.crt"), &authority.pem).expect("written");
         let mut backup = command(home, &["--address", &address, "--token-file", &token, "backup", "now"]);
@@ -455,10 +455,10 @@ fn in_a_pod_token_is_sent_only_after_verifying_the_member_certificate() {
     };
     let refused = back_up(&foreign);
     assert!(!refused.status.success() && stderr_of(&refused).contains("TLS"), "{}", stderr_of(&refused));
-    assert!(fixture.fake.with_state(|world| world.actions.is_empty()));
+    assert!(fixture.fake.with_state(|state| state.actions.is_empty()));
     let output = back_up(&trusted);
     assert!(output.status.success(), "{}", stderr_of(&output));
-    assert_eq!(fixture.fake.with_state(|world| world.actions.clone()), [Action::Backup]);
+    assert_eq!(fixture.fake.with_state(|state| state.actions.clone()), [Action::Backup]);
 }
 
 #[test]
@@ -490,7 +490,7 @@ fn verify_lists_differences_and_matching_replicas() {
     assert!(text.contains("2023-11-14T22:13:20Z") && text.contains("DIFFERS: shop.orders: it is copied anew"), "{text}");
     assert!(stdout_of(&fixture.run(&["verify", "db-2", "-o", "json"])).contains("\"proven_at_ms\": 1700000000000"));
     assert!(fixture.run(&["verify", "--now", "db-3"]).status.success());
-    assert_eq!(fixture.fake.with_state(|world| world.actions.clone()), [Action::Verify { member: Some(MemberId(3)) }]);
+    assert_eq!(fixture.fake.with_state(|state| state.actions.clone()), [Action::Verify { member: Some(MemberId(3)) }]);
 }
 
 #[test]
@@ -498,15 +498,15 @@ fn new_password_is_saved_before_it_is_sent_and_the_old_one_expires() {
     let (fixture, (_socket, dead)) = (Fixture::new(), closed_port());
     let file = fixture.directory.path().join("app-password");
     let arguments = ["passwords", "change", "app", "--file", file.to_str().expect("a path"), "--yes"];
-    fixture.fake.with_state(|world| world.cluster.members[0].api_address = dead);
+    fixture.fake.with_state(|state| state.cluster.members[0].api_address = dead);
     assert_eq!(fixture.run(&arguments).status.code(), Some(3), "the primary does not answer");
     let written = std::fs::read_to_string(&file).expect("read the saved password");
     let address = fixture.address.to_string();
-    fixture.fake.with_state(|world| world.cluster.members[0].api_address = address);
+    fixture.fake.with_state(|state| state.cluster.members[0].api_address = address);
     let stdout = stdout_of(&fixture.run(&arguments));
     assert!(stdout.contains("Log in as app") && stdout.contains("valid until 2027-01-16T08:00:00Z"), "{stdout}");
     assert_eq!(std::fs::read_to_string(&file).expect("reread the password file"), written);
-    let actions = fixture.fake.with_state(|world| world.actions.clone());
+    let actions = fixture.fake.with_state(|state| state.actions.clone());
     let Some(regent_api::Action::Renew(change)) = actions.last() else { panic!("{actions:?}") };
     assert_eq!((change.password.reveal(), change.keep_s), (written.trim_end(), 86_400));
     assert!(!format!("{actions:?}").contains(written.trim_end()), "debug output must not contain the password");
@@ -532,7 +532,7 @@ fn list_needs_a_valid_token_only_for_error_details() {
 fn control_characters_in_replies_are_never_printed() {
     const TEXT: &str = "marker\u{1b}[2J\u{9b}2J\u{7f}\r\nforged";
     let fixture = Fixture::new();
-    fixture.fake.with_state(|world| world.error = Some(ActError::Conflict(TEXT.replace('\n', ""))));
+    fixture.fake.with_state(|state| state.error = Some(ActError::Conflict(TEXT.replace('\n', ""))));
     fixture.fake.for_member(3).with_own_view(|me| {
         me.warnings = vec![TEXT.to_owned()];
         me.verify = Some(Box::new(VerifyView { table: Some(TEXT.to_owned()), ..VerifyView::default() }));

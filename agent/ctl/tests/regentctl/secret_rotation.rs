@@ -48,8 +48,8 @@ fn ca_keys(secret: &Value) -> Vec<String> {
 /// Makes all members trust these CAs, and present a certificate issued by the first.
 fn set_member_cas(fake: &FakeAgent, trusted: &[String]) {
     let view = CertificateView { ends: 4_000_000_000, signed_by: trusted[0].clone(), believes: trusted.to_vec() };
-    fake.with_state(|world| {
-        world.cluster.members.iter_mut().for_each(|member| member.certificate = Some(Box::new(view.clone())))
+    fake.with_state(|state| {
+        state.cluster.members.iter_mut().for_each(|member| member.certificate = Some(Box::new(view.clone())))
     });
 }
 
@@ -57,7 +57,7 @@ fn set_member_cas(fake: &FakeAgent, trusted: &[String]) {
 fn secret_rotation_replaces_ca_in_two_steps_and_prepends_passwords() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("runtime");
     let fake = FakeAgent::new();
-    let metrics = Arc::new(Metrics::register(&Metrics::registry("shop", "db-1").expect("labels")).expect("figures"));
+    let metrics = Arc::new(Metrics::register(&Metrics::registry("shop", "db-1").expect("labels")).expect("register the metrics"));
     let api = {
         let _guard = runtime.enter();
         Api::start(ApiOptions::new("127.0.0.1:0".parse().expect("address")), Arc::new(fake.clone()), metrics)

@@ -11,7 +11,7 @@ use super::wire::command::COM_QUERY;
 use super::wire::{self, Packets};
 use crate::error::{Cause, Result, malformed};
 use crate::peer::Peer;
-use crate::tracker::STATE_MAX;
+use crate::tracker::STATE_BYTES_MAX;
 
 const NULL: u8 = 0xfb;
 
@@ -49,7 +49,7 @@ impl<'a> Connection<'a> {
     pub(super) async fn command(&mut self, request: &[u8]) -> Result<Response> {
         let (mut packets, mut reply) = (Packets::new(self.server), Reply::for_request(request, self.deprecate_eof));
         packets.write(request);
-        let (mut response, mut bytes_left) = (Response::default(), STATE_MAX);
+        let (mut response, mut bytes_left) = (Response::default(), STATE_BYTES_MAX);
         while !reply.is_complete() {
             let payload = packets.read_up_to(MAX_PAYLOAD_LEN).await?;
             bytes_left = bytes_left.checked_sub(wire::HEADER_LEN + payload.len()).ok_or(Cause::UnknownState)?;

@@ -95,15 +95,15 @@ impl Effects {
 
     fn scan(mut self, mut lexer: Lexer<'_>) -> Self {
         while let Some(first) = lexer.find(|token| !matches!(token, Token::Symbol(b';' | b'('))) {
-            let is_ordinary = first.is_any(DML_KEYWORDS);
-            let (mut tokens, mut previous) = (if is_ordinary { Vec::new() } else { vec![first] }, first);
+            let is_dml = first.is_any(DML_KEYWORDS);
+            let (mut tokens, mut previous) = (if is_dml { Vec::new() } else { vec![first] }, first);
             let mut may_call = self.is_compound || first.is_any(&["call", "begin", "declare"]);
             self.record_name(first, self.is_compound);
             for token in lexer.by_ref().take_while(|token| *token != Token::Symbol(b';')) {
                 self.scan_token_pair(previous, token);
                 self.record_name(token, may_call);
-                may_call |= !is_ordinary && token.is_any(&["call", "then", "loop"]);
-                if !is_ordinary && tokens.len() < TOKENS_MAX {
+                may_call |= !is_dml && token.is_any(&["call", "then", "loop"]);
+                if !is_dml && tokens.len() < TOKENS_MAX {
                     tokens.push(token);
                 }
                 previous = token;

@@ -37,7 +37,7 @@ pub(super) struct Names {
     pub(super) is_dynamic: bool,
 }
 
-/// The number of the last request with each name. Requests count from 1.
+/// For each name, the number of the last request that used it. Requests count from 1.
 #[derive(Default)]
 pub(super) struct History {
     last_use: HashMap<NameKey, u64>,

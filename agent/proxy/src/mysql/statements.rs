@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::effects::{DynamicSql, Effects};
 use super::wire::command::{COM_STMT_BULK_EXECUTE, COM_STMT_EXECUTE};
 use crate::error::Cause;
-use crate::tracker::STATE_MAX;
+use crate::tracker::STATE_BYTES_MAX;
 
 /// On MariaDB, this ID names the statement that was prepared last.
 const LAST_PREPARED: u32 = u32::MAX;
@@ -89,7 +89,8 @@ impl Statements {
     }
 
     fn retain_source(&mut self, request: Option<&[u8]>, context: &PrepareContext, has_time_literal: bool) -> Option<Source> {
-        let request = request.filter(|request| self.source_bytes + request.len() <= STATE_MAX && context.database.is_some())?;
+        let request =
+            request.filter(|request| self.source_bytes + request.len() <= STATE_BYTES_MAX && context.database.is_some())?;
         self.source_bytes += request.len();
         Some(Source { request: request.to_vec(), context: context.clone(), has_time_literal })
     }

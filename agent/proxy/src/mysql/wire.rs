@@ -4,7 +4,7 @@ use bytes::{Buf as _, BufMut as _, BytesMut};
 use mysql_common::constants::MAX_PAYLOAD_LEN;
 
 use crate::error::{Cause, Error, Result};
-use crate::peer::{LOGIN_MAX, Peer};
+use crate::peer::{LOGIN_BYTES_MAX, Peer};
 
 /// The size of a packet header: the payload length and the sequence number.
 pub(super) const HEADER_LEN: usize = 4;
@@ -86,7 +86,7 @@ impl<'a> Packets<'a> {
 
     /// Reads a packet of a login.
     pub(super) async fn read(&mut self) -> Result<Vec<u8>> {
-        self.read_up_to(LOGIN_MAX).await
+        self.read_up_to(LOGIN_BYTES_MAX).await
     }
 
     pub(super) async fn read_up_to(&mut self, limit: usize) -> Result<Vec<u8>> {
@@ -108,7 +108,7 @@ impl<'a> Packets<'a> {
         self.sequence = self.sequence.wrapping_add(1);
         Ok(self
             .peer
-            .read_unbuffered(payload_length(&header).filter(|length| *length <= LOGIN_MAX).ok_or(Cause::Protocol)?)
+            .read_unbuffered(payload_length(&header).filter(|length| *length <= LOGIN_BYTES_MAX).ok_or(Cause::Protocol)?)
             .await?
             .into())
     }

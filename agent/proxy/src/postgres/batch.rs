@@ -14,7 +14,7 @@ use postgres_protocol::message::frontend;
 use super::wire::{self, Frame, Parameters, request};
 use crate::error::{Cause, Error, Result, malformed};
 use crate::peer::Peer;
-use crate::tracker::STATE_MAX;
+use crate::tracker::STATE_BYTES_MAX;
 
 /// The name of the proxy's own prepared statement. A simple query would destroy the client's unnamed statement.
 pub(super) const OWN_STATEMENT: &str = "regent_proxy";
@@ -106,9 +106,9 @@ impl Batch {
         frontend::sync(&mut self.requests);
         server.output.extend_from_slice(&self.requests);
         let (mut results, mut rows, mut descriptions) = (Vec::new(), Vec::new(), DefaultHasher::new());
-        let (mut syncs, mut bytes_left, mut has_started, mut rejected) = (2, STATE_MAX, false, None);
+        let (mut syncs, mut bytes_left, mut has_started, mut rejected) = (2, STATE_BYTES_MAX, false, None);
         while syncs > 0 {
-            let frame = Frame::read(server, STATE_MAX).await?;
+            let frame = Frame::read(server, STATE_BYTES_MAX).await?;
             bytes_left = bytes_left.checked_sub(frame.0.len()).ok_or(Cause::UnknownState)?;
             match frame.decode() {
                 Err(error @ Error::Rejected { .. }) => rejected = Some(error),

@@ -73,7 +73,7 @@ impl Ledger {
                 return Err(Cause::ComputedSetting);
             }
         }
-        let Some(Statement { parameters, changed_setting_groups: changes }) = self.statements.get(statement) else {
+        let Some(Statement { parameters, changed_setting_groups }) = self.statements.get(statement) else {
             self.parse_context.on_execute(0);
             return Ok(());
         };
@@ -84,7 +84,7 @@ impl Ledger {
                 None => findings.names.add_computed(*access, b""),
             }
         }
-        self.parse_context.on_execute(changes | findings.changed_setting_groups);
+        self.parse_context.on_execute(changed_setting_groups | findings.changed_setting_groups);
         self.record(&findings)
     }
 

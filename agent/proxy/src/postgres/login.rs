@@ -11,7 +11,7 @@ use super::scram::{self, ScramClient, ScramServer};
 use super::wire::{self, Frame, Parameters, request, split_string};
 use crate::agents::Secret;
 use crate::error::{Cause, Error, Result, malformed};
-use crate::peer::{LOGIN_MAX, Peer};
+use crate::peer::{LOGIN_BYTES_MAX, Peer};
 use crate::shared::Shared;
 
 // The codes of authentication messages.
@@ -94,7 +94,7 @@ pub(super) async fn reauthenticate(server: &mut Peer, credential: &Credential) -
 pub(super) async fn read_startup_reply(server: &mut Peer, to_client: &mut BytesMut) -> Result<StartupReply> {
     let mut reply = StartupReply::default();
     loop {
-        let frame = Frame::read(server, LOGIN_MAX).await?;
+        let frame = Frame::read(server, LOGIN_BYTES_MAX).await?;
         forward(&frame, to_client)?;
         match frame.tag() {
             backend::PARAMETER_STATUS_TAG => reply.parameters.record(frame.body())?,
@@ -169,7 +169,7 @@ async fn relay_password(client: &mut Peer, server: &mut Peer, code: u32, salt: &
 
 async fn challenge(client: &mut Peer, code: u32, data: &[u8]) -> Result<Vec<u8>> {
     write_request(code, data, client);
-    let frame = Frame::read(client, LOGIN_MAX).await?;
+    let frame = Frame::read(client, LOGIN_BYTES_MAX).await?;
     match frame.tag() {
         request::PASSWORD => Ok(frame.body().to_vec()),
         request::TERMINATE => Err(Error::ClientGone),
@@ -184,7 +184,7 @@ fn write_request(code: u32, data: &[u8], client: &mut Peer) {
 /// The server's next authentication message. Others, such as errors, go to the client.
 async fn read_request(server: &mut Peer, to_client: &mut BytesMut) -> Result<Message> {
     loop {
-        let frame = Frame::read(server, LOGIN_MAX).await?;
+        let frame = Frame::read(server, LOGIN_BYTES_MAX).await?;
         if frame.tag() == AUTHENTICATION_TAG {
             return frame.decode();
         }
@@ -196,7 +196,7 @@ fn forward(frame: &Frame, to_client: &mut BytesMut) -> Result<()> {
     to_client.extend_from_slice(&frame.0);
     match frame.tag() {
         backend::ERROR_RESPONSE_TAG => frame.decode().map(drop),
-        _ if to_client.len() > LOGIN_MAX => Err(Cause::Protocol.into()),
+        _ if to_client.len() > LOGIN_BYTES_MAX => Err(Cause::Protocol.into()),
         _ => Ok(()),
     }
 }

@@ -45,7 +45,7 @@ pub(super) struct ParseContext {
     /// The groups that named statements depend on. `changed_groups` has those that changed after parsing.
     needed_groups: u8,
     changed_groups: u8,
-    changed_since_unnamed: u8,
+    changed_since_unnamed_parse: u8,
     /// The groups that statements parsed in this round depend on. A round lasts until the server has replied to every request.
     /// The server does not report a change that is undone within a round.
     needed_in_round: u8,
@@ -106,7 +106,7 @@ impl ParseContext {
     }
 
     pub(super) fn on_unnamed_parse(&mut self) {
-        self.changed_since_unnamed = if self.has_executed_in_round { DATE_FORMAT | ENCODING } else { 0 };
+        self.changed_since_unnamed_parse = if self.has_executed_in_round { DATE_FORMAT | ENCODING } else { 0 };
     }
 
     /// Records a query that may be a `PREPARE` whose statement assigns `groups`.
@@ -128,7 +128,7 @@ impl ParseContext {
 
     pub(super) fn mark_changed(&mut self, groups: u8) {
         self.changed_groups |= groups & self.needed_groups;
-        self.changed_since_unnamed |= groups;
+        self.changed_since_unnamed_parse |= groups;
     }
 
     pub(super) fn on_deallocate_all(&mut self) {
@@ -157,7 +157,7 @@ impl ParseContext {
     /// Whether `sql` would parse the same now. `by_functions` has the groups that functions may have assigned at any time.
     /// Without domains, parsing runs no user code, so the groups in [`PRIVILEGES`] normally do not matter.
     pub(super) fn is_unchanged(&self, sql: &[u8], is_named: bool, by_functions: u8, has_domains: bool) -> bool {
-        let changed = if is_named { self.changed_groups } else { self.changed_since_unnamed };
+        let changed = if is_named { self.changed_groups } else { self.changed_since_unnamed_parse };
         let suspected = changed | (by_functions | self.assigned_by_prepared) & (UNREPORTED | self.needed_in_pipeline);
         let harmless = if has_domains { 0 } else { PRIVILEGES };
         // A known change of role always counts, because a domain could still be created.

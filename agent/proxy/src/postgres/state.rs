@@ -88,8 +88,8 @@ impl Postgres {
         batch.pin_search_path()?;
         batch.query(MOVE_BLOCKERS_SQL, &[])?;
         batch.query(STATEMENTS_SQL, &[OWN_STATEMENT.as_bytes()])?;
-        let [obstacles, statements] = columns(self.run(relay, batch).await?.results)?;
-        let [found] = columns(obstacles)?;
+        let [blockers, statements] = columns(self.run(relay, batch).await?.results)?;
+        let [found] = columns(blockers)?;
         if let Some((_, cause)) = found.iter().zip(MOVE_BLOCKER_CAUSES).find(|(value, _)| value.as_deref() == Some(TRUE)) {
             return Err(Error::Unmovable(cause));
         }
@@ -128,20 +128,20 @@ impl Postgres {
         batch.query(SETTINGS_SQL, &[&unlisted])?;
         let [settings] = columns(self.run(relay, batch).await?.results)?;
         let settings: Vec<_> = settings.into_iter().map(Setting::parse).collect::<Result<_, _>>()?;
-        let has_missed = settings
+        let has_missed_assignment = settings
             .iter()
             .any(|setting| setting.is_explicit && self.tracker.ledger.parse_context.has_missed_assignment(&setting.name));
-        plan.keeps_unnamed_statement &= !has_missed;
+        plan.keeps_unnamed_statement &= !has_missed_assignment;
         if plan.statements.is_empty() {
             return Ok(State { plan, settings, descriptions_hash: 0 });
         }
-        if has_missed {
+        if has_missed_assignment {
             return Err(Error::Unmovable(Cause::PreparedStatement));
         }
         let mut batch = Batch::read_only()?;
         plan.statements.iter().for_each(|statement| batch.describe(&statement.name));
         match self.run(relay, batch).await {
-            Ok(Replies { descriptions_hash: descriptions, .. }) => Ok(State { plan, settings, descriptions_hash: descriptions }),
+            Ok(Replies { descriptions_hash, .. }) => Ok(State { plan, settings, descriptions_hash }),
             Err(Error::Rejected { .. }) => Err(Error::Unmovable(Cause::PreparedStatement)),
             Err(error) => Err(error),
         }
@@ -157,7 +157,7 @@ impl Plan {
         if ledger.seeds_random || !is_encodable {
             return Err(Cause::Setting);
         }
-        let readable = names.check(declared)?;
+        let readable_settings = names.check(declared)?;
         let by_functions = catalog.changed_setting_groups | if names.may_write_any() { PRIVILEGES } else { 0 };
         let is_unchanged =
             |sql: &[u8], is_named| ledger.parse_context.is_unchanged(sql, is_named, by_functions, catalog.has_domains);
@@ -167,13 +167,8 @@ impl Plan {
             }
         }
         let unnamed = tracker.unnamed_statement().get(HEADER_LEN + 1..);
-        let keeps_unnamed = unnamed.is_some_and(|rest| is_unchanged(split_string(rest).0, false));
-        Ok(Self {
-            custom_settings: names.known.into_iter().collect(),
-            readable_settings: readable,
-            statements,
-            keeps_unnamed_statement: keeps_unnamed,
-        })
+        let keeps_unnamed_statement = unnamed.is_some_and(|rest| is_unchanged(split_string(rest).0, false));
+        Ok(Self { custom_settings: names.known.into_iter().collect(), readable_settings, statements, keeps_unnamed_statement })
     }
 }
 

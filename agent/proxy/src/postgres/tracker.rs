@@ -16,15 +16,15 @@ use crate::error::Cause;
 use crate::tracker::{Gate, HEAD_MAX, Phase, Tracker, Window, forward};
 
 /// A longer unnamed statement is discarded once it has been bound. Drivers parse it again for each use.
-const UNNAMED_KEPT_MAX: usize = 8 << 10;
+const UNNAMED_STATEMENT_BYTES_MAX: usize = 8 << 10;
 /// The server truncates statement names to this many bytes.
 const NAME_MAX: usize = 63;
 
 #[derive(Default)]
 pub struct PostgresTracker {
     /// What is left of the current message in each direction.
-    request_left: usize,
-    reply_left: usize,
+    request_bytes_left: usize,
+    reply_bytes_left: usize,
     long_statement: Option<Window>,
     unanswered_requests: usize,
     /// Messages of the extended protocol have been sent since the last `Sync`.
@@ -152,7 +152,7 @@ impl PostgresTracker {
         if statement.is_empty() && self.lost_unnamed {
             return Err(Cause::PreparedStatement);
         }
-        if statement.is_empty() && self.unnamed_parse.len() > UNNAMED_KEPT_MAX {
+        if statement.is_empty() && self.unnamed_parse.len() > UNNAMED_STATEMENT_BYTES_MAX {
             self.unnamed_parse = Vec::new();
         }
         self.ledger.bind(statement, values)
@@ -160,7 +160,7 @@ impl PostgresTracker {
 
     /// Called when the proxy refuses a request. Pending `Parse` and `Bind` commit nothing, so the client may get a retryable error.
     fn on_refused(&mut self) {
-        if self.unanswered_requests == 0 && self.reply_left == 0 && !self.has_executed {
+        if self.unanswered_requests == 0 && self.reply_bytes_left == 0 && !self.has_executed {
             self.has_unsynced_messages = false;
         }
     }
@@ -223,7 +223,7 @@ impl PostgresTracker {
 impl Tracker for PostgresTracker {
     fn forward_client_data(&mut self, input: &mut BytesMut, output: &mut BytesMut, gate: Gate) -> Result<(), Cause> {
         while !input.is_empty() {
-            if self.request_left == 0 {
+            if self.request_bytes_left == 0 {
                 let Some((tag, size)) = header(input)? else { break };
                 let Some(head) = input.get(..if tag == request::COPY_DATA { HEADER_LEN } else { size.min(HEAD_MAX) }) else {
                     break;
@@ -234,12 +234,12 @@ impl Tracker for PostgresTracker {
                 self.inspect_request(tag, head, head.len() == size).inspect_err(|_| self.on_refused())?;
                 self.count_request(tag)?;
                 self.has_executed = self.has_unsynced_messages && (self.has_executed || tag == request::EXECUTE);
-                self.request_left = size;
+                self.request_bytes_left = size;
             }
-            let piece = forward(&mut self.request_left, input, output);
+            let piece = forward(&mut self.request_bytes_left, input, output);
             if let Some(window) = &mut self.long_statement {
                 self.ledger.query(window.slide(piece), false)?;
-                self.long_statement.take_if(|_| self.request_left == 0);
+                self.long_statement.take_if(|_| self.request_bytes_left == 0);
             }
         }
         Ok(())
@@ -247,7 +247,7 @@ impl Tracker for PostgresTracker {
 
     fn forward_server_data(&mut self, input: &mut BytesMut, output: &mut BytesMut) -> Result<(), Cause> {
         while !input.is_empty() {
-            if self.reply_left == 0 {
+            if self.reply_bytes_left == 0 {
                 let Some((tag, size)) = header(input)? else { break };
                 let needs_body = matches!(
                     tag,
@@ -258,9 +258,9 @@ impl Tracker for PostgresTracker {
                 );
                 let Some(body) = input.get(HEADER_LEN..if needs_body { size.min(HEAD_MAX) } else { HEADER_LEN }) else { break };
                 self.inspect_reply(tag, body)?;
-                self.reply_left = size;
+                self.reply_bytes_left = size;
             }
-            forward(&mut self.reply_left, input, output);
+            forward(&mut self.reply_bytes_left, input, output);
         }
         Ok(())
     }
@@ -270,8 +270,8 @@ impl Tracker for PostgresTracker {
             Some(phase) => phase,
             None if self.unanswered_requests > 0
                 || self.has_unsynced_messages
-                || self.request_left > 0
-                || self.reply_left > 0 =>
+                || self.request_bytes_left > 0
+                || self.reply_bytes_left > 0 =>
             {
                 Phase::Busy
             }

@@ -157,7 +157,7 @@ async fn clients_admitted_to_a_dead_primary_need_admission_again_in_the_next_epo
     wait_until("all are held", || held() == 5.0).await;
     handle.set(Route { awaits_replica: true, ..route(2, 2, &a, true) });
     let mut waiting = 0;
-    wait_until("two are let in", || held() <= 3.0).await;
+    wait_until("two are admitted", || held() <= 3.0).await;
     for client in &mut clients {
         waiting += usize::from(stays_held(client).await);
     }
@@ -189,7 +189,7 @@ async fn new_epoch_resets_old_connections_and_routes_new_ones_to_the_new_primary
     let changed = Instant::now();
     handle.set(route(2, 2, &b, true));
     assert!(is_reset(&mut old).await);
-    println!("cut in {:?}", changed.elapsed());
+    println!("reset in {:?}", changed.elapsed());
     assert_eq!(read_letter(&mut connect(&router).await).await, 'B');
     assert_eq!(metric(&registry, "regent_router_cut_connections_total", "read_write"), 1.0);
 }
@@ -261,7 +261,7 @@ async fn disconnected_held_client_frees_its_slot_despite_unread_data() {
     let mut second = connect(&router).await;
     assert!(is_reset(&mut second).await, "the only slot is taken");
     drop(first);
-    wait_until("place free", || metric(&registry, "regent_router_held_connections", "read_write") == 0.0).await;
+    wait_until("a free hold slot", || metric(&registry, "regent_router_held_connections", "read_write") == 0.0).await;
     assert!(stays_held(&mut connect(&router).await).await);
 }
 
@@ -375,14 +375,14 @@ async fn stalled_logins_are_limited_and_do_not_block_other_clients() {
         flood.push(idle);
     }
     let open = || metric(&registry, "regent_router_connections", "read_write");
-    wait_until("the seats are taken", || open() >= 25.0).await;
+    wait_until("the login slots are taken", || open() >= 25.0).await;
     let started = Instant::now();
     let mut client = connect(&router).await;
     assert_eq!(read_letter(&mut client).await, 'A');
     println!("served after {:?}", started.elapsed());
     log_in(&mut client).await;
     wait_until("few reach the server", || open() <= 34.0).await;
-    wait_until("silent ones gave way", || metric(&registry, "regent_router_refused_connections_total", "silent") > 0.0).await;
+    wait_until("idle clients are evicted", || metric(&registry, "regent_router_refused_connections_total", "silent") > 0.0).await;
     log_in(&mut session).await;
 }
 
@@ -443,7 +443,7 @@ async fn replica_sessions_survive_a_failover() {
     let mut on_b = connect_read_only(&router).await;
     assert_eq!(read_letter(&mut on_b).await, 'B');
     handle.set(Route { replicas: vec![b.clone(), c.clone()], ..route(2, 3, &c, true) });
-    on_b.write_all(b"x").await.expect("lives");
+    on_b.write_all(b"x").await.expect("the session is still open");
     assert_eq!(read_letter(&mut on_b).await, 'x');
     handle.set(Route { replicas: vec![c.clone()], ..route(2, 3, &c, true) });
     assert!(is_reset(&mut on_b).await);
@@ -463,7 +463,7 @@ async fn server_reset_and_clean_close_are_forwarded_to_the_client() {
     let mut client = connect(&router).await;
     let (server, _) = listener.accept().await.expect("connected");
     drop(server);
-    assert_eq!(timeout(TIMEOUT, client.read(&mut [0])).await.in_time("data or the end of the stream").expect("clean"), 0);
+    assert_eq!(timeout(TIMEOUT, client.read(&mut [0])).await.in_time("data or the end of the stream").expect("a clean EOF"), 0);
 }
 
 #[tokio::test]

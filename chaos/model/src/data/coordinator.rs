@@ -110,7 +110,7 @@ impl DataModel {
     fn enough_replies(&self, set: MemberSet, arrived: MemberSet) -> bool {
         let required = if self.safeguards.has(Safeguard::CommittedAcksCount) { 1 } else { 2 };
         let counted = (set & arrived).count_ones();
-        if self.safeguards.has(Safeguard::AnswersExceedSetMinusAcks) {
+        if self.safeguards.has(Safeguard::RepliesOverlapAckQuorum) {
             counted + required > set.count_ones()
         } else {
             counted * 2 > set.count_ones()
@@ -121,7 +121,8 @@ impl DataModel {
         let history_of = |id: usize| state.coordinator.replies[id].unwrap_or_default();
         let history = history_of(member);
         let counted = (0..self.bounds.database_count()).filter(|id| arrived & state.raft.sync_set & bit(*id) != 0);
-        let in_union = |id: &usize| self.safeguards.has(Safeguard::UnionOfAllAnswers) || self.bounds.nofailover & bit(*id) == 0;
+        let in_union =
+            |id: &usize| self.safeguards.has(Safeguard::NofailoverRepliesCount) || self.bounds.nofailover & bit(*id) == 0;
         let union = counted.filter(in_union).fold(0, |union, id| union | history_of(id));
         let min_position = if self.safeguards.has(Safeguard::MinPositionRequired) { state.raft.min_position } else { 0 };
         self.bounds.nofailover & bit(member) == 0 && (union | min_position) & !history == 0
@@ -134,7 +135,7 @@ impl DataModel {
         let member = &state.members[former];
         let is_running = matches!(member.server, Server::Detached | Server::Following { .. });
         // A freeze for an older epoch must not block this promotion.
-        let ignores_old = self.safeguards.has(Safeguard::OldFreezeIsVoid);
+        let ignores_old = self.safeguards.has(Safeguard::OldEpochFreezeIgnored);
         let unfrozen = member.record.frozen_epoch == 0 || (ignores_old && member.record.frozen_epoch < state.raft.epoch);
         let min_position = if self.safeguards.has(Safeguard::MinPositionRequired) { state.raft.min_position } else { 0 };
         if !coordinator.in_failover
@@ -175,10 +176,10 @@ impl DataModel {
 
     /// The replies are outdated, so the coordinator collects them again under a newer ballot.
     fn retry_freeze(&self, next: &mut DataState) {
-        let replacing = next.coordinator.in_failover && self.try_advance_ballot(next);
+        let in_failover = next.coordinator.in_failover && self.try_advance_ballot(next);
         reset_failover_attempt(next);
-        next.coordinator.in_failover = replacing;
-        if replacing {
+        next.coordinator.in_failover = in_failover;
+        if in_failover {
             next.orders[usize::from(next.coordinator.ballot)].freeze_epoch = next.raft.epoch;
         }
     }
@@ -186,7 +187,7 @@ impl DataModel {
     fn apply_promotion(&self, next: &mut DataState, promotion: Promotion) {
         let member = bit(usize::from(promotion.member));
         let others: MemberSet = (0..self.bounds.database_count()).fold(0, |set, id| set | bit(id)) & !member;
-        let was_primary = next.raft.ever_primary & member != 0 && self.safeguards.has(Safeguard::ReturningPrimaryCountsAll);
+        let was_primary = next.raft.ever_primary & member != 0 && self.safeguards.has(Safeguard::RepromotionUsesFullSyncSet);
         let counted = promotion.counted_members & !member;
         let raft = &mut next.raft;
         raft.epoch += 1;
@@ -232,9 +233,9 @@ impl DataModel {
         }
     }
 
-    /// Negative control for `RemovalKeepsTheSet`: removing a member also shrinks the sync set.
+    /// Negative control for `RemovalKeepsSyncSet`: removing a member also shrinks the sync set.
     fn remove_member(&self, state: &DataState, steps: &mut Steps) {
-        if self.safeguards.has(Safeguard::RemovalKeepsTheSet) || state.raft.sync_set.count_ones() < 2 {
+        if self.safeguards.has(Safeguard::RemovalKeepsSyncSet) || state.raft.sync_set.count_ones() < 2 {
             return;
         }
         for member in (1..self.bounds.database_count()).filter(|member| state.raft.sync_set & bit(*member) != 0) {
@@ -253,7 +254,7 @@ fn apply_sync_change(next: &mut DataState, change: SetSync) {
     raft.min_position = change.min_position.unwrap_or(raft.min_position);
     let primary = &mut next.members[usize::from(change.proposer)];
     let is_serving = matches!(primary.server, Server::Writable { epoch, .. } if epoch == change.epoch);
-    if change.awaited && is_serving {
+    if change.proposer_waits && is_serving {
         primary.sync_step =
             if change.releases_commits { super::state::SyncStep::ReleaseCommits } else { super::state::SyncStep::Idle };
     }
@@ -268,10 +269,10 @@ fn reset_failover_attempt(state: &mut DataState) {
 fn order_to_follow(state: &mut DataState) {
     let raft = state.raft;
     let orders = &mut state.orders[usize::from(state.coordinator.ballot)];
-    let freeze = orders.freeze_epoch;
+    let freeze_epoch = orders.freeze_epoch;
     debug_assert!(raft.primary != NO_MEMBER, "somebody is appointed from the beginning");
     *orders = Orders {
-        freeze_epoch: freeze,
+        freeze_epoch,
         epoch: raft.epoch,
         primary: raft.primary,
         sync_version: raft.sync_version,

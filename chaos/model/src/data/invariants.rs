@@ -19,7 +19,7 @@ type Predicate = fn(&DataModel, &DataState) -> bool;
 
 /// The name of the first violated predicate.
 pub(super) fn first_violation(model: &DataModel, state: &DataState) -> Option<&'static str> {
-    let count = if model.bounds.visible { CLIENT_VISIBLE_COUNT } else { PREDICATES.len() };
+    let count = if model.bounds.client_visible_only { CLIENT_VISIBLE_COUNT } else { PREDICATES.len() };
     PREDICATES[..count].iter().find(|(_, holds)| !holds(model, state)).map(|(name, _)| *name)
 }
 
@@ -74,17 +74,17 @@ impl DataModel {
     pub(super) fn normalize(&self, state: &mut DataState) {
         let databases = self.bounds.database_count();
         for primary in 0..databases {
-            let Server::Writable { epoch, commits_wait: waits } = state.members[primary].server else { continue };
+            let Server::Writable { epoch, commits_wait } = state.members[primary].server else { continue };
             let replicas = (0..databases).filter(|other| state.acknowledges(*other, primary));
             let confirmed = replicas.fold(0, |all, other| all | state.members[other].history);
-            let acked = if waits { confirmed } else { state.members[primary].history };
+            let acked = if commits_wait { confirmed } else { state.members[primary].history };
             for (_, acked_in) in state.ack_epochs.iter_mut().enumerate().filter(|(write, _)| acked & 1 << write != 0) {
                 *acked_in = if *acked_in == 0 { epoch } else { epoch.min(*acked_in) };
             }
         }
         for member in 0..databases {
-            let caught_up =
-                state.raft.min_position & !state.members[member].history == 0 || !self.safeguards.has(Safeguard::CaughtUpFirst);
+            let caught_up = state.raft.min_position & !state.members[member].history == 0
+                || !self.safeguards.has(Safeguard::CatchUpAfterReboot);
             if state.raft.covered_members & bit(member) != 0 && caught_up {
                 state.members[member].lost_writes = false;
                 state.raft.covered_members &= !bit(member);

@@ -32,7 +32,7 @@ impl DataModel {
         }
         let mut next = *state;
         let updated = &mut next.members[member];
-        if current.server.lease_epoch().is_some_and(|live| live <= epoch) {
+        if current.server.lease_epoch().is_some_and(|lease_epoch| lease_epoch <= epoch) {
             fence(updated);
             steps.push(Step {
                 label: Label::new("{m} is to freeze, was primary and fences itself", member, 0),
@@ -85,7 +85,7 @@ impl DataModel {
         if orders.sync_version > updated.sync_view.version {
             (updated.sync_view.version, updated.sync_view.in_set) = (orders.sync_version, orders.sync_set & bit(member) != 0);
         }
-        let acknowledges = updated.sync_view.in_set || !self.safeguards.has(Safeguard::OnlyTheSetAcknowledges);
+        let acknowledges = updated.sync_view.in_set || !self.safeguards.has(Safeguard::OnlySyncSetAcknowledges);
         updated.server = Server::Following { primary, acknowledges };
         updated.last_upstream = (!self.safeguards.has(Safeguard::ServersStartDetached)).then_some(primary);
         if next.members[member] != *current {

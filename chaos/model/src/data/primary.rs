@@ -14,34 +14,34 @@ use crate::safeguard::Safeguard;
 impl DataModel {
     pub(super) fn primary_steps(&self, state: &DataState, member: usize, steps: &mut Steps) {
         self.allow_writes(state, member, steps);
-        let Server::Writable { epoch, commits_wait: waits } = state.members[member].server else { return };
+        let Server::Writable { epoch, commits_wait } = state.members[member].server else { return };
         self.write(state, member, steps);
-        if state.raft.epoch != epoch || state.raft.sync_version >= self.bounds.versions {
+        if state.raft.epoch != epoch || state.raft.sync_version >= self.bounds.sync_versions {
             self.release_commits(state, member, epoch, steps);
             return;
         }
         let none_pending =
-            !state.proposals.iter().flatten().any(|change| usize::from(change.proposer) == member && change.awaited);
+            !state.proposals.iter().flatten().any(|change| usize::from(change.proposer) == member && change.proposer_waits);
         let may_act = none_pending || !self.safeguards.has(Safeguard::OneChangeAtATime);
         if may_act {
             self.degrade(state, member, epoch, steps);
             self.release_commits(state, member, epoch, steps);
-            self.evict_replica(state, member, epoch, waits, steps);
+            self.evict_replica(state, member, epoch, commits_wait, steps);
             self.readmit_replica(state, member, steps);
-            self.enable_sync_rule(state, member, epoch, waits, steps);
-            self.propose_sync(state, member, epoch, waits, steps);
+            self.enable_sync_rule(state, member, epoch, commits_wait, steps);
+            self.propose_sync(state, member, epoch, commits_wait, steps);
             self.repropose_degraded(state, member, epoch, steps);
         }
     }
 
     /// The sync rule takes effect before the server becomes writable.
     fn allow_writes(&self, state: &DataState, member: usize, steps: &mut Steps) {
-        let Server::LeaseGranted { epoch, commits_wait: waits } = state.members[member].server else { return };
+        let Server::LeaseGranted { epoch, commits_wait } = state.members[member].server else { return };
         let mut next = *state;
-        let waits = waits && self.safeguards.has(Safeguard::RuleBeforeWrites);
+        let commits_wait = commits_wait && self.safeguards.has(Safeguard::SyncWaitBeforeWrites);
         let updated = &mut next.members[member];
         (updated.server, updated.sync_step, updated.excluded_replicas) =
-            (Server::Writable { epoch, commits_wait: waits }, SyncStep::Idle, 0);
+            (Server::Writable { epoch, commits_wait }, SyncStep::Idle, 0);
         self.flush(updated);
         steps.push(Step { label: Label::new("{m} opens for writes in epoch {n}", member, epoch), fault: false, next });
     }
@@ -93,9 +93,13 @@ impl DataModel {
     }
 
     /// Blocks an unreachable sync set member from replicating from the primary.
-    fn evict_replica(&self, state: &DataState, member: usize, epoch: u8, waits: bool, steps: &mut Steps) {
+    fn evict_replica(&self, state: &DataState, member: usize, epoch: u8, commits_wait: bool, steps: &mut Steps) {
         let current = &state.members[member];
-        if !waits || !state.raft.is_synchronous || current.sync_step != SyncStep::Idle || state.raft.sync_set.count_ones() < 2 {
+        if !commits_wait
+            || !state.raft.is_synchronous
+            || current.sync_step != SyncStep::Idle
+            || state.raft.sync_set.count_ones() < 2
+        {
             return;
         }
         for other in
@@ -103,7 +107,7 @@ impl DataModel {
         {
             let rest = state.raft.sync_set & !bit(other);
             let mut next = *state;
-            if self.safeguards.has(Safeguard::TightenServerFirst) {
+            if self.safeguards.has(Safeguard::ShrinkOnServerFirst) {
                 next.members[member].excluded_replicas |= bit(other);
                 steps.push(Step { label: Label::new("{m} locks {o} out", member, other as u8), fault: true, next });
             } else {
@@ -133,7 +137,7 @@ impl DataModel {
     }
 
     /// Makes commits wait for replicas again, once the whole sync set streams and no other replica could acknowledge.
-    fn enable_sync_rule(&self, state: &DataState, member: usize, epoch: u8, waits: bool, steps: &mut Steps) {
+    fn enable_sync_rule(&self, state: &DataState, member: usize, epoch: u8, commits_wait: bool, steps: &mut Steps) {
         let current = &state.members[member];
         let idle = matches!(current.sync_step, SyncStep::Idle | SyncStep::EarlyPosition(_));
         let set = state.raft.sync_set;
@@ -142,11 +146,11 @@ impl DataModel {
         let may_ack = |other: &usize| {
             set & bit(*other) == 0 && current.excluded_replicas & bit(*other) == 0 && !has_left_sync_set(state, *other)
         };
-        let opened_early = state.raft.is_synchronous && !self.safeguards.has(Safeguard::RuleBeforeWrites);
-        if waits || !idle || set == 0 || !(opened_early || !state.raft.is_synchronous && streaming) {
+        let became_writable_early = state.raft.is_synchronous && !self.safeguards.has(Safeguard::SyncWaitBeforeWrites);
+        if commits_wait || !idle || set == 0 || !(became_writable_early || !state.raft.is_synchronous && streaming) {
             return;
         }
-        if !self.safeguards.has(Safeguard::MinPositionAfterRule) && current.sync_step == SyncStep::Idle {
+        if !self.safeguards.has(Safeguard::MinPositionAfterSyncWait) && current.sync_step == SyncStep::Idle {
             let mut next = *state;
             next.members[member].sync_step = SyncStep::EarlyPosition(current.history);
             steps.push(Step { label: Label::new("{m} reads the floor, before the rule", member, 0), fault: false, next });
@@ -163,7 +167,7 @@ impl DataModel {
             return;
         }
         let mut next = *state;
-        let in_force = self.safeguards.has(Safeguard::SyncRuleVerified);
+        let in_force = self.safeguards.has(Safeguard::SyncWaitVerified);
         next.members[member].server = Server::Writable { epoch, commits_wait: in_force };
         if in_force {
             steps.push(Step { label: Label::new("{m} waits for the set again", member, 0), fault: false, next });
@@ -175,10 +179,10 @@ impl DataModel {
     /// Reads the minimum promotion position and proposes the sync set. The sync rule is in effect, so every later write waits for
     /// a replica. Real MySQL also needs an acknowledged marker write. The model omits that write, because it would hide a wrong
     /// minimum promotion position.
-    fn propose_sync(&self, state: &DataState, member: usize, epoch: u8, waits: bool, steps: &mut Steps) {
+    fn propose_sync(&self, state: &DataState, member: usize, epoch: u8, commits_wait: bool, steps: &mut Steps) {
         let current = &state.members[member];
         let (raft, history) = (&state.raft, current.history);
-        if !waits || current.sync_step == SyncStep::ReleaseCommits {
+        if !commits_wait || current.sync_step == SyncStep::ReleaseCommits {
             return;
         }
         let min_position = if let SyncStep::EarlyPosition(early) = current.sync_step { early } else { history };
@@ -231,7 +235,7 @@ impl DataModel {
 
     /// Marks all writes as on disk, as a primary's data are before any client or replica sees them.
     fn flush(&self, member: &mut Member) {
-        if self.bounds.memory {
+        if self.bounds.memory_acks {
             member.flushed_writes = member.history;
         }
     }
@@ -252,7 +256,7 @@ impl DataModel {
         release: bool,
     ) -> SetSync {
         let min_position = min_position.filter(|_| self.safeguards.has(Safeguard::MinPositionAtSetSync));
-        let covers = if min_position.is_some() { rebooted_members(state) } else { 0 };
+        let covered_members = if min_position.is_some() { rebooted_members(state) } else { 0 };
         SetSync {
             proposer: member as u8,
             epoch,
@@ -260,9 +264,9 @@ impl DataModel {
             sync_set: set,
             is_synchronous: sync,
             min_position,
-            covered_members: covers,
+            covered_members,
             releases_commits: release,
-            awaited: true,
+            proposer_waits: true,
         }
     }
 }

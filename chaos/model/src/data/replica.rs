@@ -42,7 +42,7 @@ impl DataModel {
         let mut next = *state;
         let in_set = raft.sync_set & bit(member) != 0;
         next.members[member].sync_view = SyncView { version: raft.sync_version, in_set };
-        let acknowledges = in_set || !self.safeguards.has(Safeguard::OnlyTheSetAcknowledges);
+        let acknowledges = in_set || !self.safeguards.has(Safeguard::OnlySyncSetAcknowledges);
         next.members[member].server = Server::Following { primary, acknowledges };
         if next != *state {
             steps.push(Step {
@@ -71,7 +71,7 @@ impl DataModel {
     /// failover) or may be in the sync set.
     fn reclone(&self, state: &DataState, member: usize, steps: &mut Steps) {
         let current = &state.members[member];
-        let may_discard = !current.sync_view.in_set || !self.safeguards.has(Safeguard::SetMemberKeepsData);
+        let may_discard = !current.sync_view.in_set || !self.safeguards.has(Safeguard::SyncReplicaKeepsData);
         let is_frozen = current.record.frozen_epoch > 0;
         let as_frozen = is_frozen && !self.safeguards.has(Safeguard::FrozenKeepsData);
         let as_replica = serving_primary(state, member).is_some() && !is_frozen && may_discard;
@@ -119,7 +119,7 @@ impl DataModel {
     /// Any suffix of the unsynced writes is lost. The agent knows that writes may be missing.
     fn lose_power(&self, state: &DataState, member: usize, steps: &mut Steps) {
         let current = &state.members[member];
-        if !self.bounds.memory || state.crashes >= self.bounds.crashes || current.flushed_writes == current.history {
+        if !self.bounds.memory_acks || state.crashes >= self.bounds.crashes || current.flushed_writes == current.history {
             return;
         }
         let kept = (0..8).map(|writes| current.history & ((1_u8 << writes) - 1) | current.flushed_writes);
@@ -150,7 +150,7 @@ impl DataModel {
         if matches!(updated.server, Server::Writable { .. }) {
             updated.sync_step = SyncStep::AgentRestarted;
             for change in next.proposals.iter_mut().flatten().filter(|change| usize::from(change.proposer) == member) {
-                change.awaited = false;
+                change.proposer_waits = false;
             }
         }
         if !self.safeguards.has(Safeguard::FreezeIsDurable) {
@@ -159,7 +159,7 @@ impl DataModel {
         if !self.safeguards.has(Safeguard::NewestEpochIsDurable) {
             updated.record.newest_epoch = 0;
         }
-        if !self.safeguards.has(Safeguard::ViewNeverGoesBack) {
+        if !self.safeguards.has(Safeguard::SyncViewIsMonotonic) {
             updated.sync_view = SyncView::default();
         }
         let unchanged = DataState { crashes: state.crashes, ..next } == *state;

@@ -94,7 +94,7 @@ pub struct SetSync {
     /// Whether the primary releases its waiting client commits once Raft commits this proposal.
     pub releases_commits: bool,
     /// Whether the proposing agent still waits for the outcome. `false` once it has crashed.
-    pub awaited: bool,
+    pub proposer_waits: bool,
 }
 
 /// The orders sent under one ballot.
@@ -116,9 +116,9 @@ pub struct Orders {
 /// One member: agent and server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Member {
-    /// The server's writes. All are durable unless [`Bounds::memory`] is set.
+    /// The server's writes. All are durable unless [`Bounds::memory_acks`] is set.
     pub history: History,
-    /// With [`Bounds::memory`], the writes that are certainly on disk.
+    /// With [`Bounds::memory_acks`], the writes that are certainly on disk.
     pub flushed_writes: History,
     /// A reboot may have lost writes that this member acknowledged.
     pub lost_writes: bool,
@@ -185,7 +185,7 @@ pub enum SyncStep {
     ReleaseCommits,
     /// The agent has restarted, and must commit a proposal of its own before anything else.
     AgentRestarted,
-    /// The minimum promotion position was read before commits waited for replicas (`MinPositionAfterRule` is disabled).
+    /// The minimum promotion position was read before commits waited for replicas (`MinPositionAfterSyncWait` is disabled).
     EarlyPosition(History),
 }
 

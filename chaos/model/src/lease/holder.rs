@@ -75,7 +75,7 @@ impl LeaseModel {
     /// Gives the supervisor the deadline at which to fence. A newer epoch's deadline replaces the old one, even if earlier.
     fn arm_supervisor(&self, state: &LeaseState, member: usize, steps: &mut Steps) {
         let current = &state.members[member];
-        let newer = current.armed_epoch < current.lease_epoch && self.safeguards.has(Safeguard::ArmedForOneEpoch);
+        let newer = current.armed_epoch < current.lease_epoch && self.safeguards.has(Safeguard::DeadlinePerEpoch);
         if current.lease_left == 0 || !(newer || current.ticks_until_fence < current.lease_left) {
             return;
         }
@@ -89,8 +89,8 @@ impl LeaseModel {
     fn check_lease(&self, state: &LeaseState, member: usize, steps: &mut Steps) {
         let current = &state.members[member];
         let epoch = current.lease_epoch;
-        let same_epoch = current.armed_epoch == epoch || !self.safeguards.has(Safeguard::ArmedForOneEpoch);
-        let armed = current.ticks_until_fence > 0 && same_epoch || !self.safeguards.has(Safeguard::ArmedFirst);
+        let same_epoch = current.armed_epoch == epoch || !self.safeguards.has(Safeguard::DeadlinePerEpoch);
+        let armed = current.ticks_until_fence > 0 && same_epoch || !self.safeguards.has(Safeguard::DeadlineBeforeWrites);
         let vacated = epoch <= current.vacated_epoch && self.safeguards.has(Safeguard::VacatedIsFinal);
         if current.server != Server::ReadOnly || current.lease_left == 0 || !armed || vacated {
             return;

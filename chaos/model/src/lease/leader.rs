@@ -89,7 +89,7 @@ impl LeaseModel {
             return;
         }
         let wait = |longest: u8| longest + DRIFT_MARGIN;
-        if !self.safeguards.has(Safeguard::WaitFromVotes) && state.leader.early_wait.is_none() {
+        if !self.safeguards.has(Safeguard::LeaseWaitFromElection) && state.leader.early_wait.is_none() {
             let mut next = *state;
             next.leader.early_wait = Some(wait(state.raft.max_lease_ticks));
             steps.push(Step { label: Label::new("another agent stands for election", 0, 0), fault: true, next });
@@ -105,10 +105,10 @@ impl LeaseModel {
         let led_before = leader.ever_led & 1 << leader.current != 0;
         leader.ever_led |= 1 << leader.current;
         leader.inherited_ticks_left = leader.early_wait.take().unwrap_or_else(|| wait(longest));
-        if !self.safeguards.has(Safeguard::NewLeaderWaits) || (led_before && !self.safeguards.has(Safeguard::LeaderForgets)) {
+        if !self.safeguards.has(Safeguard::NewLeaderWaits) || (led_before && !self.safeguards.has(Safeguard::ReelectionResets)) {
             leader.inherited_ticks_left = 0;
         }
-        if self.safeguards.has(Safeguard::LeaderForgets) {
+        if self.safeguards.has(Safeguard::ReelectionResets) {
             leader.grant_ticks_left[id] = 0;
         }
         (leader.in_failover, leader.primary_vacated, leader.pending_promotion) = (false, false, None);
@@ -117,7 +117,7 @@ impl LeaseModel {
 
     /// An operator shortens the lease while grants of the old length are still outstanding.
     fn shorten_lease(&self, state: &LeaseState, steps: &mut Steps) {
-        if self.bounds.shorten && state.raft.lease_ticks > SHORT_LEASE {
+        if self.bounds.may_shorten_lease && state.raft.lease_ticks > SHORT_LEASE {
             let mut next = *state;
             next.raft.lease_ticks = SHORT_LEASE;
             steps.push(Step { label: Label::new("the lease is shortened to {n}", 0, SHORT_LEASE), fault: true, next });

@@ -52,7 +52,7 @@ pub struct Leader {
     pub pending_promotion: Option<u8>,
     /// For each agent, whether a majority confirmed it before any lease request (`RoundAfterRequest` is disabled).
     pub early_round: [bool; 2],
-    /// Ticks left of a new leader's lease wait that began before the votes were counted (`WaitFromVotes` is disabled).
+    /// Ticks left of a new leader's lease wait that began before the votes were counted (`LeaseWaitFromElection` is disabled).
     pub early_wait: Option<u8>,
 }
 

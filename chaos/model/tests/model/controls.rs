@@ -45,45 +45,45 @@ controls! {
     position_reported_before_receiver_stops_loses_a_write: StopThenReport => LOST_WRITE;
     reclone_while_frozen_loses_a_write: FrozenKeepsData => LOST_WRITE;
     // Found by this model: the only candidate stays frozen for an older epoch, and the failover waits forever.
-    freeze_for_older_epoch_blocks_repromotion_of_the_primary: OldFreezeIsVoid => STUCK;
+    freeze_for_older_epoch_blocks_repromotion_of_the_primary: OldEpochFreezeIgnored => STUCK;
     // 2: the replicas that can acknowledge differ from those that a failover counts.
-    ack_from_outside_the_sync_set_loses_a_write: OnlyTheSetAcknowledges => LOST_WRITE;
-    shrinking_sync_set_in_raft_before_server_loses_a_write: TightenServerFirst => LOST_WRITE;
-    freezing_only_a_sync_set_majority_allows_two_writers: AnswersExceedSetMinusAcks => TWO_WRITERS;
+    ack_from_outside_the_sync_set_loses_a_write: OnlySyncSetAcknowledges => LOST_WRITE;
+    shrinking_sync_set_in_raft_before_server_loses_a_write: ShrinkOnServerFirst => LOST_WRITE;
+    freezing_only_a_sync_set_majority_allows_two_writers: RepliesOverlapAckQuorum => TWO_WRITERS;
     using_uncommitted_required_acks_loses_a_write: CommittedAcksCount => LOST_WRITE;
-    repromotion_with_partial_sync_set_allows_ack_outside_it: ReturningPrimaryCountsAll => ACK_OUTSIDE_SET;
+    repromotion_with_partial_sync_set_allows_ack_outside_it: RepromotionUsesFullSyncSet => ACK_OUTSIDE_SET;
     // 3: successive sync sets that share a member can still lose writes, unless a candidate must reach a recorded minimum
     // position.
     promotion_without_min_position_loses_a_write_in_next_failover: MinPositionAtPromotion => LOST_WRITE;
     candidate_below_min_position_loses_a_write: MinPositionRequired => LOST_WRITE;
     sync_set_change_without_min_position_loses_a_write: MinPositionAtSetSync => LOST_WRITE;
-    min_position_read_before_sync_wait_loses_a_write: MinPositionAfterRule => LOST_WRITE;
-    unverified_sync_wait_loses_a_write: SyncRuleVerified => LOST_WRITE;
+    min_position_read_before_sync_wait_loses_a_write: MinPositionAfterSyncWait => LOST_WRITE;
+    unverified_sync_wait_loses_a_write: SyncWaitVerified => LOST_WRITE;
     // 4: sync set changes race with promotions or with the server's wait for replicas.
     promotion_that_ignores_sync_version_allows_two_writers: PromotionChecksVersion => TWO_WRITERS;
     releasing_commits_on_inherited_degraded_state_loses_a_write: OwnDegradedCommit => LOST_WRITE;
     releasing_commits_before_degraded_is_committed_loses_a_write: CommitThenRelease => LOST_WRITE;
     changing_sync_wait_with_pending_proposal_loses_a_write: OneChangeAtATime => LOST_WRITE;
     a_failover_while_degraded_makes_two_writers: DegradedRefusesFailover => TWO_WRITERS;
-    accepting_writes_before_sync_wait_allows_two_writers: RuleBeforeWrites => TWO_WRITERS;
+    accepting_writes_before_sync_wait_allows_two_writers: SyncWaitBeforeWrites => TWO_WRITERS;
     // 5: a primary resumes an epoch that it has vacated (given up).
     resuming_vacated_epoch_breaks_fencing: VacatedIsFinal => UNFENCED;
     vacated_epoch_lost_in_restart_breaks_fencing: VacatedIsDurable => UNFENCED;
     // 6: replies of members that must not be promoted.
-    ignoring_nofailover_replies_loses_a_write: UnionOfAllAnswers => LOST_WRITE;
+    ignoring_nofailover_replies_loses_a_write: NofailoverRepliesCount => LOST_WRITE;
     // 7: members of the sync set lose data.
-    recloning_a_sync_replica_loses_a_write: SetMemberKeepsData => LOST_WRITE;
-    member_that_forgets_it_is_a_sync_replica_loses_a_write: ViewNeverGoesBack => LOST_WRITE;
-    member_removal_that_shrinks_the_sync_set_loses_a_write: RemovalKeepsTheSet => LOST_WRITE;
+    recloning_a_sync_replica_loses_a_write: SyncReplicaKeepsData => LOST_WRITE;
+    member_that_forgets_it_is_a_sync_replica_loses_a_write: SyncViewIsMonotonic => LOST_WRITE;
+    member_removal_that_shrinks_the_sync_set_loses_a_write: RemovalKeepsSyncSet => LOST_WRITE;
     a_server_that_loses_what_it_acknowledged_loses_a_write: ReceivedIsDurable => LOST_WRITE;
     counting_rebooted_replica_loses_a_write: RebootedNotCounted => LOST_WRITE;
-    counting_rebooted_replica_before_catch_up_loses_a_write: CaughtUpFirst => LOST_WRITE;
+    counting_rebooted_replica_before_catch_up_loses_a_write: CatchUpAfterReboot => LOST_WRITE;
     min_position_read_before_reboot_loses_a_write: PositionAfterReboot => LOST_WRITE;
     candidate_rebooted_after_reply_loses_a_write: RecheckAfterReboot => LOST_WRITE;
     // 8: the leader's record of granted leases.
     new_leader_that_skips_lease_wait_breaks_fencing: NewLeaderWaits => UNFENCED;
-    lease_wait_counted_from_candidacy_breaks_fencing: WaitFromVotes => UNFENCED;
-    reelected_leader_using_stale_grant_state_breaks_fencing: LeaderForgets => UNFENCED;
+    lease_wait_counted_from_candidacy_breaks_fencing: LeaseWaitFromElection => UNFENCED;
+    reelected_leader_using_stale_grant_state_breaks_fencing: ReelectionResets => UNFENCED;
     new_leader_waiting_only_for_shortened_lease_breaks_fencing: LongestLeaseCounts => UNFENCED;
     grant_during_failover_breaks_fencing: NoGrantInFailover => UNFENCED;
     grant_without_quorum_round_breaks_fencing: MajorityConfirms => UNFENCED;
@@ -91,9 +91,9 @@ controls! {
     deadline_counted_from_reply_breaks_fencing: DeadlineFromSending => UNFENCED;
     late_grant_matched_to_newer_request_breaks_fencing: GrantMatchesRequest => UNFENCED;
     // 9: the lease expires between the agent's check and the server becoming writable.
-    allowing_writes_before_supervisor_has_lease_deadline_breaks_fencing: ArmedFirst => UNFENCED;
+    allowing_writes_before_supervisor_has_lease_deadline_breaks_fencing: DeadlineBeforeWrites => UNFENCED;
     // Found by this model: the supervisor keeps the deadline of a long lease, but the next epoch's lease is shorter.
-    reusing_deadline_of_older_epoch_breaks_fencing: ArmedForOneEpoch => UNFENCED;
+    reusing_deadline_of_older_epoch_breaks_fencing: DeadlinePerEpoch => UNFENCED;
     // 10: clocks.
     clocks_that_drift_beyond_the_margin_leave_an_epoch_unfenced: ClocksWithinMargin => UNFENCED;
     // 11: fencing by suspending the server, and a sole voter's exemption from fencing.

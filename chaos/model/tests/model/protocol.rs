@@ -14,13 +14,13 @@ fn assert_invariants_hold(part: Part, bounds: Bounds) -> Outcome {
 
 #[test]
 fn data_of_three_members_survive_a_crash_and_a_failover() {
-    let bounds = Bounds { versions: 2, ..Bounds::small() };
+    let bounds = Bounds { sync_versions: 2, ..Bounds::small() };
     assert!(assert_invariants_hold(Part::Data, bounds).states > 50_000);
 }
 
 #[test]
 fn data_survive_a_crash_and_two_failovers() {
-    let bounds = Bounds { versions: 1, epochs: 3, ballots: 4, ..Bounds::small() };
+    let bounds = Bounds { sync_versions: 1, epochs: 3, ballots: 4, ..Bounds::small() };
     assert!(assert_invariants_hold(Part::Data, bounds).states > 50_000);
 }
 
@@ -32,7 +32,7 @@ fn data_of_two_members_and_a_witness_survive_a_crash_and_a_failover() {
 
 #[test]
 fn data_that_were_acknowledged_from_memory_survive_a_power_cut_and_a_failover() {
-    let bounds = Bounds { versions: 2, memory: true, ..Bounds::small() };
+    let bounds = Bounds { sync_versions: 2, memory_acks: true, ..Bounds::small() };
     assert!(assert_invariants_hold(Part::Data, bounds).states > 50_000);
 }
 
@@ -57,7 +57,7 @@ fn a_cluster_that_grows_from_a_sole_voter_has_one_writer() {
 #[test]
 fn exploration_is_deterministic() {
     let run = || {
-        let safeguard = Safeguard::TightenServerFirst;
+        let safeguard = Safeguard::ShrinkOnServerFirst;
         let outcome = check(Part::Data, safeguard.bounds(), Safeguards::ALL.without(safeguard), LIMITS);
         (outcome.states, outcome.steps, outcome.violation.map(|violation| violation.trace))
     };

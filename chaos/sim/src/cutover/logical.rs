@@ -16,11 +16,11 @@ const ROLLBACK_STATEMENTS: &[Statement] =
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Control {
     /// The migration stage is overwritten unconditionally instead of by compare-and-swap.
-    SwapDoesNotCompare,
+    StageSetUnconditionally,
     /// Fencing the source leaves the sessions of earlier attempts open.
     SessionsNotEnded,
     /// The cluster does not wait until it has replicated the source's last rows.
-    DrainSkipped,
+    CatchUpSkipped,
 }
 
 #[derive(Clone, Copy)]
@@ -124,7 +124,7 @@ impl Migration {
                 self.source_writable = false;
                 self.late_unfence &= self.control == Some(Control::SessionsNotEnded);
             }
-            Statement::AwaitCatchUp if times_out || self.control == Some(Control::DrainSkipped) => {}
+            Statement::AwaitCatchUp if times_out || self.control == Some(Control::CatchUpSkipped) => {}
             Statement::AwaitCatchUp => self.cluster.rows = self.source_rows,
             Statement::UnfenceSource if times_out => self.late_unfence = true,
             Statement::UnfenceSource => self.source_writable = true,
@@ -134,7 +134,7 @@ impl Migration {
 
     fn compare_and_swap(&mut self, new: MigrationRecord, times_out: bool) -> bool {
         self.finish_late_commit();
-        if self.record != self.attempt.0 && self.control != Some(Control::SwapDoesNotCompare) {
+        if self.record != self.attempt.0 && self.control != Some(Control::StageSetUnconditionally) {
             return false;
         }
         // An update that times out commits later. So does one that follows a late commit that has just made the cluster writable:

@@ -110,9 +110,9 @@ impl World {
 
     /// The peer confirms `term` unless it has seen a newer term. A paused peer answers when it resumes.
     fn confirm_term(&mut self, peer: usize, term: u64, leader: usize, on_confirm: impl FnOnce(&mut World) + 'static) {
-        let paused = self.nodes[peer].paused_until;
-        if paused > self.now {
-            self.schedule(paused - self.now, move |world| world.confirm_term(peer, term, leader, on_confirm));
+        let paused_until = self.nodes[peer].paused_until;
+        if paused_until > self.now {
+            self.schedule(paused_until - self.now, move |world| world.confirm_term(peer, term, leader, on_confirm));
             return;
         }
         if self.nodes[peer].agent.is_none() || self.nodes[peer].term_seen > term {

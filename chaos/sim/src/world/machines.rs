@@ -150,7 +150,7 @@ impl World {
     }
 
     /// Gives the supervisor a lease deadline to enforce, and resumes a suspended server if the lease is accepted.
-    pub(super) fn arm_switch(
+    pub(super) fn arm_deadline(
         &mut self,
         node: usize,
         incarnation: u64,
@@ -158,9 +158,9 @@ impl World {
         (epoch, deadline): (Epoch, Deadline),
         fence: Fence,
     ) {
-        let paused = self.nodes[node].supervisor_paused_until;
-        if paused > self.now {
-            self.schedule(paused - self.now, move |world| world.arm_switch(node, incarnation, nonce, (epoch, deadline), fence));
+        let until = self.nodes[node].supervisor_paused_until;
+        if until > self.now {
+            self.schedule(until - self.now, move |world| world.arm_deadline(node, incarnation, nonce, (epoch, deadline), fence));
             return;
         }
         let now = self.nodes[node].clock.read(self.now);
@@ -185,7 +185,7 @@ impl World {
         self.schedule(delay, move |world| world.step_member(node, incarnation, Input::Armed { epoch, deadline, ok }));
     }
 
-    pub(super) fn disarm_switch(&mut self, node: usize, epoch: Epoch) {
+    pub(super) fn disarm_deadline(&mut self, node: usize, epoch: Epoch) {
         if let Some(supervisor) = &mut self.nodes[node].supervisor
             && supervisor.armed_lease.is_some_and(|(armed_for, _)| armed_for == epoch)
         {

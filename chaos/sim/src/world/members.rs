@@ -29,12 +29,12 @@ impl World {
                 let Some(nonce) = self.nodes[node].supervisor.map(|supervisor| supervisor.nonce) else { return };
                 let delay = self.random.in_range(50, 1500);
                 let Some(fence) = self.nodes[node].agent.as_ref().map(|agent| agent.member.fence_action()) else { return };
-                self.schedule(delay, move |world| world.arm_switch(node, incarnation, nonce, (epoch, deadline), fence));
+                self.schedule(delay, move |world| world.arm_deadline(node, incarnation, nonce, (epoch, deadline), fence));
             }
             Output::Suspend { epoch } => self.schedule(50, move |world| world.on_suspend_request(node, epoch)),
             Output::Disarm { epoch } => {
                 let delay = self.random.in_range(50, 1500);
-                self.schedule(delay, move |world| world.disarm_switch(node, epoch));
+                self.schedule(delay, move |world| world.disarm_deadline(node, epoch));
             }
             Output::Kill { reason } => {
                 self.log(node, "kill", || reason.clone());

@@ -164,8 +164,8 @@ impl World {
             self.fail_op(&running, "the server has ended", false);
             return;
         }
-        let aid = agent.member.startup_action();
-        match aid {
+        let action = agent.member.startup_action();
+        match action {
             StartupAction::EndRecovery => {
                 self.finish_op(&running, OpOutcome::Waits);
                 return;

@@ -14,9 +14,9 @@ const PROBE_TIMEOUT: Micros = 160 * MS;
 
 impl World {
     pub(super) fn agent_tick_loop(&mut self, node: usize, incarnation: u64) {
-        let paused = self.nodes[node].paused_until;
-        if paused > self.now {
-            self.schedule(paused - self.now, move |world| world.agent_tick_loop(node, incarnation));
+        let paused_until = self.nodes[node].paused_until;
+        if paused_until > self.now {
+            self.schedule(paused_until - self.now, move |world| world.agent_tick_loop(node, incarnation));
             return;
         }
         let Some(agent) = self.nodes[node].agent.as_ref().filter(|agent| agent.incarnation == incarnation) else { return };

@@ -157,7 +157,7 @@ impl World {
     }
 
     /// Checks a promotion that may have changed the data incarnation. An upgrade must keep every acknowledged write, and a
-    /// rollback must bring back those of the replaced data.
+    /// rollback must recover those of the replaced data.
     pub(super) fn check_data_swap(&mut self, previous_incarnation: u64, node: usize) {
         let (current, epoch) = (self.raft.newest_state().life, self.raft.newest_state().epoch);
         if current == previous_incarnation {

@@ -49,7 +49,7 @@ impl World {
         let Some(connection) = receiver.connection else { return };
         let upstream = &self.nodes[receiver.upstream].server;
         let sender = upstream.process.as_ref().and_then(|process| process.senders.get(&node));
-        let alive = sender.is_some_and(|attached| attached.connection == connection);
+        let alive = sender.is_some_and(|sender| sender.connection == connection);
         let reachable = self.network.is_connected(receiver.upstream, node);
         let has_heartbeat = alive && reachable && upstream.responds(self.now);
         let timeout = STREAM_TIMEOUT.max(4 * self.raft.newest_state().settings.replication_heartbeat_ms() * MS);
@@ -69,9 +69,9 @@ impl World {
         let disconnected: Vec<usize> = process
             .senders
             .iter()
-            .filter(|(replica, attached)| {
+            .filter(|(replica, sender)| {
                 let receiver = self.nodes[**replica].server.process.as_ref().and_then(|process| process.receiver);
-                receiver.and_then(|receiver| receiver.connection) != Some(attached.connection)
+                receiver.and_then(|receiver| receiver.connection) != Some(sender.connection)
             })
             .map(|(replica, _)| *replica)
             .collect();
@@ -101,9 +101,9 @@ impl World {
         let writes = &self.nodes[node].server.data.write_ids;
         let sent = server.data.history.iter().position(|write| !writes.contains(&write.id)).unwrap_or(server.data.history.len());
         let connection = self.next_id();
-        let attached = Sender { connection, acknowledges: receiver.acknowledges, sent_len: sent, batch_in_flight: false };
+        let sender = Sender { connection, acknowledges: receiver.acknowledges, sent_len: sent, batch_in_flight: false };
         if let Some(process) = &mut self.nodes[upstream].server.process {
-            process.senders.insert(node, attached);
+            process.senders.insert(node, sender);
         }
         let now = self.now;
         if let Some(receiver) = self.nodes[node].server.process.as_mut().and_then(|process| process.receiver.as_mut()) {
@@ -141,13 +141,12 @@ impl World {
         let Some(process) = &mut server.process else { return };
         let (pid, end) = (process.pid, server.data.history.len());
         let mut batches = Vec::new();
-        for (replica, attached) in
-            process.senders.iter_mut().filter(|(_, attached)| !attached.batch_in_flight && attached.sent_len < end)
+        for (replica, sender) in process.senders.iter_mut().filter(|(_, sender)| !sender.batch_in_flight && sender.sent_len < end)
         {
-            attached.batch_in_flight = true;
-            let end = end.min(attached.sent_len + MAX_BATCH_WRITES);
-            let writes = server.data.history[attached.sent_len..end].to_vec();
-            batches.push(Batch { from: node, pid, to: *replica, connection: attached.connection, writes, end_index: end });
+            sender.batch_in_flight = true;
+            let end = end.min(sender.sent_len + MAX_BATCH_WRITES);
+            let writes = server.data.history[sender.sent_len..end].to_vec();
+            batches.push(Batch { from: node, pid, to: *replica, connection: sender.connection, writes, end_index: end });
         }
         for batch in batches {
             let delay = self.network.random_delay(&mut self.random).min(20 * MS);
@@ -164,10 +163,10 @@ impl World {
             return;
         }
         let upstream = self.nodes[from].server.process.as_mut().filter(|process| process.pid == pid);
-        let attached = upstream.and_then(|process| process.senders.get_mut(&to));
-        let Some(attached) = attached.filter(|attached| attached.connection == connection) else { return };
-        attached.batch_in_flight = false;
-        attached.sent_len = batch.end_index;
+        let sender = upstream.and_then(|process| process.senders.get_mut(&to));
+        let Some(sender) = sender.filter(|sender| sender.connection == connection) else { return };
+        sender.batch_in_flight = false;
+        sender.sent_len = batch.end_index;
         let verdict = self.checks.freezes.on_data_change(id_of(to), "receives");
         self.checks.record("promise_kept", verdict);
         let data = &self.nodes[to].server.data;

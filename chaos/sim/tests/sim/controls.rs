@@ -22,7 +22,7 @@ macro_rules! controls {
         #[test]
         fn every_control_has_a_test() {
             let tested = [$(Control::$control),+];
-            assert!(Control::FOUND.iter().all(|control| tested.contains(control)));
+            assert!(Control::DETECTED_BY_TESTS.iter().all(|control| tested.contains(control)));
         }
     };
 }

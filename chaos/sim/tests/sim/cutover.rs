@@ -35,7 +35,7 @@ fn correct_site_is_fenced_despite_clock_skew() {
 #[test]
 fn a_logical_cutover_has_one_writer_and_loses_nothing() {
     assert!(run_all_seeds(logical::run).contains(&true));
-    assert!(some_seed_violates(logical::run, logical::Control::SwapDoesNotCompare, "one_writer"));
+    assert!(some_seed_violates(logical::run, logical::Control::StageSetUnconditionally, "one_writer"));
     assert!(some_seed_violates(logical::run, logical::Control::SessionsNotEnded, "one_writer"));
-    assert!(some_seed_violates(logical::run, logical::Control::DrainSkipped, "no_acked_loss"));
+    assert!(some_seed_violates(logical::run, logical::Control::CatchUpSkipped, "no_acked_loss"));
 }

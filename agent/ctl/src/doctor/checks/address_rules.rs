@@ -10,7 +10,7 @@ use crate::doctor::report::{not_checked, ok, unknown, warning};
 const RESTRICT_CLIENTS_REMEDY: &str = "The server sees the address of the router or proxy. Restrict their clients with `router_allow` and \
                         `regent proxy --allow`, or with a NetworkPolicy.";
 
-pub(super) fn bypasses(facts: &Facts, view: &ClusterView) -> Verdicts {
+pub(super) fn check_bypasses(facts: &Facts, view: &ClusterView) -> Verdicts {
     let mut members: Vec<_> = facts.members().collect();
     members.sort_by_key(|member| Some(member.id) != view.primary);
     let replies: Vec<_> = members.iter().map(|member| facts.get(member, |agent| &agent.address_rules)).collect();

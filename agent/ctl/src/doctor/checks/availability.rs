@@ -7,7 +7,7 @@ use regent_core::state::SyncMode;
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{Reason, versions};
 
-use super::{START_AGENT_REMEDY, Verdicts, format_span, is_standby, is_witness, remedy_for};
+use super::{START_AGENT_REMEDY, Verdicts, format_duration, is_standby, is_witness, remedy_for};
 use crate::doctor::facts::{Fact, Facts, Missing};
 use crate::doctor::report::{Status, Verdict, failed, ok, skipped, unknown, warning};
 use crate::tables::not_serving;
@@ -15,13 +15,13 @@ use crate::tables::not_serving;
 /// The threshold of the alert `RegentReplicationLag`.
 const LAG_MAX_MS: u64 = 30_000;
 const REMEDY_REPAIR: &str = "Repair the members that the `members` check names.";
-const REMEDY_LOOK_UP: &str = "Look up the message in docs/troubleshoot/members.md, and read the member's logs.";
+const REMEDY_SEE_DOCS: &str = "Look up the message in docs/troubleshoot/members.md, and read the member's logs.";
 
 pub(super) fn check_primary(facts: &Facts, view: &ClusterView) -> Verdicts {
     let writers = facts.members().filter(|member| facts.own_view(member).is_ok_and(|own| own.says_writable));
     let writers: Vec<&str> = writers.map(|member| member.name.as_str()).collect();
     let serving = Serving::of(view);
-    let failure = |serving: &Serving| failed(not_serving(serving), remedy_for(&format!("[{}]", serving.reason), REMEDY_LOOK_UP));
+    let failure = |serving: &Serving| failed(not_serving(serving), remedy_for(&format!("[{}]", serving.reason), REMEDY_SEE_DOCS));
     Ok(vec![match facts.members().find(|member| serving.ok && Some(member.id) == view.primary) {
         _ if writers.len() > 1 => failed(
             format!("several servers report that they are writable: {}", writers.join(", ")),
@@ -131,7 +131,7 @@ pub(super) fn check_member(facts: &Facts, member: &MemberView) -> Verdicts {
     let verdict = if !is_connected(facts, member) {
         failed("its agent runs, but reaches no Raft leader", "Start the other agents, and open the peer port in both directions.")
     } else if !own.why_not.is_empty() {
-        failed(&own.why_not, remedy_for(&own.why_not, REMEDY_LOOK_UP))
+        failed(&own.why_not, remedy_for(&own.why_not, REMEDY_SEE_DOCS))
     } else if !is_working(own) {
         failed(state, "Wait if it is starting or recloning. Otherwise read `journalctl -u regent-supervisor` or `kubectl logs`.")
     } else if !member.standing.is_empty() && (member.standing != "learner" || facts.members().count() > 2) {
@@ -139,14 +139,14 @@ pub(super) fn check_member(facts: &Facts, member: &MemberView) -> Verdicts {
         warning(format!("a membership change is unfinished: {}", member.standing), "Follow it with `regentctl member list`.")
     } else if let Some(lag_ms) = own.lag_ms.filter(|ms| *ms > LAG_MAX_MS) {
         warning(
-            format!("replication lag is {}", format_span(lag_ms)),
+            format!("replication lag is {}", format_duration(lag_ms)),
             "Look for a slow disk or a long transaction on this replica.",
         )
     } else {
         ok(own.role.as_str())
     };
     let warnings = own.warnings.iter().filter(|text| !is_reported_elsewhere(facts, own, text));
-    Ok([verdict].into_iter().chain(warnings.map(|text| warning(text, remedy_for(text, REMEDY_LOOK_UP)))).collect())
+    Ok([verdict].into_iter().chain(warnings.map(|text| warning(text, remedy_for(text, REMEDY_SEE_DOCS)))).collect())
 }
 
 /// Whether another check already reports `warning`. Matches the text, as there is no reason code; a mismatch only shows the

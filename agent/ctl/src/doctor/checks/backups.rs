@@ -3,7 +3,7 @@
 use regent_core::backup::BackupStatus;
 use regent_core::view::{ClusterView, MemberView};
 
-use super::{Verdicts, format_span, is_standby, is_witness, remedy_for};
+use super::{Verdicts, format_duration, is_standby, is_witness, remedy_for};
 use crate::doctor::facts::{Facts, Missing};
 use crate::doctor::report::{Verdict, failed, ok, skipped, unknown, warning};
 
@@ -58,7 +58,7 @@ fn is_configured(facts: &Facts) -> bool {
 
 fn archiver_problem(status: &BackupStatus, now_ms: u64) -> Option<Verdict> {
     let report_age_ms = now_ms.saturating_sub(status.at_ms);
-    let message = format!("no report from the archiver for {}", format_span(report_age_ms));
+    let message = format!("no report from the archiver for {}", format_duration(report_age_ms));
     match report_age_ms.saturating_sub(status.interval_s.saturating_mul(1000)) {
         ARCHIVER_STOPPED_MS.. => Some(failed(message, REMEDY_START_ARCHIVER)),
         _ if !status.trouble.is_empty() => Some(failed(&status.trouble, remedy_for(&status.trouble, REMEDY_READ_LOG))),
@@ -76,8 +76,8 @@ fn check_recovery_window(status: &BackupStatus, now_ms: u64) -> Verdict {
     let Some((base, restorable_ms)) = status.newest().zip(status.restorable_ms) else {
         return failed("nothing can be restored yet", "Wait for the first base backup, or run `regentctl backup now`.");
     };
-    let (behind_ms, base_age) = (now_ms.saturating_sub(restorable_ms), format_span(now_ms.saturating_sub(base.at_ms)));
-    let message = format!("restorable up to {} ago, newest base backup {base_age} ago", format_span(behind_ms));
+    let (behind_ms, base_age) = (now_ms.saturating_sub(restorable_ms), format_duration(now_ms.saturating_sub(base.at_ms)));
+    let message = format!("restorable up to {} ago, newest base backup {base_age} ago", format_duration(behind_ms));
     if behind_ms.saturating_sub(status.interval_s.saturating_mul(1000)) > ARCHIVE_LAG_MAX_MS {
         warning(message, "Lower `backup.interval_s`, or read the archiver's log if uploads are slow.")
     } else if status.gaps > 0 {

@@ -6,7 +6,7 @@ use regent_core::builds::{Build, Builds};
 use regent_core::versions::{self, Version};
 use regent_core::view::{ClusterView, MemberView};
 
-use super::{Verdicts, format_span, is_witness};
+use super::{Verdicts, format_duration, is_witness};
 use crate::doctor::facts::{ClockOffset, Facts, Missing, OwnStatus};
 use crate::doctor::report::{Status, Verdict, failed, not_checked, ok, skipped, unknown, warning};
 use crate::tables::bytes;
@@ -56,7 +56,7 @@ fn check_skew(facts: &Facts, name: &str, clock: ClockOffset) -> Verdict {
     } else if skew_ms.abs() > error_ms {
         let direction = if skew_ms < 0 { "behind" } else { "ahead of" };
         warning(
-            format!("{name} is about {} {direction} the cluster's", format_span(skew_ms.unsigned_abs() + 1000)),
+            format!("{name} is about {} {direction} the cluster's", format_duration(skew_ms.unsigned_abs() + 1000)),
             "Enable NTP on every host, for example with `timedatectl set-ntp true`. Recovery targets rely on the clocks.",
         )
     } else {
@@ -129,7 +129,7 @@ pub(super) fn check_certificate(facts: &Facts, member: &MemberView) -> Verdicts 
     let own = facts.own_view(member).and_then(|own| own.certificate.as_ref().ok_or(Missing::NotReported));
     let certificate = own.clone().or_else(|missing| member.certificate.as_ref().ok_or(missing))?;
     let left_ms = certificate.ends.saturating_mul(1000).saturating_sub(facts.now_ms_of(member));
-    let message = format!("its certificate or the CA expires in {}", format_span(left_ms));
+    let message = format!("its certificate or the CA expires in {}", format_duration(left_ms));
     let renew = "Run `regentctl certs rotate`, or renew it with your own issuer: see docs/security/rotation.md.";
     Ok(vec![match left_ms / DAY_MS {
         _ if left_ms == 0 => failed("its certificate or the CA has expired", renew),

@@ -53,8 +53,8 @@ impl<S: AsFd> CountingStream<S> {
 
     /// Converts the stream to another type, keeping all other state.
     pub(crate) fn try_map<T>(self, convert: impl FnOnce(S) -> io::Result<T>) -> io::Result<CountingStream<T>> {
-        let Self { stream, bytes_written: written, login_packets, login, detector, timeout } = self;
-        Ok(CountingStream { stream: convert(stream)?, bytes_written: written, login_packets, login, detector, timeout })
+        let Self { stream, bytes_written, login_packets, login, detector, timeout } = self;
+        Ok(CountingStream { stream: convert(stream)?, bytes_written, login_packets, login, detector, timeout })
     }
 
     pub(crate) fn update_user_timeout(&mut self) {

@@ -19,7 +19,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// A session answers a survey once its transaction has ended or has run longer than a drain may take.
 const SURVEY_TIMEOUT: Duration = DRAIN_BUDGET.saturating_add(Duration::from_millis(200));
 
-struct Follower {
+struct AgentWatcher {
     shared: Arc<Shared>,
     id: u64,
     topology: Mutex<Topology>,
@@ -27,13 +27,13 @@ struct Follower {
 
 pub(crate) fn start(shared: &Arc<Shared>) {
     let topology = Mutex::new(Topology::new(&shared.args.agent));
-    let follower = Arc::new(Follower { shared: Arc::clone(shared), id: rand::random(), topology });
+    let watcher = Arc::new(AgentWatcher { shared: Arc::clone(shared), id: rand::random(), topology });
     for seed in &shared.args.agent {
-        follower.spawn(seed, Task::Watch(seed.clone()));
+        watcher.spawn(seed, Task::Watch(seed.clone()));
     }
 }
 
-impl Follower {
+impl AgentWatcher {
     fn spawn(self: &Arc<Self>, agent: &str, task: Task) {
         let (this, agent) = (Arc::clone(self), agent.to_owned());
         match task {
