@@ -154,7 +154,7 @@ pub(crate) mod webhook {
 }
 
 pub(crate) mod webhook_renewal {
-    pub use crate::webhook::renewal::renew as keep;
+    pub use crate::webhook::renewal::{SelfSignedCa as Own, renew as keep};
 }
 
 #[doc(hidden)]

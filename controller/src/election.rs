@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn own_free_or_missing_lease_is_written() {
+    fn lease_is_acquired_or_renewed_if_missing_free_or_ours() {
         let mut watcher = Watcher::new("b");
         for found in [None, Some(lease("b", "1")), Some(lease("", "1"))] {
             assert_eq!(watcher.evaluate(found.as_ref(), Instant::now()), Step::Write);

@@ -1,11 +1,11 @@
 //! Injects the agent into a pod. A pure function of the pod, the known images and the options.
 //!
 //! ```text
-//!   Pod (JSON) ──► Facts::of ──► write ──► JSON patch        nothing is read twice, nothing is guessed
+//!   Pod (JSON) ──► Facts::of ──► write ──► JSON patch        analyzed once; missing values are not guessed
 //!                      └───────► Refusal                     what is missing, and what to add
 //! ```
 //!
-//! The pod is read typed and changed as plain JSON, so that fields of a newer API survive.
+//! The pod is read into typed structs but changed as plain JSON, so that fields of a newer API survive.
 
 mod adoption;
 mod agent;
@@ -50,7 +50,7 @@ use adoption::Adoption;
 pub(crate) use annotations::SETTINGS;
 pub use annotations::{Repoint, SlicePort};
 pub(crate) use assigned_user::set_placeholder_uid;
-pub(crate) use backup::{FROM_VOLUME, SCRATCH, SNAPSHOT_PREFIX, VOLUME as REPOSITORY_VOLUME, parse_max_age};
+pub(crate) use backup::{FROM_VOLUME, SCRATCH_VOLUME, SNAPSHOT_PREFIX, VOLUME as REPOSITORY_VOLUME, parse_max_age};
 pub use data::DataVolume;
 pub(crate) use disposal_pod::disposal_pod_spec;
 pub(crate) use escape::escape_added;
@@ -113,7 +113,7 @@ fn inject_member(pod: &mut Value, subject: Subject<'_>, known: &[KnownImage], op
     write::check_names(subject.spec)?;
     let facts = Facts::of(subject, known)?;
     if facts.adoption == Some(Adoption::Return) {
-        adoption::write_return(pod, &facts, subject.spec, options);
+        adoption::inject_adoption_undo(pod, &facts, subject.spec, options);
     } else {
         write::write(pod, &facts, subject.spec, options);
     }

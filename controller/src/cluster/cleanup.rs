@@ -42,7 +42,7 @@ const MAX_POLLED_AGENTS: usize = 3;
 /// The outcome of checking the endpoint in the primary's EndpointSlice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SliceOutcome {
-    Kept,
+    Unchanged,
     Emptied,
     /// The pod object is gone, but its server is still the primary.
     StillServing,
@@ -51,13 +51,13 @@ enum SliceOutcome {
 impl Reconciler {
     pub(super) async fn clean_up(&self, blueprint: &Blueprint, notes: &mut Vec<Note>) -> Result<Option<Duration>, ApiError> {
         let slices = self.slices(blueprint).await?;
-        let newest = slices.iter().map(epoch_of_slice).fold(None, newer);
+        let slice_epoch = slices.iter().map(epoch_of_slice).fold(None, newer);
         let service = self.primary_service(blueprint).await?;
-        let selected = service.as_ref().and_then(|service| routing::selected_pod(service, newest.as_ref()));
+        let selector_pod = service.as_ref().and_then(|service| routing::selected_pod(service, slice_epoch.as_ref()));
         let trust = self.load_trust(blueprint).await?;
         let (mut slice_pod, mut still_serving) = (None, false);
         for slice in &slices {
-            match self.clean_slice(blueprint, slice, selected.is_some(), &trust, notes).await {
+            match self.clean_slice(blueprint, slice, selector_pod.is_some(), &trust, notes).await {
                 Ok(SliceOutcome::Emptied) => {}
                 Ok(outcome) => {
                     still_serving |= outcome == SliceOutcome::StillServing;
@@ -68,18 +68,18 @@ impl Reconciler {
             }
         }
         if let Some(service) = &service {
-            match self.set_selector(blueprint, service, newest.as_ref()).await {
+            match self.set_selector(blueprint, service, slice_epoch.as_ref()).await {
                 Err(error) if error.is_conflict() => return Ok(Some(CONFLICT_REQUEUE)),
                 result => result?,
             }
-            self.record_epoch(blueprint, service, newer(newest, routing::service_epoch(service))).await?;
+            self.record_epoch(blueprint, service, newer(slice_epoch, routing::service_epoch(service))).await?;
         }
         let pods = self.pods(blueprint).await?;
-        let view = self.view(&pods, &trust, selected.or_else(|| slice_pod.map(|(name, _)| name))).await;
+        let view = self.fetch_view(&pods, &trust, selector_pod.or_else(|| slice_pod.map(|(name, _)| name))).await;
         // A selector has no UID and may match a recreated pod, so confirm with the agents that the pod is the primary.
         let is_primary = |name: &str| view.as_ref().is_none_or(|view| view.is_primary(name));
         let uid = |name: &str| pods.iter().find(|pod| pod.name_any() == name)?.metadata.uid.as_deref();
-        let primary = selected.map_or_else(|| slice_pod.map(|(_, uid)| uid), |name| uid(name).filter(|_| is_primary(name)));
+        let primary = selector_pod.map_or_else(|| slice_pod.map(|(_, uid)| uid), |name| uid(name).filter(|_| is_primary(name)));
         let roles_pending = self.label_roles(&pods, view.as_ref(), primary).await?;
         let has_leader = view.as_ref().is_some_and(|view| view.leader.is_some());
         if has_leader {
@@ -91,8 +91,8 @@ impl Reconciler {
         let is_shrinking = match &view {
             Some(view) => {
                 self.update_disruption_budget(blueprint, view).await?;
-                let leaving = self.next_removal(blueprint, view).await?;
-                self.remove_member(blueprint, (view, leaving), &pods, &trust, notes).await
+                let removal = self.next_removal(blueprint, view).await?;
+                self.remove_member(blueprint, (view, removal), &pods, &trust, notes).await
             }
             None => false,
         };
@@ -157,11 +157,11 @@ impl Reconciler {
         trust: &Trust,
         notes: &mut Vec<Note>,
     ) -> Result<SliceOutcome, ApiError> {
-        let Some((name, _)) = target(slice) else { return Ok(SliceOutcome::Kept) };
+        let Some((name, _)) = target(slice) else { return Ok(SliceOutcome::Unchanged) };
         let pods: Api<Pod> = Api::namespaced(self.client.clone(), &blueprint.namespace);
         let pod = call(format!("read Pod {name}"), pods.get_opt(name)).await?;
         let superseded = superseded.then_some(Stale::Overtaken);
-        let Some(reason) = superseded.or_else(|| stale_reason(slice, pod.as_ref())) else { return Ok(SliceOutcome::Kept) };
+        let Some(reason) = superseded.or_else(|| stale_reason(slice, pod.as_ref())) else { return Ok(SliceOutcome::Unchanged) };
         if matches!(reason, Stale::Gone | Stale::Replaced) && self.still_serves(slice, trust, name).await {
             tracing::info!(cluster = %blueprint.cluster, pod = name, why = reason.as_str(), "endpoint kept: its server is still the primary");
             return Ok(SliceOutcome::StillServing);
@@ -231,7 +231,7 @@ impl Reconciler {
     }
 
     /// Fetches the cluster view from the agents. It prefers the reply of the pod `primary`.
-    async fn view(&self, pods: &[Pod], trust: &Trust, primary: Option<&str>) -> Option<View> {
+    async fn fetch_view(&self, pods: &[Pod], trust: &Trust, primary: Option<&str>) -> Option<View> {
         let mut order: Vec<&Pod> = pods.iter().collect();
         order.sort_by_key(|pod| pod.metadata.name.as_deref() != primary);
         // Concurrent, so that an unreachable cluster delays the reconciles of others by at most one timeout.

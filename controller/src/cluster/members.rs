@@ -149,9 +149,9 @@ impl View {
     /// from its own agent.
     #[must_use]
     pub fn merge(replies: Vec<(String, Self)>) -> Option<Self> {
-        let own = |(pod, view): &(String, Self)| view.members.iter().find(|member| member.name == *pod).cloned();
+        let own_member = |(pod, view): &(String, Self)| view.members.iter().find(|member| member.name == *pod).cloned();
         let volumes: BTreeMap<String, Option<VolumeView>> =
-            replies.iter().filter_map(own).map(|member| (member.name, member.volume)).collect();
+            replies.iter().filter_map(own_member).map(|member| (member.name, member.volume)).collect();
         let rank = |(pod, view): &(String, Self)| {
             let leader = view.members.iter().find(|member| Some(member.id) == view.leader);
             // Prefer a view that reports no write outage: during a Raft election, only the primary's agent knows that writes
@@ -221,8 +221,8 @@ impl View {
     pub fn evictable(&self, set: &str, first: i32, replicas: i32) -> i32 {
         let ordinals = first..first.saturating_add(replicas);
         let in_range = |member: &&Member| member.ordinal(set).is_some_and(|ordinal| ordinals.contains(&ordinal));
-        let copies = |member: &&Member| Some(member.id) == self.primary || member.state == "streaming";
-        let copies = self.members.iter().filter(in_range).filter(copies).count();
+        let has_copy = |member: &&Member| Some(member.id) == self.primary || member.state == "streaming";
+        let copies = self.members.iter().filter(in_range).filter(has_copy).count();
         let is_intact =
             i32::try_from(copies).is_ok_and(|copies| copies >= replicas) && self.witness().is_none_or(Member::is_reachable_voter);
         i32::from(replicas < 2 || is_intact)
@@ -283,13 +283,13 @@ mod tests {
 
     #[test]
     fn highest_ordinal_is_removed_first() {
-        let now = |name: &str, id: u64| {
+        let removal_of = |name: &str, id: u64| {
             Removal::Now(Member { id, name: name.to_owned(), state: "streaming".to_owned(), ..Member::default() })
         };
-        assert_eq!(view(10, Some(10)).next_removal("db", 0, 3), now("db-10", 20));
+        assert_eq!(view(10, Some(10)).next_removal("db", 0, 3), removal_of("db-10", 20));
         assert_eq!(view(10, Some(10)).next_removal("db", 0, 11), Removal::Nobody);
         assert_eq!(view(10, Some(10)).next_removal("other", 0, 1), Removal::Nobody);
-        assert_eq!(view(10, Some(10)).next_removal("db", 5, 5), now("db-10", 20));
+        assert_eq!(view(10, Some(10)).next_removal("db", 5, 5), removal_of("db-10", 20));
         let shifted = view(20, Some(10)).next_removal("db", 1, 10);
         assert!(matches!(&shifted, Removal::Now(member) if member.name == "db-0"), "{shifted:?}");
     }
@@ -316,7 +316,7 @@ mod tests {
         assert_eq!(view(10, Some(10)).evictable("db", 0, 3), 1);
         assert_eq!(view(10, Some(10)).evictable("db", 0, 4), 0, "db-3 has stopped");
         assert_eq!(view(10, Some(10)).evictable("db", 1, 3), 0);
-        assert_eq!(view(10, Some(10)).evictable("db", 3, 1), 1, "the other members are healthy");
+        assert_eq!(view(10, Some(10)).evictable("db", 3, 1), 1, "a single pod is always evictable");
         let mut joining = view(10, Some(10));
         joining.members.retain(|member| member.name != "db-2");
         assert_eq!(joining.evictable("db", 0, 3), 0, "the pod has not joined yet");

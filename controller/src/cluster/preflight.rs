@@ -67,7 +67,7 @@ pub(crate) async fn find_creation_blocker(client: &kube::Client, set: &StatefulS
     // A StatefulSet whose pods would be refused is reported elsewhere.
     let Ok(Some(blueprint)) = Blueprint::of(set, KNOWN) else { return Ok(None) };
     let outcome = check(&Objects::new(client.clone(), &blueprint.namespace), &blueprint).await?;
-    Ok(if let Preflight::Blocked(obstacle) = outcome { Some(obstacle) } else { None })
+    Ok(if let Preflight::Blocked(blocker) = outcome { Some(blocker) } else { None })
 }
 
 /// Whether the bootstrap record exists and a member has claimed it.

@@ -64,8 +64,8 @@ impl Reconciler {
     /// `agent_port` is the agents' API port in their pods.
     #[must_use]
     pub fn new(client: Client, events: Events, metrics: Arc<Metrics>, tokens: Tokens, agent_port: u16) -> Self {
-        let (reported, grace, platform) = (Mutex::default(), GracePeriods::default(), Platform::default());
-        Self { client, metrics, tokens, agent_port, events, reported_events: reported, grace_periods: grace, platform }
+        let (reported_events, grace_periods, platform) = (Mutex::default(), GracePeriods::default(), Platform::default());
+        Self { client, metrics, tokens, agent_port, events, reported_events, grace_periods, platform }
     }
 
     /// Reconciles once, and returns the requeue delay. After an error, it is safe to retry at any time.
@@ -116,7 +116,7 @@ impl Reconciler {
     async fn apply_objects(&self, blueprint: &Blueprint, notes: &mut Vec<Note>) -> Result<ApplyOutcome, ReconcileError> {
         let objects = Objects::new(self.client.clone(), &blueprint.namespace);
         match preflight::check(&objects, blueprint).await? {
-            Preflight::NoConflict(found) => self.write(&objects, blueprint, &found, notes).await.map(|()| ApplyOutcome::Done),
+            Preflight::NoConflict(found) => self.write_all(&objects, blueprint, &found, notes).await.map(|()| ApplyOutcome::Done),
             Preflight::Terminating => Ok(ApplyOutcome::Wait),
             Preflight::Blocked(obstacle) => {
                 let text = format!("{obstacle}; nothing was changed, and the pods wait");
@@ -126,7 +126,7 @@ impl Reconciler {
         }
     }
 
-    async fn write(
+    async fn write_all(
         &self,
         objects: &Objects,
         blueprint: &Blueprint,
@@ -274,14 +274,14 @@ impl Reconciler {
         let before = reported.entry((key.clone(), depth)).or_default();
         for note in notes.iter().filter(|note| !before.contains(note)) {
             tracing::info!(namespace = key.0, set = key.1, reason = note.reason, text = note.text, "Event emitted");
-            self.events.record(reference(set), note.clone());
+            self.events.record(object_reference(set), note.clone());
         }
         *before = notes;
     }
 
     fn clear_reported_events(&self, key: &Key) {
         if let Ok(mut reported) = self.reported_events.lock() {
-            reported.retain(|(reported, _), _| reported != key);
+            reported.retain(|(other, _), _| other != key);
         }
     }
 }
@@ -336,7 +336,7 @@ async fn adopt_slices(objects: &Objects, blueprint: &Blueprint, existing: &[(Kin
 
 /// The newest epoch annotated on the slices and the Service.
 fn newest_epoch(existing: &[(Kind, DynamicObject)]) -> EpochMark {
-    let reported = existing.iter().filter_map(|(kind, object)| {
+    let marks = existing.iter().filter_map(|(kind, object)| {
         let (epoch, holder) = match kind {
             Kind::EndpointSlice => (names::EPOCH, names::HOLDER),
             Kind::Service => (names::LAST_EPOCH, names::LAST_HOLDER),
@@ -345,10 +345,10 @@ fn newest_epoch(existing: &[(Kind, DynamicObject)]) -> EpochMark {
         let holder = object.annotations().get(holder).cloned().unwrap_or_default();
         Some(EpochMark { epoch: object.annotations().get(epoch)?.clone(), holder })
     });
-    reported.fold(None, |best, next| janitor::newer(best, Some(next))).unwrap_or_default()
+    marks.fold(None, |best, next| janitor::newer(best, Some(next))).unwrap_or_default()
 }
 
-fn reference(set: &StatefulSet) -> ObjectReference {
+fn object_reference(set: &StatefulSet) -> ObjectReference {
     ObjectReference {
         api_version: Some("apps/v1".to_owned()),
         kind: Some("StatefulSet".to_owned()),

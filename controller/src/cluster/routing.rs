@@ -94,8 +94,8 @@ mod tests {
         let labels = service(None, json!({ names::CLUSTER: "db", names::ROLE: "primary" }));
         assert_eq!(new(Repoint::PodLabel, &labels, Some("9")), None);
         assert_eq!(new(Repoint::EndpointSlice, &labels, Some("9")), Some(no_pod));
-        let bare = service(None, Value::Null);
-        assert_eq!(new(Repoint::EndpointSlice, &bare, Some("9")), None);
-        assert!(new(Repoint::PodLabel, &bare, None).is_some());
+        let no_selector = service(None, Value::Null);
+        assert_eq!(new(Repoint::EndpointSlice, &no_selector, Some("9")), None);
+        assert!(new(Repoint::PodLabel, &no_selector, None).is_some());
     }
 }

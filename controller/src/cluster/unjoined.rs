@@ -13,8 +13,8 @@ const JOIN_GRACE: SignedDuration = SignedDuration::from_mins(5);
 
 /// Warns about pods that have long been ready but are not members in `view`.
 pub(super) fn warning(pods: &[Pod], view: Option<&View>, now: Timestamp) -> Option<Note> {
-    let member = |pod: &Pod| view.is_some_and(|view| view.members.iter().any(|member| member.name == pod.name_any()));
-    let is_late = |pod: &&Pod| ready_since(pod).is_some_and(|since| now.duration_since(since) > JOIN_GRACE) && !member(pod);
+    let is_member = |pod: &Pod| view.is_some_and(|view| view.members.iter().any(|member| member.name == pod.name_any()));
+    let is_late = |pod: &&Pod| ready_since(pod).is_some_and(|since| now.duration_since(since) > JOIN_GRACE) && !is_member(pod);
     let names: Vec<String> = pods.iter().filter(is_late).map(ResourceExt::name_any).collect();
     let first = names.first()?;
     let text = format!(

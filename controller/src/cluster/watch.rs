@@ -91,7 +91,7 @@ pub async fn run(
             () = stop.cancelled() => return,
             Some((key, depth)) = receiver.recv() => queue.add(key, Instant::now() + DEBOUNCE, depth),
             Some(joined) = tasks.join_next(), if !tasks.is_empty() => match joined {
-                Ok((key, depth, outcome)) => finish(&reconciler, &mut queue, &key, depth, outcome),
+                Ok((key, depth, outcome)) => finish_reconcile(&reconciler, &mut queue, &key, depth, outcome),
                 Err(error) => {
                     tracing::error!(%error, "a StatefulSet reconcile task died: restarting the reconciler");
                     return;
@@ -102,7 +102,7 @@ pub async fn run(
     }
 }
 
-fn finish(
+fn finish_reconcile(
     reconciler: &Reconciler,
     queue: &mut Queue,
     key: &Key,

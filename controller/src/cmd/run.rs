@@ -18,7 +18,7 @@ use regent_controller::http::{Port, Reply, Service, reply};
 use regent_controller::metrics::Metrics;
 use regent_controller::webhook::Webhook;
 use regent_controller::webhook::certificates::Lifetimes;
-use regent_controller::webhook::renewal::{self, Own, Source};
+use regent_controller::webhook::renewal::{self, SelfSignedCa, Source};
 use regent_controller::webhook::serving::Serving;
 use regent_controller::webhook::store::Store;
 use regent_controller::{names, policy};
@@ -73,7 +73,7 @@ pub(crate) async fn run(args: RunArgs) -> anyhow::Result<()> {
     for (secret, hosts) in [(&args.rest_secret, rest_hosts), (&args.gateway_secret, vec!["gateway".to_owned()])] {
         let Some(secret) = secret.as_ref().filter(|secret| !secret.is_empty()) else { continue };
         let store = Store::new(clients.acting.clone(), &args.namespace, secret, hosts, Lifetimes::default());
-        let issuer = Own { store, configuration: None, client: clients.acting.clone() };
+        let issuer = SelfSignedCa { store, configuration: None, client: clients.acting.clone() };
         let unused = (Arc::new(Serving::default()), Arc::new(Heartbeat::new()));
         tasks.spawn(renewal::renew(Source::Own(Box::new(issuer)), unused.0, unused.1, stop.clone()));
     }
@@ -103,7 +103,7 @@ fn secret_store(args: &RunArgs, clients: &Clients) -> Store {
 fn cert_source(args: &RunArgs, clients: &Clients) -> Source {
     match args.webhook_cert_dir.clone().filter(|dir| !dir.as_os_str().is_empty()) {
         Some(dir) => Source::Files(dir),
-        None => Source::Own(Box::new(Own {
+        None => Source::Own(Box::new(SelfSignedCa {
             store: secret_store(args, clients),
             configuration: args.webhook_configuration.clone().filter(|name| !name.is_empty()),
             client: clients.acting.clone(),

@@ -24,7 +24,7 @@ const TOKEN: &str = "token";
 /// Annotation: the time of the last rotation step.
 const ROTATED_AT: &str = "regent.dev/token-changed";
 /// Every kubelet delivers a changed Secret to its pods within this time.
-const SYNC_DELAY: Duration = Duration::from_secs(180);
+const KUBELET_DELAY: Duration = Duration::from_secs(180);
 
 /// Runs the next rotation step: adds a new token, or removes the old one.
 pub(crate) async fn rotate(args: &TokenArgs) -> anyhow::Result<()> {
@@ -56,7 +56,7 @@ fn advance_rotation(secret: &mut Secret, tokens: &Tokens, now: Timestamp) -> any
         [new, _, ..] => {
             let since = secret.metadata.annotations.as_ref().and_then(|all| all.get(ROTATED_AT)?.parse::<Timestamp>().ok());
             let remaining =
-                since.map(|since| SYNC_DELAY.saturating_sub(now.duration_since(since).unsigned_abs())).unwrap_or_default();
+                since.map(|since| KUBELET_DELAY.saturating_sub(now.duration_since(since).unsigned_abs())).unwrap_or_default();
             if !remaining.is_zero() {
                 bail!("some members may not have the new token yet: repeat this command in {} s", remaining.as_secs() + 1);
             }

@@ -1,6 +1,6 @@
-//! Standard spellings of released `Database` and `Backup` fields.
+//! Preferred aliases for legacy `Database` and `Backup` fields.
 //!
-//! The Rust types are released and cannot gain fields. So the aliases are added to their schemas and to each status that is written.
+//! Adding fields to the Rust types would break semver. So the aliases are added to schemas and to each written status.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::backup::Backup;
 use super::kind::Database;
 use crate::client::{ApiError, call};
 
-/// Each released name, and its standard spelling.
+/// Each legacy field name, and its preferred alias.
 const ALIASES: [(&str, &str); 6] = [
     ("firstSchema", "initScripts"),
     ("says", "message"),
@@ -22,15 +22,15 @@ const ALIASES: [(&str, &str); 6] = [
     ("founding", "historyId"),
 ];
 /// The objects in a status that have aliases. Others, such as `settings`, have keys that users choose.
-const PARENTS: [&str; 5] = ["", "/switchover", "/restore", "/upgrade", "/passwords"];
+const ALIASED_STATUS_PATHS: [&str; 5] = ["", "/switchover", "/restore", "/upgrade", "/passwords"];
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 pub(super) fn add_to_schema(schema: &mut schemars::Schema) {
     let Some(properties) = schema.get_mut("properties").and_then(Value::as_object_mut) else { return };
-    for (released, standard) in ALIASES {
-        let Some(Value::Object(property)) = properties.get_mut(released) else { continue };
+    for (legacy, standard) in ALIASES {
+        let Some(Value::Object(property)) = properties.get_mut(legacy) else { continue };
         let mut alias = property.clone();
-        // A default would contradict the released key in a status that an earlier release wrote.
+        // A default would contradict the legacy key in a status that an earlier release wrote.
         alias.remove("default");
         property.insert("description".to_owned(), json!(format!("Former name of `{standard}`.")));
         properties.insert(standard.to_owned(), alias.into());
@@ -38,10 +38,10 @@ pub(super) fn add_to_schema(schema: &mut schemars::Schema) {
 }
 
 pub(super) fn add_to_status(mut status: Value) -> Value {
-    for parent in PARENTS {
+    for parent in ALIASED_STATUS_PATHS {
         let Some(Value::Object(fields)) = status.pointer_mut(parent) else { continue };
-        for (released, standard) in ALIASES {
-            if let Some(value) = fields.get(released).cloned() {
+        for (legacy, standard) in ALIASES {
+            if let Some(value) = fields.get(legacy).cloned() {
                 fields.insert(standard.to_owned(), value);
             }
         }
@@ -49,7 +49,7 @@ pub(super) fn add_to_status(mut status: Value) -> Value {
     status
 }
 
-/// Updates the statuses that an earlier release wrote. A reconcile would skip them, because it compares only the released keys.
+/// Updates the statuses that an earlier release wrote. A reconcile would skip them, because it compares only the legacy keys.
 pub(super) async fn backfill(client: Client, namespace: Option<&String>) {
     for kind in [ApiResource::erase::<Database>(&()), ApiResource::erase::<Backup>(&())] {
         while let Err(error) = backfill_kind(&client, namespace, &kind).await {

@@ -245,7 +245,7 @@ impl StepContext<'_> {
                 call(format!("annotate Backup {backup}"), self.backup_api().patch(backup, &params, &patch)).await.map(drop)?;
             }
             Step::AdoptSnapshot { backup, uid } => self.adopt_snapshot(backup, uid).await?,
-            Step::Snapshot(order) => self.run_snapshot_step(order).await?,
+            Step::Snapshot(snapshot_step) => self.run_snapshot_step(snapshot_step).await?,
             Step::Forget(backup) => self.objects.delete(Kind::Backup, backup).await?,
             Step::EndDisposal(job) => self.objects.delete(Kind::CronJob, job).await?,
             Step::Delete(kind, name) => self.objects.delete(*kind, name).await?,

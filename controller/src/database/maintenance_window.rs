@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_window_is_open_in_its_own_time_zone_and_over_midnight() {
+    fn maintenance_window_uses_its_time_zone_and_can_span_midnight() {
         // 2026-01-04 is a Sunday; Berlin is an hour ahead in winter, and two in summer.
         for (text, now, open) in [
             ("Sun 02:00-05:00 Europe/Berlin", "2026-01-04T01:00:00Z", true),

@@ -92,9 +92,9 @@ impl<'a> Observer<'a> {
         }
         let mut claims = self.list::<PersistentVolumeClaim>(&params).await?;
         claims.retain(|claim| !names::is_witness(claim.labels()));
-        let resumed = from_snapshot::recorded_origin(self.database, &claims);
+        let recorded_origin = from_snapshot::recorded_origin(self.database, &claims);
         let origin = match &self.database.spec.from {
-            Some(_) if set.is_none() && resumed.is_some() => resumed.map(Ok),
+            Some(_) if set.is_none() && recorded_origin.is_some() => recorded_origin.map(Ok),
             // Resolve the source again if the StatefulSet was deleted with its volumes, or before its first server ran.
             Some(from) if from.store.is_none() && set.is_none() && (claims.is_empty() || !self.has_had_primary()) => {
                 Some(Box::pin(self.resolve_origin(from)).await?)
@@ -105,7 +105,7 @@ impl<'a> Observer<'a> {
         records.retain(|backup| backup.spec.database == name);
         let mut identities: Vec<_> = records.iter().filter_map(super::readiness::backfill_conditions).collect();
         identities.extend(records.iter_mut().flat_map(|backup| super::backup::identity::reconcile(self.database, backup)));
-        let (changes, unmarked) =
+        let (changes, unannotated) =
             (audit::recent_changes(self.database, &records), snapshot_disposal::unannotated_snapshots(self.database, &records));
         let (snapshots, scheduled) = self.snapshots(&mut records).await;
         let secret = self.get::<Secret>(&cluster.shared()).await?;
@@ -136,7 +136,7 @@ impl<'a> Observer<'a> {
             found => found,
         };
         let problem = match problem {
-            None if view.is_none() => self.missing_schema_error().await?,
+            None if view.is_none() => self.missing_init_scripts_error().await?,
             found => found,
         };
         let proxy = Box::pin(self.proxy(secret.as_ref(), &secrets)).await?;
@@ -164,7 +164,7 @@ impl<'a> Observer<'a> {
             proxy,
             witness,
             unusable_claim,
-            disposers: Disposers { unannotated_snapshots: unmarked, ..disposers },
+            disposers: Disposers { unannotated_snapshots: unannotated, ..disposers },
             password: secret.as_ref().and_then(|secret| secret_value(secret, "application")),
             fresh: [new_password(), new_password(), new_password()],
             untold: skipped,
@@ -297,7 +297,7 @@ impl<'a> Observer<'a> {
     }
 
     /// Pods wait for a missing `initScripts` ConfigMap without reporting an error.
-    async fn missing_schema_error(&self) -> Result<Option<String>, ApiError> {
+    async fn missing_init_scripts_error(&self) -> Result<Option<String>, ApiError> {
         let Some(name) = &self.database.spec.first_schema else { return Ok(None) };
         let found = self.get::<ConfigMap>(name).await?;
         Ok(found

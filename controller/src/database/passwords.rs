@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn regenerated_secret_is_published_and_missing_account_is_tried_once() {
+    fn regenerated_password_is_published_and_a_missing_account_is_not_retried() {
         let mut observed = observed();
         observed.password = Some("made anew".to_owned());
         observed.told.remove(&Account::Owner);

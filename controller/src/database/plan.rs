@@ -174,11 +174,11 @@ pub fn plan(database: &Database, observed: &ObservedState, now: &str) -> Plan {
         .origin
         .as_ref()
         .map_or(Ok(()), |origin| origin.as_ref().map(|_| ()).map_err(|cause| ("NoOrigin", cause.clone())));
-    let refusal = check_name_conflicts(observed).and(retained).and(origin);
+    let preconditions = check_name_conflicts(observed).and(retained).and(origin);
     let timestamp = now.parse::<Timestamp>().unwrap_or(Timestamp::UNIX_EPOCH);
     let mut switchover = database.status.as_ref().and_then(|status| status.switchover.clone());
     let mut restore = database.status.as_ref().and_then(|status| status.restore.clone());
-    let settled = match refusal {
+    let settled = match preconditions {
         Ok(()) => {
             steps = self::object_steps(database, observed, &rollout, now);
             let settled = deleted::check_claims(observed)
@@ -226,21 +226,21 @@ pub fn plan(database: &Database, observed: &ObservedState, now: &str) -> Plan {
     steps.splice(0..0, disposal::steps(database, observed, timestamp));
     let copies = observed.view.as_ref().map_or(0, |view| synced_pods(view).count());
     let is_blocking = |reason: &str| BLOCKING_REASONS.contains(&reason) || reason == postgres::UPGRADING;
-    let refused = settled.as_ref().err().is_some_and(|(reason, _)| is_blocking(reason));
-    let findings = [
+    let is_blocked = settled.as_ref().err().is_some_and(|(reason, _)| is_blocking(reason));
+    let checks = [
         ("Serving", serving::check(database, observed)),
         ("Redundant", check_redundant(database, observed, copies)),
         ("Settled", settled),
         ("Recoverable", catalog::recoverable(database, observed, timestamp)),
     ];
-    // Indexes into `findings`, in the order in which they supply the status message. Problems that need user action come first.
+    // Indexes into `checks`, in the order in which they supply the status message. Problems that need user action come first.
     // `Recoverable` is skipped if the user disabled backups.
-    let order: &[usize] = match (refused, !database.backups_disabled() && spec.running) {
+    let order: &[usize] = match (is_blocked, !database.backups_disabled() && spec.running) {
         (true, _) => &[2, 0, 1],
         (false, false) => &[0, 2, 1],
         (false, true) => &[0, 2, 1, 3],
     };
-    let problem = order.iter().find_map(|index| findings[*index].1.as_ref().err().map(|(_, message)| message.clone()));
+    let problem = order.iter().find_map(|index| checks[*index].1.as_ref().err().map(|(_, message)| message.clone()));
     let restoring = restore.as_ref().filter(|restore| !restore.over).map(|restore| restore.says.clone());
     let upgrade = rollout.upgrade.as_ref().map(|upgrade| upgrade.says.clone());
     let summary = problem
@@ -282,7 +282,7 @@ pub fn plan(database: &Database, observed: &ObservedState, now: &str) -> Plan {
         restore,
         accounts: passwords::accounts(database, name(database), observed),
         passwords: passwords::rotation_status(database, observed, timestamp),
-        conditions: findings.into_iter().map(|(type_, finding)| condition(type_, finding, stored, now)).collect(),
+        conditions: checks.into_iter().map(|(type_, result)| condition(type_, result, stored, now)).collect(),
     };
     let requeue = match (is_busy, is_healthy) {
         (true, _) => FAST_REQUEUE,
@@ -479,8 +479,8 @@ fn check_replica_service(observed: &ObservedState) -> ConditionResult {
 }
 
 /// Converts a check result to a condition. The transition time is kept if the status is unchanged.
-pub(super) fn condition(type_: &str, finding: ConditionResult, stored: &[Condition], now: &str) -> Condition {
-    let (status, (reason, message)) = match finding {
+pub(super) fn condition(type_: &str, result: ConditionResult, stored: &[Condition], now: &str) -> Condition {
+    let (status, (reason, message)) = match result {
         Ok(()) => ("True", ("AsWanted", String::new())),
         Err(cause) => ("False", cause),
     };

@@ -88,8 +88,8 @@ pub(super) fn strip_derived_status(backup: &mut Backup) {
 /// Reconciling and Stalled are present only while they are true.
 fn conditions((health, reason, message): (Health, &str, &str), stored: &[Condition], now: &str) -> Vec<Condition> {
     let build = |type_, is_true: bool| {
-        let finding = if is_true { Ok(()) } else { Err(("", String::new())) };
-        Condition { reason: reason.to_owned(), message: message.to_owned(), ..condition(type_, finding, stored, now) }
+        let result = if is_true { Ok(()) } else { Err(("", String::new())) };
+        Condition { reason: reason.to_owned(), message: message.to_owned(), ..condition(type_, result, stored, now) }
     };
     match health {
         Health::Ready => vec![build("Ready", true)],

@@ -47,8 +47,8 @@ pub(super) fn step(database: &Database, observed: &ObservedState) -> (Vec<Step>,
     let (steps, record) = plan_request(database, observed);
     let before = stored_restore(database).cloned().unwrap_or_default();
     let (field, annotation) = match changed_restore_to(database) {
-        Some(field) => (field.to_owned(), annotation_of(database).unwrap_or_default().to_owned()),
-        None if annotation_of(database) == Some(&before.beside) => (before.field, before.beside),
+        Some(field) => (field.to_owned(), restore_annotation(database).unwrap_or_default().to_owned()),
+        None if restore_annotation(database) == Some(&before.beside) => (before.field, before.beside),
         None => (before.field, String::new()),
     };
     (steps, record.map(|record| BroughtBack { field, beside: annotation, ..record }))
@@ -81,14 +81,14 @@ fn plan_request(database: &Database, observed: &ObservedState) -> (Vec<Step>, Op
     let keep_tracking = |stored: &BroughtBack, message: &str| {
         record(&stored.by, message, false).map(|record| BroughtBack { number: stored.number.clone(), ..record })
     };
-    let ended = |message: &str| (Vec::new(), record("", message, true));
+    let finish_with = |message: &str| (Vec::new(), record("", message, true));
     if database.status.is_none() {
-        return ended("ignored: it was already set when the database was created");
+        return finish_with("ignored: it was already set when the database was created");
     }
     if earlier.iter().any(|each| each == request) {
         return match &stored {
             Some(stored) if !stored.over => (Vec::new(), keep_tracking(stored, DUPLICATE_MESSAGE)),
-            _ => ended(DUPLICATE_MESSAGE),
+            _ => finish_with(DUPLICATE_MESSAGE),
         };
     }
     let target = parse_target(request);
@@ -110,22 +110,22 @@ fn plan_request(database: &Database, observed: &ObservedState) -> (Vec<Step>, Op
         _ => {}
     }
     let Some(target) = target else {
-        return ended(
+        return finish_with(
             "refused: specify a point in time (2026-11-21T10:00:00Z), latest, or before and a transaction; afterwards undo or \
              done",
         );
     };
     // Refuse a restore during a major upgrade, except for PostgreSQL, whose pods have the binaries of both versions.
-    let is_mixed = database.spec.engine != Engine::Postgres && rollout::is_mid_upgrade(database, observed);
-    if is_mixed && target != RestoreAction::Done && restoring.is_none() {
-        return ended(
+    let has_mixed_versions = database.spec.engine != Engine::Postgres && rollout::is_mid_upgrade(database, observed);
+    if has_mixed_versions && target != RestoreAction::Done && restoring.is_none() {
+        return finish_with(
             "refused: one member is testing another major version, and the others could not read its data: finish the upgrade, \
              or roll it back",
         );
     }
-    let runner = select_pods(observed, &target);
-    let Some(first) = runner.first() else {
-        return ended(match target {
+    let pods = select_pods(observed, &target);
+    let Some(first) = pods.first() else {
+        return finish_with(match target {
             RestoreAction::Undo | RestoreAction::Done => {
                 "refused: no pre-restore data is retained, and no restore is in progress"
             }
@@ -134,7 +134,7 @@ fn plan_request(database: &Database, observed: &ObservedState) -> (Vec<Step>, Op
     };
     let finished = target == RestoreAction::Done;
     let record = record(first, if finished { "deleting the pre-restore data was requested" } else { "starting" }, finished);
-    (runner.into_iter().map(|pod| Step::BringBack { pod, to: target.clone() }).collect(), record)
+    (pods.into_iter().map(|pod| Step::BringBack { pod, to: target.clone() }).collect(), record)
 }
 
 /// All requests so far, oldest first.
@@ -154,14 +154,14 @@ pub(super) fn next_annotation(database: &Database, action: &str) -> String {
 
 fn unused_annotation(stored: Option<&BroughtBack>, action: &str) -> String {
     let used = stored.map(request_history).unwrap_or_default();
-    let forms = std::iter::once(action.to_owned()).chain((2..=HISTORY_LEN + 1).map(|number| format!("{action}/{number}")));
-    format!("{RESTORE}={}", forms.into_iter().find(|form| !used.contains(form)).unwrap_or_default())
+    let candidates = std::iter::once(action.to_owned()).chain((2..=HISTORY_LEN + 1).map(|number| format!("{action}/{number}")));
+    format!("{RESTORE}={}", candidates.into_iter().find(|value| !used.contains(value)).unwrap_or_default())
 }
 
 /// The current request, from `spec.restoreTo` or the annotation, whichever changed. The field wins if both did.
 fn current_request(database: &Database) -> Option<&str> {
     let is_request = |value: &&str| stored_restore(database).is_none_or(|stored| stored.beside != *value);
-    changed_restore_to(database).or_else(|| annotation_of(database).filter(is_request))
+    changed_restore_to(database).or_else(|| restore_annotation(database).filter(is_request))
 }
 
 fn changed_restore_to(database: &Database) -> Option<&str> {
@@ -173,7 +173,7 @@ fn stored_restore(database: &Database) -> Option<&BroughtBack> {
     database.status.as_ref()?.restore.as_ref()
 }
 
-fn annotation_of(database: &Database) -> Option<&str> {
+fn restore_annotation(database: &Database) -> Option<&str> {
     database.metadata.annotations.as_ref()?.get(RESTORE).map(String::as_str)
 }
 
@@ -233,8 +233,8 @@ fn select_pods(observed: &ObservedState, target: &RestoreAction) -> Vec<String> 
 }
 
 /// Updates the status from the member's report. A member that restarts resumes the restore by itself.
-fn track_progress(stored: BroughtBack, report: &BTreeMap<String, RestoreReport>) -> BroughtBack {
-    let status = report.get(&stored.by).and_then(|report| report.status.as_ref()).filter(|_| !stored.over);
+fn track_progress(stored: BroughtBack, reports: &BTreeMap<String, RestoreReport>) -> BroughtBack {
+    let status = reports.get(&stored.by).and_then(|report| report.status.as_ref()).filter(|_| !stored.over);
     let Some(status) = status else { return stored };
     let is_another = !status.id.is_empty() && status.id != stored.number && (status.over || !stored.number.is_empty());
     if is_another || *status == RestoreReport::never_requested() {
@@ -280,11 +280,11 @@ mod tests {
     fn submit(database: &mut Database, observed: &ObservedState, value: &str) -> (Vec<(String, RestoreAction)>, BroughtBack) {
         database.metadata.annotations = Some([(RESTORE.to_owned(), value.to_owned())].into());
         let (steps, record) = step(database, observed);
-        let request = steps.into_iter().map(|step| match step {
+        let requests = steps.into_iter().map(|step| match step {
             Step::BringBack { pod, to: target } => (pod, target),
             other => panic!("{other:?}"),
         });
-        (request.collect(), record.unwrap())
+        (requests.collect(), record.unwrap())
     }
 
     #[test]

@@ -34,7 +34,7 @@ pub(super) struct RolloutPlan {
     pub(super) version_check: ConditionResult,
 }
 
-/// `8.4` of `8.4.2`; PostgreSQL: `17`.
+/// The major version: `8.4` for MySQL `8.4.2`, `17` for PostgreSQL `17.6`.
 pub(super) fn major_version(database: &Database, version: &str) -> String {
     version_parts(version).iter().take(major_part_count(database)).map(u32::to_string).collect::<Vec<_>>().join(".")
 }
@@ -153,12 +153,12 @@ pub(super) fn partition(database: &Database, observed: &ObservedState, hash: &st
     else {
         return 0;
     };
-    let is_new = !template::same_pods(&set.made_of, hash);
+    let template_changed = !template::same_pods(&set.made_of, hash);
     // Outside the maintenance window no rollout starts, but one that has updated a pod continues.
-    if maintenance_window_blocker(database, now).is_some() && (is_new || observed.renewed.is_empty()) {
+    if maintenance_window_blocker(database, now).is_some() && (template_changed || observed.renewed.is_empty()) {
         return last + 1;
     }
-    if is_new {
+    if template_changed {
         return last + i32::from(!blocking_pods(database, observed, last).is_empty());
     }
     if (0..=last).all(|ordinal| observed.renewed.contains(&ordinal)) {
@@ -194,11 +194,11 @@ fn blocking_pods(database: &Database, observed: &ObservedState, ordinal: i32) ->
     let missing = (0..pods).filter(|other| *other != ordinal && !has_copy(database, observed, *other));
     let mut missing: Vec<String> = missing.map(|other| format!("{}-{other}", name(database))).collect();
     missing.extend(witness::unavailable_name(observed).map(str::to_owned));
-    let spare = usize::try_from((pods - 1) / 2 - 1).unwrap_or(0);
+    let max_missing = usize::try_from((pods - 1) / 2 - 1).unwrap_or(0);
     let annotation = database.metadata.annotations.as_ref().and_then(|all| all.get(FORCE_REPLACE));
     let forced =
         annotation.and_then(|value| value.parse().ok()).is_some_and(|value: i64| Some(value) == database.metadata.generation);
-    if has_running_primary(observed) && missing.len() > spare && !forced { missing } else { Vec::new() }
+    if has_running_primary(observed) && missing.len() > max_missing && !forced { missing } else { Vec::new() }
 }
 
 /// If no agent replies, this uses the pods' role labels, because the agents may be unreachable only for the controller. A stalled
@@ -232,9 +232,9 @@ pub(super) fn switchover_step(database: &Database, observed: &ObservedState, has
     let pod = serving::writable_pod(view)?;
     let primary = ordinal(pod).filter(|primary| *primary >= partition)?;
     // Ignore a hash in an older controller's format: it differs even if the pods are unchanged.
-    let is_new = set.made_of.contains('/') && !template::same_pods(&set.made_of, hash);
+    let template_changed = set.made_of.contains('/') && !template::same_pods(&set.made_of, hash);
     let first = synced_pods(view).filter_map(|copy| Some((ordinal(copy)?, copy))).min().filter(|(first, _)| *first < primary);
-    let (_, to) = first.filter(|_| is_new || !observed.renewed.contains(&primary))?;
+    let (_, to) = first.filter(|_| template_changed || !observed.renewed.contains(&primary))?;
     Some(Step::MakeWay { pod: pod.to_owned(), to: to.to_owned() })
 }
 

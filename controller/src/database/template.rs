@@ -77,9 +77,9 @@ pub struct RenderedObjects {
 
 /// Whether two spec hashes have the same pod template. False for the format of older controllers.
 #[must_use]
-pub fn same_pods(before: &str, now: &str) -> bool {
+pub fn same_pods(before: &str, after: &str) -> bool {
     let pod_hash = |hash: &str| hash.split_once('/').map(|(_, pod_hash)| pod_hash.to_owned());
-    pod_hash(before).is_some_and(|before| Some(before) == pod_hash(now))
+    pod_hash(before).is_some_and(|before| Some(before) == pod_hash(after))
 }
 
 fn objects(database: &Database, input: &RenderInput) -> Vec<Object> {
@@ -169,7 +169,7 @@ pub(super) fn pod_template(database: &Database, input: &RenderInput) -> Value {
         let from = spec_source(database).or_else(|| input.from.clone()).and_then(|from| from.claim);
         let mut added = volumes::pod_volumes(database, from.as_ref());
         let claim = |volume: &Value| volume.pointer("/persistentVolumeClaim/claimName").cloned();
-        added.retain(|new| claim(new).is_none() || all.iter().all(|overrides| claim(overrides) != claim(new)));
+        added.retain(|new| claim(new).is_none() || all.iter().all(|existing| claim(existing) != claim(new)));
         all.extend(added);
     }
     template

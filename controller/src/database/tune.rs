@@ -143,7 +143,7 @@ mod tests {
         assert_eq!((postgres.values["shared_buffers"].as_str(), postgres.values["max_wal_size"].as_str()), ("512MB", "1024MB"));
     }
 
-    /// MySQL 9.7 turns 1536 MiB in 8 instances into 2048 MiB, and 700 MiB in one instance into 768 MiB.
+    /// MySQL 9.7 rounds 1536 MiB in 8 instances up to 2048 MiB, and 700 MiB in one instance up to 768 MiB.
     #[test]
     fn mysql_buffer_pool_size_needs_no_rounding() {
         for (memory, settings, mib, instances) in [

@@ -119,7 +119,7 @@ pub(super) fn unavailable_name(observed: &ObservedState) -> Option<&str> {
     witness_member(observed).filter(|_| !is_steady).map(|witness| witness.name.as_str())
 }
 
-/// Whether the witness that the spec asks for has its vote.
+/// Whether the witness that the spec asks for is a reachable voter.
 pub(super) fn check_voting(database: &Database, observed: &ObservedState) -> ConditionResult {
     if database.spec.witness.is_none() || (is_voting(observed) && unavailable_name(observed).is_none()) {
         return Ok(());
@@ -152,8 +152,8 @@ fn stateful_set(database: &Database, witness: &WitnessSpec) -> Object {
 }
 
 fn pod(database: &Database, witness: &WitnessSpec) -> Value {
-    let mut members = template::pod_template(database, &RenderInput::default());
-    let mut metadata = members["metadata"].take();
+    let mut member_pod = template::pod_template(database, &RenderInput::default());
+    let mut metadata = member_pod["metadata"].take();
     // Remove the instance label, so that the members' selector and spread constraint do not count the witness.
     let labels = json!({ names::WITNESS: "true", "app.kubernetes.io/component": "witness", template::INSTANCE_LABEL: null });
     json_patch::merge(&mut metadata, &json!({ "labels": labels }));
@@ -167,7 +167,7 @@ fn pod(database: &Database, witness: &WitnessSpec) -> Value {
         "containers": [{ "name": "regent-agent", "image": "auto" }],
     });
     for field in ["schedulingGates", "serviceAccountName", "securityContext", "imagePullSecrets", "priorityClassName"] {
-        if let Some(value) = members["spec"].get(field) {
+        if let Some(value) = member_pod["spec"].get(field) {
             spec[field] = value.clone();
         }
     }

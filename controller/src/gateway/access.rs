@@ -26,14 +26,14 @@ const WRITE_PATHS: [&str; 6] = ["/switchover", "/pause", "/resume", "/backups", 
 /// by editing the `Database`.
 pub(super) async fn identify(caller: &Upstream, namespace: &str, name: &str) -> Result<Identity, Problem> {
     let secret = ClusterName::parse(name).map(|cluster| cluster.shared()).unwrap_or_default();
-    let (user, reads, edits, has_token) = try_join4(
+    let (user, can_read, can_edit, can_read_token) = try_join4(
         caller.user_name(),
         caller.is_allowed("get", Kind::Database, namespace, name),
         caller.is_allowed("patch", Kind::Database, namespace, name),
         caller.is_allowed("get", Kind::Secret, namespace, &secret),
     )
     .await?;
-    let role = match (reads, edits, has_token) {
+    let role = match (can_read, can_edit, can_read_token) {
         (true, true, true) => Role::Admin,
         (true, true, false) => Role::Operate,
         (true, false, _) => Role::View,

@@ -43,7 +43,7 @@ impl Cluster {
     pub(super) async fn find(client: &Client, namespace: &str, name: &str) -> Result<Arc<Self>, Problem> {
         let name = ClusterName::parse(name).map_err(|_| Problem::not_found())?;
         let (shared, members) = (name.shared(), ListParams::default().labels(&format!("{}={name}", names::CLUSTER)));
-        let (set, found, record, secret) = call(
+        let (set, found, config_map, secret) = call(
             format!("find the members of {namespace}/{name}"),
             try_join4(
                 Box::pin(Api::<StatefulSet>::namespaced(client.clone(), namespace).get_opt(name.as_str())),
@@ -64,7 +64,7 @@ impl Cluster {
         let witness = format!("{}-0", names::witness_set_name(name.as_str()));
         pods.extend(found.iter().map(Pod::name_any).find(|pod| *pod == witness));
         let found: Vec<Pod> = found.into_iter().filter(|pod| pods.contains(&pod.name_any())).collect();
-        let agents = AgentClient::new(&found, names::API_PORT, record.as_ref(), secret.as_ref());
+        let agents = AgentClient::new(&found, names::API_PORT, config_map.as_ref(), secret.as_ref());
         Ok(Arc::new(Self { namespace: namespace.to_owned(), name, pods, agents }))
     }
 

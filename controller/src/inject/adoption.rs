@@ -33,7 +33,7 @@ pub(crate) fn parse(value: &str) -> Result<Option<Adoption>, Refusal> {
 }
 
 /// Refuses to adopt or return the data of a StatefulSet with more than one replica.
-pub(crate) fn replica_refusal(request: &Value) -> Option<Refusal> {
+pub(crate) fn replica_count_refusal(request: &Value) -> Option<Refusal> {
     let spec = &request["object"]["spec"];
     let replicas = spec["replicas"].as_i64().unwrap_or(1);
     let mode = match spec["template"]["metadata"]["annotations"][names::EXISTING_DATA].as_str()? {
@@ -61,7 +61,7 @@ pub(crate) fn undoes_adoption(spec: &PodSpec) -> bool {
 }
 
 /// Adds only the init containers that return the data, and what they need. The user's containers stay unchanged.
-pub(crate) fn write_return(pod: &mut Value, facts: &Facts, spec: &PodSpec, options: &Options) {
+pub(crate) fn inject_adoption_undo(pod: &mut Value, facts: &Facts, spec: &PodSpec, options: &Options) {
     let mut member = pod.clone();
     write::write(&mut member, facts, spec, options);
     let mut inits = member["spec"]["initContainers"].as_array().cloned().unwrap_or_default();
@@ -86,7 +86,7 @@ mod tests {
             let labels = if label { json!({ names::INJECT: names::ENABLED }) } else { json!({}) };
             json!({ "spec": { "replicas": replicas, "template": { "metadata": { "labels": labels, "annotations": { names::EXISTING_DATA: mode } } } } })
         };
-        let refused = |old: Value, new: Value| replica_refusal(&json!({ "oldObject": old, "object": new })).is_some();
+        let refused = |old: Value, new: Value| replica_count_refusal(&json!({ "oldObject": old, "object": new })).is_some();
         assert!(refused(set(false, "", 3), set(true, "adopt", 3)) && !refused(set(false, "", 1), set(true, "adopt", 1)));
         assert!(!refused(set(true, "adopt", 1), set(true, "adopt", 3)), "the adoption is complete");
         assert!(

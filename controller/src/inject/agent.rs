@@ -16,9 +16,9 @@ pub(crate) const AGENT: &str = "regent-agent";
 /// The init container that copies Regent's binary into the pod.
 pub(crate) const INSTALL: &str = "regent-install";
 /// The container that creates the agent's directory before a user's sidecar mounts the volume.
-pub(crate) const MKDIR: &str = "regent-folder";
+pub(crate) const MKDIR_CONTAINER: &str = "regent-folder";
 /// The container that changes the owner of the agent's directory.
-pub(crate) const CHOWN: &str = "regent-home";
+pub(crate) const CHOWN_CONTAINER: &str = "regent-home";
 /// Volume with Regent's binary.
 pub(crate) const BIN_VOLUME: &str = "regent-bin";
 /// Volume with the server's sockets.
@@ -34,15 +34,15 @@ pub(crate) const PASSWD_VOLUME: &str = "regent-passwd";
 /// An optional user-provided volume for the Raft log, which otherwise is in a directory of the data volume.
 pub(crate) const RAFT_VOLUME: &str = "regent-raft";
 /// Annotations that become the files of [`PASSWD_VOLUME`].
-const PASSWD_LINE: &str = "regent.dev/passwd";
-const GROUP_LINE: &str = "regent.dev/group";
+const PASSWD_ANNOTATION: &str = "regent.dev/passwd";
+const GROUP_ANNOTATION: &str = "regent.dev/group";
 
 const CONTROL_DIR: &str = "/run/regent-door";
 const SUPERVISOR_SOCKET: &str = "/run/regent-door/supervisor.sock";
 const RUN_DIR: &str = "/run/regent/db";
 pub(crate) const STATE_DIR: &str = "/var/lib/regent";
 /// The only subdirectory of the agent's directory that the archive container sees.
-pub(crate) const SHARED_SUBDIR: &str = "exchange";
+pub(crate) const EXCHANGE_SUBDIR: &str = "exchange";
 pub(super) const SECRET_DIR: &str = "/etc/regent/secret";
 /// Kubernetes mounts the ServiceAccount token here in every container that has no other mount at this path.
 pub(crate) const TOKEN_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -112,8 +112,8 @@ pub(crate) fn annotations(facts: &Facts, version: &str) -> Vec<(&'static str, St
     let mut all = vec![(names::INJECTED_BY, version.to_owned())];
     if facts.nameless {
         let (uid, gid) = (facts.account.uid, facts.account.gid.unwrap_or(0));
-        all.push((PASSWD_LINE, format!("{}:x:{uid}:{gid}::/:/bin/false", facts.engine)));
-        all.push((GROUP_LINE, format!("{}:x:{gid}:", facts.engine)));
+        all.push((PASSWD_ANNOTATION, format!("{}:x:{uid}:{gid}::/:/bin/false", facts.engine)));
+        all.push((GROUP_ANNOTATION, format!("{}:x:{gid}:", facts.engine)));
     }
     all
 }
@@ -149,7 +149,7 @@ pub(crate) fn volumes(facts: &Facts) -> Vec<Value> {
             let field = format!("metadata.annotations['{annotation}']");
             json!({ "path": path, "fieldRef": { "apiVersion": "v1", "fieldPath": field } })
         };
-        let items = [file("passwd", PASSWD_LINE), file("group", GROUP_LINE)];
+        let items = [file("passwd", PASSWD_ANNOTATION), file("group", GROUP_ANNOTATION)];
         volumes.push(json!({ "name": PASSWD_VOLUME, "downwardAPI": { "items": items } }));
     }
     volumes
@@ -200,7 +200,7 @@ pub(crate) fn install_container(facts: &Facts, options: &Options, has_raft_volum
 /// volume.
 pub(crate) fn mkdir_container(install: &Value, facts: &Facts, detects_data: bool) -> Value {
     let mut container = install.clone();
-    container["name"] = json!(MKDIR);
+    container["name"] = json!(MKDIR_CONTAINER);
     if detects_data {
         return container;
     }
@@ -218,7 +218,7 @@ pub(crate) fn mkdir_container(install: &Value, facts: &Facts, detects_data: bool
 pub(crate) fn chown_container(install: &Value, facts: &Facts, has_raft_volume: bool, is_early: bool) -> Option<Value> {
     let dir = if has_raft_volume { STATE_MOUNT.to_owned() } else { format!("{STATE_MOUNT}/{AGENT}") };
     let (user, flag) = match facts.agent_user {
-        AgentUser::Separate { user, must_own_dir: strict } if !has_raft_volume => (user, (!strict).then_some("--or-group")),
+        AgentUser::Separate { user, must_own_dir } if !has_raft_volume => (user, (!must_own_dir).then_some("--or-group")),
         AgentUser::RevertingFrom(user) => (user, Some("--share")),
         AgentUser::Database | AgentUser::Separate { .. } => return None,
     };
@@ -227,7 +227,7 @@ pub(crate) fn chown_container(install: &Value, facts: &Facts, has_raft_volume: b
     command.extend(is_early.then_some("--early"));
     command.push(&dir);
     let mut container = install.clone();
-    container["name"] = json!(CHOWN);
+    container["name"] = json!(CHOWN_CONTAINER);
     container["command"] = json!(command);
     container["securityContext"] = member_security_context(facts, user);
     if let Some(mounts) = container["volumeMounts"].as_array_mut() {
@@ -301,7 +301,7 @@ fn member_env(facts: &Facts, options: &Options, pod: &PodContext) -> Vec<Value> 
         (pod_env::DATA_DIR, data_dir(facts)),
         (pod_env::RUN_DIR, RUN_DIR.to_owned()),
         (pod_env::STATE_DIR, STATE_DIR.to_owned()),
-        (pod_env::EXCHANGE_DIR, format!("{STATE_DIR}/{SHARED_SUBDIR}")),
+        (pod_env::EXCHANGE_DIR, format!("{STATE_DIR}/{EXCHANGE_SUBDIR}")),
         (pod_env::SECRET_DIR, SECRET_DIR.to_owned()),
         // For `kubectl exec … /regentctl switchover`. Anyone who may exec into the container can read the token anyway.
         ("REGENTCTL_TOKEN_FILE", format!("{SECRET_DIR}/token")),
@@ -326,7 +326,7 @@ fn member_env(facts: &Facts, options: &Options, pod: &PodContext) -> Vec<Value> 
     if let Some(settings) = &facts.settings {
         values.push((pod_env::SETTINGS, settings.clone()));
     }
-    values.extend(facts.backups.policy.as_ref().map(|kept| (BackupPlan::VARIABLE, kept.settings.to_string())));
+    values.extend(facts.backups.policy.as_ref().map(|policy| (BackupPlan::VARIABLE, policy.settings.to_string())));
     values.extend(facts.samples_performance.then(|| (pod_env::PERFORMANCE, true.to_string())));
     if let Some(percent) = &facts.verify_percent {
         values.push((pod_env::VERIFY_PERCENT, percent.clone()));

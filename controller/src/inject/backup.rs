@@ -88,10 +88,10 @@ pub(crate) const VOLUME: &str = "regent-backup";
 /// Replaces [`VOLUME`] during the bootstrap, if the source is on another volume.
 pub(crate) const FROM_VOLUME: &str = "regent-from";
 /// The mount path of either volume.
-pub(crate) const DIRECTORY: &str = "/backups";
+pub(crate) const MOUNT_PATH: &str = "/backups";
 
 /// An optional user-provided volume for base backups in progress.
-pub(crate) const SCRATCH: &str = "regent-scratch";
+pub(crate) const SCRATCH_VOLUME: &str = "regent-scratch";
 pub(crate) const SCRATCH_DIR: &str = "/scratch";
 
 const URL_HINT: &str =
@@ -223,7 +223,7 @@ fn check_url(name: &'static str, text: &str, url: &str) -> Result<(), Refusal> {
     let valid = match url.split_once("://") {
         Some(("s3" | "gs" | "az", rest)) => !rest.is_empty() && !rest.starts_with('/'),
         Some(("file", path)) => {
-            let below = path.strip_prefix(DIRECTORY).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+            let below = path.strip_prefix(MOUNT_PATH).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
             below && !path.split('/').any(|part| part == "..")
         }
         _ => false,

@@ -30,7 +30,7 @@ pub(crate) fn find(container: &Container, spec: &PodSpec, claims: &[String], dat
         return Err(unfit("is mounted read-only"));
     }
     let volume = spec.volumes.iter().flatten().find(|volume| volume.name == mount.name);
-    match volume.filter(|_| !claims.contains(&mount.name)).map(unfit_reason) {
+    match volume.filter(|_| !claims.contains(&mount.name)).map(unsuitable_reason) {
         Some(Some(reason)) => return Err(unfit(reason)),
         None if !claims.contains(&mount.name) => return Err(unfit("does not exist in the pod")),
         _ => {}
@@ -39,7 +39,7 @@ pub(crate) fn find(container: &Container, spec: &PodSpec, claims: &[String], dat
     Ok(DataVolume { volume: mount.name.clone(), mount: mount.mount_path.trim_end_matches('/').to_owned(), folder })
 }
 
-fn unfit_reason(volume: &Volume) -> Option<&'static str> {
+fn unsuitable_reason(volume: &Volume) -> Option<&'static str> {
     if volume.empty_dir.is_some() || volume.ephemeral.is_some() {
         return Some("is lost with the pod");
     }

@@ -127,8 +127,8 @@ impl Facts {
         let agent_user = AgentUser::of(annotations.agent_user, annotations.adoption, account.uid, spec)?;
         // An image pinned only by digest may be Alpine, which has another UID. So assume that it needs a `passwd` entry.
         let untagged = image.contains('@') && Reference::parse(image).tag.is_empty();
-        let unnamed = |known: &KnownImage| known.lacks_name || untagged || known.account(image).0 != account.uid;
-        let nameless = engine == EngineKind::Postgres && known.is_some_and(unnamed);
+        let lacks_user_name = |known: &KnownImage| known.lacks_name || untagged || known.account(image).0 != account.uid;
+        let nameless = engine == EngineKind::Postgres && known.is_some_and(lacks_user_name);
         let variables = known.map_or_else(|| Variables::official(engine), |known| known.variables);
         let mut inherited = variables::inherit(container, &variables);
         client_rules::configure(&mut inherited, engine, annotations.client_rules.as_deref())?;

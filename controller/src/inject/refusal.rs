@@ -53,7 +53,7 @@ pub enum Refusal {
     /// A database parameter with which the agent would refuse to start the server.
     #[error("{0} (it comes from the container's arguments, or from the annotation regent.dev/server-settings)")]
     ServerSetting(#[from] BadServerSetting),
-    /// A database without Regent runs already.
+    /// A database is already running without Regent.
     #[error(
         "a database runs here without Regent, and Regent would start an empty one instead of serving its data: to keep the \
          data, add the annotation regent.dev/existing-data: adopt to the pod template; to start empty, dump it first, then add \

@@ -130,7 +130,7 @@ fn review_stateful_set(request: &Value, response: &mut Value, known: &[KnownImag
     let refusal = match injection {
         Err(refusal) => refusal.to_string(),
         Ok(_) if would_abandon_data(request) => Refusal::ExistingData.to_string(),
-        Ok(injection) => match adoption::replica_refusal(request) {
+        Ok(injection) => match adoption::replica_count_refusal(request) {
             Some(refusal) => refusal.to_string(),
             None => {
                 add_warnings(response, &injection.warnings);

@@ -60,10 +60,10 @@ pub(crate) fn add(spec: &mut Value, facts: &Facts) {
         volumes.push(passwords_volume(&json!(facts.cluster.shared())));
     }
     if let Some(policy) = &facts.backups.policy {
-        add_archive(spec, facts, policy);
+        add_archive_container(spec, facts, policy);
     }
     if let Some(origin) = &facts.backups.origin {
-        add_restore(spec, facts, origin);
+        add_restore_container(spec, facts, origin);
     }
     let adopter = match facts.adoption {
         Some(Adoption::Adopt) => {
@@ -108,15 +108,15 @@ fn with_server_resources(mut helper: Value, spec: &Value, facts: &Facts) -> Valu
     helper
 }
 
-fn add_archive(spec: &mut Value, facts: &Facts, policy: &BackupPolicy) {
+fn add_archive_container(spec: &mut Value, facts: &Facts, policy: &BackupPolicy) {
     let mut access = RepoAccess::of(&policy.repo, "backup");
     let mut settings = policy.settings.clone();
     settings["store"] = json!(policy.repo.url);
     settings["options_file"] = json!(access.options_path);
     settings["key_file"] = json!(access.key_path);
-    if has_volume(spec, backup::SCRATCH) {
+    if has_volume(spec, backup::SCRATCH_VOLUME) {
         settings["scratch"] = json!(backup::SCRATCH_DIR);
-        access.mounts.push(json!({ "name": backup::SCRATCH, "mountPath": backup::SCRATCH_DIR }));
+        access.mounts.push(json!({ "name": backup::SCRATCH_VOLUME, "mountPath": backup::SCRATCH_DIR }));
     }
     let mut helper = new_helper(spec, facts, ARCHIVE, &json!([REGENT_BINARY, "archive", "--kubernetes"]));
     helper["restartPolicy"] = json!("Always");
@@ -127,7 +127,7 @@ fn add_archive(spec: &mut Value, facts: &Facts, policy: &BackupPolicy) {
     insert_helper(spec, helper, access);
 }
 
-fn add_restore(spec: &mut Value, facts: &Facts, origin: &Origin) {
+fn add_restore_container(spec: &mut Value, facts: &Facts, origin: &Origin) {
     let mut access = RepoAccess::of(&origin.repo, "from");
     for mount in access.mounts.iter_mut().filter(|mount| mount["name"] == backup::VOLUME && has_volume(spec, backup::FROM_VOLUME))
     {
@@ -146,7 +146,7 @@ fn add_restore(spec: &mut Value, facts: &Facts, origin: &Origin) {
     let helper = new_helper(spec, facts, RESTORE, &json!(command));
     insert_helper(spec, with_server_resources(helper, spec, facts), access);
     if let Some(id) = &origin.snapshot {
-        snapshot::add_reset(spec, facts, id);
+        snapshot::add_reset_container(spec, facts, id);
     }
 }
 
@@ -193,7 +193,7 @@ pub(super) fn helper_mount(mut mount: Value, is_sidecar: bool) -> Option<Value> 
     }
     if is_sidecar && mount["mountPath"] == agent::STATE_DIR {
         let dir = mount["subPath"].as_str().map(|dir| format!("{dir}/")).unwrap_or_default();
-        mount["subPath"] = json!(dir + agent::SHARED_SUBDIR);
+        mount["subPath"] = json!(dir + agent::EXCHANGE_SUBDIR);
     }
     Some(mount)
 }
@@ -258,7 +258,7 @@ impl RepoAccess {
         access.key_path =
             access.mount_secret(repo.key_secret.as_ref(), &format!("{prefix}-key")).map(|dir| format!("{dir}/{KEY_FILE}"));
         if repo.is_directory() {
-            access.mounts.push(json!({ "name": backup::VOLUME, "mountPath": backup::DIRECTORY }));
+            access.mounts.push(json!({ "name": backup::VOLUME, "mountPath": backup::MOUNT_PATH }));
         }
         access
     }

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::Pod;
 use regent_core::pod_env;
 use serde_json::{Value, json};
 
-use super::agent::{AGENT, BIN_VOLUME, CHOWN, INSTALL, MKDIR, SECRET_VOLUME, STATE_MOUNT};
+use super::agent::{AGENT, BIN_VOLUME, CHOWN_CONTAINER, INSTALL, MKDIR_CONTAINER, SECRET_VOLUME, STATE_MOUNT};
 use super::facts::Facts;
 use super::sidecars::{
     COPIED_FIELDS, HELPER_SOCKET, PASSWORDS_VOLUME, REGENT_BINARY, add_env, environment, helper_mount, merge_by_key,
@@ -35,8 +35,8 @@ pub(crate) fn verifier_pod(member: &Pod, id: &str, claim: &Value) -> Result<Valu
         return Err(format!("pod {name} has no agent"));
     };
     let mounts = merge_by_key(&database["volumeMounts"], &agent["volumeMounts"], "mountPath");
-    let own = format!("data-{name}");
-    let volumes: Vec<Value> = list("volumes").into_iter().filter_map(|volume| verifier_volume(volume, &own, claim)).collect();
+    let own_pvc = format!("data-{name}");
+    let volumes: Vec<Value> = list("volumes").into_iter().filter_map(|volume| verifier_volume(volume, &own_pvc, claim)).collect();
     let has_volume = |mount: &Value| volumes.iter().any(|volume| volume["name"] == mount["name"]);
     let args = database["command"].as_array().cloned().unwrap_or_default();
     let program: Vec<Value> = args.into_iter().skip_while(|arg| arg != "--").skip(1).collect();
@@ -95,7 +95,7 @@ fn verifier_volume(volume: Value, data_claim: &str, claim: &Value) -> Option<Val
 
 /// Adds [`RESET_CONTAINER`] before the containers that prepare the agent's directory, unless that directory is on a separate
 /// volume.
-pub(super) fn add_reset(spec: &mut Value, facts: &Facts, id: &str) {
+pub(super) fn add_reset_container(spec: &mut Value, facts: &Facts, id: &str) {
     let Some(inits) = spec["initContainers"].as_array_mut() else { return };
     let Some(mut reset) = inits.iter().find(|container| container["name"] == INSTALL).cloned() else { return };
     // The install container's mount of the whole data volume.
@@ -108,7 +108,7 @@ pub(super) fn add_reset(spec: &mut Value, facts: &Facts, id: &str) {
     reset["name"] = json!(RESET_CONTAINER);
     reset["command"] = json!(["/regent", "volume", "--kubernetes", "--renews", dir, "--data", data.join("/"), id]);
     reset["volumeMounts"] = json!([mount]);
-    let preparers = [MKDIR, CHOWN, INSTALL];
+    let preparers = [MKDIR_CONTAINER, CHOWN_CONTAINER, INSTALL];
     let index = inits.iter().position(|container| preparers.iter().any(|name| container["name"] == *name));
     inits.insert(index.unwrap_or(0), reset);
 }

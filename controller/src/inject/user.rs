@@ -7,7 +7,7 @@ use super::assigned_user::PLACEHOLDER_UID;
 use super::refusal::Refusal;
 
 pub(crate) const ANNOTATION: &str = "regent.dev/agent-user";
-/// The annotation's value if the user made no choice.
+/// The annotation's value that a new `Database` gets by default.
 pub(crate) const PREFER_OWN: &str = "prefer-own";
 
 /// The agent's separate UID, which images do not use. Pods with user namespaces have no UID above [`MAX_UID`].

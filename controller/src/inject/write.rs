@@ -32,7 +32,7 @@ pub(crate) fn is_injected(spec: &PodSpec) -> bool {
 /// Refuses a pod that uses one of Regent's container or volume names.
 pub(crate) fn check_names(spec: &PodSpec) -> Result<(), Refusal> {
     let taken = |kind, name: &str| Refusal::NameTaken { what: kind, name: name.to_owned() };
-    let reserved = [agent::AGENT, agent::INSTALL, agent::MKDIR, agent::CHOWN];
+    let reserved = [agent::AGENT, agent::INSTALL, agent::MKDIR_CONTAINER, agent::CHOWN_CONTAINER];
     for container in spec.containers.iter().chain(spec.init_containers.iter().flatten()) {
         if reserved.iter().chain(&sidecars::RESERVED_CONTAINERS).any(|name| *name == container.name) {
             return Err(taken("container", &container.name));

@@ -36,7 +36,7 @@ pub(super) async fn restore(upstream: &Upstream, old: &NamespacedName, mut body:
     let at = body.remove("at").map(|at| parse_time(&at)).transpose()?;
     let found = upstream.get(Kind::Database, old).await?;
     let mut spec = restore_spec(&found, old, &new, at)?;
-    let mut keys = Vec::new();
+    let mut secret_copies = Vec::new();
     if new.namespace != old.namespace {
         // Ignore listing errors: a caller who may not list backups can set the version explicitly.
         let backups = upstream.list_all(Kind::Backup, &old.namespace).await.map(Value::Array).unwrap_or_default();
@@ -46,7 +46,7 @@ pub(super) async fn restore(upstream: &Upstream, old: &NamespacedName, mut body:
             let Some(name) = spec["from"][field].as_str() else { continue };
             let source = NamespacedName { name: route::parse_object_name(name)?, ..old.clone() };
             let name = format!("{}-from{}", new.name, if field == "secret" { "" } else { "-key" });
-            keys.push((
+            secret_copies.push((
                 NamespacedName { namespace: new.namespace.clone(), name: name.clone() },
                 upstream.get(Kind::Secret, &source).await?["data"].take(),
             ));
@@ -58,7 +58,7 @@ pub(super) async fn restore(upstream: &Upstream, old: &NamespacedName, mut body:
     }
     let (status, created) = super::create(upstream, Kind::Database, &new, spec).await?;
     // Create the Secret copies after the Database, because it owns them. Its pods wait for them.
-    for (id, data) in keys {
+    for (id, data) in secret_copies {
         copy_secret(upstream, &id, data, &created).await?;
     }
     Ok(super::with_location(super::json_reply(status, &database(created)), &new, ""))

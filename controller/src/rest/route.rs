@@ -171,7 +171,7 @@ mod tests {
             let refused = find(&Method::GET, path).expect_err(path);
             assert_eq!(refused.status().as_u16(), status, "{path}");
         }
-        assert_eq!(find(&Method::PUT, "/api/v1/databases").expect_err("no PUT").status().as_u16(), 405);
+        assert_eq!(find(&Method::PUT, "/api/v1/databases").expect_err("PUT is not allowed").status().as_u16(), 405);
     }
 
     #[test]

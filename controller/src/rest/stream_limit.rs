@@ -9,7 +9,7 @@ pub(super) type Eviction = oneshot::Receiver<()>;
 
 pub(super) struct StreamLimit {
     capacity: usize,
-    /// The holder of each stream, oldest first.
+    /// The quota key and eviction sender of each stream, oldest first.
     open_streams: Mutex<Vec<(String, oneshot::Sender<()>)>>,
 }
 

@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_secret_is_filled_and_then_left_alone() {
+    fn empty_secret_gets_certificates_that_are_not_renewed_early() {
         let ttl = Lifetimes::default();
         let stored = next(&SecretData::new(), &hosts(), &ttl, at_day(0.0)).unwrap().unwrap();
         assert!(accepts(&Material::of(&stored).unwrap().bundle, &stored, at_day(1.0)));

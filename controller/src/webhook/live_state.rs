@@ -54,7 +54,7 @@ impl<'a> LiveState<'a> {
             let Ok(set) = serde_json::from_value::<StatefulSet>(set.clone()) else { return Ok(None) };
             return Ok(preflight::find_creation_blocker(self.client, &set)
                 .await?
-                .map(|obstacle| obstacle.without_owner().to_string()));
+                .map(|blocker| blocker.without_owner().to_string()));
         }
         match cluster_name_change(self.request) {
             Some((from, to)) if self.has_running_cluster().await? && self.owns_cluster_name().await? => {
@@ -67,7 +67,7 @@ impl<'a> LiveState<'a> {
     /// Whether the StatefulSet owned its old cluster name. If another cluster had that name, a rename must be allowed.
     async fn owns_cluster_name(&self) -> Result<bool, ApiError> {
         let Ok(old) = serde_json::from_value::<StatefulSet>(self.request["oldObject"].clone()) else { return Ok(false) };
-        preflight::find_creation_blocker(self.client, &old).await.map(|obstacle| obstacle.is_none())
+        preflight::find_creation_blocker(self.client, &old).await.map(|blocker| blocker.is_none())
     }
 
     /// Whether the old StatefulSet has running members of a bootstrapped cluster. Before the bootstrap there is no data to lose.

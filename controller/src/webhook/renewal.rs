@@ -21,13 +21,13 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Where the certificate comes from.
 pub enum Source {
     /// A self-signed CA that the controller keeps in a Secret.
-    Own(Box<Own>),
+    Own(Box<SelfSignedCa>),
     /// Files that cert-manager maintains. Its CA injector updates the bundle.
     Files(PathBuf),
 }
 
 /// The controller's self-signed CA: where it is stored, and where its bundle is published.
-pub struct Own {
+pub struct SelfSignedCa {
     pub store: Store,
     /// The webhook configuration whose CA bundle to update. `None` if it is managed externally.
     pub configuration: Option<String>,
@@ -64,7 +64,7 @@ pub async fn renew(source: Source, serving: Arc<Serving>, heartbeat: Arc<Heartbe
 pub async fn refresh(source: &Source, serving: &Serving) -> anyhow::Result<()> {
     match source {
         Source::Own(own) => {
-            let Own { store, configuration, client } = &**own;
+            let SelfSignedCa { store, configuration, client } = &**own;
             let material = store.refresh(Timestamp::now()).await?;
             let bundle_result = match configuration {
                 Some(name) => trust(client.clone(), name, &material.bundle).await.map(|_| ()),

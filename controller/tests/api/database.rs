@@ -169,7 +169,7 @@ async fn new_database_is_not_ready_and_ignores_a_restore_set_at_creation() {
 }
 
 #[tokio::test]
-async fn both_spellings_of_init_scripts_give_the_same_immutable_spec() {
+async fn init_scripts_and_its_legacy_name_give_the_same_immutable_spec() {
     let Some(world) = world_with_crds().await else { return };
     for (name, field) in [("old", "firstSchema"), ("new", "initScripts")] {
         let created = create_database(&world, name, json!({ "engine": "mysql", field: "tables" })).await.unwrap();
@@ -230,8 +230,8 @@ async fn a_backup_that_is_recreated_without_status_and_uid_keeps_its_base_backup
 
     let saved = backups.get("kept").await.unwrap();
     assert_eq!(json!(saved.status)["conditions"][0]["status"], "True", "the status of an earlier release becomes Ready");
-    let release = Patch::Merge(json!({ "metadata": { "finalizers": null } }));
-    backups.patch("kept", &PatchParams::default(), &release).await.unwrap();
+    let clear_finalizers = Patch::Merge(json!({ "metadata": { "finalizers": null } }));
+    backups.patch("kept", &PatchParams::default(), &clear_finalizers).await.unwrap();
     backups.delete("kept", &Default::default()).await.unwrap();
     backups.create(&PostParams::default(), &manifest(json!(saved.annotations()))).await.unwrap();
     reconcile(&world.client, &shop, CLOSED_AGENT_PORT).await.unwrap();

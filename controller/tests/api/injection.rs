@@ -13,7 +13,7 @@ use regent_controller::inject::Options;
 use regent_controller::names;
 use regent_controller::webhook::Webhook;
 use regent_controller::webhook::certificates::Lifetimes;
-use regent_controller::webhook::renewal::{Own, Source, refresh};
+use regent_controller::webhook::renewal::{SelfSignedCa, Source, refresh};
 use regent_controller::webhook::serving::Serving;
 use regent_controller::webhook::store::Store;
 use serde_json::{Value, json};
@@ -40,7 +40,7 @@ async fn start_webhook(world: &World) -> TestWebhook {
     let api: Api<MutatingWebhookConfiguration> = Api::all(world.client.clone());
     api.create(&PostParams::default(), &webhook_configuration(world, &name, &url).await).await.unwrap();
     let store = Store::new(world.client.clone(), &world.namespace, "hook", vec![webhook_host()], Lifetimes::default());
-    let source = Source::Own(Box::new(Own { store, configuration: Some(name.clone()), client: world.client.clone() }));
+    let source = Source::Own(Box::new(SelfSignedCa { store, configuration: Some(name.clone()), client: world.client.clone() }));
     let serving = Arc::new(Serving::default());
     refresh(&source, &serving).await.unwrap();
     let service = Webhook {
@@ -288,7 +288,8 @@ async fn api_server_still_calls_the_webhook_after_a_ca_rotation() {
         overlap: std::time::Duration::from_secs(100),
     };
     let store = || Store::new(client.clone(), &world.namespace, "short", vec![webhook_host()], lifetimes);
-    let source = Source::Own(Box::new(Own { store: store(), configuration: Some(hook.name.clone()), client: client.clone() }));
+    let source =
+        Source::Own(Box::new(SelfSignedCa { store: store(), configuration: Some(hook.name.clone()), client: client.clone() }));
     refresh(&source, &hook.serving).await.unwrap();
     let mut bundles = std::collections::BTreeSet::new();
     for seconds in (0..2900).step_by(50) {

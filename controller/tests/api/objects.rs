@@ -23,13 +23,13 @@ async fn resource_versions(world: &World) -> BTreeMap<String, String> {
             for object in world.api::<$kind>().list(&ListParams::default()).await.unwrap().items {
                 let metadata = object.metadata;
                 let name = format!("{} {}", stringify!($kind), metadata.name.unwrap());
-                let kubernetes = metadata
+                let is_built_in = metadata
                     .labels
                     .is_some_and(|labels| labels.get(SLICE_MANAGER_LABEL).is_some_and(|by| by.ends_with("k8s.io")));
-                if !kubernetes && name != "ConfigMap kube-root-ca.crt" {
+                if !is_built_in && name != "ConfigMap kube-root-ca.crt" {
                     // Kubernetes writes a PodDisruptionBudget's status, so only its generation is compared.
-                    let spec = metadata.generation.filter(|_| stringify!($kind) == "PodDisruptionBudget");
-                    versions.insert(name, spec.map(|spec| spec.to_string()).or(metadata.resource_version).unwrap());
+                    let generation = metadata.generation.filter(|_| stringify!($kind) == "PodDisruptionBudget");
+                    versions.insert(name, generation.map(|n| n.to_string()).or(metadata.resource_version).unwrap());
                 }
             }
         };
@@ -268,7 +268,7 @@ async fn bootstrap_config_map_follows_volume_retention_and_the_secret_is_always_
         let record: ConfigMap = world.api().get("db-regent").await.unwrap();
         assert_eq!(record.metadata.owner_references.is_some_and(|owners| !owners.is_empty()), owned, "{when}");
         let secret: Secret = world.api().get("db-regent").await.unwrap();
-        assert_eq!(secret.metadata.owner_references, None, "the ConfigMap is recreated, but passwords are not");
+        assert_eq!(secret.metadata.owner_references, None, "the Secret must outlive the StatefulSet");
     }
 }
 

@@ -102,7 +102,7 @@ async fn pods_keep_their_permissions_until_the_rollout_replaces_them() {
         objects.retain(|object| ["services", "endpointslices"].contains(&object.as_str()));
         (objects, binding.subjects.into_iter().flatten().map(|subject| subject.name).collect::<Vec<_>>())
     };
-    let strings = |strings: &[&str]| strings.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
+    let strings = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
     assert_eq!(granted().await, (strings(&["services", "endpointslices"]), strings(&["default", "nobody"])));
     world.api::<Pod>().delete("db-0", &DeleteParams::default()).await.unwrap();
     poll_until("the pod is gone", async || world.api::<Pod>().get_opt("db-0").await.unwrap().is_none().then_some(())).await;

@@ -124,7 +124,7 @@ async fn only_authorized_callers_can_manage_databases_over_http() {
     let shop = world.api::<Database>().get("shop").await.unwrap();
     assert_eq!((status, reply["asked"].as_str()), (202, shop.annotations().get(SWITCHOVER).map(String::as_str)));
     let (status, reply) = user.call("POST", &format!("{item}/bring-back"), json!({ "to": "2026-11-21T10:00:00Z" })).await;
-    assert!(status == 202 && reply["asked"].as_str().is_some_and(|reply| reply.starts_with("2026-11-21T10:00:00Z/")), "{reply}");
+    assert!(status == 202 && reply["asked"].as_str().is_some_and(|value| value.starts_with("2026-11-21T10:00:00Z/")), "{reply}");
     let (status, reply) = user.call("POST", &format!("{item}/restore-in-place"), json!({ "to": "done" })).await;
     assert!(status == 202 && reply["requested"].as_str().is_some_and(|value| value.starts_with("done/")), "{reply}");
     for wrong in [json!({}), json!({ "to": "a/b" }), json!({ "to": "latest", "at": "now" })] {

@@ -190,7 +190,7 @@ async fn token_is_sent_only_to_agents_verified_by_the_cluster_ca() {
     let trust = Trust::from_pem(Some(&ca));
     assert!(remove(host, number, &trust, 4, ["first".to_owned()]).await.is_err());
     remove(host, number, &trust, 4, tokens()).await.unwrap();
-    assert_eq!(view(host, number, &trust).await.unwrap().members.len(), 3, "a changed token is tried, too");
+    assert_eq!(view(host, number, &trust).await.unwrap().members.len(), 3, "the second token was accepted");
     stop.cancel();
     served.await.unwrap();
 }

@@ -59,7 +59,7 @@ fn kubeconfig() -> PathBuf {
         assert!(output.status.success(), "no API server: {stderr}");
         eprintln!("the API server stays for the next run; end it with chaos/kube/down.sh --name {DEFAULT_CLUSTER}");
         let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
-        let line = stdout.lines().find_map(|line| line.strip_prefix("export KUBECONFIG=")).expect("up.sh names a kubeconfig");
+        let line = stdout.lines().find_map(|line| line.strip_prefix("export KUBECONFIG=")).expect("up.sh prints KUBECONFIG");
         PathBuf::from(line.trim_matches(['\'', '"']))
     };
     PATH.get_or_init(start).clone()
@@ -77,7 +77,7 @@ pub(crate) async fn world() -> Option<World> {
         eprintln!("SKIPPED: REGENT_LIVE=0");
         return None;
     }
-    let _already = rustls::crypto::ring::default_provider().install_default();
+    let _may_be_installed = rustls::crypto::ring::default_provider().install_default();
     let clients = Clients::new(admin_config().await).unwrap();
     let client = clients.acting.clone();
     let namespace = format!("ctl-{}-{}", std::process::id(), NEXT_ID.fetch_add(1, Ordering::Relaxed));

@@ -71,7 +71,7 @@ pub(crate) fn steps(database: &Database, observed: &ObservedState, now: Timestam
     }));
     let cutoff = cutoff_while_stopped(database, observed, now);
     let expired = observed.records.iter().filter(|record| taken_at(record).zip(cutoff).is_some_and(|(at, cutoff)| at < cutoff));
-    let mark = |backup: &String| {
+    let annotate_step = |backup: &String| {
         Some(Step::Annotate {
             backup: backup.clone(),
             annotations: [(CLUSTER_ID.to_owned(), existing.cluster_id.clone()?)].into(),
@@ -80,7 +80,7 @@ pub(crate) fn steps(database: &Database, observed: &ObservedState, now: Timestam
     changed
         .into_iter()
         .map(Step::ScheduleDisposal)
-        .chain(existing.unannotated_snapshots.iter().filter_map(mark))
+        .chain(existing.unannotated_snapshots.iter().filter_map(annotate_step))
         .chain(expired.map(|record| Step::Forget(record.name_any())))
         .collect()
 }
@@ -103,8 +103,8 @@ pub(crate) fn trim_recovery_window(
     window: Recovery,
     now: Timestamp,
 ) -> Option<Recovery> {
-    let is_passed = |cutoff: &Timestamp| window.earliest.parse::<Timestamp>().is_ok_and(|earliest| earliest < *cutoff);
-    let Some(cutoff) = cutoff_while_stopped(database, observed, now).filter(is_passed) else { return Some(window) };
+    let trims_window = |cutoff: &Timestamp| window.earliest.parse::<Timestamp>().is_ok_and(|earliest| earliest < *cutoff);
+    let Some(cutoff) = cutoff_while_stopped(database, observed, now).filter(trims_window) else { return Some(window) };
     let earliest = observed.records.iter().filter_map(taken_at).filter(|at| *at >= cutoff).min()?;
     Some(Recovery { earliest: earliest.to_string(), ..window })
 }
@@ -186,8 +186,8 @@ mod tests {
         serde_json::from_value(json!({ "metadata": { "name": "shop", "uid": uid }, "spec": spec })).unwrap()
     }
 
-    /// The Database `first` has a 90-day CronJob for the cluster `a`. `running` is the cluster ID that is reported now.
-    fn with_cron_job(running: Option<&str>) -> ObservedState {
+    /// The Database `first` has a 90-day CronJob for the cluster `a`. `reported_id` is the current cluster ID.
+    fn with_cron_job(reported_id: Option<&str>) -> ObservedState {
         let observed = |jobs, id: Option<&str>| {
             let desired = id.map(|_| ("s3://b/prod".to_owned(), json!({ "containers": [{ "name": "dispose" }] })));
             ObservedState {
@@ -202,11 +202,11 @@ mod tests {
         };
         let first = steps(&database("first", Some("90d")), &observed(Vec::new(), Some("a")), NOW);
         let [Step::ScheduleDisposal(job)] = &first[..] else { panic!("{first:?}") };
-        observed(vec![serde_json::from_value(job.body.clone()).unwrap()], running)
+        observed(vec![serde_json::from_value(job.body.clone()).unwrap()], reported_id)
     }
 
     #[test]
-    fn cron_job_follows_dispose_after_even_while_the_database_is_stopped() {
+    fn cron_job_tracks_dispose_after_changes_even_while_the_database_is_stopped() {
         for observed in [Some("a"), None].map(with_cron_job) {
             let with = |deadline| steps(&database("first", deadline), &observed, NOW);
             assert_eq!(with(Some("90d")), []);
@@ -217,8 +217,8 @@ mod tests {
 
     #[test]
     fn recreated_database_manages_only_the_cron_jobs_of_its_own_cluster() {
-        let ended = [Some("a"), Some("b"), None].map(|id| steps(&database("second", None), &with_cron_job(id), NOW).len());
-        assert_eq!(ended, [1, 0, 0]);
+        let deleted_jobs = [Some("a"), Some("b"), None].map(|id| steps(&database("second", None), &with_cron_job(id), NOW).len());
+        assert_eq!(deleted_jobs, [1, 0, 0]);
     }
 
     #[test]

@@ -141,8 +141,8 @@ pub(crate) fn max_requeue_delay(observed: &ObservedState) -> Duration {
 /// The pod to snapshot. It must have all writes acknowledged before the request, so this picks the replica with the least lag, in
 /// whole seconds.
 fn snapshot_pod(view: &View) -> Option<&str> {
-    let seconds = |member: &Member| member.lag_ms.unwrap_or(0) / 1000;
-    let best = healthy_replicas(view).max_by_key(|member| (Reverse(seconds(member)), &member.name));
+    let lag_s = |member: &Member| member.lag_ms.unwrap_or(0) / 1000;
+    let best = healthy_replicas(view).max_by_key(|member| (Reverse(lag_s(member)), &member.name));
     best.map(|member| member.name.as_str()).or_else(|| backup_pod(view))
 }
 
@@ -250,14 +250,14 @@ impl PendingSnapshot {
             Err(reason) => return report(if before.state.is_empty() { "Waiting" } else { &before.state }, reason),
         };
         let Some(taken_at) = &volume.cut else {
-            let late = now.duration_since(volume.made) > START_TIMEOUT;
-            if late && volume.error.is_empty() {
+            let timed_out = now.duration_since(volume.made) > START_TIMEOUT;
+            if timed_out && volume.error.is_empty() {
                 return report(
                     "Failed",
                     &format!("the storage did not start the snapshot: see kubectl describe volumesnapshot {name}"),
                 );
             }
-            return report(if late { "Failed" } else { "Making" }, &volume.error);
+            return report(if timed_out { "Failed" } else { "Making" }, &volume.error);
         };
         if before.at.is_empty() {
             let state =

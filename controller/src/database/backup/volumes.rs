@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::database::kind::Database;
 use crate::database::template::claim_spec;
-use crate::inject::{FROM_VOLUME, REPOSITORY_VOLUME, SCRATCH};
+use crate::inject::{FROM_VOLUME, REPOSITORY_VOLUME, SCRATCH_VOLUME};
 
 /// A volume that is created and deleted with each member's pod.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -30,7 +30,7 @@ pub(crate) fn pod_volumes(database: &Database, source_claim: Option<&String>) ->
         claims.filter_map(|(name, claim)| Some(json!({ "name": name, "persistentVolumeClaim": { "claimName": claim? } })));
     let scratch = database.backup_config().and_then(|backup| backup.scratch.as_ref()).map(|scratch| {
         let spec = claim_spec(&scratch.storage, scratch.storage_class.as_ref().or(database.spec.storage_class.as_ref()));
-        json!({ "name": SCRATCH, "ephemeral": { "volumeClaimTemplate": { "spec": spec } } })
+        json!({ "name": SCRATCH_VOLUME, "ephemeral": { "volumeClaimTemplate": { "spec": spec } } })
     });
     claims.chain(scratch).collect()
 }

@@ -22,10 +22,10 @@ use crate::names;
 
 /// Snapshots handled per reconcile, because each costs several API calls. The oldest come first, but those already taken come
 /// last: saving or verifying them may take hours.
-const MAX_PENDING: usize = 4;
+const MAX_PENDING_SNAPSHOTS: usize = 4;
 const JOB_LABEL: &str = "batch.kubernetes.io/job-name";
 /// The exit code with which `regent` reports a failure. Other codes, as after a kill, do not prove that the snapshot is bad.
-const FAILURE_EXIT: i32 = 1;
+const FAILURE_EXIT_CODE: i32 = 1;
 
 impl Observer<'_> {
     /// Removes all snapshots from `records`. Returns this database's unfinished ones and its scheduled ones. Read errors are
@@ -42,7 +42,7 @@ impl Observer<'_> {
         let scheduled = all.iter().filter(is_scheduled).cloned().collect();
         all.retain(|record| !is_finished(record));
         all.sort_by_key(|record| !record.state().at.is_empty());
-        all.truncate(MAX_PENDING);
+        all.truncate(MAX_PENDING_SNAPSHOTS);
         let mut pending = Vec::new();
         for backup in all {
             let volume = self.get_snapshot(&self.namespace, &backup).await.map(|found| found.map(|(info, _)| info));
@@ -91,7 +91,7 @@ impl Observer<'_> {
     ) -> Result<Result<ResolvedOrigin, String>, ApiError> {
         if namespace != self.namespace {
             let groups = call("list the API groups", self.client.list_api_groups()).await?;
-            if let Err(reason) = from_snapshot::check_data_owner(self.database, namespace, &backup.spec.database, &groups) {
+            if let Err(reason) = from_snapshot::check_file_ownership(self.database, namespace, &backup.spec.database, &groups) {
                 return Ok(Err(reason));
             }
         }
@@ -154,7 +154,7 @@ fn exit_message(pods: &[Pod]) -> Option<String> {
         statuses.flat_map(|status| status.init_container_statuses.iter().chain(&status.container_statuses).flatten());
     let ended = containers
         .filter_map(|container| container.state.as_ref()?.terminated.as_ref())
-        .filter(|end| end.exit_code == FAILURE_EXIT);
+        .filter(|end| end.exit_code == FAILURE_EXIT_CODE);
     let last = ended.max_by_key(|end| end.finished_at.clone())?;
     let line = last.message.as_deref()?.lines().rfind(|line| !line.trim().is_empty())?;
     Some(line.trim().to_owned())

@@ -122,13 +122,13 @@ fn container(database: &Database, proxy: &ProxySpec, image: &str, is_ipv6: bool)
 fn arguments(database: &Database, proxy: &ProxySpec, is_ipv6: bool) -> Vec<String> {
     let (cluster, service) = (plan::name(database), name(database));
     let namespace = database.metadata.namespace.as_deref().unwrap_or_default();
-    let any = if is_ipv6 { "[::]" } else { "0.0.0.0" };
+    let any_address = if is_ipv6 { "[::]" } else { "0.0.0.0" };
     // Always list three agents, whatever the member count: the proxy learns the others from the first that answers.
     let agents = [0, 1, 2].map(|ordinal| format!("{cluster}-{ordinal}.{cluster}-peers.{namespace}.svc:{}", names::API_PORT));
     let hosts = ["", ".svc", ".svc.cluster.local"].map(|suffix| format!("{service}.{namespace}{suffix}"));
     let mut arguments = vec![
-        format!("--listen={any}:{}", database.spec.engine.port()),
-        format!("--status-listen={any}:{STATUS_PORT}"),
+        format!("--listen={any_address}:{}", database.spec.engine.port()),
+        format!("--status-listen={any_address}:{STATUS_PORT}"),
         format!("--agent={}", agents.join(",")),
         format!("--cacert={CREDENTIALS_DIR}/{CA_CERT}"),
         format!("--token-file={CREDENTIALS_DIR}/{PROXY_TOKEN}"),

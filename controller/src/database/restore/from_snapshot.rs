@@ -82,7 +82,7 @@ pub(crate) fn resolve(
 
 /// Refuses a snapshot of the database `source` in `namespace` if the pods of `new` could not use its data. OpenShift, detected by
 /// its API `groups`, assigns each namespace its own user.
-pub(crate) fn check_data_owner(new: &Database, namespace: &str, source: &str, groups: &APIGroupList) -> Result<(), String> {
+pub(crate) fn check_file_ownership(new: &Database, namespace: &str, source: &str, groups: &APIGroupList) -> Result<(), String> {
     let is_openshift = groups.groups.iter().any(|group| group.name == "security.openshift.io");
     if !is_openshift || new.spec.engine != Engine::Postgres {
         return Ok(());
@@ -178,7 +178,7 @@ mod tests {
             |name: &str| serde_json::from_value::<APIGroupList>(json!({ "groups": [{ "name": name, "versions": [] }] })).unwrap();
         let is_refused = |engine: &str, group: &str| {
             let new = Database::new("copy", serde_json::from_value(json!({ "engine": engine })).unwrap());
-            check_data_owner(&new, "prod", "shop", &groups(group))
+            check_file_ownership(&new, "prod", "shop", &groups(group))
                 .is_err_and(|error| error.contains("{database: shop, namespace: prod}"))
         };
         assert!(is_refused("postgres", "security.openshift.io"));
@@ -203,17 +203,17 @@ mod tests {
             assert!(resolve(&new, &from(early), &backup, Some(&volume), None).is_err_and(|error| error.contains("later")));
         }
         assert!(resolve(&new, &Origin::default(), &backup, None, None).is_err_and(|error| error.contains("not ready yet")));
-        let mut noon = resolve(&new, &from("2026-01-01T12:30:00Z"), &backup, Some(&volume), None).unwrap();
+        let mut origin = resolve(&new, &from("2026-01-01T12:30:00Z"), &backup, Some(&volume), None).unwrap();
         let archive = SourceLocation {
             store: "s3://b/prod/shop?at=2026-01-01T12:30:00Z".to_owned(),
             secret: Some("keys".to_owned()),
             ..SourceLocation::default()
         };
-        add_archive(&mut noon, ResolvedOrigin { place: archive, ..ResolvedOrigin::default() });
-        assert_eq!(noon.place.store, "snapshot:b+s3://b/prod/shop?at=2026-01-01T12:30:00Z");
-        let claim: PersistentVolumeClaim = serde_json::from_value(first_member_claim(&new, &noon, "noon").body).unwrap();
+        add_archive(&mut origin, ResolvedOrigin { place: archive, ..ResolvedOrigin::default() });
+        assert_eq!(origin.place.store, "snapshot:b+s3://b/prod/shop?at=2026-01-01T12:30:00Z");
+        let claim: PersistentVolumeClaim = serde_json::from_value(first_member_claim(&new, &origin, "noon").body).unwrap();
         let recorded = recorded_origin(&new, std::slice::from_ref(&claim)).unwrap();
-        assert_eq!((&recorded.place, recorded.storage.as_str()), (&noon.place, "13Gi"));
+        assert_eq!((&recorded.place, recorded.storage.as_str()), (&origin.place, "13Gi"));
         new.metadata.uid = Some("another of this name".to_owned());
         assert_eq!(recorded_origin(&new, &[claim]), None);
     }

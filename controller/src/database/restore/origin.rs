@@ -93,7 +93,7 @@ pub fn resolve(
     };
     // During an upgrade, use the previous version: the new one may be running only on a canary replica.
     let version = status.upgrade.map_or(status.version, |upgrade| upgrade.from);
-    let in_history = |source: &&Backup| backup.is_none() || source.state().founding == history_id;
+    let in_history = |other: &&Backup| backup.is_none() || other.state().founding == history_id;
     let backups = backups.iter().filter(|backup| backup.spec.database == name).filter(in_history);
     let version = version_of(source.spec.engine, version, backups, at);
     Ok(ResolvedOrigin { place: location, version, storage: status.storage, ..ResolvedOrigin::default() })
@@ -117,7 +117,7 @@ pub fn version_of<'b>(engine: Engine, tag: String, backups: impl Iterator<Item =
         Some(((state.founding.is_empty(), time), Version::of(&state.version)?))
     });
     let newest =
-        versions.filter(|((is_current, time), _)| at.map_or(*is_current, |at| *time <= at)).max_by_key(|(time, _)| *time);
+        versions.filter(|((is_current, time), _)| at.map_or(*is_current, |at| *time <= at)).max_by_key(|(rank, _)| *rank);
     tag_for_data(engine, tag, newest.map(|(_, data)| data))
 }
 
@@ -169,9 +169,9 @@ mod tests {
             ..DatabaseStatus::default()
         });
         assert!(resolve(&new, &from("now"), &shop, None, &[]).is_err_and(|error| error.contains("is not a valid time")));
-        let noon = resolve(&new, &from("2026-11-21T11:00:00+01:00"), &shop, None, &[]).unwrap();
-        assert_eq!(noon.place.store, "s3://b/p/prod/shop?at=2026-11-21T10:00:00Z");
-        assert_eq!((noon.place.secret.as_deref(), noon.version.as_str(), noon.storage.as_str()), (Some("keys"), "8.4", "13Gi"));
+        let pitr = resolve(&new, &from("2026-11-21T11:00:00+01:00"), &shop, None, &[]).unwrap();
+        assert_eq!(pitr.place.store, "s3://b/p/prod/shop?at=2026-11-21T10:00:00Z");
+        assert_eq!((pitr.place.secret.as_deref(), pitr.version.as_str(), pitr.storage.as_str()), (Some("keys"), "8.4", "13Gi"));
         let mut backup = Backup::new("nightly", BackupSpec { database: "shop".to_owned(), ..BackupSpec::default() });
         let by_backup = Origin { backup: Some("nightly".to_owned()), ..Origin::default() };
         assert!(resolve(&new, &by_backup, &shop, Some(&backup), &[]).is_err_and(|error| error.contains("not ready yet")));

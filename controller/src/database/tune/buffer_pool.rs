@@ -36,9 +36,9 @@ pub(super) fn aligned_settings(budget: u64, settings: &BTreeMap<String, String>)
     // Below 1 GiB MySQL uses one instance. It shrinks chunks that do not fit.
     let unit = if budget < GIB { chunk } else { chunk.saturating_mul(instances) };
     let unit = if unit > budget { MIB } else { unit };
-    let mut exact = vec![(SIZE_PARAM, budget / unit * unit)];
-    exact.extend(user_setting(INSTANCES_PARAM).is_none().then_some((INSTANCES_PARAM, instances)));
-    exact
+    let mut aligned = vec![(SIZE_PARAM, budget / unit * unit)];
+    aligned.extend(user_setting(INSTANCES_PARAM).is_none().then_some((INSTANCES_PARAM, instances)));
+    aligned
 }
 
 /// A positive number in MySQL's notation: `8`, `256M`.

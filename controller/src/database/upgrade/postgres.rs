@@ -103,7 +103,7 @@ pub(in crate::database) fn plan_rollout(database: &Database, observed: &Observed
             ..RolloutPlan::hold_version(set.version.clone(), ("UpgradeWaits", message))
         };
     }
-    let report = recorded.filter(|recorded| has_old_image && same_major(database, &recorded.to, &wanted)).map(|recorded| {
+    let upgrade = recorded.filter(|recorded| has_old_image && same_major(database, &recorded.to, &wanted)).map(|recorded| {
         let (name, Upgrade { from, to, .. }) = (name(database), &recorded);
         let [done, undo] = ["done", "undo"].map(|action| restore::next_annotation(database, action));
         let says = format!(
@@ -113,7 +113,7 @@ pub(in crate::database) fn plan_rollout(database: &Database, observed: &Observed
         );
         Upgrade { says, failed: String::new(), ..recorded }
     });
-    RolloutPlan { upgrade: report, ..RolloutPlan::rolling(wanted) }
+    RolloutPlan { upgrade, ..RolloutPlan::rolling(wanted) }
 }
 
 /// Whether `pod` is the primary and no pod has a problem.

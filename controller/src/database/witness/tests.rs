@@ -12,48 +12,48 @@ fn witness_set_json(database: &Database) -> Value {
 /// Two members and a witness, all healthy.
 fn healthy_with_witness() -> (Database, ObservedState) {
     let shop = database(json!({ "engine": "postgres", "members": 2, "witness": {} }));
-    let mut seen = healthy_state(&shop);
+    let mut observed = healthy_state(&shop);
     let witness = json!({ "id": 3, "name": "shop-witness-0", "server": "witness" });
-    seen.view.as_mut().unwrap().members[2] = serde_json::from_value(witness).unwrap();
+    observed.view.as_mut().unwrap().members[2] = serde_json::from_value(witness).unwrap();
     let found = ObservedWitness::of(&serde_json::from_value(witness_set_json(&shop)).unwrap(), None);
-    seen.witness = Some(ObservedWitness { rolled_out: true, ..found });
-    (shop, seen)
+    observed.witness = Some(ObservedWitness { rolled_out: true, ..found });
+    (shop, observed)
 }
 
 #[test]
 fn unreachable_witness_blocks_rollouts_and_drains() {
-    let (shop, mut seen) = healthy_with_witness();
-    let verdicts = |seen: &ObservedState| {
+    let (shop, mut observed) = healthy_with_witness();
+    let verdicts = |observed: &ObservedState| {
         let (partition, drains) =
-            (rollout::partition(&shop, seen, "new/pods", NOW), seen.view.as_ref().unwrap().evictable("shop", 0, 2));
-        format!("{} {partition} {drains}", condition_summary(&planner::plan(&shop, seen, NOW), "Redundant"))
+            (rollout::partition(&shop, observed, "new/pods", NOW), observed.view.as_ref().unwrap().evictable("shop", 0, 2));
+        format!("{} {partition} {drains}", condition_summary(&planner::plan(&shop, observed, NOW), "Redundant"))
     };
-    assert_eq!(verdicts(&seen), "True AsWanted 1 1");
-    seen.view.as_mut().unwrap().members[2].why_not = regent_core::Reason::MemberUnreachable.tag("silent");
-    assert_eq!(verdicts(&seen), "False WitnessMissing 2 0");
+    assert_eq!(verdicts(&observed), "True AsWanted 1 1");
+    observed.view.as_mut().unwrap().members[2].why_not = regent_core::Reason::MemberUnreachable.tag("silent");
+    assert_eq!(verdicts(&observed), "False WitnessMissing 2 0");
 }
 
 #[test]
 fn witness_restarts_only_while_both_members_are_updated_and_synced() {
-    let (mut shop, mut seen) = healthy_with_witness();
-    assert_eq!(plan(&shop, &seen, false), (None, Ok(())));
+    let (mut shop, mut observed) = healthy_with_witness();
+    assert_eq!(plan(&shop, &observed, false), (None, Ok(())));
     shop.spec.witness.as_mut().unwrap().node_selector.insert("size".to_owned(), "small".to_owned());
-    assert!(matches!(plan(&shop, &seen, false).0, Some(Step::Apply(_))));
-    assert_eq!(plan(&shop, &seen, true).0, None);
-    seen.view.as_mut().unwrap().members[1].state.clear();
-    assert_eq!(plan(&shop, &seen, false).0, None);
-    seen.view = None;
-    assert_eq!(plan(&shop, &seen, false).0, None);
+    assert!(matches!(plan(&shop, &observed, false).0, Some(Step::Apply(_))));
+    assert_eq!(plan(&shop, &observed, true).0, None);
+    observed.view.as_mut().unwrap().members[1].state.clear();
+    assert_eq!(plan(&shop, &observed, false).0, None);
+    observed.view = None;
+    assert_eq!(plan(&shop, &observed, false).0, None);
 }
 
 #[test]
 fn a_removed_witness_runs_until_the_third_member_has_caught_up() {
-    let (mut shop, mut seen) = healthy_with_witness();
+    let (mut shop, mut observed) = healthy_with_witness();
     (shop.spec.witness, shop.spec.members) = (None, 3);
-    assert_eq!(plan(&shop, &seen, false).0, None);
+    assert_eq!(plan(&shop, &observed, false).0, None);
     let third = Member { id: 4, name: "shop-2".to_owned(), state: "streaming".to_owned(), ..Member::default() };
-    seen.view.as_mut().unwrap().members.push(third);
-    assert_eq!(plan(&shop, &seen, false).0, Some(Step::Scale { set: "shop-witness".to_owned(), replicas: 0 }));
+    observed.view.as_mut().unwrap().members.push(third);
+    assert_eq!(plan(&shop, &observed, false).0, Some(Step::Scale { set: "shop-witness".to_owned(), replicas: 0 }));
 }
 
 #[test]

@@ -133,10 +133,9 @@ fn cluster_bootstraps_from_a_snapshot_volume() {
 #[test]
 fn snapshot_verification_pod_has_no_other_data_and_no_api_token() {
     let mut before = mysql_pod();
-    for (name, volume) in
+    for (name, mut volume) in
         [("more", json!({ "persistentVolumeClaim": { "claimName": "more" } })), ("tmp", json!({ "emptyDir": {} }))]
     {
-        let mut volume = volume;
         volume["name"] = json!(name);
         before["spec"]["volumes"].as_array_mut().unwrap().push(volume);
         let mounts = before["spec"]["containers"][0]["volumeMounts"].as_array_mut().unwrap();

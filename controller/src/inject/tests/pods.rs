@@ -243,18 +243,18 @@ fn raft_log_is_on_its_own_volume_or_on_the_data_volume() {
 /// The database server must not be able to change the agent's Raft state.
 #[test]
 fn agent_dir_is_masked_wherever_the_whole_volume_is_mounted() {
-    let hidden = |pod: &Value| {
+    let masked_paths = |pod: &Value| {
         let mounts = database(&injected(pod))["volumeMounts"].as_array().unwrap().clone();
         let masks = mounts.into_iter().filter(|mount| mount["name"] == "regent-bin" && mount["mountPath"] != "/regent-bin");
         masks.map(|mount| (mount["mountPath"].as_str().unwrap().to_owned(), mount["readOnly"] == true)).collect::<Vec<_>>()
     };
     let mut before = mysql_pod();
     let mount = before["spec"]["containers"][0]["volumeMounts"][0]["mountPath"].as_str().unwrap().to_owned();
-    assert_eq!(hidden(&before), [(format!("{mount}/regent-agent"), true)]);
+    assert_eq!(masked_paths(&before), [(format!("{mount}/regent-agent"), true)]);
     let mounts = before["spec"]["containers"][0]["volumeMounts"].as_array_mut().unwrap();
     mounts.push(json!({ "name": "data", "mountPath": "/all/" }));
     mounts.push(json!({ "name": "data", "mountPath": "/part", "subPath": "part" }));
-    assert_eq!(hidden(&before), [(format!("{mount}/regent-agent"), true), ("/all/regent-agent".to_owned(), true)]);
+    assert_eq!(masked_paths(&before), [(format!("{mount}/regent-agent"), true), ("/all/regent-agent".to_owned(), true)]);
     let mut with_tar = before.clone();
     let tar = json!({ "name": "tar", "image": "tar:1", "securityContext": { "runAsUser": 999 },
         "volumeMounts": [{ "name": "data", "mountPath": "/all" }] });
@@ -265,7 +265,7 @@ fn agent_dir_is_masked_wherever_the_whole_volume_is_mounted() {
     assert!(injection.warnings.iter().any(|text| text.contains("'tar' runs as the database's user")), "{:?}", injection.warnings);
     let raft = json!({ "name": "regent-raft", "persistentVolumeClaim": { "claimName": "raft-db-0" } });
     before["spec"]["volumes"].as_array_mut().unwrap().push(raft);
-    assert!(hidden(&before).is_empty(), "the path is elsewhere");
+    assert!(masked_paths(&before).is_empty(), "the agent's directory is on the Raft volume");
 }
 
 #[test]
@@ -300,7 +300,7 @@ fn shared_process_namespace_causes_a_warning() {
 }
 
 #[test]
-fn install_checks_for_an_existing_database_unless_told_to_leave_it() {
+fn install_container_checks_for_existing_data_unless_the_annotation_is_leave() {
     let install = |pod: &Value| injected(pod)["spec"]["initContainers"][0].clone();
     let mut pod = mysql_pod();
     pod["spec"]["containers"][0]["volumeMounts"][0]["subPath"] = json!("mysql");

@@ -103,13 +103,13 @@ fn only_stateful_set_pods_and_orphans_count_as_unmanaged_databases() {
     pod["metadata"]["ownerReferences"][0]["kind"] = json!("Job");
     assert!(!is_unmanaged(&pod));
     pod["metadata"].as_object_mut().unwrap().remove("ownerReferences");
-    assert!(is_unmanaged(&pod), "orphaned");
+    assert!(is_unmanaged(&pod), "an orphaned pod counts as unmanaged");
 }
 
 #[test]
 fn data_mount_with_sub_path_expr_causes_a_warning() {
-    let mut hidden = stateful_set();
-    hidden["spec"]["template"]["spec"]["containers"][0]["volumeMounts"][0]["subPathExpr"] = json!("$(POD_NAME)");
-    let warning = review("CREATE", &hidden).review["response"]["warnings"][0].clone();
+    let mut set = stateful_set();
+    set["spec"]["template"]["spec"]["containers"][0]["volumeMounts"][0]["subPathExpr"] = json!("$(POD_NAME)");
+    let warning = review("CREATE", &set).review["response"]["warnings"][0].clone();
     assert!(warning.as_str().is_some_and(|text| text.contains("subPathExpr")), "{warning}");
 }

@@ -60,7 +60,7 @@ fn pod_templates_own_variables_and_entrypoint_are_still_expanded() {
 }
 
 #[test]
-fn helpers_get_neither_bootstrap_passwords_nor_notification_keys() {
+fn helper_containers_get_neither_bootstrap_passwords_nor_notification_keys() {
     let all = containers(&pod_with_text(""));
     let holders =
         |text: &str| all.iter().filter(|one| one.to_string().contains(text)).map(|one| &one["name"]).collect::<Vec<_>>();

@@ -2,13 +2,13 @@
 
 use super::*;
 
-fn with_user(user: &str) -> Value {
+fn pod_with_agent_user(user: &str) -> Value {
     let mut pod = mysql_pod();
     pod["metadata"]["annotations"] = json!({ "regent.dev/agent-user": user });
     pod
 }
 
-fn init_users(pod: &Value) -> Vec<(&str, i64)> {
+fn init_uids(pod: &Value) -> Vec<(&str, i64)> {
     let containers = pod["spec"]["initContainers"].as_array().unwrap().iter();
     let user = |container: &Value| container["securityContext"]["runAsUser"].as_i64().unwrap();
     containers.map(|container| (container["name"].as_str().unwrap(), user(container))).collect()
@@ -21,8 +21,8 @@ fn command<'p>(pod: &'p Value, name: &str) -> Vec<&'p str> {
 
 #[test]
 fn separate_agent_user_takes_ownership_of_its_dir_before_starting() {
-    let after = injected(&with_user("own"));
-    assert_eq!(init_users(&after), [("regent-install", 999), ("regent-home", 64_008), ("regent-agent", 64_008)]);
+    let after = injected(&pod_with_agent_user("own"));
+    assert_eq!(init_uids(&after), [("regent-install", 999), ("regent-home", 64_008), ("regent-agent", 64_008)]);
     assert!(command(&after, "regent-install").windows(2).any(|words| words == ["/state/regent-agent", "--share"]));
     assert_eq!(command(&after, "regent-home"), ["/regent", "folder", "/state/regent-agent"]);
     let chown = &after["spec"]["initContainers"][1];
@@ -44,7 +44,7 @@ fn agent_dir_is_chowned_before_sidecars_unless_a_later_container_needs_it_unchan
         let containers = after["spec"]["initContainers"].as_array().unwrap().iter();
         containers.map(|container| container["name"].as_str().unwrap().to_owned()).collect()
     };
-    let mut before = with_user("own");
+    let mut before = pod_with_agent_user("own");
     before["spec"]["initContainers"] = json!([
         { "name": "files", "image": "files:1", "restartPolicy": "Always", "volumeMounts": all },
         { "name": "wait", "image": "busybox:1" },
@@ -65,7 +65,7 @@ fn agent_dir_is_chowned_before_sidecars_unless_a_later_container_needs_it_unchan
 /// The agent's directory in a snapshot belongs to another cluster.
 #[test]
 fn agent_dir_of_a_snapshot_is_moved_aside_before_it_is_masked() {
-    let mut before = with_user("own");
+    let mut before = pod_with_agent_user("own");
     before["metadata"]["annotations"]["regent.dev/from"] = json!("snapshot:0a-1b");
     let all = json!([{ "name": "data", "mountPath": "/all" }]);
     before["spec"]["initContainers"] =
@@ -79,7 +79,7 @@ fn agent_dir_of_a_snapshot_is_moved_aside_before_it_is_masked() {
 /// At its next start, the adopt container has no access to the agent's directory.
 #[test]
 fn adopt_container_mounts_the_agents_shared_subdirectory_separately() {
-    let mut before = with_user("own");
+    let mut before = pod_with_agent_user("own");
     before["metadata"]["annotations"]["regent.dev/existing-data"] = json!("adopt");
     let after = injected(&before);
     let mut inits = after["spec"]["initContainers"].as_array().unwrap().iter();
@@ -91,27 +91,27 @@ fn adopt_container_mounts_the_agents_shared_subdirectory_separately() {
 
 #[test]
 fn prefer_own_user_mode_falls_back_to_group_access_to_the_agent_dir() {
-    let after = injected(&with_user("prefer-own"));
-    assert_eq!(init_users(&after), init_users(&injected(&with_user("own"))));
+    let after = injected(&pod_with_agent_user("prefer-own"));
+    assert_eq!(init_uids(&after), init_uids(&injected(&pod_with_agent_user("own"))));
     assert_eq!(command(&after, "regent-home"), ["/regent", "folder", "--or-group", "/state/regent-agent"]);
 }
 
 #[test]
 fn reverting_to_the_database_user_first_shares_the_agent_dir_as_its_owner() {
-    let after = injected(&with_user("database"));
-    assert_eq!(init_users(&after), [("regent-home", 64_008), ("regent-install", 999), ("regent-agent", 999)]);
+    let after = injected(&pod_with_agent_user("database"));
+    assert_eq!(init_uids(&after), [("regent-home", 64_008), ("regent-install", 999), ("regent-agent", 999)]);
     assert_eq!(command(&after, "regent-home"), ["/regent", "folder", "--share", "/state/regent-agent"]);
     assert!(command(&after, "regent-install").windows(2).any(|words| words == ["/state/regent-agent", "--take"]));
     assert!(env(agent(&after), "REGENT_SUPERVISOR_USER").is_null());
     // Undoing an adoption also reverts to the database's user: the original server must find its data and nothing else.
-    let mut returns = with_user("own");
-    returns["metadata"]["annotations"]["regent.dev/existing-data"] = json!("return");
-    assert_eq!(init_users(&injected(&returns)), [("regent-home", 64_008), ("regent-install", 999), ("regent-return", 999)]);
+    let mut undo_adoption = pod_with_agent_user("own");
+    undo_adoption["metadata"]["annotations"]["regent.dev/existing-data"] = json!("return");
+    assert_eq!(init_uids(&injected(&undo_adoption)), [("regent-home", 64_008), ("regent-install", 999), ("regent-return", 999)]);
 }
 
 #[test]
 fn agent_dir_is_chowned_after_the_restore_and_before_the_archiver() {
-    let mut before = with_user("own");
+    let mut before = pod_with_agent_user("own");
     before["metadata"]["annotations"]["regent.dev/backup-store"] = json!("s3://b/p");
     before["metadata"]["annotations"]["regent.dev/from"] = json!("s3://b/p/shop");
     let after = injected(&before);
@@ -121,17 +121,17 @@ fn agent_dir_is_chowned_after_the_restore_and_before_the_archiver() {
 
 #[test]
 fn separate_raft_volume_needs_only_group_access() {
-    let mut before = with_user("own");
+    let mut before = pod_with_agent_user("own");
     let raft = json!({ "name": "regent-raft", "persistentVolumeClaim": { "claimName": "raft-db-0" } });
     before["spec"]["volumes"].as_array_mut().unwrap().push(raft);
     let after = injected(&before);
-    assert_eq!(init_users(&after), [("regent-install", 999), ("regent-agent", 64_008)]);
+    assert_eq!(init_uids(&after), [("regent-install", 999), ("regent-agent", 64_008)]);
     assert!(command(&after, "regent-install").windows(2).any(|words| words == ["/state", "--share"]));
 }
 
 #[test]
 fn agent_uid_is_unique_in_the_pod() {
-    let mut before = with_user("own");
+    let mut before = pod_with_agent_user("own");
     before["spec"]["containers"]
         .as_array_mut()
         .unwrap()
@@ -139,12 +139,12 @@ fn agent_uid_is_unique_in_the_pod() {
     let refused = refusal(&before).to_string();
     assert!(refused.contains("'tool'") && refused.contains("runAsUser"), "{refused}");
     // OpenShift assigns each namespace a range of UIDs, so the agent takes the one after the database's.
-    let mut before = with_user("own");
+    let mut before = pod_with_agent_user("own");
     before["spec"]["securityContext"] = json!({ "runAsUser": 1_000_650_000 });
     assert_eq!(agent(&injected(&before))["securityContext"]["runAsUser"], 1_000_650_001);
     // A template that has no assigned UID yet is only validated, so the agent gets no UID either.
     let mut options = options();
     options.assigns_users = true;
-    let unassigned = apply(&with_user("own"), &inject(&with_user("own"), KNOWN, &options).unwrap());
+    let unassigned = apply(&pod_with_agent_user("own"), &inject(&pod_with_agent_user("own"), KNOWN, &options).unwrap());
     assert!(agent(&unassigned)["securityContext"]["runAsUser"].is_null());
 }

@@ -87,17 +87,17 @@ impl Oidc {
         Ok((url.into(), LoginAttempt { state, nonce, verifier }))
     }
 
-    pub(super) async fn finish(&self, flow: &LoginAttempt, code: &str, state: &str) -> Result<Login, Problem> {
-        if state != flow.state {
+    pub(super) async fn finish(&self, attempt: &LoginAttempt, code: &str, state: &str) -> Result<Login, Problem> {
+        if state != attempt.state {
             return Err(refused("the reply belongs to another login attempt"));
         }
         let grant = [
             ("grant_type", "authorization_code"),
             ("code", code),
             ("redirect_uri", &self.redirect_url),
-            ("code_verifier", &flow.verifier),
+            ("code_verifier", &attempt.verifier),
         ];
-        self.validate_id_token(&self.request_tokens(&grant).await?, ExpectedClaim::Nonce(&flow.nonce))
+        self.validate_id_token(&self.request_tokens(&grant).await?, ExpectedClaim::Nonce(&attempt.nonce))
     }
 
     pub(super) async fn refresh(&self, renewal: Renewal) -> Result<Login, Problem> {

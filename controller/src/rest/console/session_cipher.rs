@@ -63,14 +63,14 @@ mod tests {
 
     #[test]
     fn value_decrypts_only_if_intact_unexpired_and_with_its_key_and_purpose() {
-        let sealed = SessionCipher::derive(b"a").encrypt(Purpose::Session, &7, 100);
-        let open = |key: &[u8], purpose, text: &str, now_ms| {
+        let encrypted = SessionCipher::derive(b"a").encrypt(Purpose::Session, &7, 100);
+        let decrypt = |key: &[u8], purpose, text: &str, now_ms| {
             SessionCipher::derive(key).decrypt_unexpired::<u8>(purpose, text, now_ms).ok()
         };
-        assert_eq!(open(b"a", Purpose::Session, &sealed, 99), Some((7, 100)));
-        assert_eq!(open(b"a", Purpose::Session, &sealed, 100), None);
-        assert_eq!(open(b"a", Purpose::Renewal, &sealed, 0), None);
-        assert_eq!(open(b"b", Purpose::Session, &sealed, 0), None);
-        assert!((0..sealed.len()).all(|length| open(b"a", Purpose::Session, &sealed[..length], 0).is_none()));
+        assert_eq!(decrypt(b"a", Purpose::Session, &encrypted, 99), Some((7, 100)));
+        assert_eq!(decrypt(b"a", Purpose::Session, &encrypted, 100), None);
+        assert_eq!(decrypt(b"a", Purpose::Renewal, &encrypted, 0), None);
+        assert_eq!(decrypt(b"b", Purpose::Session, &encrypted, 0), None);
+        assert!((0..encrypted.len()).all(|length| decrypt(b"a", Purpose::Session, &encrypted[..length], 0).is_none()));
     }
 }

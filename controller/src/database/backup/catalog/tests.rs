@@ -155,8 +155,8 @@ fn database_is_recoverable_only_while_archiving_works() {
     for (change, reason) in table {
         let mut observed = observed(vec![], vec![]);
         change(observed.backups.as_mut().unwrap());
-        let finding = recoverable(&database(), &observed, now());
-        assert_eq!(finding.err().map_or("", |(reason, _)| reason), reason);
+        let result = recoverable(&database(), &observed, now());
+        assert_eq!(result.err().map_or("", |(reason, _)| reason), reason);
     }
 }
 
