@@ -81,7 +81,7 @@ fn install_wal(log: &Log, end: &WalPosition, wal: &Path) -> Result<(), Error> {
             continue;
         }
         let target = wal.join(name);
-        fs::rename(file, &target).map_err(Error::local("move the WAL to", &target))?;
+        fs::rename(file, &target).map_err(Error::local("move the WAL or binlog to", &target))?;
     }
     let timelines = end.ancestors.iter().map(|(timeline, _)| *timeline).chain([end.timeline]);
     for (depth, timeline) in timelines.enumerate().filter(|(_, timeline)| *timeline > 1) {
@@ -117,7 +117,7 @@ fn install_relay_logs(log: &Log, data: &Path) -> Result<Handover, Error> {
     for (number, file) in log.files.iter().enumerate() {
         let name = format!("{RELAY_LOG}.{:06}", number + 1);
         let target = data.join(&name);
-        fs::rename(file, &target).map_err(Error::local("move the WAL to", &target))?;
+        fs::rename(file, &target).map_err(Error::local("move the WAL or binlog to", &target))?;
         crate::binlog::prepare_replay(&target, &mut handover.is_event_disabled).map_err(Error::local("edit", &target))?;
         index.push_str(&format!("./{name}\n"));
     }

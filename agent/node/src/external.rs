@@ -195,7 +195,7 @@ impl ExternalPrimary {
 
     /// Whether a clone of the other site may replace this member's data without an operator's confirmation.
     pub fn may_replace(&self, own: &ClusterState) -> bool {
-        self.site.as_ref().is_none_or(|site| site.observed(self.lineage()).may_replace(own))
+        self.site.as_ref().is_none_or(|site| site.observed(self.lineage()).may_overwrite_local_data(own))
     }
 
     /// Called after a reclone, or when an operator accepts whatever data the other site has.

@@ -47,6 +47,6 @@ impl CloneStream {
 
 impl std::fmt::Debug for CloneStream {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Donation")
+        f.write_str("CloneStream")
     }
 }

@@ -133,7 +133,7 @@ async fn replay_to_target(
 /// transactions stay.
 async fn start_server(server: &TemporaryServer, reset: PasswordReset, mode: OnInterrupt) -> Result<Status, EngineError> {
     const OPTION: &str = "--tc-heuristic-recover";
-    let started = server.start_renewed(reset.clone()).await;
+    let started = server.start_with_password_reset(reset.clone()).await;
     if started.is_err()
         && (mode, server.engine().kind()) == (OnInterrupt::Restart, EngineKind::Mariadb)
         && let Ok(RpcReply::Hello(hello)) = server.host().call_supervisor(Rpc::hello(), REQUEST_TIMEOUT).await
@@ -142,8 +142,8 @@ async fn start_server(server: &TemporaryServer, reset: PasswordReset, mode: OnIn
         eprintln!("Rolling back transactions that the replica had not committed at the end of the backup.");
         let mut rollback = reset.clone();
         rollback.start.args.push(format!("{OPTION}=ROLLBACK"));
-        let _always_exits = server.start_renewed(rollback).await;
-        return server.start_renewed(reset).await;
+        let _always_exits = server.start_with_password_reset(rollback).await;
+        return server.start_with_password_reset(reset).await;
     }
     started
 }

@@ -284,7 +284,7 @@ async fn start_and_recover(
     reset: PasswordReset,
 ) -> Result<Position, EngineError> {
     let (engine, host) = (server.engine(), server.host());
-    let mut started = pin!(server.start_renewed(reset));
+    let mut started = pin!(server.start_with_password_reset(reset));
     let status = loop {
         if let Ok(status) = timeout(STUCK_CHECK_INTERVAL, &mut started).await {
             break status?;

@@ -316,7 +316,7 @@ impl Site {
     /// # Errors
     /// The site may remain stopped.
     pub async fn undo_demote(&self, successor: &str, permit: &dyn Permit) -> anyhow::Result<()> {
-        let Some(epoch) = standby::stopped_for(&self.poll().await?, successor) else { return Ok(()) };
+        let Some(epoch) = standby::hand_over_epoch(&self.poll().await?, successor) else { return Ok(()) };
         ensure!(permit.is_still_valid().await, "this agent is no longer the coordinator");
         self.send_change("/take-back", &json!(TakeBack { epoch })).await.map(drop)
     }

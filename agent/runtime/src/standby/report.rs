@@ -48,7 +48,7 @@ impl Standby {
                     // After handing writes over to the other site, do not unfence that site until it has been seen accepting
                     // writes.
                     let is_handing_over = standby::unconfirmed_hand_over(state).is_some();
-                    let is_fenced = standby::stopped_for(&view, &self.cluster_id()).is_some();
+                    let is_fenced = standby::hand_over_epoch(&view, &self.cluster_id()).is_some();
                     self.ensure_unfenced(state, is_fenced && !is_handing_over).await;
                     let is_serving = Site::primary_in(&view).is_some();
                     if is_handing_over && is_serving && site.is_from_leader() {

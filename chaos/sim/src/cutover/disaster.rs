@@ -53,7 +53,11 @@ pub fn run(seed: u64, control: Option<Control>) -> Result<Verdict, &'static str>
     }
     // A site that steps down must not be recloned automatically: the operator never agreed to discard its writes.
     promoted.hand_over(lost.id);
-    if expected == Verdict::StepDown && other.may_replace(&promoted.state) { Err("no_acked_loss") } else { Ok(expected) }
+    if expected == Verdict::StepDown && other.may_overwrite_local_data(&promoted.state) {
+        Err("no_acked_loss")
+    } else {
+        Ok(expected)
+    }
 }
 
 impl Sites {

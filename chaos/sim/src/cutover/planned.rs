@@ -138,7 +138,7 @@ impl Sites {
                 })?);
                 None
             }
-            Step::CheckStopped => standby::stopped_for(&other.view(), &own.id).map(Step::ConfirmQuorum),
+            Step::CheckStopped => standby::hand_over_epoch(&other.view(), &own.id).map(Step::ConfirmQuorum),
             Step::ConfirmQuorum(epoch) => {
                 let is_permitted = is_leader && own.state.is_primary_in(MemberId::SOURCE, attempt.epoch);
                 (is_permitted || self.control == Some(Control::QuorumSkipped)).then_some(Step::SendResume(*epoch))

@@ -8,7 +8,7 @@ use regent_core::EngineKind;
 use regent_engine::{Finding, SourceProfile};
 use regent_node::config::{Config, Database};
 use regent_node::disk_reserve;
-use regent_node::pod::existing_data::ASIDE;
+use regent_node::pod::existing_data::SET_ASIDE_NAME;
 use regent_sys::fs;
 
 use super::mounts;
@@ -178,7 +178,7 @@ pub(super) fn move_contents(from: &Path, to: &Path) -> anyhow::Result<()> {
     for entry in fs::read_dir(from).with_context(|| format!("cannot read {}", from.display()))? {
         let entry = entry?;
         let name = entry.file_name();
-        let is_non_data = NON_DATA_ENTRIES.iter().any(|own| *own == name) || name.to_string_lossy().contains(ASIDE);
+        let is_non_data = NON_DATA_ENTRIES.iter().any(|own| *own == name) || name.to_string_lossy().contains(SET_ASIDE_NAME);
         let stays = to.starts_with(entry.path()) || to.starts_with(from) && is_non_data;
         if !stays {
             fs::rename(entry.path(), to.join(&name))

@@ -7,7 +7,7 @@ use anyhow::{Context as _, bail, ensure};
 use regent_core::Reason;
 use regent_engine::SourceProfile;
 use regent_node::config::{Config, Database};
-use regent_node::pod::existing_data::ASIDE;
+use regent_node::pod::existing_data::SET_ASIDE_NAME;
 use regent_sys::fs;
 
 use super::{AdoptArgs, check_stop_flags, data_dir, mounts, old_server};
@@ -99,10 +99,10 @@ pub(super) fn is_interrupted(volume: &Path) -> bool {
 fn unused_path(from: &Path) -> anyhow::Result<PathBuf> {
     let is_root = mounts::is_mount_point(from);
     let name = |number: u32| match (is_root, number) {
-        (true, 1) => from.join(ASIDE),
-        (true, number) => from.join(format!("{ASIDE}-{number}")),
-        (false, 1) => PathBuf::from(format!("{}.{ASIDE}", from.display())),
-        (false, number) => PathBuf::from(format!("{}.{ASIDE}-{number}", from.display())),
+        (true, 1) => from.join(SET_ASIDE_NAME),
+        (true, number) => from.join(format!("{SET_ASIDE_NAME}-{number}")),
+        (false, 1) => PathBuf::from(format!("{}.{SET_ASIDE_NAME}", from.display())),
+        (false, number) => PathBuf::from(format!("{}.{SET_ASIDE_NAME}-{number}", from.display())),
     };
     (1..100).map(name).find(|path| !path.exists()).context("there are too many directories that were set aside: remove some")
 }
@@ -139,7 +139,7 @@ mod tests {
     #[test]
     fn interrupted_move_in_a_volume_root_is_resumed() {
         let volume = tempfile::tempdir().unwrap();
-        let (root, aside) = (volume.path(), volume.path().join(ASIDE));
+        let (root, aside) = (volume.path(), volume.path().join(SET_ASIDE_NAME));
         for name in ["shop", "regent-agent", STAGING_DIR] {
             fs::create_dir(root.join(name)).unwrap();
         }
