@@ -3,7 +3,7 @@
 use regent_core::MemberId;
 
 use crate::config::{Application, Config, Secret, replication_account};
-use crate::mysql_family::session::{identifier, literal};
+use crate::mysql_family::session::{escape_wildcards, identifier, literal};
 use crate::password_recovery::Dialect;
 use crate::user_accounts;
 
@@ -152,8 +152,7 @@ fn root_sql(password: &Secret, host: &str) -> String {
 
 /// Grants privileges only on the application's database. READ_ONLY ADMIN or CONNECTION ADMIN would bypass fencing.
 fn application_sql(application: &Application, owner_password: &Secret) -> String {
-    // Escape `_` and `%`, which are wildcards in the database name of a grant.
-    let pattern = identifier(&application.database.replace('_', "\\_").replace('%', "\\%"));
+    let pattern = identifier(&escape_wildcards(&application.database));
     let account = |(user, password, privileges): (&str, Secret, &str)| {
         let (user, password) = (format!("{}@'%'", literal(user)), literal(password.reveal()));
         format!(

@@ -16,7 +16,7 @@ use regent_core::{MemberId, server_settings};
 
 use super::hash;
 use crate::config::{Config, Secret, replication_account};
-use crate::mysql_family::session::{identifier, literal};
+use crate::mysql_family::session::{escape_wildcards, identifier, literal};
 use crate::password_recovery::Dialect;
 use crate::{user_accounts, verify};
 
@@ -48,8 +48,7 @@ pub(super) fn bootstrap_sql(config: &Config, members: &[MemberId], owner_passwor
     }
     if let Some(application) = &config.application {
         lines.push(create_user(&application.user, "%", &application.password));
-        // Escape `_` and `%`, which are wildcards in the database name of a grant.
-        let database = application.database.replace('\\', "\\\\").replace('_', "\\_").replace('%', "\\%");
+        let database = escape_wildcards(&application.database);
         let grant =
             |privileges: &str, user: &str| format!("GRANT {privileges} ON {}.* TO {}@'%'", identifier(&database), literal(user));
         lines.push(grant(application.owner.as_ref().map_or("ALL", |_| user_accounts::WRITE_PRIVILEGES), &application.user));

@@ -26,7 +26,7 @@ pub(crate) use row::Row;
 use sqlx::mysql::MySqlConnection;
 use sqlx::{AssertSqlSafe, Connection as _};
 pub(crate) use target::Target;
-pub(crate) use text::{identifier, literal, timeout_seconds};
+pub(crate) use text::{escape_wildcards, identifier, literal, timeout_seconds};
 use tokio::time::Instant;
 
 use crate::error::{EngineError, Fault};

@@ -8,7 +8,7 @@ use super::{ACTION, admin_target};
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::copy::{ProgramKind, Table, query_first_column, statement_call};
-use crate::mysql_family::session::{Session, Target, identifier, literal};
+use crate::mysql_family::session::{Session, Target, escape_wildcards, identifier, literal};
 use crate::partial_restore::{Part, STAGING, already_exists};
 
 /// The account that loads a copy into MariaDB. The agent's account is unsafe for this: it bypasses `read_only`, and its sessions
@@ -174,11 +174,6 @@ fn name_conflict(object: &str) -> EngineError {
     let reason =
         format!("another table already has the {object}, perhaps the renamed original: drop it there, or choose another --as");
     EngineError::new(ACTION, Fault::Refused, reason)
-}
-
-/// Escapes the characters of a database name that `GRANT` treats as wildcards.
-fn escape_wildcards(database: &str) -> String {
-    database.replace('\\', "\\\\").replace('_', "\\_").replace('%', "\\%")
 }
 
 /// Quotes an account that the server has listed without escaping, such as `'o'brien'@'%'`.

@@ -25,6 +25,11 @@ pub(crate) fn identifier(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }
 
+/// Escapes the characters of a database name that `GRANT` treats as wildcards.
+pub(crate) fn escape_wildcards(database: &str) -> String {
+    database.replace('\\', "\\\\").replace('_', "\\_").replace('%', "\\%")
+}
+
 /// `wait` as the timeout of a function that waits for GTIDs. Never zero, with which MySQL would wait forever.
 pub(crate) fn timeout_seconds(wait: Duration) -> String {
     format!("{:.3}", wait.as_secs_f64().max(0.001))
