@@ -32,7 +32,7 @@ use stream_limit::StreamLimit;
 use upstream::{Kind, Upstream};
 
 use crate::database::connection::{Account, ROTATION_REQUEST};
-use crate::database::restore::RESTORE;
+use crate::database::restore::{RESTORE, annotation_value};
 use crate::database::switchover::SWITCHOVER;
 use crate::database::upgrade::UPGRADE;
 use crate::http::{Reply, Service, reply};
@@ -306,7 +306,8 @@ impl Caller {
         target: &str,
         field: &str,
     ) -> Result<Reply, Problem> {
-        let value = format!("{target}/{}", self.request_id()?);
+        let request_id = self.request_id()?;
+        let value = if annotation == RESTORE { annotation_value(target, &request_id) } else { format!("{target}/{request_id}") };
         let patch = json!({ "metadata": { "annotations": { annotation: value } } });
         self.upstream.patch(Kind::Database, id, &patch).await?;
         let message = format!("requested: see status.{field} of the database for the outcome");

@@ -177,6 +177,13 @@ fn restore_annotation(database: &Database) -> Option<&str> {
     database.metadata.annotations.as_ref()?.get(RESTORE).map(String::as_str)
 }
 
+/// The annotation value for `target`, made unique by `id`.
+pub(crate) fn annotation_value(target: &str, id: &str) -> String {
+    let value = format!("{target}/{id}");
+    // A hexadecimal ID would turn a transaction ID into an LSN, and a capitalized one would extend a time zone.
+    if parse_target(&value) == parse_target(target) { value } else { format!("{target}/id-{id}") }
+}
+
 fn parse_target(request: &str) -> Option<RestoreAction> {
     let mut parts = request.split('/');
     let text = parts.next().unwrap_or_default().trim();
@@ -355,6 +362,14 @@ mod tests {
         assert!(track_progress(started, &report("3", true)).says.contains("another restore"));
         let on_old_agent = BroughtBack { by: "shop-2".to_owned(), ..BroughtBack::default() };
         assert!(track_progress(on_old_agent, &report("", true)).over, "an older agent reports no restore ID");
+    }
+
+    #[test]
+    fn request_id_never_changes_the_recovery_target() {
+        for (target, id) in [("before 705", "abcdef12"), ("2026-11-21 10:00:00 CET", "Retry"), ("latest", "7")] {
+            assert_eq!(parse_target(&annotation_value(target, id)), parse_target(target), "{target}/{id}");
+        }
+        assert_eq!(annotation_value("before 705", "try-1"), "before 705/try-1");
     }
 
     #[test]
