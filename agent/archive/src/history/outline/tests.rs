@@ -211,3 +211,14 @@ async fn file_repository_finds_log_chunks_after_a_gap_in_the_numbering() {
     }
     assert_eq!(repo.numbered_after("log", Some(4)).await.unwrap(), [(5, 1), (200, 1), (400, 1)]);
 }
+
+#[tokio::test]
+async fn unreadable_manifest_keeps_the_archive_if_the_other_backup_may_have_diverged() {
+    let steps = [Step::Archive(50, 1, 1), Step::Base(3), Step::Archive(1, 1, 1)];
+    let history = history(EngineKind::Mariadb, &steps).await;
+    let unreadable = crate::BaseId::new(timestamp(9000), 0);
+    history.backups.repo.put(&name::manifest(&unreadable), "damaged").await.unwrap();
+    let catalogue = history.backups.catalogue().await.unwrap();
+    let expired = RetentionPolicy { days: 0, weeks: 0, months: 0 }.expired(&catalogue, &[unreadable], timestamp(9100));
+    assert_eq!(expired.log_before, None);
+}
