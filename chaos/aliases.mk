@@ -26,7 +26,7 @@ red: prepare ## check that the security scenarios fail with the agents of FROM, 
 	fails peers/stranger 'received a user name'; \
 	fails peers/removed 'certificate of a removed member'; \
 	fails peers/large-requests 'for the requests of one member|did not outlive'; \
-	fails connection-flood 'was not taken|did not answer|lease'
+	fails connection-flood 'was not taken|did not answer|its lease'
 
 # The targets below run a scenario's command themselves, because they promise other binaries or options than its row has.
 

@@ -1,5 +1,6 @@
 use std::time::{Duration, Instant};
 
+use regent_consensus::tls::Holder;
 use regent_consensus::{CallError, Consensus, Tls, certs};
 use regent_core::MemberId;
 use regent_core::message::{PeerReply, PeerRequest};
@@ -10,22 +11,16 @@ use crate::harness::{CLUSTER, Cluster, TIMEOUT, free_port};
 /// Allowance for scheduling delay on a busy machine. Without their timeout, the calls below would never return.
 const SCHEDULING_SLACK: Duration = Duration::from_secs(3);
 
-/// Calls member 1 as member 9, with certificates created in the directory `name`.
+/// Calls member 1 as member 9, with its files in the directory `name`.
 async fn call_as_m9(cluster: &Cluster, name: &str, cluster_name: &str, separate_ca: bool) -> Result<PeerReply, CallError> {
     let dir = cluster.dir.path().join(name);
+    std::fs::create_dir_all(&dir).unwrap();
+    let ca_dir = if separate_ca { dir.clone() } else { cluster.dir.path().join("certs") };
     if separate_ca {
-        certs::create(&dir, cluster_name, &[(9, String::new())]).unwrap();
-    } else {
-        // The cluster's own CA signs the certificate.
-        std::fs::create_dir_all(&dir).unwrap();
-        for file in ["ca.pem", "ca.key"] {
-            std::fs::copy(cluster.dir.path().join("certs").join(file), dir.join(file)).unwrap();
-        }
-        certs::create(&dir, CLUSTER, &[(9, String::new())]).unwrap();
+        certs::create(&ca_dir, cluster_name, &[(9, String::new())]).unwrap();
     }
-    let files = certs::files(&dir, MemberId(9));
     let mut options = cluster.options(1);
-    options.tls = Tls::load(&files.ca, &files.cert, &files.key).unwrap();
+    options.tls = Tls::issue(&ca_dir.join("ca.pem"), &ca_dir.join("ca.key"), cluster_name, Holder::Member(MemberId(9))).unwrap();
     options.id = MemberId(9);
     options.cluster = cluster_name.to_owned();
     options.raft_dir = dir.join("raft");
@@ -45,7 +40,7 @@ async fn only_certificates_of_this_cluster_are_accepted() {
     let other_ca = call_as_m9(&cluster, "other-ca", CLUSTER, true).await.unwrap_err();
     assert!(matches!(other_ca, CallError::Unreachable { .. }), "{other_ca}");
     println!("other CA: {other_ca}");
-    let other_cluster = call_as_m9(&cluster, "other-cluster", "blog", true).await.unwrap_err();
+    let other_cluster = call_as_m9(&cluster, "other-cluster", "blog", false).await.unwrap_err();
     assert!(matches!(other_cluster, CallError::Unreachable { .. }), "{other_cluster}");
     println!("other cluster: {other_cluster}");
     cluster.shutdown().await;

@@ -6,8 +6,6 @@ use regent_sim::{Control, Options, run};
 const MAX_SEEDS: u64 = 20_000;
 
 fn assert_detected(control: Control, invariants: &[&str]) {
-    // Silence the panic output, because a disabled safeguard is expected to fail assertions in the core.
-    std::panic::set_hook(Box::new(|_| {}));
     let found = (1..=MAX_SEEDS).find_map(|seed| {
         let options = Options { recovery_timeout: 0, ..Options::from_seed(seed).with_control(control) };
         run(options).violation.filter(|violation| invariants.contains(&violation.invariant))
