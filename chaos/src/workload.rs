@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 pub use notices::{CancelledWaits, install_logging};
 pub use observer::{BothWritable, Observer};
 pub use session::{Session, SessionError, TABLE, server_version};
-pub use targets::{IdentifyBy, Target, Targets, address_number};
+pub use targets::{IdentifyBy, Target, Targets, server_id_from_ip};
 pub use verify::{MemberRows, TABLE_TIMEOUT, check_after_timeout, clear_table, lost_between, prepare_table, verify};
 
 use crate::record::WriteLog;

@@ -1,4 +1,4 @@
-//! Where transactions begin and end in the binary log of MySQL and MariaDB. Pure.
+//! Where transactions begin and end in the binary log of MySQL and MariaDB. No I/O.
 //!
 //! ```text
 //!   magic | format | previous GTIDs │ GTID 7 | BEGIN | rows | COMMIT │ GTID 8 | CREATE TABLE │ rotate

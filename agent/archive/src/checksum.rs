@@ -1,4 +1,4 @@
-//! Checksums that reveal damage without the encryption key. Pure.
+//! Checksums that reveal damage without the encryption key. No I/O.
 //!
 //! A JSON record carries its checksum as its last field, which covers the bytes before it. Earlier releases ignore the field.
 

@@ -1,4 +1,4 @@
-//! An object of the repository that cannot be read. Pure.
+//! An object of the repository that cannot be read. No I/O.
 
 use std::fmt;
 use std::ops::{Not, RangeInclusive};

@@ -1,4 +1,4 @@
-//! Forks: two copies of one cluster that write different data, such as a cloned VM or one that was reverted to a snapshot. Pure.
+//! Forks: two copies of one cluster that write different data, such as a cloned VM or one that was reverted to a snapshot. No I/O.
 //!
 //! ```text
 //!   <id>                  ▪▪▪▪▪▪▪▪▪│▪▪▪▪▪▪   the copy that wrote first keeps the history

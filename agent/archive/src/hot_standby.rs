@@ -1,4 +1,4 @@
-//! Tells from the WAL of a base backup whether a standby that replays it accepts connections. Pure.
+//! Tells from the WAL of a base backup whether a standby that replays it accepts connections. No I/O.
 //!
 //! A standby needs a complete list of running transactions. The list is incomplete while a transaction has more than 64
 //! subtransactions. The standby then waits for a complete list, or until all transactions that were running at the first list

@@ -1,4 +1,4 @@
-//! The objects in a backup repository and their names. Pure.
+//! The objects in a backup repository and their names. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

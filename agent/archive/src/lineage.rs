@@ -1,4 +1,4 @@
-//! Compares positions within one lineage: the transactions that survived every failover. Pure.
+//! Compares positions within one lineage: the transactions that survived every failover. No I/O.
 //!
 //! A MariaDB position can be incomplete: a clone remembers only the newest GTID of each domain. Within one lineage, that sequence
 //! number implies all earlier transactions.

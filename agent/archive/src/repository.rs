@@ -160,7 +160,7 @@ impl Repository {
         local_path(&self.url).is_some()
     }
 
-    /// Whether this is a directory in which any local user can reach the backups of `cluster`. Blocks.
+    /// Whether this is a directory in which any local user can reach the backups of `cluster`. Blocking I/O.
     #[must_use]
     pub fn is_world_readable(&self, cluster: &str) -> bool {
         local_path(&self.url).is_some_and(|root| directory::is_world_readable(&root.join(self.path(cluster).as_ref())))

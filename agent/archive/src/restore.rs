@@ -1,4 +1,4 @@
-//! Verifies the position that a restore reached, and estimates its duration. Pure.
+//! Verifies the position that a restore reached, and estimates its duration. No I/O.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The retention policy: decides which backups expire. Pure.
+//! The retention policy: decides which backups expire. No I/O.
 //!
 //! ```text
 //!   months ─ ─ ─ ─ ─ ─ weeks ─ ─ ─ ─ ─ ─┤ days: to any second ├ now

@@ -1,4 +1,4 @@
-//! The base backup schedule. Pure.
+//! The base backup schedule. No I/O.
 
 use std::str::FromStr as _;
 

@@ -1,4 +1,4 @@
-//! Where transactions end in the WAL of PostgreSQL. Pure.
+//! Where transactions end in the WAL of PostgreSQL. No I/O.
 //!
 //! ```text
 //!   page 8 KiB: header (24 bytes; 40 at a segment's start) | rest of the previous record | record | start of a record …

@@ -1,4 +1,4 @@
-//! When the bytes of a binlog were written, and where a recovery target therefore cuts it. Pure.
+//! When the bytes of a binlog were written, and where a recovery target therefore cuts it. No I/O.
 //!
 //! Binlog timestamps are unreliable: MariaDB stamps a transaction with the start of its last statement, and any session can set
 //! that time. MySQL lets a privileged session set it. Both servers write a transaction to the binlog only at its commit, so the

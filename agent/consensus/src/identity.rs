@@ -131,7 +131,7 @@ impl Identity {
 }
 
 impl DirStatus {
-    /// Reads the status. A new directory gets a nonce, which is durable before it is returned. Blocks.
+    /// Reads the status. A new directory gets a nonce, which is durable before it is returned. Blocking I/O.
     pub fn of(dir: &Path) -> Result<Self, IdentityError> {
         create_dir(dir)?;
         if let Some(identity) = Identity::read(dir)? {
@@ -169,7 +169,7 @@ fn write_durably(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
 }
 
 impl RaftDir {
-    /// Opens or creates the directory of `member`. `admitted` means that the cluster has bound the ID to this directory. Blocks.
+    /// Opens or creates the directory of `member`. `admitted` means that the cluster has bound the ID to this directory. Blocking I/O.
     pub(crate) async fn open(
         dir: &Path,
         member: MemberId,

@@ -73,7 +73,7 @@ impl Secret {
         self.nodes().nth(current).map_or(&self.0.first_node.text, |node| &node.text)
     }
 
-    /// Reads from the file the password that the accounts should have. `None` if it is unreadable. Blocks.
+    /// Reads from the file the password that the accounts should have. `None` if it is unreadable. Blocking I/O.
     #[must_use]
     pub fn wanted(&self) -> Option<String> {
         read_passwords(self.0.file.as_ref()?).into_iter().next()
@@ -98,7 +98,7 @@ impl Secret {
         Err(refused)
     }
 
-    /// The other passwords that a server may accept: all lines of the file, and all earlier passwords. Blocks.
+    /// The other passwords that a server may accept: all lines of the file, and all earlier passwords. Blocking I/O.
     pub(crate) fn other_passwords(&self) -> Vec<String> {
         for line in self.0.file.iter().flat_map(|file| read_passwords(file)) {
             self.intern(&line);

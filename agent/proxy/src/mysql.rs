@@ -161,7 +161,7 @@ impl Protocol for Mysql {
     /// Checks only the state that the tracker has recorded, because any query would change the session's `ROW_COUNT()` and
     /// warnings.
     async fn ensure_movable(&mut self, _: &mut Relay, _: u64) -> Result<()> {
-        let blocker = self.credential.as_ref().map_or(Some(Cause::Login), |_| self.tracker.move_blocker());
+        let blocker = self.credential.as_ref().map_or(Some(Cause::Login), |_| self.tracker.session_move_blocker());
         blocker.map_or(Ok(()), |cause| Err(Error::Unmovable(cause)))
     }
 

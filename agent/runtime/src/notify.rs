@@ -143,7 +143,7 @@ impl Notifier {
     }
 }
 
-/// Reads the target's files again, so that a corrected URL or key needs no restart. Blocks.
+/// Reads the target's files again, so that a corrected URL or key needs no restart. Blocking I/O.
 fn build_request(target: &NotificationTarget, message: &Message) -> Result<RequestBuilder, String> {
     // Ignore a missing CA file: in a pod, it is an optional key of a Secret.
     let ca_file = target.ca_file.as_deref().filter(|file| file.exists());

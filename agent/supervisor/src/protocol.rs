@@ -38,9 +38,9 @@ pub enum Event {
     /// The reply to the request with this id.
     Reply { id: u64, result: Result<RpcReply, Refusal> },
     /// The server is certain to exit, and [`Event::Exited`] follows. Sent if the exit is slow, because the kernel is still
-    /// releasing memory and I/O, or because other server processes remain. This is not proof of an exit.
+    /// releasing memory and I/O, or because other server processes remain. Until then, the server counts as running.
     Dying {
-        /// The number of the server run.
+        /// Identifies which start of the server this belongs to.
         run: u64,
     },
     /// The server has ended, and its whole process tree is verified empty.

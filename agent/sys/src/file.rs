@@ -38,7 +38,7 @@ pub fn replace(path: &Path, mode: u32, fill: impl FnOnce(&mut File) -> io::Resul
 /// Creates an empty file for another user's process, whatever the umask is.
 pub fn create_shared(path: &Path) -> io::Result<File> {
     let file = create(path, PRIVATE)?;
-    // In a group-writable directory, let everyone read the file, since it may not get the two users' common group. The
+    // In a group-writable directory, let everyone read the file, since it may not inherit the directory's group. The
     // directory's mode keeps others out.
     let is_group_writable = fs::metadata(path.with_file_name("."))?.permissions().mode() & 0o020 != 0;
     file.set_permissions(Permissions::from_mode(if is_group_writable { 0o664 } else { 0o660 }))?;

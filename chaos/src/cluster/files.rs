@@ -216,7 +216,7 @@ fn tail(path: &Path, lines: usize) -> std::io::Result<String> {
 fn create_dir(dir: &Path, mode: u32) -> Result<()> {
     fs::DirBuilder::new().mode(mode).create(dir).with_context(|| format!("make {}", dir.display()))?;
     // Set the mode again, because the umask may have removed permissions that the server's user needs.
-    fs::set_permissions(dir, fs::Permissions::from_mode(mode)).with_context(|| format!("open {}", dir.display()))
+    fs::set_permissions(dir, fs::Permissions::from_mode(mode)).with_context(|| format!("chmod {}", dir.display()))
 }
 
 #[cfg(test)]
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn backlog_limit_of_zero_is_written() {
+    fn initial_settings_keep_a_backlog_limit_of_zero() {
         let written = |limit| initial_settings(&crate::Profile::Default.settings(), limit).expect("serialize");
         assert_eq!((written(None), written(Some(0))), (json!({}), json!({ "max_backlog_ms": 0 })));
     }

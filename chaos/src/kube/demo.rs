@@ -26,7 +26,7 @@ use crate::record::{Attempt, WriteLog};
 use crate::report::{EventReport, Report, RunConditions, events_table, summary_table, write_json};
 use crate::verdict::Verdict;
 use crate::verifier::Verifier;
-use crate::workload::{Load, TABLE, Targets, Workload, address_number, clear_table, prepare_table, server_version};
+use crate::workload::{Load, TABLE, Targets, Workload, clear_table, prepare_table, server_id_from_ip, server_version};
 
 /// Time for new pods to form a healthy cluster.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(600);
@@ -226,7 +226,7 @@ impl Demo {
         let owner = |pod: &Pod| {
             let member = view.members.iter().find(|member| member.name == pod.name)?;
             let Some(IpAddr::V4(address)) = pod.address else { return None };
-            Some((address_number(address), member.id.0))
+            Some((server_id_from_ip(address), member.id.0))
         };
         self.addresses.record(since_ns, pods.iter().filter_map(owner).collect());
     }

@@ -73,7 +73,7 @@ impl Targets {
 /// Encodes an IP address as its last three bytes. They differ between pods, and fit into one bigint together with a PostgreSQL
 /// timeline.
 #[must_use]
-pub fn address_number(address: Ipv4Addr) -> u64 {
+pub fn server_id_from_ip(address: Ipv4Addr) -> u64 {
     u64::from(u32::from(address) & 0xff_ffff)
 }
 

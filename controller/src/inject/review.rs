@@ -149,7 +149,8 @@ fn would_abandon_data(request: &Value) -> bool {
     runs_unmanaged && new["annotations"][names::EXISTING_DATA].is_null()
 }
 
-/// Whether members would restart one by one as standalone servers while the others serve, typically after a rollback.
+/// Whether the StatefulSet has injected pods. Without the label, as after `kubectl rollout undo`, they would restart one by one as
+/// standalone servers while the others serve.
 fn would_leave_regent(request: &Value) -> bool {
     has_inject_label(&request["oldObject"]["spec"]["template"]["metadata"]) && request["object"]["spec"]["replicas"] != 0
 }

@@ -1,4 +1,4 @@
-//! Detects times that occurred twice, because a new primary's clock was behind its predecessor's or a clock was set back. Pure.
+//! Detects times that occurred twice, because a new primary's clock was behind its predecessor's or a clock was set back. No I/O.
 //!
 //! ```text
 //!   m1's clock  12:00 ──────────────────── 12:09:30 │

@@ -1,4 +1,4 @@
-//! The transaction that a recovery target names. Pure.
+//! The transaction that a recovery target names. No I/O.
 
 use regent_core::Reason;
 use regent_core::position::{GtidSet, Lsn, MariadbGtids, Position};

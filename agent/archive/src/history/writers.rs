@@ -26,7 +26,7 @@ impl Drop for Writers {
 }
 
 impl WriteGate {
-    /// Runs `work` unless the gate is closed. Blocks.
+    /// Runs `work` unless the gate is closed. Blocking I/O.
     pub(crate) fn run<T>(&self, work: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
         let closed = self.0.read().unwrap_or_else(PoisonError::into_inner);
         if *closed { Err(Error::Invalid("the restore was aborted".to_owned())) } else { work() }

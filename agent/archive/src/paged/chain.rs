@@ -1,4 +1,4 @@
-//! Chains of a full backup and its incremental backups. Pure.
+//! Chains of a full backup and its incremental backups. No I/O.
 
 use std::collections::BTreeMap;
 

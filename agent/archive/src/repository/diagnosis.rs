@@ -1,4 +1,4 @@
-//! Translates repository errors into a cause and a remedy. Pure.
+//! Translates repository errors into a cause and a remedy. No I/O.
 
 use std::error::Error as StdError;
 use std::io;

@@ -99,7 +99,7 @@ struct Writer {
 }
 
 impl Disk {
-    /// Opens or creates the file and starts its thread. Blocks.
+    /// Opens or creates the file and starts its thread. Blocking I/O.
     pub(crate) fn open(path: &Path) -> Result<(Self, Contents), DiskError> {
         let unusable = |reason: String| DiskError::Unusable { path: path.to_owned(), reason };
         create_if_missing(path).map_err(|error| unusable(error.to_string()))?;
@@ -111,7 +111,7 @@ impl Disk {
         Self::start(database).map_err(|error| unusable(error.to_string()))
     }
 
-    /// Reads what an opened file holds and starts its thread. Blocks.
+    /// Reads what an opened file holds and starts its thread. Blocking I/O.
     pub(crate) fn start(database: Database) -> Result<(Self, Contents), redb::Error> {
         let contents = read_all(&database)?;
         let (jobs, receiver) = mpsc::channel();
@@ -154,7 +154,7 @@ impl Disk {
         self.jobs.send(Job::Lazy { change, _slot: slot }).map_err(|_| closed_error())
     }
 
-    /// Writes the queued changes, closes the file and releases its lock. Blocks.
+    /// Writes the queued changes, closes the file and releases its lock. Blocking I/O.
     pub(crate) fn close(&self) {
         let _ = self.jobs.send(Job::Close);
         let thread = self.thread.lock().ok().and_then(|mut thread| thread.take());

@@ -15,7 +15,7 @@ impl Member {
             self.watch_start(now);
             self.watch_drain(now);
             self.watch_silent_primary(now);
-            self.update_receiver_version();
+            self.update_receiver_sync_version();
             self.check_incarnation();
             self.handle_mismatch();
             if self.running_op.is_none()

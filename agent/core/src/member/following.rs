@@ -14,8 +14,8 @@ impl Member {
         if !self.is_durable(self.goal_seq) || !self.knows_sync_set() {
             return None;
         }
-        // Wait until Raft has applied the state of `epoch` here. In that epoch, the cluster may have returned to the pre-restore
-        // data that this member retains.
+        // Wait until Raft has applied the state of `epoch` here. That epoch may have undone an in-place restore, and this
+        // member still has the pre-restore data.
         if !self.record.kept.is_empty() && self.state.epoch < epoch {
             return None;
         }
@@ -120,8 +120,8 @@ impl Member {
         self.known_sync_version() >= self.record.sync_version && self.is_durable(self.sync_version_seq)
     }
 
-    /// The receiver counts as configured for the newest sync set only when no operation is pending.
-    pub(super) fn update_receiver_version(&mut self) {
+    /// Records which sync set version the receiver is configured for, once no running operation can change that.
+    pub(super) fn update_receiver_sync_version(&mut self) {
         let settled = match (&self.server, &self.running_op) {
             // A server that is starting, cloning or rewinding acknowledges nothing. Report that now to avoid a deadlock: these
             // operations wait for the primary, which unlocks an excluded member's replication account only after this report.

@@ -20,7 +20,7 @@ const RETRY_DELAY: SignedDuration = SignedDuration::from_hours(1);
 /// A dump is cancelled after this time, because no base backup can start while it runs.
 const DUMP_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
-/// When a task runs. Pure.
+/// When a task runs. No I/O.
 #[derive(Clone, Debug)]
 pub(super) enum Timing {
     Off,

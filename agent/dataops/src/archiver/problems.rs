@@ -1,4 +1,4 @@
-//! Status messages for problems with the backup repository. Pure.
+//! Status messages for problems with the backup repository. No I/O.
 
 use jiff::{SignedDuration, Timestamp};
 use regent_archive::layout::split_history_id;

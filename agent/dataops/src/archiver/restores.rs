@@ -64,7 +64,7 @@ pub(super) fn is_pending(dir: &Path) -> bool {
 }
 
 impl RestoreAttempts {
-    /// Counts an attempt, or fails if the limit is reached. Blocks.
+    /// Counts an attempt, or fails if the limit is reached. Blocking I/O.
     fn increment(id: u64, dir: &Path) -> anyhow::Result<()> {
         let path = dir.join(ATTEMPTS_FILE);
         let stored = fs::read(&path).ok().and_then(|text| serde_json::from_slice::<Self>(&text).ok());

@@ -1,4 +1,4 @@
-//! The database parameters that a backup's data depend on. Pure.
+//! The database parameters that a backup's data depend on. No I/O.
 
 use std::collections::BTreeMap;
 

@@ -37,7 +37,7 @@ const NON_OPTION_VARIABLES: [&str; 11] = [
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum RuntimeChange {
-    /// Needs no option.
+    /// Not carried over: the variable has its default value, or an option file cannot set it.
     Ignored,
     /// An option file may have set the variable, so it is carried over under this option name.
     Kept(String),

@@ -21,7 +21,7 @@ impl Mariadb {
             write::promote(&mut sql, &call, rule).await?;
         }
         self.events.spawn_restore_statuses();
-        self.spawn_cleanup();
+        self.spawn_finish_promotion();
         Ok(())
     }
 
@@ -41,7 +41,7 @@ impl Mariadb {
             }
             Err(error) => {
                 // The server may still be writable, so run the promotion cleanup, which restarts the event scheduler.
-                self.spawn_cleanup();
+                self.spawn_finish_promotion();
                 Err(error)
             }
         }
@@ -57,7 +57,7 @@ impl Mariadb {
     }
 
     /// Finishes a promotion in the background.
-    fn spawn_cleanup(&self) {
+    fn spawn_finish_promotion(&self) {
         let (control, events) = (Arc::clone(&self.control), launch::wants_events(&self.config));
         tokio::spawn(async move {
             let call = Call::new("finish the promotion", CLEANUP_TIMEOUT);

@@ -20,7 +20,7 @@ pub fn current(directory: &Path, cluster_id: &str, incarnation: u64) -> String {
     read(directory).lines().rfind(|id| fork::is_fork_of(id, &root)).map_or_else(|| root.clone(), str::to_owned)
 }
 
-/// Makes a fork the current history. Blocks.
+/// Makes a fork the current history. Blocking I/O.
 pub fn switch_to_fork(directory: &Path, fork: &str) -> io::Result<()> {
     let all = format!("{}{fork}\n", read(directory));
     replace(&directory.join(FILE), 0o640, |file| {

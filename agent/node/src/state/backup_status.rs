@@ -16,12 +16,12 @@ pub const RESCAN_FILE: &str = "backup.rescan";
 /// The file with the result of the last upgrade rehearsal, in the directory that the agent and the archiver share.
 pub const REHEARSAL: &str = "upgrade.json";
 
-/// The backup status that this member's archiver last reported. Blocks.
+/// The backup status that this member's archiver last reported. Blocking I/O.
 pub fn read(directory: &Path) -> Option<BackupStatus> {
     serde_json::from_slice(&exchange::read(&directory.join(FILE)).ok()?).ok()
 }
 
-/// The result of the last upgrade rehearsal, if any. Blocks.
+/// The result of the last upgrade rehearsal, if any. Blocking I/O.
 pub fn rehearsal(dir: &Path) -> Option<Rehearsal> {
     serde_json::from_slice(&exchange::read(&dir.join(REHEARSAL)).ok()?).ok()
 }

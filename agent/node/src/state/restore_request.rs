@@ -61,7 +61,7 @@ impl RestoreRequest {
         [target].into_iter().chain(history).chain(backup).chain(system).chain(flags).collect()
     }
 
-    /// Submits the request to the archiver. Blocks.
+    /// Submits the request to the archiver. Blocking I/O.
     pub fn submit(&self, dir: &Path) -> std::io::Result<()> {
         // Remove the previous run's output, such as a dry run's, which the status would otherwise show until this restore starts.
         let _removed = fs::remove_file(dir.join(OUTPUT_FILE));
@@ -74,13 +74,13 @@ impl RestoreRequest {
 }
 
 impl RestoreResult {
-    /// Whether request `id` succeeded, or `None` if it has not ended. Blocks.
+    /// Whether request `id` succeeded, or `None` if it has not ended. Blocking I/O.
     pub fn outcome(dir: &Path, id: u64) -> Option<bool> {
         let result: Self = serde_json::from_slice(&exchange::read(&dir.join(RESULT_FILE)).ok()?).ok()?;
         (result.id == id).then_some(result.succeeded)
     }
 
-    /// The tail of the last run's output. Blocks.
+    /// The tail of the last run's output. Blocking I/O.
     pub fn output(dir: &Path) -> String {
         let tail = exchange::read_tail(&dir.join(OUTPUT_FILE), OUTPUT_TAIL_BYTES).unwrap_or_default();
         String::from_utf8_lossy(&tail).trim().trim_start_matches("regent: ").replace("\nregent: ", "\n")

@@ -74,7 +74,7 @@ fn read(path: &Path) -> Option<Mark> {
     serde_json::from_slice(&fs::read(path).ok()?).ok()
 }
 
-/// Refuses a volume copy that was not atomic, or is not from snapshot `id`. Blocks.
+/// Refuses a volume copy that was not atomic, or is not from snapshot `id`. Blocking I/O.
 pub fn verify(data: &Path, id: &str) -> anyhow::Result<Mark> {
     let paths = FILES.map(|name| data.join(name));
     let [Some(first), Some(second)] = paths.each_ref().map(|path| read(path).filter(|mark| mark.id == id)) else {

@@ -34,9 +34,9 @@ impl Registration {
         Self { shared: Arc::clone(shared), client_id }
     }
 
-    pub(super) fn map_to_server(&self, token: Token, server_id: u32) -> Resolver {
+    pub(super) fn map_to_server(&self, token: Token, server_connection_id: u32) -> Resolver {
         let shared = Arc::clone(&self.shared);
-        lock(&shared.mysql.connection_ids).insert(self.client_id, Some((token, server_id)));
+        lock(&shared.mysql.connection_ids).insert(self.client_id, Some((token, server_connection_id)));
         Box::new(move |id| lock(&shared.mysql.connection_ids).get(&id)?.filter(|(other, _)| *other == token).map(|(_, id)| id))
     }
 }

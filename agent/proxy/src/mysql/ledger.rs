@@ -74,7 +74,7 @@ impl Ledger {
     }
 
     /// Why the session cannot move to another server now.
-    pub(super) fn move_blocker(&self) -> Option<Cause> {
+    pub(super) fn session_move_blocker(&self) -> Option<Cause> {
         let resource_cause = self.resources.first().map(|resource| match resource {
             Resource::TableLocks | Resource::BackupLock(_) => Cause::Lock,
             Resource::TemporaryTable(..) => Cause::TemporaryTable,
@@ -82,7 +82,7 @@ impl Ledger {
             Resource::Variable(_) | Resource::NextTransaction => Cause::Setting,
         });
         let lock = (self.user_locks > 0).then_some(Cause::Lock);
-        self.unmovable.or(lock).or(resource_cause).or_else(|| self.statements.move_blocker(&self.context))
+        self.unmovable.or(lock).or(resource_cause).or_else(|| self.statements.session_move_blocker(&self.context))
     }
 
     /// Whether the next request may read a result of the previous one, as `SHOW WARNINGS` does.
@@ -290,7 +290,7 @@ mod tests {
             ("INSERT INTO t VALUES (1); PREPARE s FROM 'DO 1'", Cause::PreparedStatement),
             ("PREPARE s FROM 'DO 1'|SET sql_mode = 'ANSI'", Cause::PreparedStatement),
         ] {
-            assert_eq!(run_script(script).move_blocker(), Some(cause), "{script}");
+            assert_eq!(run_script(script).session_move_blocker(), Some(cause), "{script}");
         }
     }
 
@@ -306,7 +306,7 @@ mod tests {
             "SET NAMES latin1|PREPARE s FROM 'DO 1'|SET NAMES latin1",
             "PREPARE s FROM @text|DEALLOCATE PREPARE S",
         ] {
-            assert_eq!(run_script(script).move_blocker(), None, "{script}");
+            assert_eq!(run_script(script).session_move_blocker(), None, "{script}");
         }
     }
 

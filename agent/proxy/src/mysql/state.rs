@@ -198,8 +198,8 @@ async fn reprepare(connection: &mut Connection<'_>, statements: &mut Statements,
             response => ids.extend(id.zip(Some(response?.statement_id))),
         }
     }
-    for (id, server_id) in ids {
-        statements.get(id).ok_or(Cause::PreparedStatement)?.mark_reprepared(server_id);
+    for (id, server_statement_id) in ids {
+        statements.get(id).ok_or(Cause::PreparedStatement)?.mark_reprepared(server_statement_id);
     }
     Ok(())
 }

@@ -32,7 +32,7 @@ pub(super) struct Source {
 pub(super) struct Statement {
     source: Option<Source>,
     pub(super) effects: Effects,
-    pub(super) server_id: u32,
+    pub(super) server_statement_id: u32,
     parameter_count: usize,
     /// Kept for a new server, because clients send the parameter types only when they change.
     parameter_types: Vec<u8>,
@@ -62,7 +62,7 @@ impl Statements {
     /// Returns the ID for the client.
     pub(super) fn prepare(
         &mut self,
-        server_id: u32,
+        server_statement_id: u32,
         parameters: u16,
         request: Option<&[u8]>,
         effects: Effects,
@@ -77,7 +77,7 @@ impl Statements {
         }
         self.by_id.insert(
             self.last_id,
-            Statement { source, effects, server_id, parameter_count: parameters.into(), ..Statement::default() },
+            Statement { source, effects, server_statement_id, parameter_count: parameters.into(), ..Statement::default() },
         );
         *self.last_prepared.insert(self.last_id)
     }
@@ -126,7 +126,7 @@ impl Statements {
         numbered.chain(self.by_name.values().map(|(source, _)| (None, source.as_ref())))
     }
 
-    pub(super) fn move_blocker(&self, current: &PrepareContext) -> Option<Cause> {
+    pub(super) fn session_move_blocker(&self, current: &PrepareContext) -> Option<Cause> {
         if self.by_id.values().any(|statement| statement.has_cursor || statement.has_long_data) {
             return Some(Cause::Cursor);
         }
@@ -139,8 +139,8 @@ impl Statements {
 }
 
 impl Statement {
-    pub(super) fn mark_reprepared(&mut self, server_id: u32) {
-        (self.server_id, self.server_has_types) = (server_id, false);
+    pub(super) fn mark_reprepared(&mut self, server_statement_id: u32) {
+        (self.server_statement_id, self.server_has_types) = (server_statement_id, false);
     }
 
     /// Records the parameter types in an execute command's `head`. If the server lacks them, returns `head` with them added.

@@ -101,8 +101,8 @@ impl MysqlTracker {
         })
     }
 
-    pub(super) fn move_blocker(&self) -> Option<Cause> {
-        if self.has_changed_user { Some(Cause::Login) } else { self.ledger.move_blocker() }
+    pub(super) fn session_move_blocker(&self) -> Option<Cause> {
+        if self.has_changed_user { Some(Cause::Login) } else { self.ledger.session_move_blocker() }
     }
 
     /// Starts the command at the front of `input`. Returns false if it has to wait.
@@ -183,7 +183,8 @@ impl MysqlTracker {
             (code, Some(id), _) => {
                 let statement = self.ledger.statements.get(id);
                 // Send 0 for an unknown ID. No statement has that ID, so the server returns the error.
-                head[ID_RANGE].copy_from_slice(&statement.as_ref().map_or(0, |statement| statement.server_id).to_le_bytes());
+                head[ID_RANGE]
+                    .copy_from_slice(&statement.as_ref().map_or(0, |statement| statement.server_statement_id).to_le_bytes());
                 let statement = statement?;
                 statement.has_long_data = code == COM_STMT_SEND_LONG_DATA || (statement.has_long_data && code == COM_STMT_FETCH);
                 let rewritten = statement.bind_types(head);

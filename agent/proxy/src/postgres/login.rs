@@ -46,9 +46,9 @@ pub(super) async fn authenticate_client(
 ) -> Result<Option<Credential>> {
     let mut credential = Some(Credential::Trust);
     loop {
-        credential = match read_request(server, &mut client.output).await? {
+        credential = match read_auth_request(server, &mut client.output).await? {
             Message::AuthenticationOk => {
-                write_request(OK, &[], client);
+                write_auth_request(OK, &[], client);
                 return Ok(credential);
             }
             Message::AuthenticationCleartextPassword => {
@@ -74,7 +74,7 @@ pub(super) async fn authenticate_client(
 pub(super) async fn reauthenticate(server: &mut Peer, credential: &Credential) -> Result<()> {
     let discarded = &mut BytesMut::new();
     loop {
-        match (read_request(server, discarded).await?, credential) {
+        match (read_auth_request(server, discarded).await?, credential) {
             (Message::AuthenticationOk, _) => return Ok(()),
             (Message::AuthenticationCleartextPassword, Credential::Password(password)) => {
                 frontend::password_message(password, &mut server.output).map_err(malformed)?;
@@ -123,11 +123,11 @@ async fn bridge_scram(
         // Send a wrong key, so that the server logs the failure, applies its delay and produces the error message.
         frontend::sasl_response(upstream.final_message(&rand::random::<[u8; 32]>()).as_bytes(), &mut server.output)
             .map_err(malformed)?;
-        read_request(server, &mut client.output).await?;
+        read_auth_request(server, &mut client.output).await?;
         return Err(Cause::Protocol.into());
     };
     finish_scram(server, &upstream, &key, &verifier, &mut client.output).await?;
-    write_request(SASL_FINAL, scram::server_final(&verifier, &auth_message).as_bytes(), client);
+    write_auth_request(SASL_FINAL, scram::server_final(&verifier, &auth_message).as_bytes(), client);
     Ok(Credential::Scram(key, verifier))
 }
 
@@ -135,7 +135,7 @@ async fn begin_scram(server: &mut Peer, to_client: &mut BytesMut) -> Result<Scra
     let nonce = scram::nonce(rand::random());
     frontend::sasl_initial_response(SCRAM_SHA_256, ScramClient::first_message(&nonce).as_bytes(), &mut server.output)
         .map_err(malformed)?;
-    let Message::AuthenticationSaslContinue(body) = read_request(server, to_client).await? else {
+    let Message::AuthenticationSaslContinue(body) = read_auth_request(server, to_client).await? else {
         return Err(Cause::Protocol.into());
     };
     Ok(ScramClient::new(&nonce, body.data()).ok_or(Cause::Protocol)?)
@@ -150,7 +150,7 @@ async fn finish_scram(
 ) -> Result<()> {
     frontend::sasl_response(exchange.final_message(key).as_bytes(), &mut server.output).map_err(malformed)?;
     let expected = scram::server_final(verifier, exchange.auth_message.as_bytes());
-    match read_request(server, to_client).await? {
+    match read_auth_request(server, to_client).await? {
         Message::AuthenticationSaslFinal(body) if body.data() == expected.as_bytes() => Ok(()),
         _ => Err(Error::Login("the server does not know the account's verifier")),
     }
@@ -168,7 +168,7 @@ async fn relay_password(client: &mut Peer, server: &mut Peer, code: u32, salt: &
 }
 
 async fn challenge(client: &mut Peer, code: u32, data: &[u8]) -> Result<Vec<u8>> {
-    write_request(code, data, client);
+    write_auth_request(code, data, client);
     let frame = Frame::read(client, LOGIN_BYTES_MAX).await?;
     match frame.tag() {
         request::PASSWORD => Ok(frame.body().to_vec()),
@@ -177,12 +177,12 @@ async fn challenge(client: &mut Peer, code: u32, data: &[u8]) -> Result<Vec<u8>>
     }
 }
 
-fn write_request(code: u32, data: &[u8], client: &mut Peer) {
+fn write_auth_request(code: u32, data: &[u8], client: &mut Peer) {
     wire::write(AUTHENTICATION_TAG, &[&code.to_be_bytes(), data], &mut client.output);
 }
 
 /// The server's next authentication message. Others, such as errors, go to the client.
-async fn read_request(server: &mut Peer, to_client: &mut BytesMut) -> Result<Message> {
+async fn read_auth_request(server: &mut Peer, to_client: &mut BytesMut) -> Result<Message> {
     loop {
         let frame = Frame::read(server, LOGIN_BYTES_MAX).await?;
         if frame.tag() == AUTHENTICATION_TAG {

@@ -92,7 +92,7 @@ struct RestoreJob {
     ended_ms: u64,
 }
 
-/// The status of the last restore, or `None` if none was ever requested. Blocks.
+/// The status of the last restore, or `None` if none was ever requested. Blocking I/O.
 pub(crate) fn status(agent_dir: &Path, exchange: &Path) -> Option<RestoreStatus> {
     let job = RestoreJob::read(agent_dir)?;
     let waiting = format!("waiting to switch over to this member: {}", job.blocker);

@@ -85,7 +85,7 @@ async fn leader_view(shared: &Shared) -> Option<ClusterView> {
     Some(view).filter(|view| view.leader == Some(leader))
 }
 
-/// The time limit of the requested upgrade, or `None` for any other target. Blocks.
+/// The time limit of the requested upgrade, or `None` for any other target. Blocking I/O.
 pub(crate) fn time_limit_s(shared: &Shared, target: &RestoreAction) -> Option<u32> {
     let RestoreAction::Upgrade(UpgradeStep::Begin) = target else { return None };
     let status = restore::status(&shared.agent_dir, &shared.exchange_dir);

@@ -1,4 +1,4 @@
-//! PostgreSQL's data page checksum: 32 interleaved FNV-style hashes, folded with the block number. Pure.
+//! PostgreSQL's data page checksum: 32 interleaved FNV-style hashes, folded with the block number. No I/O.
 
 pub(super) const PAGE_SIZE: usize = 8192;
 /// Bytes hashed per step: one 32-bit word for each of the 32 hashes.

@@ -1,4 +1,4 @@
-//! Decides what a base backup takes from a PostgreSQL data directory. The rules are those of `pg_basebackup`. Pure.
+//! Decides what a base backup takes from a PostgreSQL data directory. The rules are those of `pg_basebackup`. No I/O.
 
 use std::path::Path;
 

@@ -38,7 +38,7 @@ pub(super) async fn objects(session: &mut SessionGuard<'_>) -> Result<BTreeMap<I
 
 impl Object {
     /// Whether the object stores rows, so that restoring only its definition as a dependency would leave it empty.
-    pub(super) fn has_rows(&self) -> bool {
+    pub(super) fn stores_rows(&self) -> bool {
         matches!(self.kind.as_str(), "table" | "materialized view")
     }
 }
@@ -73,7 +73,7 @@ impl Graph {
             let object = &self.objects[&id];
             match object.kind.as_str() {
                 _ if roots.contains(&id) => edges(&self.uses, id, "nai").collect(),
-                _ if table_objects.contains(&id) || object.has_rows() => Vec::new(),
+                _ if table_objects.contains(&id) || object.stores_rows() => Vec::new(),
                 // Follow an array type to its element type, and an extension member to its extension, because the report names
                 // those.
                 _ if exists(object) => edges(&self.uses, id, "ie").filter(|owner| exists(&self.objects[owner])).collect(),

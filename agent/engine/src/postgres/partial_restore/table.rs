@@ -186,7 +186,7 @@ impl Planner<'_> {
         for link in self.session.rows(&links).await? {
             let id = dependencies::id(&link, "");
             let needs = graph.dependencies_of(&Ids::from([id]), &table_objects, |object| self.exists_on_primary(object));
-            if self.is_copy || graph.top_level(&needs).any(|object| object.has_rows() && !self.exists_on_primary(object)) {
+            if self.is_copy || graph.top_level(&needs).any(|object| object.stores_rows() && !self.exists_on_primary(object)) {
                 self.session.run(link.text("cut")).await?;
                 self.plan.report.left_out.push(graph.objects[&id].to_string());
             }
@@ -237,7 +237,7 @@ impl Planner<'_> {
         let mut moved: Vec<&Object> = own.chain(needed).collect();
         // Move functions first, because their identities name argument types that may move too.
         moved.sort_by_key(|object| !object.identity.ends_with(')'));
-        // An earlier copy's sequences have outlived its table, because they no longer have an owner.
+        // Drop the sequences of an earlier copy. They are OWNED BY NONE, so DROP TABLE kept them.
         self.run_generated_sql(&format!(
             "SELECT format('DROP SEQUENCE IF EXISTS %I.%I CASCADE', {0}, relname) AS name FROM pg_class \
              WHERE relkind = 'S' AND oid IN ({1}) AND to_regclass(format('%I.%I', {0}, relname))::oid NOT IN ({1})",
@@ -263,7 +263,7 @@ impl Planner<'_> {
         let (shared, missing): (Ids, Ids) =
             graph.dependencies_of(table_objects, table_objects, exists).iter().partition(|id| exists(&graph.objects[id]));
         let refuse = |reason: String| Err(EngineError::new(ACTION, Fault::Refused, reason));
-        if let Some(table) = graph.top_level(&missing).find(|object| object.has_rows()) {
+        if let Some(table) = graph.top_level(&missing).find(|object| object.stores_rows()) {
             return refuse(format!("it depends on {table}, which the cluster lacks: restore that first, or the whole database"));
         }
         let mut relations = table_objects.iter().filter(|id| id.0 == PG_CLASS_OID).map(|id| &graph.objects[id]);
@@ -293,12 +293,12 @@ impl Planner<'_> {
         if self.primary_objects.is_none() {
             self.plan.steps.push(Step::Sql(format!("{}{create_schemas}", exact_output_sql())));
             self.plan.steps.push(Step::Definitions(&(&missing - &schemas) - &sequences));
-            self.dump_tables(&graph, &table_objects, &sequences).await?;
+            self.add_dump_steps(&graph, &table_objects, &sequences).await?;
             self.plan.steps.extend([Step::Definitions(statistics), Step::Sql(format!("{}{attach}", exact_output_sql()))]);
             return Ok(restored);
         }
         self.plan.steps.push(Step::Sql(format!("BEGIN;\n{}", exact_output_sql())));
-        self.dump_tables(&graph, &table_objects, &Ids::new()).await?;
+        self.add_dump_steps(&graph, &table_objects, &Ids::new()).await?;
         self.plan.steps.push(Step::Sql(format!("{}{attach}COMMIT;\n", exact_output_sql())));
         let mut set_sequences = String::new();
         for Object { identity, .. } in sequences.iter().map(|id| &graph.objects[id]) {
@@ -320,7 +320,7 @@ impl Planner<'_> {
     }
 
     /// Adds the steps that create, fill and compare the tables and `sequences`.
-    async fn dump_tables(&mut self, graph: &Graph, table_objects: &Ids, sequences: &Ids) -> Result<(), EngineError> {
+    async fn add_dump_steps(&mut self, graph: &Graph, table_objects: &Ids, sequences: &Ids) -> Result<(), EngineError> {
         let mut args: Vec<String> =
             (&self.tables | sequences).iter().map(|id| format!("--table={}", graph.objects[id].identity)).collect();
         // Dump in UTF-8 if a table name is not ASCII, because pg_dump reads its arguments in the encoding of the dump.

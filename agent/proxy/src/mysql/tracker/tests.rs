@@ -56,6 +56,6 @@ fn lock_blocks_a_move_only_if_it_was_granted() {
     for (row, blocker) in [(b"\x010", None), (b"\x011", Some(Cause::Lock))] {
         let mut tracker = MysqlTracker::default();
         tracker.exchange(&[b"\x03SELECT GET_LOCK('a', 0)"], &[b"\x01", b"\x03def", EOF_PACKET, row, EOF_PACKET]);
-        assert_eq!(tracker.move_blocker(), blocker);
+        assert_eq!(tracker.session_move_blocker(), blocker);
     }
 }
