@@ -29,7 +29,7 @@ pub(crate) struct SessionsOptions {
     /// mysql, mariadb or postgres.
     #[arg(long, env = "ENGINE", default_value = "mysql")]
     engine: EngineKind,
-    /// default (lease 3 s), fast (1 s) or slow (10 s).
+    /// The timings: default, classic (lease 3 s), fast (1 s) or slow (10 s).
     #[arg(long, env = "PROFILE", default_value = "default")]
     profile: Profile,
     /// Members, each with a server.

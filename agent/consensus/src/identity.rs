@@ -169,7 +169,7 @@ fn write_durably(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
 }
 
 impl RaftDir {
-    /// Opens or creates the directory of `member`. `admitted` means that the cluster has bound the ID to this directory. Blocking I/O.
+    /// Opens or creates the directory of `member`. `admitted` means that the cluster has bound the ID to it. Blocking I/O.
     pub(crate) async fn open(
         dir: &Path,
         member: MemberId,
