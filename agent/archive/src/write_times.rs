@@ -72,7 +72,10 @@ impl TargetBounds {
             } else if window.before < target {
                 self.before_target = (file, start + window.to);
             } else {
-                self.before_target = self.before_target.max((file, start + window.from));
+                // Several windows overlap the target if the sampler was delayed. Each may hold writes from after it.
+                if self.window_end.is_none() {
+                    self.before_target = self.before_target.max((file, start + window.from));
+                }
                 self.window_end = Some(window.before);
             }
         }
@@ -127,6 +130,15 @@ mod tests {
         assert!(bounds.includes((0, 1000), second(9999)), "a timestamp in the future");
         assert!(!bounds.includes((0, 1100), second(40)), "a long statement");
         assert!(!bounds.includes((1, 4), second(40)), "in the next file");
+    }
+
+    #[test]
+    fn commit_time_decides_in_all_windows_that_overlap_the_target() {
+        let window = |from, after, before| Window { from, to: from + 100, after, before };
+        let mut bounds = TargetBounds::new(second(50));
+        bounds.add_windows((0, 0), &[window(0, 49_989_000, 50_005_000), window(100, 49_999_000, 50_015_000)]);
+        assert!(bounds.includes((0, 0), second(50) - SignedDuration::from_millis(2)));
+        assert!(!bounds.includes((0, 50), second(50) + SignedDuration::from_millis(2)));
     }
 
     #[test]
