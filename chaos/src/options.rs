@@ -20,7 +20,7 @@ pub struct ClusterOptions {
     /// Add a member that only votes.
     #[arg(long)]
     pub witness: bool,
-    /// default (lease 3 s), classic (3 s, no stall tolerance), fast (1 s) or slow (10 s).
+    /// The timings: default, classic (lease 3 s, no stall tolerance), fast (1 s) or slow (10 s).
     #[arg(long, default_value = "default")]
     pub profile: Profile,
     /// sync, strict or async.
