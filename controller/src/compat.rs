@@ -301,3 +301,13 @@ impl Events {
         self.record(regarding, note)
     }
 }
+
+#[doc(hidden)]
+impl crate::database::kind::Database {
+    pub fn saves(&self) -> Option<&crate::database::kind::Backup> {
+        self.backup_config()
+    }
+    pub fn renounces_backups(&self) -> bool {
+        self.backups_disabled()
+    }
+}
