@@ -19,7 +19,7 @@ echo "seed $SEED; $(wc -l <"$progress") steps have passed already ($progress)"
 omitted=()
 for name in "${without[@]}"; do
   case $name in
-    nothing | check | test | test-engines | test-kube | test-charts) ;;
+    nothing | check | test | test-engines | test-kube | test-charts | test-semver) ;;
     test-scenes) mapfile -t -O "${#omitted[@]}" omitted < <(chaos/scenario.sh --list --without={faults,nodes} | cut -d' ' -f1) ;;
     *) omitted+=("${name#test-}") ;;
   esac
@@ -28,7 +28,7 @@ selection=(--all "${engines[@]/#/--engine=}" "${omitted[@]/#/--without=}" "$@")
 # Reports a misspelt name or option before the checks take an hour.
 chaos/scenario.sh --list "${selection[@]}" >/dev/null
 
-for target in check test test-engines test-kube test-charts; do
+for target in check test test-engines test-kube test-charts test-semver; do
   step="make $target on ${engines[*]}"
   if [[ " ${without[*]} " == *" $target "* ]] || grep -qxF "$step" "$progress"; then continue; fi
   make --no-print-directory "$target" ARGS=

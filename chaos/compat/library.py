@@ -2,7 +2,7 @@
 
 Nothing is compiled, so a released commit is checked in seconds. Of macros, only `impl_<trait>!(Type)` and
 `#[released_as]` are understood.
-A new field or enum variant does not count as a break.
+New fields and enum variants are left to semver.sh.
 """
 
 import re
