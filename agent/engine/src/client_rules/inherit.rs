@@ -99,8 +99,8 @@ fn format_line(fields: &[Vec<Word>]) -> String {
     fields.iter().map(field).collect::<Vec<_>>().join(" ")
 }
 
-/// A leading quote turns a keyword into a name, so for a word that had none, quoting starts after its first `=` or its first
-/// character.
+/// A leading quote turns a keyword into a name, so for a word that had none, quoting starts after an option's `name=` or after
+/// the first character.
 fn format_word(Word { text, quoted }: &Word) -> String {
     let in_quotes = |text: &str| format!("\"{}\"", text.replace('"', "\"\""));
     let is_plain = |letter: char| !letter.is_whitespace() && !matches!(letter, ',' | '#' | '"');
@@ -111,7 +111,8 @@ fn format_word(Word { text, quoted }: &Word) -> String {
     if text.chars().all(is_plain) && !text.ends_with('\\') {
         return text.clone();
     }
-    let prefix_len = text.find('=').map_or_else(|| text.chars().next().map_or(0, char::len_utf8), |at| at + 1);
+    let equals_sign = text.find('=').filter(|at| text[..*at].chars().all(is_plain));
+    let prefix_len = equals_sign.map_or_else(|| text.chars().next().map_or(0, char::len_utf8), |at| at + 1);
     format!("{}{}", &text[..prefix_len], in_quotes(&text[prefix_len..]))
 }
 
@@ -163,6 +164,17 @@ host all all all scram-sha-256
             inherit("host all a all ldap ldapprefix=x\\ \nhost all all all reject\n", &[]).expect("inherit the rules");
         assert_eq!(inherited.rules, "host all a all ldap ldapprefix=\"x\\\"\nhost all all all reject\n");
         assert_eq!(parse_lines(&inherited.rules).len(), 2);
+    }
+
+    #[test]
+    fn every_short_line_parses_to_the_same_words_after_formatting() {
+        let mut texts = vec![String::new()];
+        for _ in 0..5 {
+            texts = texts.iter().flat_map(|text| "a= ,#\"\\".chars().map(move |letter| format!("{text}{letter}"))).collect();
+        }
+        for line in texts.iter().flat_map(|text| parse_lines(text)) {
+            assert_eq!(parse_lines(&format_line(&line.fields)), [line]);
+        }
     }
 
     #[test]
