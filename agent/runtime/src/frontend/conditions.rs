@@ -35,7 +35,7 @@ pub(crate) enum Source {
     Probe(&'static str),
     /// The probe of the data volume.
     Disk,
-    /// A login of the agent's account, where a failure must not stop the server.
+    /// The agent's login to a starting server.
     Account,
     /// The periodic inspection of the databases.
     DatabaseCheck,

@@ -355,7 +355,8 @@ impl Prober {
         let ms = started.elapsed().as_secs_f64() * 1000.0;
         self.shared.saturation.record_probe(error);
         self.shared.conditions.record(Source::Probe(name), error);
-        self.shared.conditions.record(Source::Account, error.filter(|error| self.is_report_only(error)));
+        // From now on, each probe reports a rejected login under its own name.
+        self.shared.conditions.record(Source::Account, None);
         let error = error.map(|error| (error.fault.as_str(), error.to_string()));
         self.shared.send(Event::ProbeResult(name, ms, error)).await;
     }
