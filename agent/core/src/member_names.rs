@@ -32,13 +32,20 @@ impl MemberNames {
             let id = word.trim_end().trim_start_matches('(').trim_end_matches([',', ':', ';', '.', ')', '`']);
             let id = id.trim_end_matches("'s");
             let name_follows = |name: &str, next: &str| next.starts_with(&format!("({name})"));
-            match self.name(id).filter(|name| quote.is_none() && !words.peek().is_some_and(|next| name_follows(name, next))) {
+            let name = parse_id(id).and_then(|id| self.unambiguous_name(id));
+            match name.filter(|name| quote.is_none() && !words.peek().is_some_and(|next| name_follows(name, next))) {
                 Some(name) => result.push_str(&word.replacen(id, name, 1)),
                 None => result.push_str(word),
             }
             quote = open_quote_after(word, quote);
         }
         result
+    }
+
+    /// Returns the ID if the member is unknown, or its name would be ambiguous.
+    #[must_use]
+    pub fn name_or_id(&self, id: MemberId) -> String {
+        self.unambiguous_name(id).map_or_else(|| id.to_string(), str::to_owned)
     }
 
     pub fn apply_to<'a>(&self, texts: impl IntoIterator<Item = &'a mut String>) {
@@ -63,11 +70,10 @@ impl MemberNames {
         view.members.iter_mut().for_each(|member| self.apply_to_member(member));
     }
 
-    /// `None` if `word` is not a known ID, is itself a member's name, or belongs to a member whose name is not unique.
-    fn name(&self, word: &str) -> Option<&str> {
-        let id = MemberId(word.strip_prefix('m')?.parse().ok()?);
+    /// `None` if `id` is unknown, is itself a member's name, or belongs to a member whose name is not unique.
+    fn unambiguous_name(&self, id: MemberId) -> Option<&str> {
         let count = |wanted: &str| self.0.iter().filter(|(_, name)| name == wanted).count();
-        if id.to_string() != word || count(word) > 0 {
+        if count(&id.to_string()) > 0 {
             return None;
         }
         if id.is_source() {
@@ -76,6 +82,10 @@ impl MemberNames {
         let (_, name) = self.0.iter().find(|(member, _)| *member == id)?;
         (!name.is_empty() && !name.contains(char::is_whitespace) && count(name) == 1).then_some(name.as_str())
     }
+}
+
+fn parse_id(word: &str) -> Option<MemberId> {
+    Some(MemberId(word.strip_prefix('m')?.parse().ok()?)).filter(|id| id.to_string() == word)
 }
 
 /// An apostrophe within a word neither opens nor closes a quote.

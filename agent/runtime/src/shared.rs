@@ -134,7 +134,7 @@ impl Shared {
     }
 
     pub(crate) fn name_of(&self, member: MemberId) -> String {
-        self.with_names(&member.to_string())
+        MemberNames::from(&*self.state()).name_or_id(member)
     }
 
     pub(crate) fn host(&self) -> &dyn Host {

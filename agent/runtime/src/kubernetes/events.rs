@@ -60,9 +60,8 @@ fn sync_mode_event(before: Option<SyncMode>, state: &ClusterState) -> Option<Pod
 }
 
 fn promotion_event(state: &ClusterState, entry: &HistoryEntry) -> PodEvent {
-    let name = |id: MemberId| {
-        state.members.get(&id).map_or_else(|| MemberNames::from(state).apply(&id.to_string()), |info| info.name.clone())
-    };
+    let name =
+        |id: MemberId| state.members.get(&id).map_or_else(|| MemberNames::from(state).name_or_id(id), |info| info.name.clone());
     let (me, epoch) = (name(entry.member), entry.epoch);
     if entry.outcome == Outcome::Failed {
         let note = format!("{me} was selected as primary in {epoch} and did not become writable");
