@@ -41,6 +41,9 @@ fn failover_body(args: &PromoteArgs, dry_run: bool, allow_data_loss: bool) -> Va
 
 /// Change of primary without the old one's help.
 pub(crate) async fn failover(client: &Client, args: &PromoteArgs, allow_loss: bool, output: Output) -> Result<(), Failure> {
+    if args.force {
+        terminal::note("warning: --force does not affect a failover. To accept the loss of writes, use --allow-data-loss.");
+    }
     let body = failover_body(args, args.dry_run, allow_loss);
     promote(client, ("failover", "/failover"), args, &body, output).await
 }

@@ -323,6 +323,12 @@ fn disruptive_commands_require_confirmation() {
 }
 
 #[test]
+fn failover_warns_that_force_does_not_allow_data_loss() {
+    let output = Fixture::new().run(&["failover", "--force", "--dry-run"]);
+    assert!(stderr_of(&output).contains("--force does not affect a failover"), "{}", stderr_of(&output));
+}
+
+#[test]
 fn refusals_have_their_own_exit_codes() {
     let fixture = Fixture::new();
     let address = fixture.address.to_string();
