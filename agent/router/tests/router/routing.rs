@@ -480,8 +480,10 @@ async fn bytes_are_counted_both_ways() {
     write_result.expect("sent");
     read_result.expect("echoed");
     assert_eq!(echo, sent);
-    assert_eq!(metric(&registry, "regent_router_bytes_total", "in"), 100_000.0);
-    assert_eq!(metric(&registry, "regent_router_bytes_total", "out"), 100_001.0);
+    // The router counts bytes after it has sent them, so the client can see them first.
+    let counted = |direction| metric(&registry, "regent_router_bytes_total", direction);
+    wait_until("the last write to be counted", || counted("in") + counted("out") >= 200_001.0).await;
+    assert_eq!((counted("in"), counted("out")), (100_000.0, 100_001.0));
 }
 
 #[tokio::test]
