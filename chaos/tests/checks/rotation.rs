@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use regent_chaos::scenario::plan::{plan, total_seconds};
 use regent_chaos::scenario::table::{self, Case, Table};
@@ -16,6 +17,10 @@ const OTHER_SCRIPTS: &str = "deny install prepare programs retry scenario test t
     kube/apart kube/apiserver kube/build kube/check kube/control-plane kube/csi kube/demo kube/down kube/image kube/images \
     kube/inside kube/kube-proxy kube/lost-secret kube/many kube/network kube/node kube/node-init kube/test kube/token \
     kube/turn kube/up kube/volumes";
+
+static TABLE: LazyLock<Table> = LazyLock::new(table);
+/// Indexed by seed.
+static PLANS: LazyLock<Vec<Vec<Case<'static>>>> = LazyLock::new(|| (0..SEEDS).map(|seed| plan(&TABLE, seed, &[])).collect());
 
 fn table() -> Table {
     Table::read(Path::new(table::PATH)).expect("read the table")
@@ -36,20 +41,16 @@ fn files(directory: &str, suffix: &str) -> BTreeMap<String, PathBuf> {
 
 #[test]
 fn ci_plans_every_scenario_variant_for_at_least_one_seed_in_400() {
-    let table = table();
-    let planned: Vec<_> = (0..SEEDS).flat_map(|seed| plan(&table, seed, &[])).collect();
-    for case in table.cases() {
-        let runs = planned.iter().filter(|other| **other == case).count();
+    for case in TABLE.cases() {
+        let runs = PLANS.iter().flatten().filter(|other| **other == case).count();
         assert!(runs as u64 * 400 >= SEEDS, "{case} runs for {runs} of {SEEDS} seeds");
     }
 }
 
 #[test]
 fn every_ci_plan_fits_the_time_budget_and_runs_the_fault_suite_on_all_engines() {
-    let table = table();
-    for seed in 0..SEEDS {
-        let plan = plan(&table, seed, &[]);
-        assert!(total_seconds(&plan) <= table.budget_seconds, "seed {seed} needs {} s", total_seconds(&plan));
+    for (seed, plan) in PLANS.iter().enumerate() {
+        assert!(total_seconds(plan) <= TABLE.budget_seconds, "seed {seed} needs {} s", total_seconds(plan));
         let engines: BTreeSet<_> =
             plan.iter().filter(|case| case.row.scenario() == "faults").map(|case| case.engine.as_str()).collect();
         assert_eq!(engines.len(), 3, "seed {seed}");

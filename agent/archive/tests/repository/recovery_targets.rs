@@ -261,6 +261,7 @@ proptest! {
         // A backup whose divergence is still undetectable claims times that no other backup covers.
         let is_undetected = model.diverged.iter().zip(&model.windows).any(|(diverged, (from, to))| *diverged && from <= to);
         let last_begin = if is_undetected { 0 } else { model.now };
+        let mut checked = None;
         // Time passes, so that the window begins at each second of the model.
         for begin in 0..=last_begin {
             let expired = policy.expired(&catalogue, &names, timestamp(begin + i64::from(days) * 86_400));
@@ -268,6 +269,11 @@ proptest! {
             let old = old.filter(|(base, diverged)| !**diverged && base.manifest.at <= timestamp(begin));
             prop_assert!(old.rev().skip(1).all(|(base, _)| expired.bases.contains(&base.id)), "an old backup is retained");
             prop_assert!(model.bases.is_empty() || expired.bases.len() < model.bases.len(), "the last good base backup was expired");
+            // If the same objects expire, the previous window has covered every second of this one.
+            let objects = (expired.bases.clone(), expired.log_before);
+            if checked.replace(objects.clone()) == Some(objects) {
+                continue;
+            }
             let bases = model.bases.iter().filter(|base| !expired.bases.contains(&base.id)).cloned().collect();
             let mut pieces = model.pieces.clone();
             if let Some((from, number)) = expired.log_before {
