@@ -129,6 +129,6 @@ fn mysql_clones_within_a_major_version_and_old_releases_need_an_exact_match() {
 #[test]
 #[allow(clippy::disallowed_methods, reason = "the core reads no files, its tests may")]
 fn support_matrix_page_contains_the_current_version_table() {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/support-matrix.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/reference/support-matrix.md");
     assert!(std::fs::read_to_string(page).unwrap().contains(&markdown()), "replace the table with that of `regent versions`");
 }

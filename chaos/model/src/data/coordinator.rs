@@ -270,7 +270,7 @@ fn order_to_follow(state: &mut DataState) {
     let raft = state.raft;
     let orders = &mut state.orders[usize::from(state.coordinator.ballot)];
     let freeze_epoch = orders.freeze_epoch;
-    debug_assert!(raft.primary != NO_MEMBER, "somebody is appointed from the beginning");
+    assert!(raft.primary != NO_MEMBER, "the initial state has a primary");
     *orders = Orders {
         freeze_epoch,
         epoch: raft.epoch,

@@ -58,7 +58,7 @@ pub(super) struct Facts {
 }
 
 /// The parameters that name TLS files, which may lie outside the data directory.
-pub(super) const TLS_FILE_PARAMETERS: [&str; 4] = ["ssl_cert_file", "ssl_key_file", "ssl_ca_file", "ssl_crl_file"];
+const TLS_FILE_PARAMETERS: [&str; 4] = ["ssl_cert_file", "ssl_key_file", "ssl_ca_file", "ssl_crl_file"];
 
 const SERVER_STATE_SQL: &str = "SELECT current_setting('server_version') AS version, pg_is_in_recovery()::text AS recovery, \
     (SELECT sender_host || ':' || sender_port FROM pg_stat_wal_receiver WHERE status = 'streaming') AS upstream, \

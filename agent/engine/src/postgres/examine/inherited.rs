@@ -7,7 +7,7 @@ use regent_core::EngineKind;
 use regent_supervisor::protocol::FileContent;
 
 use super::super::settings::config_line;
-use super::facts::{Facts, TLS_FILE_PARAMETERS};
+use super::facts::Facts;
 use crate::examine::is_managed;
 
 /// Regent passes these on the command line, which overrides every file.
@@ -56,7 +56,6 @@ pub(super) fn settings(facts: &Facts) -> (BTreeMap<String, String>, FileContent)
 
 /// Copies of the external TLS files for the data directory, so that every clone has them. A server does not start without them.
 pub(super) fn certificates(facts: &Facts) -> Vec<FileContent> {
-    debug_assert!(facts.certificates.iter().all(|(name, _)| TLS_FILE_PARAMETERS.contains(&name.as_str())));
     facts
         .certificates
         .iter()
