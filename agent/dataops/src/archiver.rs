@@ -50,16 +50,16 @@ use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep_until};
 
 const LOCK_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Between two attempts to reach an agent that has never answered.
+/// Delay between attempts to reach an agent that has never answered.
 const AGENT_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Between two attempts to upload the last commits before a shutdown.
+/// Delay before retrying the upload of a stopped primary's last commits, or before rechecking a suspected fork.
 const FINAL_UPLOAD_RETRY: Duration = Duration::from_secs(5);
-/// Between two attempts to load an unusable configuration in a pod.
+/// Delay before the archiver tries again to start with a configuration that was unusable.
 const CONFIG_RETRY_DELAY: Duration = Duration::from_secs(15);
 
 /// How often a replica's archiver polls the primary's backup status.
 const PRIMARY_POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// Assumed age of a position from an older agent, which does not report when it queried its server.
+/// Assumed age of a WAL or binlog position from an agent of an older release, which does not report when it queried its server.
 const MAX_POSITION_AGE: SignedDuration = SignedDuration::from_secs(3);
 
 // Arguments of `regent archive`.
@@ -243,7 +243,8 @@ impl Archiver {
                 cause = StopCause::Reload;
                 break;
             }
-            // The interval is the RPO, so a tenth of it is reserved for the upload.
+            // Start the next round after 90% of the interval. The interval is the recovery point objective (RPO), so the upload
+            // must finish within the remaining 10%.
             let next = Instant::now() + Duration::from_secs(self.backup.interval_s) / 10 * 9;
             let round = async {
                 let result = self.round().await;
@@ -288,6 +289,8 @@ impl Archiver {
         }
     }
 
+    /// Runs one iteration of the main loop: polls the agent, starts the backup tasks that are due, and, on the primary, uploads
+    /// new WAL or binlog.
     async fn round(&mut self) -> anyhow::Result<()> {
         let polled_at = Timestamp::now();
         let view = self.fetch_view().await;
@@ -306,7 +309,8 @@ impl Archiver {
         }
         self.status.set_history(history);
         let me = view.named(&self.config.member.name);
-        // Without a lease, another server may be acknowledging writes, so the archive cannot be declared complete.
+        // Skip the round if this primary has no lease. Another server may be acknowledging writes, so this archiver must not
+        // declare the archive complete.
         if me.is_some_and(|me| view.primary == Some(me.id) && me.role == Role::Primary && !me.writable) {
             return Ok(());
         }
@@ -340,7 +344,8 @@ impl Archiver {
         Ok(view)
     }
 
-    /// Records the failure of drills, dumps and scrubs that were killed, or failed before they could record it themselves.
+    /// Records the failure of restore drills, dumps and scrubs (repository integrity checks) whose process could not record it,
+    /// for example because it was killed.
     async fn record_unreported_failures(&mut self, view: &ClusterView) {
         let history = BackupHistory::open(&self.store, &view.name, &self.history_id(view));
         for (task, reason) in [self.backups.dumps.reap(), self.backups.scrubs.reap()].into_iter().flatten() {
@@ -353,7 +358,8 @@ impl Archiver {
         }
     }
 
-    /// Polls the primary's archive position. A replica retains unarchived WAL or binlog because it may be promoted.
+    /// Polls the position up to which the primary has archived. A replica retains the WAL or binlog after that position, because
+    /// it may be promoted and must then archive it.
     async fn poll_primary(&mut self, view: &ClusterView) {
         if self.polled_at.is_some_and(|at| at.elapsed() < PRIMARY_POLL_INTERVAL) {
             return;

@@ -18,7 +18,7 @@ pub(crate) fn of_machine() -> Memory {
     Memory { total: sum_fields(&text, &["MemTotal:"]) >> 10, available: sum_fields(&text, &["MemAvailable:"]) >> 10 }
 }
 
-/// This process's cgroup (v1 or v2) and its ancestors.
+/// The memory of this process's cgroup (v1 or v2) and of its ancestors. Omits cgroups that have no memory limit.
 pub(crate) fn of_cgroups() -> Vec<Memory> {
     cgroup::of_this_process().iter().filter_map(|group| of_cgroup(group)).collect()
 }

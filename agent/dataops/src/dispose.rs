@@ -13,7 +13,8 @@ use regent_journal::{Entry, Event};
 use regent_node::clock::unix_ms;
 
 const DAY_MS: u64 = 86_400_000;
-/// A daily run deletes the last backup within this time of its expiry. A longer delay suggests a clock jump.
+/// How far the last backup may be past its maximum age before `regent dispose` suspects a clock jump. A daily run would have
+/// deleted the backup within this time.
 const MAX_OVERDUE: SignedDuration = SignedDuration::from_hours(48);
 
 // Arguments of `regent dispose`.
@@ -119,7 +120,8 @@ impl DisposalRun<'_> {
         failure.map_or(Ok((disposals, is_empty)), Err)
     }
 
-    /// Refuses, unless a flag allows it, to delete younger incremental backups, or the last backup after a suspected clock jump.
+    /// Refuses to delete incremental backups that are younger than the maximum age, unless `with_dependents` is set. Also refuses
+    /// to delete the last backup after a suspected clock jump, unless `trusts_clock` is set.
     fn check_safeguards(&self, planned: &[&Disposable], cutoff: Timestamp, now: Timestamp) -> anyhow::Result<()> {
         let (days, mut reasons) = (self.max_age_days, Vec::new());
         let dependents: Vec<String> = planned.iter().flat_map(|plan| &plan.dependents).map(ToString::to_string).collect();

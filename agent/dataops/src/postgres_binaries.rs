@@ -123,7 +123,7 @@ fn binary_version(supervisor: &Supervisor, dir: &Path) -> anyhow::Result<Version
         .with_context(|| format!("{} reports no version: {}", binary.display(), String::from_utf8_lossy(&output.stderr).trim()))
 }
 
-/// Translates a path inside the server's root into this process's view.
+/// Translates a path inside the server's root directory (`supervisor.root`) into the path at which this process finds it.
 pub(crate) fn host_path(supervisor: &Supervisor, path: &Path) -> PathBuf {
     match &supervisor.root {
         Some(root) => root.join(path.strip_prefix("/").unwrap_or(path)),

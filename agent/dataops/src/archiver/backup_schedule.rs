@@ -38,7 +38,8 @@ impl BackupSchedule {
         self.is_running = true;
     }
 
-    /// False if the running backup belongs to a backup history that a restore or fork has replaced.
+    /// Whether a backup of the current backup history is running. A backup of a history that a restore or fork has replaced does
+    /// not count.
     pub(super) fn is_running(&self) -> bool {
         self.is_running
     }
@@ -59,9 +60,10 @@ impl BackupSchedule {
         now < self.retry_at
     }
 
-    /// `status` comes from the primary's archiver, which scans the repository.
+    /// Whether a base backup is due, by `schedule` or because `status` asks for one. `status` comes from the primary's archiver,
+    /// which scans the repository.
     pub(super) fn is_due(&mut self, status: &BackupStatus, schedule: Option<&Schedule>, now: Timestamp) -> bool {
-        // An empty list without `needs_base` means that the repository was not scanned yet.
+        // Wait for the first repository scan. Until then, `bases` is empty and `needs_base` is false.
         if !status.archives || (status.bases.is_empty() && !status.needs_base) {
             return false;
         }
@@ -84,7 +86,7 @@ mod tests {
         "2026-11-21T12:00:00Z".parse::<Timestamp>().expect("a valid timestamp") + SignedDuration::from_mins(minute)
     }
 
-    fn without_base() -> BackupStatus {
+    fn status_needing_backup() -> BackupStatus {
         BackupStatus { archives: true, needs_base: true, ..BackupStatus::default() }
     }
 
@@ -97,7 +99,7 @@ mod tests {
     fn backups_back_off_while_the_primary_still_reports_needing_one() {
         let mut schedule = BackupSchedule::default();
         let first_due =
-            |schedule: &mut BackupSchedule, from| (from..).find(|at| schedule.is_due(&without_base(), None, minute(*at)));
+            |schedule: &mut BackupSchedule, from| (from..).find(|at| schedule.is_due(&status_needing_backup(), None, minute(*at)));
         assert_eq!(first_due(&mut schedule, 0), Some(0));
         run(&mut schedule, true, 0);
         assert_eq!(first_due(&mut schedule, 0), Some(4));
@@ -119,7 +121,7 @@ mod tests {
         for succeeded in [true, false] {
             let mut schedule = BackupSchedule::default();
             schedule.record_end(succeeded, minute(0));
-            assert!(!schedule.is_backing_off(minute(0)) && schedule.is_due(&without_base(), None, minute(0)));
+            assert!(!schedule.is_backing_off(minute(0)) && schedule.is_due(&status_needing_backup(), None, minute(0)));
         }
     }
 }

@@ -42,7 +42,7 @@ pub(super) struct BaseBackups {
     runs_on_backup_host: [bool; 2],
     is_backup_host: bool,
     polled_at: Option<Instant>,
-    /// When a replica could last take backups.
+    /// The last time that a healthy replica was available to take backups.
     replica_available_at: Instant,
     /// The running backup's process, progress monitor and start time.
     running: Option<(Child, HeartbeatMonitor, Timestamp)>,
@@ -50,7 +50,7 @@ pub(super) struct BaseBackups {
     pub(super) drills: Drills,
     pub(super) dumps: PeriodicTask,
     pub(super) scrubs: PeriodicTask,
-    /// Removes leftovers of runs under an earlier archiver process.
+    /// The thread that removes the temporary data left by the tasks of an earlier archiver process.
     cleanup: thread::JoinHandle<()>,
 }
 
@@ -85,7 +85,7 @@ impl BaseBackups {
             || self.request_file.parent().is_some_and(super::restores::is_pending)
     }
 
-    /// Call this when the backup history changes, as after a restore.
+    /// Forgets earlier backup and dump attempts. Call this when the backup history changes, as after a restore.
     pub(super) fn reset(&mut self) {
         self.attempts = BackupSchedule::default();
         self.dumps.reset();
@@ -95,7 +95,7 @@ impl BaseBackups {
     pub(super) async fn tick(&mut self, view: &ClusterView, me: Option<MemberId>, status: &mut StatusWriter) {
         self.reap(status);
         let waits_for_replica = self.waits_for_replica(view, me);
-        // Operator requests take priority.
+        // A backup or restore that a user has requested takes priority over a running drill or dump.
         if self.request_file.exists() || super::restores::is_pending(&self.shared_dir) {
             self.drills.cancel();
             self.dumps.cancel();
@@ -185,7 +185,8 @@ impl BaseBackups {
     }
 }
 
-/// The primary's status is authoritative, because its archiver scans the repository.
+/// Fetches the backup status from the primary's agent. That status is authoritative, because the primary's archiver scans the
+/// repository.
 async fn primary_status(view: &ClusterView) -> Option<BackupStatus> {
     let primary = view.members.iter().find(|member| Some(member.id) == view.primary)?;
     Agent::at(&primary.api_address).ok()?.backups().await.ok()

@@ -16,7 +16,7 @@ use crate::dispose::DisposalRun;
 
 const INTERVAL: Duration = Duration::from_secs(3600);
 const RETRY_DELAY: Duration = Duration::from_secs(900);
-/// The most disposal records in the file that the agent reads.
+/// The maximum number of disposal records in the file that the agent reads.
 const MAX_RECORDS: usize = 200;
 
 pub(super) struct Disposals {

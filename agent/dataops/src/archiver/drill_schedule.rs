@@ -30,7 +30,8 @@ impl DrillSchedule {
         }
     }
 
-    /// `ended` is when this member's last drill ended, which the primary may not have seen yet.
+    /// Returns when the next drill is due. `ended` is when this member's last drill ended. The primary's `status` may not show
+    /// that drill yet.
     pub(super) fn next(&self, status: &BackupStatus, ended: Option<Timestamp>) -> Option<Timestamp> {
         let newest = from_unix_ms(status.newest().filter(|_| !status.needs_base)?.at_ms)?;
         let first = from_unix_ms(status.bases.iter().find(|base| base.founding.is_empty())?.at_ms)?;

@@ -15,7 +15,8 @@ use crate::backup::report;
 
 pub(super) struct Drills {
     schedule: Option<DrillSchedule>,
-    /// Only a drill verifies a streamed backup, so by default a drill follows each such backup.
+    /// Whether a drill follows each base backup. This is the default with `backup.method: stream`, because only a drill verifies
+    /// a streamed backup.
     runs_after_backup: bool,
     /// The ID of the newest base backup when this member's last drill began.
     last_drilled_backup: Option<String>,
@@ -67,7 +68,7 @@ impl Drills {
         }
     }
 
-    /// A cancelled drill deletes its restored data, and is due again.
+    /// Sends SIGTERM to the running drill, which then deletes its restored data. The drill stays due, so it runs again later.
     pub(super) fn cancel(&mut self) {
         if let Some(running) = &mut self.running {
             running.is_cancelled = true;

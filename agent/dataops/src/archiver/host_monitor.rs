@@ -12,16 +12,17 @@ use regent_node::config::Backup;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::Instant;
 
-/// Allows for a restart of the host's agent or archiver.
+/// Delay before a problem is reported. It gives the watched member's agent or archiver time to restart.
 const GRACE_PERIOD: Duration = Duration::from_secs(30);
 
 pub(super) struct HostMonitor {
-    /// The backup host, if there is one.
+    /// The name of the backup host, if there is one: the witness that `backup.member` selects to take the backups.
     host: Option<String>,
     /// The member that `report` is about.
     watched_member: String,
     timeout: Duration,
-    /// A separate task, so that a dead host does not delay WAL or binlog uploads.
+    /// The pending request for the watched member's backup status. It runs as a separate task, so that a dead host does not delay
+    /// WAL or binlog uploads.
     request: Option<JoinHandle<Option<BackupStatus>>>,
     report: BackupStatus,
     /// When the report last changed, by the local clock, because its own timestamp is from another machine.
@@ -60,7 +61,8 @@ impl HostMonitor {
         }
     }
 
-    /// A replica records most failures in the repository. This reports those that it cannot, such as wrong credentials.
+    /// Returns the problem of the replica that takes the backups, or an empty string. A replica records most failures in the
+    /// repository. This check also finds those that it cannot record there, such as wrong repository credentials.
     async fn check_replica(&mut self, view: &ClusterView) -> String {
         let replica = backup_member(view).filter(|id| Some(*id) != view.primary);
         let Some(replica) = view.members.iter().find(|member| Some(member.id) == replica) else { return String::new() };
@@ -76,7 +78,8 @@ impl HostMonitor {
     }
 
     fn problem(&self, member: &str) -> String {
-        // The archiver has no API token, so it learns only the reason code.
+        // Refer the user to `regentctl doctor` for details. The archiver has no API token, so the other member's agent gives it
+        // only the reason code.
         let reason = Reason::of(&self.report.trouble).unwrap_or(Reason::BackupFailed);
         reason.tag(format!("there is a problem on {member}: `regentctl doctor` shows it"))
     }

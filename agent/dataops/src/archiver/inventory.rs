@@ -36,7 +36,7 @@ pub(super) struct CurrentHistory<'a> {
     pub(super) forks: &'a [String],
 }
 
-/// Covers all backup histories of a cluster. Times are Unix milliseconds.
+/// The backups, recovery windows and problems of all backup histories of a cluster. Times are Unix milliseconds.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Inventory {
     /// The current history's backups come last.
@@ -65,7 +65,8 @@ pub(super) struct Inventory {
 }
 
 impl Inventory {
-    /// Adds a history from before a restore or a fork. `is_auto_selected`: a restore to an earlier time uses it by default.
+    /// Adds a history from before a restore or a fork. `is_owned` means that this cluster may delete its backups.
+    /// `is_auto_selected` means that a restore to a time before the current history uses this one by default.
     pub(super) fn add_other_history(
         &mut self,
         history: &HistoryContents<'_>,
@@ -74,7 +75,7 @@ impl Inventory {
         scope: &BackupScope,
         now: Timestamp,
     ) {
-        self.add_objects(history, scope, now);
+        self.add_backups_and_damage(history, scope, now);
         if is_auto_selected {
             self.older_windows.extend(recovery_windows(&history.backups));
         }
@@ -90,7 +91,7 @@ impl Inventory {
         scope: &BackupScope,
         now: Timestamp,
     ) {
-        self.add_objects(history, scope, now);
+        self.add_backups_and_damage(history, scope, now);
         let own = &history.backups;
         let usable: Vec<BaseBackup> = own.bases.iter().filter(|base| !own.unusable.contains_key(&base.id)).cloned().collect();
         self.windows = without_pending_gaps(recovery_windows(own), own.log_end.map(unix_ms));
@@ -110,7 +111,7 @@ impl Inventory {
         self.check_verification(&usable, scope, now);
     }
 
-    fn add_objects(&mut self, history: &HistoryContents<'_>, scope: &BackupScope, now: Timestamp) {
+    fn add_backups_and_damage(&mut self, history: &HistoryContents<'_>, scope: &BackupScope, now: Timestamp) {
         self.base_backups.extend(backup_statuses(&history.backups, history.id));
         self.dumps.extend(backup_statuses(history.dumps, history.id));
         for overview in [&history.backups, history.dumps] {
@@ -137,7 +138,8 @@ impl Inventory {
         self.wants_base_backup = has_other_keys || lost.any(|lost| usable.is_none_or(|usable| lost > usable.id));
     }
 
-    /// Ignores failures that precede a success. Older releases, or credentials that cannot delete, leave such records behind.
+    /// Reports failed backups, dumps and scrubs as problems, unless the same task has succeeded since. Such outdated failure
+    /// records are left behind by older releases, or when the repository credentials do not allow deletion.
     fn check_failures(&mut self, failures: &[Failure], scope: &BackupScope, now: Timestamp) {
         for failure in failures {
             let succeeded_ms = match (failure.task, Timing::of(failure.task, &scope.backup)) {
@@ -155,7 +157,8 @@ impl Inventory {
 
     fn check_schedules(&mut self, bases: &[BaseBackup], scope: &BackupScope, now: Timestamp) {
         let Some(schedule) = scope.schedule() else { return };
-        // Count only within the retention window, and only since the first backup under this schedule.
+        // Count scheduled and completed backups only within the retention window, and only since the first backup under this
+        // schedule.
         let text = scope.backup.at.clone().unwrap_or_default();
         let since_change = bases.iter().rev().take_while(|base| base.manifest.schedule.as_ref().is_none_or(|then| *then == text));
         let times: Vec<Timestamp> = since_change.map(|base| base.manifest.at).collect();
@@ -254,7 +257,7 @@ mod tests {
         Overview::from(&Catalogue::new(vec![base], BTreeMap::new(), BTreeMap::new()))
     }
 
-    /// Covers the `current` history, a replaced one and a rolled-back one.
+    /// Builds an inventory of three histories: `current`, one that a restore replaced, and one from a rolled-back restore.
     fn inventory(current: &Overview, mut backup: serde_json::Value, now: i64) -> Inventory {
         backup["store"] = "file:///".into();
         let store = Repository::open(&StoreSettings { store: "file:///".to_owned(), ..StoreSettings::default() }).unwrap();
@@ -270,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_base_backup_is_overdue_by_its_own_schedule() {
+    fn configured_schedule_determines_when_a_base_backup_is_overdue() {
         let problems = |at: &str| inventory(&overview(1000), json!({ "at": at }), 3 * 86_400).problems.concat();
         assert!(problems("02:00").contains("base backup is overdue"));
         assert_eq!(problems("0 2 15 * *"), "");
@@ -308,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn backup_newer_than_the_archived_log_is_no_gap() {
+    fn backup_newer_than_the_archive_end_does_not_split_the_recovery_window() {
         assert_eq!(without_pending_gaps(vec![(1, 3), (5, 10), (14, 14)], Some(10)), [(1, 3), (5, 14)]);
     }
 }

@@ -49,7 +49,8 @@ impl Timing {
         }
     }
 
-    /// Neither a dump nor a scrub starts before the first base backup. The first dump is due right after that backup.
+    /// Returns when the task is next due. Neither a dump nor a scrub starts before the first base backup. The first dump is due
+    /// right after that backup.
     fn next_due(&self, report: &BackupStatus, succeeded: Option<Timestamp>, now: Timestamp) -> Option<Timestamp> {
         let first = from_unix_ms(report.bases.iter().find(|base| base.founding.is_empty())?.at_ms)?;
         match self {
@@ -71,7 +72,7 @@ impl PeriodicTask {
         Self { task, timing: Timing::of(task, backup), args, running: None, succeeded_at: None, failed_at: None }
     }
 
-    /// Call this when the backup history changes.
+    /// Forgets when the task last succeeded or failed. Call this when the backup history changes.
     pub(super) fn reset(&mut self) {
         (self.succeeded_at, self.failed_at) = (None, None);
     }

@@ -23,14 +23,16 @@ use crate::repository::related;
 
 /// How often the archive is searched for epochs that another copy of the cluster wrote.
 const FORK_CHECK_INTERVAL: Duration = Duration::from_secs(15);
-/// A deposed primary mistakes its successor's epoch for a fork. Wait this long, so that its agent can report the lost lease.
+/// How long a suspected fork must persist to be confirmed. The archiver of a deposed primary mistakes the new primary's epoch for
+/// a fork. The delay gives its agent time to report the lost lease.
 const FORK_CONFIRM_DELAY: Duration = Duration::from_secs(3);
 
 pub(super) struct PrimaryTasks {
     record: HistoryRecord,
     history: BackupHistory,
     shipper: Shipper,
-    /// Starts after the first upload, so that a cloned cluster deletes nothing before it detects the fork.
+    /// The task that deletes expired backups. It starts after the first upload, so that a cloned cluster deletes nothing before
+    /// it detects the fork.
     pub(super) retention: Option<Retention>,
     pub(super) backup_host_monitor: HostMonitor,
     next_fork_check: Instant,

@@ -10,7 +10,8 @@ pub(super) const KEY_CHANGED: &str = "the encryption key has changed, and no bas
 pub(super) const ARCHIVE_GAP: &str =
     "the archived WAL or binlog has a gap: later writes cannot be restored until the next base backup";
 
-/// Reports that another copy of the cluster shares the repository. `open`: the forks of history `own` that are not abandoned.
+/// Reports that another copy of the cluster writes to the repository, which forks the backup history. `own` is this cluster's
+/// history ID. `open` lists the forks that no operator has abandoned, and normally includes `own`.
 pub(super) fn fork(own: &str, open: &[String]) -> Option<String> {
     let others: Vec<&str> = open.iter().map(String::as_str).filter(|id| *id != own).collect();
     let message = match open.len() - others.len() {

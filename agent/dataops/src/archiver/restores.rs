@@ -29,15 +29,17 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 const ATTEMPTS_FILE: &str = "restore-begun.json";
-/// Low, because each attempt copies everything again, and a restore that repeatedly ran out of memory will keep doing so.
+/// Maximum attempts per restore request. The limit is low because each attempt copies everything again, and a restore that
+/// repeatedly ran out of memory will keep doing so.
 const MAX_ATTEMPTS: u32 = 3;
 const CHILD_POLL: Duration = Duration::from_millis(100);
-/// Lets the temporary server of a killed restore exit.
+/// Delay before a killed restore is retried, so that its temporary server has time to exit.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Polling interval for volumes that deliver no inotify events.
 const FALLBACK_POLL: Duration = Duration::from_secs(10);
 
-/// Stored apart from the request, because the agent may overwrite the request file at any moment.
+/// Counts the attempts for one restore request. The count has its own file, because the agent may overwrite the request file at
+/// any moment.
 #[derive(Serialize, Deserialize)]
 struct RestoreAttempts {
     /// The request's ID.
@@ -109,7 +111,8 @@ async fn serve(config_args: Vec<OsString>, dir: PathBuf) {
         };
         match run.child.try_wait() {
             Ok(None) => sleep(CHILD_POLL).await,
-            // Retry instead of reporting a failure: the output has no error message, and the archiver may be killed next.
+            // Retry after SIGKILL instead of reporting a failure. A killed restore leaves no error message to report, and the
+            // archiver itself may be killed next.
             Ok(Some(status)) if status.signal() == Some(Signal::KILL.as_raw()) => {
                 tracing::warn!("The restore was killed");
                 running = None;

@@ -133,8 +133,8 @@ impl BackupScope {
             let (is_readable, problem) = (result.is_ok(), result.unwrap_or_else(|error| error.to_string()));
             // Skip the maximum-age deletion after a failed poll, so that the alert does not wait for more requests to time out.
             if let Some(scanned) = cache.as_ref().filter(|_| is_readable)
-                // A file:// repository has no clock to check ours against, so use `retention_time`, which excludes long pauses in
-                // archiving, and thus forward clock jumps.
+                // A file:// repository has no clock to check ours against, so use `retention_time`. It does not count long pauses
+                // in archiving, and a forward clock jump looks like such a pause.
                 && let now = if self.store.is_directory() { scanned.retention_time } else { now }
                 && Box::pin(disposals.step(&self, &scanned.owned_histories, now, scanned.scanned_at >= polled_at)).await
             {
@@ -172,7 +172,7 @@ impl BackupScope {
         let (before, scan) = (reads(), Box::pin(self.scan(&listing.forks, now)).await?);
         let (valid_for, inventory) =
             ((DELAY_PER_REQUEST * (reads() - before)).clamp(RESCAN_RANGE[0], RESCAN_RANGE[1]), Arc::new(scan.inventory.clone()));
-        // Publish first, so that users need not wait for the deletions.
+        // Publish the scan result before deleting expired backups, so that the backup status does not wait for the deletions.
         sender.send_modify(|report| {
             (report.inventory, report.drill) = (Some((scanned_at, Arc::clone(&inventory))), listing.drill.clone())
         });

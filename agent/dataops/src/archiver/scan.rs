@@ -37,7 +37,8 @@ struct ExpiryPlan {
     keeps_newest_dump: bool,
 }
 
-/// The listing of a backup history without its WAL or binlog archive, which would take the most memory.
+/// The base backups, dumps and last integrity check of a backup history. Its WAL or binlog archive is read separately, because
+/// that listing takes the most memory.
 struct ListedHistory {
     incarnation: Incarnation,
     scrub: Scrub,
@@ -77,7 +78,8 @@ impl BackupScope {
         Schedule::parse(self.backup.at.as_deref(), &self.cluster).ok()
     }
 
-    /// `forks` are the IDs of the current history's forks that no operator has abandoned.
+    /// Builds the inventory of all the cluster's histories and determines which backups have expired. `forks` are the IDs of the
+    /// current history's forks that no operator has abandoned.
     pub(super) async fn scan(&self, forks: &[String], now: Timestamp) -> Result<Scan, Error> {
         let (own, others) = tokio::try_join!(ListedHistory::read(self.open_history(&self.history_id)), self.other_histories())?;
         let mut outline = own.read_outline().await?;
@@ -131,7 +133,8 @@ impl BackupScope {
         ExpiryPlan { history: self.open_history(id), expired, dumps: listed.dumps.clone(), keeps_newest_dump }
     }
 
-    /// The other histories, each with whether a restore to an earlier time uses it automatically.
+    /// Lists the cluster's histories except the current one. The flag says whether a restore to a time before the current history
+    /// selects that history automatically.
     async fn other_histories(&self) -> Result<Vec<(RelatedHistory, ListedHistory, bool)>, Error> {
         let (forks, mut others) = (self.store.fork_chain(&self.cluster, &self.history_id).await?, Vec::new());
         let own = regent_archive::layout::split_history_id(&self.history_id);

@@ -32,7 +32,7 @@ impl Archiver {
         final_position::read(self.config.exchange())
     }
 
-    /// Does nothing unless the server has shut down as primary. Returns whether it has uploaded.
+    /// Uploads the remaining WAL or binlog if the local server has shut down as primary. Returns whether it attempted an upload.
     pub(super) async fn upload_last_commits(&mut self) -> anyhow::Result<bool> {
         let Some(end) = self.final_position() else { return Ok(false) };
         let Some(view) = self.last_view.clone() else { return Ok(false) };

@@ -68,7 +68,8 @@ struct RepositoryState {
 
 /// Reports why the archiver cannot start.
 pub(super) async fn record_failure(directory: &Path, reason: &str) {
-    // Set `archives` as a primary would: metrics and alerts must show the failure, and this member may be promoted.
+    // Set `archives` on every member, although normally only the primary sets it. Metrics and alerts must show the failure, and
+    // this member may be promoted.
     let last = backup_status::read(directory).unwrap_or_default();
     let (stored, stored_ms, log_free) = (last.stored, last.stored_ms, last.log_room);
     let (problem, at_ms) = (reason.to_owned(), unix_ms(Timestamp::now()));
@@ -97,7 +98,7 @@ async fn write(file: &Path, report: &BackupStatus) {
     }
 }
 
-fn has_base_since(status: &BackupStatus, since: Timestamp) -> bool {
+fn has_base_backup_since(status: &BackupStatus, since: Timestamp) -> bool {
     status.newest().is_some_and(|base| base.at_ms >= unix_ms(since))
 }
 
@@ -151,7 +152,7 @@ impl StatusWriter {
         self.is_primary = true;
     }
 
-    /// Call this when the backup history changes.
+    /// Clears the repository state, the archive position and the last backup failure. Call this when the backup history changes.
     pub(super) fn reset(&mut self) {
         self.set_replica();
         (self.report.stored, self.report.stored_ms) = (None, None);
@@ -161,7 +162,7 @@ impl StatusWriter {
 
     /// Copies the archive position from the primary's status.
     pub(super) fn copy_from_primary(&mut self, primary: BackupStatus) {
-        self.backup_failure.take_if(|(_, started)| has_base_since(&primary, *started));
+        self.backup_failure.take_if(|(_, started)| has_base_backup_since(&primary, *started));
         if primary.stored.is_some() {
             (self.report.stored, self.report.stored_ms) = (primary.stored, primary.stored_ms);
         }
@@ -172,7 +173,7 @@ impl StatusWriter {
         self.report.stored_bytes += shipped.stored;
         (self.archived_until, self.last_upload_at) = (Some(shipped.complete), Some(Timestamp::now()));
         if shipped.gap {
-            // No existing base backup has a continuous log any more.
+            // The gap breaks the WAL or binlog chain from every existing base backup to the present.
             (self.state.gap_at, self.state.is_continuous) = (Some(Instant::now()), false);
         }
         self.extend_window();
@@ -234,7 +235,8 @@ impl StatusWriter {
 
     /// Extends the recovery window by what was archived since the scan.
     fn extend_window(&mut self) {
-        // An unscanned repository must not be reported as empty, but an unreadable one must raise alerts.
+        // Set `archives` only after a scan or an error. A repository that is not scanned yet must not be reported as empty, but
+        // an unreadable one must raise alerts.
         let is_known =
             self.archived_until.is_some() && (self.state.scanned_at.is_some() || !self.state.retention_problem.is_empty());
         self.report.archives = is_known || (self.is_primary && !self.archiving_error.is_empty());
@@ -263,7 +265,7 @@ impl StatusWriter {
         // An unreachable repository fails both archiving and scans. Report it once.
         let retention_problem = if self.archiving_error.is_empty() { self.state.retention_problem.as_str() } else { "" };
         let unverified = self.state.unverified_warning.as_ref().filter(|(_, since)| since.elapsed() >= VERIFICATION_DEADLINE);
-        self.backup_failure.take_if(|(_, started)| has_base_since(&self.report, *started));
+        self.backup_failure.take_if(|(_, started)| has_base_backup_since(&self.report, *started));
         let problems = self.state.scan_problems.join("; ");
         let failed = self
             .backup_failure

@@ -130,7 +130,7 @@ async fn check_and_upload(
         upload.transfer_tree(sink, scratch, total, on_progress).await?.commit(manifest).await?;
         base
     } else {
-        // Format 1, which earlier releases can restore.
+        // Without incremental backups, store the backup in the original format (format 1), which earlier releases can restore.
         let base = id.get_or_init(BaseId::generate);
         history.store_base_as(base, manifest, scratch, on_progress).await?;
         base

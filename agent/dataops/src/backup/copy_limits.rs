@@ -30,7 +30,7 @@ impl Host for LimitedHost<'_> {
     }
 }
 
-/// The rates are capped at the most that each tool accepts.
+/// The command-line arguments that set `tool`'s rate and thread limits. The rate is capped at the maximum that the tool accepts.
 fn limit_arguments(tool: Tool, Backup { max_rate_mb, threads, .. }: &Backup) -> [Option<String>; 2] {
     match tool {
         Tool::PgBasebackup => [max_rate_mb.map(|rate| format!("--max-rate={}M", rate.min(1024))), None],

@@ -47,7 +47,8 @@ impl CopyDonor {
         Ok(Self { supervisor, job, data_dir: data, pipe })
     }
 
-    /// Creates the pipe `to` for another supervisor's job. The output arrives there while the returned future runs.
+    /// Creates the named pipe `to`, from which the receiving side reads the output of `mariadb-backup`. With a rate limit, the
+    /// returned future relays that output, so it must be polled during the copy.
     pub(super) fn forward(
         &self,
         to: &Path,
@@ -72,7 +73,8 @@ impl CopyDonor {
             .await?
         {
             RpcReply::JobDone { code: 0, .. } => return Ok(()),
-            // The dump of a corrupt page displaces all other output, including the file name, so use a fixed message.
+            // `mariadb-backup` prints the contents of a corrupt page. That pushes the file name and the other diagnostics out of
+            // `tail`, so use a fixed message.
             RpcReply::JobDone { tail, .. } if tail.contains("xtrabackup_copy_datafile() failed") && tail.lines().count() < 8 => {
                 "mariadb-backup found a corrupt InnoDB page: locate it with CHECK TABLE, or reclone this member".to_owned()
             }

@@ -1,5 +1,5 @@
-//! Stores MySQL's file keyring in an encrypted base backup, because the backup needs the master key that its CLONE created.
-//! Blocking I/O.
+//! Stores MySQL's file keyring in an encrypted base backup. The `CLONE` that takes the backup adds a master key to the keyring,
+//! and the backup's encrypted tables need that key. Blocking I/O.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;

@@ -43,7 +43,8 @@ async fn start_dump_server(server: &TemporaryServer, config: &Config) -> anyhow:
     ops.detach(STEP_TIMEOUT).await?;
     let status = server.engine().status(STEP_TIMEOUT).await?;
     if config.engine != EngineKind::Postgres {
-        // Restore the status of scheduled events first: a replica does not show which are disabled on the primary.
+        // `hand_over` restores the enabled or disabled status of scheduled events. Do this before the dump, because a replica
+        // does not show which events are disabled on the primary.
         ops.hand_over(&Handover::default(), STEP_TIMEOUT).await?;
     }
     create_pipe(&server.run_dir().join(FIFO))?;

@@ -16,8 +16,8 @@ const REQUIRED_PARAMETERS: [(&str, &str); 4] = [
     ("innodb_page_size", "16384"),
     ("lower_case_table_names", "0"),
 ];
-/// A mismatch only warns: some tables may not open, or applications may store other values. List no secrets: manifests are not
-/// encrypted.
+/// Parameters for which a mismatch causes only a warning. With a different value, some tables may not open, or applications may
+/// store different data. Do not add parameters that hold secrets: the backup manifest is not encrypted.
 const ADVISORY_PARAMETERS: [&str; 13] = [
     "character_set_server",
     "collation_server",

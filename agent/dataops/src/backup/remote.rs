@@ -12,10 +12,11 @@ use regent_node::config::Config;
 use regent_node::external::split_address;
 use regent_node::server::temporary::TemporaryServer;
 
-/// Outlasts the longest copy.
+/// Lifetime of the local TLS relay's certificate. It must outlast the longest copy.
 const RELAY_CERT_VALIDITY: Duration = Duration::from_secs(31 * 24 * 3600);
 
-/// A healthy replica, or else the primary. Also returns the ID under which the witness `me` connects.
+/// Selects the member to copy from: a healthy replica, or else the primary. Also returns the member ID under which the backup
+/// host logs in. `me` is the ID of the backup host, which is a witness.
 pub(super) fn select_donor(view: &ClusterView, engine: EngineKind, me: MemberId) -> anyhow::Result<(Donor, MemberId)> {
     let chosen = backup_member(view).filter(|id| !id.is_source());
     let member = view.members.iter().find(|member| Some(member.id) == chosen);

@@ -24,7 +24,7 @@ enum PositionCheck {
     /// The timestamp is when the primary's agent sent the position query, by that agent's clock. The position may have been
     /// reached later, but before the query returned.
     Reached(MemberId, Timestamp),
-    /// Not yet, or never if a failover discarded some of the transactions.
+    /// The primary has not reached the position. It never will if a failover discarded some of the transactions.
     Behind,
     /// Its agent or server does not respond. It may still accept writes, and its clock cannot be read.
     Unreachable,
@@ -49,8 +49,8 @@ pub(super) async fn manifest_at(config: &Config, position: Position) -> anyhow::
 /// The primary stays unreachable, or stays behind `position`, so that the archived log could not be applied to the copy.
 async fn reached_at(config: &Config, position: &Position) -> anyhow::Result<Timestamp> {
     let agent = Agent::new(config.listen.host, config.listen.api)?;
-    // Return no time before the archive's end: if a new primary's clock is behind, archive timestamps continue from the old
-    // primary's last timestamp.
+    // Never return a time earlier than the end of the WAL or binlog archive. If a new primary's clock is behind, archive
+    // timestamps continue from the old primary's last timestamp.
     let archive_end = backup_status::read(config.exchange())
         .and_then(|status| from_unix_ms(status.stored_ms?))
         .unwrap_or(Timestamp::UNIX_EPOCH);
@@ -97,7 +97,7 @@ async fn poll_primary(agent: &Agent, position: &Position) -> PositionCheck {
     agent.cluster().await.map_or(PositionCheck::Unreachable, |view| check_position(&view, position, Timestamp::now()))
 }
 
-/// Ignores an external primary, which has no agent.
+/// The primary member. `None` if there is no primary, or if it is a server outside the cluster, which has no agent.
 fn primary(view: &ClusterView) -> Option<&MemberView> {
     view.members.iter().find(|member| Some(member.id) == view.primary && !member.id.is_source())
 }

@@ -35,7 +35,7 @@ use regent_node::server::temporary::TemporaryServer;
 use regent_sys::fs;
 use report::Report;
 
-// Keeps the name of an earlier release working.
+// An alias for the name that `overridden_settings` had in an earlier release.
 pub use self::overridden_settings as overruled;
 use crate::server_version;
 use crate::server_version::TransferMethod;
@@ -199,7 +199,8 @@ fn inspect(args: &AdoptArgs, config: &Config, database: &Database) -> anyhow::Re
     Ok(Some(journal))
 }
 
-/// Checks that the flags allow stopping the server, and disable a unit that would restart it. Never blocks a dry run.
+/// Checks that the user passed `--stop` or `--stop-unit`. If the server has a systemd unit, `--stop-unit` must name it, or the
+/// unit would restart the server. In a dry run, the finding is at most a warning.
 fn check_stop_flags(args: &AdoptArgs, server: &OldServer) -> Option<Finding> {
     let may_stop = args.stop || args.stop_unit.is_some();
     match &server.unit {
@@ -304,7 +305,7 @@ fn write_settings(config: &Config, journal: &Journal) -> anyhow::Result<()> {
     out.write_all(text.as_bytes()).and_then(|()| out.sync_all()).with_context(|| format!("cannot write {}", file.display()))
 }
 
-/// Renames only, and copies nothing. Idempotent.
+/// Moves the data directory by renaming it or its entries. Copies nothing. Idempotent.
 fn move_data(from: &Path, to: &Path) -> anyhow::Result<()> {
     if from == to || (!from.exists() && to.exists()) {
         return Ok(());

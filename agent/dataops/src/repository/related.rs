@@ -7,7 +7,8 @@ use regent_archive::layout::split_history_id;
 use regent_archive::{BackupHistory, Error, HistoryRecord, Predecessor, Repository};
 use regent_sys::fs;
 
-/// A restore records the preceding cluster's ID in this file of the data directory. The new cluster's first archiver reads it.
+/// A restore records a cluster ID in this file of the data directory: that of the cluster that it replaced, or else of the one
+/// whose backup it restored. The new cluster's first archiver reads it.
 const PREDECESSOR_FILE: &str = ".regent-predecessor";
 
 /// A history from before a restore, an upgrade or a fork.

@@ -10,7 +10,7 @@ use regent_sys::file::with_suffix;
 
 use super::rollback::BEFORE_SUFFIX;
 
-/// `from` and `history_id` are the user's explicit choices.
+/// Chooses the backup history to restore from. `from` (a cluster name) and `history_id` override the default.
 pub(super) async fn selector(config: &Config, from: Option<&str>, history_id: Option<&str>) -> HistorySelector {
     if let Some(history_id) = history_id {
         return HistorySelector::Founding(history_id.to_owned());

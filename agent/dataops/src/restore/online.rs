@@ -27,8 +27,8 @@ const READY_SUFFIX: &str = ".restored";
 const RETAINED_SUFFIX: &str = ".life-";
 /// Marks a directory that is being deleted, so that it is never mistaken for data.
 const TRASH_SUFFIX: &str = ".gone-";
-/// PostgreSQL timeline IDs that the restored data skips. They are reserved for failovers that happen before the restored data is
-/// swapped in.
+/// How many PostgreSQL timeline IDs above the primary's are reserved for failovers that happen before the restored data is
+/// swapped in. The restored data gets a higher timeline ID, so that the IDs do not collide.
 const TIMELINE_GAP: u32 = 64;
 
 /// Whether pre-restore data from an online restore exists.
@@ -85,7 +85,7 @@ pub(super) async fn prepare(
     Ok(())
 }
 
-/// The directory that the member swaps in.
+/// The directory that holds the restored copy until the member makes it its data directory.
 pub(crate) fn ready_dir(data: &Path) -> PathBuf {
     with_suffix(data, READY_SUFFIX)
 }
@@ -113,7 +113,7 @@ pub(crate) fn check_preconditions(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// `--done` and `--undo`.
+/// With `--done`, deletes the pre-restore data. With `--undo`, only checks that a rollback to that data is possible.
 pub(super) async fn confirm_or_undo(config: &Config, action: &TargetArgs) -> anyhow::Result<()> {
     let database = config.database.as_ref().context("a witness has no database")?;
     let data = &database.data_dir;

@@ -16,7 +16,8 @@ use crate::scratch::remove_all;
 pub(super) const DIR: &str = ".regent-stream";
 const LIST_FILE: &str = "fixups.json";
 
-/// A stored format. Paths are relative to the data directory.
+/// One change that a restore applies. Backups store it as JSON, so the format must stay compatible. Paths are relative to the
+/// data directory.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Fixup {
@@ -39,8 +40,8 @@ pub(crate) fn apply(data: &Path) -> anyhow::Result<()> {
     Ok(remove_all(&data.join(DIR))?)
 }
 
-/// MariaDB: removes the empty directories that `--prepare` leaves for databases dropped during the backup. Live ones have a
-/// `db.opt`.
+/// Removes the empty directories that `mariadb-backup --prepare` leaves for databases dropped during the backup. The directory of
+/// a database that still exists is never empty, because it contains `db.opt`.
 pub(crate) fn remove_dropped_databases(data: &Path) -> io::Result<()> {
     for entry in fs::read_dir(data)? {
         let _only_if_empty = fs::remove_dir(entry?.path());

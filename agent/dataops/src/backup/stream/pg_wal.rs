@@ -8,7 +8,7 @@ use regent_archive::paged::Sink;
 use regent_core::position::{Lsn, WalPosition};
 use regent_sys::fs;
 
-/// Where a page header has the LSN of its page.
+/// The bytes of a WAL page header that hold the page's LSN (`xlp_pageaddr`).
 const PAGE_ADDRESS: std::ops::Range<usize> = 8..16;
 
 pub(super) struct WalCopy {

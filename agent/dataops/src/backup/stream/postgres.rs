@@ -33,7 +33,8 @@ use crate::postgres_binaries::host_path;
 
 /// How often new WAL is stored.
 const WAL_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The longest wait for a transaction with many subtransactions.
+/// How long the backup waits for a transaction with more than 64 subtransactions to end. A server that replays the backup accepts
+/// no connections until then.
 const SUBXACT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// A read that overlaps a write may return a torn page, so it is retried up to this many times.
 const MAX_REREADS: usize = 50;
@@ -62,7 +63,7 @@ pub(super) async fn stream_files(
     let budget = SpaceBudget::of(&wal, &[&wal])?;
     budget
         .guard(with_sink(sink, move |sink| {
-            // Use a separate runtime, because after a failure this thread may outlive the caller's.
+            // Give this blocking thread its own Tokio runtime, because after a failure the thread may outlive the main runtime.
             let runtime = &tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             let engine = Postgres::new(settings)?;
             let backup = runtime.block_on(OnlineBackup::start(&engine))?;

@@ -23,7 +23,8 @@ use super::fixups::{self, Fixup, checked_relative_path};
 const MAGIC: &[u8; 8] = b"XBSTCK01";
 /// Maximum bytes of a path, or of the file with the binlog position.
 const MAX_TEXT_LEN: u64 = 1 << 20;
-/// World-readable, because `LOAD_FILE` requires that. The data directory's own mode keeps other users out.
+/// Files are world-readable, because Regent reads the binlog position file with `LOAD_FILE`, which requires that. The data
+/// directory's own mode keeps other users out.
 pub(super) const FILE_MODE: u32 = 0o644;
 
 #[derive(Default)]

@@ -22,7 +22,7 @@ const TRUST_LOCAL: &str = "local all all trust\n";
 const HBA_FILE: &str = "regent-hba.conf";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
-/// Give up if the server rejects logins for this long, because startup no longer explains it.
+/// Give up if the server rejects logins for this long. By then, the cause is no longer that the server is starting.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A server that runs only to be inspected. Dropping it shuts it down cleanly.
@@ -78,7 +78,7 @@ impl InspectionServer {
                 format!("hba_file={}", run_dir.join(HBA_FILE).display()),
                 "logging_collector=off".to_owned(),
             ];
-            // An old replica must not receive more WAL.
+            // If the old server is a replica, keep it from receiving more WAL.
             let detach = ["primary_conninfo=", "restore_command="].map(str::to_owned);
             let detach = detach.into_iter().filter(|_| data.join("standby.signal").exists());
             command.arg("-D").arg(data);
@@ -151,8 +151,8 @@ impl InspectionServer {
         }
     }
 
-    /// Swaps in the user's `pg_hba.conf` without a reload. Logins still work, and the inspection can query the user's rules and
-    /// their errors.
+    /// Overwrites the inspection server's `pg_hba.conf` with the user's, without a reload. The loaded `trust` rule still allows
+    /// logins, while the inspection can query the user's rules and their errors from the file.
     fn expose_user_rules(&self) -> anyhow::Result<()> {
         let Some(path) = &self.user_hba_file else { return Ok(()) };
         let text = fs::read(path).with_context(|| format!("cannot read the old server's rules in '{}'", path.display()))?;

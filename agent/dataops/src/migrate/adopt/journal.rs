@@ -156,8 +156,9 @@ pub(super) fn read_config_file(data: &Path, name: &str) -> io::Result<Vec<u8>> {
     }
 }
 
-/// Reads the journal, which names paths that root renames and writes. systemd makes the agent's user its owner, so root accepts
-/// it only if root owns it or it equals root's own copy.
+/// Reads the journal and, when run as root, checks that no other user has changed it. The journal names paths that root renames
+/// and writes, but systemd makes the agent's user its owner. Root therefore accepts it only if root owns it, or if it equals the
+/// root-owned copy at [`root_copy_path`].
 fn read_untampered(directory: &Path) -> io::Result<Vec<u8>> {
     let read = |path: PathBuf| {
         let file = fs::open(path)?;

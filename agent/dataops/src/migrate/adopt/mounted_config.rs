@@ -10,7 +10,8 @@ use regent_sys::fs;
 
 use super::inspection_server::old_server_command;
 
-/// The options at the last check. Not in the agent's directory, which the server's user may be unable to access by then.
+/// The file that records the server options seen at the last check. It is not in the agent's directory, because the server's user
+/// may be unable to access that directory at the next check.
 const FILE: &str = "mounted-settings";
 
 /// Options that were added or changed since the last check. Empty on the first check. Used only for a warning.

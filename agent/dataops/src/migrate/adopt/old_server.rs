@@ -165,7 +165,7 @@ fn proc_path(pid: i32, file: &str) -> PathBuf {
 fn is_server(pid: i32) -> bool {
     let exe = fs::read_link(proc_path(pid, "exe")).unwrap_or_default();
     let name = exe.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    // A package upgrade may have replaced the running binary.
+    // The kernel appends " (deleted)" to the path if a package upgrade has replaced the running binary.
     SERVER_BINARIES.contains(&name.trim_end_matches(" (deleted)"))
 }
 

@@ -64,7 +64,8 @@ fn adopt(args: &AdoptArgs) -> anyhow::Result<()> {
             None => return block_on(pod::await_inherited()),
         },
     };
-    // Claim the cluster's bootstrap before moving any data. From here on, removing Regent's pod label requires a rollback.
+    // Register this pod as the one that bootstraps the cluster before moving any data. From here on, the user must roll the
+    // adoption back before removing Regent's label from the pod template.
     ensure!(block_on(pod::claim_bootstrap())?, "another pod has already bootstrapped the cluster");
     let contents = journal.source_profile.held.clone();
     if journal.step != Step::Adopted {
@@ -99,7 +100,7 @@ fn warn_config_changes(args: &AdoptArgs) {
 /// Finds and inspects the database to adopt. Returns `None` if this pod clones the cluster instead.
 fn begin_adoption(args: &AdoptArgs, config: &Config) -> anyhow::Result<Option<Journal>> {
     let database = config.database.as_ref().context("a witness has no database")?;
-    // `<mount>/regent/data`
+    // The data directory is `<mount>/regent/data`, so the volume's root is two levels up.
     let volume = database.data_dir.ancestors().nth(2).context("the data directory is not a subdirectory of a volume")?;
     if replica::is_interrupted(volume) {
         println!("The old replica's data are in {}.", replica::move_to_unused_path(volume)?.display());
@@ -190,7 +191,8 @@ fn set_aside(config: &Config, data: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// An adoption that was interrupted in its first step may have left a killed server. Starts it and stops it cleanly.
+/// Starts the old server and stops it cleanly if its last shutdown was unclean. That can happen when an adoption is interrupted
+/// in its first step.
 fn ensure_clean_shutdown(config: &Config, journal: &Journal) -> anyhow::Result<()> {
     if journal.step == Step::Inspected
         && data_dir::unclean_shutdown(&journal.from, config.engine, &journal.source_profile.log_index).is_some()

@@ -26,11 +26,13 @@ pub(super) struct ClientAuthFiles {
 const PASSWORD_OPTIONS: [&str; 2] = ["ldapbindpasswd", "radiussecrets"];
 const USE_SECRET_HINT: &str =
     "put your rules into a Secret under the key pg_hba.conf, and name it in the annotation regent.dev/client-rules-secret";
-/// Includes a `peer` rule for `postgres`, because distributions give that role no password.
+/// The rules to write when none are imported. They include a `peer` rule for `postgres`, because distributions give that role no
+/// password.
 const DEFAULT_RULES: &str = "host all all all md5\nlocal all postgres peer\nlocal all all md5";
 const HEADER: &str = "# Written by `regent adopt`: the old server's client authentication rules. The same on all members.\n";
 
-/// Converts `old`, which is set if the old server's rules go beyond plain password authentication.
+/// Converts the old server's rules into the files to write, and returns any warnings and blockers. `old` is `None` if the rules
+/// require no more than password authentication.
 pub(super) fn import(
     config: &Config,
     database: &Database,
@@ -114,7 +116,7 @@ pub(super) fn are_user_supplied(config: &Config, file: &Path, is_pod: bool) -> b
     file.exists() || (is_pod && !file.starts_with(&config.directory))
 }
 
-/// The members' addresses, which the server sees for routed clients.
+/// The addresses of all members. When a client connects through a member's router, the server sees that member's address.
 fn router_addresses(config: &Config) -> Vec<String> {
     let own = config.own_info().database_address;
     let all = config.members.iter().map(|member| member.database.clone()).chain([own]).filter(|address| !address.is_empty());
@@ -134,7 +136,7 @@ fn host_cidr(address: IpAddr) -> String {
 }
 
 impl ClientAuthFiles {
-    /// Idempotent.
+    /// Writes the rules and the user name maps to their configured files. Idempotent.
     pub(super) fn write(&self, database: &Database) -> anyhow::Result<()> {
         for (file, text) in self.files(database) {
             write_private(file, text.as_bytes()).with_context(|| format!("cannot write {}", file.display()))?;

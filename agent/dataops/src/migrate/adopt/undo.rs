@@ -102,7 +102,7 @@ async fn check_agents_stopped(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Why the local data may lack acknowledged writes.
+/// Returns the reason to refuse a rollback, if the local data may lack writes that the cluster has acknowledged.
 fn rollback_blocker(record: &Record, only_primary: bool) -> Option<String> {
     let served = record.appointed.map(|(epoch, _)| epoch);
     if record.newest.0 == 0 && served.is_none() {
