@@ -7,8 +7,8 @@ use crate::position::MariadbGtids;
 use crate::state::Primary;
 use crate::{MemberId, Position};
 
-/// The transactions of replica `me` that `primary` neither started with nor wrote. A MySQL primary may since have committed empty
-/// transactions for them.
+/// The transactions of replica `me` that may be errant: `primary` did not have them at its promotion, and did not write them.
+/// They are only suspected, because a MySQL primary may since have committed empty transactions with their GTIDs.
 #[must_use]
 pub fn suspected_transactions(me: MemberId, position: &Position, primary: &Primary) -> Option<Position> {
     match (position, primary.began_at.as_ref()?) {

@@ -1,12 +1,12 @@
 //! Tracks the lease on the primary (holder) and on the Raft leader (grantor): docs/development/failover-protocol.md.
 //!
 //! ```text
-//!   holder:  sent ─────────────────────── sent + lease          obeys the earlier clock
-//!   grantor:        answered ─────────────────── answered + lease + 1 %   trusts the later clock
+//!   holder:  sent ─────────────────────── sent + lease          expired once either clock passes it
+//!   grantor:        answered ─────────────────── answered + lease + 1 %   expired once both clocks pass it
 //! ```
 //!
 //! The holder counts from *sending* the request, and the grantor from *answering* it. So the lease expires on the holder first,
-//! whatever the network delay.
+//! whatever the network delay. Each side reads two local clocks: see [`crate::time`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -91,7 +91,7 @@ impl Holder {
         self.current_lease = Some((epoch, deadline));
     }
 
-    /// Numbers later requests above `number`, because a restarted agent must not reuse numbers.
+    /// Makes all later request numbers greater than `number`. A restarted agent must not reuse its earlier request numbers.
     pub fn start_above(&mut self, number: u64) {
         self.last_request = self.last_request.max(number);
     }

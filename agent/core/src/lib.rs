@@ -6,8 +6,8 @@
 //!   commands     ──► [ ClusterState ] what the agents agreed on, by Raft
 //! ```
 //!
-//! External events come in with a reading of both clocks, and actions go out as commands. The same code runs in production, in
-//! the simulation and in the model.
+//! External events come in with the current time ([`Clocks`]), and actions go out as commands. The same code runs in production,
+//! in the simulation and in the model.
 //!
 //! Architecture invariant: this crate depends on no runtime, reads no clock and uses no `HashMap`. Its `clippy.toml` enforces that.
 

@@ -25,7 +25,7 @@ use crate::ids::Epoch;
 use crate::settings::Durability;
 use crate::state::PromotionReason;
 
-/// The prefix of the error for a cutover that can never succeed, so that callers do not wait.
+/// The prefix of the error for a cutover that can never succeed, so that whoever requested the cutover does not wait for it.
 pub const NOT_A_STANDBY: &str = "this cluster stands by for no server outside";
 
 /// The progress of a migration.
@@ -69,7 +69,7 @@ pub enum Stage {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PrimaryStamp {
-    /// Needed because restoring a backup can bring the record into another cluster.
+    /// The primary's cluster. It is stored because restoring a backup can bring the migration record into another cluster.
     pub cluster_id: String,
     generation: u64,
     #[serde(rename = "life")]
@@ -113,8 +113,8 @@ impl MigrationRecord {
         Self { stage, ..self.clone() }
     }
 
-    /// The record with which the primary of `state` continues. It never resumes another primary's cutover, and never fences or
-    /// unfences another cluster's source.
+    /// The record with which the primary of `state` continues. That primary never resumes another primary's cutover, and never
+    /// fences or unfences another cluster's source.
     #[must_use]
     pub fn resumed(&self, state: &ClusterState) -> Self {
         let voucher = PrimaryStamp::of(state);

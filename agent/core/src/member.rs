@@ -111,7 +111,7 @@ pub struct Member {
     drain_since: Option<Clocks>,
     pub(crate) started_at: Option<Clocks>,
     pub(crate) promoted_at: Option<Clocks>,
-    /// PostgreSQL: the timeline to promote to, if it is not the next one.
+    /// PostgreSQL: the timeline to promote to. `None` means the server's current timeline plus one.
     pub(crate) timeline: Option<u32>,
     pub(crate) running_op: Option<RunningOp>,
     pub(crate) last_op_id: u64,

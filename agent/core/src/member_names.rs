@@ -42,7 +42,7 @@ impl MemberNames {
         result
     }
 
-    /// Returns the ID if the member is unknown, or its name would be ambiguous.
+    /// The member's name. Returns the ID if the member is unknown, or its name would be ambiguous.
     #[must_use]
     pub fn name_or_id(&self, id: MemberId) -> String {
         self.unambiguous_name(id).map_or_else(|| id.to_string(), str::to_owned)
@@ -88,7 +88,8 @@ fn parse_id(word: &str) -> Option<MemberId> {
     Some(MemberId(word.strip_prefix('m')?.parse().ok()?)).filter(|id| id.to_string() == word)
 }
 
-/// An apostrophe within a word neither opens nor closes a quote.
+/// The quote character that is still open after `word`, given the one that was `open` before it. An apostrophe within a word
+/// neither opens nor closes a quote.
 fn open_quote_after(word: &str, mut open: Option<char>) -> Option<char> {
     for (at, mark) in word.char_indices().filter(|(_, mark)| matches!(mark, '\'' | '"' | '`')) {
         let (before, after) = (&word[..at], &word[at + 1..]);

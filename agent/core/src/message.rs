@@ -117,7 +117,7 @@ pub enum PeerReply {
 /// A member's progress in a rotation of Regent's own passwords.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Passwords {
-    /// The new passwords come first in its password files.
+    /// The member's password files list the new passwords first.
     pub knows: bool,
     /// The member's agent and its server's replication connection use the new passwords.
     pub uses: bool,

@@ -10,8 +10,8 @@ use crate::time::Clocks;
 
 /// The interval while any work is in progress. It is far below every timeout.
 pub const TICK: Duration = Duration::from_millis(20);
-/// The interval while healthy and idle, when wake-ups are the agent's main cost. No timeout that starts in this state is shorter
-/// than this. Lease renewals and timeouts still get a tick at their exact time.
+/// The interval while the member is healthy and idle. It is long because wake-ups are then the agent's main cost. No timeout that
+/// starts in this state is shorter than this. Lease renewals and timeouts still get a tick at their exact time.
 pub const IDLE_TICK: Duration = Duration::from_millis(500);
 /// The interval between status polls of a server that takes writes or has a problem.
 pub const STATUS_POLL: Duration = Duration::from_millis(200);

@@ -60,8 +60,8 @@ impl Position {
         }
     }
 
-    /// Number of transactions (MySQL, MariaDB) or bytes (PostgreSQL) that `other` has beyond `self`. `None` if the histories have
-    /// diverged. Meant for measuring lag and data loss.
+    /// Number of transactions (MySQL, MariaDB) or bytes (PostgreSQL) that `other` has beyond `self`. `None` if PostgreSQL
+    /// histories have diverged, or the engines differ. Meant for measuring lag and data loss.
     #[must_use]
     pub fn missing_from(&self, other: &Self) -> Option<u64> {
         match (self, other) {
@@ -96,8 +96,8 @@ impl Position {
         self.amount() == 0
     }
 
-    /// This position without the transactions that neither come from `origins` nor are in `baseline`. The cluster never
-    /// acknowledged such errant transactions, so they are reported but not required.
+    /// Keeps only the transactions that are in `baseline` or were written by one of the servers in `origins`. The rest are
+    /// errant. The cluster never acknowledged them, so they are reported, but a new primary need not have them.
     #[must_use]
     pub fn without_errant(&self, baseline: &Self, origins: &[String]) -> Self {
         match (self, baseline) {

@@ -18,7 +18,7 @@ pub struct LastReport {
     /// Identifies the current run of the member's supervisor.
     pub nonce: Option<Nonce>,
     pub report: Report,
-    /// Two consecutive reports showed a high apply lag. A single one may be due to the first write after a long pause.
+    /// Two consecutive reports showed a high apply lag. A single such report may be due to the first write after a long pause.
     pub late: bool,
 }
 

@@ -13,7 +13,8 @@ use crate::time::Clocks;
 const ROLLBACK_DELAY: Duration = Duration::from_secs(2);
 /// Replicas have this long to become eligible before the former primary is restarted in place.
 const RESTART_DELAY: Duration = Duration::from_millis(500);
-/// If a promotion will take longer than this in all, restarting the former primary is probably quicker.
+/// The former primary delays its restart only for a replica that can be promoted within this time of the failover's start. Beyond
+/// that, restarting the former primary is probably quicker.
 const MAX_PROMOTION_WAIT: Duration = Duration::from_secs(10);
 
 impl Coordinator {
@@ -64,8 +65,8 @@ impl Coordinator {
         let Some(report) = self.fresh_report(now, former) else { return };
         // A member that never accepted its promotion will never step down, so do not wait for that.
         let ended = report.vacated >= replacement.epoch || report.epoch < replacement.epoch;
-        // Ignore a freeze (an order to stop replicating) for an older epoch. It does not forbid the next epoch, and would never
-        // be lifted during this failover.
+        // Ignore a freeze (an order to stop replicating) for an older epoch. Such a freeze does not forbid a promotion in the
+        // next epoch, and would never be lifted during this failover.
         let is_frozen = report.frozen.is_some_and(|(_, up_to)| up_to >= replacement.epoch);
         let ready = report.server == ServerStatus::Running && ended && !is_frozen && !report.leaving;
         let ready = ready && report.life.is_none_or(|life| life == self.state.life);

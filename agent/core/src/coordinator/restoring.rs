@@ -16,11 +16,12 @@ use crate::time::Clocks;
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time allowed for the swap, including a possibly slow server stop and start. A major upgrade sets its own timeout.
 const SWAP_TIMEOUT: Duration = Duration::from_secs(600);
-/// A cancellation is proposed at this interval until the state shows it.
+/// A cancellation is proposed at this interval until the cluster state no longer lists the restore.
 const CANCEL_RETRY: Duration = Duration::from_secs(1);
 
 impl Coordinator {
-    /// A committed restore requires the primary to step down.
+    /// The reason to make the primary step down, once Raft has committed an in-place restore. Cancels the restore if the primary
+    /// has refused its demotion too often.
     pub(super) fn restore_trigger(&mut self, now: Clocks, primary: &Primary) -> Option<(PromotionReason, String)> {
         let restoring = self.state.restoring.clone()?;
         if primary.phase != Phase::Serving {

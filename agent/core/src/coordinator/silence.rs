@@ -3,7 +3,7 @@
 //! | evidence | meaning | wait |
 //! | --- | --- | --- |
 //! | the replication connections were closed | the processes died | one missed renewal |
-//! | no member receives anything | a stall or a lost host | the stall tolerance |
+//! | no member receives anything | a stall or a lost host | the stall tolerance (`stall_tolerance_ms`) |
 //! | replicas still hear the server | only the agent is down | until the agent could have restarted |
 
 use std::time::Duration;
@@ -39,8 +39,8 @@ impl Coordinator {
         }
     }
 
-    /// Records when too few members report. Runs before each event, so the first report after a cluster-wide stall cannot hide
-    /// the stall.
+    /// Records the time if so few members report that this coordinator may itself be cut off. Runs before each event, so the
+    /// first report after a cluster-wide stall cannot hide the stall.
     pub(super) fn check_isolation(&mut self, now: Clocks) {
         let admitted = self.state.directories.keys().filter(|id| !self.state.retiring.contains(id)).count();
         let others = || self.reports.iter().filter(|(id, _)| **id != self.me && !self.state.retiring.contains(id));
@@ -89,7 +89,8 @@ impl Coordinator {
         }
     }
 
-    /// Whether the primary's server is alive, although its agent was `last` heard some time ago.
+    /// Whether the replicas' reports show that the primary's server is alive, although its agent has been unreachable since
+    /// `last`.
     fn replicas_hear_primary(&self, now: Clocks, primary: MemberId, last: Clocks) -> bool {
         let settings = &self.state.settings;
         if let Some(timeout) = settings.silence_timeout() {
@@ -107,8 +108,8 @@ impl Coordinator {
     fn streams_closed(&self, now: Clocks, primary: MemberId, epoch: Epoch) -> bool {
         let follows = |report: &&Report| report.role == Role::Replica && !report.wants_reclone && report.epoch == epoch;
         let replicas = || self.reports_of_others(now, primary).filter(follows).filter(|report| report.receiver.is_some());
-        // Without a stall tolerance, count every disconnect as a close: older agents cannot tell a close from a timeout, and the
-        // failover starts before any connection times out.
+        // If `stall_tolerance_ms` is off, count every disconnect as a close: older agents cannot tell a close from a timeout, and
+        // the failover starts before any connection times out.
         let was_closed = |report: &Report| report.stream_closed || !self.state.settings.tolerates_stalls();
         replicas().next().is_some()
             && replicas().all(was_closed)

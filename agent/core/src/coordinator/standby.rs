@@ -35,7 +35,8 @@ const SOURCE_TIMEOUT: Duration = Duration::from_secs(5);
 const SOURCE_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Coordinator {
-    /// Only an operator starts a cutover, because an unreachable source may still take writes.
+    /// The reason to start or resume a cutover now, if there is one. Only an operator starts a cutover, because an unreachable
+    /// source may still take writes.
     pub(super) fn cutover_trigger(&mut self, now: Clocks, primary: &Primary) -> Option<(PromotionReason, String)> {
         let forced = self.pending_switchover().filter(|request| request.allow_data_loss).cloned();
         match (&primary.phase, forced) {
@@ -61,7 +62,8 @@ impl Coordinator {
         None
     }
 
-    /// Why the source cannot be declared lost: it is unfenced and may take writes. A missing report proves nothing.
+    /// Why a forced cutover is refused, or `None` if the source is known to be down. A forced cutover does not fence the source,
+    /// so a running source could still take writes. A missing report does not prove that the source is down.
     fn forced_cutover_refusal(&self, now: Clocks) -> Option<String> {
         let Some(report) = self.fresh_report(now, MemberId::SOURCE) else {
             return Some("the Raft leader does not know yet whether the source server is down: try again shortly".to_owned());
@@ -181,7 +183,8 @@ impl Coordinator {
         }
     }
 
-    /// Describes an accepted data loss. The source's last writes cannot be counted.
+    /// A message suffix that describes the data loss that an operator has accepted. A lost source's last writes cannot be
+    /// counted, so the suffix gives its last known position instead.
     pub(super) fn describe_loss(&self, now: Clocks, former: MemberId, resumed: &Position) -> String {
         match self.timed_primary_position() {
             None => "; the amount of lost data is unknown".to_owned(),
@@ -197,7 +200,7 @@ impl Coordinator {
         self.fresh_report(now, MemberId::SOURCE).is_some_and(|report| report.server != ServerStatus::Stopped)
     }
 
-    /// All members have a prefix of the same history. Promotes the most advanced eligible one, which all others can follow.
+    /// Promotes the most advanced eligible member. The others can follow it, because each has a prefix of the source's history.
     fn choose_successor(&mut self, now: Clocks) {
         let Some(replacement) = self.replacement.as_ref() else { return };
         let waited = now.at_least_since(replacement.freezing_since);

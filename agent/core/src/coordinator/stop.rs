@@ -1,4 +1,5 @@
-//! A stopped cluster has no failover. Its start is an ordinary promotion that prefers the former primary.
+//! Coordinates a cluster that `regentctl stop` has stopped. No failover runs while it is stopped. Starting it again is an
+//! ordinary promotion that prefers the former primary.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use crate::{Clocks, MemberId, Reason};
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Coordinator {
-    /// Whether nothing is to be decided, because the cluster is stopped or its servers are still starting.
+    /// Whether the coordinator must postpone its decisions, because the cluster is stopped or its servers are still starting.
     pub(super) fn waits_for_cluster_start(&mut self, now: Clocks) -> bool {
         self.starting_since = self.state.is_starting().then(|| self.starting_since.unwrap_or(now));
         if self.state.stopped {

@@ -22,7 +22,8 @@ impl Coordinator {
         }
         match what {
             NoticeKind::Exited { reason } => self.ensure_replacement(now, classify_exit(&reason), &reason),
-            // Not treated as a crash: the failover never waits for a lost host or container, even just after a promotion.
+            // Do not treat a lost supervisor as a crash. After a crash, the coordinator may wait for a recently promoted primary
+            // to restart. It must not wait like that for a lost host or container.
             NoticeKind::Lost { reason } => self.ensure_replacement(now, PromotionReason::Silent, &reason),
             NoticeKind::Vacated { reason, position } => {
                 self.ensure_replacement(now, classify_exit(&reason), &reason);
@@ -66,8 +67,8 @@ impl Coordinator {
         }
         if primary.phase == Phase::Appointed {
             let since = self.promoted_at.filter(|(epoch, _)| *epoch == primary.epoch).map_or(self.elected_at, |(_, at)| at);
-            // The extended promotion timeout is meant for a slow member, so a member that does not report gets only the base
-            // timeout.
+            // `promotion_timeout` grows after failed promotions, to give a slow member more time. A member that does not report
+            // gets only the configured timeout.
             let timeout = match self.fresh_report(now, primary.member) {
                 Some(_) => self.state.promotion_timeout(),
                 None => Duration::from_millis(settings.failover.serving_timeout_ms),

@@ -12,7 +12,8 @@ pub struct SourceDatabase {
     pub definitions: String,
     /// Bytes of the source's WAL that the cluster has not confirmed. `None` if the source retains no WAL for it.
     pub behind: Option<u64>,
-    /// The number of the last marker row that the cluster wrote on the source. `None` without a publication.
+    /// The number of the last marker row on the source. The agent inserts these numbered rows to track replication progress.
+    /// `None` without a publication.
     pub last_mark: Option<u64>,
     /// The progress of the local subscription, if there is one.
     pub here: Option<Progress>,
@@ -27,7 +28,7 @@ pub struct Progress {
     pub copied: u64,
     /// The last marker row that has arrived: see [`SourceDatabase::last_mark`].
     pub last_mark: u64,
-    /// An earlier marker row is missing.
+    /// A marker row before `last_mark` never arrived, so replication has skipped changes.
     pub has_gap: bool,
     /// The subscription has stopped at an error.
     pub has_stopped: bool,

@@ -11,10 +11,11 @@ use crate::time::Clocks;
 /// The apply rate is measured over this time.
 const RATE_WINDOW: Duration = Duration::from_secs(2);
 /// The minimum time over which a rate is measured. The first commits after a large transaction are far slower than the rest.
-const MIN_SAMPLE: Duration = Duration::from_secs(1);
+const MIN_RATE_WINDOW: Duration = Duration::from_secs(1);
 /// Bytes of row events per second, until a large transaction has been measured on this server.
 const DEFAULT_BYTE_RATE: f64 = 15e6;
-/// A smaller transaction is applied too quickly to be measured.
+/// The minimum transaction size from which the byte rate is measured. A smaller transaction is applied too quickly to be
+/// measured.
 const LARGE_TRANSACTION_BYTES: u64 = 32 << 20;
 /// The minimum estimate for an applier that has made no progress for at least this long.
 const MIN_STALLED_ESTIMATE: Duration = Duration::from_secs(1);
@@ -57,7 +58,7 @@ impl ApplyTime {
     fn on_progress(&mut self, now: Clocks, backlog: Backlog) -> Duration {
         self.update_byte_rate(now, backlog);
         self.progress.retain(|(at, before)| now.at_least_since(*at) <= RATE_WINDOW && before.applied < backlog.applied);
-        let estimate = match self.progress.front().filter(|(at, _)| now.at_least_since(*at) >= MIN_SAMPLE) {
+        let estimate = match self.progress.front().filter(|(at, _)| now.at_least_since(*at) >= MIN_RATE_WINDOW) {
             _ if backlog.pending == 0 => Duration::ZERO,
             Some((at, before)) => {
                 let unit_time = now.at_least_since(*at).as_secs_f64() / (backlog.applied - before.applied) as f64;
@@ -109,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn one_write_after_a_long_pause_is_no_backlog() {
+    fn first_write_after_a_long_pause_does_not_count_as_a_stall() {
         assert_eq!(estimates([(0, 7, 0, 0), (60_000, 7, 1, 0)]), [0, 0]);
     }
 

@@ -11,7 +11,7 @@ const RESTART_DELAY: Duration = Duration::from_millis(250);
 /// The longest pause between two attempts to start or clone.
 pub(super) const BACK_OFF_MAX: Duration = Duration::from_secs(10);
 
-/// This many clones from one primary indicate a loop in which something breaks each copy.
+/// The limit of automatic clones in one epoch. This many clones indicate a loop in which something breaks each copy.
 const CLONES_MAX: u32 = 5;
 /// The clone count is reset after this long without a clone.
 const CLONE_COUNT_EXPIRY: Duration = Duration::from_secs(6 * 3600);

@@ -52,7 +52,7 @@ pub enum Input {
     },
     /// An order from a coordinator.
     Order {
-        /// Returned in the answer.
+        /// Identifies the order. The member returns it in [`Output::Answer`].
         token: u64,
         order: Order,
     },
@@ -112,7 +112,7 @@ pub enum Input {
     /// The server will never start on its data.
     Unusable {
         reason: String,
-        /// Another server version could use the data, so they are kept as long as a failover may need writes that this member
+        /// Another server version could use the data, so the reclone waits as long as a failover may need writes that this member
         /// acknowledged.
         may_wait: bool,
     },

@@ -38,7 +38,8 @@ pub(super) struct Fencing {
     denied_since: Option<Clocks>,
     /// At the last lease grant, this member was the only Raft voter.
     sole_voter: bool,
-    /// Set while the supervisor may be ignoring lease deadlines (sole voter). Cleared once it accepts a later deadline than this.
+    /// Set while the supervisor may be ignoring lease deadlines (sole voter). Cleared once the supervisor accepts a deadline
+    /// later than the one stored here.
     unenforced_deadline: Option<Deadline>,
 }
 
@@ -52,7 +53,7 @@ impl Fencing {
         self.confirmed_at = Some(now);
     }
 
-    /// Clears `suspended`, because the [`Output::Arm`] that follows a grant resumes the server.
+    /// Records a lease grant. Also clears `suspended`, because the [`Output::Arm`] that follows a grant resumes the server.
     pub(super) fn on_lease_granted(&mut self, now: Clocks, deadline: Deadline, sole_voter: bool) {
         (self.confirmed_at, self.denied_since, self.suspended, self.sole_voter) = (Some(now), None, false, sole_voter);
         self.unenforced_deadline = sole_voter.then_some(deadline).or(self.unenforced_deadline);
@@ -128,7 +129,7 @@ impl Member {
         }
     }
 
-    /// Blocks writes first if there is time for it. The kill follows in any case.
+    /// Fences the server by killing it. If enough of the lease remains, blocks the server's writes before the kill.
     fn fence_permanently(&mut self, now: Clocks, epoch: Epoch) {
         let kill_budget = Duration::from_millis(self.state.settings.kill_budget_ms);
         let has_time = self.lease.left(epoch, now) > kill_budget && !self.fencing.suspended;

@@ -27,7 +27,8 @@ impl Member {
         let desired = ServerMode::Following { epoch, primary, acknowledges, unsynced };
         if *mode != desired {
             let backing_off = self.follow_not_before.is_some_and(|at| now.raw < at.raw);
-            // A receiver that already followed this epoch is only reconfigured. Histories need no comparison.
+            // A receiver that already followed this epoch is only reconfigured. Its history need not be compared with the
+            // primary's again.
             let followed = matches!(mode, ServerMode::Following { epoch: current, primary: upstream, .. } if *current == epoch && *upstream == primary);
             if !followed && !self.verify_history(epoch, mode) {
                 return None;
@@ -83,7 +84,8 @@ impl Member {
     /// Whether this server's transactions survived every primary change that it missed. If not, requests a reclone. Also `false`
     /// while the answer is unknown.
     ///
-    /// The epoch right after the last one received needs no check, because comparing positions reveals a divergence there.
+    /// No check is needed if `epoch` directly follows `record.received`. The member has then missed no primary, so comparing its
+    /// position with the new primary's reveals any divergence.
     fn verify_history(&mut self, epoch: Epoch, mode: &ServerMode) -> bool {
         let received = self.record.received.unwrap_or_default();
         if self.config.engine != EngineKind::Mariadb || !self.record.has_data || epoch <= received.next() {

@@ -103,7 +103,7 @@ impl Health {
         before.is_some_and(|before| position > before)
     }
 
-    /// The server has made progress, so the probes that timed out get their whole budget again.
+    /// Restarts the failure timer of each probe that timed out. Called when the server has made progress.
     pub(super) fn restart_timeouts(&mut self, now: Clocks, probe_timeout: Duration) {
         // If only new connections fail and there is no overload, the server is broken rather than slow, so keep the timer running.
         if self.overload_timeout(now).is_none() && self.failing.keys().eq([&ProbeKind::Connect]) {

@@ -27,7 +27,7 @@ pub(super) struct StallState {
     /// The last time at which killing the server would not have helped, for example because the replicas were stalled too. The
     /// health timeout counts from here.
     timer_reset_at: Option<Clocks>,
-    /// Kills in a row of this member's server as a replica.
+    /// How many times in a row this member has killed its server for being unhealthy while it was a replica.
     replica_kills: u32,
 }
 
@@ -48,12 +48,13 @@ impl Member {
 
     pub(super) fn on_disk_probe(&mut self, stalled: bool) {
         if std::mem::replace(&mut self.stalls.disk_stalled, stalled) != stalled {
-            // Report at once: the primary must learn within its health budget whether other members' disks stall too.
+            // Report at once: the primary must learn within `health_budget_ms` whether other members' disks stall too.
             self.last_renew = None;
         }
     }
 
-    /// A server with a disk fault may be unable to list its replicas, or to send them its binlog or WAL.
+    /// Whether the data volume is stalled, is full or has failed. The server may then be unable to list its replicas, or to send
+    /// them its binlog or WAL.
     pub(super) fn has_disk_fault(&self) -> bool {
         self.stalls.disk_stalled
             || self.health.writes_fail_with(Reason::DiskFull)
@@ -79,7 +80,8 @@ impl Member {
         self.sync.restart_timers(now);
     }
 
-    /// Whether the probes only time out, and the server has made progress within the stall tolerance.
+    /// Whether the probes only time out, and the server has made progress within `stall_tolerance_ms`. Also `true` while the
+    /// server is overloaded.
     pub(super) fn is_only_slow(&self, now: Clocks) -> bool {
         let settings = &self.state.settings;
         let tolerated = self.health.overdue(now, Duration::from_millis(settings.stall_tolerance_ms)).is_none();

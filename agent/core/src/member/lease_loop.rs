@@ -44,8 +44,8 @@ impl Member {
         self.outputs.push_back(Output::Renew(Box::new(renew)));
     }
 
-    /// An idle member reports right after the last status poll of the interval. The report then has fresh data, and needs no
-    /// timer wake-up of its own.
+    /// Makes an idle member report right after the last status poll of each renewal interval. The report then has fresh data, and
+    /// needs no timer wake-up of its own.
     pub(super) fn renew_after_poll(&mut self, now: Clocks) {
         let (interval, poll) = (self.state.settings.renew_interval(), self.poll_interval(now));
         let is_last = |since: Duration| since + poll > interval + interval / 10;

@@ -38,7 +38,7 @@ pub enum Op {
     Promote {
         /// How many acknowledgements commits wait for.
         required_acks: u32,
-        /// PostgreSQL: the number of the new timeline, where it is not the next one.
+        /// PostgreSQL: the number of the new timeline. `None` means the server's current timeline plus one.
         timeline: Option<u32>,
     },
     /// Prepare a quick shutdown for a switchover, while writes continue.
@@ -64,7 +64,8 @@ pub enum Op {
     /// Replace the data with a clone, or rewind them. Leaves the server stopped.
     Reclone {
         donor: MemberId,
-        /// Use `pg_rewind` instead of a full clone. A rewind that fails, other than by refusal, leaves the data unusable.
+        /// Use `pg_rewind` instead of a full clone. A failed rewind leaves the data unusable, unless it was rejected before it
+        /// changed anything.
         rewind: bool,
     },
 }

@@ -18,7 +18,8 @@ pub(super) struct OutageClock {
 }
 
 impl Member {
-    /// Runs before each event, so a server that crashes counts as writable until its exit is reported.
+    /// Records whether this member's server takes writes now. Runs before each event, so a server that crashes counts as writable
+    /// until its exit is reported.
     pub(super) fn observe_writes(&mut self, now: Clocks) {
         let commits_return = self.sync.has_enough_acks() && !self.sync.commits_stalled();
         if !self.may_write(now) || !commits_return || self.health.is_hung() {

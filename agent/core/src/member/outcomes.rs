@@ -28,8 +28,8 @@ impl Member {
         match (running.op, outcome) {
             (Op::Start, OpOutcome::Held { .. }) => {
                 if matches!(self.server, Server::Down { .. }) {
-                    // The server started, perhaps because the version that the data need was reinstalled, so a deferrable reclone
-                    // is obsolete.
+                    // The server started, so cancel a reclone that was allowed to wait. For example, an operator may have
+                    // reinstalled the server version that the data need.
                     self.cancel_deferrable_reclone();
                     self.mark_running(now, ServerMode::Detached);
                 }
@@ -118,8 +118,8 @@ impl Member {
         }
     }
 
-    /// Records the result only for `epoch`, in which the histories were compared. A later epoch needs a new comparison, even with
-    /// the same primary.
+    /// Handles the result of [`Op::Follow`]. A success holds only for `epoch`, in which the server's history was compared with
+    /// the primary's. A later epoch needs a new comparison, even with the same primary.
     fn on_follow_done(
         &mut self,
         now: Clocks,

@@ -101,7 +101,7 @@ impl Member {
         self.announce_to_routers(epoch, true);
     }
 
-    /// The server dies with its supervisor and nothing else reports that, so treat a lost supervisor as a probable server exit.
+    /// Treats a lost supervisor as a probable server exit. The server dies with its supervisor, and nothing else reports that.
     pub(super) fn on_supervisor_down(&mut self) {
         self.supervisor = None;
         self.report_dying(NoticeKind::Lost { reason: format!("the supervisor of {} is gone", self.config.id) });

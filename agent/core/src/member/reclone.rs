@@ -10,7 +10,7 @@ use crate::time::Clocks;
 /// The state of a pending or running reclone.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Reclone {
-    /// The donor's epoch in the running clone.
+    /// The epoch that this member was following when the running clone began.
     pub(crate) epoch: Epoch,
     /// The version of the donor's data. Each in-place restore creates a new version.
     pub(crate) donor_data_version: u64,
@@ -51,7 +51,8 @@ impl Member {
         }
     }
 
-    /// Cancelling is safe: if the reclone's cause persists, it is detected again.
+    /// Cancels a reclone that can wait, unless the history has diverged. Cancelling is safe: if the reclone's cause persists, it
+    /// is detected again.
     pub(super) fn cancel_deferrable_reclone(&mut self) {
         if self.reclone.deferrable && !self.reclone.diverged {
             (self.reclone.reason, self.reclone.deferrable, self.reclone.for_mismatch) = (None, false, false);
@@ -78,7 +79,8 @@ impl Member {
         }
     }
 
-    /// A reclone discards received writes, so it never runs during a failover or while the member is a synchronous replica.
+    /// Whether a reclone may start now. A reclone discards received writes, so it never runs during a failover or while the
+    /// member is a synchronous replica.
     pub(super) fn may_reclone(&self, now: Clocks) -> bool {
         let Goal::Follow { epoch, .. } = self.goal else { return false };
         let serving = matches!(self.state.phase_of(epoch), Some(crate::state::Phase::Serving));

@@ -21,8 +21,9 @@ pub struct DataSwap {
 pub struct Record {
     /// The newest accepted ballot. An older order is refused.
     pub ballot: Ballot,
-    /// The freeze (stop of replication for a failover) in force, until an order with an equal or newer ballot lifts it. The
-    /// member neither replicates nor becomes writable in any epoch up to this one, and discards no data.
+    /// The ballot and epoch of the freeze (stop of replication for a failover) in force. An order with an equal or newer ballot
+    /// lifts it. Until then, the member neither replicates nor becomes writable in that epoch or an older one, and discards no
+    /// data.
     pub frozen: Option<(Ballot, Epoch)>,
     /// The newest epoch in which the member was a replica or was promoted.
     pub newest: Epoch,
@@ -31,7 +32,8 @@ pub struct Record {
     pub received: Option<Epoch>,
     /// The epoch and supervisor of its newest order to promote. Written before any command that could make the server writable.
     pub appointed: Option<(Epoch, Nonce)>,
-    /// The epoch of its last completed promotion. A restarted agent may adopt only such a primary.
+    /// The epoch of its last completed promotion. A restarted agent may adopt a running primary only if its promotion was
+    /// completed.
     pub promoted: Option<Epoch>,
     /// Since this member's last promotion, its data directory has received no writes from another server. Cleared before the
     /// member replicates or is recloned.

@@ -153,15 +153,15 @@ impl Member {
         }
     }
 
-    /// The apply lag, capped by the time since the server was last caught up. The server's own value compares two hosts' clocks,
-    /// which may be minutes apart.
+    /// The apply lag, capped by the time since the server was last caught up. The cap is needed because the lag that the server
+    /// reports compares two hosts' clocks, which may be minutes apart.
     fn lag_ms(&self, now: Clocks, facts: &super::ServerFacts) -> u64 {
         let since = self.caught_up_at.map(|at| u64::try_from(now.at_least_since(at).as_millis()).unwrap_or(u64::MAX));
         facts.lag_ms.min(since.map_or(u64::MAX, |since| since.max(1)))
     }
 
-    /// A replica must leave the sync set before a reclone discards its acknowledged writes. In `strict` mode it cannot leave
-    /// while commits need it.
+    /// Whether `strict` durability prevents this member's reclone. A replica must leave the sync set before a reclone discards
+    /// its acknowledged writes. In `strict` mode it cannot leave while commits need it.
     fn strict_blocks_reclone(&self) -> bool {
         let sync = &self.state.sync;
         let strict = self.state.settings.durability == crate::settings::Durability::Strict;
@@ -174,8 +174,8 @@ impl Member {
         self.status.as_ref().map(|(_, facts)| facts)
     }
 
-    /// The primary's position, as far as this member knows. The leader's value expires soon, because the primary may have
-    /// advanced or failed since.
+    /// The primary's position, as far as this member knows. A position learned from the Raft leader is used only briefly, because
+    /// the primary may have advanced or failed since.
     #[must_use]
     pub fn primary_position(&self, now: Clocks) -> Option<&Position> {
         if self.state.primary.as_ref().is_some_and(|primary| primary.member == self.config.id) {

@@ -92,7 +92,8 @@ impl Member {
         }
     }
 
-    /// The end of the replication connection may be the first sign that the primary has died, so it is reported at once.
+    /// Detects that the replication connection has started or ended, and reports that at once. Its end may be the first sign that
+    /// the primary has died.
     fn check_stream(&mut self, now: Clocks, facts: &ServerFacts) {
         match &self.status {
             None => self.stream_closed = false,

@@ -22,7 +22,7 @@ const PROPOSE_RETRY: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub(super) struct Shutdown {
-    /// A shutdown request has been announced but has not arrived yet.
+    /// The agent has begun to shut down. The request itself ([`super::Input::Leave`]) follows after the preflight checks.
     request_expected: bool,
     /// The epoch that the running [`Op::Demote`] ends, and why.
     ending_epoch: Option<(Epoch, String)>,
@@ -42,7 +42,7 @@ impl Member {
         self.shutdown.request_expected = true;
     }
 
-    /// Whether a shutdown request has been announced.
+    /// Whether the agent has begun to shut down: see [`Self::expect_shutdown`].
     #[must_use]
     pub fn expects_shutdown(&self) -> bool {
         self.shutdown.request_expected
@@ -104,7 +104,8 @@ impl Member {
         }
     }
 
-    /// Commits the end of the epoch. Replicas wait for it, and a later Raft leader learns from it that nothing has failed.
+    /// Proposes the Raft entry that records this primary's step-down for a cluster stop. Replicas wait for that entry before they
+    /// stop. A later Raft leader learns from the entry that nothing has failed.
     fn propose_step_down(&mut self, now: Clocks) {
         let (member, epoch) = (self.config.id, self.stepped_down_epoch);
         let is_due = self.state.is_primary_in(member, epoch)
@@ -143,8 +144,8 @@ impl Member {
         }
     }
 
-    /// A new agent may adopt a primary that the previous one had begun to demote. That server would stay read-only, so the member
-    /// steps down.
+    /// Steps down if a restarted agent finds the primary that it has just adopted read-only. The previous agent process may have
+    /// begun to demote that server, which would then stay read-only.
     pub(super) fn finish_interrupted_demotion(&mut self, now: Clocks, facts: &ServerFacts) {
         let Server::Up(ServerMode::Serving(epoch)) = self.server else { return };
         let is_recent =

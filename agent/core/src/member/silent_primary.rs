@@ -17,7 +17,7 @@ use crate::time::Clocks;
 const SILENCE_THRESHOLD_MS: u64 = 1400;
 /// The server's own timeout, which ends a silent connection in any case.
 const NET_TIMEOUT: Duration = Duration::from_secs(8);
-/// The pause after a probe that was answered.
+/// The pause before the next probe, after the primary's server has answered one.
 const PROBE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Who answered a probe of the primary's host.

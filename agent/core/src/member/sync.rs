@@ -1,6 +1,7 @@
 //! The primary's management of the sync set, the replicas that may acknowledge commits (docs/development/failover-protocol.md).
-//! The "rule" is the number of acknowledgements that the server's commits wait for. To "release" is to set it to 0. The "minimum
-//! promotion position" is a position of the primary that any later primary must have reached.
+//! The "rule" is the number of acknowledgements that the server's commits wait for. To "release" is to set it to 0. The "marker"
+//! is a test transaction whose acknowledgement proves that the rule is in force. The "minimum promotion position" is a position
+//! of the primary that any later primary must have reached.
 //!
 //! ```text
 //!   loosening:   commit to Raft ──► change the server
@@ -61,7 +62,8 @@ pub struct AttachedReplica {
     /// Whether it can acknowledge.
     pub acknowledges: bool,
     pub streaming: bool,
-    /// MySQL: the primary may still be scanning its binlog for the replica's position. It shows the same state while sending.
+    /// MySQL: the primary may still be scanning its binlog for the replica's position. This is uncertain, because the binlog dump
+    /// thread shows the same state while it sends events.
     pub seeks: bool,
 }
 
@@ -93,8 +95,8 @@ pub(crate) struct SyncDriver {
     maybe_locked: BTreeSet<MemberId>,
     /// Replicas that were queued for an account unlock since this primary or agent started.
     tracked_accounts: BTreeSet<MemberId>,
-    /// A sync set change that the previous agent process proposed may still be committed. So this agent must first commit a
-    /// change of its own, which raises the version and voids the older proposal.
+    /// Set after an agent restart. A sync set change that the previous agent process proposed may still be committed. So this
+    /// agent must first commit a change of its own, which raises the version and voids the older proposal.
     needs_barrier_commit: bool,
     /// Whether any replica has acknowledged since the promotion. Until then, a primary promoted without replicas degrades
     /// immediately.
@@ -207,7 +209,8 @@ impl SyncDriver {
         }
     }
 
-    /// `stalled`: commits are waiting, and nothing was acknowledged since the previous status.
+    /// Tracks since when commits have stalled. `stalled` means that commits are waiting, and nothing was acknowledged since the
+    /// previous status.
     pub(super) fn set_stalled(&mut self, now: Clocks, stalled: bool) {
         self.stalled_since = stalled.then(|| self.stalled_since.unwrap_or(now));
     }
@@ -246,7 +249,8 @@ impl SyncDriver {
         self.polled_at.map(|_| members.iter().filter(|member| self.streams(**member, false)).count() as u64)
     }
 
-    /// A replica's catch-up progress, or `None` if it is not streaming. An old report is a lower bound.
+    /// A replica's catch-up progress, or `None` if it is not streaming. Even a stale report is used, as a lower bound of that
+    /// progress.
     fn progress(&self, member: MemberId, now: Clocks) -> Option<Progress> {
         let report = self.peers.get(&member).map(|(report, _)| report);
         self.streams(member, false).then(|| self.backlog.progress(now, member, report))

@@ -16,7 +16,8 @@ use crate::message::AckedWrites;
 use crate::settings::Acknowledge;
 
 impl Record {
-    /// Runs when the agent starts. The random ID of this agent run becomes the unique ID of a possible loss.
+    /// Records a possible loss of writes if the host rebooted while received transactions may have been only in memory. Runs when
+    /// the agent starts. The random ID of this agent run becomes the unique ID of a possible loss.
     pub(super) fn detect_reboot(&mut self, boot: u64, run_id: u64) {
         if self.unsynced.take_if(|recorded| *recorded != boot).is_some() {
             self.lost = Some(run_id);

@@ -32,7 +32,8 @@ pub enum NoticeKind {
 /// The primary's state, for the routers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Announce {
-    /// The cluster's generation. Routers never return to an older (generation, epoch).
+    /// The cluster's generation, which increases with each recovery from quorum loss. Routers never return to an older
+    /// (generation, epoch).
     pub generation: u64,
     /// The newest epoch that the sender knows.
     pub epoch: Epoch,
@@ -45,8 +46,8 @@ pub struct Announce {
     /// it. Older agents neither send nor read this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_replica: bool,
-    /// A planned demotion has begun and may still be refused. Routers keep established sessions, so that commits in flight get their
-    /// reply. Older agents close them.
+    /// A planned demotion has begun and may still be refused. Routers keep established sessions, so that commits in flight get
+    /// their reply. The routers of older agents close these sessions.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub demoting: bool,
 }

@@ -46,10 +46,11 @@ pub enum Order {
         sync_version: u64,
         /// How many acknowledgements commits wait for; 0 for none.
         required_acks: u32,
-        /// PostgreSQL: the new timeline, if it is not the next one. See [`crate::state::ClusterState::timeline_ahead`].
+        /// PostgreSQL: the new timeline. `None` means the server's current timeline plus one. See
+        /// [`crate::state::ClusterState::timeline_ahead`].
         #[serde(default)]
         timeline: Option<u32>,
-        /// How long Raft took to commit the promotion, for the history.
+        /// How long Raft took to commit the promotion, for the promotion history.
         #[serde(default)]
         commit_ms: f64,
     },
@@ -71,7 +72,7 @@ pub enum Answer {
         /// The final position, where it is known.
         position: Option<Position>,
     },
-    /// Later reports show the order's effect.
+    /// To `Follow`, `Promote` and `Initialise`. Later reports show the order's effect.
     Accepted,
     Refused {
         reason: String,

@@ -57,8 +57,8 @@ pub struct Report {
     pub write_obstacle: Option<crate::serving::WriteBlocker>,
     /// It needs a reclone, which waits until it has left the sync set.
     pub wants_reclone: bool,
-    /// How much the reclone discards that the primary never had, in bytes (PostgreSQL) or transactions. `None` if unknown or
-    /// there is no reclone.
+    /// The amount of this member's writes that the primary never had and that the reclone discards, in bytes (PostgreSQL) or
+    /// transactions. `None` if unknown or there is no reclone.
     #[serde(default)]
     pub discards: Option<u64>,
     /// Its data directory is empty.

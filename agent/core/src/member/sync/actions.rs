@@ -69,8 +69,8 @@ impl Member {
         }
     }
 
-    /// The higher acknowledgement count could not be confirmed. Before it releases waiting client commits, this agent must commit
-    /// `Degraded` mode to Raft again.
+    /// Handles a failure to set or confirm a higher acknowledgement count. Before it releases waiting client commits, this agent
+    /// must commit `Degraded` mode to Raft again.
     pub(super) fn abort_ack_increase(&mut self, now: Clocks) {
         self.sync.not_before = Some(now.plus(CONFIRM_RETRY));
         if self.state.sync.mode == SyncMode::Degraded && self.state.settings.durability == Durability::Sync {

@@ -5,8 +5,8 @@
 //!   primary: written ─────────────────► its rate ────────────────────────► too high: commits wait longer, too low: shorter
 //! ```
 //!
-//! It uses transaction counts, because time lag compares clocks and keeps growing long after the primary has slowed down. Safety
-//! does not depend on it.
+//! The throttle measures the backlog in transactions. A lag in seconds would compare two hosts' clocks, and keeps growing long
+//! after the primary has slowed down. Data safety does not depend on the throttle.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ const DELAY_DECAY: f64 = 0.7;
 pub(super) struct CommitThrottle {
     delay: Duration,
     last_sample: Option<BacklogSample>,
-    /// Transactions that the best replica applies in a second.
+    /// Transactions that the most advanced failover candidate applies in a second.
     apply_rate: f64,
 }
 

@@ -60,7 +60,8 @@ impl Member {
         }
     }
 
-    /// While replication accounts cannot be locked or unlocked, the only allowed change is to degrade, so that writes do not hang.
+    /// Degrades if too few replicas acknowledge, so that writes do not hang. This is the only change allowed while replication
+    /// accounts cannot be locked or unlocked.
     pub(super) fn degrade_if_needed(&mut self, now: Clocks) {
         let (set, required) = (self.state.sync.members.clone(), self.state.sync.required_acks);
         let released = self.sync.server_required_acks == Some(0) || self.state.settings.durability != Durability::Sync;
@@ -122,8 +123,8 @@ impl Member {
         let min_progress = if strict { Progress::Behind } else { Progress::Applied };
         let mut wider = set.clone();
         wider.extend(self.join_candidates(now, epoch, set.len(), min_progress));
-        // Raise the count only if the committed set can satisfy it. A joining replica does not acknowledge yet, so waiting for it
-        // would block all commits.
+        // Raise the acknowledgement count only if the committed set can satisfy it. A joining replica does not acknowledge yet,
+        // so waiting for it would block all commits.
         let acks = if self.has_enough_acks(&set, desired) { desired } else { required };
         if acks > required {
             self.sync.step = Step::Confirm { members: wider, acks };
@@ -160,7 +161,8 @@ impl Member {
         }
     }
 
-    /// Returns to `Sync`: commits the members, awaits their receivers, sets and confirms the rule, and commits the mode.
+    /// Returns to `Sync`: commits the new sync set to Raft, waits until its replicas can acknowledge, sets and confirms the rule,
+    /// and commits `Sync` mode to Raft.
     pub(super) fn recover_sync(&mut self, now: Clocks, epoch: Epoch) {
         let acks = self.state.wanted_acks();
         self.sync.too_few_acks_since = None;

@@ -21,7 +21,8 @@ impl Member {
         self.state.settings.durability != Durability::Strict && self.sync.peer(member, now).is_some_and(|peer| peer.wrong)
     }
 
-    /// A starting PostgreSQL server may already stream, but cannot report its position, so a failover cannot rely on it.
+    /// Whether the replica's server is still starting. A starting PostgreSQL server may already stream, but cannot report its
+    /// position, so a failover cannot rely on it.
     pub(super) fn peer_is_starting(&self, member: MemberId, now: Clocks) -> bool {
         self.sync.peer(member, now).is_some_and(|peer| peer.position.is_none() && !peer.acknowledges)
     }
@@ -81,7 +82,7 @@ impl Member {
         true
     }
 
-    /// A member outside the set whose acknowledgements are not known to be off. It must not reconnect and satisfy a commit.
+    /// A member outside the set that may still have acknowledgements turned on. It must not reconnect and satisfy a commit.
     pub(super) fn possible_unlisted_acker(&self, now: Clocks) -> Option<MemberId> {
         let newest = self.state.sync.version;
         let is_safe = |id: &MemberId| {

@@ -6,7 +6,7 @@ use crate::member::Member;
 use crate::serving::WriteBlocker;
 use crate::time::Clocks;
 
-/// A shorter wait for an acknowledgement is only a slow commit.
+/// Writes count as blocked once commits have stalled for this long. A shorter wait for an acknowledgement is only a slow commit.
 const COMMIT_WAIT_MAX: Duration = Duration::from_secs(1);
 
 impl Member {
