@@ -56,7 +56,8 @@ pub(crate) async fn run(client: &Client, command: &BackupCommand, output: Output
     }
 }
 
-/// Asks `first` for a base backup. If it is the wrong member, tries the `witnesses`, one of which may be the backup host.
+/// Requests a base backup from `first`, and returns the member that accepted and its reply. After a `WrongMember` refusal, tries
+/// the `witnesses` in turn, because `backup.member` can assign the backups to a witness.
 async fn request_backup<'v>(
     client: &Client,
     first: &'v MemberView,
@@ -143,8 +144,9 @@ fn find_problem(status: &BackupStatus, now: Timestamp) -> Option<String> {
 
 fn format_recovery_window(status: &BackupStatus) -> String {
     let time = |second: u64| Timestamp::from_second(i64::try_from(second).unwrap_or(0)).unwrap_or(Timestamp::UNIX_EPOCH);
-    // Round each range inwards, so that every printed time is a valid recovery target. A base backup without WAL or binlog gets
-    // only an approximate time, and a refused restore reports the exact one.
+    // Round each range's start up and its end down to a second, so that both are valid recovery targets. A base backup without
+    // archived WAL or binlog can be restored to only one point in time, which is printed as approximate. If a restore to that
+    // time is refused, the error gives the exact time.
     let spans = status.window.iter().map(|(from, to)| match (from / 1000 + 1, to / 1000) {
         (from, to) if from < to => format!("  {} to {}, to any second", time(from), time(to)),
         (_, at) => format!("  about {}", time(at)),

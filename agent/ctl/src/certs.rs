@@ -177,7 +177,8 @@ impl CaLocation {
 impl CaRotation<'_> {
     async fn run(mut self) -> Result<(), Failure> {
         let deadline = Instant::now() + self.args.wait.unwrap_or_default();
-        // Prevents a second rotation from starting after the wait for the first one.
+        // Set once the old CA has been removed. When all members have dropped it too, `next_step` returns `AddNewCa` again. This
+        // flag makes the loop end there instead of starting a second rotation.
         let mut is_finishing = false;
         loop {
             let view = self.client.cluster_after_election().await?;

@@ -18,7 +18,8 @@ use crate::member::find;
 use crate::tables::{milliseconds, name, phases};
 use crate::terminal;
 
-/// The operation's name and API path. Without `take_over`, no agent stops writes on a source server.
+/// The cutover's name in messages, and its API path. An agent stops writes on a source server only if the request has the
+/// `take_over` query parameter.
 const CUTOVER: (&str, &str) = ("cutover", "/switchover?take_over");
 /// An agent replies within this time, even if the change is still in progress.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(12);
@@ -26,7 +27,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Planned change of primary.
 pub(crate) async fn switchover(client: &Client, args: &PromoteArgs, output: Output) -> Result<(), Failure> {
-    // `proxies` is a query parameter, because older agents ignore unknown parameters but reject unknown body fields.
+    // `proxies` makes the dry run also list the sessions that the proxies would close. It is a query parameter, because older
+    // agents ignore unknown parameters but reject unknown body fields.
     let path = if args.dry_run { "/switchover?proxies" } else { "/switchover" };
     promote(client, ("switchover", path), args, &switchover_body(args, args.dry_run), output).await
 }
@@ -215,7 +217,8 @@ async fn promote(
     mismatch.map_or(Ok(()), |message| Err(Failure::Refused(message)))
 }
 
-/// Repeats the request while a replica catches up or a lock is held. Nothing is pending in between, so Ctrl-C cancels it.
+/// Sends the request, and repeats it while the cluster is not ready, for example while a replica catches up or a lock is held.
+/// The cluster does not queue a refused request, so Ctrl-C between attempts cancels the operation.
 async fn send_when_ready(
     client: &Client,
     (action, path): (&str, &str),
@@ -242,7 +245,8 @@ async fn send_when_ready(
     }
 }
 
-/// An error message if the promotion succeeded, but was a rollback or chose another member than requested.
+/// Returns an error message if the completed promotion is not the requested one: the former primary is primary again, or the new
+/// primary is not the member given with `--to`.
 fn unexpected_outcome(
     action: &str,
     args: &PromoteArgs,

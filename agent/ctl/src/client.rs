@@ -28,7 +28,7 @@ const ELECTION_POLL: Duration = Duration::from_millis(200);
 #[derive(Clone)]
 pub(crate) struct Client {
     connection: Connection,
-    /// Whether reads require the token. If not, it is optional and only unlocks a status's details.
+    /// Whether reads require the token. If not, a read works without it, but the agent withholds details such as error messages.
     authenticates_reads: bool,
     /// Whether control characters are removed from replies.
     sanitizes_replies: bool,
@@ -37,7 +37,8 @@ pub(crate) struct Client {
 
 /// Token state shared by all clients of one command.
 struct TokenUse {
-    /// Status reads may send the token over plain HTTP, because the user allows that or the command exposes it anyway.
+    /// Whether status reads may send the token over plain HTTP. Set by `--token-without-tls`, or if the command sends the token
+    /// that way anyway for a request that requires it.
     without_tls: AtomicBool,
     /// `kubectl` could not read the token, so status reads stop trying.
     is_unreadable: AtomicBool,
@@ -151,7 +152,8 @@ impl Client {
         self.get("/cluster").await
     }
 
-    /// The status for a decision that depends on all members. During a Raft election, healthy members have no status yet.
+    /// Like [`Self::cluster`], but waits up to [`ELECTION_TIMEOUT`] until every member has a status. During a Raft election, even
+    /// healthy members have none. Use it for a decision that depends on all members.
     pub(crate) async fn cluster_after_election(&self) -> Result<ClusterView, Failure> {
         let (deadline, notice) = (Instant::now() + ELECTION_TIMEOUT, std::sync::Once::new());
         loop {
@@ -231,7 +233,8 @@ impl Client {
         }
     }
 
-    /// An optional token only adds details to a status, so it is omitted if it is unreadable or could be intercepted.
+    /// The tokens to try at `address`. Unless `is_required`, a token only adds details to a status. The list is then empty if the
+    /// token is unreadable or could be intercepted (but see [`TokenUse::without_tls`]).
     async fn tokens_for(&self, address: &Address, is_required: bool) -> Result<&[String], Failure> {
         let TokenUse { without_tls, is_unreadable } = &*self.token_use;
         let is_exposed = !self.is_tunneled() && !address.is_confidential();
@@ -280,7 +283,8 @@ impl Client {
     }
 }
 
-/// Whether the Raft leader has a report of this member, or has declared it unreachable. An external primary has no agent.
+/// Whether the Raft leader has a report of this member, or has declared it unreachable. Always true for an external primary,
+/// which has no agent to wait for.
 fn has_status(member: &MemberView) -> bool {
     member.age_ms.is_some() || !member.why_not.is_empty() || member.id.is_source()
 }

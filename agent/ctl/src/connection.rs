@@ -146,7 +146,8 @@ fn system_file(args: &Args) -> Result<Option<PathBuf>, Failure> {
     }
 }
 
-/// Uses the cluster's CA from the agent's container. Member certificates contain no addresses, so only the issuer is checked.
+/// The TLS configuration for `regentctl` in an agent's container, which trusts the cluster's CA mounted there. `None` elsewhere.
+/// Member certificates contain no addresses, so only the issuer is checked.
 fn pod_tls_config() -> Option<Arc<ClientConfig>> {
     let ca = Path::new(&std::env::var_os("REGENT_SECRET_DIR")?).join("ca.crt");
     let mut roots = RootCertStore::empty();

@@ -175,7 +175,8 @@ fn print(output: Output, value: &impl serde::Serialize, table: impl FnOnce() -> 
     print_status(output, "", value, table)
 }
 
-/// Like [`print()`], for a value that the API serves under the path or key `root`.
+/// Like [`print()`], but the JSON output repeats fields with legacy names under their current names, as the API does. `root` is
+/// the API path or JSON key under which the API serves `value`. It determines which fields are repeated.
 fn print_status(
     output: Output,
     root: &str,

@@ -50,12 +50,12 @@ fn join_hint(view: &ClusterView) -> String {
          Then start it: it joins, clones the data and becomes a voter. Watch it with `regentctl member list`.",
         view.name,
         join.join(", "),
-        // Older agents do not report `next_id`.
+        // The new member's ID. Older agents do not report `next_id`, so use at least the highest current ID plus one.
         view.members.iter().map(|member| member.id.0 + 1).max().unwrap_or_default().max(view.next_id.0),
     )
 }
 
-/// Finds a member by name or ID. A name that a lost member shares with its replacement means the replacement.
+/// Finds a member by name or ID. If a lost member and its replacement have the same name, returns the replacement.
 pub(crate) fn find<'a>(view: &'a ClusterView, text: &str) -> Result<&'a MemberView, Failure> {
     view.named(text).map_or_else(|| find_oldest(view, text), Ok)
 }
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shared_name_means_the_replacement_except_in_a_removal() {
+    fn duplicate_name_resolves_to_the_newest_member_but_to_the_oldest_for_removal() {
         let member = |id| MemberView { id: MemberId(id), name: "shop-0".to_owned(), ..MemberView::default() };
         let view = ClusterView { members: vec![member(1), member(4)], ..ClusterView::default() };
         let found = [find(&view, "shop-0"), find(&view, "m1"), find_oldest(&view, "shop-0")];

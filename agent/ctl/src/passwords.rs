@@ -1,4 +1,5 @@
-//! Starts rotating the passwords of Regent's own accounts by editing the password files. The members do the rest.
+//! Starts rotating the passwords of Regent's own accounts by editing the password files. The agents change the accounts once all
+//! members have the new passwords.
 
 use std::fs::{self};
 use std::io::Write as _;
@@ -18,7 +19,7 @@ use crate::terminal;
 
 /// The longest password that MySQL replication accepts.
 const PASSWORD_LENGTH: usize = 32;
-/// Common password policies require both letter cases, a digit and a symbol.
+/// Ends each generated password, because common password policies require both letter cases, a digit and a symbol.
 const POLICY_SUFFIX: &str = "-aA1";
 /// Passwords per file. Former ones are kept for members that were offline during a rotation.
 const PASSWORDS_MAX: usize = 4;

@@ -27,7 +27,7 @@ fn describe_proxy(proxy: &Value) -> String {
     }
 }
 
-/// Proxies and their clients choose this text, so control characters are removed.
+/// Formats `value` as text. Control characters become spaces, because proxies and their clients control the content.
 fn sanitized_text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), |text| text.replace(char::is_control, " "))
 }

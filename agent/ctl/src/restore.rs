@@ -75,8 +75,8 @@ pub(crate) async fn run(client: &Client, args: &Restore, output: Output) -> Resu
     Ok(())
 }
 
-/// Prefers a replica, to spare the primary the work. That needs a switchover, so picks the primary if an unreachable synchronous
-/// replica could block it.
+/// Chooses the member that runs the restore. A replica is preferred, to keep the load off the primary. But a restore on a replica
+/// needs a switchover, which an unreachable synchronous replica could block. In that case the primary is chosen.
 fn choose_member(view: &ClusterView) -> Option<regent_core::MemberId> {
     let blocks = |member: &MemberView| member.in_sync_set && Reason::MemberUnreachable.is_in(&member.why_not);
     if view.members.iter().any(blocks) { view.primary } else { backup_member(view) }
@@ -135,7 +135,8 @@ async fn find_restoring_member<'v>(
     found.ok_or_else(|| no_rollback_data_error("there are no pre-restore data, and no restore is in progress"))
 }
 
-/// Builds the error, with a hint on offline restores: agents do not know about the data that those keep.
+/// The error for when no member reports pre-restore data. It includes a hint on restores of a stopped cluster, because the agents
+/// do not know about the pre-restore data that such a restore keeps.
 fn no_rollback_data_error(finding: &str) -> Failure {
     let hint =
         "a restore of a stopped cluster is not listed here: end it with `regent restore --done` or `--undo` on each member";
@@ -186,7 +187,8 @@ impl<'v> RollbackData<'v> {
                 found.unreachable.push(member);
                 continue;
             };
-            // An error reply is no sign of an outage: a witness has no backups to report.
+            // A member that replies with an error does not count as unreachable. A witness, for example, has no backups to
+            // report.
             if reply.status.is_success()
                 && let Ok(backups) = serde_json::from_slice(&reply.body)
                 && has_rollback_data(&client.for_members(&[&member.api_address]), &backups).await

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::failure::Failure;
 
-/// Kubernetes accepts no larger Secret.
+/// The most bytes to read from stdin. Any Secret that Kubernetes accepts fits within this limit.
 const SIZE_MAX: u64 = 4 << 20;
 
 const USAGE: &str = "kubectl get secret NAME-regent -o json | regentctl … --secret | kubectl replace -f -";

@@ -97,7 +97,8 @@ pub(crate) async fn start(client: &Client, options: &Options, output: Output) ->
     Summary::of(&view, &format!("started, the primary is {}", names(primary(&view).into_iter()))).print(output)
 }
 
-/// Polls until nothing is `pending`, and prints each new step.
+/// Polls the cluster until `pending` returns `None`. Until then, `pending` describes the current step, and each new step is
+/// printed.
 async fn poll_until_done(
     client: &Client,
     deadline: Instant,

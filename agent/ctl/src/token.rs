@@ -77,7 +77,7 @@ impl TokenFile {
         Failure::Usage(format!("{}: {error}", self.file.display()))
     }
 
-    /// Adds `new`, or removes the token of `name`. Comments stay.
+    /// Adds the token `new`. If `new` is `None`, removes the token called `name`. Comment lines in the file are kept.
     fn edit(&self, name: &str, new: Option<&NamedToken>) -> io::Result<()> {
         let path = self.file.canonicalize().or_else(|_| std::path::absolute(&self.file))?;
         // Lock the directory, because two concurrent edits could restore a revoked token.
@@ -100,7 +100,8 @@ impl TokenFile {
     }
 }
 
-/// Keeps the owner and mode. A new file is readable for the agent's user, because it holds no secret.
+/// Replaces the file atomically, and keeps its owner and mode. A new file is world-readable, so that the agent's user can read
+/// it. That is safe, because the file holds only hashes of the tokens.
 fn write(path: &Path, text: &str) -> io::Result<()> {
     let before = fs::metadata(path).ok();
     replace(path, PRIVATE, |file| {

@@ -17,7 +17,7 @@ use crate::secret::Secret;
 
 /// Port of the agents' API in every pod.
 pub(crate) const API_PORT: u16 = 8008;
-/// `kubectl` may first have to log in through a credential plugin.
+/// How long to wait for `kubectl`. It allows time for a login through a credential plugin.
 const KUBECTL_TIMEOUT: Duration = Duration::from_secs(30);
 /// `kubectl port-forward` prints this once it listens.
 const READY_PREFIX: &str = "Forwarding from ";

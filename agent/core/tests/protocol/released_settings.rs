@@ -1,5 +1,5 @@
-//! Database parameters that the first release accepted stay accepted. The lists below are the parameters that it refused: never
-//! add to them.
+//! Database parameters that Regent's first release accepted stay accepted, because refusing one would stop an upgrade halfway.
+//! The lists below are the parameters that the first release refused. Never add to them.
 
 use regent_core::EngineKind;
 use regent_core::server_settings::{check_value, is_applied, managed_mysql_family, managed_postgres};

@@ -92,7 +92,8 @@ fn hung_server_is_reported_as_unhealthy_and_the_hang_counts_as_outage() {
     assert_eq!(decision.phases_ms.get("detect").map(|ms| ms.round() as u64), Some(budget_ms));
 }
 
-/// Without the backoff, a lone primary under twentyfold overload was killed every 19 s, and no replica could connect.
+/// Regression test. With a fixed health timeout, a primary without replicas was killed every 19 s under twentyfold overload, and
+/// no replica could connect to it.
 #[test]
 fn health_timeout_backs_off_when_no_failover_is_possible() {
     let mut b = promoted_primary();
@@ -116,7 +117,8 @@ fn health_timeout_backs_off_when_no_failover_is_possible() {
     }
 }
 
-/// An overloaded machine slows every server, and each failover makes the overload worse.
+/// If a primary fails soon after its promotion, the cause may be an overloaded machine, which slows every server. Each failover
+/// makes the overload worse, so the next primary gets more time.
 #[test]
 fn new_primary_gets_a_longer_health_timeout_if_its_predecessor_failed_early() {
     let mut state = serving_cluster();
@@ -192,7 +194,8 @@ fn coordinator_reports_the_remaining_lease() {
     assert_eq!((left(100), left(610), left(9000)), (1010, 500, 0));
 }
 
-/// The loss was first estimated from the former primary's last report, which lacked its final writes.
+/// At the failover, the loss is estimated from the former primary's last report, which lacks its final writes. When that member
+/// returns, it reports how many transactions its reclone discards.
 #[test]
 fn recorded_data_loss_is_corrected_when_the_former_primary_returns() {
     for (mode, expected) in [(SyncMode::Async, 3), (SyncMode::Sync, 0)] {

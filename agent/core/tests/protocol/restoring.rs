@@ -23,7 +23,7 @@ fn pending_restore() -> ClusterState {
     state
 }
 
-/// The promotion of A with the backup's five transactions instead of the previous nine.
+/// The decision to promote A after its restore. A now has the backup's five transactions. It had nine before the restore.
 fn promotion_after_restore(state: &ClusterState) -> PromotionDecision {
     PromotionDecision { life: Some(1), ..promotion(state, A, 5, &[]) }
 }
@@ -82,7 +82,8 @@ fn each_incarnation_keeps_its_system_id_across_upgrade_and_rollback() {
     assert!((state.life, state.system_id.as_str()) == (0, "17") && state.is_of_other_version(1));
 }
 
-/// The coordinator's proposals when B and C have all writes, and A reports `report_at(ms)`.
+/// Runs the coordinator for a minute with a restore pending on A, and returns its proposals with their times. B and C have all
+/// writes. A reports `report_at(ms)`, or nothing if that is `None`.
 fn collect_proposals(report_at: impl Fn(u64) -> Option<Report>) -> Vec<(u64, Command)> {
     let mut coordinator = Coordinator::new(B, 5, Arc::new(pending_restore()), clock_at(0));
     let mut proposed = Vec::new();
@@ -165,13 +166,14 @@ fn served_by(member: MemberId) -> ClusterState {
     state
 }
 
-/// Commits a restore on B, or its rollback.
+/// Applies the command that starts a restore on B. With `back`, the command starts a rollback to the pre-restore data.
 fn start_restore(state: &mut ClusterState, back: bool) {
     let restore = Command::Restore { member: B, epoch: state.epoch, back, why: "asked".to_owned() };
     assert_eq!(state.apply(restore), Applied::Changed);
 }
 
-/// Returns B with the data of a cancelled restore swapped in, and the input that makes B swap them back.
+/// Returns B, whose restore was cancelled after it had switched to the restored data directory. Also returns the input that makes
+/// B switch back to its pre-restore data.
 pub(crate) fn cancelled_restore() -> (Harness, Input) {
     let mut state = served_by(B);
     start_restore(&mut state, false);
@@ -207,7 +209,8 @@ fn interrupted_data_swap_is_finished_before_any_other_operation() {
     assert_eq!(op(&b.step(Input::OpDone { id: 1, outcome: transient })).map(|(_, op)| op), swap);
 }
 
-/// The restore is cancelled and B is selected as primary with its pre-restore data, just as it is about to swap them out.
+/// B is about to replace its data directory with the restored one. At that moment the restore is cancelled, and B is selected as
+/// primary on the basis of its pre-restore data.
 #[test]
 fn member_refuses_promotion_and_failover_commands_during_a_data_directory_swap() {
     let record = Record { exchange: Some(DataSwap { life: 1, new: true }), has_data: true, ..Record::default() };

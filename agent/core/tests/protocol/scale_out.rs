@@ -109,8 +109,8 @@ fn execute(b: &mut Harness, state: &mut ClusterState, mut outputs: Vec<Output>) 
     degraded
 }
 
-/// Changing the synchronous replication settings disconnects PostgreSQL's replicas. Without a grace period to reconnect, each
-/// change would cause the next.
+/// Changing the synchronous replication settings disconnects PostgreSQL's replicas. Without a grace period to reconnect, the
+/// primary would react to that disconnect by changing the settings again, in an endless loop.
 #[test]
 fn first_primary_waits_for_replicas_to_reconnect_once_they_have_connected_before() {
     let mut state = promoted_without_replicas();

@@ -14,8 +14,9 @@ use super::support::{
     server_facts, serving_cluster,
 };
 
-/// Returns how long after `last` the failover starts. A, the primary, reports to the Raft leader C until `last` (never if 0). The
-/// replicas keep reporting, and `streams` says whether they stay connected after `last`.
+/// Returns how many milliseconds after the time `last` the failover starts. A, the primary, reports to the Raft leader C until
+/// `last` (never if 0). The replicas in `streams` keep reporting. Each one's flag says whether it stays connected to A after
+/// `last`.
 fn failover_ms(last: u64, streams: &[(MemberId, bool)]) -> u64 {
     let mut coordinator = Coordinator::new(C, 5, Arc::new(serving_cluster()), clock_at(0));
     let replaced = (0..10_000).step_by(10).find(|ms| {
@@ -80,7 +81,8 @@ fn a_member_reports_at_once_to_a_new_leader_and_when_it_has_lost_its_primary() {
     assert!(!renews(&b.step(Event::Tick)));
 }
 
-/// The first lease renewal may be lost, while the `Serving` command arrives over another connection.
+/// The new primary's first lease renewal may be lost, while its `Serving` command arrives over another connection. The
+/// coordinator must not start another failover then.
 #[test]
 fn new_primary_is_not_considered_unreachable_before_its_first_renewal() {
     let mut coordinator = Coordinator::new(C, 5, Arc::new(serving_cluster()), clock_at(0));

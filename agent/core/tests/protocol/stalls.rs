@@ -35,7 +35,7 @@ fn wait(b: &mut Harness, ms: u64) -> Vec<Output> {
     b.step(Input::Tick)
 }
 
-/// Half a second passes, and the lease is renewed. `stalled` is what the replicas report.
+/// Advances the clock by half a second, and grants any lease that B requests. `stalled` says whether the replicas report a stall.
 fn renew(b: &mut Harness, stalled: bool) -> Vec<Output> {
     let mut outputs = wait(b, 500);
     let peers = [A, C].map(|member| PeerSummary { stalled, ..peer(member, true) }).to_vec();
@@ -56,7 +56,8 @@ fn kills(outputs: &[Output]) -> bool {
     outputs.iter().any(|output| matches!(output, Output::Kill { .. }))
 }
 
-/// After how many seconds of timed-out probes the server is killed, if within two minutes.
+/// Lets every probe of `kind` time out, and returns the seconds until the server is killed. `None` if it survives two minutes.
+/// With `commits`, the server keeps committing transactions meanwhile.
 fn killed_after(b: &mut Harness, kind: ProbeKind, replicas_stall: bool, commits: bool) -> Option<u64> {
     let round = (1..240).find(|round| {
         let mut outputs = renew(b, replicas_stall);
@@ -92,7 +93,7 @@ fn single_member() -> ClusterState {
 }
 
 #[test]
-fn a_lone_server_is_restarted_for_a_hang_but_not_for_a_stuck_disk() {
+fn single_member_server_is_restarted_for_a_hang_but_not_for_a_stalled_disk() {
     assert_eq!(killed_after(&mut primary(single_member()), ProbeKind::Write, false, false), Some(23));
     let mut b = primary(single_member());
     b.step(Input::DiskProbed { stalled: true });

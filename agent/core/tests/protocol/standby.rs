@@ -32,7 +32,8 @@ fn source_fenced(count: u64) -> ClusterState {
     state
 }
 
-/// A report from `from` without a lease request, because the source server, which is the primary here, has no lease.
+/// A report from `from`, which has `count` transactions, or no data if `empty`. It requests no lease, because the primary here is
+/// the source server, which holds none.
 fn report_input(from: MemberId, count: u64, empty: bool) -> Input {
     renew_input(from, report(from, count, empty))
 }
@@ -255,7 +256,8 @@ fn source_that_died_during_a_cutover_can_be_declared_lost() {
     let mut state = source_fenced(9);
     let rollback = PromotionDecision { member: SOURCE, ..promotion(&state, A, 9, &[]) };
     assert_eq!(state.apply(Command::Appoint(rollback)), Applied::Changed);
-    // Once after a rollback to the source, and once while it is fenced. No member has its final position.
+    // The source dies after the cutover was rolled back (first case), or while it is fenced (second case). In both cases, no
+    // member has reached the source's final position.
     for state in [state, source_fenced(9)] {
         let (mut coordinator, mut state, outputs) = force_cutover(state, Some(ServerStatus::Stopped), None);
         let sent = orders(&outputs);
@@ -364,7 +366,8 @@ fn is_handed_over(state: &ClusterState) -> bool {
     state.primary.as_ref().is_some_and(|primary| primary.handed_over.is_some())
 }
 
-/// Otherwise this cluster would fence the other site again after that site's own cutover, and newer writes would be lost.
+/// If automatic fencing continued, this cluster would fence the other site even after a later cutover back to that site. Newer
+/// writes would then be lost.
 #[test]
 fn confirming_a_forced_cutover_ends_automatic_fencing_of_the_lost_site() {
     let mut state = standby();

@@ -122,7 +122,7 @@ fn last_writer_flag_is_durably_cleared_before_receiving() {
 }
 
 #[test]
-fn new_agent_keeps_the_last_writer_flag_until_the_server_responds() {
+fn restarted_agent_keeps_the_last_writer_flag_until_the_server_responds() {
     let (record, state) = last_primary();
     let record = Record { vacated: Epoch(2), ..record };
     let mut b = Harness::with_engine(EngineKind::Postgres, record, &state);

@@ -140,7 +140,7 @@ pub(crate) struct Harness {
 }
 
 impl Harness {
-    /// B, its agent just started, its server found running under the supervisor.
+    /// Returns member B just after its agent has started. The supervisor has reported that the MySQL server is already running.
     pub(crate) fn start(record: Record, state: &ClusterState) -> Self {
         Self::with_engine(EngineKind::Mysql, record, state)
     }
@@ -333,8 +333,8 @@ pub(crate) fn armed_deadline(outputs: &[Output]) -> Option<(Epoch, Deadline)> {
     })
 }
 
-/// Lists the names of an enum's variants. A new variant does not compile until it is listed, and then needs a case in the
-/// table-driven tests.
+/// Defines `$all`, the variant names of the enum `$kind`, and the function `$name`, which returns a value's variant name. A new
+/// variant causes a compile error until it is listed. [`assert_covered`] then requires a test case for it.
 macro_rules! variants {
     ($all:ident, $name:ident, $kind:ident: $($variant:ident)+) => {
         const $all: &[&str] = &[$(stringify!($variant)),+];

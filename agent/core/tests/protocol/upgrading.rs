@@ -81,7 +81,7 @@ fn failover_is_immediate_if_replica_versions_are_equal_or_unknown() {
 }
 
 #[test]
-fn switchover_that_strands_an_older_replica_is_refused_with_upgrade_advice() {
+fn switchover_to_a_version_that_a_replica_cannot_follow_is_refused_with_upgrade_advice() {
     let view = |versions: [&str; 3]| {
         let member = |(id, version): (u64, &str)| MemberView {
             id: MemberId(id),

@@ -91,7 +91,7 @@ fn version_of_a_server_that_failed_to_start_is_read_from_its_log() {
 }
 
 #[test]
-fn binary_of_another_engine_is_refused_by_name() {
+fn binary_of_another_engine_is_refused_and_the_message_names_that_engine() {
     let verdict = check_version(Mysql, "mysqld  Ver 10.11.19-MariaDB-deb12 for debian-linux-gnu");
     assert!(verdict.refuses(false) && verdict.message.contains("the server is MariaDB"), "{}", verdict.message);
     assert!(check_version(Mariadb, "mysqld  Ver 8.4.2 for Linux (MySQL Community Server - GPL)").refuses(false));
@@ -125,7 +125,7 @@ fn mysql_clones_within_a_major_version_and_old_releases_need_an_exact_match() {
     assert!(!clones("9.7.0", "8.4.5") && !clones("8.0.40", "8.0.33"));
 }
 
-/// `regent versions` prints the expected table.
+/// If this test fails, replace the table in the page with the output of `regent versions`.
 #[test]
 #[allow(clippy::disallowed_methods, reason = "the core reads no files, its tests may")]
 fn support_matrix_page_contains_the_current_version_table() {

@@ -30,7 +30,7 @@ const PUBLIC_FILES: [(&str, &str); 5] = [
     ("backups.json", "/backups"),
     ("metrics.txt", "/metrics"),
 ];
-const PRIVATE_FILES: [(&str, &str); 4] = [
+const AUTHENTICATED_FILES: [(&str, &str); 4] = [
     ("resources.json", "/resources"),
     ("notifications.json", "/notifications"),
     ("journal.json", "/journal"),
@@ -66,7 +66,8 @@ pub(super) async fn write(path: &Path, client: &Client, facts: &Facts, report: &
 
 async fn collect(client: &Client, facts: &Facts, member: &MemberView) -> Vec<(String, Fact<String>)> {
     let authenticated = &client.authenticated();
-    let requests = PUBLIC_FILES.map(|file| (client, file)).into_iter().chain(PRIVATE_FILES.map(|file| (authenticated, file)));
+    let requests =
+        PUBLIC_FILES.map(|file| (client, file)).into_iter().chain(AUTHENTICATED_FILES.map(|file| (authenticated, file)));
     let files = requests.map(async |(client, (name, path))| {
         let content = async { read(client, &facts.agent(member)?.address, path).await };
         // Name the directory by the member's ID, which unlike its name is unique and safe in a path.

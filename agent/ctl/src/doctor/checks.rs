@@ -89,7 +89,7 @@ fn address_problems(facts: &Facts) -> Vec<Verdict> {
     problems.collect()
 }
 
-/// The next step for the reason code in an agent's message.
+/// The remedy that [`Reason::CATALOG`] gives for the reason code in an agent's message, or `default` if it has no known code.
 fn remedy_for(message: &str, default: &'static str) -> &'static str {
     Reason::CATALOG.iter().find(|(reason, ..)| reason.is_in(message)).map_or(default, |(.., next_step)| next_step)
 }

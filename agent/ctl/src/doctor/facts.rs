@@ -81,7 +81,8 @@ pub(super) struct Port {
 }
 
 impl Facts {
-    /// The source server of a migration or standby cluster is listed like a member, but has no agent and is never contacted.
+    /// The members to check. Omits the source server of a migration or standby cluster, which the status lists like a member. It
+    /// has no agent and is never contacted.
     pub(super) fn members(&self) -> impl Iterator<Item = &MemberView> {
         self.cluster.iter().flat_map(|view| &view.members).filter(|member| !member.id.is_source())
     }
@@ -108,7 +109,8 @@ impl Facts {
         fact(self.agent(member)?).as_ref().map_err(Clone::clone)
     }
 
-    /// The status that `member` itself reports. The Raft leader keeps showing the last report of a member that is gone.
+    /// The status that `member` itself reports. The Raft leader's view may be stale, because it keeps the last report of a member
+    /// that is gone.
     pub(super) fn own_view(&self, member: &MemberView) -> Fact<&MemberView> {
         Ok(&self.get(member, |agent| &agent.own_status)?.member)
     }

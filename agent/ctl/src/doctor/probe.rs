@@ -12,7 +12,8 @@ pub(super) const IS_SUPPORTED: bool = cfg!(target_os = "linux");
 /// Succeeds if any address of `host:port` listens.
 pub(super) async fn connect(address: &str, max_wait: Duration) -> io::Result<()> {
     let (address, (sender, result)) = (address.to_owned(), oneshot::channel());
-    // Use a separate thread: the RST must go out before the kernel sends the delayed handshake ACK (200 ms).
+    // The probe delays the last ACK of the TCP handshake and resets the connection, so that the server never accepts it. The
+    // kernel sends that ACK after 200 ms. Use a separate thread, so that other tasks cannot delay the reset that long.
     std::thread::Builder::new().spawn(move || sender.send(regent_sys::port::probe(&address, max_wait)))?;
     timeout(max_wait, result).await.map_err(|_| io::ErrorKind::TimedOut)?.map_err(io::Error::other)?
 }

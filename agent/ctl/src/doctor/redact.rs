@@ -1,7 +1,8 @@
 //! Removes secrets from the text in a support bundle.
 //!
-//! The API serves no credentials, but a message can quote a database server, an object store or a caller. Such a quotation has no
-//! reliable end, because servers truncate values and do not escape them. So everything from its start is removed.
+//! The API serves no credentials, but a message can quote a database server, an object store or an API client. The end of such a
+//! quotation cannot be found reliably, because servers truncate values and do not escape them. So everything from the start of
+//! the quotation to the end of the message is removed.
 
 use std::sync::LazyLock;
 

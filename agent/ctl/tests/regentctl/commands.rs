@@ -556,7 +556,7 @@ fn control_characters_in_replies_are_never_printed() {
 }
 
 #[test]
-fn rotation_during_an_election_waits_for_the_members_reports() {
+fn password_rotation_during_a_raft_election_waits_for_member_reports() {
     let fixture = Fixture::new();
     fixture.fake.with_state(|state| {
         let mut during_election = state.cluster.clone();

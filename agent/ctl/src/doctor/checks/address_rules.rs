@@ -1,4 +1,5 @@
-//! Checks that no router or proxy defeats an address rule of the database.
+//! Checks that clients cannot bypass the database's address rules, which allow logins only from certain client addresses. If a
+//! client connects through a router or proxy, the server sees the address of that router or proxy instead.
 
 use regent_access::address_rules::{Forwarder, bypass_warnings};
 use regent_core::view::ClusterView;

@@ -52,7 +52,7 @@ pub(super) fn check_quorum(facts: &Facts, view: &ClusterView) -> Verdicts {
     } else if connected.len() <= majority {
         failed(at_risk, REMEDY_REPAIR)
     } else {
-        require_replies(facts, &connected, majority + 1)?;
+        require_direct_replies(facts, &connected, majority + 1)?;
         ok(format!("{count}: the quorum survives the loss of one"))
     }])
 }
@@ -95,8 +95,9 @@ fn check_candidates(facts: &Facts, view: &ClusterView, mut replicas: Vec<&Member
     if replicas.len() < needed {
         return Ok(failed(format!("too few healthy replicas for a failover: {} of {needed}", replicas.len()), REMEDY_REPAIR));
     }
-    require_replies(facts, &replicas, needed)?;
-    // The API does not show tags, but only a member whose tags allow its promotion has a failover time estimate.
+    require_direct_replies(facts, &replicas, needed)?;
+    // Find a replica whose tags allow its promotion. The API does not show tags such as `nofailover`, but it gives a failover
+    // time estimate only for such a replica.
     let Some(best) = replicas.iter().find(|member| member.estimated_failover_ms.is_some()) else {
         if facts.members().any(|member| facts.is_older_release(member)) {
             return Err(Missing::NotReported);
@@ -170,8 +171,9 @@ fn is_connected(facts: &Facts, member: &MemberView) -> bool {
     views.all(|view| view.leader.is_some()) && has_reported && !Reason::MemberUnreachable.is_in(&member.why_not)
 }
 
-/// The Raft leader needs seconds to detect a lost member, so a passing verdict needs direct replies from `needed` members.
-fn require_replies(facts: &Facts, members: &[&MemberView], needed: usize) -> Fact<()> {
+/// Fails unless at least `needed` of `members` replied directly to `regentctl`. The Raft leader's view is not enough to pass a
+/// check, because the leader needs seconds to detect a lost member.
+fn require_direct_replies(facts: &Facts, members: &[&MemberView], needed: usize) -> Fact<()> {
     let unreachable: Vec<&str> = members.iter().filter(|one| facts.own_view(one).is_err()).map(|one| one.name.as_str()).collect();
     let is_enough = members.len() - unreachable.len() >= needed;
     is_enough.then_some(()).ok_or_else(|| Missing::Unreachable(format!("no status from {}", unreachable.join(", "))))

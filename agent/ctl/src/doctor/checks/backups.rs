@@ -11,7 +11,8 @@ use crate::doctor::report::{Verdict, failed, ok, skipped, unknown, warning};
 const ARCHIVE_LAG_MAX_MS: u64 = 300_000;
 /// How late an archiver's report may be. One is due every `backup.interval_s`.
 const REPORT_OVERDUE_MS: u64 = 60_000;
-/// Includes the longest `backup.interval_s`, an hour, because earlier releases do not report that setting.
+/// An archiver counts as stopped if its report is overdue by this much. The value includes the longest `backup.interval_s`, an
+/// hour, because earlier releases do not report that setting.
 const ARCHIVER_STOPPED_MS: u64 = 3_600_000 + ARCHIVE_LAG_MAX_MS;
 const REMEDY_START_ARCHIVER: &str =
     "Give every database member the same `backup` section, and start `regent-archive`: see docs/backup/backups.md.";

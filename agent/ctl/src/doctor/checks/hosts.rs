@@ -44,7 +44,8 @@ pub(super) fn check_local_clock(facts: &Facts, _: &ClusterView) -> Verdicts {
     Ok([verdict].into_iter().filter(|verdict| verdict.status == Status::Warning).collect())
 }
 
-/// Compares with the median of the members' clocks. This machine's clock only breaks a tie.
+/// Compares `clock` with the median of the members' clocks. If their number is even, this machine's clock is added to break the
+/// tie.
 fn check_skew(facts: &Facts, name: &str, clock: ClockOffset) -> Verdict {
     let mut clocks: Vec<_> = facts.members().filter_map(|member| facts.get(member, |agent| &agent.clock).ok().copied()).collect();
     clocks.extend(clocks.len().is_multiple_of(2).then(ClockOffset::default));
@@ -125,7 +126,8 @@ pub(super) fn check_mixed_versions(facts: &Facts, _: &ClusterView) -> Verdicts {
 }
 
 pub(super) fn check_certificate(facts: &Facts, member: &MemberView) -> Verdicts {
-    // An expired certificate makes its member unreachable, so the leader's last report suffices to fail this check.
+    // An expired certificate makes its member unreachable, so fall back to the member's last report to the Raft leader. That
+    // report may be stale: it can show a problem, but only the member's own reply can pass the check.
     let own = facts.own_view(member).and_then(|own| own.certificate.as_ref().ok_or(Missing::NotReported));
     let certificate = own.clone().or_else(|missing| member.certificate.as_ref().ok_or(missing))?;
     let left_ms = certificate.ends.saturating_mul(1000).saturating_sub(facts.now_ms_of(member));
