@@ -20,13 +20,13 @@ use crate::free_space::SpaceBudget;
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// For a base backup or a dump.
+/// Suffix of the scratch directory of a base backup or a dump.
 pub(crate) const BACKUP_SUFFIX: &str = ".base";
 pub(crate) const PARTIAL_RESTORE_SUFFIX: &str = ".only";
 pub(crate) const DRILL_SUFFIX: &str = ".drill";
-/// A scratch directory itself, and the siblings that servers and copy jobs create.
+/// Suffixes of the paths that servers and copy jobs create next to a scratch directory. The empty suffix is the directory itself.
 const SIBLING_SUFFIXES: [&str; 8] = ["", ".new", ".old", ".scratch", ".log", ".tmp", ".swap", ".unfinished"];
-/// Held by the supervisor that works on a copy.
+/// Suffix of the lock file that a supervisor holds while it works on a copy.
 const LOCK_SUFFIX: &str = ".supervisor.lock";
 /// A copy counts as abandoned only if it is still unlocked after this time: a partial restore runs several temporary servers in
 /// turn, and the supervisor's lock is free between them.
@@ -97,8 +97,8 @@ pub(crate) fn remove_siblings(scratch: &Path, data: &Path) {
     }
 }
 
-/// Removes the copies that killed runs left. Each may be as large as the database, and no later backup may come to remove it.
-/// Blocking I/O.
+/// Removes the copies left by killed backups, partial restores and drills. Each may be as large as the database, and this member
+/// might never run another backup that would remove it. Blocking I/O.
 pub(crate) fn clear_leftovers(config: &Config) {
     let Some(database) = &config.database else { return };
     for suffix in [BACKUP_SUFFIX, PARTIAL_RESTORE_SUFFIX, DRILL_SUFFIX] {

@@ -36,7 +36,7 @@ pub(crate) struct ReplaySizing {
     pub(crate) spare_bytes: u64,
 }
 
-/// The configuration for a server that reads everything once.
+/// Returns `config` with a small cache, which is enough for a temporary server that reads the data only once.
 pub(crate) fn with_small_cache(config: &Config) -> Config {
     with_cache(config, config.database.as_ref().map_or(SMALL_CACHE_MB, |database| database.cache_mb.min(SMALL_CACHE_MB)))
 }
@@ -51,7 +51,7 @@ fn with_cache(config: &Config, cache_mb: u64) -> Config {
 }
 
 impl ReplaySizing {
-    /// The configuration for the server that replays.
+    /// Returns `config` with the cache sized for the replay.
     pub(crate) fn configure(&self, config: &Config) -> Config {
         self.configure_with_minimum(config, 0)
     }

@@ -15,11 +15,12 @@ pub(crate) enum TransferMethod {
     InPlace,
     /// A physical copy if the source supports it, otherwise a dump.
     CloneOrDump,
-    /// Definitions and rows, by logical replication.
+    /// A logical migration copies the schema, and transfers the rows by logical replication.
     Logical,
 }
 
-/// Skips the comparison if the source's version is unknown.
+/// Returns the blockers and warnings for using the source's data with this member's server binary. Skips the version comparison
+/// if the source's version is unknown.
 pub(crate) fn compare(config: &Config, old: &SourceProfile, method: TransferMethod) -> Vec<Finding> {
     let Some(supervisor) = config.supervisor.as_ref().filter(|supervisor| !supervisor.command.is_empty()) else {
         return vec![Finding::blocker(

@@ -4,7 +4,8 @@
 //! stopped data directory, moves the result into place and keeps the original. In both modes, the old binaries first make the
 //! copy a standalone server. The new binaries then run `pg_upgrade`, and the result is started and checked.
 //!
-//! `--follow` takes the last epoch in which the upgraded member was primary. A member that knows a later epoch keeps its data.
+//! The argument of `--follow` is the last epoch in which the upgraded member was primary. A member that has seen a later epoch
+//! refuses to set its data aside, because the upgraded data may lack later writes.
 
 mod incremental_copy;
 mod online;
@@ -82,7 +83,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
 }
 
 async fn rehearse(config: &Config, me: MemberId, binaries: &BinaryDirs) -> anyhow::Result<()> {
-    RollbackData::of(config)?;
+    RollbackData::for_new_restore(config)?;
     let live = Agent::new(config.listen.host, config.listen.api)?.settings().await?;
     check_durability(config, live.durability, live.required_acks)?;
     let workspace = Workspace::new(config, me, binaries)?;
@@ -114,7 +115,7 @@ async fn upgrade(config: &Config, me: MemberId, binaries: &BinaryDirs) -> anyhow
         ))
     );
     check_all_stopped(config).await?;
-    let rollback = RollbackData::of(config)?;
+    let rollback = RollbackData::for_new_restore(config)?;
     let record = RecordFile::new(&config.directory, &config.cluster, me.0).read().map_err(anyhow::Error::msg)?;
     let epoch = last_primary_epoch(&record)?;
     check_raft_state(config, me).await?;
@@ -158,7 +159,8 @@ async fn upgrade(config: &Config, me: MemberId, binaries: &BinaryDirs) -> anyhow
     Ok(())
 }
 
-/// Prefers the ID in the Raft directory: a member that joined later has no ID in its configuration, or a stale one.
+/// Returns this member's ID, from the Raft directory if possible. A member that joined after the bootstrap has no ID in its
+/// configuration, or a stale one.
 fn own_id(config: &Config) -> anyhow::Result<MemberId> {
     let admitted = regent_consensus::Identity::read(&config.directory.join("raft"))?.filter(|identity| identity.admitted);
     Ok(admitted.map(|identity| identity.member).or_else(|| config.configured_id()).unwrap_or(MemberId(1)))

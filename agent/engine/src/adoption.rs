@@ -16,7 +16,7 @@ use crate::traits::*;
 /// Generous, because a large database takes a while to start even after a clean shutdown.
 const START_TIMEOUT: Duration = Duration::from_secs(3600);
 const STOP_TIMEOUT: Duration = Duration::from_secs(1800);
-/// For all statements together.
+/// Timeout for all SQL statements of an adoption together.
 pub(crate) const SQL_TIMEOUT: Duration = Duration::from_secs(600);
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);

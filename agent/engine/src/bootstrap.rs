@@ -145,8 +145,8 @@ pub(crate) fn mysql_family_context(
     }
 }
 
-/// The SQL that grants and revokes a temporary role. The owner has all privileges only while the scripts run, because scripts for
-/// the official images expect them.
+/// Returns the SQL that gives `owner` a temporary role with all privileges, and the SQL that drops the role after the scripts
+/// have run. Scripts written for the official container images expect all privileges.
 fn script_role_sql(owner: &str, engine: &str) -> (String, String) {
     const ROLE: &str = "regent_scripts";
     let (account, to) = (format!("{}@'%'", literal(owner)), if engine == "mysql" { "TO" } else { "FOR" });

@@ -23,7 +23,7 @@ pub struct Config {
     pub cluster: String,
     /// The data directory, as the server sees it. `<data>.new` and `<data>.old` are its siblings.
     pub data_dir: PathBuf,
-    /// Short-lived files: sockets, pid and secret files; as the server sees it. Private to the member.
+    /// The directory for sockets, the pid file and secret files, as the server sees it. Private to the member.
     pub run_dir: PathBuf,
     /// Address that the server listens on (`0.0.0.0`, `127.0.0.1`).
     pub listen: String,
@@ -183,7 +183,7 @@ pub(crate) mod tests {
         }
     }
 
-    /// With such a password the cluster would bootstrap, but no replica could ever connect.
+    /// With an overlong password the cluster would bootstrap, but no replica could ever connect.
     #[test]
     fn overlong_mysql_replication_password_is_refused() {
         let with_length = |length| Config { admin_port: 1, replication_password: Secret::new("p".repeat(length)), ..config(&[]) };

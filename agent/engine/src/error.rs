@@ -1,4 +1,4 @@
-//! Engine errors, classified as far as a caller or an operator can act on the difference.
+//! Engine errors. Two errors have different categories only if code or an operator can handle them differently.
 
 use std::fmt;
 
@@ -152,8 +152,8 @@ impl EngineError {
         Self { detail: format!("{object}: {}", self.detail), ..self }
     }
 
-    /// The SQLSTATE of a PostgreSQL error. It is parsed from the end of `detail`, because a new field would break released struct
-    /// literals.
+    /// The SQLSTATE of a PostgreSQL error, parsed from the end of `detail`. It has no field of its own, because a new field would
+    /// break programs that build the released `EngineError` with a struct literal.
     pub(crate) fn sqlstate(&self) -> Option<&str> {
         Some(self.detail.strip_suffix(')')?.rsplit_once('(')?.1).filter(|code| code.len() == 5)
     }

@@ -1,12 +1,13 @@
 //! Removes row values from a server's error message, because even the read-only API role `view` sees it in a member's status.
 
-/// Quoted text after one of these words is an object name (after `error`, a nested message), so it is kept.
+/// Quoted text after one of these words is kept, because it is an object name. After `error`, it is a nested error message.
 const WORDS_BEFORE_NAMES: &str = "collation column constraint database engine error extension file function in index log plugin relation \
                             role schema table tablespace transaction user view";
 /// Precedes the only values that servers do not quote.
 const UNQUOTED_VALUE_PREFIX: &str = "partition for value";
 
-/// Truncates the message at its first value. A value has no reliable end, because servers truncate it and do not escape it.
+/// Cuts the message off before its first row value. The end of a value cannot be found reliably, because servers truncate values
+/// and do not escape the quotes in them.
 pub(crate) fn without_values(message: &str) -> String {
     let quoted = message.match_indices(['\'', '"']).map(|(at, _)| at).find(|at| quote_starts_value(&message[..*at]));
     let bare = message.find(UNQUOTED_VALUE_PREFIX).map(|at| at + UNQUOTED_VALUE_PREFIX.len());

@@ -53,7 +53,7 @@ pub struct Finding {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SourceProfile {
-    /// As the server reports it.
+    /// The version string, as the server reports it.
     pub version: String,
     /// The superuser that `initdb` created (PostgreSQL).
     pub superuser: String,

@@ -39,7 +39,7 @@ pub struct SourceStatus {
     pub position: Position,
     /// See [`crate::Status::system_id`].
     pub system_id: String,
-    /// As the server reports it.
+    /// The version string, as the server reports it.
     pub version: String,
     /// Whether [`ExternalServer::block_source_writes`] has started to block writes, and [`ExternalServer::unblock_source_writes`]
     /// has not undone that.
@@ -52,8 +52,9 @@ pub struct SourceStatus {
     pub to_do: String,
 }
 
-/// The authority to block or unblock the source's writes, which may have passed to another agent. Check it after connecting: if
-/// another agent takes over later and blocks writes, that ends this agent's session.
+/// This agent's authority to block or unblock the source's writes. The agent loses it when another agent becomes the coordinator.
+/// Check it after connecting to the source, not before. If another agent takes over after the check and blocks writes, it also
+/// ends the session that this agent has already opened.
 #[regent_compat::released_names]
 #[async_trait]
 pub trait Permit: Send + Sync {
@@ -128,7 +129,7 @@ pub trait ExternalServer: Send + Sync {
     #[released_as(keep_out)]
     async fn enforce_write_block(&self, deadline: Duration) -> Result<(), EngineError>;
 
-    /// Undoes [`ExternalServer::block_source_writes`]. Does nothing if that call had no effect.
+    /// Undoes [`ExternalServer::block_source_writes`]. Does nothing unless Regent has started to block writes.
     ///
     /// # Errors
     /// Writes may still be blocked.

@@ -1,7 +1,8 @@
 //! Retention of WAL or binlog that is not archived yet.
 //!
-//! Replicas retain unarchived log too, because after a promotion they archive from their own log. A log that would take more than
-//! a third of the available disk space is released: the archive then has a gap, but the database keeps running.
+//! Replicas retain unarchived WAL or binlog too, because after a promotion they archive from their own files. A member stops
+//! retaining it if it would take more than a third of the available disk space. The archive then has a gap, but the database
+//! keeps running.
 
 use std::time::Duration;
 

@@ -61,7 +61,7 @@ pub struct Mariadb {
     monitor: PersistentConnection,
     /// For the write probe, so that a stalled disk does not delay status queries either.
     probe: PersistentConnection,
-    /// For `regent proxy`.
+    /// For the lookups of `regent proxy`, such as password verifiers and stored programs.
     lookups: PersistentConnection,
     /// Connects to the client port.
     client_target: Target,
@@ -78,7 +78,8 @@ pub struct Mariadb {
     /// Whether the relay logs left from before the server's start have been applied. Replication positions cannot tell, so a
     /// restarted agent assumes that they have not.
     relay_logs_replayed: AtomicBool,
-    /// Whether the MEMORY tables, which a restart empties, have been opened since the server's start.
+    /// Whether the agent has opened the MEMORY tables since the server's start. The first access logs a table's truncation, so on
+    /// a replica the agent opens them first, without binlog ([`memory_tables`]).
     memory_tables_open: AtomicBool,
     /// Whether the system tables were checked since the server's start.
     upgrade_checked: AtomicBool,

@@ -49,7 +49,7 @@ pub(super) struct PartialRequest {
 }
 
 impl OnlyArgs {
-    /// `None`: the whole backup is wanted.
+    /// Validates the arguments. Returns `None` without `--only`, which means that the whole backup is restored.
     pub(super) fn to_request(&self, config: &Config, hold_events: bool) -> anyhow::Result<Option<PartialRequest>> {
         let Some(only) = &self.only else { return Ok(None) };
         let part = Part::read(config.engine, only).map_err(anyhow::Error::msg).context("--only")?;
@@ -81,7 +81,7 @@ impl OnlyArgs {
 }
 
 impl PartialRequest {
-    /// A failure leaves nothing behind.
+    /// Restores the selected database or table, and prints a report. A failure leaves nothing behind.
     pub(super) async fn run(
         &self,
         config: &Config,
@@ -179,7 +179,8 @@ impl PartialRequest {
         let mut source = None;
         let loaded = with_restored((config, me), scratch::PARTIAL_RESTORE_SUFFIX, backup, async |server, _| {
             source = Some(server.shared_engine()).filter(|_| !dry_run);
-            // The loader needs a second supervisor, because a supervisor runs one job at a time.
+            // The tool that loads the data into the primary needs its own supervisor, because a supervisor runs one job at a
+            // time.
             let loader = TemporaryServer::open(config, me, &with_suffix(&live.data_dir, ".into"), "i").await?;
             create_pipe(&loader.run_dir().join(FIFO))?;
             let primary = Primary { config: &live, loader: loader.host(), loader_dir: loader.run_dir(), dry_run };
@@ -226,7 +227,8 @@ impl PartialRequest {
     }
 }
 
-/// Returns the epoch, or fails on a replica: only the primary accepts writes, and only a local login has full privileges.
+/// Checks that this member is the primary, and returns the current epoch. The restore must run there, because only the primary
+/// accepts writes and only a local login has full privileges.
 async fn check_is_primary(config: &Config) -> anyhow::Result<Epoch> {
     let view = Agent::new(config.listen.host, config.listen.api)?.cluster().await;
     let view = view.context("the cluster is not running here: start it, or export as SQL with --into-file")?;

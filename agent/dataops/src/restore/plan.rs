@@ -23,7 +23,7 @@ pub(super) struct RestorePlan {
     pub(super) max_reserved_timeline: u32,
     pub(super) record: HistoryRecord,
     time_ambiguity: Option<AmbiguousTime>,
-    /// How this plan falls short of one from an intact repository: skipped backups, or WAL or binlog after a gap.
+    /// Warnings about what the plan cannot use: skipped base backups, and WAL or binlog after a gap in the archive.
     pub(super) shortfalls: Vec<String>,
     warnings: Vec<String>,
 }
@@ -68,7 +68,8 @@ impl RestorePlan {
     pub(super) async fn check_last_failure(&self) -> anyhow::Result<()> {
         let applies =
             |last: &Drill| !last.error.is_empty() && last.base == self.base.id.to_string() && last.log_bytes <= self.log_bytes();
-        // Ignore a full disk, which says nothing about the backup, and damage, which planning has just checked again.
+        // Ignore a failure caused by a full disk, because it says nothing about the backup. Also ignore one caused by damaged
+        // objects, because planning has just checked for damage again.
         let is_outdated =
             |last: &Drill| [Reason::NotEnoughSpace, Reason::BackupDamaged].iter().any(|reason| reason.is_in(&last.error));
         match self.history.last_drill().await?.filter(applies).filter(|last| !is_outdated(last)) {

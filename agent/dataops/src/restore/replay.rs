@@ -20,14 +20,15 @@ use crate::progress::ProgressReport;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// Promotion may include a checkpoint.
+/// Timeout for finishing the replay and for the handover. It is long because a promotion may include a checkpoint.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(3600);
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Several starts may be needed, because each failed start reveals only one parameter that is too low for recovery.
 const MAX_STARTS: usize = 8;
 /// MySQL and MariaDB: overrides the fast replay settings, so that every applied transaction is durable.
 const DURABLE_ARGS: [&str; 2] = ["--sync-binlog=1", "--innodb-flush-log-at-trx-commit=1"];
-/// If only the final state matters, independent transactions may commit out of order. That saves a third of the work.
+/// MySQL: lets independent transactions commit out of order, which saves a third of the work. Used only with
+/// [`OnInterrupt::Restart`], where only the final state matters.
 const UNORDERED_COMMITS: &str = "--replica-preserve-commit-order=OFF";
 
 /// What happens after an interrupted replay.
@@ -183,7 +184,8 @@ async fn await_replay(
     }
 }
 
-/// Moves the files of `log` into `data`. Returns the scheduled-event states that the log sets, to apply after the replay.
+/// Moves the files of `log` into `data`. Returns which scheduled events the binlog enables or disables. [`run`] applies those
+/// states after the replay.
 pub(super) async fn install_log(log: &Log, data: &std::path::Path) -> anyhow::Result<Handover> {
     let (data, log) = (data.to_owned(), log.clone());
     let installed = tokio::task::spawn_blocking(move || {

@@ -41,7 +41,7 @@ pub(crate) struct RollbackData {
     external_dirs: ExternalDirs,
 }
 
-/// `--follow`, `--done`, `--undo`.
+/// Runs `--follow` (set this member's data aside), `--done` (delete the pre-restore data) or `--undo` (move it back).
 ///
 /// # Errors
 /// Regent runs on this member, or the action does not apply.
@@ -69,7 +69,7 @@ pub(super) async fn run(config: &Config, me: MemberId, action: &TargetArgs) -> a
         rollback.roll_back()?;
         println!("This member is rolled back. Do the same on the others before you start any.");
     } else {
-        RollbackData::of(config)?.set_aside()?;
+        RollbackData::for_new_restore(config)?.set_aside()?;
         println!(
             "Start Regent on this member: it clones the new database. Its previous data are kept in {}.",
             rollback.retained_dirs()[0].display()
@@ -124,12 +124,12 @@ impl RollbackData {
         Ok(Self {
             data_dir: database.data_dir.clone(),
             agent_dir: config.directory.clone(),
-            external_dirs: ExternalDirs::of(config)?,
+            external_dirs: ExternalDirs::from_config(config)?,
         })
     }
 
-    /// Fails if rollback data from an earlier restore exists.
-    pub(crate) fn of(config: &Config) -> anyhow::Result<Self> {
+    /// Locates the directories that a new restore or upgrade will set aside. Fails if rollback data from an earlier one exists.
+    pub(crate) fn for_new_restore(config: &Config) -> anyhow::Result<Self> {
         let rollback = Self::from_config_unchecked(config)?;
         // Allow existing rollback data if a restore was interrupted, so that it can resume.
         let resumes = rollback.unfinished_marker().exists();
@@ -152,7 +152,8 @@ impl RollbackData {
         [&self.data_dir, &self.agent_dir].map(|path| with_suffix(path, ".before-gone"))
     }
 
-    /// Moves the agent directory first: without it, this member no longer belongs to the old cluster.
+    /// Renames both directories to `<name>.before`, and sets the files outside the data directory aside too. The agent directory
+    /// moves first: without it, this member no longer belongs to the old cluster.
     pub(crate) fn set_aside(&self) -> anyhow::Result<()> {
         let [data, directory] = self.retained_dirs();
         for (from, to) in [(&self.agent_dir, &directory), (&self.data_dir, &data)] {

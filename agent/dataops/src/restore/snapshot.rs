@@ -51,7 +51,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const STUCK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Several starts may be needed, because each failed start reveals only one parameter that is too low for recovery.
 const MAX_STARTS: usize = 8;
-/// A snapshot may hold commits up to this long after its last marker: [`snapshot_marks::verify`] allows for a busy disk.
+/// A snapshot may hold commits made up to this long after its last marker file was written. [`snapshot_marks::verify`] accepts
+/// such a snapshot, because a busy disk can delay the next marker.
 const MARKER_SLACK: SignedDuration = SignedDuration::from_secs(15);
 
 // Arguments of `regent volume`.
@@ -105,7 +106,8 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     })
 }
 
-/// Modifies the volume, which is a disposable copy.
+/// Checks that the snapshot is atomic, and that a server can read and write its data. This modifies the volume, which is a
+/// disposable copy.
 async fn verify(args: &Args) -> anyhow::Result<()> {
     let config = with_small_cache(&args.source.load()?);
     let (data, me) = data_dir_and_id(&config)?;

@@ -62,7 +62,7 @@ pub(super) async fn check(config: &Config, plan: &RestorePlan, args: &Args) -> a
     let data = database.data_dir.clone();
     let rollback_data = if args.in_place {
         rollback::check_all_stopped(config).await?;
-        Some(RollbackData::of(config)?)
+        Some(RollbackData::for_new_restore(config)?)
     } else {
         let (directory, data) = (&config.directory, data.display());
         let remedy = "--in-place sets the existing data aside";

@@ -75,7 +75,7 @@ async fn verify(args: &Args) -> anyhow::Result<()> {
     }
     let plan = plan?;
     let plan_ms = started.elapsed().as_millis();
-    // Not in `scratch`: socket paths must be short.
+    // Create the run directory outside `scratch`, because it holds sockets and their paths must be short.
     let run_dir = tempfile::Builder::new().prefix("regent-").tempdir().context("cannot create a directory: set TMPDIR")?;
     fs::set_permissions(&run_dir, Permissions::from_mode(0o755))?;
     // The restore gives the copy's accounts this password.
@@ -99,7 +99,7 @@ async fn verify(args: &Args) -> anyhow::Result<()> {
 }
 
 impl Args {
-    /// Returns the absolute path of the scratch directory.
+    /// Validates `--user` and `--scratch`. Returns the absolute path of the scratch directory.
     fn check(&self) -> anyhow::Result<PathBuf> {
         anyhow::ensure!(
             self.user.is_some() || !rustix::process::geteuid().is_root(),

@@ -5,8 +5,9 @@
 //!   server stopped   copy the changed files ──► consistent copy
 //! ```
 //!
-//! Changes are detected by mtime. A write can leave a recent mtime unchanged, so a copy gets its source's mtime only if that is
-//! old enough by the volume's clock. Other files are copied again in the next round.
+//! A file counts as unchanged if its copy has the same size and mtime. Two writes in quick succession can produce the same mtime,
+//! so a recent mtime is unreliable. A copy therefore gets its source's mtime only if that mtime is old enough by the volume's
+//! clock. Otherwise it gets the Unix epoch, so that the next round copies the file again.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
@@ -65,7 +66,7 @@ fn is_copy_current(meta: &Metadata, copy: &Path) -> io::Result<bool> {
     Ok(meta.len() == copied.len() && meta.modified()? == copied.modified()?)
 }
 
-/// Tolerates a denied group change if the user is already correct.
+/// Gives `copy` the user and group in `meta`. Ignores a permission error if only the group differs.
 fn copy_owner(meta: &Metadata, copy: &Path) -> io::Result<()> {
     let copied = fs::metadata(copy)?;
     if (copied.uid(), copied.gid()) == (meta.uid(), meta.gid()) {

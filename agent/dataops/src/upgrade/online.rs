@@ -72,7 +72,7 @@ pub(crate) async fn run_step(config: &Config, step: UpgradeStep, dry_run: bool) 
     Ok(())
 }
 
-/// Queries the agent, because this process may have no access to the agent's directory.
+/// Asks the agent for this member's ID, because this process may have no access to the agent's directory.
 async fn own_id(config: &Config) -> anyhow::Result<MemberId> {
     let view = Agent::new(config.listen.host, config.listen.api)?.cluster().await?;
     let me = view.named(&config.member.name).map(|member| member.id);
@@ -101,7 +101,7 @@ fn check_space(data: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the expected write downtime in seconds.
+/// Upgrades a clone of the running server, then removes the clone. Returns the expected write downtime in seconds.
 async fn rehearse(workspace: &Workspace<'_>) -> anyhow::Result<u64> {
     let result = async {
         workspace.copy_running_server().await?;

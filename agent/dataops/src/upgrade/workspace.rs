@@ -21,7 +21,8 @@ use crate::server_cache::with_small_cache;
 const SHORT_TIMEOUT: Duration = Duration::from_secs(60);
 /// For operations on the whole database.
 const LONG_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-/// Timeline IDs that the upgraded data skips. They are reserved for the old data, in case the upgrade is cancelled.
+/// How far the upgraded data's timeline ID is ahead of the old data's. The IDs in between stay free for promotions on the old
+/// data, in case the upgrade is cancelled.
 const TIMELINE_GAP: u32 = 64;
 /// Suffix of a file that holds the boot ID. Its mtime is the start of the last round of the incremental copy.
 const ROUND_MARKER: &str = ".begun";
@@ -29,7 +30,8 @@ const ROUND_MARKER: &str = ".begun";
 const SHORT_ROUND: Duration = Duration::from_secs(5);
 /// Limits the expected duration of the final round, during which writes are blocked.
 const MAX_FINAL_ROUND: Duration = Duration::from_secs(300);
-/// Marks the working directories as the upgrade's. Without it, directories of those names belong to the user.
+/// Suffix of the file that shows that an upgrade created the working directories. Without this file, directories with their names
+/// belong to the user.
 const OWNER_MARKER: &str = ".upgrading";
 
 /// Files in the old data directory that belong to the server, and are not carried over as user files.
@@ -80,7 +82,7 @@ impl<'a> Workspace<'a> {
         fs::write(&mark, "").with_context(|| format!("cannot write {}", mark.display()))
     }
 
-    /// Keeps any copy that an earlier process has started.
+    /// Opens the workspace without clearing it, so that a copy started by an earlier process is kept.
     pub(super) fn resume(config: &Config, me: MemberId, binaries: &'a BinaryDirs) -> anyhow::Result<Self> {
         let data = config.database.as_ref().context("a witness has no database")?.data_dir.clone();
         let [old, new] = work_dirs(&data);
@@ -103,7 +105,7 @@ impl<'a> Workspace<'a> {
         Ok(server.close().await?)
     }
 
-    /// Uses reflinks where the file system supports them.
+    /// Copies the stopped server's data directory, with reflinks where the file system supports them.
     pub(super) fn copy_stopped_server(&self) -> anyhow::Result<()> {
         self.check_no_tablespaces()?;
         println!("copying the data …");
@@ -319,7 +321,7 @@ fn upgrader(server: &TemporaryServer) -> anyhow::Result<&dyn MajorUpgrade> {
     server.engine().major_upgrade().context("this engine needs no upgrade of its data")
 }
 
-/// Preserves owners, modes and times.
+/// Copies with `cp` as the server's user. Preserves owners, modes and times.
 fn copy(config: &Config, from: &[&Path], to: &Path) -> anyhow::Result<()> {
     if from.is_empty() {
         return Ok(());

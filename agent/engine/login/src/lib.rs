@@ -1,7 +1,7 @@
-//! The login to PostgreSQL, in a crate of its own so that it is optimised in builds for tests, too.
+//! Logs in to PostgreSQL. This is a separate crate so that Cargo can optimise it even in test builds.
 //!
-//! An `async fn` is compiled into the calling crate, and the login runs 4096 hash rounds. Unoptimised, they take half of the
-//! connection probe's timeout, so healthy primaries would be replaced on a busy machine.
+//! sqlx's login is an `async fn`, so it is compiled into the crate that calls it. It runs 4096 rounds of password hashing.
+//! Unoptimised, they take half of the connection probe's timeout, so healthy primaries would be replaced on a busy machine.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -10,8 +10,8 @@ use std::task::Poll;
 use sqlx::ConnectOptions as _;
 use sqlx::postgres::{PgConnectOptions, PgConnection};
 
-/// Poll the login this often before yielding: sqlx yields every five hash rounds, and the runtime's poll for I/O events after a
-/// yield costs more than those rounds.
+/// How many times the login is polled before it yields to the runtime. sqlx yields every five hash rounds. After a yield the
+/// runtime polls for I/O events, which costs more than those five rounds.
 const POLLS_PER_YIELD: usize = 16;
 
 /// Opens a session. It has no deadline of its own.

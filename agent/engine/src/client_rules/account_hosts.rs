@@ -12,7 +12,8 @@ use crate::mysql_family::session::{Call, PersistentConnection};
 pub fn account_rule(user: &str, host: &str, is_locked: bool) -> Rule {
     let is_any_host = matches!(host, "%" | "");
     let networks = if is_any_host { Some(Network::all_addresses()) } else { parse_network(host).map(|one| vec![one]) };
-    // Grants are not read, so assume two privilege classes: 0 for a specific host, 1 for any host. `None` means locked.
+    // Rules with the same class count as granting the same access. The grants are not read, so assume one class for accounts with
+    // a specific host (0) and another for accounts with any host (1). A locked account has none: it rejects logins.
     let privilege_class = (!is_locked).then_some(usize::from(is_any_host));
     let name = format!("the account '{}'@'{}'", user.escape_debug(), host.escape_debug());
     Rule::new(
@@ -31,7 +32,7 @@ pub(crate) async fn read(
     deadline: Duration,
 ) -> Result<Vec<Rule>, EngineError> {
     let call = Call::new("list the accounts' hosts", deadline);
-    // Roughly the server's order: the most specific host first.
+    // Sort roughly in the order in which the server matches accounts: the most specific host first.
     let sql = format!(
         "SELECT User AS name, Host AS host, {is_locked} AS is_locked, @@skip_name_resolve AS numeric_only FROM {table} \
          WHERE Host <> 'localhost' AND User NOT REGEXP '^regent(_clone|_check|_m[0-9]+)?$' \

@@ -17,7 +17,8 @@ impl ClientRules {
     }
 }
 
-/// Translates one line. `methods` collects the distinct authentication methods with their options.
+/// Translates one line. `methods` collects the distinct authentication methods with their options. A method's index in that list
+/// becomes the rule's `policy_id`.
 fn parse_rule<'a>(line: &'a Line, methods: &mut Vec<Vec<&'a str>>) -> Option<Rule> {
     let ([kind, databases, users], rest) = line.fields.split_first_chunk()?;
     let kind = match kind.first()?.text.as_str() {

@@ -99,8 +99,9 @@ fn format_line(fields: &[Vec<Word>]) -> String {
     fields.iter().map(field).collect::<Vec<_>>().join(" ")
 }
 
-/// A leading quote turns a keyword into a name, so for a word that had none, quoting starts after an option's `name=` or after
-/// the first character.
+/// Formats a word for `pg_hba.conf`, with quotes where needed. PostgreSQL reads a word that starts with a quote as a name, never
+/// as a keyword. If the original word did not start with a quote, the opening quote therefore goes after an option's `name=`, or
+/// else after the first character.
 fn format_word(Word { text, quoted }: &Word) -> String {
     let in_quotes = |text: &str| format!("\"{}\"", text.replace('"', "\"\""));
     let is_plain = |letter: char| !letter.is_whitespace() && !matches!(letter, ',' | '#' | '"');

@@ -7,7 +7,7 @@ use std::str::Chars;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Word {
     pub(super) text: String,
-    /// A word that starts with a quote is always a name, never a keyword.
+    /// Whether the word starts with a quote. Such a word is always a name, never a keyword.
     pub(super) quoted: bool,
 }
 
@@ -19,7 +19,7 @@ pub(super) struct Line {
     pub(super) fields: Vec<Vec<Word>>,
 }
 
-/// Skips comments and empty lines. A trailing backslash continues a line.
+/// Splits `text` into lines of fields. Skips comments and empty lines. A trailing backslash continues a line.
 pub(super) fn parse_lines(text: &str) -> Vec<Line> {
     let (mut parsed, mut rest) = (Vec::new(), text.lines().enumerate());
     while let Some((index, first)) = rest.next() {

@@ -1,4 +1,5 @@
-//! Partial restore through the engine's dump tool, as jobs that the caller runs.
+//! Partial restore through the engine's dump tool. [`Parts`] builds the supervisor jobs that dump and load, but does not run
+//! them.
 
 mod mysql_family;
 mod postgres;
@@ -35,12 +36,13 @@ pub trait Parts: Send + Sync {
     /// [`crate::Fault::Refused`]: the target already exists.
     async fn put_in(&self, part: &Part, into: &str, from: &Path, deadline: Duration) -> Result<Job, EngineError>;
 
-    /// Creates the target, if the job does not create it.
+    /// Creates the target before the load, unless the job from [`Parts::put_in`] creates it.
     async fn begin(&self, _part: &Part, _into: &str, _deadline: Duration) -> Result<(), EngineError> {
         Ok(())
     }
 
-    /// After the load: grants users their privileges on the original for the copy too, or cleans up after a failure.
+    /// Finishes a load. After a success, gives users the same privileges on the copy as on the original. After a failure, removes
+    /// the incomplete copy.
     ///
     /// # Errors
     /// The error names what is left behind.

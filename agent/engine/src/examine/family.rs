@@ -59,7 +59,7 @@ fn build_report(kind: EngineKind, facts: &Facts) -> PreflightReport {
     PreflightReport { findings, holds: summary, heritage: profile }
 }
 
-/// `None` without GTIDs, because all servers would then appear to have the same position.
+/// The server's GTID position. Returns `None` without GTIDs, because an empty position would make all such servers look equal.
 fn position(kind: EngineKind, facts: &Facts) -> Option<Position> {
     let position = match kind {
         EngineKind::Mysql if !facts.is_on("gtid_mode") => return None,

@@ -14,7 +14,7 @@ use crate::mysql_family::session::{Call, Row, Session, Target, literal};
 /// Long, because some of the queries inspect every table.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Lists are truncated, because a message shows only a few names.
+/// The most names that are kept from one query. A message shows only a few of them anyway.
 const MAX_NAMES: usize = 1000;
 
 /// A server variable that was set explicitly.
@@ -128,8 +128,9 @@ impl Facts {
         Ok(Self { prepared_xa, ..facts })
     }
 
-    /// Reads the facts over existing sessions. `bare` must have set no variable, or the server would report it as a runtime
-    /// change. Skips prepared XA transactions, because a server that keeps running resolves them.
+    /// Reads the facts over existing sessions. `bare` is a session that has set no variables, because the server would report
+    /// those as runtime changes. Does not count prepared XA transactions: the source of a migration keeps running, so they can
+    /// still be resolved there.
     pub(super) async fn query(
         kind: EngineKind,
         session: &mut Session,

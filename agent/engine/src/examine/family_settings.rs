@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn keyrings_and_mariadb_plugins_are_still_loaded() {
+    fn options_that_load_keyrings_and_mariadb_plugins_are_carried_over() {
         let plugin = |name: &str, installed| Plugin { name: name.to_owned(), library: format!("{name}.so"), installed };
         let old = Facts { plugins: vec![plugin("keyring_file", false), plugin("other", true)], ..Facts::default() };
         let kept = |kind| Settings::classify(kind, &old).kept;

@@ -46,8 +46,8 @@ pub(crate) async fn examine(
 ) -> Result<PreflightReport, EngineError> {
     let call = Call::new("query the source server", Duration::from_secs(300));
     let mut session = target.connect(&call).await?;
-    // If the source is another Regent cluster, ignore limited privileges. The login is a user account that Regent created, and
-    // that cluster's agents perform the privileged steps.
+    // `limited` holds the login's privileges if it lacks SUPER. That does not matter if the source is another Regent cluster: the
+    // login is then a user account that Regent created, and that cluster's agents perform the privileged steps.
     let limited =
         Some(LoginPrivileges::read(&mut session, &call).await?).filter(|limited| limited.lacks_super() && !source.is_site);
     let remedy = "GRANT them to it ON *.*, by the provider's first account";
@@ -131,8 +131,8 @@ fn collect_findings(kind: EngineKind, facts: &Facts, config: &Config, members: &
         },
     );
     refuse(facts.is_on("read_only"), "it is not writable (read_only)".into(), "set `source.from` to the writable server");
-    // An inactive receiver may just be waiting for its source. Allow it only if applied changes are binlogged, so that members
-    // get them.
+    // Refuse a source that is itself a replica. Even an inactive receiver may just be waiting for its upstream server. Allow an
+    // inactive receiver only if the source binlogs the changes that it applies, so that members get them.
     let logs_updates = facts.is_on("log_slave_updates") || facts.is_on("log_replica_updates");
     refuse(
         !facts.active_sources.is_empty() || (!facts.sources.is_empty() && !logs_updates),

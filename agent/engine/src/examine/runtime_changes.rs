@@ -45,7 +45,8 @@ pub(super) enum RuntimeChange {
     Transient,
 }
 
-/// `value` is the global value. `per_session`: the variable also has a session scope.
+/// Decides whether members inherit a variable that is reported as changed at runtime. `value` is its global value. `per_session`
+/// means that the variable also has a session scope.
 pub(super) fn classify(kind: EngineKind, name: &str, value: &str, per_session: bool) -> RuntimeChange {
     match DEFAULTS.iter().find(|(known, _)| *known == name) {
         _ if kind != EngineKind::Mysql => RuntimeChange::Transient,

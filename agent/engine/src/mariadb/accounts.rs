@@ -10,7 +10,7 @@ use crate::user_accounts;
 /// The agent's own account.
 pub(super) const ADMIN: &str = "regent";
 
-/// Regent's own tables; safe to repeat.
+/// Creates Regent's own tables. Safe to repeat.
 pub(super) const CREATE_TABLES: &str = "CREATE DATABASE IF NOT EXISTS regent;\n\
     CREATE TABLE IF NOT EXISTS regent.probe (id TINYINT PRIMARY KEY, at DATETIME(6) NOT NULL) ENGINE=InnoDB;\n\
     CREATE TABLE IF NOT EXISTS regent.marker (id TINYINT PRIMARY KEY, at DATETIME(6) NOT NULL) ENGINE=InnoDB;\n";

@@ -15,11 +15,11 @@ const ADOPT_ACTION: &str = "adopt the data";
 const UNDO_ACTION: &str = "undo the adoption";
 
 impl Mariadb {
-    /// Restores `old_gtids`, the old server's GTID state, if needed: the old binlog may have had another name, and a new binlog
-    /// would restart the sequence at 1.
+    /// Creates Regent's accounts and tables on a temporary server. If that server has no GTID state, sets it to `old_gtids`, the
+    /// old server's state. The old binlog may have had another file name, and a new binlog would restart the sequence at 1.
     pub(super) async fn adopt_data(&self, host: &dyn Host, members: &[MemberId], old_gtids: &str) -> Result<(), EngineError> {
-        // A password-reset start creates the agent's account. It also resets the user accounts that are configured with the given
-        // password, so pass a dummy that none has.
+        // Start the server with the init file that resets passwords, because that file also creates the agent's account. It would
+        // reset each user account whose configured password equals the argument, so pass a password that no account has.
         let password_reset = self.password_reset_start(&Secret::new("\0"));
         host.call_supervisor(Rpc::Start(password_reset.start), SQL_TIMEOUT).await?;
         let result = async {
@@ -47,7 +47,8 @@ impl Mariadb {
     }
 
     pub(super) async fn undo_adoption(&self, host: &dyn Host) -> Result<(), EngineError> {
-        // Use a password-reset start, which recreates the agent's account: an interrupted attempt may have dropped it.
+        // Start the server with the init file that resets passwords. It recreates the agent's account, which an interrupted
+        // attempt may have dropped.
         let password_reset = self.password_reset_start(&Secret::new("\0"));
         host.call_supervisor(Rpc::Start(password_reset.start), SQL_TIMEOUT).await?;
         let result = async {

@@ -35,7 +35,8 @@ impl DdlLog {
         Ok(Self(sql.rows(call, &batch).await?.iter().flat_map(|row| [row.first(), "\n"]).collect()))
     }
 
-    /// Fails on any DDL on a table of an unsafe engine. For a streamed backup, whose tables no server reads before it is stored.
+    /// Fails on any DDL on a table of one of the `UNSAFE_ENGINES`. A streamed backup needs this strict check, because no server
+    /// reads its tables before it is stored.
     pub fn check_only_innodb(&self) -> Result<(), EngineError> {
         self.entries().try_for_each(|entry| match entry[..] {
             [_, "CREATE" | "ALTER" | "RENAME" | "DROP", engine, _, database, table, _, new_engine, ..]

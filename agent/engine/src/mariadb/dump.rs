@@ -31,7 +31,7 @@ const KIND: EngineKind = EngineKind::Mariadb;
 
 const EXCLUDED_SCHEMAS: &str = "('mysql','information_schema','performance_schema','sys','regent')";
 /// A copy of another Regent cluster includes the `regent` schema, because that cluster's primaries keep updating its rows.
-const EXCLUDED_FOR_SITE: &str = "('mysql','information_schema','performance_schema','sys')";
+const EXCLUDED_FOR_REGENT_SOURCE: &str = "('mysql','information_schema','performance_schema','sys')";
 
 /// Options of the temporary server that loads the dump. They override the user's parameters only during the load.
 const LOADER_OPTIONS: [&str; 14] = [
@@ -52,7 +52,7 @@ const LOADER_OPTIONS: [&str; 14] = [
     "--wait-timeout=604800",
 ];
 
-/// Creates the copy in `<data>.new`. The caller swaps it in.
+/// Copies the source server into `<data>.new`. Does not replace the data directory with the copy.
 pub(super) async fn copy_source(
     host: &dyn Host,
     config: &Config,
@@ -65,7 +65,7 @@ pub(super) async fn copy_source(
     let version = session.row(&call, "SELECT @@version AS version").await?.unwrap_or_default();
     dump::check_versions(host, KIND, version.text("version")).await?;
     let bytes = dump::tablespace_bytes(&mut session, &call, KIND).await?;
-    let excluded = if endpoint.is_site { EXCLUDED_FOR_SITE } else { EXCLUDED_SCHEMAS };
+    let excluded = if endpoint.is_site { EXCLUDED_FOR_REGENT_SOURCE } else { EXCLUDED_SCHEMAS };
     let dump_args = dump::system_table_args(&mut session).await?;
     drop(session);
     if dump::copy_exists(host, bytes).await? {
@@ -97,8 +97,8 @@ pub(super) async fn copy_source(
     Ok(())
 }
 
-/// If `login` is a superuser, connects with a temporary read-only account instead. The account is dropped at once, so nothing
-/// stays on the source, and its sessions survive the drop.
+/// Connects to the source server to read its data. If `login` is a superuser, uses a temporary read-only account instead. That
+/// account is dropped right after connecting, so nothing stays on the source. Its open sessions keep working.
 async fn connect_as_reader(login: &Target, member: MemberId) -> Result<Source, EngineError> {
     if LoginPrivileges::read(&mut login.connect(&statement_call()).await?, &statement_call()).await?.lacks_super() {
         return Source::connect(login).await;

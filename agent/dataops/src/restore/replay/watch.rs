@@ -6,7 +6,8 @@ use regent_archive::restore::check_position;
 use regent_core::Position;
 use regent_engine::ReplayProgress;
 
-/// Wait this long for a server that is idle short of the target: it may be switching to another log file or timeline.
+/// How long to wait for a server that is idle but has not reached the target. It may be switching to another log file or
+/// timeline.
 const IDLE_GRACE: Duration = Duration::from_secs(20);
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(1800);
 
@@ -18,7 +19,7 @@ pub(super) enum ReplayState {
     Stalled,
 }
 
-/// Times are relative to the start of the replay.
+/// Tracks the progress of a replay across polls. Times are relative to the start of the replay.
 #[derive(Debug, Default)]
 pub(super) struct ReplayMonitor {
     last_progress: Option<ReplayProgress>,
@@ -29,7 +30,8 @@ pub(super) struct ReplayMonitor {
 }
 
 impl ReplayMonitor {
-    /// `log_sent` means that the server had been given the whole log before it was polled.
+    /// Records one poll of the server, and returns the state of the replay. `log_sent` means that the server had been given the
+    /// whole WAL or binlog before this poll.
     pub(super) fn observe(&mut self, sample: &ReplayProgress, target: &Position, log_sent: bool, at: Duration) -> ReplayState {
         let last = self.last_progress.replace(sample.clone());
         let is_same = last.as_ref().is_some_and(|last| last.position == sample.position);
@@ -79,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn long_statement_is_no_stall_while_the_server_is_active() {
+    fn long_statement_counts_as_stalled_only_after_server_activity_stops() {
         let polls = [(0, 8, 1, false), (3600, 8, 2, false), (7200, 8, 3, false), (9001, 8, 3, false)];
         assert_eq!(verdicts(&polls), [Running, Running, Running, Stalled]);
     }

@@ -1,5 +1,5 @@
-//! Keeps redo logs, undo logs and system tablespaces outside the data directory for rollback. The pre-restore data needs them to
-//! start.
+//! Sets aside the redo logs, undo logs and system tablespaces that are stored outside the data directory. After a rollback, the
+//! server needs them to start on the pre-restore data.
 //!
 //! ```text
 //!   <dir>/ib_…  ◄──►  <dir>/.regent-moving/  ◄── one rename ──►  <dir>/.regent-before/
@@ -27,7 +27,7 @@ pub(super) struct ExternalDirs {
 }
 
 impl ExternalDirs {
-    pub(super) fn of(config: &Config) -> anyhow::Result<Self> {
+    pub(super) fn from_config(config: &Config) -> anyhow::Result<Self> {
         let server = config.engine_config(MemberId(1)).map_err(anyhow::Error::msg)?.context("a witness has no database")?;
         let root = config.supervisor.as_ref().and_then(|supervisor| supervisor.root.clone());
         Ok(Self { dirs: regent_engine::external_dirs(&server), data_dir: server.data_dir, server_root: root })

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!   regent-agent ─► regent-agent.ID (then removed, as far as this user owns it)
-//!   regent-agent.new, with the file `copied` ─► regent-agent
+//!   regent-agent.new, with the snapshot ID in the file `copied` ─► regent-agent
 //! ```
 
 use std::io::{self, ErrorKind};
@@ -19,7 +19,7 @@ use regent_sys::fs;
 
 use crate::restore::rollback;
 
-/// Resets `agent_dir`, unless that was done already or `data` is not a fresh copy of snapshot `id`.
+/// Resets `agent_dir` if `data` is a fresh copy of snapshot `id`. Does nothing if the directory was already reset.
 ///
 /// # Errors
 /// This user cannot modify the volume. The call can be retried.

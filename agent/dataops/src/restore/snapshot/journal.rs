@@ -1,7 +1,7 @@
 //! The journal of a bootstrap from a volume snapshot, which lets an interrupted bootstrap resume. Blocking I/O.
 //!
 //! ```text
-//!   validate ─► mark the data unfinished ─► record ─► remove leftover copies ─► record ─► … ─► finished
+//!   validate ─► mark the data unfinished ─► write journal ─► remove leftover copies ─► write journal ─► … ─► finished
 //! ```
 
 use std::path::Path;
@@ -14,7 +14,7 @@ use regent_sys::file::{with_suffix, write_private};
 use regent_sys::fs;
 use serde::{Deserialize, Serialize};
 
-/// In the agent's directory. The file is never removed, and is ignored if it belongs to another snapshot.
+/// The journal's file name in the agent's directory. The file is never removed, and is ignored if it belongs to another snapshot.
 const FILE: &str = "volume.json";
 /// Suffix of the marker that declares the data directory incomplete.
 const UNFINISHED_SUFFIX: &str = ".unfinished";

@@ -110,7 +110,7 @@ impl Dialect {
             args.push("--set-gtid-purged=OFF".to_owned());
         }
         if part.table.is_some() {
-            // A user may have created a table of that name in the meantime.
+            // Omit DROP TABLE from the dump, because a user may create a table with the same name before the load.
             args.push("--skip-add-drop-table".to_owned());
         }
         match &part.table {
@@ -129,7 +129,7 @@ impl Dialect {
         Ok(job(self.tools().0, args, Vec::new(), secret, (None, Some(to))))
     }
 
-    /// In another database, the table's foreign keys would reference missing tables.
+    /// Drops the table's foreign keys before the dump. In the target database, they would reference missing tables.
     async fn drop_foreign_keys(&self, sql: &mut Session, call: &Call, database: &str, table: &str) -> Result<(), EngineError> {
         let keys = format!(
             "SELECT CONSTRAINT_NAME AS name FROM information_schema.REFERENTIAL_CONSTRAINTS WHERE CONSTRAINT_SCHEMA = {} AND TABLE_NAME = {}",
@@ -199,7 +199,8 @@ impl Dialect {
         Ok(())
     }
 
-    /// The agent's account can write to a demoted primary, which would then diverge from the new one.
+    /// Fails if the server is read-only. The agent's account could still write to a demoted primary, which would then diverge
+    /// from the new one.
     async fn require_writable(&self, sql: &mut Session, call: &Call) -> Result<(), EngineError> {
         if !sql.is_writable(call).await? {
             return Err(call.error(Fault::ReadOnly, "this server is no longer the primary"));
@@ -241,7 +242,7 @@ impl Dialect {
 
     /// Grants the original's database-level privileges on the copy.
     async fn copy_grants(&self, sql: &mut Session, call: &Call, from: &str, to: &str) -> Result<(), EngineError> {
-        // Grants escape `_` where it is not a wildcard.
+        // In a grant, `_` in a database name is a wildcard unless it is escaped, so look for both spellings.
         let escaped = from.replace('_', "\\_");
         let query = format!(
             "SELECT GRANTEE AS who, GROUP_CONCAT(PRIVILEGE_TYPE SEPARATOR ', ') AS what FROM information_schema.SCHEMA_PRIVILEGES \

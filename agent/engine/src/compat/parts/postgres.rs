@@ -30,7 +30,7 @@ impl Parts for Postgres {
                 args.push("--create".to_owned());
                 if into != part.database {
                     let rename = format!("ALTER DATABASE {} RENAME TO {}", identifier(&part.database), identifier(into));
-                    // A database cannot be renamed while it has sessions.
+                    // Connect to `template1`, because a database cannot be renamed while it has sessions.
                     self.control.target().clone().in_database("template1").connect(call).await?.run(&rename).await?;
                 }
                 into
@@ -95,7 +95,8 @@ impl Parts for Postgres {
         Ok(self.names(&size, database, call).await?.first().and_then(|size| size.parse().ok()).unwrap_or(0))
     }
 
-    /// The dump includes the privileges. A table loads in one transaction, so it needs no cleanup.
+    /// Drops the database after a failed load. A table loads in one transaction, so it needs no cleanup. No grants are needed,
+    /// because the dump includes the privileges.
     async fn settle(&self, part: &Part, into: &str, succeeded: bool, deadline: Duration) -> Result<(), EngineError> {
         if succeeded || part.table.is_some() {
             return Ok(());
