@@ -25,7 +25,7 @@ pub struct HotStandby {
 }
 
 impl HotStandby {
-    /// For a recovery from the LSN `start`.
+    /// Creates a scanner for a standby whose recovery begins at the LSN `start`.
     #[must_use]
     pub fn new(segment_size: u64, start: u64) -> Self {
         Self {

@@ -39,7 +39,7 @@ pub struct HistoryRecord {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Manifest {
     pub engine: EngineKind,
-    /// Version of the server that created, started and stopped the copy.
+    /// Version of the database server that produced the backup's files.
     pub server_version: String,
     /// PostgreSQL's system identifier; empty for others.
     #[serde(default)]
@@ -81,7 +81,8 @@ pub struct Manifest {
     /// The public keys that it is encrypted to. Set on upload. Earlier releases recorded none.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub recipients: BTreeSet<String>,
-    /// The promotion of the primary that reached [`Manifest::position`]. Positions alone cannot distinguish cluster copies.
+    /// The promotion of the primary that reached [`Manifest::position`]. It tells copies of a cluster apart, such as cloned VMs,
+    /// which can reach the same position with different data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promotion: Option<Promotion>,
     /// The `backup.at` setting when this backup was taken. The default schedule is the empty string.
@@ -89,7 +90,7 @@ pub struct Manifest {
     pub schedule: Option<String>,
 }
 
-/// Records that a server on the base backup was promoted, written to and read after the upload.
+/// Records that a base backup was verified after its upload: a server was started on it, promoted, written to and read from.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Verified {
     pub at: Timestamp,
@@ -374,7 +375,7 @@ impl Piece {
         self.extents.iter().all(|extent| extent.bytes == 0)
     }
 
-    /// Whether no byte of the log lies between `before` and this piece, whatever their numbers are.
+    /// Whether this piece continues the log exactly where `before` ends, even if their numbers are not consecutive.
     pub(crate) fn adjoins(&self, before: &Self) -> bool {
         if self.reign != before.reign {
             return self.number == 1 && self.previous_end.as_deref() == Some(&before.reaches);

@@ -9,7 +9,7 @@ use tokio::sync::Semaphore;
 use crate::error::Error;
 use crate::history::blocking;
 
-/// The idle time that a transfer may make up for in a burst.
+/// After an idle period, a transfer may burst by as many bytes as the rate limit allows in this time.
 const BURST: Duration = Duration::from_millis(100);
 
 /// The CPU and I/O budget of all transfers together. Clones share it.
@@ -29,7 +29,8 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// `threads` compress and encrypt; the default depends on the CPU count. `max_rate_mb` is in MiB of database files per second.
+    /// `threads` is the number of threads that compress and encrypt. Its default depends on the CPU count. `max_rate_mb` is in
+    /// MiB of database files per second.
     #[must_use]
     pub fn new(threads: Option<u32>, max_rate_mb: Option<u32>) -> Self {
         let cpus = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
@@ -42,7 +43,8 @@ impl Limits {
         }
     }
 
-    /// Parts in flight: one per thread, and some on the network. Each takes up to 32 MiB of memory.
+    /// How many parts of a backup are uploaded at once: one per thread, plus two that wait for the network. Each takes up to 32
+    /// MiB of memory.
     pub(crate) fn max_uploads(&self) -> usize {
         self.threads + 2
     }

@@ -23,7 +23,7 @@ pub fn has_reached(position: &Position, goal: &Position) -> bool {
     goal.heads().into_iter().all(reached)
 }
 
-/// Whether `position` has no discarded transactions. `lineage` is a later position of the archive.
+/// Whether every transaction in `position` survived all failovers. `lineage` is a later position of the archive.
 pub(crate) fn is_on_lineage(position: &Position, lineage: &Position) -> bool {
     let (Position::Mariadb(position), Position::Mariadb(lineage)) = (position, lineage) else {
         return lineage.contains(position);
@@ -40,7 +40,8 @@ pub(crate) fn survived(gtid: &Gtid, start: &Position) -> bool {
     }
 }
 
-/// A clone's GTID state omits servers that wrote long before the clone, so for those compare with the domain's newest GTID.
+/// Whether `state` includes this GTID. A clone's GTID state omits servers that wrote long before it was cloned. For those
+/// servers, `sequence` is compared with the domain's newest GTID.
 fn includes(state: &MariadbGtids, domain: u32, server: u32, sequence: u64) -> bool {
     match state.newest_of(domain, server) {
         0 => state.heads().get(&domain).is_some_and(|(newest, _)| sequence < *newest),

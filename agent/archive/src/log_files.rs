@@ -156,8 +156,8 @@ impl LogAssembler {
         let mut scanner = binlog::Scanner::new(self.engine, base);
         let (mut files, mut cut_at, mut is_coarse) = (Vec::new(), None, false);
         for (index, (epoch, path)) in self.written_files.iter().enumerate() {
-            // Delete the files after the cut: the rest of that epoch if a failover discarded them, or all if the recovery target
-            // was reached.
+            // Delete the files that follow a truncated file. If it was truncated at a failover, delete only the rest of its
+            // epoch. If it was truncated at the recovery target, delete all later files.
             if cut_at.is_some_and(|(ended, is_target)| is_target || ended == *epoch) {
                 fs::remove_file(path).map_err(Error::local("remove", path))?;
                 continue;
@@ -288,7 +288,7 @@ impl LogAssembler {
             files.insert(path.clone());
         }
         for (_, path) in self.written_files.iter().filter(|(_, path)| !files.contains(path)) {
-            // A segment of an abandoned timeline, or one that was removed above.
+            // This is a segment of an abandoned timeline, or one that was removed above. In the latter case the removal fails.
             let _ignored = fs::remove_file(path);
         }
         wal_edit::cancel_uncommitted_drops(&self.dest, base.lsn.0)?;

@@ -47,7 +47,8 @@ impl Key {
         Ok(key)
     }
 
-    /// Also accepts the deprecated X25519 keys, which most users have and most distributions' `age-keygen` generates.
+    /// Adds the secret or public key on one line of a key file. Returns `None` if the line is not a key. The deprecated X25519
+    /// keys are accepted too, because most users have them and most distributions' `age-keygen` generates them.
     #[allow(deprecated)]
     fn add_line(&mut self, line: &str) -> Option<()> {
         if let Ok(identity) = line.parse::<age::pq::Identity>() {

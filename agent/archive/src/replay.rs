@@ -31,7 +31,8 @@ pub fn install(log: &Log, data: &Path) -> Result<(), Error> {
     prepare(log, data).map(drop)
 }
 
-/// Like [`install`], and returns the status of the scheduled events that the binlog changes.
+/// Like [`install`]. The result also tells, for each scheduled event (`CREATE EVENT`) that the binlog changes, whether the event
+/// ends up disabled.
 pub fn prepare(log: &Log, data: &Path) -> Result<Handover, Error> {
     match &log.reaches {
         Position::Postgres(end) => install_wal(log, end, &data.join("pg_wal")).map(|()| Handover::default()),

@@ -71,7 +71,8 @@ pub struct StoreSettings {
 #[derive(Clone, Debug)]
 pub struct Repository {
     inner: Arc<dyn ObjectStore>,
-    /// The same bucket with upload checksums. Some S3-compatible stores reject them, so they are sent only on demand.
+    /// A second client for the same bucket, which sends a checksum with each upload. Some S3-compatible stores reject checksums,
+    /// so this client is used only after the store has refused an upload without one.
     checksummed_store: Option<Arc<dyn ObjectStore>>,
     needs_checksums: Arc<AtomicBool>,
     request_timeout: Duration,
@@ -251,7 +252,7 @@ impl Repository {
         self.put(name, checksum::append_to_json(&text)).await
     }
 
-    /// Also true for an object that cannot be read.
+    /// Whether the object exists, even if it cannot be read.
     pub(crate) async fn exists(&self, name: &str) -> Result<bool, Error> {
         match self.get_prefix(name, 1).await {
             Ok(_) | Err(Error::Damaged { .. }) => Ok(true),
@@ -315,7 +316,7 @@ impl Repository {
         Ok(names)
     }
 
-    /// A missing object is not an error.
+    /// Deletes an object. A missing object is not an error.
     pub(crate) async fn delete(&self, name: &str) -> Result<(), Error> {
         let path = self.path(name);
         let delete = || async {
@@ -338,7 +339,7 @@ impl Repository {
                     .try_collect::<Vec<_>>()
             };
             if self.retry(RequestKind::Delete, "a batch of objects", delete).await.is_err() {
-                // The error of a bulk request need not name the object that cannot be deleted.
+                // Retry one by one, because the error of a bulk request does not always name the object that cannot be deleted.
                 for name in batch {
                     self.delete(name).await?;
                 }
@@ -347,7 +348,8 @@ impl Repository {
         Ok(())
     }
 
-    /// Escapes each component, because user-chosen names, such as the cluster's, may contain any character.
+    /// The full path of the object `name`. Each component is escaped, because user-chosen names, such as the cluster's, may
+    /// contain any character.
     fn path(&self, name: &str) -> Path {
         let parts = name.split('/').filter(|part| !part.is_empty()).map(PathPart::from);
         self.root.parts().chain(parts).collect()

@@ -8,7 +8,7 @@ use regent_core::position::Position;
 /// Minimum download and replay rates in bytes per second, for estimates only.
 const COPY_RATE: u64 = 100 << 20;
 const REPLAY_RATE: u64 = 20 << 20;
-/// Two server starts and a shutdown.
+/// The fixed part of a restore's estimated duration: two server starts and a shutdown.
 const STARTUP_TIME: Duration = Duration::from_secs(10);
 
 /// Checks that a restored server is exactly at the `expected` position of the recovery target ([`crate::Log::reaches`]).

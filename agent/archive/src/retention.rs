@@ -21,7 +21,8 @@ use crate::paged::chain::Chains;
 /// An unfinished upload of this age is considered aborted.
 const ABORTED_AFTER: SignedDuration = SignedDuration::from_hours(48);
 
-/// A longer pause in archiving does not count towards backup age. A running archiver stores a log chunk at least every hour.
+/// If archiving pauses for longer than this, the pause does not count towards backup age. A running archiver stores a log chunk
+/// at least every hour.
 pub(crate) const MIN_PAUSE: SignedDuration = SignedDuration::from_hours(36);
 
 /// How long backups are kept.
@@ -56,7 +57,8 @@ pub struct RetentionPeriods {
     window_start: Timestamp,
     /// No retention rule keeps anything older than this, provided that backups were taken regularly.
     horizon: Timestamp,
-    /// Every incarnation retains its newest backup of each period, because it is no longer known which restores were undone.
+    /// The weeks and months for which a backup is retained. Every incarnation retains its own backup of each period, because it
+    /// is no longer known which restores were undone.
     weeks: BTreeSet<Period>,
     months: BTreeSet<Period>,
 }
@@ -81,8 +83,8 @@ impl RetentionPolicy {
         days_before(now, self.days.into())
     }
 
-    /// The time by which backups age: `now` minus the archiving pauses in the recovery window, so that the window counts days of
-    /// operation.
+    /// The time that replaces `now` when the age of a backup is computed. It is `now` minus the archiving pauses in the recovery
+    /// window, so that the window counts only days of operation.
     pub(crate) fn retention_time(&self, pauses: &[crate::Span], now: Timestamp) -> Timestamp {
         pauses.iter().rfold(now, |now, pause| match pause.to > self.window_start(now) {
             true => now.checked_sub(pause.to.duration_since(pause.from)).unwrap_or(Timestamp::MIN),
@@ -131,8 +133,8 @@ impl RetentionPeriods {
         let bases = catalogue.bases();
         let usable = |base: &&BaseBackup| is_dependable(catalogue, base);
         let newest = |is_kept: &dyn Fn(&&BaseBackup) -> bool| bases.iter().rfind(is_kept).map(|base| &base.id);
-        // Keep a recent archive even without a base backup: the caller may not know yet that this incarnation is current, and its
-        // first backup will need the archive.
+        // Keep a recent archive even without a base backup. The archiver may not know yet that this incarnation is current, and
+        // the incarnation's first backup will need the archive.
         let in_window = is_current || catalogue.last_written().is_some_and(|last| last >= self.window_start);
         // The backup from which the start of the recovery window is restored.
         let anchor = bases.iter().rfind(|base| base.manifest.at <= self.window_start && usable(base));

@@ -62,8 +62,9 @@ impl Schedule {
         self.next(last)?.checked_add(GRACE_PERIOD).ok()
     }
 
-    /// Counts the scheduled times after `from` up to `now` (1000 at most), and those for which one of `bases` was taken before
-    /// the next time. The last time is not counted while its backup may still be running.
+    /// Returns how many backups were scheduled after `from` up to `now` (1000 at most), and how many of them were taken. A
+    /// scheduled backup counts as taken if one of `bases` lies between its time and the next scheduled time. The last one is not
+    /// counted while it may still be running.
     #[must_use]
     pub fn adherence(&self, from: Timestamp, now: Timestamp, bases: &[Timestamp]) -> (u64, u64) {
         let times = || self.times.after(from.to_zoned(self.zone.clone())).map(|time| time.timestamp());

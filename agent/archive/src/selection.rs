@@ -39,7 +39,7 @@ pub struct HistoryPlan {
     pub last: Option<Timestamp>,
     /// The plan and its base backup.
     pub found: Result<(Plan, BaseBackup), Refusal>,
-    /// Set if the target time occurred twice in that history.
+    /// Set if the primaries' clocks showed the target time twice in that history, for example because a clock was set back.
     pub twice: Option<AmbiguousTime>,
 }
 

@@ -51,7 +51,7 @@ pub struct PrimaryInfo {
     pub promotions: Vec<Promotion>,
     /// The last epoch that began with a known or accepted loss of writes.
     pub last_loss: Option<Epoch>,
-    /// The end of the archive, as this member last knew it.
+    /// The time up to which the archive was complete, as this member last knew it.
     pub archived_until: Option<Timestamp>,
 }
 
@@ -106,7 +106,8 @@ struct EpochRun {
     epoch_start: Option<EpochStart>,
     /// The end position of the previous piece.
     previous_end: Option<Position>,
-    /// This process stored the previous piece, so a conflicting next piece cannot be from an earlier archiver process.
+    /// Whether this process uploaded the previous piece. If so, an existing object with the next piece's name cannot be from an
+    /// earlier archiver process: another copy of the cluster wrote it.
     has_stored: bool,
 }
 

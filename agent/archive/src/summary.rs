@@ -64,13 +64,14 @@ pub(crate) struct Omitted {
     pub(crate) standalone: bool,
 }
 
-/// The sources of an epoch's indexes, which are given by first piece, last piece and size.
+/// Converts an epoch's indexes, each given as `(first piece, last piece, size)`, into sources that do not overlap.
 pub(crate) fn index_sources(indexes: &[(u64, u64, u64)]) -> Vec<Source> {
     let mut sources: Vec<Source> = Vec::new();
     for &(first, to, bytes) in indexes {
         let covered = sources.last().map_or(0, |source| source.to);
         if covered > 0 && first > covered + 1 {
-            // An index was deleted. Reading it fails, and its pieces are then read one by one.
+            // An index was deleted, so add a source in its place. Reading that source fails, and its pieces are then read one by
+            // one.
             sources.push(Source { from: covered + 1, to: first - 1, index: Some(covered + 1), bytes: 0 });
         }
         if to > covered {
@@ -126,7 +127,8 @@ impl Block {
         self.xid_ranges = merge_ranges(pieces.iter().flat_map(|piece| merge_ranges(piece.ended.clone())).collect());
     }
 
-    /// False if a header could not be read. It may be readable again later, so such a block is not stored.
+    /// Whether the header of every piece in the block was read. An incomplete block is not stored, because the missing headers
+    /// may be readable again later.
     pub(crate) fn is_complete(&self) -> bool {
         self.piece_count() as u64 == self.sources.iter().map(|source| source.to + 1 - source.from).sum::<u64>()
     }

@@ -61,7 +61,8 @@ pub(crate) enum TailError {
 }
 
 impl Tail {
-    /// Starts after `archived` on a server at `durable`. If that is impossible or nothing is archived, starts at the end.
+    /// Creates a cursor that continues from `archived`. `durable` is the server's durable position. If nothing is archived,
+    /// or the server's log cannot continue the archive, the cursor starts at the end of the log.
     pub(crate) fn begin(data: &Path, archived: Option<&Position>, durable: &Position) -> Result<TailStart, TailError> {
         match durable {
             Position::Postgres(durable) => segments::Tail::begin(data, archived, durable),

@@ -62,7 +62,7 @@ pub(crate) struct Scanner {
 }
 
 impl Scanner {
-    /// `from` is where a segment begins.
+    /// Creates a scanner at the LSN `from`, which must be the start of a segment.
     pub(crate) fn new(segment_size: u64, from: u64) -> Self {
         Self { segment_size, lsn: from, pending: Vec::new(), remaining: 0, head: None, end_lsn: from, skip_until: 0 }
     }
@@ -133,7 +133,7 @@ impl Scanner {
         self.step(input, accept)
     }
 
-    /// Layout: magic (2 bytes), flags (2), timeline (4), page address (8), remaining record length (4).
+    /// Consumes a page header: magic (2 bytes), flags (2), timeline (4), page address (8), remaining record length (4).
     fn page_header(&mut self, input: &[u8]) -> Result<usize, StopReason> {
         let size = if self.lsn.is_multiple_of(self.segment_size) { LONG_HEADER_LEN } else { SHORT_HEADER_LEN };
         let size = usize::try_from(size).unwrap_or(0);

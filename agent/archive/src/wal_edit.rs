@@ -57,8 +57,8 @@ pub(crate) fn cancel_uncommitted_drops(dir: &Path, from: u64) -> Result<(), Erro
     let mut open = Vec::new();
     segments.scan(|lsn, head| {
         let xid = u32_at(head, XID_OFFSET);
-        // Keep drops without a transaction ID: with those, `ALTER DATABASE … SET TABLESPACE` deletes the old files after its
-        // commit.
+        // Leave drop records without a transaction ID unchanged. `ALTER DATABASE … SET TABLESPACE` writes such a record after its
+        // commit, to delete the old files.
         if [DROP_DATABASE, DROP_TABLESPACE].contains(&record_type(head)) && xid != 0 && lsn >= from {
             open.push((xid, (lsn, u32_at(head, 0))));
         } else if wal::txn_end(lsn, head).is_some() {

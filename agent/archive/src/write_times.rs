@@ -15,7 +15,8 @@ use crate::layout::Piece;
 
 pub(crate) use sampler::Sampler;
 
-/// The agent reads the position of a piece up to this long after [`Piece::complete`].
+/// The maximum delay between [`Piece::complete`] and the moment at which the agent read the primary's position. A piece can
+/// therefore hold writes that are this much newer than its `complete` time.
 const MAX_POSITION_DELAY: SignedDuration = SignedDuration::from_secs(10);
 
 /// The bytes `from..to` were written between `after` and `before`, in µs since 1970.
@@ -81,7 +82,8 @@ impl TargetBounds {
         }
     }
 
-    /// Adds the next piece, which ends at `end`. This bounds the error where the binlog was not sampled.
+    /// Adds the next piece, which ends at `end`. Where no write times were sampled, the piece's `complete` time can still show
+    /// that its bytes were written before the target.
     pub(crate) fn add_piece(&mut self, end: Offset, complete: Timestamp) {
         // Ignore a piece that repeats its predecessor's time. The archiver was catching up, so the piece may hold later writes.
         let is_dated = self.archived_until.replace(complete).is_some_and(|before| before < complete);
@@ -95,12 +97,12 @@ impl TargetBounds {
         self.after_target
     }
 
-    /// Whether the transaction that begins at `start` and claims the time `claimed` was committed before the target.
+    /// Whether the transaction that begins at `start` was committed before the target. `claimed` is its binlog timestamp.
     pub(crate) fn includes(&self, start: Offset, claimed: Timestamp) -> bool {
         if self.after_target.is_some_and(|bound| start >= bound) {
             return false;
         }
-        // A claimed time after the archiver saw the transaction must be false, so it does not exclude the transaction.
+        // A binlog timestamp must be wrong if the archiver saw the transaction before that time. Such a transaction is included.
         let is_impossible = match self.window_end {
             Some(end) => claimed.as_microsecond() > end.saturating_add(1_000_000),
             None => self.archived_until.is_some_and(|complete| claimed.duration_since(complete) > MAX_POSITION_DELAY),

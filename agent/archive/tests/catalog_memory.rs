@@ -56,7 +56,7 @@ fn piece(number: u64) -> Piece {
     }
 }
 
-/// In bytes.
+/// The peak resident memory of this process, in bytes.
 fn peak_memory() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").expect("read /proc/self/status");
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("a VmHWM line");

@@ -46,7 +46,7 @@ pub fn key_fingerprint(certificate: &CertificateDer<'_>) -> Result<String, Certs
     Ok(fingerprint(parse(certificate)?.public_key().raw))
 }
 
-/// Unix time in seconds.
+/// When the certificate expires, as Unix time in seconds.
 pub fn expires_at(certificate: &CertificateDer<'_>) -> Result<u64, CertsError> {
     Ok(u64::try_from(parse(certificate)?.validity().not_after.timestamp()).unwrap_or_default())
 }

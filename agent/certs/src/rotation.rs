@@ -58,7 +58,7 @@ pub fn drop_old(ca: &str) -> Result<String, CertsError> {
 /// Adds a new CA to a directory that `regent certs` created.
 ///
 /// # Errors
-/// Either nothing has changed, or the next call completes this one.
+/// After an error, either nothing has changed, or the next call completes the interrupted rotation.
 pub fn begin_rotation(dir: &Path) -> Result<(), CertsError> {
     recover_rotation(dir)?;
     let (ca, key) = (dir.join("ca.pem"), dir.join("ca.key"));
@@ -271,7 +271,7 @@ mod tests {
         fs::write(staged_path(&ca), &new.ca).unwrap();
         assert_eq!(renew(dir.path()).unwrap().len(), 3);
         assert_eq!(read(&ca).unwrap(), new.ca);
-        // One pair was half replaced.
+        // Only the key of m1 was replaced, so it does not match m1's certificate.
         fs::copy(dir.path().join("m2.key"), dir.path().join("m1.key")).unwrap();
         assert_eq!(renew(dir.path()).unwrap(), [dir.path().join("m1.pem")]);
     }

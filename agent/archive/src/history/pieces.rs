@@ -36,7 +36,7 @@ impl BackupHistory {
     }
 
     pub(super) async fn find_headers(&self, epoch: EpochId, numbers: Vec<u64>) -> Result<Vec<Piece>, Error> {
-        // Skip missing pieces: the maximum backup age may delete a piece after it was listed.
+        // Skip missing pieces: a piece that exceeds the maximum backup age may be deleted after it was listed.
         let headers = stream::iter(numbers).map(|number| self.find_header(epoch, number)).buffered(2 * PARALLEL_READS);
         Ok(headers.try_collect::<Vec<_>>().await?.into_iter().flatten().collect())
     }
@@ -50,7 +50,8 @@ impl BackupHistory {
         Envelope::split(&name, &start).map(|(piece, envelope, _)| (piece, envelope))
     }
 
-    /// A header, or `None` if the piece is damaged or was deleted. The maximum backup age can delete even the newest piece.
+    /// Reads a piece's header. Returns `None` if the piece is damaged or was deleted. Even the newest piece can be deleted once
+    /// it exceeds the maximum backup age.
     pub(crate) async fn find_header(&self, epoch: EpochId, number: u64) -> Result<Option<Piece>, Error> {
         Ok(self.tolerate_unreadable(self.read_header(epoch, number).await)?.map(|(piece, _)| piece))
     }

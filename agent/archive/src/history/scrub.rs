@@ -68,7 +68,7 @@ impl BackupHistory {
         Ok(Scrub { at: Some(Timestamp::now()), damage, ..tally.scrub })
     }
 
-    /// Stops at the first part that makes the backup useless.
+    /// Verifies the parts of a base backup or dump. Stops at the first damaged part that a restore needs.
     async fn scrub_base(&self, base: &BaseBackup, tally: &mut Tally<'_>) -> Result<(), Error> {
         let checksums = self.checksums(&base.id).await?;
         // Every release that lists encryption keys (`recipients`) in the manifest also writes checksums. So if keys are listed,
@@ -154,7 +154,8 @@ impl BackupHistory {
         .await
     }
 
-    /// `unwrap` returns the object's compressed and encrypted body, and its checksum if one was stored.
+    /// Downloads an object and verifies its checksum. An object without a checksum is verified by decoding it. `unwrap` returns
+    /// the object's compressed and encrypted body, and its checksum if one was stored.
     async fn check_object(
         &self,
         name: String,

@@ -56,7 +56,7 @@ impl BackupHistory {
         stream::iter(self.archived_epochs().await?).map(list).buffered(PARALLEL_READS).try_collect().await
     }
 
-    /// All headers of each of these blocks, which are given by epoch and sources.
+    /// Streams the piece headers, one block at a time. A block is an epoch and the indexes or single pieces to read from it.
     pub(super) fn headers(&self, blocks: Vec<(EpochId, Vec<Source>)>) -> impl Stream<Item = Result<Vec<Piece>, Error>> + Unpin {
         let download = move |(epoch, sources)| async move { Ok::<_, Error>((epoch, self.download(epoch, sources).await?)) };
         let downloads = stream::iter(blocks).map(download).buffered(PARALLEL_BLOCK_DOWNLOADS);

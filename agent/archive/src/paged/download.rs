@@ -84,7 +84,8 @@ impl BackupHistory {
 }
 
 impl RestoreDir {
-    /// Files stay writable until [`RestoreDir::set_modes`].
+    /// Creates the directories, links and zero-filled files that `index` lists. The files stay writable until
+    /// [`RestoreDir::set_modes`].
     fn create(root: PathBuf, name: &str, index: Index) -> Result<Self, Error> {
         let (mut items, mut files) = (index.items.into_values().collect::<Vec<_>>(), BTreeMap::new());
         for item in &mut items {

@@ -77,7 +77,7 @@ impl Index {
             .filter_map(|item| if let Item::File { path, size, .. } = item { Some((&**path, *size)) } else { None })
     }
 
-    /// `None` for a file that was removed during the backup.
+    /// The path of the file with this number. `None` if the file was removed during the backup.
     pub(super) fn path_of(&self, file: u64) -> Option<&Path> {
         self.items.get(&file).map(Item::path)
     }

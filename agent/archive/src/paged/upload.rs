@@ -69,7 +69,8 @@ impl BackupHistory {
         }
     }
 
-    /// Fails if a backup on top of `parent` would not be restorable with the current key.
+    /// Downloads the page hashes of `parent` and its ancestors into a temporary file in `directory`. Fails if an incremental
+    /// backup based on `parent` would not be restorable with the current key.
     async fn read_hashes(&self, parent: &BaseBackup, directory: &Path) -> Result<PageHashes, Error> {
         self.check_complete(&parent.id, &parent.manifest).await?;
         let index = self.index(&parent.id, &parent.manifest).await?;

@@ -24,7 +24,7 @@ impl Counters {
         self.add(kind, 1);
     }
 
-    /// Counts the requests for the pages of a listing after the first.
+    /// Counts the extra page requests of a listing that returned this many names. The first page has already been counted.
     pub(super) fn add_pages(&self, names: usize) {
         self.add(RequestKind::List, (names / PAGE_SIZE) as u64);
     }

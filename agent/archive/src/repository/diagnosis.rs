@@ -58,7 +58,8 @@ pub(super) fn explain_read(url: &str, object: &str, error: &object_store::Error)
     Error::damaged(object, reason)
 }
 
-/// `subject` is the object name or the attempted action.
+/// Converts an object store error into an [`Error`] with the cause and, if known, the remedy. `subject` is the object name or the
+/// attempted action.
 pub(super) fn explain(url: &str, subject: &str, error: &object_store::Error) -> Error {
     let (store, text) = (url.to_owned(), error_chain(error));
     let refused = |why: &str| Error::Refused { store: store.clone(), why: why.to_owned() };
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn offline_object_names_its_storage_class_and_bad_credentials_are_no_damage() {
+    fn read_error_names_the_offline_storage_class_and_bad_credentials_do_not_count_as_damage() {
         let read = |body: &str| {
             let error = object_store::Error::PermissionDenied { path: String::new(), source: body.into() };
             crate::Damage::from_error(&explain_read("s3://shop", "log/1", &error)).map(|damage| damage.reason)

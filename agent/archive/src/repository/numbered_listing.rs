@@ -1,4 +1,5 @@
-//! Lists the oldest or newest of millions of numbered objects in a directory. Results are sorted numbers with sizes.
+//! Lists the oldest or newest of millions of numbered objects in a directory. Results are `(number, size)` pairs, sorted by
+//! number.
 
 use futures_util::TryStreamExt as _;
 use futures_util::future::try_join_all;
@@ -7,9 +8,10 @@ use object_store::ObjectStoreExt as _;
 use super::{Repository, RequestKind, local_path};
 use crate::error::Error;
 
-/// This many consecutive missing numbers end the search in a directory.
+/// In a `file://` repository, the search for newer objects ends after this many consecutive missing numbers.
 const PROBE_WINDOW: u64 = 256;
-/// After this many names in order, assume sorted listings and stop early. File systems and S3 Express do not sort.
+/// Once this many names have arrived in order, the listing is assumed to be sorted, so reading it can stop early. The check is
+/// needed because file systems and S3 Express do not sort listings.
 const MIN_SORTED_NAMES: usize = 500;
 
 impl Repository {

@@ -55,6 +55,6 @@ async fn a_bucket_with_object_lock_gets_checksums() {
 }
 
 #[tokio::test]
-async fn an_upload_that_makes_progress_outlasts_the_timeout() {
+async fn slow_upload_does_not_time_out_while_it_makes_progress() {
     repository(Bucket::Slow).put("part", vec![7; 40 << 20]).await.unwrap();
 }

@@ -64,7 +64,7 @@ fn with_stall_timeout(body: reqwest::Body, stall: Duration) -> HttpResponseBody 
     HttpResponseBody::new(StreamBody::new(frames))
 }
 
-/// Strips the URL, because it may carry a signature.
+/// Converts a `reqwest` error. The URL is removed, because it may carry a signature.
 fn request_error(error: reqwest::Error) -> HttpError {
     HttpError::new(HttpErrorKind::Request, error.without_url())
 }

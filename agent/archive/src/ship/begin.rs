@@ -52,7 +52,7 @@ impl Shipper {
             None => None,
         };
         let complete = stored.as_ref().map_or(primary.asked, |(_, complete)| *complete);
-        // Ignores discarded transactions, which this server does not have.
+        // Leave out archived transactions that a failover discarded, because this server does not have them.
         let previous_end = stored.map(|(stored, _)| common_prefix(&stored, &primary.held));
         let (data, position, stored) = (self.data_dir.clone(), primary.held.clone(), previous_end.clone());
         let start = blocking(move || Tail::begin(&data, stored.as_ref(), &position).map_err(read_error)).await?;
@@ -148,7 +148,7 @@ pub(super) fn may_be_retry(piece: &Piece, existing: &Piece) -> bool {
         || same_lineage && start(existing) == start(piece)
 }
 
-/// Whether the positions of an older epoch cannot have been reused since.
+/// Whether the positions archived in the epoch `old` are certain to denote the same transactions on the current primary.
 fn has_unique_positions(old: &EpochStart, primary: &PrimaryInfo) -> bool {
     if old.reign.generation != primary.reign.generation {
         return false;

@@ -19,7 +19,8 @@ impl Shipper {
     ///
     /// # Errors
     ///
-    /// A primary that was just replaced also gets [`Error::Forked`]. It is a real fork only if the lease is valid afterwards.
+    /// [`Error::Forked`] if there is a later epoch. A primary that was just replaced also gets this error. So it shows a real
+    /// fork only if this primary still holds its lease after the call.
     pub async fn check_epochs(&self, primary: &PrimaryInfo) -> Result<bool, Error> {
         let Some(run) = self.run.as_ref().filter(|run| run.epoch == primary.reign) else { return Ok(false) };
         let recorded = self.history.recorded_epochs().await?;
@@ -69,7 +70,8 @@ impl Shipper {
         Ok(older.is_some_and(is_missing))
     }
 
-    /// Binary-searches an epoch for the last piece that satisfies `is_early`. Expired pieces count as early.
+    /// Binary-searches an epoch for the last piece that satisfies `is_early`. At an expired piece, the search continues with the
+    /// later pieces.
     async fn last_piece_where(&self, epoch: EpochId, is_early: impl Fn(&Piece) -> bool) -> Result<Option<Piece>, Error> {
         let last = self.history.last_piece(epoch).await?.unwrap_or(0);
         let (mut low, mut high, mut probe, mut found) = (0, last + 1, last, None);
@@ -119,7 +121,7 @@ mod tests {
         (data, shippers)
     }
 
-    /// The server writes one byte each second.
+    /// The status of a primary at `lsn`. It writes one byte each second, so `lsn` is also its clock.
     fn primary(epoch: u64, promoted_ms: u64, lsn: u32) -> PrimaryInfo {
         let epoch_id = EpochId { generation: 0, epoch: Epoch(epoch) };
         PrimaryInfo {
@@ -155,7 +157,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn reverted_server_is_a_fork_but_a_crash_or_accepted_loss_is_not() {
+    async fn server_reverted_to_a_snapshot_is_a_fork_but_a_crash_or_accepted_data_loss_is_not() {
         for (lsn, known, last_loss, expected) in
             [(100, 100, None, Some(1)), (290, 100, None, None), (100, 300, None, None), (100, 100, Some(Epoch(2)), None)]
         {

@@ -156,7 +156,7 @@ impl Tail {
             has_more: false,
         };
         loop {
-            // Checked before reading: a file that already has a successor is complete.
+            // Look for the next file before reading this one, because a file that already has a successor is complete.
             let next = self.next_file()?;
             let path = self.data_dir.join(&self.file);
             let file = fs::open(&path).map_err(io_error("read", &path))?;
@@ -253,7 +253,7 @@ fn read_at(file: &File, offset: u64, max_len: usize, buffer: &mut Vec<u8>) -> st
     file.take(max_len as u64).read_to_end(buffer).map(|_| ())
 }
 
-/// Oldest first.
+/// The file names in the binlog index, oldest first.
 fn binlog_names(data: &Path) -> Result<Vec<String>, TailError> {
     let path = data.join(INDEX_FILE);
     let text = fs::read_to_string(&path).map_err(io_error("read", &path))?;

@@ -16,7 +16,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
 /// The most windows that are buffered during a repository outage. Beyond this, adjacent ones are merged.
 const MAX_BUFFERED_WINDOWS: usize = 1 << 18;
 
-/// Samples until it is dropped.
+/// A handle to the sampling thread. The thread ends when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct Sampler(Arc<Mutex<State>>);
 
@@ -79,7 +79,7 @@ impl State {
     /// Notes what was written since `after`, across rotations. Returns the newest file and its size.
     fn record_growth(&mut self, mut file: u64, mut size: u64, after: i64) -> Option<(u64, u64)> {
         loop {
-            // Checked first: a file that has a successor gets no more transactions.
+            // Check for a rotation before reading the size, because a file that has a successor gets no more transactions.
             let is_rotated = self.path(file + 1).exists();
             let meta = self.path(file).metadata().ok()?;
             let (windows, modified) = (self.windows.entry(file).or_default(), self.modified.take());
@@ -101,7 +101,8 @@ impl State {
     }
 }
 
-/// Once a file stops growing, its modification time gives the time of its last write more exactly than a sample does.
+/// Gives the last written byte its own window, which starts at `modified`. Once a file stops growing, its modification time gives
+/// the time of its last write more exactly than a sample does.
 fn refine_last_write_time(windows: &mut Vec<Window>, modified: SystemTime) {
     let (Some(last), Ok(modified)) = (windows.last_mut(), Timestamp::try_from(modified)) else { return };
     // Ignore a modification time outside the window, because a network file system may have another clock.
@@ -126,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writes_are_dated_across_a_rotation() {
+    fn write_times_are_recorded_across_a_binlog_rotation() {
         let data = tempfile::tempdir().expect("create a temporary directory");
         let write = |name: &str, text: &str| std::fs::write(data.path().join(name), text).expect("a file");
         write("binlog.index", "./binlog.000007\n");

@@ -258,7 +258,8 @@ proptest! {
         let catalogue = model.catalogue();
         let names: Vec<BaseId> = model.bases.iter().map(|base| base.id.clone()).collect();
         let policy = RetentionPolicy { days, weeks: 0, months: 0 };
-        // A backup whose divergence is still undetectable claims times that no other backup covers.
+        // A backup whose divergence is still undetectable appears to cover times that no other backup covers. If there is one,
+        // check only the recovery window that begins at second 0.
         let is_undetected = model.diverged.iter().zip(&model.windows).any(|(diverged, (from, to))| *diverged && from <= to);
         let last_begin = if is_undetected { 0 } else { model.now };
         let mut checked = None;
@@ -269,7 +270,7 @@ proptest! {
             let old = old.filter(|(base, diverged)| !**diverged && base.manifest.at <= timestamp(begin));
             prop_assert!(old.rev().skip(1).all(|(base, _)| expired.bases.contains(&base.id)), "an old backup is retained");
             prop_assert!(model.bases.is_empty() || expired.bases.len() < model.bases.len(), "the last good base backup was expired");
-            // If the same objects expire, the previous window has covered every second of this one.
+            // Skip this window if the same objects expire as for the previous one, whose check covered all of these seconds.
             let objects = (expired.bases.clone(), expired.log_before);
             if checked.replace(objects.clone()) == Some(objects) {
                 continue;

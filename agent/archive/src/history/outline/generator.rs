@@ -15,7 +15,8 @@ const PIECES_PER_FILE: u64 = 21;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Step {
-    /// The number of pieces (archived log chunks), and the transactions and seconds per piece. Zero seconds simulate a backlog.
+    /// Archives pieces (log chunks). The fields are the number of pieces, the transactions per piece, and the seconds per piece.
+    /// Zero seconds simulate a backlog.
     Archive(u64, u64, i64),
     /// A base backup that is this many transactions ahead of the archive.
     Base(i64),
@@ -47,10 +48,10 @@ pub(super) fn timestamp(second: i64) -> Timestamp {
 pub(super) struct TestHistory {
     pub(super) backups: BackupHistory,
     pub(super) engine: EngineKind,
-    /// Every reading of the clock, and the name of every transaction.
+    /// The times and transactions that tests can use as recovery targets.
     pub(super) times: Vec<Timestamp>,
     pub(super) transactions: Vec<String>,
-    /// The server of each epoch, and the last transaction before it.
+    /// For each epoch (one primary's term): the primary's server ID, and the number of the last transaction before the epoch.
     epochs: Vec<(u32, u64)>,
     written_txns: u64,
     last_piece_number: u64,

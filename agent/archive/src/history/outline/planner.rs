@@ -1,4 +1,4 @@
-//! Plans a restore around damage. The restore, its dry run and the backup status all use this plan.
+//! Plans a restore that avoids damaged repository objects. The restore, its dry run and the backup status all use this plan.
 
 use super::Outline;
 use crate::catalogue::{Plan, RecoveryTarget, Refusal};
@@ -9,7 +9,8 @@ use crate::layout::{BaseId, name};
 use crate::paged::chain::Chains;
 
 impl BackupHistory {
-    /// Trusts recorded damage without rechecking it. Damaged catalog objects are skipped: every catalog read detects them.
+    /// Makes later plans avoid the objects in `recorded`, without rechecking them. Entries for catalog objects, such as
+    /// manifests, are ignored, because every catalog read detects that damage again.
     pub fn assume_damaged(&self, recorded: &[Damage]) {
         let is_in_log = |damage: &Damage| damage.pieces().is_some() || damage.last_indexed().is_some();
         let is_unread =
@@ -69,7 +70,8 @@ impl Outline {
         self.history.undecryptable_bases(self.bases()).into_iter().for_each(|(id, reason)| self.skip(id, &reason));
     }
 
-    /// Rechecks suspect backups, so that the nearest restorable times in a refusal do not rely on a damaged backup.
+    /// Rereads the backup parts that are recorded as damaged. A [`Refusal`] suggests the nearest restorable times, and those must
+    /// not rely on a damaged backup.
     async fn recheck_suspect_bases(&self, suspects: &[Damage]) -> Result<(), Error> {
         let unread = suspects.iter().filter(|suspect| !suspect.harmless && !self.history.is_damaged(&suspect.object));
         for suspect in unread.filter(|suspect| suspect.base().is_some()) {

@@ -35,7 +35,8 @@ async fn save_summary(history: &TestHistory) {
     history.backups.outline().await.unwrap().save().await.unwrap();
 }
 
-/// Runs each query on a fresh outline, so that no earlier query has loaded its headers. Saves the summary at the end.
+/// Asserts that an outline and the full catalog give the same restore plans, overview and expired objects. Each query gets a
+/// fresh outline, so that it cannot use headers that an earlier query loaded. Saves the summary at the end.
 async fn compare_with_catalog(history: &TestHistory, pick: Index) {
     let (backups, time) = (&history.backups, *pick.get(&history.times));
     let (full, names) = (backups.catalogue().await.unwrap(), backups.base_names().await.unwrap());
