@@ -1,4 +1,4 @@
-//! Keeps the released names of renamed trait methods. Rust has no alias for them.
+//! Keeps a renamed trait method usable under the name that it had in an earlier release. Rust has no aliases for trait methods.
 
 use proc_macro::TokenStream;
 use quote::ToTokens as _;

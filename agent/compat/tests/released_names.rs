@@ -23,6 +23,6 @@ impl Counter for Current {
 }
 
 #[test]
-fn each_name_reaches_an_implementation_of_the_other() {
+fn old_and_new_method_names_forward_to_each_other() {
     assert_eq!((Released.add(10), Current.more(10)), (11, 12));
 }

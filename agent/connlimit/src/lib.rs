@@ -33,7 +33,8 @@ pub struct Limits {
     pub all: usize,
     /// The maximum number per client address.
     pub each: usize,
-    /// The eviction policy if no network has more connections than that of the new client.
+    /// Whether a new connection may evict an idle one when a limit is reached. At the total limit, a client network with at least
+    /// two more idle connections than the new client's network can lose one under either policy.
     pub yields: Eviction,
 }
 
@@ -91,7 +92,8 @@ impl Slot {
         self.limiter.table().set_active(self.id);
     }
 
-    /// [`Slot::set_active`] for a caller that stops watching for eviction. Returns false if it was already evicted.
+    /// Like [`Slot::set_active`], but returns false if the connection was already evicted. Use it if you will no longer await
+    /// [`Slot::evicted`].
     #[must_use]
     pub fn try_set_active(&self) -> bool {
         let mut table = self.limiter.table();

@@ -1,4 +1,5 @@
-//! The queue for login slots: tracks holders, waiters and overdue holders. Reads no clock.
+//! The queue for login slots. It tracks which connections hold a slot, which wait for one, and which have held theirs too long
+//! ("overdue"). It reads no clock: its user decides when a connection is overdue.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -60,7 +61,8 @@ impl<T: Clone> LoginQueue<T> {
         self.holders.contains_key(&id)
     }
 
-    /// Allows eviction by a waiter of the same network, or of a network with fewer slots.
+    /// Allows a waiter to evict connection `id`, if the waiter is from the same network or from one with fewer slots. Returns the
+    /// tags of the connections to wake.
     pub(crate) fn mark_overdue(&mut self, id: u64) -> Vec<T> {
         if let Some(holder) = self.holders.get_mut(&id) {
             holder.is_overdue = true;
@@ -100,7 +102,8 @@ impl<T: Clone> LoginQueue<T> {
         woken
     }
 
-    /// The round-robin position of the first network that an eviction can serve, and the slot holder to evict.
+    /// Finds the first waiting network that may evict an overdue connection. Returns that network's round-robin position, and the
+    /// ID of the connection to evict.
     fn next_eviction(&self) -> Option<(u64, Option<u64>)> {
         self.holders.values().any(|holder| holder.is_overdue).then_some(())?;
         self.turns.iter().find_map(|(turn, from)| Some((*turn, Some(self.victim_for(*from)?))))

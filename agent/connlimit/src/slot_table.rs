@@ -56,7 +56,7 @@ impl<T> SlotTable<T> {
         Some((id, evicted))
     }
 
-    /// Does nothing if the slot was released.
+    /// Marks the connection as idle from now on, so that it can be evicted. Does nothing if its slot was released.
     pub(crate) fn set_idle(&mut self, id: u64) {
         self.set_active(id);
         let now = self.next_sequence();
@@ -137,7 +137,7 @@ fn eviction_rank(network: IpAddr, idle: &BTreeMap<u64, u64>) -> Option<EvictionR
     idle.keys().next().map(|since| (idle.len(), Reverse(*since), network))
 }
 
-/// Groups the addresses that may belong to one client.
+/// The client network of `address`: an IPv4 address itself, or the /64 prefix of an IPv6 address.
 pub(crate) fn network(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V4(_) => address,

@@ -32,7 +32,8 @@ fn assert_round_trip<T: Serialize + DeserializeOwned>(texts: &[&str]) {
     }
 }
 
-/// Whether an older agent reads `new` as `old`: no field is missing, and none was added where it rejects unknown ones.
+/// Whether an older agent decodes `new` to the same value as `old`. `new` must have every field of `old`. It may add fields,
+/// except within `settings` and `tags`, where older agents reject unknown fields. `strict` is true within those two.
 fn is_backward_compatible(old: &Value, new: &Value, strict: bool) -> bool {
     match (old, new) {
         (Value::Object(old), Value::Object(new)) => {

@@ -120,7 +120,8 @@ impl Consensus {
         Self::start_boxed(options, dns).await
     }
 
-    /// rustc compiles an `async fn` in each crate that awaits it. The box keeps most of openraft out of those crates.
+    /// Returns [`Self::open`] as a boxed future. rustc compiles an `async fn` in each crate that awaits it, so without the box
+    /// those crates would compile most of openraft too.
     fn start_boxed(
         options: Options,
         dns: Arc<regent_net::DnsCache>,
@@ -374,7 +375,7 @@ impl Consensus {
         }
     }
 
-    /// The voters of the newest membership.
+    /// The voters of the newest membership. During joint consensus, these are the voters that remain after the change.
     fn target_voters(&self) -> std::collections::BTreeSet<u64> {
         // Cloned to release the lock, which openraft waits for.
         let metrics = self.raft().metrics().borrow_watched().clone();

@@ -20,7 +20,7 @@ use crate::store::{Disk, DiskError};
 const IDENTITY_FILE: &str = "identity.json";
 const LOG_FILE: &str = "raft.redb";
 const META_KEY: &str = "identity";
-/// The only file in the directory of a member that is not admitted yet.
+/// The file that stores the directory's random ID ([`Identity::nonce`]) before the directory has an identity and a Raft log.
 pub const JOIN_NONCE_FILE: &str = "newcomer.json";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -257,7 +257,8 @@ impl RaftDir {
         self.save().await
     }
 
-    /// Writes to the log file first, because a directory with `identity.json` must have a log.
+    /// Stores the identity in the Raft log file, and then in `identity.json`. The order matters, because a directory that has
+    /// `identity.json` but no matching log is refused.
     async fn save(&self) -> Result<(), IdentityError> {
         let failed = |source| IdentityError::Io { what: "write the identity", dir: self.dir.clone(), source };
         let bytes = serde_json::to_vec(&self.identity).map_err(|error| failed(error.into()))?;

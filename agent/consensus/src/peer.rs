@@ -42,9 +42,10 @@ pub(crate) use preconnect::keep_connected;
 #[regent_compat::released_names]
 #[async_trait]
 pub trait PeerHandler: Send + Sync + 'static {
-    /// `from` comes from the caller's verified certificate. It is 0 for a joining member, which sends only `Join`. The call is
-    /// cancelled at the caller's deadline. A `Join` for an ID other than `from` comes only from a joining member, or from a
-    /// member that forwards it. This crate handles `Propose` itself.
+    /// Answers a request from another agent. `from` is the member ID in the sender's verified certificate. It is 0 for a joining
+    /// member, which sends only `Join`. A `Join` for an ID other than `from` comes only from a joining member, or from a member
+    /// that forwards it. The future is cancelled at the sender's deadline. `Propose` never arrives here, because this crate
+    /// handles it.
     async fn handle(&self, from: MemberId, request: PeerRequest) -> PeerReply;
 
     /// Starts streaming a clone of the data directory to `from`, in chunks of any size. The channel's capacity limits the memory

@@ -24,7 +24,7 @@ use crate::identity::RaftDir;
 use crate::raft::{Entry, LogId, Vote};
 use crate::store::{LogStore, StateMachine};
 
-/// Skips the terms of elections that this member may have missed.
+/// How much the recovery raises the Raft term, in order to skip the terms of elections that this member may have missed.
 const TERM_JUMP: u64 = 1000;
 
 /// Makes `member` the only voter. `address` is its peer address, and `highest` the highest member ID that it knows. Idempotent.

@@ -28,7 +28,7 @@ use crate::store::{AppliedState, Disk};
 use crate::tls::{Tls, certs};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// Much longer than a leader may be without its majority.
+/// How long a stalled fsync takes. It is much longer than a leader may wait for its majority.
 const STALL_MS: u64 = 4_000;
 /// Long election timeouts, so that a busy machine causes no election.
 const TIMINGS: Timings = Timings { heartbeat_ms: 100, election_min_ms: 5_000, election_max_ms: 6_000 };
@@ -112,7 +112,7 @@ async fn shut_down(members: Vec<Member>) {
 }
 
 /// How long it takes a majority to confirm the leader.
-async fn confirm_latency(leader: &Raft) -> Duration {
+async fn read_index_latency(leader: &Raft) -> Duration {
     let started = Instant::now();
     leader.ensure_linearizable(ReadPolicy::ReadIndex).await.unwrap();
     started.elapsed()
@@ -133,7 +133,7 @@ async fn leader_keeps_its_majority_while_all_follower_disks_stall() {
         member.raft.wait(Some(TIMEOUT)).metrics(|metrics| metrics.last_log_index >= last, "the new entry").await.unwrap();
     }
     for _ in 0..3 {
-        let latency = confirm_latency(&members[0].raft).await;
+        let latency = read_index_latency(&members[0].raft).await;
         assert!(latency < Duration::from_millis(STALL_MS / 2), "{latency:?}");
     }
     assert!(!proposed.is_finished(), "an entry that is on one disk of three was acknowledged");
@@ -151,7 +151,7 @@ async fn leader_keeps_its_majority_while_its_disk_stalls_in_a_log_purge() {
     members[0].faults.stall_ms.store(STALL_MS, Ordering::SeqCst);
     leader.trigger().purge_log(1).await.unwrap();
     while leader.metrics().borrow_watched().purged.is_none() {
-        let latency = confirm_latency(leader).await;
+        let latency = read_index_latency(leader).await;
         assert!(latency < Duration::from_millis(STALL_MS / 2), "{latency:?}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }

@@ -161,7 +161,7 @@ impl Tls {
         (current.revision, current.server)
     }
 
-    /// Changes with each reload. Peers that were verified earlier must then be verified again.
+    /// A counter that grows with each reload of the certificates. When it changes, connected peers must be verified again.
     #[must_use]
     pub fn revision(&self) -> u64 {
         self.configs.read().unwrap_or_else(std::sync::PoisonError::into_inner).revision
@@ -291,7 +291,8 @@ fn load_configs(source: &Source) -> Result<(PeerName, Configs), TlsError> {
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain.clone(), private_key.clone_key())
             .map_err(|error| refused(cert, error.to_string()))?;
-        // No session resumption: the cached client certificates take a third of a MB, to save an occasional millisecond.
+        // Disable session resumption. Its cache of client certificates takes a third of a MB, and would only save a millisecond
+        // on an occasional reconnect.
         (config.session_storage, config.send_tls13_tickets) = (Arc::new(rustls::server::NoServerSessionStorage {}), 0);
         Ok::<_, TlsError>(Arc::new(config))
     };
@@ -309,7 +310,8 @@ fn load_configs(source: &Source) -> Result<(PeerName, Configs), TlsError> {
     Ok((own, Configs { revision: 0, view, anchors, server, api, client: Arc::new(client), any_member: Arc::new(any_member) }))
 }
 
-/// A joining member knows addresses but no IDs, so it accepts any member's certificate.
+/// Whether the certificate names a member, whatever its ID. A joining member accepts any such certificate, because it knows the
+/// members' addresses but not their IDs.
 fn is_member_certificate(certificate: &CertificateDer<'_>) -> bool {
     PeerName::of(certificate).is_some_and(|name| name.member().is_some())
 }

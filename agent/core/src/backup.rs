@@ -1,4 +1,5 @@
-//! The archiver's status, and the choice of the member that takes the next backup.
+//! The status of backups and restores, and the choice of the member that takes the next backup. The archiver is the process that
+//! writes to the backup repository.
 
 use serde::{Deserialize, Serialize};
 
@@ -68,7 +69,7 @@ pub struct BackupStatus {
     pub dumps: Vec<BaseStatus>,
     /// When the last scrub (integrity check of the repository) ended.
     pub scrub_ms: Option<u64>,
-    /// The number of damaged objects, or runs of objects, that no operator has acknowledged.
+    /// The number of damaged objects that no operator has acknowledged. Consecutive damaged WAL or binlog objects count as one.
     pub damaged: u64,
 }
 

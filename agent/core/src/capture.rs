@@ -8,7 +8,7 @@ pub use crate::compat::names::capture::*;
 use crate::ids::MemberId;
 use crate::position::Lsn;
 
-/// A replica that CDC consumers wait for is replaced when it lags the most advanced replicas by more than this.
+/// CDC consumers stop waiting for a replica that lags the most advanced replicas by more than this, and wait for another instead.
 const MAX_LAG_BYTES: u64 = 16 << 20;
 
 /// The CDC status of a member's server. Older agents do not report it.
@@ -62,7 +62,8 @@ pub enum Step {
     HandOver,
 }
 
-/// Restarts the replicas one at a time, because commits may wait for them, and the primary last. `all` lists every database member.
+/// The next step for member `me` in enabling CDC. Replicas restart one at a time, because commits may wait for them. The primary
+/// restarts last. `all` lists every database member.
 #[must_use]
 pub fn next_step(me: MemberId, all: &[RolloutState]) -> Step {
     let Some(own) = all.iter().find(|state| state.member == me) else { return Step::Done };
@@ -82,8 +83,9 @@ pub fn next_step(me: MemberId, all: &[RolloutState]) -> Step {
 }
 
 /// The replicas that must have a change before a CDC consumer gets it. Returns `acks` replicas, as many as a commit waits for:
-/// with fewer, a failover could lose a change that was already consumed. Prefers the most advanced connected replicas, and fills
-/// up with disconnected ones, since commits then wait too. `current` is the previous choice.
+/// with fewer, a failover could lose a change that was already consumed. Prefers the most advanced connected replicas
+/// (`attached`). If too few are connected, it adds disconnected ones, so that consumers block just as commits do. `current` is
+/// the previous result.
 #[must_use]
 pub fn awaited_replicas(acks: usize, current: &[MemberId], attached: &[(MemberId, Lsn)], eligible: &[MemberId]) -> Vec<MemberId> {
     let mut best = attached.to_vec();

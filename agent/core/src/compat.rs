@@ -1,4 +1,5 @@
-//! Wording that releases without reason codes write and match. It is protocol while they are supported: never reword it.
+//! Message texts that are part of the protocol. Older releases have no reason codes ([`Reason`]), so they write these texts and
+//! recognize a condition by them. Do not reword them while those releases are supported.
 
 pub(crate) mod names;
 

@@ -51,7 +51,8 @@ use crate::time::Clocks;
 pub struct Coordinator {
     pub(crate) me: MemberId,
     pub(crate) elected_at: Clocks,
-    /// The sequence number on this coordinator's orders. A member refuses an order once it has answered a newer ballot.
+    /// The sequence number on the orders (commands such as `Promote`) that this coordinator sends to members. A member refuses an
+    /// order once it has answered one with a newer ballot.
     pub(crate) ballot: Ballot,
     pub(crate) state: Arc<ClusterState>,
     /// Tracks the leases that this leader has granted.

@@ -10,7 +10,7 @@ impl Consensus {
     ///
     /// # Errors
     ///
-    /// The entries are kept.
+    /// Raft has stopped, or the snapshot was not ready within `timeout`. The log entries are then kept.
     pub async fn compact_log(&self, timeout: Duration) -> Result<(), String> {
         let up_to = self.inner.applied.borrow().index;
         let raft = self.raft();

@@ -1,7 +1,8 @@
 //! The Raft leader's heartbeat schedule.
 //!
-//! No follower starts an election before three times the minimum election timeout, and each lease renewal reaches all followers.
-//! So a healthy cluster needs only one heartbeat between two renewals. But a leader steps down after the maximum election timeout
+//! A follower starts an election only after three times the minimum election timeout without a message from the leader. Each
+//! renewal of the database primary's lease already makes the leader contact all followers. So a healthy cluster needs only one
+//! heartbeat between two renewals. Sending fewer heartbeats has a cost: a leader steps down after the maximum election timeout
 //! without a majority, so each skipped heartbeat shortens the stall that it can survive.
 
 use std::time::Duration;
@@ -10,7 +11,8 @@ use tokio::time::Instant;
 
 use super::options::Timings;
 
-/// How many heartbeats are sent at the fast rate after one was sent late. They span a minute with the default lease.
+/// How many heartbeats use `fast_interval` after one was sent late, which indicates a busy machine. With the default settings,
+/// they take one minute.
 const FAST_HEARTBEATS: u32 = 600;
 
 #[derive(Debug)]

@@ -91,7 +91,7 @@ impl Consensus {
         self.change_membership(ChangeMembers::ReplaceAllVoters(voters), false, timeout).await
     }
 
-    /// Completes a joint membership that a leader left behind, by switching to its target voters.
+    /// Completes a membership change that was interrupted during joint consensus, by switching to the new set of voters.
     pub async fn finish_joint_consensus(&self, timeout: Duration) -> Result<(), MembershipError> {
         let voters = self.target_voters();
         self.change_membership(ChangeMembers::ReplaceAllVoters(voters), true, timeout).await

@@ -95,7 +95,7 @@ impl Timings {
             // A leader without quorum pauses its heartbeats, so that a follower that it still reaches can vote for another. The
             // pause covers at least one leader lease (the maximum election timeout) and one election.
             quorum_loss_probe_interval: Some(5 * self.election_max_ms / 2),
-            // A follower's log that has lost entries is treated as a different log, and rejected.
+            // Do not accept a follower whose log has lost entries. Such a log counts as a different log.
             allow_log_reversion: Some(false),
             snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_EVERY),
             max_in_snapshot_log_to_keep: KEEP_ENTRIES,

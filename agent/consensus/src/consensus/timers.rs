@@ -1,7 +1,8 @@
 //! Drives Raft's timers.
 //!
-//! openraft's ticker checks five times per heartbeat whether a heartbeat or an election is due. On a leader, or a follower that
-//! hears its leader, that adds no safety and causes half of all wake-ups. So it runs only while an election may be due.
+//! openraft's ticker checks five times per heartbeat whether a heartbeat or an election is due. On a leader, or on a follower
+//! that receives its leader's messages, these checks add no safety and cause half of all wake-ups. So this module enables the
+//! ticker only while an election may be due.
 //!
 //! ```text
 //!   leader      this module sends heartbeats by the [`HeartbeatSchedule`]                             ticker off

@@ -1,8 +1,8 @@
 //! Raft leadership transfer.
 //!
 //! During a transfer, openraft's leader accepts no proposals and sends no heartbeats, even if the target never takes over. If the
-//! other members' logs are behind, their election would take longer than the primary's lease allows. So the old leader must step
-//! down and start an election itself.
+//! other members' logs are behind, the database primary's lease would expire before they elect a leader. So when a transfer does
+//! not complete, the old leader steps down and starts an election itself.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Per-caller limits on request body memory and concurrent clones.
+//! Limits the request body memory and the concurrent clones of each caller, that is, each agent that sends requests to this one.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -36,7 +36,7 @@ impl Budgets {
         self.get(caller).bytes.acquire_many_owned(permits).await.ok()
     }
 
-    /// `None` while a clone for this caller is running.
+    /// Reserves the right to stream one clone to `caller`. Returns `None` while another clone for it is running.
     pub(super) fn clone_permit(&self, caller: MemberId) -> Option<OwnedSemaphorePermit> {
         self.get(caller).clones.try_acquire_owned().ok()
     }

@@ -22,7 +22,7 @@ use crate::tls::Tls;
 /// The maximum number of agents behind one DNS name.
 const AGENTS_MAX: usize = 16;
 
-/// A placeholder, because only the certificate's URI is checked.
+/// The server name for TLS and the `Host` header. It is a placeholder, because the peer is identified by its certificate's URI.
 const SERVER_NAME: &str = "regent";
 
 /// The responding member, if known, and its reply.

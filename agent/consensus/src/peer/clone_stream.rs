@@ -7,9 +7,11 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 
-/// The longest pause in a clone, at either end. The donor's backup tool may wait for a statement that alters a table.
+/// How long the donor and the recipient each wait for the next chunk. It is long because the donor's backup tool may wait for a
+/// statement that alters a table.
 pub(crate) const CHUNK_TIMEOUT: Duration = Duration::from_secs(1800);
-/// How long a clone's recipient may read nothing. It must time out, because a stalled or dead one blocks all other clones.
+/// How long the donor waits for a recipient that has stopped reading. Without this limit, a stalled or dead recipient would block
+/// all other clones.
 pub(crate) const RECEIVER_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// An incoming clone. Only one chunk is in memory, and the donor waits until the next is requested.

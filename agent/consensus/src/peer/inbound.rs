@@ -113,7 +113,8 @@ impl<S: AsyncWrite> AsyncWrite for GatedStream<'_, S> {
         self.stream.is_write_vectored()
     }
 
-    /// hyper flushes once it has written all its buffered data.
+    /// Also marks the response as sent if hyper had the whole body. hyper flushes only after it has written all its buffered
+    /// data.
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.stream.as_mut().poll_flush(context))?;
         self.progress.is_sent.store(self.progress.is_buffered.load(Relaxed), Relaxed);

@@ -81,8 +81,9 @@ impl Link {
                 Err(CallError::Broken { to: self.to, reason })
             }
             Err(_) => {
-                // Drop the other pooled connections: they have the same route, and would time out too. But keep one that was
-                // opened meanwhile: if a handshake takes longer than the timeout, only such a connection can succeed.
+                // Drop the pooled connections: they use the same route, and would time out too. But if the pool was empty when
+                // this request began, keep any connection that was added since. When a handshake takes longer than the request
+                // timeout, a request can succeed only on a connection that was opened in advance.
                 if had_idle {
                     self.idle().clear();
                 }

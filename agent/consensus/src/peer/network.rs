@@ -49,7 +49,7 @@ pub(crate) struct Network {
 pub(crate) struct SnapshotMessage {
     pub(crate) vote: Vote,
     pub(crate) meta: SnapshotMeta,
-    /// JSON text.
+    /// The cluster state, as JSON text.
     pub(crate) data: String,
 }
 
@@ -74,7 +74,8 @@ impl RaftNetworkFactory<Types> for NetworkFactory {
 }
 
 impl Network {
-    /// All failures are `Unreachable`: openraft then backs off instead of trying again at once.
+    /// Sends one Raft request and decodes the reply. It reports every failure as `Unreachable`, so that openraft backs off
+    /// instead of retrying at once.
     async fn send<Q: Serialize, A: DeserializeOwned>(
         &self,
         class: TrafficClass,

@@ -1,7 +1,8 @@
 //! Opens connections in advance, so that failover messages do not wait for a handshake.
 //!
-//! Any member may call any other. Only the Raft leader opens connections for heartbeats and entries: each takes memory at both
-//! ends, and their number would grow with the square of the members.
+//! Every member opens a control connection to every other member. Only the Raft leader also opens connections for heartbeats and
+//! log entries. Each connection takes memory at both ends, and if all members opened these too, their number would grow
+//! quadratically with the cluster size.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

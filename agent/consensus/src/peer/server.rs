@@ -252,8 +252,9 @@ impl Server {
     }
 
     /// Answers a heartbeat even while the disk stalls. openraft replies only once all accepted entries are on disk, which could
-    /// cost the leader its majority. After `timeout`, the stored vote suffices: the reply acknowledges no entry, and only
-    /// confirms that this member has voted for no other leader.
+    /// cost the leader its majority. If openraft has not replied within `timeout`, this function reports success itself, provided
+    /// that the vote on disk is the sender's. That is safe: the reply acknowledges no entry, and only confirms that this member
+    /// has voted for no other leader.
     async fn heartbeat(&self, rpc: AppendEntriesRequest<Types>, timeout: Duration) -> Reply {
         let (vote, arrived) = (rpc.vote, Instant::now());
         let reply = match tokio::time::timeout(timeout, self.raft.get().append_entries(rpc)).await {
@@ -267,7 +268,8 @@ impl Server {
         raft_reply(reply)
     }
 
-    /// A connection whose certificate is no longer trusted is closed at its next request.
+    /// Verifies the caller's certificate again if this agent has reloaded its TLS files since the last check. If the certificate
+    /// is no longer trusted, the resulting 401 response closes the connection.
     fn check_certificate(&self, caller: &Caller) -> Result<(), (StatusCode, String)> {
         let revision = self.tls.revision();
         if caller.verified_revision.load(Ordering::Relaxed) == revision {
@@ -359,7 +361,7 @@ fn timeout_of(request: &Request<Incoming>) -> Duration {
     requested.min(REQUEST_TIMEOUT)
 }
 
-/// Only the member that a vote names may send it.
+/// Rejects a Raft message unless its sender is the leader or candidate named in the message's vote.
 fn check_sender(from: MemberId, vote: &Vote) -> Result<(), (StatusCode, String)> {
     if vote.leader_id.voted_for == from.0 {
         return Ok(());

@@ -27,7 +27,7 @@ const QUEUE_MAX: usize = 256;
 /// redb's page cache, which defaults to 1 GiB. The file is read only at startup, and a write needs only a few pages.
 const CACHE_BYTES: usize = 128 << 10;
 
-/// How long a lazy write may wait to share an fsync with another write.
+/// How long a change from [`Disk::write_lazily`] may wait to share an fsync with another write.
 const LAZY_DELAY: Duration = Duration::from_millis(20);
 
 /// The file cannot be opened.

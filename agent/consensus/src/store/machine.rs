@@ -31,7 +31,8 @@ pub struct AppliedState {
     pub state: Arc<ClusterState>,
 }
 
-/// The state machine. Clones share the snapshot and the channel, so only one may be in use.
+/// Applies committed Raft entries to the cluster state. Clones share the stored snapshot and the channel that publishes the
+/// state, so only one clone may be in use at a time.
 #[derive(Clone)]
 pub(crate) struct StateMachine {
     disk: Arc<Disk>,

@@ -175,7 +175,8 @@ async fn leader_is_reelected_when_the_transfer_target_is_unreachable() {
     cluster.shutdown().await;
 }
 
-/// With this latency, a request takes two fifths of a heartbeat's timeout. With a TLS handshake, it exceeds the timeout.
+/// The test delays all links so that a request on an open connection takes two fifths of a heartbeat's timeout. A request that
+/// first needs a TLS handshake exceeds that timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_leader_gets_a_quorum_when_handshakes_exceed_the_heartbeat_timeout() {
     let cluster = Cluster::new(3, 3).await;

@@ -23,12 +23,13 @@ pub struct Candidate {
     pub unfit: Option<Ineligible>,
     /// Its last reported apply lag. A promotion takes about as long.
     pub lag_s: u64,
-    /// Some replica could not replicate from this server, because this server's version is too new or it is unreachable. Also set
-    /// if the server's version is older than its system tables.
+    /// Set if some replica could not replicate from this server, because this server is unreachable or its version is too new.
+    /// Also set if this server's system tables come from a newer server version.
     pub outruns: bool,
     /// The number of the primary's CDC slots that it has synchronized. Unsynchronized slots are lost if it is promoted.
     pub copies: u64,
-    /// It may have lost acknowledged writes in a reboot, so its answer does not count toward the required number.
+    /// The member may have lost acknowledged writes in a reboot, so it does not count toward the number of replicas that must
+    /// report their position before a promotion.
     pub forgot: bool,
     /// It has known incorrect rows, which its promotion would spread to all members.
     pub wrong: bool,
@@ -129,8 +130,8 @@ fn acked_part(state: &ClusterState, position: &Position, min_position: &Position
     }
 }
 
-/// Finds a member with possibly acknowledged writes that the former primary's `position` lacks. A primary sends only locally
-/// durable writes, so such a member shows that the former primary was reverted to older data.
+/// Finds a member with possibly acknowledged writes that the former primary's `position` lacks. A primary replicates a write only
+/// after storing it durably. So if such a member exists, the former primary was reverted to older data.
 pub(super) fn find_member_ahead(
     state: &ClusterState,
     position: &Position,

@@ -102,9 +102,10 @@ impl Coordinator {
         let no_writes = self.former_primary_never_served(now, replacement);
         let candidate = |(id, timed): (&MemberId, &TimedAnswer)| {
             let FrozenAnswer { mut position, unfit, memory, received, .. } = timed.answer.clone();
-            // The primary may also have been primary in an earlier epoch, and its discarded writes from then look like current
-            // writes. So if the member received nothing in this epoch, ignore its transactions beyond `min_position`. A member
-            // that has reached the epoch's start position has replicated in this epoch, even if its agent has not recorded that.
+            // The old primary may also have been primary in an earlier epoch. Its discarded writes from that epoch have the same
+            // server ID in their GTIDs as its current writes. So if this member received nothing in the current epoch, ignore its
+            // transactions beyond the minimum promotion position. A member that has reached the epoch's start position has
+            // replicated in this epoch, even if its agent has not recorded that.
             let has_start = self.state.beginnings.start_position().is_some_and(|start| position.contains(start));
             if !has_start
                 && received.is_some_and(|newest| newest < self.state.beginnings.newest())
@@ -112,14 +113,15 @@ impl Coordinator {
             {
                 position = position.without_errant(min_position, &[]);
             }
-            // A server whose version is older than its system tables is passed over only in `sync` mode, where other members
-            // surely have all acknowledged writes, and only if the operator did not name it.
+            // `Older` means that the server's system tables come from a newer server version. That makes it ineligible only in
+            // `sync` mode, where other members are sure to have all acknowledged writes. Even then it is eligible if the operator
+            // named it, or once the wait for another candidate has timed out.
             let older = unfit == Some(Ineligible::Older);
             let is_target = replacement.target.is_some_and(|to| to == *id || to.is_source());
             let waits = !expired && !is_target && self.state.sync.mode == SyncMode::Sync;
             let unfit = unfit.filter(|_| !older || waits);
-            // In `async` mode, a member that is still applying blocks less advanced ones. After the timeout, make it ineligible
-            // for good.
+            // In `async` mode, a member that is still applying blocks the promotion of less advanced members. After the timeout,
+            // treat it as permanently ineligible, so that it no longer blocks them.
             let unfit = unfit.map(|unfit| if expired { Ineligible::For(unfit.into()) } else { unfit });
             let lag_s = self.reports.get(id).and_then(|last| last.report.lag_ms).unwrap_or(0) / 1000;
             let copies = self.reports.get(id).and_then(|last| last.report.capture.as_ref()).map_or(0, |capture| capture.copies);
@@ -156,7 +158,8 @@ impl Coordinator {
         report.epoch < replacement.epoch || lost_writes
     }
 
-    /// A switchover's candidate must hold the final position of the old primary.
+    /// Whether member `id` has answered with a position that includes the old primary's final position, as a switchover requires.
+    /// If no final position is known, any answer suffices.
     fn has_caught_up(&self, id: MemberId) -> bool {
         let Some(replacement) = self.replacement.as_ref() else { return false };
         match (&replacement.final_position, replacement.answers.get(&id)) {

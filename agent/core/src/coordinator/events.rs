@@ -30,14 +30,14 @@ pub enum Input {
     },
     /// An urgent notification from a member.
     Notice(Notice),
-    /// Answer to an order; `None`: unreachable, or no answer in time.
+    /// A member's answer to an [`Order`]. `answer` is `None` if the member was unreachable or did not answer in time.
     Answered {
         from: MemberId,
         /// The order's ballot.
         ballot: Ballot,
         answer: Option<Answer>,
     },
-    /// A proposal has ended; `None`: outcome unknown.
+    /// A Raft proposal has ended. `applied` is `None` if its outcome is unknown.
     Proposed { id: u64, applied: Option<Applied> },
 }
 
@@ -50,7 +50,7 @@ pub enum Output {
     },
     /// Reply to a member's report or lease request.
     Reply {
-        /// The renewal's token.
+        /// The `token` of the [`Input::Renew`] that this reply answers.
         token: u64,
         reply: RenewReply,
     },

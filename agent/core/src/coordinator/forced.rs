@@ -66,7 +66,8 @@ impl Coordinator {
         self.propose_promotion(now, member, [member].into(), position, true);
     }
 
-    /// Ranks the eligible members that answered: ready for promotion, then newest history, then highest position.
+    /// The best candidate among the members that answered and are not tagged `nofailover`. The criteria are, in order: being
+    /// ready for promotion, having reached the minimum promotion position, the newest timeline, and the highest position.
     fn most_advanced(&self, now: Clocks, replacement: &Replacement) -> Option<MemberId> {
         let is_eligible = |id: &MemberId| self.state.members.get(id).is_some_and(|info| !info.tags.nofailover);
         let waits = !self.candidate_wait_expired(now, replacement);

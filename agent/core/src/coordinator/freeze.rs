@@ -12,7 +12,9 @@ use crate::state::SyncMode;
 use crate::time::Clocks;
 
 impl Replacement {
-    /// If the member's earlier answer had a higher position, keeps that position, because its writes may have been acknowledged.
+    /// Records a member's answer to the freeze. If its position went back since its previous answer, the member becomes
+    /// ineligible. The previous position is then kept, because its writes may have been acknowledged. Neither happens if the
+    /// member reports that it may have lost writes in a reboot.
     fn record_answer(&mut self, now: Clocks, from: MemberId, mut answer: FrozenAnswer) {
         if let Some(before) = self.answers.get(&from).map(|timed| &timed.answer.position)
             && answer.memory.is_intact()
@@ -67,7 +69,8 @@ impl Coordinator {
     pub(super) fn on_answer(&mut self, now: Clocks, from: MemberId, ballot: Ballot, answer: Option<Answer>) {
         let Some(replacement) = self.replacement.as_mut().filter(|replacement| replacement.ballot == ballot) else { return };
         match answer {
-            // The member's position says nothing about the writes acknowledged since the restore, so treat its answer as a refusal.
+            // The member may still have data that a restore has replaced. Its position then says nothing about the writes
+            // acknowledged since that restore, so treat its answer as a refusal.
             Some(Answer::Frozen(frozen)) if !replacement.forced && may_have_obsolete_data(&self.state, from, &frozen) => {
                 replacement.member_refusals.insert(from, "its data predate a restore".to_owned());
             }

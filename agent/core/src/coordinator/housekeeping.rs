@@ -159,7 +159,8 @@ impl Coordinator {
             return Some(reason);
         }
         if self.state.sync.mode == SyncMode::Degraded {
-            // A degraded primary has every write itself, so a handover to another site and its rollback are safe.
+            // A degraded primary commits without a synchronous replica, but has every write itself. So a handover to another
+            // cluster is safe, and so is the rollback of that handover.
             let reason = "the cluster is degraded: no replica is known to hold all acknowledged writes";
             return (!is_handover).then(|| reason.to_owned());
         }

@@ -12,7 +12,8 @@ use crate::state::{Applied, Command, PromotionDecision, PromotionReason, Rejecti
 use crate::time::Clocks;
 
 impl Replacement {
-    /// The reason for the promotion. For a restart in place, it also says why no replica was promoted.
+    /// The reason for the promotion. If the former primary is promoted again (`restart`), it also says why no replica was
+    /// promoted.
     fn describe(&self, restart: bool) -> String {
         let mut parts = vec![self.message.clone()];
         if restart {

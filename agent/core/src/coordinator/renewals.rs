@@ -1,4 +1,5 @@
-//! Lease renewals: records the report, and grants the lease after a read-index round.
+//! Handles the members' periodic `Renew` messages. The coordinator records the status report in each. If the primary requests its
+//! lease, the coordinator grants it after a Raft read-index round has confirmed that this agent is still the leader.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use crate::time::Clocks;
 /// The limit of concurrent read-index rounds. Further renewals are denied.
 const MAX_PENDING_READS: usize = 64;
 
-/// A switchover to a replica with more apply lag would time out.
+/// The highest apply lag that a switchover's target may have. With more, the switchover would time out.
 const MAX_SWITCHOVER_LAG: Duration = Duration::from_millis(2500);
 
 impl Coordinator {
@@ -129,8 +130,9 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Cancels an undecided failover if the primary renews its lease after all. The replicas resume replication under a newer
-    /// ballot, which voids late answers.
+    /// Cancels a failover if the unreachable primary renews its lease before a successor is proposed. The replicas are then
+    /// ordered to resume replication. Those orders carry a newer ballot (sequence number), so late answers to the cancelled
+    /// failover are ignored.
     fn cancel_failover(&mut self, now: Clocks, from: MemberId, epoch: Epoch) {
         let is_primary = self.state.is_primary_in(from, epoch);
         let undecided = self.replacement.as_ref().is_some_and(|replacement| replacement.is_cancellable());

@@ -21,7 +21,8 @@ use crate::time::Clocks;
 
 /// An unanswered or refused order is repeated at this interval.
 pub(super) const ORDER_RETRY: Duration = Duration::from_millis(200);
-/// In `async` mode, how long to wait for the answers of reachable members once the epoch has ended.
+/// How long to wait for more members to answer before choosing a candidate. It applies in `async` mode, in a forced failover and
+/// in a standby cluster's cutover. In a failover it counts from the failover's start.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
 /// A switchover's demotion and catch-up must be done in this time, else it is rolled back.
 pub(super) const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -31,7 +32,7 @@ pub(super) const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct Replacement {
     pub(crate) reason: PromotionReason,
     pub(crate) message: String,
-    /// Consecutive failed promotions.
+    /// How many consecutive primaries failed their health checks soon after their promotion.
     pub(crate) failed_promotions: u32,
     pub(crate) epoch: Epoch,
     pub(crate) former_primary: MemberId,
@@ -122,13 +123,14 @@ impl Coordinator {
         };
         let forced = request.as_ref().is_some_and(|request| request.allow_data_loss);
         let reported = self.reports.get(&primary.member).is_some_and(|last| last.report.vacated >= primary.epoch);
-        // Set if an earlier coordinator fenced the source. A forced cutover does not wait for this position.
+        // In a standby cluster, an earlier coordinator may already have fenced the source server and recorded its final position.
+        // A forced cutover does not wait for the replicas to reach that position.
         let final_position = match &primary.phase {
             Phase::Vacated { position, .. } if primary.member.is_source() && !forced => position.clone(),
             _ => None,
         };
-        // The server of a primary that was declared lost may run without its agent until its lease expires, so it does not count
-        // as stepped down.
+        // A primary that was declared lost in a recovery from quorum loss does not count as stepped down. Its database server may
+        // keep running without its agent until its lease expires.
         let recorded = matches!(primary.phase, Phase::Vacated { .. }) && !self.state.is_declared_lost(primary.member);
         let planned = planned && final_position.is_none();
         let replacement = Replacement {
