@@ -1,8 +1,8 @@
-//! Finds the database's address rules that a router or proxy defeats.
+//! Finds the database's address-based access rules that clients can bypass by connecting through a router or proxy.
 //!
 //! The server sees the address of the forwarder (router or proxy) instead of the client's. A rule that matches the forwarder
-//! therefore applies to all of its clients, and any other rule to none. What cannot be evaluated, such as a host name, counts as
-//! bypassed.
+//! therefore applies to all of the forwarder's clients. Any other rule applies to none of them. A rule that cannot be evaluated
+//! here, such as one with a host name, counts as bypassed.
 
 use std::net::IpAddr;
 
@@ -58,7 +58,8 @@ pub struct Forwarder {
     pub clients: Vec<Network>,
 }
 
-/// The `allowed` networks on other hosts that can reach `listen`. Local clients could use the host's address anyway.
+/// The `allowed` networks from which clients on other hosts can reach `listen`. Loopback networks are left out, because a local
+/// client can connect from this host's address even without the forwarder.
 #[must_use]
 pub fn remote_clients(listen: IpAddr, allowed: Vec<Network>) -> Vec<Network> {
     allowed.into_iter().filter(|network| !listen.to_canonical().is_loopback() && !network.is_loopback()).collect()
@@ -96,12 +97,14 @@ impl Rule {
         Self { name, scope, networks, policy_id }
     }
 
-    /// Whether this rule admits the forwarder, and thereby clients that no rule with the same policy admits directly.
+    /// Whether this rule admits the forwarder although some of the forwarder's clients could not log in directly under the same
+    /// policy.
     fn admits_unintended_clients(&self, earlier: &[Self], later: &[Self], forwarder: &Forwarder) -> bool {
         if !self.may_admit(forwarder) {
             return false;
         }
-        // Stop at the first stricter rule: direct clients that it matches never reach later rules.
+        // Stop at the first rule with another policy that may match these clients. When they connect directly, the server applies
+        // that rule and never tries the later ones.
         let reached = later.iter().take_while(|other| {
             other.policy_id == self.policy_id || !other.overlaps_scope(self) || !other.may_match_clients(forwarder)
         });
@@ -143,7 +146,7 @@ impl Rule {
     }
 
     fn admits_any_address(&self) -> bool {
-        self.policy_id.is_some() && self.networks.iter().flatten().any(|network| network.is_whole_family())
+        self.policy_id.is_some() && self.networks.iter().flatten().any(|network| network.covers_all_ipv4_or_ipv6())
     }
 
     fn may_admit(&self, forwarder: &Forwarder) -> bool {

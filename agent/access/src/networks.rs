@@ -55,7 +55,7 @@ impl Network {
         self.0.addr().is_loopback()
     }
 
-    pub(crate) fn is_whole_family(self) -> bool {
+    pub(crate) fn covers_all_ipv4_or_ipv6(self) -> bool {
         self.0.prefix_len() == 0
     }
 }

@@ -81,7 +81,8 @@ pub(crate) fn parse_action(path: &str, body: Value, backend: &dyn Backend, query
     }))
 }
 
-/// Rejects a `dry_run` that `path` would ignore, so that the change is not executed for real.
+/// Rejects a request with a `dry_run` flag that `path` would ignore. Otherwise the agent would make a change that the client only
+/// wanted to preview.
 pub(crate) fn check_dry_run(path: &str, query: &Query, body: &[u8]) -> Result<(), ActError> {
     let in_query = flag(query, "dry_run");
     if !in_query && query.get("dry_run").is_some_and(|value| !matches!(value.as_str(), "false" | "0" | "no")) {

@@ -94,7 +94,7 @@ impl Audience {
         if self == Self::Authenticated { text.to_owned() } else { redact(text) }
     }
 
-    /// Withheld label values are numbered, so that their series stay distinct.
+    /// Replaces the label values that this audience may not read with `withheld-N`. The number keeps the series distinct.
     pub(crate) fn filter_metrics(self, mut families: Vec<MetricFamily>) -> Vec<MetricFamily> {
         if self == Self::Authenticated {
             return families;

@@ -38,7 +38,8 @@ pub(crate) fn add_caller(request: &mut Request, caller: &Identity, query: &Query
     }
 }
 
-/// The entry for a request that another component handled. Its ID is prefixed, so it cannot collide with the agent's own.
+/// Builds the audit entry for a request that another component, such as the controller, handled and then reported. The entry's ID
+/// gets a prefix, so that it cannot collide with the IDs that the agent generates.
 pub(crate) fn external_entry(request: &Request, reporter: &Request) -> Request {
     Request {
         id: format!("reported-{}", shorten(&request.id, PATH_MAX)),
@@ -51,7 +52,8 @@ pub(crate) fn external_entry(request: &Request, reporter: &Request) -> Request {
     }
 }
 
-/// The agent cannot verify a user that an admin names, so the entry also says who that admin is.
+/// Formats a user's address as `ADDRESS via ADMIN at ADMIN_ADDRESS`. It names the admin who acts for the user, because the agent
+/// cannot verify what that admin says about the user.
 fn address_via_admin(address: &str, admin: &Request) -> String {
     let name = admin.actor.as_deref().unwrap_or_default();
     format!("{} via {name} at {}", shorten(address, PATH_MAX), admin.address).trim_start().to_owned()

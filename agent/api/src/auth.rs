@@ -98,7 +98,8 @@ impl Authenticator {
         (StatusCode::SERVICE_UNAVAILABLE, "the agent cannot use its token_file or named_tokens_file: read its log".to_owned())
     }
 
-    /// Checks the shared token first, so that it still works if the named tokens file is damaged.
+    /// Returns the identity that the `presented` token belongs to. The shared admin token in `token_file` is checked first, so
+    /// that it still works if the named tokens file is damaged.
     async fn identify(&self, presented: &str) -> Result<Option<Identity>, String> {
         if let Some(file) = &self.token_file
             && file_has_token(file, presented).await?
@@ -120,13 +121,13 @@ impl Authenticator {
     }
 }
 
-/// All lines are compared, so that the time does not tell which one matches.
+/// Whether `file` contains the `presented` token. All lines are compared, so that timing does not reveal which one matches.
 async fn file_has_token(file: &Path, presented: &str) -> Result<bool, String> {
     Ok(read_tokens(file).await?.iter().fold(0, |found, token| found | token.as_bytes().ct_eq(presented.as_bytes()).unwrap_u8())
         != 0)
 }
 
-/// One token per line, so that the old and the new token are both valid during a rotation.
+/// Reads one token per line. A file may hold several, so that the old and the new token are both valid during a rotation.
 async fn read_tokens(file: &Path) -> Result<Vec<String>, String> {
     let text = tokio::fs::read_to_string(file)
         .await

@@ -90,7 +90,8 @@ pub enum Action {
         to: Option<MemberId>,
         /// Proceed even if a replica's server version is too old to replicate from the new primary.
         force: bool,
-        /// Cut over from the external primary or the other site. Its writes are never stopped without this flag.
+        /// Cut over from the external primary or the other site that this cluster replicates from. Without this flag, a
+        /// switchover never stops writes on that source.
         take_over: bool,
         dry_run: bool,
     },
@@ -124,7 +125,7 @@ pub enum Action {
     /// Reclone a replica.
     Reinit {
         member: MemberId,
-        /// Even if it looks healthy.
+        /// Reclone the replica even if it looks healthy.
         force: bool,
     },
     /// Compare the data with the primary's now.

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 
-/// Queried for each connection, so that renewed certificates take effect immediately.
+/// Provides the API port's TLS configuration. The API asks for it on each connection, so that renewed certificates take effect
+/// immediately.
 #[regent_compat::released_names]
 pub trait Certificates: Debug + Send + Sync {
-    /// Client certificates are optional, but are verified if presented.
+    /// The TLS configuration for a new connection. Client certificates are optional, but are verified if presented.
     fn config(&self) -> Arc<ServerConfig>;
 
     /// Whether this verified client certificate chain (leaf first) grants the admin role.

@@ -8,8 +8,9 @@ use crate::ActError;
 
 const STALL_TOLERANCE: &str = "stall_tolerance_ms";
 
-/// Applies `body` to the current settings (`merge`: PATCH, where null means the default) or to the defaults (PUT). A PUT without
-/// `acknowledge` keeps its value, because the client may predate that setting.
+/// Builds and validates the new settings. With `merge` (PATCH), `body` is applied to the current settings, and null resets a
+/// setting to its default. Otherwise (PUT), `body` is applied to the defaults. A PUT that omits `acknowledge` keeps the current
+/// value, because the client may predate that setting.
 pub(crate) fn apply(body: Value, current: &Settings, engine: EngineKind, merge: bool) -> Result<Settings, ActError> {
     let tolerance = new_stall_tolerance(&body, current);
     let mut defaults = json!(Settings::default());

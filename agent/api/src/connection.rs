@@ -70,7 +70,7 @@ impl Connection {
         let negotiated = tokio::select! {
             biased;
             () = slot.evicted() => None,
-            // Until its first request is read, a connection closes with the listener.
+            // Close the connection if the listener stops before the first byte arrives or during the TLS handshake.
             _ = stopped.wait_for(|stop| *stop) => None,
             negotiated = negotiate(stream, Peer::plain(client_ip), &options) => negotiated,
         };

@@ -1,4 +1,4 @@
-//! The part of the agent that only authenticated callers can read, and that records their requests.
+//! The interface through which the API reads diagnostic data for authenticated callers, and records requests in the journal.
 
 use async_trait::async_trait;
 use regent_journal::Request;

@@ -151,7 +151,7 @@ impl Handler {
                 false => self.run(Action::Pause(body["pause"] == true)).await,
             };
         }
-        // Without a cluster the engine does not matter, because a later check rejects the change.
+        // The engine is unknown until a cluster exists. Any default will do then, because a later check rejects the change.
         let engine = self.backend.cluster().engine.unwrap_or(EngineKind::Postgres);
         let settings = match config::apply(body, &self.backend.settings(), engine, merge) {
             Ok(settings) => settings,

@@ -45,7 +45,7 @@ pub(crate) enum CheckError {
 }
 
 impl Check {
-    /// Also accepts Patroni's aliases.
+    /// The health check that `path` requests, if any. Patroni's aliases are accepted too.
     pub(crate) fn from_path(path: &str) -> Option<Self> {
         Some(match path {
             "/" | "/primary" | "/read-write" | "/master" | "/leader" => Self::Primary,

@@ -47,8 +47,9 @@ pub(crate) fn member_json(member: &MemberView, cluster: &ClusterView, facts: &Se
     body
 }
 
-/// The JSON of `/cluster`: the view, `scope` and `pause`, and in each member Patroni's `state`, `api_url`, `host`, `port` and
-/// `timeline`. `role` and `lag` are Regent's: the role is `primary` where Patroni says `leader`, an unknown lag is null.
+/// The JSON of `/cluster`: `view` plus `serving` and Patroni's `scope` and `pause`. Each member also gets Patroni's `state`,
+/// `api_url`, `host`, `port` and `timeline`. Two fields differ from Patroni's: `role` is `primary` instead of `leader`, and an
+/// unknown `lag` is null.
 fn cluster_json(view: &ClusterView) -> Value {
     let mut body = json!(view);
     body["serving"] = json!(Serving::of(view));

@@ -19,7 +19,7 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// For the local agent, at its configured listen address.
+    /// Creates a client for the local agent, from its configured listen address.
     pub fn new(host: IpAddr, port: u16) -> Result<Self, Error> {
         let host = match host {
             IpAddr::V4(host) if host.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
@@ -29,7 +29,7 @@ impl Agent {
         Self::at(&SocketAddr::new(host, port).to_string())
     }
 
-    /// For another member's agent, at its advertised API address.
+    /// Creates a client for another member's agent, from its advertised API address.
     pub fn at(address: &str) -> Result<Self, Error> {
         Ok(Self { address: address.to_owned() })
     }
@@ -52,7 +52,7 @@ impl Agent {
         self.get("/backups").await
     }
 
-    /// The certificates of the members' servers.
+    /// The site status, which says how to verify the TLS certificate of each member's database server.
     pub async fn site(&self) -> Result<SiteView, Error> {
         self.get("/site").await
     }

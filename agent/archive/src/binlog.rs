@@ -63,7 +63,7 @@ pub(crate) struct TxnStart {
 pub(crate) enum StopReason {
     /// There are no more bytes, or only the beginning of an event.
     EndOfInput,
-    /// The caller rejected the next transaction.
+    /// The `accept` callback of [`Scanner::scan`] rejected the next transaction.
     Rejected,
 }
 

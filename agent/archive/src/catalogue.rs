@@ -242,8 +242,8 @@ impl Catalogue {
         self.lineage.last().is_some_and(|last| has_reached(&self.end_position(last), position))
     }
 
-    /// Whether the archive has passed the backup's time without reaching its position. A failover may have discarded its last
-    /// transactions.
+    /// Whether a failover may have discarded the backup's last transactions. The sign is that the archive has passed the backup's
+    /// time without reaching its position.
     pub(crate) fn may_have_diverged(&self, BaseBackup { manifest, .. }: &BaseBackup) -> bool {
         self.lineage.last().is_some_and(|last| last.complete > manifest.at) && !self.has_archived(&manifest.position)
     }
@@ -428,7 +428,8 @@ impl Catalogue {
         self.lineage[..=first].iter().rposition(|piece| piece.standalone || piece.starts_file(file)).unwrap_or(first)
     }
 
-    /// The first piece that a restore downloads. PostgreSQL needs none before `first`: its backup has the start of that segment.
+    /// The index of the first piece that a restore downloads to replay from piece `first`. PostgreSQL needs no earlier piece,
+    /// because its base backup contains the start of the WAL segment that `first` continues.
     fn first_downloaded_piece(&self, first: usize) -> usize {
         if self.is_wal() { first } else { self.restart_point(first) }
     }

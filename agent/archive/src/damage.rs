@@ -107,7 +107,7 @@ impl Damage {
         Some((epoch, first)..=(epoch, self.through.unwrap_or(first)))
     }
 
-    /// The last piece that a damaged index lists.
+    /// If the object is an index (a file with the headers of consecutive pieces): the last piece that it lists.
     pub(crate) fn last_indexed(&self) -> Option<PieceId> {
         self.piece_id_in(name::INDEX)
     }

@@ -14,7 +14,8 @@ use crate::layout::EpochId;
 
 const FORK_INFIX: &str = "-fork-";
 
-/// One promotion of a primary. Copies of a cluster reuse the same epoch numbers, so the time in the Raft log tells them apart.
+/// Identifies one promotion of a primary. Copies of a cluster reuse the same epoch numbers, so their promotions are told apart by
+/// the time recorded in the Raft log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Promotion {

@@ -41,7 +41,7 @@ pub use log::Log;
 pub use outcomes::{Failure, Scrub, Task};
 pub use outline::Outline;
 
-/// Each download takes up to 32 MiB of memory.
+/// Concurrent downloads of pieces. Each takes up to 32 MiB of memory.
 const PARALLEL_DOWNLOADS: usize = 6;
 /// Concurrent reads of small objects.
 const PARALLEL_READS: usize = 32;
@@ -96,7 +96,8 @@ impl BackupHistory {
         let base = |id: BaseId| async move {
             let manifest = self.find_record(&name::manifest(&id)).await?;
             let verified = self.verification(&id).await?;
-            // A missing manifest is damage if its verification or an incremental child remains, because Regent deletes those first.
+            // Regent deletes a backup's verification record and its incremental backups before its manifest. If one of them
+            // remains, a missing manifest therefore counts as damage.
             if manifest.is_none() && verified.is_some() {
                 self.note_missing(&name::manifest(&id));
             }

@@ -60,8 +60,8 @@ impl Handler {
         }
     }
 
-    /// Adds the sessions that each proxy would close to a dry run. Proxies are asked only if the checks pass, so retries do not
-    /// disturb sessions.
+    /// Runs a switchover dry run, and adds to its plan the sessions that each proxy would close. The proxies are asked only if
+    /// the dry run succeeds, so that retries of a failing dry run do not disturb sessions.
     pub(super) async fn dry_run_with_proxies(&self, action: Action) -> Result<Value, ActError> {
         let mut plan = self.backend.run_action(action).await?;
         let Some(proxies) = &self.proxies else { return Ok(plan) };

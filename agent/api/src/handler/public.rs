@@ -24,11 +24,12 @@ pub(super) const PATHS: [&str; 8] = ["/patroni", "/cluster", "/history", "/confi
 
 const NO_BACKUPS: &str =
     "this member takes no backups: its configuration has no `backup` section, or `regent archive` is not running on it";
-/// Callers count as anonymous after this, so that the status stays readable while the disk with the token files hangs.
+/// The time limit for authentication, after which the caller counts as anonymous. This keeps the status readable while the disk
+/// with the token files hangs.
 const TOKEN_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Handler {
-    /// Ignores credentials, because a health check must not wait for the token files.
+    /// Answers a health check. It ignores credentials, because a health check must not wait for the token files to be read.
     pub(super) fn health_check(&self, check: Check, query: &Query, with_body: bool) -> Reply {
         let (member, cluster) = (self.backend.member(), self.backend.glance());
         let status = match check.passes(&member, &cluster, self.backend.alive(), query) {
@@ -44,7 +45,8 @@ impl Handler {
         reply
     }
 
-    /// Treats a caller with wrong credentials as anonymous, so that a monitoring system with a stale token still gets the status.
+    /// Answers a read of one of [`PATHS`]. A caller with wrong credentials counts as anonymous, so that a monitoring system with
+    /// a stale token still gets the status.
     pub(super) async fn handle_public(&self, path: &str, headers: &HeaderMap, peer: Peer) -> Reply {
         let caller = timeout(TOKEN_TIMEOUT, self.auth.authenticate(peer, headers)).await;
         if matches!(caller, Ok(Ok(caller)) if caller.role >= Role::View) {

@@ -70,7 +70,8 @@ impl BackupMetrics {
         })
     }
 
-    /// Updates the metrics from the archiver's status. The gauges are absent unless it uploads the WAL or binlog.
+    /// Updates the metrics from the archiver's status. The gauges are exported only while this member's archiver uploads the WAL
+    /// or binlog.
     pub fn observe(&self, status: Option<&BackupStatus>) {
         // Count repository requests on replicas too, because they take the base backups.
         if let Some(sent) = status.map(|status| status.requests).filter(|sent| *sent != Requests::default()) {

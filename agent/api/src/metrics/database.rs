@@ -45,7 +45,7 @@ impl DatabaseMetrics {
         })
     }
 
-    /// `counts` is `None` if the server does not respond.
+    /// Updates the metrics from a sample of the server's counters. `counts` is `None` if the server does not respond.
     pub fn update(&self, counts: Option<&ServerCounters>) {
         let float = |value: Option<u64>| value.map(|value| value as f64);
         set(&self.connections, float(counts.and_then(|counts| counts.connections)));

@@ -169,7 +169,8 @@ impl MemberMetrics {
     }
 
     fn observe_serving(&self, member: &MemberView, cluster: &ClusterView) {
-        // Export this only on the primary or the Raft leader, or without a leader: other members do not get the primary's reports.
+        // Export these gauges only on the primary and the Raft leader, because other members do not get the primary's reports. A
+        // member that knows no Raft leader exports them too.
         let is_informed = cluster.primary == Some(member.id) || cluster.leader.is_none_or(|leader| leader == member.id);
         let serving = is_informed.then(|| Serving::of(cluster));
         set_optional(&self.serving, serving.as_ref().map(|serving| f64::from(serving.ok)));

@@ -45,7 +45,8 @@ impl ProcessMetrics {
     }
 }
 
-/// User and system time; the fields are counted after the program's name, which may contain anything.
+/// The sum of user and system CPU time in `/proc/self/stat`. Fields are counted from the end of the program's name, because that
+/// name may contain spaces and parentheses.
 fn cpu_seconds(stat: &str) -> Option<f64> {
     let fields: Vec<_> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     let ticks: f64 = fields.get(11)?.parse::<f64>().ok()? + fields.get(12)?.parse::<f64>().ok()?;

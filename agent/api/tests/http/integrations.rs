@@ -76,8 +76,8 @@ async fn read_letter(port: u16) -> Option<char> {
     Some(char::from(letter[0]))
 }
 
-/// Waits until only the database `expected` has replied for three check intervals, because HAProxy starts with all servers up.
-/// Returns the time until its first such reply.
+/// Waits until HAProxy has routed every connection to the database `expected` for three check intervals. One reply proves
+/// nothing, because HAProxy starts with all servers marked up. Returns the time until the first reply of that period.
 async fn wait_for_letter(port: u16, expected: char) -> Duration {
     let started = Instant::now();
     let mut since = None;

@@ -13,6 +13,8 @@ pub(super) fn uint_at(event: &[u8], at: usize, len: usize) -> Option<u64> {
     event.get(at..at + len).map(binlog::number)
 }
 
+/// Decodes a MySQL GTID event into the GTID and its commit time in microseconds.
+///
 /// Layout: flags (1 byte), source UUID (16), number (8), logical clock (17), immediate commit time (7). If that time's highest
 /// bit is set, the original commit time (7) follows. The original time takes precedence, because clients saw that commit.
 pub(super) fn untagged_gtid(event: &[u8]) -> Option<(Gtid, u64)> {
@@ -24,6 +26,8 @@ pub(super) fn untagged_gtid(event: &[u8]) -> Option<(Gtid, u64)> {
     (1..=MAX_GTID_NUMBER).contains(&number).then_some((Gtid::Mysql { source, number }, micros))
 }
 
+/// Decodes a MySQL tagged GTID event into the GTID and its commit time in microseconds.
+///
 /// Layout (MySQL's serialization library): version, size, last non-ignorable field ID, then the fields by ID.
 pub(super) fn tagged_gtid(event: &[u8]) -> Option<(Gtid, u64)> {
     let mut rest = event.get(HEADER..)?;
@@ -63,6 +67,8 @@ fn read_varint(rest: &mut &[u8]) -> Option<u64> {
     Some(uint_at(bytes, 0, extra + 1)? >> (extra + 1))
 }
 
+/// Decodes MySQL's `Previous_gtids` event, which lists the transactions of all earlier binlog files.
+///
 /// Layout: the source count, which also flags the tagged format, then each source with its intervals.
 pub(super) fn previous_gtids(event: &[u8]) -> Option<GtidSet> {
     let (mut set, mut at) = (GtidSet::default(), HEADER + 8);
@@ -95,6 +101,8 @@ pub(super) fn previous_gtids(event: &[u8]) -> Option<GtidSet> {
     Some(set)
 }
 
+/// Decodes a MariaDB GTID event into the GTID and its flags.
+///
 /// Layout: sequence number (8 bytes), domain (4), flags (1). The server ID is in the event header.
 pub(super) fn mariadb_gtid(event: &[u8]) -> Option<(Gtid, u8)> {
     let u32_at = |at| u32::try_from(uint_at(event, at, 4)?).ok();
@@ -102,6 +110,8 @@ pub(super) fn mariadb_gtid(event: &[u8]) -> Option<(Gtid, u8)> {
     Some((gtid, *event.get(HEADER + 12)?))
 }
 
+/// Adds the GTIDs of a MariaDB `Gtid_list` event to `position`.
+///
 /// Layout: count (4 bytes, the highest 4 bits are flags), then domain, server ID and sequence number of each GTID.
 pub(super) fn add_gtid_list(event: &[u8], position: &mut Position) -> Option<()> {
     let count = uint_at(event, HEADER, 4)? & 0x0fff_ffff;

@@ -37,7 +37,7 @@ pub(super) fn track(database: &str, sql: &[u8], events: &mut DisabledEvents) -> 
     Some(())
 }
 
-/// The name with which `words` begin, and the words after it.
+/// Splits a scheduled event's name off the start of `words`. Returns its database and name, and the remaining words.
 fn split_name<'a>(database: &str, words: &'a [&'a str]) -> Option<((String, String), &'a [&'a str])> {
     match words {
         [database, ".", name, rest @ ..] => Some(((unquoted(database), unquoted(name)), rest)),

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! A restore stops at the first occurrence and warns, because the operator could not otherwise notice the second. If the two are
-//! far apart, the restore is refused: a clock that briefly jumped a day ahead skipped over every time of that day, and the moment
-//! of the jump is never the intended target.
+//! far apart, the restore is refused. For example, if a clock briefly jumped a day ahead, a restore to any time of that day would
+//! stop at the moment of the jump, which is never the intended target.
 
 use std::fmt;
 

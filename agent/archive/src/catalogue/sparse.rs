@@ -1,8 +1,8 @@
 //! A catalog that omits most pieces (archived WAL or binlog chunks; see [`crate::summary`]), and the pieces that each query
 //! needs. Does no I/O.
 //!
-//! A query gives the same result as on the full catalog once none of its pieces is omitted. Loading pieces can reveal that others
-//! are needed, so the caller repeats until none is missing.
+//! A query gives the same result as on the full catalog once all pieces that it needs are loaded. Loading pieces can reveal that
+//! others are needed, so [`crate::Outline`] keeps loading until none is missing.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -41,8 +41,8 @@ impl Catalogue {
         self.with_gap_indexes()
     }
 
-    /// Binary search that probes the same indexes as `partition_point` over all pieces. Where a failover has reused positions,
-    /// other probes could give another result.
+    /// Finds the first piece for which `is_before` is false. This binary search probes the same indexes as `partition_point`
+    /// would on the full catalog. Other probes could give another result where a new primary reused positions after a failover.
     pub(super) fn search(&self, is_before: impl Fn(&Piece) -> bool) -> SearchResult {
         let Some(last) = self.full_indexes.last() else {
             return SearchResult { index: self.lineage.partition_point(is_before), uncertain_index: None };
@@ -84,8 +84,8 @@ impl Catalogue {
         self.epochs.values().filter_map(|start| start.follows).chain(damaged).chain(self.with_predecessors(indexes)).collect()
     }
 
-    /// The additional pieces that a recovery target needs. Empty for a PostgreSQL transaction ID: the caller finds its pieces
-    /// from the ID ranges in the summary.
+    /// The additional pieces that a recovery target needs. Empty for a PostgreSQL transaction ID, because [`crate::Outline`]
+    /// finds those pieces from the transaction ID ranges in the summary.
     pub(crate) fn needed_for_target(&self, target: &RecoveryTarget) -> Vec<PieceId> {
         match (target, self.target_txn(target)) {
             (RecoveryTarget::At(at), _) => {

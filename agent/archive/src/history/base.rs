@@ -111,7 +111,7 @@ impl BackupHistory {
         self.repo.with_long_retry().put(&name::part(base, number), encoded).await.map(|()| part)
     }
 
-    /// Empty for a backup of an earlier release.
+    /// Reads the checksums of a backup's parts. The result is empty for a backup from a release that stored no checksums.
     pub(super) async fn checksums(&self, base: &BaseId) -> Result<Checksums, Error> {
         Ok(self.find_record(&name::checksums(base)).await?.unwrap_or_default())
     }

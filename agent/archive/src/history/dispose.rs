@@ -28,7 +28,7 @@ pub struct Disposable {
     pub leaves_bases: bool,
     /// The time of the oldest remaining WAL or binlog.
     pub log_since: Option<Timestamp>,
-    /// Manifests and indexes.
+    /// Metadata such as backup manifests and indexes (files with the headers of consecutive WAL or binlog chunks).
     metadata_objects: Vec<String>,
     data_objects: Vec<String>,
     /// Archived WAL or binlog chunks, by number instead of by name, because there can be millions.
@@ -77,7 +77,8 @@ impl BackupHistory {
         Ok(found)
     }
 
-    /// Deletes manifests and indexes first, so a crash leaves no incomplete backup listed. The next run finds the rest.
+    /// Deletes the objects in `found`. Manifests and indexes go first, so that a crash leaves no incomplete backup listed. After
+    /// a crash, the next run finds the remaining objects.
     pub async fn dispose(&self, found: &Disposable) -> Result<(), Error> {
         for name in &found.metadata_objects {
             self.repo.delete(name).await?;
@@ -98,8 +99,8 @@ impl BackupHistory {
         Ok(())
     }
 
-    /// Adds the objects of the `due` backups, and returns the backups that have any: a file system still lists a deleted backup's
-    /// empty directory.
+    /// Adds the objects of the `due` backups to `found`. Returns only the backups that still have objects, because a repository
+    /// on a file system keeps listing the empty directory of a deleted backup.
     async fn add_bases(&self, found: &mut Disposable, prefix: &str, due: Vec<BaseId>) -> Result<Vec<BaseId>, Error> {
         let mut existing = BTreeSet::new();
         // Reverse order deletes each verification before its manifest, and each backup before its parent.

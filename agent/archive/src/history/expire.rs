@@ -33,7 +33,7 @@ impl BackupHistory {
         Ok(())
     }
 
-    /// Finds the pieces by listing the directory, so it also deletes those that are in no index.
+    /// Deletes an epoch's pieces numbered below `before`. It lists the directory, so it also finds pieces that are in no index.
     async fn delete_pieces_before(&self, epoch: EpochId, before: u64) -> Result<(), Error> {
         let rest = self.repo.numbered_before(&format!("{}/{epoch}", name::LOG), before).await?;
         self.delete_pieces(epoch, &Vec::from_iter(rest.into_iter().map(|(number, _)| number))).await

@@ -68,7 +68,8 @@ impl Outline {
         periods.expired(&self.catalogue, names, is_current)
     }
 
-    /// The time against which backups age. It excludes long archiving pauses, whether from downtime or a forward clock jump.
+    /// The time that retention uses instead of `now` to compute the age of backups. Long pauses in archiving do not count towards
+    /// that age, whether downtime or a forward clock jump caused them.
     #[must_use]
     pub fn retention_clock(&self, policy: &RetentionPolicy, now: Timestamp) -> Timestamp {
         policy.retention_time(&self.catalogue.pauses(now), now)
@@ -76,7 +77,7 @@ impl Outline {
 }
 
 impl Incarnation {
-    /// Reads the manifests. The caller has already listed `names`.
+    /// Reads the manifests of the base backups in `history`. `names` lists all its base backups, finished or not.
     pub async fn read(history: BackupHistory, names: Vec<BaseId>) -> Result<Self, Error> {
         let bases = history.bases().await?;
         Ok(Self { place: history, names, bases })

@@ -22,7 +22,7 @@ impl KnownDamage {
 }
 
 impl BackupHistory {
-    /// Makes later plans avoid the object.
+    /// Remembers a damaged object, so that later restore plans avoid it.
     pub(crate) fn note_damage(&self, damage: Damage) {
         self.damage.lock().insert(damage.object.clone(), damage);
     }
@@ -56,7 +56,8 @@ impl BackupHistory {
         self.tolerate_unreadable(self.repo.get_json(name).await)
     }
 
-    /// Fails if objects were denied because the credentials can read nothing. That is not damage: a new backup would not help.
+    /// Fails if the repository denied access to an object and also denies access to the history record. The credentials are then
+    /// at fault. This is not reported as damage, because a new backup would not help.
     pub(crate) async fn check_access(&self) -> Result<(), Error> {
         let is_denied = |why: &str| Reason::RepositoryRefused.is_in(why);
         if self.known_damage().iter().any(|damage| damage.object != name::HISTORY && is_denied(&damage.reason))

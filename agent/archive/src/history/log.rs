@@ -22,7 +22,8 @@ pub struct Log {
     pub files: Vec<PathBuf>,
     /// The position after all files are replayed on the plan's base backup.
     pub reaches: Position,
-    /// MariaDB: no commit times were recorded around the target time, so the cut relies on the binlog's less precise timestamps.
+    /// MariaDB: no commit times were recorded around the target time, so the binlog was truncated by its own, less precise event
+    /// timestamps.
     pub is_coarse: bool,
 }
 
@@ -61,7 +62,8 @@ impl BackupHistory {
         .await
     }
 
-    /// `prefix` is the part of the first file before the first piece, if the caller has it.
+    /// Downloads `pieces` and assembles them into log files in `dest`. If the first piece starts in mid-file, `prefix` may hold
+    /// the earlier bytes of that file, taken from the restored base backup.
     async fn fetch_pieces(
         &self,
         plan: &Plan,

@@ -93,7 +93,7 @@ impl BackupHistory {
         Ok(self.latest_outcome(SCRUB_DIR).await?.unwrap_or_default())
     }
 
-    /// Replaces the recorded damage.
+    /// Stores `scrub` in place of the previous result, including its list of damaged objects.
     pub async fn record_scrub(&self, scrub: &Scrub) -> Result<(), Error> {
         self.replace_outcome(SCRUB_DIR, Some(scrub)).await
     }

@@ -16,7 +16,8 @@ use crate::layout::{BaseId, EpochId, EpochStart, HistoryRecord, Piece, name};
 use crate::selection::HistoryPlan;
 use crate::summary::{self, Block, Source};
 
-/// The number of trailing blocks that still grow: one of the newest indexes, and one of the unindexed pieces after them.
+/// The number of blocks at the end of the archive that still grow. One block covers the newest indexes (files with the headers of
+/// consecutive pieces). The other covers the pieces that are not indexed yet.
 const GROWING_BLOCKS: usize = 2;
 
 /// A sparse catalog: gives the same results as a [`Catalogue`], without holding every piece header.
@@ -35,7 +36,7 @@ pub struct Outline {
     is_summary_outdated: bool,
     /// The base backups that plans must not start from, each with the reason.
     skipped_bases: BTreeMap<BaseId, String>,
-    /// Must not leave the crate, because its plans lack the pieces that are not loaded.
+    /// The catalog of the pieces in memory. It must not leave the crate, because its restore plans lack all other pieces.
     pub(super) catalogue: Catalogue,
 }
 
@@ -62,7 +63,7 @@ impl BackupHistory {
 }
 
 impl Outline {
-    /// Like [`HistoryPlan::of`].
+    /// Plans a restore to `target` like [`HistoryPlan::of`], and loads the piece headers that the plan needs.
     pub async fn plan_restore(&mut self, record: HistoryRecord, target: &RecoveryTarget) -> Result<HistoryPlan, Error> {
         let result = self.plan_once(record.clone(), target).await;
         if self.reread_if_stale(&result).await? { self.plan_once(record, target).await } else { result }
@@ -116,7 +117,7 @@ impl Outline {
     }
 
     async fn read(history: &BackupHistory, bases: impl Future<Output = Result<Vec<BaseBackup>, Error>>) -> Result<Self, Error> {
-        let (bases, mut outline) = tokio::try_join!(bases, Self::read_log(history, history.summary()))?;
+        let (bases, mut outline) = tokio::try_join!(bases, Self::read_without_bases(history, history.summary()))?;
         let result = outline.attach_bases(bases).await;
         if !outline.reread_if_stale(&result).await? {
             result?;
@@ -124,9 +125,9 @@ impl Outline {
         Ok(outline)
     }
 
-    /// Reads every index instead of the summary.
+    /// Builds the outline by reading every index, and ignores the stored summary.
     pub(super) async fn from_indexes(history: &BackupHistory) -> Result<Self, Error> {
-        let mut outline = Box::pin(Self::read_log(history, ready(Ok(Vec::new())))).await?;
+        let mut outline = Box::pin(Self::read_without_bases(history, ready(Ok(Vec::new())))).await?;
         outline.attach_bases(history.bases().await?).await.map(|()| outline)
     }
 
@@ -136,7 +137,7 @@ impl Outline {
             return Ok(false);
         }
         let (bases, skipped_bases) = (self.bases().to_vec(), std::mem::take(&mut self.skipped_bases));
-        *self = Self { skipped_bases, ..Box::pin(Self::read_log(&self.history, ready(Ok(Vec::new())))).await? };
+        *self = Self { skipped_bases, ..Box::pin(Self::read_without_bases(&self.history, ready(Ok(Vec::new())))).await? };
         self.attach_bases(bases).await.map(|()| true)
     }
 
@@ -144,7 +145,7 @@ impl Outline {
         self.history.check_access().await?;
         self.rebuild(bases);
         self.load_batch(&Vec::from_iter(self.history.fork_point)).await?;
-        self.pin_bases().await?;
+        self.keep_base_pieces_in_summary().await?;
         if let Some((epoch, _)) = self.history.fork_point {
             let end = self.catalogue.lineage().last().map(|last| last.complete);
             let is_later = |base: &&BaseBackup| match base.manifest.promotion {
@@ -159,7 +160,10 @@ impl Outline {
     }
 
     /// Reuses the valid blocks of the stored summary, and summarizes the rest block by block.
-    async fn read_log(history: &BackupHistory, summary: impl Future<Output = Result<Vec<Block>, Error>>) -> Result<Self, Error> {
+    async fn read_without_bases(
+        history: &BackupHistory,
+        summary: impl Future<Output = Result<Vec<Block>, Error>>,
+    ) -> Result<Self, Error> {
         let (listed, stored) = tokio::try_join!(history.header_sources(), summary)?;
         let (stored_blocks, epochs) = (stored.len(), listed.iter().map(|(epoch, _)| *epoch).collect::<Vec<_>>());
         let mut blocks = summary::blocks(&listed, stored);
@@ -195,7 +199,7 @@ impl Outline {
     }
 
     /// Adds the few pieces that each base backup needs to the summary, so that their blocks need not stay loaded.
-    async fn pin_bases(&mut self) -> Result<(), Error> {
+    async fn keep_base_pieces_in_summary(&mut self) -> Result<(), Error> {
         loop {
             let indexes = self.load_batch(&self.catalogue.needed_for_bases()).await?;
             if indexes.is_empty() {
