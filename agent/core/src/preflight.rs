@@ -34,13 +34,14 @@ pub enum Check {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Readiness {
-    /// It passed, and the server has this position.
+    /// The check passed. Holds the server's position.
     Ready(Position),
     /// Why the switchover must wait.
     Blocked(String),
 }
 
-/// The replicas that a switchover to `to`, or to any candidate, may wait for. Empty when there is no such candidate.
+/// The replicas that a switchover may have to wait for: its [`promotion_targets`] and, in `Sync` mode, the synchronous replicas.
+/// Empty if there is no promotion target.
 #[must_use]
 pub fn replicas(state: &ClusterState, to: Option<MemberId>) -> BTreeSet<MemberId> {
     let mut replicas: BTreeSet<MemberId> = promotion_targets(state, to).collect();
@@ -76,7 +77,7 @@ pub fn describe(state: &ClusterState, member: MemberId, reason: &str) -> String 
     format!("{}: {reason}", name.unwrap_or_else(|| member.to_string()))
 }
 
-/// The members that a switchover to `to`, or to any candidate, may promote.
+/// The members that a switchover may promote: `to` if it is a candidate, or all candidates if `to` is `None`.
 pub fn promotion_targets(state: &ClusterState, to: Option<MemberId>) -> impl Iterator<Item = MemberId> {
     state.databases().map(|(id, _)| id).filter(move |id| state.is_candidate(*id) && to.is_none_or(|to| to == *id))
 }

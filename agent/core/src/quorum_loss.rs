@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use crate::compat::names::quorum_loss::*;
 use crate::{ClusterState, MemberId};
 
-/// The peer addresses of the members declared lost. The operator must have `named` all others, and `me` must have data.
+/// The peer addresses of the members declared lost. Fails if `me` is a witness, or if `named`, the operator's list of lost
+/// members, is not exactly the members other than `me`.
 pub fn lost_members(
     state: &ClusterState,
     me: MemberId,
@@ -25,8 +26,8 @@ pub fn lost_members(
     Ok(addresses)
 }
 
-/// Refuses while a member declared lost accepts connections, because it may be a writable primary. The agent checks this on the
-/// request, and again before it rewrites its Raft log.
+/// Refuses the recovery while a member declared lost accepts connections, because it may be a writable primary. The agent checks
+/// this when it receives the request, and again before it rewrites its Raft log.
 pub fn check_unreachable(reachable: impl IntoIterator<Item = MemberId>) -> Result<(), String> {
     reachable.into_iter().next().map_or(Ok(()), |member| {
         Err(format!("{member} is still reachable: stop its agent and its server permanently first, or restore the quorum"))

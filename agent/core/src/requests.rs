@@ -22,7 +22,7 @@ pub struct ChangePrimary {
     /// Refuse unless this member is the primary.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leader: Option<String>,
-    /// Patroni's field, which is always refused.
+    /// Patroni's field for a scheduled switchover. The agent refuses a request that sets it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scheduled_at: Option<String>,
     /// Failover only: accept a member that may lack acknowledged writes.

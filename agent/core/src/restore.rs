@@ -4,8 +4,8 @@
 //!   become primary ──► save a ticket ──► propose the swap ──► the member swaps its directories ──► it serves the new data
 //! ```
 //!
-//! Each step follows from the replicated state and the ticket, a saved ID of the swap. So a restarted agent continues and never
-//! swaps twice.
+//! The "swap" replaces the member's data directory with the prepared one. The "ticket" is a saved ID of that swap. Each step
+//! follows from the replicated state and the ticket, so a restarted agent continues where it stopped and never swaps twice.
 
 use crate::backup::{RestoreAction, UpgradeStep};
 pub use crate::compat::names::restore::*;
@@ -41,7 +41,7 @@ pub struct Ticket {
 /// The agent's next action.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Next {
-    /// Ask again later.
+    /// Nothing to do yet. The agent asks for the next action again later.
     Wait,
     /// Propose this command to Raft, then ask for the next action.
     Propose(Box<Command>),
@@ -97,7 +97,8 @@ impl Swap {
         Next::Propose(Box::new(Command::RequestSwitchover { epoch: state.epoch, to, allow_data_loss: false, reason }))
     }
 
-    /// `None` if a rollback is requested and the member retains no pre-restore data.
+    /// Creates the ticket that identifies this swap. `None` if a rollback is requested and the member retains no pre-restore
+    /// data.
     #[must_use]
     pub fn ticket(&self, state: &ClusterState) -> Option<Ticket> {
         let retained = state.before.filter(|before| before.member == self.member);
@@ -133,7 +134,8 @@ impl Swap {
         state.is_primary_in(self.member, state.epoch) && state.phase_of(state.epoch) == Some(&Phase::Serving)
     }
 
-    /// The server may fail to start on restored data, so a rollback does not require a serving primary.
+    /// Whether the swap may be proposed: the member must be the serving primary. For a rollback it only has to be the primary,
+    /// because its server may fail to start on the restored data.
     fn may_begin(&self, state: &ClusterState) -> bool {
         self.is_serving_primary(state) || (self.undo && is_primary(state, self.member))
     }

@@ -10,10 +10,10 @@ pub const CDC_RESTART: Policy = Policy { first_pause: Duration::from_secs(60), m
 pub(crate) const SWAP_DEMOTION: Policy = Policy { first_pause: Duration::from_secs(5), max_attempts: 5 };
 /// The demotion of a primary that is shutting down, and so has little time.
 pub(crate) const SHUTDOWN_DEMOTION: Policy = Policy { first_pause: Duration::from_millis(200), max_attempts: 8 };
-/// The repair of the same errant transactions.
+/// The repair of errant transactions. The attempt count restarts when the suspected transactions change.
 pub const ERRANT_REPAIR: Policy = Policy { first_pause: Duration::from_millis(500), max_attempts: 16 };
 
-/// The pause doubles after each attempt.
+/// How often an action is attempted, and the pause between attempts. The pause doubles after each attempt.
 #[derive(Clone, Copy, Debug)]
 pub struct Policy {
     first_pause: Duration,

@@ -26,7 +26,7 @@ pub enum BadServerSetting {
     Runs(String),
 }
 
-/// Managed on both MySQL and MariaDB. The names have no option prefixes.
+/// The parameters that Regent manages on both MySQL and MariaDB. They are listed without modifiers such as `skip_` or `loose_`.
 const MYSQL_FAMILY_MANAGED: &str = "bind_address binlog_format chroot datadir defaults_extra_file defaults_file grant_tables init_file \
     innodb_flush_log_at_trx_commit log_bin log_bin_index log_replica_updates log_slave_updates networking pid_file port read_only \
     relay_log relay_log_index relay_log_purge relay_log_recovery secure_file_priv server_id slave_net_timeout slave_start socket \
@@ -66,12 +66,13 @@ const FORMERLY_ALLOWED: &str = "binlog_directory binlog_storage_engine chroot da
 
 const MARIADB_IGNORED: [&str; 2] = ["innodb_doublewrite", "innodb_read_only"];
 
-/// Galera's settings are ignored too, because images and old configurations contain them.
+/// The prefix of Galera's settings. They are ignored rather than rejected, because images and old configurations contain them.
 const GALERA_PREFIX: &str = "wsrep_";
 
 const POSTGRES_IGNORED: [&str; 1] = ["log_error_verbosity"];
 
-/// Whole groups that are managed, because replication filters would leave replicas incomplete and durability depends on semi-sync.
+/// Regent manages every parameter that starts with one of these prefixes. Replication filters would leave replicas incomplete,
+/// and durability depends on the semi-sync parameters.
 const MANAGED_PREFIXES: [&str; 6] =
     ["rpl_semi_sync", "replicate_", "binlog_do_", "binlog_ignore_", "group_replication", GALERA_PREFIX];
 
@@ -112,13 +113,13 @@ pub fn check(engine: EngineKind, option: &str) -> Result<(), BadServerSetting> {
 
 /// Like [`check`], but accepts the value that Regent itself sets. Users may have configured it before Regent managed the parameter.
 pub fn check_value(engine: EngineKind, option: &str, value: &str) -> Result<(), BadServerSetting> {
-    if is_tolerated(engine, option, value) { Ok(()) } else { check_strictly(engine, option, value) }
+    if is_tolerated(engine, option, value) { Ok(()) } else { check_value_strictly(engine, option, value) }
 }
 
 /// Whether a managed setting is accepted only because the first release accepted it. It has no effect.
 #[must_use]
 pub fn is_tolerated(engine: EngineKind, option: &str, value: &str) -> bool {
-    if !matches!(check_strictly(engine, option, value), Err(BadServerSetting::Owned(_))) {
+    if !matches!(check_value_strictly(engine, option, value), Err(BadServerSetting::Owned(_))) {
         return false;
     }
     let name = canonical_name(option);
@@ -134,21 +135,22 @@ pub fn is_tolerated(engine: EngineKind, option: &str, value: &str) -> bool {
     managed_mysql_family(engine).iter().filter(matches).all(|managed| was_allowed(managed))
 }
 
-fn check_strictly(engine: EngineKind, option: &str, value: &str) -> Result<(), BadServerSetting> {
+fn check_value_strictly(engine: EngineKind, option: &str, value: &str) -> Result<(), BadServerSetting> {
     let name = canonical_name(option);
     match (engine, name.as_str(), value.trim().to_ascii_lowercase().as_str()) {
         (EngineKind::Postgres, "password_encryption", "scram-sha-256" | "'scram-sha-256'")
         | (EngineKind::Mariadb, "require_secure_transport", "off" | "0" | "false")
         | (EngineKind::Mysql, "ssl", "on" | "1" | "true") => Ok(()),
-        // The agent connects without compression, so accept any list that allows that.
+        // The agent connects without compression, so accept any list that includes `uncompressed`.
         (EngineKind::Mysql, "protocol_compression_algorithms", algorithms) if algorithms.contains("uncompressed") => Ok(()),
         _ if is_ignored(engine, option) => Ok(()),
         _ => check(engine, option),
     }
 }
 
-/// Checks that initialisation SQL, which also runs for replicas, only sets session variables. Older clusters may violate this, so
-/// callers fail only where a user sees the error. Elsewhere they warn and omit the setting.
+/// Checks that initialisation SQL, which also runs for replicas, only sets session variables. Older clusters may violate this
+/// rule, so a violation is fatal only where a user sees the error, as in a configuration check. The agent and the controller only
+/// warn, and the setting is not applied.
 pub fn check_init_sql(engine: EngineKind, option: &str, value: &str) -> Result<(), BadServerSetting> {
     let is_unsafe = engine != EngineKind::Postgres && init_sql::is_unsafe(&canonical_name(option), value);
     if is_unsafe { Err(BadServerSetting::Runs(option.to_owned())) } else { Ok(()) }

@@ -286,7 +286,7 @@ impl Settings {
         Ok(())
     }
 
-    /// Whether a healthy primary keeps its lease through the worst election, two time-outs of `election` ms.
+    /// Whether a healthy primary keeps its lease during a worst-case Raft election, which takes two timeouts of `election` ms.
     fn survives_election(&self, election: u64) -> bool {
         let budgets = [election, election, self.renew_interval_ms(), self.rpc_timeout_ms, self.stop_budget_ms];
         budgets.into_iter().fold(0, u64::saturating_add) < self.lease_ms
@@ -304,7 +304,7 @@ impl Settings {
 }
 
 impl Acknowledge {
-    /// For serde, which omits the value that older agents assume.
+    /// Lets serde omit `acknowledge: disk`. Older agents do not know the field, and assume this value.
     #[allow(clippy::trivially_copy_pass_by_ref)]
     fn is_disk(&self) -> bool {
         *self == Self::Disk

@@ -12,8 +12,8 @@ use crate::{ClusterState, MemberId};
 
 /// How long a member whose exit would break the quorum waits for the primary to get its own shutdown signal.
 const LAST_VOTER_WAIT: Duration = Duration::from_secs(5);
-/// How long the last replica waits for the primary's shutdown signal. It is shorter because the cluster can continue without the
-/// replica, so this is probably an ordinary restart.
+/// How long the last replica waits for the primary's shutdown signal. It is shorter than [`LAST_VOTER_WAIT`] because the cluster
+/// can continue without the replica, so this is probably an ordinary restart.
 const LAST_REPLICA_WAIT: Duration = Duration::from_secs(2);
 
 /// Why `regentctl stop` is refused. `members` is the Raft leader's view.

@@ -1,4 +1,5 @@
-//! Decisions on the cutover between a cluster and its standby cluster.
+//! Decisions on the cutover between a cluster and its standby cluster. Each of the two clusters is a "site". In a "hand-over",
+//! the writable site stops its writes so that the other site can be promoted.
 //!
 //! A planned cutover is ordered by epochs alone. Wall clocks matter only after a forced promotion: see [`OtherSite`].
 
@@ -29,8 +30,8 @@ pub fn hand_over_epoch(view: &ClusterView, successor: &str) -> Option<Epoch> {
     (is_match && view.primary.is_some_and(MemberId::is_source)).then_some(view.epoch)
 }
 
-/// The other site's final position, once it has ended `epoch` for `successor`. A hand-over from an earlier epoch is ignored,
-/// because a request to undo it may still be in flight.
+/// The other site's final position, once it has handed over to the cluster `successor` in an epoch after `epoch`. An older
+/// hand-over is ignored, because a request to undo it may still be in flight.
 #[must_use]
 pub fn final_position<'a>(view: &'a ClusterView, successor: &str, epoch: Epoch) -> Option<&'a HandedOver> {
     view.handed_over.as_ref().filter(|to| to.heir == successor && view.epoch > epoch)
@@ -43,8 +44,8 @@ pub fn unconfirmed_hand_over(state: &ClusterState) -> Option<&HandedOver> {
     state.primary.as_ref()?.handed_over.as_ref()
 }
 
-/// The command for a request to stop all writes for `successor`. A repeated request starts a new epoch, which voids every pending
-/// [`undo_hand_over`]. `None`: this site has no writes to hand over.
+/// The Raft command that stops this site's writes so that the cluster `successor` can be promoted. A repeated request starts a
+/// new epoch, which voids every pending [`undo_hand_over`]. `None`: this site has no writes to hand over.
 #[must_use]
 pub fn hand_over(state: &ClusterState, successor: String, at_ms: u64) -> Option<Command> {
     let epoch = state.epoch;

@@ -60,7 +60,8 @@ pub struct ClusterState {
     pub ever_primary: BTreeSet<MemberId>,
     /// Identity of the database (PostgreSQL's system identifier), once known; a member with another one is refused.
     pub system_id: String,
-    /// The system identifiers from other major versions, keyed by the last data version (`life`) that used each.
+    /// The PostgreSQL system identifiers that the data had under other major versions, keyed by the last data version (`life`)
+    /// that used each.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub systems: BTreeMap<u64, String>,
     pub sync: SyncSet,
@@ -140,7 +141,7 @@ pub struct Tags {
     pub nofailover: bool,
     /// Never in the sync set.
     pub nosync: bool,
-    /// Higher is preferred among equals.
+    /// Among otherwise equal failover candidates, the one with the highest priority is promoted.
     pub priority: i32,
 }
 
@@ -150,7 +151,7 @@ pub struct Primary {
     pub member: MemberId,
     pub epoch: Epoch,
     pub phase: Phase,
-    /// The origin in its GTIDs: server UUID (MySQL), server id (MariaDB), empty (PostgreSQL).
+    /// The ID that marks this primary's transactions in GTIDs: server UUID (MySQL), server id (MariaDB), empty (PostgreSQL).
     pub origin: String,
     /// No other member answered during the promotion, so the primary may degrade to asynchronous replication at once.
     pub alone: bool,
@@ -248,9 +249,10 @@ pub struct HistoryEntry {
     pub at_ms: u64,
     pub outcome: Outcome,
     /// The duration of each phase: detect, fence, freeze, choose, promote, publish. Each counts from the end of the previous one.
+    /// In `freeze`, the replicas stop replicating. In `publish`, the new primary is published to clients.
     pub phases_ms: BTreeMap<String, f64>,
     /// Data loss in bytes (PostgreSQL) or transactions, 0 in `sync` mode. Estimated from the former primary's last reports and
-    /// write rate. Once that member returns, it is at least the actual loss ([`Command::CorrectLoss`]).
+    /// write rate. If that member returns and the actual loss is higher, the value is raised ([`Command::CorrectLoss`]).
     pub lost: u64,
     /// Describes the cause, and why any candidates were rejected. Empty if an older agent wrote the entry.
     #[serde(default)]
@@ -296,7 +298,8 @@ pub enum Outcome {
     GivenUp,
 }
 
-/// Omitting zeros keeps the format of older agents until the first in-place restore.
+/// Lets serde omit the restore counters while they are zero. The state thus keeps the format of older agents until the first
+/// in-place restore.
 #[allow(clippy::trivially_copy_pass_by_ref)]
 fn is_zero(value: &u64) -> bool {
     *value == 0
@@ -392,7 +395,8 @@ impl ClusterState {
         self.history.iter().rev().take_while(|entry| Reason::ServerUnhealthy.is_in(&entry.why)).map(|_| 1).sum()
     }
 
-    /// The health timeout for a server that makes no progress at all. It omits the overload back-off of [`Self::health_timeout`].
+    /// The health timeout for a server that makes no progress at all. Unlike [`Self::health_timeout`], it does not grow after
+    /// repeated failures.
     pub(crate) fn stall_timeout(&self) -> Duration {
         Duration::from_millis(self.settings.health_budget_ms) * if self.can_fail_over() { 1 } else { 4 }
     }
@@ -410,8 +414,9 @@ impl ClusterState {
         self.sync.mode != SyncMode::Degraded && self.databases().count() > 1
     }
 
-    /// The count of consecutive early failures ([`HistoryEntry::in_vain`]) if the primary fails `age` after its promotion. Only
-    /// failed health checks increase it. Other early failures do not reset it, because an overloaded machine has those too.
+    /// The count of consecutive early failures ([`HistoryEntry::in_vain`]) if the primary fails `age` after its promotion. A
+    /// failure is early if the primary still counts as newly promoted. Only failed health checks increase the count. Other early
+    /// failures do not reset the count, because an overloaded machine has those too.
     #[must_use]
     pub fn early_failures(&self, age: Duration, unhealthy: bool) -> u32 {
         let budget = Duration::from_millis(self.settings.health_budget_ms);

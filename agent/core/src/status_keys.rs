@@ -4,7 +4,8 @@
 /// A legacy key and its clearer alias.
 type KeyAlias = (&'static str, &'static str);
 
-/// The keys or API paths that hold an object, and the aliases of its fields.
+/// Each entry lists where a JSON object appears, and then the aliases of that object's fields. A location is the object's key in
+/// its parent, or the API path for a top-level object.
 const KEY_ALIASES: &[(&[&str], &[KeyAlias])] = &[
     (&["/cluster", "members", "regent", "line"], &[("life", "incarnation")]),
     (&["/cluster"], &[("kept_by", "pre_restore_member")]),
@@ -37,7 +38,8 @@ const KEY_ALIASES: &[(&[&str], &[KeyAlias])] = &[
 
 /// Repeats each listed field of `json` under its standard key. `root` is the API path or key that holds the document.
 ///
-/// It edits the text, because a tree of values would reorder the keys and take ten times the memory.
+/// The function edits the JSON text directly, because parsing it into a tree of values would reorder the keys and take ten times
+/// the memory.
 #[must_use]
 pub fn with_standard_keys(root: &str, json: &str) -> String {
     let mut output = String::with_capacity(json.len());

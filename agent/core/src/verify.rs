@@ -99,7 +99,7 @@ pub struct ChunkRead {
     pub end: Option<Key>,
     /// A position that contains every write visible to this read, in the engine's text form.
     pub position: String,
-    /// How long the server took, µs; 0: the caller measures it.
+    /// How long the server took, in µs. If the engine reports 0, the responding agent fills in the time that it measured.
     #[serde(default)]
     pub took_us: u64,
     /// The part of `took_us` spent reading rows. Only this part grows with the chunk size.

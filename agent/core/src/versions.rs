@@ -205,7 +205,7 @@ impl Version {
     /// `…/mysqld (mysqld 8.0.28) starting as process 1`.
     #[must_use]
     pub fn of(text: &str) -> Option<Self> {
-        // Old MariaDB servers add this prefix for old clients.
+        // Old MariaDB servers put `5.5.5-` before their real version, for compatibility with old clients.
         let text = text.strip_prefix("5.5.5-").unwrap_or(text);
         // Skip numbers in paths and dates.
         let begin = LOG_PREFIXES

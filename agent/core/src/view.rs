@@ -81,8 +81,9 @@ impl ClusterView {
         self.history.iter().rev().position(|entry| entry.is_same_event(last)).is_some_and(|later| later > 0)
     }
 
-    /// Describes a replica that is too old to follow `to`, or the best candidate, after a switchover, and the remedy. The current
-    /// primary is ignored, because it is upgraded next.
+    /// Describes a replica whose server version is too old to replicate from `to` after a switchover, and gives the remedy.
+    /// Without `to`, there is a conflict only if every candidate has one. The current primary is ignored, because it is upgraded
+    /// next.
     #[must_use]
     pub fn version_conflict(&self, to: Option<MemberId>) -> Option<String> {
         let engine = self.engine?;
@@ -234,7 +235,7 @@ pub struct MemberView {
     /// Whether its agent supports commit throttling ([`crate::Settings::max_backlog_ms`]).
     #[serde(default)]
     pub brakes: bool,
-    /// See [`crate::message::Report::knows_stall_tolerance`].
+    /// Whether its agent supports `stall_tolerance_ms`, see [`crate::message::Report::knows_stall_tolerance`].
     #[serde(default)]
     pub knows_stall_tolerance: bool,
     /// The delay added to commits so that replicas keep up. Only its own agent reports it, and only with `max_backlog_ms`.

@@ -14,7 +14,7 @@ const SAFE_FUNCTIONS: &str = "and case cast char_length coalesce concat concat_w
 
 /// Whether the setting holds initialisation SQL that would break replication.
 pub(super) fn is_unsafe(name: &str, sql: &str) -> bool {
-    // The applier thread runs the other settings with all privileges, so they may set global variables.
+    // The replication applier thread runs `init_replica` and `init_slave` with all privileges, so they may set global variables.
     let is_connect = "init_connect".starts_with(strip_prefixes(name));
     let is_safe = if is_connect { only_sets_session(sql) } else { all_statements(sql, is_safe_set) };
     is_init_sql(name) && !is_safe
@@ -85,7 +85,8 @@ fn mask_quoted(sql: &str) -> Option<String> {
                 }
                 masked.push('\'');
             }
-            // Mask non-ASCII characters too, so that they are rejected before a parenthesis.
+            // Replace a non-ASCII character with a quote too. `is_safe_set` treats a quote as part of a name, so it rejects a
+            // call to a function whose name contains such a character.
             other => masked.push(if other.is_ascii() { other.to_ascii_lowercase() } else { '\'' }),
         }
     }
@@ -137,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_applier_may_set_global_variables() {
+    fn init_replica_may_set_global_variables_but_init_connect_may_not() {
         assert!(is_unsafe("init_connect", "SET GLOBAL a = 1") && !is_unsafe("init_replica", "SET GLOBAL a = 1"));
     }
 

@@ -46,8 +46,8 @@ impl InitialSettings {
         Settings { acknowledge, ..self.settings.clone() }
     }
 
-    /// The settings for bootstrapping. They enable flow control and the stall tolerance unless configured otherwise. An existing
-    /// cluster never gets these two by default.
+    /// The settings for bootstrapping. They enable commit throttling (`max_backlog_ms`) and the stall tolerance unless configured
+    /// otherwise. An existing cluster never gets these two by default.
     #[must_use]
     pub fn at_bootstrap(&self, engine: EngineKind) -> Settings {
         let mut settings = self.for_engine(engine);

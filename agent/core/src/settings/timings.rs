@@ -1,8 +1,9 @@
 //! The timings that follow from the settings.
 //!
-//! With a stall tolerance, agents report as often as with the default 3 s lease of a cluster without one. So a proven failure,
-//! such as a server exit, is handled just as quickly. Only the timeouts for unresponsive members grow. Without a stall tolerance,
-//! every timing is a fraction of the lease.
+//! The stall tolerance (`stall_tolerance_ms`) is how long the cluster tolerates an unresponsive primary. If it is set, agents
+//! report every 500 ms, as they do with the default 3 s lease. So the tolerance does not delay the handling of a proven failure,
+//! such as a server exit. Only the timeouts for unresponsive members grow. Without a stall tolerance, every timing is a fraction
+//! of the lease.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -12,7 +13,8 @@ use crate::time::with_margin;
 
 /// `stall_tolerance_ms` of a new cluster.
 pub const DEFAULT_STALL_TOLERANCE_MS: u64 = 5000;
-/// A suspended server is killed after this long. It covers 30 s without a quorum and the election that follows.
+/// A server that was suspended because its lease could not be renewed is killed after this long. The limit covers 30 s without a
+/// quorum and the election that follows.
 pub const SUSPENSION_LIMIT: Duration = Duration::from_secs(40);
 /// The settings that `stall_tolerance_ms` determines unless they are given.
 pub const DERIVED_TIMINGS: [&str; 5] = ["lease_ms", "rpc_timeout_ms", "stop_budget_ms", "kill_budget_ms", "health_budget_ms"];
@@ -27,8 +29,8 @@ const FENCING_MARGIN_MS: u64 = 2000;
 const RESTART_MARGIN_MS: u64 = 10_000;
 /// Added to the tolerance: time for the server to work off what queued up during a stall.
 const PROBE_MARGIN_MS: u64 = 1000;
-/// Must be below the 2 s lock wait timeout of MySQL and MariaDB probes. The agent can see what blocks a probe only while the
-/// probe is still waiting.
+/// The upper limit of a health probe's timeout. It must be below the 2 s lock wait timeout of MySQL and MariaDB probes. The agent
+/// can see what blocks a probe only while the probe is still waiting.
 const PROBE_TIMEOUT_MAX_MS: u64 = 1500;
 
 impl Settings {
@@ -72,7 +74,8 @@ impl Settings {
         self.tolerates_stalls().then(|| Duration::from_millis(self.stall_tolerance_ms.saturating_add(margin_ms)))
     }
 
-    /// The Raft timings are fractions of this. It is capped because a failover after a crash may have to wait for an election.
+    /// The duration from which the Raft heartbeat interval and election timeouts are derived. With a stall tolerance it is
+    /// capped, because a failover after a crash may have to wait for an election.
     fn raft_base_ms(&self) -> u64 {
         if self.tolerates_stalls() { (self.stall_tolerance_ms / 5 * 3).clamp(BASE_LEASE_MS, 15_000) } else { self.lease_ms }
     }
@@ -104,7 +107,7 @@ impl Settings {
         Duration::from_millis((self.health_budget_ms / 3).clamp(50, PROBE_TIMEOUT_MAX_MS))
     }
 
-    /// The deadline of one change of the sync set on the server. Commits may wait as long.
+    /// The timeout of one operation that changes the server's synchronous replicas. Client commits may also wait this long.
     #[must_use]
     pub fn sync_change_timeout(&self) -> Duration {
         Duration::from_millis(self.raft_base_ms())
@@ -121,7 +124,7 @@ impl Settings {
         Duration::from_millis(self.lease_ms)
     }
 
-    /// How often a primary renews and a replica reports.
+    /// How often a primary renews its lease, and how often a replica reports its status to the Raft leader.
     #[must_use]
     pub fn renew_interval(&self) -> Duration {
         Duration::from_millis(self.renew_interval_ms())

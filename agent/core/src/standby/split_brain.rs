@@ -15,7 +15,7 @@ use crate::{ClusterState, MemberId};
 const RECENT_PROMOTION_MS: u64 = 60_000;
 /// To count as just restarted, the primary's agent must also have started within this time before the promotion began.
 const RECENT_START_MS: u64 = 600_000;
-/// A smaller clock offset may be a measurement error, so it is treated as 0.
+/// A clock offset up to this size may be a measurement error, so it is treated as 0.
 const OFFSET_ERROR_MS: u64 = 2000;
 
 /// One observation of the other site.
@@ -59,7 +59,8 @@ pub fn clock_offset_ms(remote_ms: u64, local_ms: u64) -> i64 {
 }
 
 impl OtherSite {
-    /// The verdict of the primary of `state`, whose agent started at `started_ms`.
+    /// Decides what this site's primary does about the other site. `state` is this site's state. `started_ms` is when the
+    /// primary's agent started.
     #[must_use]
     pub fn verdict(&self, state: &ClusterState, started_ms: u64, now_ms: u64) -> Verdict {
         let (view, declared_lost) = (self.clock_corrected_view(), state.is_source_lost());
@@ -67,7 +68,7 @@ impl OtherSite {
             let is_standby = self.is_from_leader && view.primary.is_some_and(MemberId::is_source);
             return if declared_lost && is_standby { Verdict::Settle } else { Verdict::Idle };
         };
-        if !self.replicated_remote_promotion() && promoted_later(&view, last_cutover(&state.history)) {
+        if !self.has_replicated_remote_cutover() && promoted_later(&view, last_cutover(&state.history)) {
             Verdict::Superseded
         } else if self
             .replicated
@@ -93,7 +94,7 @@ impl OtherSite {
             .all(|view| lineage::may_be_replaced(state, self.replicated.as_ref(), &view.history))
     }
 
-    fn replicated_remote_promotion(&self) -> bool {
+    fn has_replicated_remote_cutover(&self) -> bool {
         let lineage = self.replicated.as_ref().filter(|lineage| lineage.cluster == self.view.cluster_id);
         lineage.zip(last_cutover(&self.view.history)).is_some_and(|(lineage, promotion)| promotion.epoch <= lineage.known.1)
     }
@@ -119,8 +120,8 @@ fn remote_served_since_cutover(view: &ClusterView, state: &ClusterState) -> bool
     })
 }
 
-/// Whether this site has just restarted. A recent promotion alone does not prove that, since a failover or switchover also causes
-/// one.
+/// Whether this site has just restarted, and the other site got a primary while this one was down. A recent promotion alone does
+/// not prove a restart, since a failover or switchover also causes a promotion.
 pub(super) fn just_restarted(view: &ClusterView, state: &ClusterState, started_ms: u64, now_ms: u64) -> bool {
     let remote = view.history.iter().rfind(|entry| entry.outcome == Outcome::Served);
     let is_restart = |newest: &HistoryEntry| {

@@ -146,8 +146,8 @@ impl ClusterState {
         let mut members = new.answered;
         members.remove(&new.member);
         let alone = members.is_empty();
-        // A former primary may get acknowledgements from any receiver that still points at its address, so all replicas join the
-        // sync set.
+        // If the promoted member was primary before, any replica may still point at its address and acknowledge its commits. So
+        // all replicas join the sync set.
         let was_primary = !self.ever_primary.insert(new.member);
         if alone || was_primary {
             members = self.databases().map(|(id, _)| id).filter(|id| *id != new.member && !self.is_declared_lost(*id)).collect();
@@ -233,7 +233,8 @@ impl ClusterState {
         Ok(Applied::Changed)
     }
 
-    /// Records phases that end after the first report, such as `publish`. Each is recorded only once.
+    /// Records the durations of promotion phases that end after the first `Serving` command, such as `publish`. Each is recorded
+    /// only once.
     fn add_late_phases(&mut self, epoch: Epoch, phases_ms: std::collections::BTreeMap<String, f64>) -> Applied {
         let Some(entry) = self.last_promotion_mut().filter(|entry| entry.epoch == epoch) else { return Applied::Unchanged };
         let before = entry.phases_ms.len();

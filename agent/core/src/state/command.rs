@@ -106,7 +106,7 @@ pub enum Command {
     AddMember {
         id: MemberId,
         info: MemberInfo,
-        /// The Raft directory to bind the id to, if the member is being admitted.
+        /// The random id of the member's Raft directory, to which `id` is permanently bound. Set if the member is being admitted.
         #[serde(default)]
         directory: Option<u64>,
     },
@@ -167,7 +167,8 @@ pub struct PromotionDecision {
     pub origin: String,
     /// Identity of the candidate's database.
     pub system_id: String,
-    /// The replicas, other than the candidate, that stopped replicating and whose reported positions were counted.
+    /// The replicas, other than the candidate, that stopped replicating and whose reported positions counted toward this
+    /// decision.
     pub answered: BTreeSet<MemberId>,
     pub reason: PromotionReason,
     /// Describes `reason` for operators.

@@ -26,7 +26,8 @@ pub struct Restoring {
     pub back: bool,
     /// Describes the new data.
     pub why: String,
-    /// The timeout in seconds, if the new data have another major version and thus another system identifier.
+    /// Set for a major upgrade or its rollback: the timeout in seconds. The new data then have another major version, and thus
+    /// another system identifier.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<u32>,
 }
@@ -88,8 +89,8 @@ impl ClusterState {
         self.systems.range(incarnation..).next().map_or(self.system_id.as_str(), |(_, system_id)| system_id)
     }
 
-    /// Whether `system_id` is the cluster's system identifier, that of another major version of its data, or from `member`'s
-    /// running upgrade.
+    /// Whether `member` may hold data with this system identifier. The cluster's current identifier is accepted, and so are those
+    /// that its data had under other major versions. While `member` runs an upgrade, any identifier is accepted.
     #[must_use]
     pub fn accepts_system_id(&self, member: MemberId, system_id: &str) -> bool {
         let is_new =
@@ -140,13 +141,14 @@ impl ClusterState {
         }
         match incarnation == self.life {
             true => Ok(None),
-            // This may be the only surviving member, so its data become current.
+            // A forced failover may promote the only surviving member, so that member's incarnation becomes the current one.
             false if new.forced => Ok(Some(incarnation)),
             false => Err(Rejection::UnsafeSync(format!("{} holds another data incarnation of this cluster", new.member))),
         }
     }
 
-    /// Ends any restore on promotion. No replica is known to have a new incarnation's data, so commits stop waiting for replicas.
+    /// Ends any restore when `member` is promoted, and makes `incarnation` current if it is set. No replica is known to have a
+    /// new incarnation's data, so in that case commits stop waiting for replicas.
     pub(super) fn start_incarnation(&mut self, member: MemberId, incarnation: Option<u64>) {
         let restored = self.restoring.take().filter(|restoring| Some(restoring.life) == incarnation);
         let Some(next) = incarnation else { return };

@@ -9,7 +9,8 @@
 //!
 //! A member's server is writable only under a lease, and no member gets a lease while the source is primary.
 //!
-//! The source may be another cluster, and the two may swap roles:
+//! The source may be another cluster, and the two may swap roles. P is the old primary's final position, and `heir` is the id of
+//! the new site's cluster:
 //!
 //! ```text
 //!   old site: m1 serves ── request ──► m1 vacates at P ──► replicas reach P ──► HandOver{heir, P}: standby, in a new epoch
@@ -103,7 +104,8 @@ impl ClusterState {
         Ok(Applied::Changed)
     }
 
-    /// Requires that the primary has stopped, and that `to` contains all its writes. Afterwards no member has a lease.
+    /// Makes this cluster a standby of the successor cluster, in a new epoch. The primary must have stopped, and the position in
+    /// `to` must contain all its writes. Afterwards no member has a lease.
     pub(super) fn hand_over(
         &mut self,
         to: HandedOver,

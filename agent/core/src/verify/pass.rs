@@ -21,7 +21,8 @@ const TARGET_READ_TIME: Duration = Duration::from_millis(25);
 const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 /// Attempts before skipping a table that the server cannot compare.
 const MAX_ATTEMPTS: u32 = 3;
-/// Limits the chunks spent on a constantly written range, where rows may arrive faster than they are compared.
+/// The maximum number of chunks compared in a constantly written ("hot") key range. A limit is needed because rows there may
+/// arrive faster than they are compared.
 const MAX_HOT_CHUNKS: u32 = 64;
 
 /// One comparison of all tables.
@@ -86,7 +87,8 @@ impl Pass {
         if self.cursor.table.as_ref() != Some(&table) {
             self.start_table(table.clone());
         }
-        // Pause before reading the primary, so that the local read follows at once. A write between the two forces a retry.
+        // Wait for the local CPU budget before reading the primary, so that the local read can follow at once. A write between
+        // the two reads forces a retry.
         match self.range.next_step(&table, &self.cursor, self.hot_range.as_ref().map(|(hot_end, _)| hot_end), self.chunk_rows) {
             PassStep::Primary { .. } | PassStep::Own { .. } if self.budget.wait(now) > Duration::ZERO => {
                 PassStep::Pause(self.budget.wait(now))
@@ -261,7 +263,7 @@ impl Pass {
     }
 }
 
-/// `SplitMix64`.
+/// Returns the next number of the `SplitMix64` pseudorandom generator.
 pub(super) fn next_random(state: &mut u64) -> u64 {
     *state = state.wrapping_add(0x9E37_79B9_7F4A_7C15);
     let mixed = (*state ^ (*state >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);

@@ -15,7 +15,8 @@ pub enum Verdict {
     Unknown,
 }
 
-/// Decides from the other replicas' digests of the same chunk, read after the same position.
+/// Decides whether the primary or this replica is wrong. `others` are the other replicas' digests of the same chunk, each read
+/// after that replica had reached the primary's position.
 #[must_use]
 pub fn arbitrate(primary: &ChunkDigest, local: &ChunkDigest, others: &[(MemberId, ChunkDigest)]) -> Verdict {
     let matching = |wanted: &ChunkDigest| others.iter().find(|(_, digest)| digest == wanted).map(|(member, _)| *member);

@@ -1,5 +1,5 @@
-//! Failover from a busy primary: B is still applying what it received, and C has finished. A "freeze" orders a replica to stop
-//! replicating and report its position.
+//! Failover from a busy primary: replica B is still applying what it received, and replica C has finished. A "freeze" orders a
+//! replica to stop replicating and report its position.
 
 use std::sync::Arc;
 

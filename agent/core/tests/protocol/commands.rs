@@ -11,7 +11,7 @@ variants!(COMMANDS, name, Command: Create CreateStandby Appoint Serving CorrectL
     RequestSwitchover RequestHandOver HandOver Settle EndSwitchover AddMember GoOnAlone Restore Upgrade EndRestore RetireMember
     RemoveMember SetStopped);
 
-/// The initial state with the command, and the postcondition.
+/// A test case. The first function returns the initial state and the command to apply. The second checks the resulting state.
 type Row = (fn() -> (ClusterState, Command), fn(&ClusterState) -> bool);
 
 fn promoting_state() -> ClusterState {

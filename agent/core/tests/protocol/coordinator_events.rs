@@ -22,7 +22,7 @@ struct Row {
     then: fn(&Output) -> bool,
 }
 
-/// The coordinator of [`serving_cluster`], elected at 0.
+/// The coordinator of [`serving_cluster`] on member `me`, which became the Raft leader at 0 ms.
 fn elected_coordinator(me: MemberId) -> Coordinator {
     Coordinator::new(me, 5, Arc::new(serving_cluster()), clock_at(0))
 }
@@ -46,7 +46,8 @@ fn freeze_reply(from: MemberId, ballot: Ballot) -> Input {
     Input::Answered { from, ballot, answer: Some(Answer::Frozen(Box::new(frozen_answer(ballot)))) }
 }
 
-/// A's server has exited, and B has replied to the freeze.
+/// A coordinator in the middle of a failover, and the ballot of its freeze orders. The server of primary A has exited, and only B
+/// has replied to the freeze.
 fn failing_over() -> (Coordinator, Ballot) {
     let mut coordinator = elected_coordinator(C);
     let ballot = coordinator

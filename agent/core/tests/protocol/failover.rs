@@ -15,7 +15,8 @@ use super::support::{
     A, B, C, NONCE, clock_at, created_cluster, frozen_answer, position, promotion, read_index_ids, serving_cluster,
 };
 
-/// A was selected again while degraded, and its agent never got the order to promote.
+/// Primary A was selected as primary again while replication was degraded to asynchronous. Its agent never got the order to
+/// promote.
 #[test]
 fn member_that_missed_its_promote_command_is_selected_again() {
     let mut state = serving_cluster();
@@ -54,7 +55,8 @@ fn member_that_missed_its_promote_command_is_selected_again() {
     assert_eq!(selected, Some((A, Epoch(2))), "{}", coordinator.status());
 }
 
-/// A was a degraded primary. Its volume is reverted to a snapshot with five transactions, while C still has nine.
+/// A was primary, with replication degraded to asynchronous. Its volume is reverted to a snapshot with five transactions, while C
+/// still has nine.
 #[test]
 fn primary_with_reverted_data_is_not_restarted_if_a_replica_is_ahead() {
     for (count, expected) in [(5, None), (9, Some(&(A, PromotionReason::Restart)))] {
@@ -92,7 +94,8 @@ fn primary_with_reverted_data_is_not_restarted_if_a_replica_is_ahead() {
 }
 
 /// B replied to the freeze of epoch 1 and was selected, but never got the order to promote. C lacks transactions that B had when
-/// it was selected. So only B can be promoted, and its freeze does not apply to a newer epoch.
+/// it was selected. So only B can be promoted. B still reports the freeze of epoch 1, which must not prevent its promotion in a
+/// newer epoch.
 #[test]
 fn member_whose_replication_was_stopped_by_an_earlier_failover_is_selected_again() {
     let mut state = serving_cluster();
@@ -204,7 +207,7 @@ fn reason_for_an_abandoned_switchover_is_recorded_in_the_history() {
 
 /// `min_interval_ms` delays the failover after a server crash, but not after the loss of a machine or container.
 #[test]
-fn lost_supervisor_fails_over_despite_the_minimum_interval() {
+fn loss_of_the_supervisor_causes_a_failover_despite_the_minimum_interval() {
     let mut state = serving_cluster();
     let rules = regent_core::settings::Failover { min_interval_ms: 60_000, ..Settings::fast().failover };
     let settings = Settings { failover: rules, ..Settings::fast() };
@@ -289,7 +292,8 @@ fn switchover_completes_with_one_lagging_replica_if_the_demoted_primary_dies() {
     assert_eq!(selected.first(), Some(&(C, PromotionReason::Switchover)), "{}", coordinator.status());
 }
 
-/// An exited server reports no position, so a Raft leader elected afterwards must rely on the position that replicas relay.
+/// An exited server reports no position, so a Raft leader elected afterwards must rely on the replicas. They report the primary's
+/// position as they last learned it from an earlier leader.
 #[test]
 fn async_failover_enforces_max_lag_whatever_the_dead_primary_reports() {
     let mut state = serving_async();
@@ -384,7 +388,7 @@ fn failover_ignores_discarded_writes_from_an_earlier_epoch_of_the_same_primary()
     assert_eq!(winner(None), None, "an older agent does not report the epoch");
 }
 
-/// MariaDB, after an upgrade was rolled back on one member.
+/// A MariaDB server is older than its system tables after an upgrade was rolled back on its member.
 #[test]
 fn server_older_than_its_system_tables_is_promoted_only_as_a_last_resort() {
     let winner = |count: u64| {
@@ -434,7 +438,7 @@ fn replica_whose_position_regressed_still_counts_with_its_earlier_position() {
     assert!(coordinator.status().contains("no member can be promoted"), "{}", coordinator.status());
 }
 
-/// If it were attempted, writes would stop for the whole switchover timeout, and then resume on the old primary.
+/// If the switchover were attempted, writes would stop for the whole switchover timeout, and then resume on the old primary.
 #[test]
 fn switchover_to_a_replica_with_a_long_apply_lag_is_refused() {
     let mut coordinator = Coordinator::new(C, 5, Arc::new(serving_cluster()), clock_at(0));

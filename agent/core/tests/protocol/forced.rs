@@ -13,7 +13,7 @@ use super::support::{
     A, B, C, clock_at, created_cluster, frozen_answer, member_info, position, promotion, renew, serving_cluster,
 };
 
-/// A was a degraded primary, and is permanently lost.
+/// A cluster whose primary A has degraded to asynchronous replication. The tests treat A as permanently lost.
 fn degraded_state() -> ClusterState {
     let mut state = serving_cluster();
     let (members, version) = (state.sync.members.clone(), state.sync.version);

@@ -71,7 +71,8 @@ fn pending_id(outputs: &[Output]) -> u64 {
     outputs.iter().find_map(id_of).unwrap_or_else(|| panic!("no pending request in {outputs:?}"))
 }
 
-/// [`promoted_without_replicas`], with no replica connected. B is unlocking both replicas' accounts, in case they were locked.
+/// [`promoted_without_replicas`], with no replica connected. B is unlocking both replicas' replication accounts, in case the
+/// previous primary locked them. Also returns the id of the second unlock operation, which is still pending.
 fn unlocking_primary() -> (Harness, u64) {
     let mut b = promoted_without_replicas();
     let first = pending_id(&b.step(Input::Attached(Vec::new())));

@@ -121,7 +121,7 @@ fn selected_member_refuses_promotion_if_a_reboot_lost_its_writes() {
 }
 
 #[test]
-fn clean_stop_clears_the_unsynced_marker() {
+fn clean_stop_records_that_all_received_transactions_are_on_disk() {
     for (outcome, marker) in [(ready_at(9), None), (OpOutcome::Done, Some(4))] {
         let record = Record { unsynced: Some(4), ..Record::default() };
         let mut b = running_member(4, record, &with_memory_acks(serving_cluster()));

@@ -113,8 +113,8 @@ fn large_transaction_in_transit_does_not_degrade_the_primary() {
     );
 }
 
-/// With a long health probe timeout, degrading to asynchronous replication would leave the hung primary as the only member that
-/// can be promoted.
+/// With a long health probe timeout, a hung primary is not killed for a while. If it degraded to asynchronous replication in that
+/// time, it would be the only member that can be promoted.
 #[test]
 fn hung_primary_does_not_degrade() {
     let error = || Some("timeout".to_owned());
@@ -232,7 +232,7 @@ fn replica_with_inconsistent_rows_leaves_the_sync_set_only_if_two_replicas_remai
 }
 
 #[test]
-fn new_mysql_primary_has_routers_limit_clients_until_a_replica_acks() {
+fn new_mysql_primary_tells_routers_to_limit_clients_until_a_replica_acks() {
     let awaits = |outputs: Vec<Output>| {
         outputs.into_iter().find_map(|output| if let Output::Announce(sent) = output { Some(sent.awaits_replica) } else { None })
     };

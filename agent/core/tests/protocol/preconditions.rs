@@ -125,7 +125,8 @@ fn restart_in_place_keeps_unreachable_replicas_in_the_sync_set() {
     assert_eq!(state.sync.members, BTreeSet::from([B, C]));
 }
 
-/// Otherwise two servers promoted independently would create the same timeline ID, and a replica could switch between them.
+/// Without a timeline ID per epoch, two servers promoted independently would create the same timeline ID, and a replica could
+/// switch between them.
 #[test]
 fn each_epoch_gets_its_own_timeline_id() {
     let mut state = serving_cluster();

@@ -157,7 +157,7 @@ fn diverged_member_is_rewound_once_if_supported_and_then_recloned() {
     }
 }
 
-/// B has diverged outside the sync set, and starts its first reclone. Also returns the operation's id.
+/// B has diverged and is not a synchronous replica, so it starts its first reclone. Also returns the operation's id.
 fn start_first_reclone() -> (Harness, u64) {
     let mut state = serving_cluster();
     set_sync_members(&mut state, &[C]);
@@ -191,7 +191,7 @@ fn next_reclone(b: &mut Harness, reclone: u64, outcome: OpOutcome) -> (u64, u64)
 }
 
 #[test]
-fn reclones_that_never_stream_back_off_and_stop_at_the_retry_limit() {
+fn reclones_back_off_and_stop_at_the_retry_limit_if_replication_never_starts() {
     let (mut b, mut reclone) = start_first_reclone();
     for pause in [0, 30, 60, 120] {
         let (next, seconds) = next_reclone(&mut b, reclone, OpOutcome::Done);

@@ -21,7 +21,8 @@ pub(super) struct Range {
     local_digest: Option<ChunkDigest>,
     /// Consecutive times that the same mismatch appeared between two equal reads of the primary.
     identical_mismatches: u32,
-    /// Like `identical_mismatches`, but counts any mismatch, because a client may be writing to this replica constantly.
+    /// Like `identical_mismatches`, but is not reset when the local digest changes. If a client keeps writing to this replica, no
+    /// two mismatches are identical.
     mismatches: u32,
     primary_changes: u32,
     arbitration_rounds: u32,
