@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// An alert that fires again within this time is flapping. Its resolution is notified only after it stays clear this long.
+/// An alert is flapping if it fires again within this time after it ended. The notification that a flapping alert is resolved is
+/// sent only after the alert has stayed clear for this long.
 const FLAP_WINDOW_MS: u64 = 300_000;
 
 /// A problem that triggers a notification.
@@ -76,7 +77,8 @@ struct State {
 }
 
 impl Condition {
-    /// How long the condition must hold before it alerts, since an ordinary failover or restart causes some briefly.
+    /// How long the condition must hold before its alert fires. Some conditions hold briefly during an ordinary failover or
+    /// restart, which should not raise an alert.
     fn min_duration_ms(self) -> u64 {
         match self {
             Self::NotWritable => 2_000,

@@ -72,7 +72,8 @@ impl Journals {
         }
     }
 
-    /// The audit log of `period`. Omits writable spans and backup due times, which only the SLA report needs.
+    /// The audit log of `period`. Omits the entries that only the SLA report needs: when the cluster accepted writes, and when
+    /// backups were due.
     #[must_use]
     pub fn audit(self, period: &Range<u64>) -> Self {
         let mut entries = merge(self.entries);

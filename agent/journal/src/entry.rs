@@ -175,8 +175,8 @@ impl Event {
 }
 
 impl Request {
-    /// Whether the request was a dry run. `dry_run` in the body counts only for the paths listed here, because older agents
-    /// ignore it on other paths and execute the request.
+    /// Whether the request was a dry run. `dry_run` in the body counts only for `PATHS_WITH_DRY_RUN`, because older agents ignore
+    /// it on other paths and execute the request.
     fn is_dry_run(&self) -> bool {
         let (request, flags) = self.action.split_once('?').unwrap_or((&self.action, ""));
         let reads_body = PATHS_WITH_DRY_RUN.iter().any(|path| request.ends_with(path));
@@ -253,7 +253,8 @@ impl Entry {
 #[must_use]
 pub fn merge(mut entries: Vec<Entry>) -> Vec<Entry> {
     let mut seen = BTreeSet::new();
-    // Prefer a backup deletion's end record: its start record may be copied from the repository later, with a higher `seq`.
+    // A deletion of expired backups has a start record and an end record. Keep the end record regardless of `seq`. The start
+    // record has the higher `seq` if it was copied from the backup repository later.
     let is_unfinished = |entry: &Entry| matches!(&entry.event, Event::Disposal(disposal) if !disposal.finished);
     entries.sort_by_key(|entry| (is_unfinished(entry), std::cmp::Reverse(entry.seq)));
     entries.retain(|entry| seen.insert(entry.dedup_key()));

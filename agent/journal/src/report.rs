@@ -156,8 +156,9 @@ fn remaining_percent(part: u64, whole: u64) -> Option<f64> {
     (whole > 0).then(|| (whole - part) as f64 * 100.0 / whole as f64)
 }
 
-/// The periods in which the cluster accepted writes, sorted. Other members miss short stalls, so in each epoch their spans count
-/// only before the primary's first span and after its last.
+/// The periods in which the cluster accepted writes, sorted. The spans that the primary recorded (`direct`) take precedence,
+/// because the other members miss short commit stalls. In each epoch, the other members' spans count only before the primary's
+/// first span and after its last.
 fn writable_ranges(entries: &[Entry]) -> Vec<Range<u64>> {
     let spans = entries.iter().filter_map(|entry| if let Event::Writable(span) = entry.event { Some(span) } else { None });
     let (direct, indirect): (Vec<Span>, Vec<Span>) = spans.partition(|span| span.direct);
@@ -221,8 +222,8 @@ fn is_stall(entries: &[Entry], gap: &Range<u64>) -> bool {
 }
 
 fn cause(entry: &Entry, gap: &Range<u64>) -> Option<Cause> {
-    // An operation explains only a gap of about its own length. Otherwise a brief one could be reported as the cause of a gap of
-    // weeks, for which the journal is merely missing.
+    // A promotion or restore explains only a gap of about its own length. Otherwise a brief one could be reported as the cause of
+    // a gap of weeks, for which the journal is merely missing.
     let explains =
         |duration_ms: u64| [gap.start, gap.end].iter().all(|edge| edge.abs_diff(entry.at_ms) <= duration_ms + EVIDENCE_DELAY_MS);
     match &entry.event {

@@ -26,7 +26,8 @@ pub struct Store {
 }
 
 impl Store {
-    /// Never fails, because an agent must run without its journal. [`Self::flush`] reports what is wrong.
+    /// Opens the journal in `directory`. Never fails, because an agent must run even if its journal is unusable. [`Self::flush`]
+    /// reports disk errors later.
     #[must_use]
     pub fn open(directory: &Path, member: &str) -> Self {
         let _retried_by_flush = fs::create_dir_with_mode(directory, 0o700);

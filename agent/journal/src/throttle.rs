@@ -1,4 +1,5 @@
-//! Limits how many refusals are recorded, so that an unauthorized caller cannot push older entries out of the journal.
+//! Limits how many refused API requests are recorded, so that an unauthorized client cannot push older entries out of the
+//! journal.
 
 const BURST: u64 = 30;
 const INTERVAL_MS: u64 = 60_000;

@@ -61,7 +61,7 @@ impl Uptime {
         self.open_span
     }
 
-    /// Returns the span that this observation ends.
+    /// Extends, ends or starts the current span. Returns the span that has ended, if any.
     pub fn observe(&mut self, observation: Observation) -> Option<Span> {
         let Observation { now_ms, writable_ms, epoch, direct, stalled, tolerance_ms } = observation;
         let since_ms = self.epoch.filter(|(known, _)| *known == epoch).map_or(now_ms, |(_, since_ms)| since_ms.min(now_ms));

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::alerts::{Alerts, Condition};
 use crate::{Entry, Event, Promotion, Restore};
 
-/// One step records at most this many missed backup times.
+/// One call of [`Watch::step`] records at most this many times at which a base backup was due.
 const DUE_BACKUPS_MAX: usize = 100;
 /// A cluster that is unavailable this long after `regentctl start` raises alerts again.
 const START_GRACE_MS: u64 = 60_000;
@@ -61,7 +61,7 @@ pub struct Status<'a> {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Watch {
-    /// The time of the first step. Earlier history is imported without notifications.
+    /// When [`Watch::step`] first saw the cluster. Promotions before that time are recorded without notifications.
     started_ms: Option<u64>,
     /// Whether replication was ever synchronous. A new cluster is degraded until its replicas are cloned, and must not alert.
     was_synchronous: bool,
@@ -104,7 +104,8 @@ impl Watch {
         events
     }
 
-    /// Returns the repository's new records of expired-backup deletions. Ignores other kinds, so the archiver cannot inject events.
+    /// Returns the deletions of expired backups among `records` that are not yet in the journal. The records come from the backup
+    /// repository. Other kinds of record are ignored, so that the archiver cannot inject arbitrary events.
     pub fn disposals(&mut self, mut records: Vec<Entry>) -> Vec<(u64, Event)> {
         records.retain(|record| record.seq > self.disposal_seq && matches!(record.event, Event::Disposal(_)));
         self.disposal_seq = records.last().map_or(self.disposal_seq, |record| record.seq);
@@ -165,7 +166,8 @@ impl Watch {
     }
 
     fn backup_due(&mut self, status: Status<'_>) -> Option<(u64, Event)> {
-        // A changed schedule applies from now on. A time that passed while the agent was down still counts.
+        // Recompute the next due time on each call, so that a changed schedule applies from now on. A due time that passed while
+        // the agent was down is still recorded.
         let passed = self.backup_due_ms.filter(|due_ms| *due_ms <= status.now_ms);
         self.backup_due_ms = (status.next_backup_ms)(passed.unwrap_or(status.now_ms));
         Some((passed?, Event::BackupDue { until_ms: self.backup_due_ms? }))

@@ -43,7 +43,7 @@ fn time_without_a_writable_span_counts_as_downtime() {
 }
 
 #[test]
-fn replica_spans_replace_a_lost_primary_journal_but_do_not_hide_its_stalls() {
+fn uptime_seen_by_replicas_counts_but_does_not_hide_stalls_seen_by_the_primary() {
     assert_eq!(report(vec![writable(0, 100, 1, false)]).downtime_ms, 0);
     assert_eq!(report(vec![writable(0, 100, 1, false), writable(0, 40, 1, true), writable(42, 90, 1, true)]).downtime_ms, 2000);
 }
@@ -226,7 +226,7 @@ fn deletion_of_expired_backups_is_reported_once_with_its_outcome() {
 }
 
 #[test]
-fn a_new_epoch_alone_is_no_write_outage() {
+fn epoch_change_alone_does_not_count_as_a_write_outage() {
     let mut uptime = Uptime::default();
     let overdue = [(0, 1), (9, 2), (11, 2)].map(|(now_ms, epoch)| {
         let (epoch, stalled) = (Epoch(epoch), Duration::ZERO);
@@ -253,7 +253,7 @@ fn throttle_admits_a_burst_and_then_one_event_per_minute() {
 }
 
 #[test]
-fn formulas_stay_text_in_csv() {
+fn csv_export_escapes_spreadsheet_formulas() {
     assert_eq!(export::csv(["A", "B"], &[["=1+1", "a,\"b\""].map(str::to_owned)]), "\"a\",\"b\"\n\"'=1+1\",\"a,\"\"b\"\"\"\n");
 }
 

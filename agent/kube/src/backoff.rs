@@ -20,7 +20,7 @@ impl Backoff {
         delay
     }
 
-    /// Call it after a successful attempt.
+    /// Returns to the initial delay. Call it after a successful attempt.
     pub(crate) fn reset(&mut self) {
         self.next = self.initial;
     }

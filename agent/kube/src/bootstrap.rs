@@ -30,7 +30,7 @@ pub struct AdoptedConfig {
 /// The result of claiming the bootstrap record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BootstrapClaim {
-    /// The record has this member's nonce, so it is the bootstrap member.
+    /// The record holds the `nonce` that this member passed to [`claim`], so this member is the bootstrap member.
     Ours,
     /// Another member has claimed the bootstrap, so this one must join.
     Taken,

@@ -1,4 +1,5 @@
-//! A Kubernetes API client with its own timeout. The agent has two, so that Service updates never wait behind Events.
+//! A Kubernetes API client with its own timeout. The agent uses one client for Service updates and another for Events, so that an
+//! update never waits behind an Event.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -16,7 +17,7 @@ use tokio::time::timeout;
 use tower::ServiceBuilder;
 
 /// After this many consecutive connection failures the client is recreated, which reloads a changed CA. The limit is low, because
-/// a replica's first request may be the one that publishes it as primary.
+/// a replica may send its first request only when it is promoted and must point the primary Service to itself.
 const RECONNECT_AFTER_FAILURES: u32 = 2;
 /// The connect timeout is the request timeout divided by this. A slower connect means that the API server was lost, perhaps with
 /// the former primary's node. The next attempt may reach another one.

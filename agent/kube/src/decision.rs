@@ -41,7 +41,8 @@ pub enum Decision {
     Unusable(String),
 }
 
-/// The epoch only increases, and the holder never changes within an epoch. The API server enforces the same rule.
+/// Decides whether this member may overwrite the object with `claim`. The object's epoch may only increase, and the pod that it
+/// names (the holder) never changes within an epoch. An admission policy enforces the same rule in the API server.
 #[must_use]
 pub fn decide(current: &ObjectState, claim: &Claim) -> Decision {
     if !current.ours {

@@ -54,7 +54,7 @@ impl KubeMetrics {
         Ok(metrics)
     }
 
-    /// `latency` is `None` if no write was needed.
+    /// Records that the primary Service points to this pod in `epoch`. `latency` is `None` if no write was needed.
     pub(crate) fn record_publish(&self, epoch: Epoch, latency: Option<Duration>) {
         if let Some(latency) = latency {
             self.latency.observe(latency.as_secs_f64());

@@ -1,4 +1,5 @@
-//! DNS cache for server names. The DNS server may fail together with the primary, just when all clients need the next one.
+//! DNS cache for server names. The DNS server may fail together with the primary, just when all clients need the new primary's
+//! address.
 //!
 //! Concurrent lookups of a name are merged, so thousands of reconnecting clients cause one query.
 
@@ -73,7 +74,8 @@ impl DnsCache {
         self.resolve_with(address, self.fresh_ttl, EXPIRY).await
     }
 
-    /// Always queries DNS, and falls back to an answer of any age. The caller must authenticate the peer.
+    /// Like [`Self::resolve`], but always queries DNS, and falls back to an answer of any age. The caller must authenticate the
+    /// peer, because an old address may belong to another host by now.
     ///
     /// # Errors
     /// If the query fails and the host has never resolved.
@@ -116,7 +118,7 @@ impl DnsCache {
             .collect()
     }
 
-    /// Takes one of the [`Self::answers`] of an earlier process, for use while DNS fails.
+    /// Caches one of the [`Self::answers`] that were saved before a restart. It is used while DNS fails.
     pub fn restore(&self, host: String, addresses: Vec<IpAddr>, resolved_at: SystemTime) {
         // If the clock was set back, the age is unknown, so treat the answer as expired.
         let age_when_stored = resolved_at.elapsed().unwrap_or(EXPIRY).max(self.fresh_ttl);
@@ -166,7 +168,8 @@ fn split_host_port(address: &str) -> Option<(&str, u16)> {
     Some((host, port.parse().ok()?))
 }
 
-/// Uses a thread of its own, because a hung lookup in Tokio's blocking pool would delay the exit of the process.
+/// Resolves `host` with the system's resolver. Uses a thread of its own, because a hung lookup in Tokio's blocking pool would
+/// delay the exit of the process.
 async fn system_lookup(host: String) -> Answer {
     let (sender, receiver) = oneshot::channel();
     let lookup = move || drop(sender.send((host, 0).to_socket_addrs()));

@@ -1,7 +1,8 @@
 //! Suspends `TCP_USER_TIMEOUT` while a peer reads slowly.
 //!
-//! A client whose machine has died must soon lose its session and its locks. But the kernel applies that timeout to a closed receive
-//! window too, as in a dump into a slow pipe. The caller therefore looks for unsent data well before the timeout expires.
+//! The timeout ensures that a client whose machine has died soon loses its session and its locks. But the kernel also applies it
+//! to a live client whose receive window stays closed, such as one that writes a dump into a slow pipe. The router and the proxy
+//! therefore check for unsent data well before the timeout expires, and suspend the timeout while there is any.
 
 use std::io;
 use std::os::fd::AsFd;

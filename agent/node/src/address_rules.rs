@@ -26,7 +26,7 @@ pub async fn collect(config: &Config, me: MemberId, engine: Option<&dyn Database
     found
 }
 
-/// The warnings of `regent check`.
+/// The warnings of `regent check` about address rules that clients can bypass through the router.
 pub fn warnings(config: &Config) -> anyhow::Result<Vec<String>> {
     let Some(database) = config.database.as_ref().filter(|_| !config.witness) else { return Ok(Vec::new()) };
     let me = config.configured_id().unwrap_or(MemberId(1));

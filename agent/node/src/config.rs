@@ -146,7 +146,7 @@ pub struct Config {
     /// The Kubernetes namespace, in a pod.
     #[serde(skip)]
     pub namespace: Option<String>,
-    /// The plan of the archiver in another container of the pod.
+    /// In a pod: the backup schedule and report interval of the archiver, which runs in another container.
     #[serde(skip)]
     pub sidecar_backups: Option<BackupPlan>,
 }
@@ -260,12 +260,13 @@ fn default_hold_ms() -> u64 {
     10_000
 }
 
-/// Long enough for kube-proxy, which needs a second, and for a load balancer, which needs a few failed health checks.
+/// Long enough for traffic to move away from a former primary. kube-proxy needs a second for that, and a load balancer needs a
+/// few failed health checks.
 pub(crate) fn default_drain_ms() -> u64 {
     4_000
 }
 
-/// Low enough to have no noticeable effect on the workload.
+/// The CPU share of consistency checks. It is low enough to have no noticeable effect on the workload.
 pub(crate) fn default_verify_percent() -> f64 {
     2.0
 }
@@ -301,7 +302,8 @@ impl Config {
         Self::load_for_backups(path).map(Self::strip_witness_server)
     }
 
-    /// Like [`Config::load`], but a backup host keeps `database` and `supervisor`, which describe its temporary servers.
+    /// Like [`Config::load`], but keeps a witness's `database` and `supervisor` sections. On the backup host (the witness that
+    /// `backup.member` names), they describe the temporary servers for backups and restore drills.
     pub fn load_for_backups(path: &Path) -> Result<Self, ConfigError> {
         let mut config = Self::parse(path)?;
         config.merge_settings_file().map_err(|message| ConfigError::Invalid { path: path.to_owned(), message })?;

@@ -29,7 +29,7 @@ const EXPANSION_TIMEOUT: Duration = Duration::from_secs(300);
 
 static RELEASED_AT: OnceLock<Instant> = OnceLock::new();
 
-/// Call this before the agent's first write.
+/// Deletes the reserve file if the volume is full. Call this before the agent's first write.
 pub fn release_if_full(directory: &Path) {
     if !free(directory).is_ok_and(|free| free < MIN_FREE) || fs::remove_file(directory.join(FILE)).is_err() {
         return;

@@ -108,7 +108,8 @@ impl ExternalPrimary {
         Ok(())
     }
 
-    /// Makes both the engine and the local server trust the upstream server.
+    /// Supplies the certificates that verify the upstream server, both for the agent's own SQL sessions and for the local
+    /// server's replication connection.
     pub fn trust_upstream(&self, engine: &dyn DatabaseEngine) -> Result<(), EngineError> {
         let Some(source) = self.source() else { return Ok(()) };
         self.trust_server(engine, &source)?;
@@ -198,7 +199,8 @@ impl ExternalPrimary {
         self.site.as_ref().is_none_or(|site| site.observed(self.lineage()).may_overwrite_local_data(own))
     }
 
-    /// Called after a reclone, or when an operator accepts whatever data the other site has.
+    /// Stores the lineage of this member's data. Called during a reclone, or when an operator accepts whatever data the other
+    /// site has.
     pub async fn save_lineage(&self, lineage: Option<Lineage>) {
         self.lineage.save(lineage).await;
     }

@@ -147,7 +147,8 @@ impl Worker {
         Ok(RECHECK_INTERVAL)
     }
 
-    /// With `podLabel`, updates the role labels after the object. Only the new and the former primary's pods are changed.
+    /// With [`Repoint::PodLabel`], updates the role labels of the new and the former primary's pods. No other pod is changed.
+    /// Runs once the EndpointSlice points to this pod.
     async fn update_labels(&mut self) -> Result<(), ApiError> {
         let shared = Arc::clone(&self.shared);
         let pod = &shared.options.pod;

@@ -43,7 +43,7 @@ impl Proxy {
     }
 }
 
-/// The certificate is still checked against the server's own name.
+/// Returns a copy of `config` that connects to `proxy`. The certificate is still checked against the API server's own name.
 fn proxied_config(config: &kube::Config, proxy: SocketAddr) -> kube::Config {
     let name = config.tls_server_name.clone().or_else(|| config.cluster_url.host().map(str::to_owned));
     let mut config = config.clone();

@@ -29,7 +29,7 @@ pub(crate) struct Server {
     pub(crate) namespace: String,
 }
 
-/// `None` if live tests are skipped.
+/// Connects to the API server and creates a namespace for the test. Returns `None` if `REGENT_LIVE=0` skips the test.
 pub(crate) async fn server() -> Option<Server> {
     if std::env::var("REGENT_LIVE").is_ok_and(|value| value == "0") {
         eprintln!("SKIPPED: REGENT_LIVE=0");

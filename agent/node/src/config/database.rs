@@ -203,7 +203,8 @@ impl Config {
         Ok(())
     }
 
-    /// Reads the password files. Returns `None` for a member without a database.
+    /// Builds the database engine's configuration, which reads the password files. Returns `None` for a member without a
+    /// database.
     pub fn engine_config(&self, id: MemberId) -> Result<Option<EngineConfig>, String> {
         let Some(database) = &self.database else { return Ok(None) };
         let application = match &database.application {

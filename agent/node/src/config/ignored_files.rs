@@ -10,7 +10,7 @@ use regent_sys::fs;
 use super::Config;
 pub use crate::compat::config_ignored_files::*;
 
-/// The packages' default locations. `*` matches any prefix of a name.
+/// Where distribution packages put the server's configuration files. `*` matches any prefix of a name.
 const MYSQL_PATTERNS: [&str; 6] = [
     "etc/my.cnf",
     "etc/my.cnf.d/*.cnf",
@@ -94,7 +94,7 @@ fn parameter_names(engine: EngineKind, text: &str) -> BTreeSet<String> {
     names
 }
 
-/// `[mysqld]`, `[mariadb-11.8]`; not `[mariadb-dump]`.
+/// Whether an option file section applies to the server. `[mysqld]` and `[mariadb-11.8]` do, but `[mariadb-dump]` does not.
 fn is_server_section(section: &str) -> bool {
     let section = section.trim();
     let (program, version) = section.split_once('-').unwrap_or((section, ""));

@@ -1,6 +1,6 @@
 //! Stores the lineage of the data that a standby cluster's member has replicated: which history of the source cluster it belongs
-//! to ([`regent_core::lineage`]). If this file, `site.json` in the agent's directory, is lost, only positions can reveal
-//! divergence.
+//! to ([`regent_core::lineage`]). The file is `site.json` in the agent's directory. If it is lost, divergence can be detected
+//! only by comparing replication positions.
 
 use std::path::{Path, PathBuf};
 use std::sync::{PoisonError, RwLock};
@@ -26,7 +26,7 @@ impl LineageFile {
         self.cached.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Durable when it returns. `None` means that the lineage is unknown.
+    /// Writes `lineage` durably. A failed write is only logged. `None` means that the lineage is unknown.
     pub async fn save(&self, lineage: Option<Lineage>) {
         if self.get() == lineage {
             return;

@@ -6,8 +6,9 @@
 //!   POST /hand-over ──► it stops writes and follows this cluster        POST /take-back ──► it resumes writes
 //! ```
 //!
-//! Local members replicate from a remote replica, whose data survive the loss of the remote primary. That primary also sends
-//! unacknowledged transactions, and a member that received them would need a reclone after a remote failover.
+//! Local members replicate from a remote replica, whose data survive the loss of the remote primary. They avoid the remote
+//! primary, because it also sends transactions that no replica has acknowledged. A member that received those would need a
+//! reclone after a remote failover.
 
 #[cfg(test)]
 mod tests;
@@ -88,7 +89,8 @@ pub struct SiteUpstream {
 }
 
 impl ObservedState {
-    /// Updates the contact time and detects gaps. The caller must set `from_leader` first.
+    /// Updates `last_contact`, and sets `had_contact_gap` if the previous contact is older than `MAX_CONTACT_GAP`. `from_leader`
+    /// must already be set for this reply.
     fn record_reply(&mut self, now: Clocks) {
         self.had_contact_gap |= self.last_contact.is_some_and(|at| now.at_most_since(at) > MAX_CONTACT_GAP);
         // Only the Raft leader's replies count as contact, because those of other members may be stale.
@@ -321,7 +323,7 @@ impl Site {
         self.send_change("/take-back", &json!(TakeBack { epoch })).await.map(drop)
     }
 
-    /// Tries each agent in turn until one accepts. Each change carries the epoch that it applies to.
+    /// Posts `body` to each agent of the other site in turn, until one accepts it.
     async fn send_change(&self, path: &str, body: &Value) -> anyhow::Result<Value> {
         let mut failures = Vec::new();
         for api in &self.api_addresses {

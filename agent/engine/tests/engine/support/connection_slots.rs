@@ -4,7 +4,8 @@ use super::cluster::{Cluster, ServerSpec};
 use super::sql::{insert, query_int};
 use super::wait::{TIMEOUT, until};
 
-/// A disconnected replica can reconnect. Afterwards the user's limit is restored, and no client has lost its connection.
+/// Checks that a disconnected replica can reconnect, because the engine raises `max_connections` for it. Afterwards the user's
+/// value is restored, and no client has lost its connection.
 pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
     let cluster = Cluster::serving(spec, test, 2).await;
     cluster.enable_semi_sync().await;

@@ -40,8 +40,8 @@ const NON_TRANSACTIONAL_TABLES: &str = "
     CREATE TABLE aria (v INT) ENGINE=Aria;
     INSERT INTO aria VALUES (1), (1)";
 
-/// Concurrent writes cause no false alarm, and a trailing space in one value is found. `unlock` and `lock` toggle the replica's
-/// write protection.
+/// Checks that concurrent writes cause no false alarm, and that a trailing space in one of the replica's values is found.
+/// `unlock` and `lock` are the SQL statements that turn the replica's write protection off and on.
 pub(crate) async fn check(spec: &'static ServerSpec, test: &str, [unlock, lock]: [&str; 2]) {
     let cluster = Cluster::serving(spec, test, 2).await;
     cluster.enable_semi_sync().await;

@@ -11,7 +11,8 @@ use super::tls::share_certificate;
 use super::wait::TIMEOUT;
 use super::{TestDir, TestHost};
 
-/// MySQL and MariaDB tests share a trait object, but PostgreSQL tests need the concrete type.
+/// Lets a [`Member`] hold its engine in either form. MySQL and MariaDB tests use a trait object, but PostgreSQL tests need the
+/// concrete type.
 pub(crate) trait AsEngine {
     fn as_engine(&self) -> &dyn DatabaseEngine;
 }
@@ -57,7 +58,8 @@ impl<E: AsEngine> Member<E> {
         self.start(members).await;
     }
 
-    /// Starts the server, recovers the relay log of MySQL or MariaDB, and publishes the TLS identity.
+    /// Starts the server, and recovers the relay log of MySQL or MariaDB. Then tells the other members how to verify the server's
+    /// certificate.
     pub(crate) async fn start(&self, members: &[Self]) {
         let engine = self.engine.as_engine();
         self.host.start(engine).await;

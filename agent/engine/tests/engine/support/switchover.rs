@@ -9,8 +9,8 @@ use super::cluster::{Cluster, ServerSpec};
 use super::sql::{insert, run, wait_for};
 use super::wait::TIMEOUT;
 
-/// Switches from m1 to m2, with a table lock and an open transaction in the way. Also returns the error that the lock caused, and
-/// the latency of the first write.
+/// Switches over from m1 to m2, with a table lock and an open transaction in the way. Returns the cluster, the error of the
+/// demotion that the lock blocked, and the latency of the first write on m2.
 pub(crate) async fn check(spec: &'static ServerSpec, test: &str) -> (Cluster, EngineError, Duration) {
     let cluster = Cluster::serving(spec, test, 2).await;
     cluster.enable_semi_sync().await;
@@ -61,8 +61,8 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) -> (Cluster, En
     (cluster, refused, write)
 }
 
-/// Times a write on the new primary while the former primary becomes a replica. The former primary takes a second to leave its
-/// source role, but already acknowledges meanwhile.
+/// Times a write on the new primary while the former primary becomes a replica. The former primary takes up to a second to
+/// disable source-side semi-sync, but it already acknowledges writes during that time.
 pub(crate) async fn time_first_write(cluster: &Cluster, old: usize, new: usize, id: u64) -> (MySqlConnection, Duration) {
     let started = Instant::now();
     let write = async {
@@ -84,7 +84,8 @@ pub(crate) async fn check_final_position(spec: &'static ServerSpec, test: &str) 
     check_late_xa(&cluster).await;
 }
 
-/// The DDL arrives while the demotion waits for a slow write. MariaDB admits it before it becomes read-only.
+/// Sends DDL while the demotion waits for a slow write. MariaDB runs that DDL before the server becomes read-only, so the
+/// position that the demotion returns must include it.
 async fn check_late_ddl(cluster: &Cluster) {
     let (mut slow, mut late) = (cluster.client(0).await, cluster.client(0).await);
     let (mut admin, mut monitor) = (cluster.admin(0).await, cluster.admin(0).await);
@@ -114,7 +115,7 @@ async fn check_late_xa(cluster: &Cluster) {
     let Demoted::Fenced(last) = cluster.engine(0).demote(TIMEOUT).await.expect("demote") else { panic!("not fenced") };
     run(&mut prepared, "XA COMMIT '2'").await.expect_err("a commit after the final position");
     run(&mut started, "XA PREPARE '3'").await.expect_err("XA PREPARE after the final position");
-    // A client that reconnects retries immediately.
+    // Retry the commit from a new session, as a client that reconnects would.
     if let Ok(mut again) = cluster.try_client(0).await {
         run(&mut again, "XA COMMIT '2'").await.expect_err("a commit by another session");
     }

@@ -81,7 +81,8 @@ async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, capture: Arc<M
         match first.take() {
             Some(EngineKind::Postgres) => bytes[0] = b'N',
             Some(_) => {
-                // The capability flags follow the version, the thread ID and the first half of the challenge.
+                // Clear `CLIENT_SSL` in the server's greeting. The capability flags follow the version, the thread ID and the
+                // first half of the challenge.
                 let version = bytes[4..].iter().position(|byte| *byte == 0).expect("a greeting") + 4;
                 bytes[version + 15] &= !0x08;
             }
@@ -108,7 +109,8 @@ pub(crate) async fn share_certificate<'a>(
     }
 }
 
-/// For MySQL and MariaDB. m3 is the impostor: it has all accounts and passwords, but not m1's certificate.
+/// Checks that MySQL or MariaDB replication is encrypted, and that the replica verifies its primary, m1. m3 acts as the impostor:
+/// it has all accounts and passwords, but not m1's certificate.
 pub(crate) async fn check_replication_tls(spec: &'static ServerSpec, test: &str) {
     let cluster = Cluster::serving(spec, test, 3).await;
     let mut app = cluster.client(0).await;
@@ -204,8 +206,9 @@ pub(crate) async fn check_replication_tls(spec: &'static ServerSpec, test: &str)
     assert!(tls.is_outdated(), "with DNS back, the receiver should connect directly");
 }
 
-/// A user-supplied certificate without its CA. No server can verify it, so the password could go to an impostor. The agent
-/// therefore compares it with the certificate that m1's agent reported.
+/// Checks replication from a primary (m1) whose user-supplied certificate comes without its CA. The replica's server cannot
+/// verify that certificate, so it could send its password to an impostor. The replica's agent therefore compares the certificate
+/// with the one that m1's agent reported.
 async fn check_pinned_certificate(
     cluster: &Cluster,
     app: &mut MySqlConnection,

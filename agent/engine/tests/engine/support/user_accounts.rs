@@ -18,7 +18,8 @@ fn password_change(password: &str, keep_until: Option<u64>) -> NewPassword {
     NewPassword { account: "app".to_owned(), password: Secret::new(password), keep_until, now: NOW }
 }
 
-/// For MySQL and MariaDB.
+/// Checks the privileges of the application, owner and reader accounts on MySQL or MariaDB. Then checks password rotation across
+/// a failover.
 pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
     let mut cluster = Cluster::empty(spec, test, 2);
     for member in &mut cluster.members {

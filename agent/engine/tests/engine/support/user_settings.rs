@@ -21,8 +21,8 @@ pub(crate) const SESSION_DEFAULTS: [(&str, &str); 8] = [
     ("group_concat_max_len", "8"),
 ];
 
-/// Runs a switchover and then fails back, under a new password policy and with a member's account missing. `policy` installs the
-/// policy. `unlock` and `lock` toggle a replica's write protection.
+/// Runs a switchover and then fails back, under a new password policy and with a member's account missing. `policy` is the SQL
+/// that installs the policy. `unlock` and `lock` are the statements that turn a replica's write protection off and on.
 pub(crate) async fn check(spec: &'static ServerSpec, test: &str, policy: &str, [unlock, lock]: [&str; 2]) -> Cluster {
     let cluster = Cluster::serving(spec, test, 2).await;
     cluster.enable_semi_sync().await;

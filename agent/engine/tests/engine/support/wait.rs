@@ -7,7 +7,7 @@ use regent_testkit::assert_in_time;
 /// Generous, because a test machine may be slow and busy.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// For hundreds of megabytes, which take minutes on a slow disk.
+/// The timeout for operations on hundreds of megabytes of data, which take minutes on a slow disk.
 pub(crate) const BULK_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Polls until `poll` returns `Ok`. On a timeout, fails with `what` and the last error.

@@ -1,8 +1,9 @@
-//! Trust anchors for the database servers of the other site, the cluster that this one replicates from. Its agents supply them,
-//! so trusting the agents is sufficient.
+//! Trust anchors for the database servers of the other site, the cluster that this one replicates from. That site's agents supply
+//! the anchors, so users need to configure only the CA of those agents.
 //!
-//! A replica has one trust file for the whole site, so it accepts the certificate of any of those servers at all their addresses.
-//! For MySQL the file covers only one server: the self-generated CAs share one name, and OpenSSL picks any of them.
+//! A replica has one CA file for the whole site, so it accepts the certificate of any of those servers at all their addresses.
+//! For MySQL the file covers only the upstream server. The CAs that MySQL generates share one name, so OpenSSL could pick the
+//! wrong one from a file with several.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -57,7 +58,8 @@ fn merge(replies: impl Iterator<Item = BTreeMap<String, ServerTls>>) -> BTreeMap
 
 impl SiteTrust {
     fn is_refresh_due(&self, wanted: &BTreeSet<String>) -> bool {
-        // Count a pinned certificate as known. It is unusable outside its own cluster, but retrying would not change that.
+        // Count a server as known if its agents publish only the certificate itself (`pin`) and no CA. A pin is unusable outside
+        // its own cluster, but retrying would not change that.
         let is_known =
             |address: &String| self.published.get(address).is_some_and(|tls| !tls.anchors.is_empty() || !tls.pin.is_empty());
         let pause = if !wanted.is_empty() && wanted.iter().all(is_known) { REFRESH_INTERVAL } else { RETRY_INTERVAL };
@@ -98,7 +100,8 @@ impl SiteTrust {
             known: true,
             speaks: true,
             anchors: bundle(known().map(|tls| tls.anchors.as_str())),
-            // `any` suffices, because a server whose certificate lacks its address is not chosen as upstream.
+            // `named` means that a certificate contains its server's address. `any` suffices, because a MariaDB server whose
+            // certificate lacks its address is not chosen as upstream.
             named: known().any(|tls| tls.named),
             binds: known().all(|tls| tls.binds),
             ..ServerTls::default()
@@ -206,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_anchors_endpoint_suggests_an_upgrade() {
+    fn error_suggests_an_upgrade_if_the_other_site_serves_no_trust_anchors() {
         let servers = SiteTrust { fetch_error: "no such path".to_owned(), ..SiteTrust::default() };
         let error = servers.site_anchors("a:1").expect_err("get anchors when none are published");
         assert!(error.contains("upgrade") && error.contains("source.ca_file"), "{error}");
