@@ -37,7 +37,7 @@ pub struct Sample {
     pub sessions: Vec<Session>,
     /// Transactions (PostgreSQL) or statements so far, including Regent's.
     pub operations: u64,
-    /// Rollbacks so far. No engine counts errors by default, but an error causes a rollback.
+    /// Rollbacks so far. They stand in for errors, which cause rollbacks and which no engine counts by default.
     pub rollbacks: u64,
 }
 
@@ -51,7 +51,7 @@ pub struct Session {
     pub database: String,
     /// Empty if the server does not show it.
     pub statement: Statement,
-    /// How long the statement has run at least.
+    /// A lower bound on how long the statement has been running.
     pub elapsed_ms: u64,
     /// The wait category that `state` belongs to.
     pub wait: Wait,

@@ -72,7 +72,7 @@ struct Inner {
     local_certificate: Option<Certificate>,
     /// `None`: the peer's agent replied, but is too old to publish a TLS identity.
     peers: BTreeMap<MemberId, Option<ServerTls>>,
-    /// The TLS identity of all servers at another site, for the agent's own sessions.
+    /// The TLS identity with which the agent's own sessions verify the servers of the cluster at another site.
     other_site_identity: Option<ServerTls>,
     /// The trust anchors that are already in the running server's files.
     written_anchors: BTreeMap<MemberId, String>,
@@ -83,7 +83,7 @@ struct Inner {
     ip_fallback_member: Option<MemberId>,
     /// The tunnel for a receiver that cannot verify its primary by itself.
     forwarder: Option<Forwarder>,
-    /// The runtime of the forwarder.
+    /// The runtime that the forwarder runs on. `None` means the runtime that is current when the forwarder opens.
     runtime: Option<Handle>,
 }
 
@@ -219,7 +219,7 @@ impl ReplicationTls {
         }
     }
 
-    /// Connects to this member's server by IP address, because DNS is down. `None` returns to host names.
+    /// Records that the server of `member` is reached by IP address, because DNS is down. `None` switches back to host names.
     pub fn set_ip_fallback(&self, member: Option<MemberId>) {
         self.inner().ip_fallback_member = member;
     }
@@ -319,8 +319,8 @@ impl Inner {
     }
 }
 
-/// Certificate and key in the data directory. A key is never cloned: PostgreSQL skips `pgsql_tmp*` files, and MariaDB copies only
-/// its own files.
+/// The file names of the certificate and key in the data directory. A clone never includes the key: PostgreSQL skips `pgsql_tmp*`
+/// files, and MariaDB copies only its own files.
 pub(crate) const POSTGRES_FILES: [&str; 2] = ["pgsql_tmp.regent.pem", "pgsql_tmp.regent.key"];
 const MARIADB_FILES: [&str; 2] = ["regent-server.pem", "regent-server.key"];
 
@@ -349,7 +349,7 @@ pub(crate) fn anchors_path(data_dir: &Path, member: MemberId) -> PathBuf {
 
 /// The arguments that give MariaDB its certificate, unless the user has configured one.
 pub(crate) fn mariadb_arguments(config: &Config) -> Vec<String> {
-    // The server accepts abbreviated option names and some prefixes.
+    // The server accepts abbreviated option names and the `loose` prefix, so match those spellings too.
     let is_tls_option = |name: &str| {
         let name = canonical_name(name);
         let name = name.trim_start_matches("loose_");

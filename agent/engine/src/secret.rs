@@ -118,7 +118,8 @@ impl Secret {
         self.0.receiver_index.load(Ordering::Acquire) == self.0.current_index.load(Ordering::Acquire)
     }
 
-    /// Marks the local receiver's password as unknown, so that the next `follow` call configures the current password.
+    /// Marks the local receiver's password as unknown, so that the next [`crate::traits::Replication::follow`] call configures
+    /// the current password.
     pub fn mark_receiver_stale(&self) {
         self.0.receiver_index.store(usize::MAX, Ordering::Release);
     }

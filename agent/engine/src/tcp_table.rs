@@ -1,4 +1,5 @@
-//! The kernel's table of TCP connections, which tells a dead peer from a slow one. Agent and server share a network namespace.
+//! The kernel's table of TCP connections, which tells a dead peer from a slow one. The agent sees the database server's
+//! connections there, because the two share a network namespace.
 
 use std::io::{BufRead as _, BufReader};
 use std::net::{IpAddr, SocketAddr};
@@ -11,7 +12,7 @@ const MAX_RETRANSMISSIONS: u32 = 8;
 /// A peer is dead after this many unanswered window probes, which back off like retransmissions. A slow reader's kernel still
 /// answers them.
 const MAX_PROBES: u32 = 8;
-/// How the field `tr:tm->when` begins while the peer's window is closed.
+/// The prefix of the timer field (`tr:tm->when`) in `/proc/net/tcp` while the peer's receive window is closed.
 const WINDOW_PROBE_TIMER: &str = "04:";
 
 /// How many retransmissions and window probes the kernel has sent. While this count is unchanged, no new peer can count as dead.
@@ -28,7 +29,7 @@ fn parse_counter(text: &str, wanted: &str) -> Option<u64> {
 
 /// The peers of local `port` that have stopped acknowledging. Blocks for some milliseconds.
 pub(crate) fn dead_peers(port: u16) -> Vec<SocketAddr> {
-    // A kernel without IPv6 has only the first table.
+    // Skip a table that cannot be opened, because a kernel without IPv6 has no `tcp6`.
     let tables = ["/proc/self/net/tcp", "/proc/self/net/tcp6"].into_iter().filter_map(|path| fs::open(path).ok());
     let lines = tables.flat_map(|table| BufReader::new(table).lines().map_while(Result::ok));
     lines.filter_map(|line| dead_peer(&line, port)).collect()
@@ -45,7 +46,7 @@ fn dead_peer(line: &str, port: u16) -> Option<SocketAddr> {
     if is_dead && parse_address(local)?.port() == port { parse_address(peer) } else { None }
 }
 
-/// The kernel prints an IP address as 32-bit words in host byte order.
+/// Parses a hexadecimal `address:port`. The kernel prints the IP address as 32-bit words in host byte order.
 fn parse_address(text: &str) -> Option<SocketAddr> {
     let (ip, port) = text.split_once(':')?;
     let word = |at| u32::from_str_radix(ip.get(at..at + 8)?, 16).ok().map(u32::to_ne_bytes);

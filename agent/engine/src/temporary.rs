@@ -5,8 +5,8 @@
 //!   restore       [ base backup, log ] ─► configure_replay ─► start ─► begin ─► poll replay_progress ─► finish_replay ─► stop
 //! ```
 //!
-//! The log is already cut at the recovery target, so a replay applies all of it. The caller checks success by position, because a
-//! server cannot report transactions that it was never given.
+//! The WAL or binlog is already truncated at the recovery target, so a replay applies all of it. A restore must check the
+//! position that the replay reached, because a server cannot report transactions that it was never given.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ pub struct ReplayProgress {
 /// What [`TemporaryOps::hand_over`] does to restored data.
 #[derive(Clone, Debug, Default)]
 pub struct Handover {
-    /// Disable all scheduled events.
+    /// Disable all scheduled events and `pg_cron` jobs.
     pub hold_events: bool,
     /// Whether the replayed binlog left each scheduled event disabled, by database and name in lower case.
     pub is_event_disabled: std::collections::BTreeMap<(String, String), bool>,
@@ -47,11 +47,11 @@ pub struct Handover {
 #[regent_compat::released_names]
 #[async_trait]
 pub trait TemporaryOps: Send + Sync {
-    /// Like [`crate::traits::Reclone::reclone`], but the donor retains nothing for the copy, which will never replicate.
+    /// Like [`crate::traits::Reclone::reclone`], but the donor retains no WAL or binlog for the copy, which will never replicate.
     #[released_as(copy)]
     async fn copy_for_backup(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError>;
 
-    /// Removes the donor's replication settings without logging a transaction.
+    /// Removes the replication settings that the copy inherited from the donor, without logging a transaction.
     async fn detach(&self, _deadline: Duration) -> Result<(), EngineError> {
         Ok(())
     }
@@ -83,7 +83,8 @@ pub trait TemporaryOps: Send + Sync {
         Ok(())
     }
 
-    /// Extends `start` to replay the WAL or binlog next to the data, which ends at `end`.
+    /// Extends the start request so that the server replays the WAL or binlog stored with the restored data. That log ends at
+    /// `end`.
     #[released_as(replay)]
     fn configure_replay(&self, start: Start, end: &Position) -> Start;
 

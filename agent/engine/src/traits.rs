@@ -1,4 +1,4 @@
-//! The interface to a database server, with one trait for each consumer.
+//! The interface to a database server, split into traits so that each component depends only on the operations that it uses.
 //!
 //! Most methods have no default, so that a missing implementation fails to compile. A capability that only some engines have is
 //! an `Option`.

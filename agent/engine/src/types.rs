@@ -120,8 +120,8 @@ pub struct Attached {
     pub acknowledges: bool,
     /// Whether the replica has caught up with the stream. False for a clone in progress.
     pub streaming: bool,
-    /// Whether the primary may still be scanning its binlog for the replica's position. MySQL reports the same state while it
-    /// sends.
+    /// Whether the primary may still be scanning its binlog for the replica's position. This is uncertain, because MySQL reports
+    /// the same thread state for scanning and for sending.
     pub seeks: bool,
 }
 

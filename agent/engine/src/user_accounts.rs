@@ -1,6 +1,7 @@
 //! Password rotation for user accounts. The old password stays valid until an expiry time.
 //!
-//! The expiry is stored with the accounts and replicates with them, so the primary at that time enforces it.
+//! The expiry is stored with the accounts and replicates with them, so whichever member is primary at the expiry time enforces
+//! it.
 
 use std::time::Duration;
 
@@ -38,7 +39,8 @@ pub struct Login {
     pub is_new: bool,
 }
 
-/// The accounts of a running server, whose passwords the configuration need not know. Every call may be repeated.
+/// Changes the passwords of user accounts on a running server. The passwords need not be in Regent's configuration. Every call
+/// may be repeated.
 #[async_trait]
 pub trait UserAccounts: Send + Sync {
     /// Changes an account's password on the serving primary. Existing connections stay open. Idempotent.
@@ -69,7 +71,7 @@ pub(crate) fn random_password() -> Secret {
     let mut random = [0; 14];
     SystemRandom::new().fill(&mut random).expect("the kernel has random numbers");
     let text = hex::encode(random);
-    // Common password policies require both letter cases, a digit and a special character.
+    // The suffix satisfies common password policies, which require both letter cases, a digit and a special character.
     Secret::new(text + "-aA1")
 }
 

@@ -29,7 +29,7 @@ pub(crate) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The error of a replica whose login as [`ACCOUNT`] was `refused`.
+/// Turns a replica's `refused` login as [`ACCOUNT`] into an error which says that the primary has yet to create the account.
 pub(crate) fn missing_account_error(refused: &EngineError) -> EngineError {
     let reason =
         format!("waiting for the primary to create the account {ACCOUNT}, which an older agent does not do: {}", refused.detail);
@@ -44,7 +44,8 @@ pub(crate) fn micros(time: Duration) -> u64 {
 #[regent_compat::released_names]
 #[async_trait]
 pub trait Contents: Send + Sync {
-    /// Lists up to `limit` tables that follow `after` in the order of [`Table`], including all that might be comparable.
+    /// Lists up to `limit` tables that follow `after` in the order of [`Table`]. The list may include tables that turn out not to
+    /// be comparable.
     async fn tables(&self, after: Option<&Table>, limit: usize, deadline: Duration) -> Result<Tables, EngineError>;
 
     /// Computes the checksum of a chunk of rows.

@@ -10,12 +10,14 @@ const DISABLE_FOLDING_SQL: &str = "UPDATE pg_proc p SET provolatile = 'v', prose
     WHERE was.oid = p.oid AND p.oid >= 16384 \
     RETURNING format('UPDATE pg_proc SET provolatile = %L, prosecdef = %L WHERE oid = %s;', was.provolatile, was.prosecdef, p.oid) AS undo";
 
-/// Finds the functions in CHECK constraints of non-superusers' domains. The parser runs these checks for array and row literals.
+/// Defines `ordinary` (the non-superuser roles) and `called` (the functions in CHECK constraints of those roles' domains). The
+/// parser runs these checks for array and row literals, so merely parsing a definition can call the functions.
 const DOMAIN_FUNCTIONS_CTE: &str = "WITH ordinary AS (SELECT oid FROM pg_roles WHERE NOT rolsuper), \
     called AS (SELECT contypid, id[1]::oid FROM pg_constraint JOIN pg_type t ON t.oid = contypid, \
     regexp_matches(conbin::text, 'funcid (\\d+)', 'g') id WHERE typowner IN (TABLE ordinary))";
 
-/// Selects the functions in domain checks that cannot be blocked, and that can write, read files or run a query.
+/// Selects the superuser-owned functions in those domain checks that can write, read files or run a query.
+/// [`BLOCK_FUNCTIONS_SQL`] does not block a superuser's functions, so the upgrade is refused if there are any.
 const UNSAFE_FUNCTIONS_SQL: &str = "SELECT contypid::regtype AS domain, p.oid::regprocedure AS function FROM called JOIN pg_proc p ON p.oid = id \
     WHERE proowner NOT IN (TABLE ordinary) AND (provolatile = 'v' AND proname <> 'clock_timestamp' OR proname ~ '_to_xml')";
 

@@ -38,7 +38,7 @@ pub(super) const PROGRESS_COLUMNS: &str = "\
     (SELECT wait_event FROM pg_stat_activity WHERE backend_type = 'startup' LIMIT 1) AS startup_wait, \
     current_setting('primary_conninfo') AS conninfo";
 
-/// Where [`PROGRESS_COLUMNS`] is selected from.
+/// The `FROM` clause for [`PROGRESS_COLUMNS`]. It yields one row even if no WAL receiver runs.
 pub(super) const FROM_RECEIVER: &str = "FROM (VALUES (1)) AS one LEFT JOIN pg_stat_wal_receiver r ON true";
 
 /// A server's WAL progress, as it reports it.
@@ -49,7 +49,7 @@ pub(super) struct Progress {
     flushed: Option<Lsn>,
     /// Only on a primary.
     timeline: Option<u32>,
-    /// Only on a standby that has streamed since its start. It may be in the middle of a record.
+    /// The end of the received WAL. Set only on a standby that has streamed since its start. It may be in the middle of a record.
     pub(super) received: Option<Lsn>,
     pub(super) replayed: Option<Lsn>,
     /// Set only while the WAL receiver streams.
@@ -65,7 +65,7 @@ pub(super) struct Progress {
     pub(super) conninfo: String,
 }
 
-/// Whether the startup process waits for clients: for their snapshots, their pins or their locks.
+/// Whether the startup process waits for clients: for their snapshots, their buffer pins or their locks.
 pub(super) fn is_replay_blocked(startup_wait: &str) -> bool {
     startup_wait.starts_with("RecoveryConflict") || matches!(startup_wait, "BufferPin" | "BufferCleanup" | "relation")
 }
@@ -75,7 +75,8 @@ pub(super) async fn progress(session: &mut SessionGuard<'_>) -> Result<Progress,
     Ok(Progress::from_row(&row))
 }
 
-/// Adds the current timeline's history file to `select`, which has the columns of [`PROGRESS_COLUMNS`]. [`reported_position`] uses it.
+/// Adds the current timeline's history file to `select`, which has the columns of [`PROGRESS_COLUMNS`]. This saves
+/// [`reported_position`] a second query.
 pub(super) fn with_history(select: &str) -> String {
     let name = "CASE WHEN recovery::bool THEN upper(lpad(to_hex(received_tli::int), 8, '0')) ELSE timeline END";
     format!(
@@ -112,7 +113,7 @@ pub(super) async fn locate_replayed(
     locate(session, progress.replayed.unwrap_or_default()).await
 }
 
-/// The full position of an LSN that this primary returned.
+/// Builds a position from an LSN that this primary returned, by adding the primary's timeline and that timeline's ancestors.
 pub(super) async fn position_on_primary(session: &mut SessionGuard<'_>, lsn: Lsn) -> Result<WalPosition, EngineError> {
     let progress = progress(session).await?;
     let timeline = progress.timeline.unwrap_or_default();
@@ -135,7 +136,8 @@ fn read_history(session: &SessionGuard<'_>, timeline: u32, text: &str) -> Result
     Ok(to_ancestors(history))
 }
 
-/// The timelines after `current` that have a real history file here, not a placeholder ([`regent_supervisor::timelines`]).
+/// The timelines after `current` that have a history file on this server. Ignores the placeholder files that Regent writes to
+/// make a promotion skip timeline IDs ([`regent_supervisor::timelines`]).
 pub(super) async fn newer_timelines(session: &mut SessionGuard<'_>, current: u32) -> Result<Vec<u32>, EngineError> {
     let sql = format!(
         "WITH files AS MATERIALIZED (SELECT name FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{{8}}[.]history$' AND name > '{current:08X}.history') \
@@ -171,10 +173,10 @@ pub(super) async fn locate(session: &mut SessionGuard<'_>, lsn: Lsn) -> Result<(
     Ok((position, is_newer))
 }
 
-/// The newest timeline with a segment for `lsn`, ignoring placeholder history files, which hold only a comment. Uses
-/// `pg_read_binary_file`, because replication accounts also run this query and may not read part of a file as text.
+/// The newest timeline with a segment for `lsn`, ignoring timelines whose history file is a placeholder (it starts with `#`).
+/// Uses `pg_read_binary_file`, because replication accounts also run this query and may not read part of a file as text.
 async fn newest_segment_timeline(session: &mut SessionGuard<'_>, lsn: Lsn) -> Result<u32, EngineError> {
-    // A segment's name is timeline, then LSN / 4 GiB, then the number within: 8 digits each.
+    // A segment's name has three parts of 8 hex digits: the timeline, LSN / 4 GiB, and the segment's number within those 4 GiB.
     let sql = format!(
         "WITH files AS MATERIALIZED (SELECT name, substr(name, 1, 8) AS timeline FROM pg_ls_waldir()) \
          SELECT max(timeline) AS timeline FROM files, \

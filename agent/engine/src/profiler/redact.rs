@@ -8,7 +8,8 @@ use serde::Serialize;
 
 use crate::mysql_family::tokens::{is_word, quoted_length};
 
-/// Just below the servers' limits on statement text, so that text which a server truncated also ends in `…`.
+/// Longer statements are truncated. This is just below the servers' own limits on statement text, so that text which a server
+/// truncated also ends in `…`.
 const MAX_STATEMENT_BYTES: usize = 1000;
 /// Statements that begin with these words accept a value without quotes, as in `SET app.key TO secret`.
 const UTILITY_VERBS: [&str; 6] = ["set", "alter", "create", "grant", "change", "start"];
@@ -25,7 +26,7 @@ enum Token {
 }
 
 impl Statement {
-    /// The only constructor, so no raw text leaves this crate.
+    /// Removes the literals and comments from `sql`. This is the only constructor, so no raw text leaves this crate.
     #[must_use]
     pub fn redact(engine: EngineKind, sql: &str) -> Self {
         let end = (0..=MAX_STATEMENT_BYTES.min(sql.len())).rfind(|at| sql.is_char_boundary(*at)).unwrap_or(0);
@@ -95,14 +96,15 @@ fn string_length(sql: &[u8]) -> Option<usize> {
     Some(quoted_length(sql, true)).filter(|length| *length == quoted_length(sql, false))
 }
 
-/// `None` if the name contains a quote or comment opener: in GBK and Shift JIS a backtick can be half of a character, so an
-/// apparent name may span a string or comment.
+/// The length of a quoted identifier. `None` if the name contains a quote or comment opener: in GBK and Shift JIS a backtick can
+/// be half of a character, so an apparent name may span a string or comment.
 fn quoted_name_length(sql: &str) -> Option<usize> {
     let name = sql[1..].split_once(&sql[..1])?.0;
     (!has_quote_or_comment(name)).then_some(name.len() + 2)
 }
 
-/// `None` if the number contains a `$`, because versions disagree on whether that opens a quote.
+/// The length of a number or of a parameter such as `$1`. `None` if a `$` follows its first character, because server versions
+/// disagree on whether that opens a quote.
 fn number_length(sql: &str) -> Option<usize> {
     let length = sql[1..].find(|c| !is_word(c) && c != '.').map_or(sql.len(), |at| at + 1);
     (!sql[1..length].contains('$')).then_some(length)
@@ -125,8 +127,8 @@ fn nested_comment_length(sql: &[u8]) -> Option<usize> {
     Some(at)
 }
 
-/// `None` if the first `*/` may lie in a string or inner comment, as it can in hints and versioned comments, which the server
-/// parses.
+/// The length of a `/* */` comment. `None` if the first `*/` may lie in a string or inner comment, as it can in hints and
+/// versioned comments, which the server parses.
 fn mysql_comment_length(sql: &str) -> Option<usize> {
     let end = sql[2..].find("*/")? + 4;
     let body = &sql[2..end];

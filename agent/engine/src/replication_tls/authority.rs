@@ -17,7 +17,7 @@ use super::Certificate;
 use crate::config::Secret;
 
 const PEM_HEADER: &str = "-----BEGIN CERTIFICATE-----";
-/// Longer than any machine lives.
+/// Long enough that a CA does not expire during the life of its machine.
 const CA_LIFETIME: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
 
 /// Signs the server's certificates.
@@ -89,7 +89,7 @@ fn generate() -> Result<String, rcgen::Error> {
     generate_ca("regent server CA", 0)
 }
 
-/// Key and certificate of a CA with at most `depth` CAs below it.
+/// Generates a CA that allows at most `depth` levels of CAs below it. Returns its key followed by its certificate, PEM.
 pub(super) fn generate_ca(name: &str, depth: u8) -> Result<String, rcgen::Error> {
     let key = KeyPair::generate()?;
     // Successive CAs of one server must have different names, so append part of the public key.

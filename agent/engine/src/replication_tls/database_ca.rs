@@ -56,7 +56,7 @@ impl DatabaseCa {
         write_private(&directory.join(CA_FILE), self.pem.reveal())
     }
 
-    /// Key and certificate, for another member.
+    /// The CA's key and certificate, PEM, to be sent to another member.
     #[must_use]
     pub fn pem(&self) -> &Secret {
         &self.pem
@@ -82,7 +82,8 @@ impl DatabaseCa {
         Ok(Certificate { chain: self.cross_signed_chain(leaf, root)?, ..certificate })
     }
 
-    /// The chain of a certificate that MySQL has generated, with the path to this CA. `None` for a user's certificate.
+    /// Cross-signs the CA that MySQL has generated, and returns the server's chain extended so that it leads to this CA. `None`
+    /// if the user has supplied the certificate.
     #[must_use]
     pub fn endorse_generated(&self, server: &ServerChain) -> Option<String> {
         let root = server.root(UnixTime::now()).ok()?;

@@ -1,6 +1,6 @@
-//! A replication tunnel in which the agent verifies the primary for the replica. MariaDB requires the address to be in the
-//! certificate, and has only the IP address while DNS is down. Also, no server can verify a certificate that comes without its
-//! CA.
+//! A replication tunnel in which the agent verifies the primary for the replica. It is needed in two cases. First, while DNS is
+//! down the replica connects by IP address, and MariaDB rejects a certificate that lacks that address. Second, no database server
+//! can verify a certificate that comes without its CA.
 //!
 //! ```text
 //!   receiver ── verified by the member's own CA ──► 127.0.0.1 [ Forwarder ] ── verified by its published identity ──► primary
@@ -18,7 +18,8 @@ use tokio::time::sleep;
 
 use super::ReplicationTls;
 
-/// A receiver uses one session, and a second while it reconnects. A clone uses one per thread, with at most 16 threads.
+/// The limit on concurrent sessions. A receiver uses one session, and a second while it reconnects. A clone uses one per thread,
+/// with at most 16 threads.
 const MAX_SESSIONS: usize = 64;
 /// The pause after a failed `accept`, which happens when the process is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);

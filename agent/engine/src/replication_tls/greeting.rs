@@ -13,10 +13,10 @@ pub(crate) const POSTGRES_SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xD2, 0x16, 
 const MAX_PACKET_BYTES: usize = 4096;
 /// The capability flag for TLS in the server's greeting.
 const CLIENT_SSL: u16 = 0x0800;
-/// Long passwords, protocol 4.1, TLS, authentication by plugins.
+/// The client capability flags in the MySQL TLS request: long passwords, protocol 4.1, TLS, authentication by plugins.
 const CAPABILITIES: u32 = 0x0008_8A01;
 
-/// Returns whether the server supports TLS.
+/// Asks the server to switch to TLS. Returns whether it supports TLS, in which case the handshake comes next.
 pub(super) async fn request_tls(kind: EngineKind, stream: &mut TcpStream) -> io::Result<bool> {
     if kind == EngineKind::Postgres {
         stream.write_all(&POSTGRES_SSL_REQUEST).await?;
@@ -58,7 +58,8 @@ pub(super) fn offers_tls(greeting: &[u8]) -> io::Result<bool> {
         let message = String::from_utf8_lossy(payload.get(3..).unwrap_or_default()).into_owned();
         return Err(io::Error::other(format!("it accepts no connections: {message}")));
     }
-    // The flags follow the protocol, the version, a zero, the thread ID (4), half of the challenge (8) and a zero.
+    // The capability flags come after the protocol version, the NUL-terminated server version, the thread ID (4 bytes), the first
+    // part of the challenge (8 bytes) and a zero byte.
     let end = payload.iter().position(|byte| *byte == 0).filter(|_| payload.first() == Some(&10));
     match end.and_then(|end| payload.get(end + 14..end + 16)) {
         Some(flags) => Ok(u16::from_le_bytes([flags[0], flags[1]]) & CLIENT_SSL != 0),

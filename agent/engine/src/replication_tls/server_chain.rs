@@ -1,4 +1,5 @@
-//! The certificate chain that a server presents, whatever its origin. The published trust anchors derive from it.
+//! The certificate chain that a server presents, whether Regent, MySQL or the user created it. The agent derives from it the
+//! trust anchors that it publishes to other members.
 
 use std::io;
 use std::time::Duration;

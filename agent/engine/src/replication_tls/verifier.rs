@@ -43,7 +43,7 @@ pub(super) fn verify_chain(
     let anchors = [webpki::anchor_from_trusted_cert(anchor)?];
     let parsed = webpki::EndEntityCert::try_from(leaf)?;
     match parsed.verify_for_usage(algorithms, &anchors, issuers, now, webpki::KeyUsage::server_auth(), None, None) {
-        // A manually created certificate that is its own CA.
+        // Accept a manually created certificate that is its own CA, although webpki rejects a CA as a server certificate.
         Err(webpki::Error::CaUsedAsEndEntity) if leaf == anchor => Ok(()),
         result => result.map(drop),
     }
@@ -76,7 +76,7 @@ impl ServerCertVerifier for Verifier {
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         match self.policy {
-            // Also accepts a certificate whose format cannot be verified.
+            // Skip the signature check, so that a certificate in an unsupported format (X.509 version 1) is accepted too.
             TrustPolicy::Any => Ok(HandshakeSignatureValid::assertion()),
             TrustPolicy::Anchors(_) | TrustPolicy::Pinned(_) => {
                 crypto::verify_tls12_signature(message, leaf, signed, &self.provider.signature_verification_algorithms)

@@ -15,10 +15,10 @@ use crate::{
 #[regent_compat::released_names]
 #[async_trait]
 pub trait Reclone: Send + Sync {
-    /// Clones the donor into `<data>.new` and reports progress to `host`. The caller swaps the clone in.
+    /// Clones the donor into `<data>.new` and reports progress to `host`. The caller then replaces the data directory with it.
     ///
     /// Also works if the data directory is empty or corrupt. The local server is stopped before and after the call. The clone
-    /// starts read-only and detached.
+    /// starts read-only and does not replicate.
     ///
     /// # Errors
     /// The donor refused, disk space is insufficient (checked first), or a tool failed. The old directory is untouched.
@@ -29,8 +29,8 @@ pub trait Reclone: Send + Sync {
     #[released_as(donation)]
     fn clone_donor_job(&self, stdout: &std::path::Path) -> Option<Job>;
 
-    /// Adjusts the donor before and after the [`Reclone::clone_donor_job`] job. A MariaDB replica may need a different apply mode
-    /// while the job runs.
+    /// Adjusts the donor before (`is_starting`) and after the [`Reclone::clone_donor_job`] job. A MariaDB replica may have to
+    /// apply transactions serially while the job runs.
     ///
     /// # Errors
     /// The server cannot be a donor now.
@@ -47,7 +47,7 @@ pub trait Reclone: Send + Sync {
 #[regent_compat::released_names]
 #[async_trait]
 pub trait Backup: Send + Sync {
-    /// Restores one database or table, and compares the copy.
+    /// The interface that restores one database or table, and verifies the restored copy.
     fn partial_restore(&self) -> &dyn PartialRestore;
 
     /// Additional operations on a temporary server. `None` if the engine does not support base backups yet.
@@ -75,7 +75,7 @@ pub trait Import: Send + Sync {
     /// `members`. User data are unchanged. Leaves the server stopped. Safe to repeat.
     ///
     /// # Errors
-    /// The server does not start with these parameters (the error quotes it), or rejected a statement.
+    /// The server does not start with these parameters (the error quotes the server's output), or rejected a statement.
     async fn adopt(&self, host: &dyn Host, members: &[MemberId], original: &SourceProfile) -> Result<(), EngineError>;
 
     /// Removes what [`Import::adopt`] created, for a rollback to the old server. Leaves the server stopped.

@@ -11,7 +11,8 @@ use crate::{Contents, EngineError, Status};
 #[regent_compat::released_names]
 #[async_trait]
 pub trait Health: Send + Sync {
-    /// Reads the status for a report over the persistent connection. Also serves as the probe of an existing connection.
+    /// Reads the server's status over the agent's persistent connection. This also checks that an existing connection still
+    /// works.
     ///
     /// # Errors
     /// [`crate::Fault`] distinguishes a hang, a refused connection, exhausted connections and a wrong password.

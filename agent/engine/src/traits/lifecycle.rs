@@ -18,7 +18,8 @@ pub trait Lifecycle: Send + Sync {
     /// [`crate::Fault::Refused`]: this version is unsupported. Nothing was changed.
     async fn prepare_start(&self, host: &dyn Host) -> Result<(), EngineError>;
 
-    /// Sets the replica acknowledgement mode for the next [`Lifecycle::start_request`]. MySQL's defaults depend on it.
+    /// Sets the replica acknowledgement mode for the next [`Lifecycle::start_request`]. On MySQL, Regent compresses the binlog by
+    /// default only if replicas acknowledge from disk.
     #[released_as(note_acknowledge)]
     fn set_ack_mode(&self, acknowledge: regent_core::settings::Acknowledge);
 

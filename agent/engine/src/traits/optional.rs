@@ -77,8 +77,8 @@ pub trait WalRetention: Send + Sync {
     #[released_as(note_room)]
     fn set_free_space(&self, free_bytes: u64);
 
-    /// Records on a primary the free bytes of its fullest replica, or `None` if unknown. Replicas retain as much WAL for CDC
-    /// consumers as the primary does.
+    /// Records on a primary the free bytes of the replica with the least free space, or `None` if unknown. This matters because
+    /// replicas retain as much WAL for CDC consumers as the primary does.
     #[released_as(note_replicas_room)]
     fn set_replica_free_space(&self, free_bytes: Option<u64>);
 }
@@ -106,8 +106,8 @@ pub trait ClientControl: Send + Sync {
 #[regent_compat::released_names]
 #[async_trait]
 pub trait BinlogReplication: Send + Sync {
-    /// The interface that repairs errant transactions. With `None`, an errant transaction requires a reclone. The default body
-    /// keeps implementations of the released trait compiling.
+    /// The interface that repairs errant transactions. With `None`, an errant transaction requires a reclone. The method has a
+    /// default so that implementations written for an earlier release of this trait still compile.
     fn errant_transactions(&self) -> Option<&dyn ErrantTransactions> {
         None
     }
@@ -133,8 +133,9 @@ pub trait BinlogReplication: Send + Sync {
     #[released_as(record_events)]
     async fn record_disabled_events(&self, deadline: Duration) -> Result<(), EngineError>;
 
-    /// Removes server state that an older agent would not repair, in case of a downgrade. If `keeps_running`, a replica keeps
-    /// replicating from a member. Otherwise the server is about to be stopped.
+    /// Reverts the agent's temporary changes to the server, such as the commit delay. After a downgrade, the older agent would
+    /// not revert them. If `keeps_running`, a replica keeps replicating from a member. Otherwise the server is about to be
+    /// stopped.
     #[released_as(hand_on)]
     async fn prepare_agent_handover(&self, keeps_running: bool, deadline: Duration) -> Result<(), EngineError>;
 }
@@ -150,15 +151,15 @@ pub trait ErrantTransactions: Send + Sync {
     /// [`crate::Fault::Diverged`]: a transaction may have changed data, or is no longer in the binlog.
     async fn inspect(&self, primary: &Position, origin: &str, deadline: Duration) -> Result<Option<Position>, EngineError>;
 
-    /// MySQL, on the primary: commits an empty transaction for each GTID that was `found`.
-    /// MariaDB, on the replica: removes them by resetting the binlog, keeping its own GTIDs up to `primary`.
+    /// MySQL, on the primary: commits an empty transaction for each GTID that was `found`. MariaDB, on the replica: removes the
+    /// `found` transactions by resetting the binlog, keeping the replica's own GTIDs up to `primary`.
     ///
     /// # Errors
     /// [`crate::Fault::Refused`]: inspect again, and retry. [`crate::Fault::Diverged`]: only a reclone helps.
     async fn repair(&self, found: &Position, primary: &Position, deadline: Duration) -> Result<(), EngineError>;
 }
 
-/// Client addresses that the router passes on (MariaDB).
+/// The PROXY protocol, with which the router tells the server each client's address (MariaDB).
 #[regent_compat::released_names]
 #[async_trait]
 pub trait ProxyProtocol: Send + Sync {

@@ -9,7 +9,8 @@ use regent_proxyapi::{Method, UserVariables, Verifier};
 
 use crate::EngineError;
 
-/// These calls share one connection, which nothing else uses. They work on a replica too.
+/// Looks up accounts, sessions and stored programs for the proxy. These calls share one connection, which nothing else uses. They
+/// work on a replica too.
 #[regent_compat::released_names]
 #[async_trait]
 pub trait ProxyLookups: Send + Sync {

@@ -29,7 +29,7 @@ pub trait Replication: Send + Sync {
     ) -> Result<FrozenState, EngineError>;
 
     /// Replicates from `upstream`, whose history must contain the local one, and prepares for a later promotion. A repeated call
-    /// applies changed flags, restarting the receiver if necessary.
+    /// applies changes in `upstream`, such as [`Upstream::acknowledges`], restarting the receiver if necessary.
     ///
     /// # Errors
     /// [`crate::Fault::Diverged`]: the histories have diverged, or the source no longer has the missing transactions. Reclone.
@@ -50,7 +50,8 @@ pub trait Replication: Send + Sync {
     /// verifies with a local write that waits for no replica, and returns. Cleanup follows off the critical path.
     ///
     /// # Errors
-    /// The outcome is unknown unless [`crate::Fault::is_refusal`]: the caller kills the server.
+    /// After any error other than a refusal ([`crate::Fault::is_refusal`]), the outcome is unknown, so the agent kills the
+    /// server.
     async fn promote(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError>;
 
     /// Demotes the primary, as the first half of a switchover. Blocks new writes, lets in-flight commits reply, closes client
@@ -82,8 +83,8 @@ pub trait Replication: Send + Sync {
     /// As [`crate::traits::Health::status`]. Retry.
     async fn close_clients(&self, deadline: Duration) -> Result<(), EngineError>;
 
-    /// Closes the client sessions that could make [`Replication::demote`] refuse, and spares those that are committing. PostgreSQL
-    /// never refuses.
+    /// Closes the client sessions that could make [`Replication::demote`] refuse, and spares those that are committing.
+    /// PostgreSQL never refuses a demotion, so it closes none.
     async fn close_blockers(&self, _deadline: Duration) -> Result<(), EngineError> {
         Ok(())
     }

@@ -9,10 +9,11 @@ use crate::{Certificate, EngineError, Host, PasswordReset, Passwords, Replicatio
 /// Changes the passwords of database accounts.
 #[regent_compat::released_names]
 pub trait Accounts: Send + Sync {
-    /// The one-time start that resets the server's passwords to the configured ones. Only for data that are known to belong to
-    /// this cluster and whose passwords are lost.
+    /// Builds the request for a one-time server start that resets the server's passwords to the configured ones. Only for data
+    /// that are known to belong to this cluster and whose passwords are lost.
     ///
-    /// `generated` is the generated application password. User accounts configured with it are reset too. Others are unchanged.
+    /// `generated` is the application password that was generated for the cluster. User accounts that are configured with this
+    /// password are reset too. Other user accounts keep their passwords.
     #[released_as(renew)]
     fn password_reset_start(&self, generated: &Secret) -> PasswordReset;
 

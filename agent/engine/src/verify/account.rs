@@ -36,7 +36,7 @@ impl CheckAccount {
         *self.cached_connection.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    /// Creates the account if its login is refused.
+    /// Returns the account's cached connection, or opens a new one. Creates the account if its login is refused.
     pub(super) async fn connection(&self, call: &Call) -> Result<Arc<PersistentConnection>, EngineError> {
         let cached = self.cached_connection.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if let Some(cached) = cached
@@ -44,7 +44,7 @@ impl CheckAccount {
         {
             return Ok(cached);
         }
-        // This login also finds out which password is current.
+        // The account shares the admin password. During a rotation, the admin login also finds out which password is current.
         let mut admin = self.admin.connect(call).await?;
         let password = Secret::new(self.admin.password().reveal());
         let target = self.admin.for_user(ACCOUNT, &password).with_setup(&self.session_setup_sql);
@@ -72,8 +72,8 @@ impl CheckAccount {
     }
 }
 
-/// Each member creates the account locally, outside the binlog. Writing the row directly avoids password policies. Access bit 1
-/// is `SELECT`.
+/// The SQL that creates the account on MariaDB. Each member runs it locally, outside the binlog. Writing the row directly avoids
+/// password policies. Access bit 1 is `SELECT`.
 fn mariadb_create_sql(password: &Secret) -> String {
     format!(
         "SET SESSION sql_log_bin = 0; REPLACE INTO mysql.global_priv (Host, User, Priv) VALUES ('127.0.0.1', '{ACCOUNT}', \

@@ -18,7 +18,7 @@ pub(crate) struct Mariadb(TableReader);
 type BinlogOffset = (u64, u64);
 
 impl Mariadb {
-    /// `target`: the agent's own port and account.
+    /// `target` is the agent's administrative login to the local server.
     pub(crate) fn new(target: Target) -> Self {
         let timeout = |timeout: Duration| format!("SET SESSION max_statement_time = {}", timeout.as_secs_f64());
         Self(TableReader::new(EngineKind::Mariadb, target, timeout, "@@GLOBAL.gtid_current_pos"))

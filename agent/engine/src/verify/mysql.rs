@@ -16,7 +16,7 @@ use crate::mysql_family::session::{Call, Target, literal};
 pub(crate) struct Mysql(TableReader);
 
 impl Mysql {
-    /// `target`: the agent's own port and account.
+    /// `target` is the agent's administrative login to the local server.
     pub(crate) fn new(target: Target) -> Self {
         let timeout = |timeout: Duration| format!("SET SESSION max_execution_time = {}", timeout.as_millis());
         Self(TableReader::new(EngineKind::Mysql, target, timeout, "@@GLOBAL.gtid_executed"))

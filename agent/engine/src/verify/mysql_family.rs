@@ -12,15 +12,15 @@ use crate::error::{EngineError, Fault};
 use crate::mysql_family::column::{Column, Columns, DIGEST_VERSION, key_condition};
 use crate::mysql_family::session::{Call, Row, Session, SqlError, Target, identifier, literal};
 
-/// The schemas of the server and of Regent, which differ between servers.
+/// The schemas of the server and of Regent, which are not compared because they differ between servers.
 const SYSTEM_SCHEMAS: &str = "'information_schema', 'performance_schema', 'mysql', 'sys', 'regent'";
-/// There is no such database, column or table.
+/// The server's error numbers for an unknown database, column or table.
 const NOT_FOUND_ERRORS: [u16; 3] = [1049, 1054, 1146];
-/// A table or index is corrupt, or its file is missing.
+/// The server's error numbers for a table or index that is corrupt, or whose file is missing.
 const CORRUPTION_ERRORS: [u16; 8] = [1034, 1035, 1194, 1195, 1712, 1812, 1877, 1932];
 /// A table without a key is read in one statement, up to this size.
 const MAX_SCAN_BYTES: u64 = 64 << 20;
-/// The same limit for storage engines in which readers block writers.
+/// Replaces [`MAX_SCAN_BYTES`] for storage engines in which readers block writers.
 const MAX_LOCKING_SCAN_BYTES: u64 = 4 << 20;
 /// Persistent, replicated storage engines in which readers block writers (MariaDB).
 const LOCKING_ENGINES: [&str; 2] = ["Aria", "MyISAM"];
@@ -45,7 +45,7 @@ struct TableLayout {
     max_scan_bytes: u64,
 }
 
-/// Why there is nothing to compare.
+/// Why the rows of a chunk were not hashed.
 enum ReadError {
     Failed(SqlError),
     /// The result is known without reading rows, for example because the table is gone.
@@ -75,7 +75,7 @@ impl TableReader {
             let key: Vec<_> = columns.into_iter().zip(values).collect();
             condition = format!("{condition} AND {}", key_condition(&key, true));
         }
-        // Listing 100,000 tables takes longer than the timeout for a chunk.
+        // Raise the statement timeout, because listing 100,000 tables takes longer than the timeout for a chunk.
         let (raise_timeout, reset_timeout) = ((self.timeout_sql)(deadline), (self.timeout_sql)(STATEMENT_TIMEOUT));
         // Select only names, because MariaDB opens every table for any other column.
         let sql = format!(
@@ -86,7 +86,7 @@ impl TableReader {
         );
         let result = self.rows(&call, &sql).await;
         if result.is_err() {
-            // The session still has the long timeout.
+            // Drop the session, because the error may have left it with the raised timeout.
             self.account.disconnect();
         }
         let rows = result?;
@@ -192,7 +192,7 @@ impl TableLayout {
         let found = self.keys.iter().find(|(_, columns)| given.as_ref().is_none_or(|given| given == columns));
         let (index, names) = match (found, given) {
             (Some((index, names)), _) => (format!("FORCE INDEX ({})", identifier(index)), names.clone()),
-            // The other server scans by a key that has no index here.
+            // The chunk's bounds come from the server being compared with. Their columns have no index here, so give no hint.
             (None, Some(given)) => (String::new(), given),
             (None, None) => return Ok(None),
         };

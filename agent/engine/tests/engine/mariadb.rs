@@ -85,7 +85,8 @@ async fn unapplied_acknowledged_rows_survive_replica_crash_and_primary_loss() {
     assert_eq!(query_int(&mut app, "SELECT COUNT(*) FROM other").await, 1);
     insert(&mut app, 201).await.expect("write on the new primary");
 
-    // All writes of the old primary were acknowledged, so it can follow, even with settings left by an unfinished replay.
+    // All writes of the old primary were acknowledged, so it can follow, even with settings left by an unfinished relay log
+    // replay.
     cluster.start(0).await;
     let leftover = "CHANGE MASTER TO MASTER_HOST='127.0.0.1', MASTER_USE_GTID=no";
     run(&mut cluster.admin(0).await, leftover).await.expect("replicate by binlog position");
@@ -254,7 +255,7 @@ async fn primary_reports_and_changes_which_replicas_acknowledge_commits() {
 
     cluster.follow(2, 0, false).await.expect("m3 leaves the sync set");
     cluster.wait_attached(0, &[(2, true), (3, false)]).await;
-    // A later password policy that Regent's password violates must not lock a member out.
+    // Install a password policy that Regent's existing password violates. It must not lock a member out.
     run(&mut cluster.admin(0).await, "INSTALL SONAME 'simple_password_check'").await.expect("set a password policy");
     let started = Instant::now();
     primary.exclude_replica(MemberId(2), TIMEOUT).await.expect("exclude m2");
@@ -409,7 +410,8 @@ async fn no_write_commits_after_the_position_returned_by_demotion() {
     support::switchover::check_final_position(&MARIADB, "mariadb-final").await;
 }
 
-/// On the first read of a MEMORY table after a start, the server logs that it is empty, even when read-only.
+/// On the first read of a MEMORY table after a start, the server writes to its binlog that the table is empty, even when
+/// read-only. On a replica, that would be an errant transaction.
 #[tokio::test]
 async fn reading_a_memory_table_after_restart_logs_nothing_on_a_replica() {
     let cluster = Cluster::serving(&MARIADB, "mariadb-memory", 2).await;

@@ -310,8 +310,8 @@ async fn server_errors_map_to_the_right_fault_kind() {
     assert_eq!(gone.fault, Fault::Unreachable, "{gone}");
 }
 
-/// A standby needs limits such as `max_connections` at least as high as its primary had. The engine raises them, or lowering a
-/// limit would keep every restarted server down.
+/// A standby needs limits such as `max_connections` at least as high as its primary had. The engine raises them after a failed
+/// start. Otherwise no server could restart once the user has lowered a limit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn server_with_lowered_settings_starts_with_the_required_values() {
     let cluster = Cluster::new("pg-lowered", 2).await;

@@ -9,8 +9,8 @@ use crate::support::cluster::Cluster;
 use crate::support::sql::{ids, insert, query_int, run, wait_for};
 use crate::support::wait::{TIMEOUT, until};
 
-/// The primary has one acknowledged row, and one row whose commit still waits for a replica.
-async fn with_waiting_commit(name: &str) -> Cluster {
+/// Starts a cluster whose primary has one acknowledged row, and one row whose commit still waits for a replica.
+async fn cluster_with_waiting_commit(name: &str) -> Cluster {
     let cluster = Cluster::serving(&MARIADB, name, 2).await;
     cluster.enable_semi_sync().await;
     run(&mut cluster.client(0).await, "CREATE TABLE u (id INT PRIMARY KEY)").await.expect("another table");
@@ -41,10 +41,10 @@ async fn fail_over(cluster: &Cluster) -> bool {
 
 #[tokio::test]
 async fn former_primary_discards_unacknowledged_writes_and_follows_without_reclone() {
-    let cluster = with_waiting_commit("mariadb-unacknowledged").await;
+    let cluster = cluster_with_waiting_commit("mariadb-unacknowledged").await;
     assert!(fail_over(&cluster).await, "the discarded transactions are saved");
     cluster.follow(0, 1, true).await.expect("the former primary is not ahead of the new one");
-    // The discarded row holds no lock.
+    // Insert the discarded row's key again, to check that the discarded transaction has left no lock on m1.
     insert(&mut cluster.client(1).await, 2).await.expect("write");
     let mut reader = cluster.admin(0).await;
     wait_for(&mut reader, "SELECT COUNT(*) FROM t", 3).await;
@@ -53,7 +53,7 @@ async fn former_primary_discards_unacknowledged_writes_and_follows_without_reclo
 
 #[tokio::test]
 async fn binlog_is_not_truncated_if_an_unacknowledged_row_was_committed() {
-    let cluster = with_waiting_commit("mariadb-killed-commit").await;
+    let cluster = cluster_with_waiting_commit("mariadb-killed-commit").await;
     let mut admin = cluster.admin(0).await;
     let waiter = query_int(&mut admin, "SELECT id FROM information_schema.processlist WHERE state LIKE '%semi-sync ACK%'").await;
     run(&mut admin, &format!("KILL {waiter}")).await.expect("kill the blocked session");
@@ -66,7 +66,7 @@ async fn binlog_is_not_truncated_if_an_unacknowledged_row_was_committed() {
 
 #[tokio::test]
 async fn table_rename_missing_from_the_binlog_is_rolled_back() {
-    let cluster = with_waiting_commit("mariadb-renamed").await;
+    let cluster = cluster_with_waiting_commit("mariadb-renamed").await;
     let data = cluster.members[0].host.real_path(&cluster.members[0].host.data_dir());
     let binlog_bytes = || std::fs::read_dir(&data).expect("list").flatten().filter(is_binlog).map(size).sum::<u64>();
     // The second commit locks the binlog while it waits for the first, so the third cannot be logged.

@@ -49,8 +49,8 @@ async fn server_errors_map_to_the_right_fault_kind() {
     assert_eq!(member.engine.status(TIMEOUT).await.expect_err("no server").fault, Fault::Unreachable);
     assert_eq!(member.engine.probe_connect(TIMEOUT).await.expect_err("no server").fault, Fault::Unreachable);
 
-    // The agent must still connect with an X.509 v1 certificate, which some OpenSSL versions create from MySQL's manual. The
-    // fixture holds both key and certificate.
+    // The agent must still connect with an X.509 v1 certificate, which some OpenSSL versions create with the commands in MySQL's
+    // manual. The fixture holds both key and certificate.
     for file in ["server-cert.pem", "server-key.pem"] {
         let path = member.host.real_path(&member.host.data_dir()).join(file);
         std::fs::write(path, include_str!("../support/x509v1.pem")).expect("another certificate");

@@ -14,7 +14,7 @@ async fn kill_mid_transaction(test: &str, m2_has_all: bool) -> (Cluster, [Frozen
     for _ in 0..5 {
         let cluster = Cluster::serving(&MYSQL, test, 3).await;
         cluster.enable_semi_sync().await;
-        // Compression would pack the transaction into one event.
+        // Disable compression, which would pack the transaction into one event.
         run(&mut cluster.admin(0).await, "SET GLOBAL binlog_transaction_compression = OFF").await.expect("set");
         let mut client = cluster.client(0).await;
         run(&mut client, "CREATE TABLE big (body LONGBLOB); INSERT INTO t (id) VALUES (1)").await.expect("create and write");
@@ -115,7 +115,8 @@ async fn an_acknowledged_transaction_survives_unapplied_in_the_relay_log() {
     let written = cluster.position(0).await;
     cluster.members[0].host.kill9();
     cluster.members[1].host.kill9();
-    // Simulate a crash while receiving a large transaction, after which servers before 8.4.2 would never apply again.
+    // Simulate a crash while receiving a large transaction, after which servers before 8.4.2 would never resume applying the
+    // relay log.
     tear_last_relay_log(&cluster.members[1].host.real_path(&cluster.members[1].host.data_dir()));
     cluster.start(1).await;
 

@@ -34,7 +34,7 @@ async fn fence_closes_sessions_and_releases_no_waiting_commit() {
     assert_eq!(query_int(&mut cluster.admin(0).await, "SELECT COUNT(*) FROM t").await, 1, "the fence released a waiting commit");
     cluster.members[0].host.kill9();
 
-    // Without waiting commits, the fence needs no kill.
+    // Without waiting commits, `soft_fence` succeeds, so the server need not be killed.
     cluster.engine(1).promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     insert(&mut cluster.client(1).await, 4).await.expect("write");
     let started = Instant::now();
@@ -84,7 +84,7 @@ async fn async_fallback_releases_commits_and_return_to_sync_needs_an_acknowledge
         let started = Instant::now();
         let written = tokio::time::timeout(timeout, insert(&mut app, 10 + u64::from(acknowledges))).await;
         assert_eq!(written.is_ok(), acknowledges);
-        // The server may take a second to notice a reconnected replica.
+        // The latency is only printed, because the server may take a second to notice a reconnected replica.
         println!("acknowledges: {acknowledges}, write {:.1?}", started.elapsed());
     }
 }
@@ -104,7 +104,7 @@ async fn an_excluded_member_cannot_acknowledge_until_it_is_included() {
     assert!(primary.connected_replicas(TIMEOUT).await.expect("list replicas").is_empty(), "the excluded member reconnected");
 
     primary.include_replica(MemberId(3), TIMEOUT).await.expect("include a new member");
-    // A later password policy that Regent's password violates must not lock a member out.
+    // Install a password policy that Regent's existing password violates. It must not lock a member out.
     let policy = "SET sql_log_bin = 0; INSTALL COMPONENT 'file://component_validate_password'";
     run(&mut cluster.admin(0).await, policy).await.expect("set a password policy");
     primary.include_replica(MemberId(2), TIMEOUT).await.expect("include");

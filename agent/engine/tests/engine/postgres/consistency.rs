@@ -9,8 +9,8 @@ use super::cluster::{Cluster, connect_app, superuser};
 use crate::support::checksums::{compare, row_count};
 use crate::support::wait::{TIMEOUT, until};
 
-/// Covers many data types, odd names and unreplicated tables. Autovacuum is off for `ids`, because it would resend the corrupted
-/// page.
+/// Covers many data types, odd names and unreplicated tables. Autovacuum is off for `ids`, because its WAL would overwrite the
+/// page that the test corrupts on the standby.
 const CREATE_TABLES: &str = r#"
     CREATE SCHEMA "a "" b";
     CREATE TYPE mood AS ENUM ('sad', 'ok'); CREATE DOMAIN small AS int CHECK (VALUE < 10); CREATE TYPE pair AS (a int, b text);

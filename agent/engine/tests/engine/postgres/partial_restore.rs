@@ -6,7 +6,7 @@ use regent_engine::partial_restore::{Destination, Part, PartialRestore as _, Pri
 use super::cluster::{Cluster, connect_app};
 
 #[tokio::test]
-async fn earlier_copy_in_the_backup_does_not_block_a_table_restore() {
+async fn table_restore_is_allowed_if_the_backup_already_contains_the_target_table() {
     let (backup, live) = (Cluster::new("pg-part-backup", 1).await, Cluster::new("pg-part-live", 1).await);
     let (backup, live) = (&backup.members[0], &live.members[0]);
     let sql = "INSERT INTO t VALUES (1), (2); CREATE SCHEMA copied; CREATE TABLE copied.t (LIKE t INCLUDING ALL)";

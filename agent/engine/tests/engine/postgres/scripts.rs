@@ -49,9 +49,10 @@ async fn init_scripts_run_as_the_application_with_superuser_privileges() {
     assert_eq!((row.get::<bool, _>(2), row.get::<bool, _>(3)), (false, true), "superuser only while the init scripts run");
 }
 
-/// Matches the official image when only POSTGRES_PASSWORD, POSTGRES_DB and POSTGRES_INITDB_ARGS are set.
+/// Initialisation behaves like that of the official Docker image when only POSTGRES_PASSWORD, POSTGRES_DB and
+/// POSTGRES_INITDB_ARGS are set.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn superuser_password_suffices_and_initdb_args_set_the_locale() {
+async fn bootstrap_needs_no_application_account_and_initdb_args_set_the_locale() {
     let (dir, ports) = (TestDir::new(EngineKind::Postgres, "pg-superuser"), Ports::reserve());
     let host = TestHost::new(&dir, "m1");
     let mut config = config(&host, MemberId(1), ports.server(0));

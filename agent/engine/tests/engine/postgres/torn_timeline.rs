@@ -70,7 +70,7 @@ fn fake_partial_timeline(member: &Member, end: &Position, pages: usize) {
 }
 
 /// Kills the primary after its standby has acknowledged all rows. Also returns the row count.
-async fn with_dead_primary(name: &str) -> (Cluster, i64) {
+async fn cluster_with_dead_primary(name: &str) -> (Cluster, i64) {
     let cluster = Cluster::new(name, 2).await;
     let mut connection = connect_app(cluster.members[0].port).await.expect("connect");
     for first in [0, 500, 1000] {
@@ -83,7 +83,7 @@ async fn with_dead_primary(name: &str) -> (Cluster, i64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn standby_with_a_partial_timeline_is_promoted_without_data_loss() {
-    let (cluster, rows) = with_dead_primary("pg-torn-stream").await;
+    let (cluster, rows) = cluster_with_dead_primary("pg-torn-stream").await;
     let member = &cluster.members[1];
     let end = member.freeze_receiver().await.position;
     fake_partial_timeline(member, &end, 3);
@@ -97,7 +97,7 @@ async fn standby_with_a_partial_timeline_is_promoted_without_data_loss() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restart_with_a_partial_timeline_loses_no_acknowledged_write() {
-    let (cluster, rows) = with_dead_primary("pg-torn-restart").await;
+    let (cluster, rows) = cluster_with_dead_primary("pg-torn-restart").await;
     let member = &cluster.members[1];
     let end = member.freeze_receiver().await.position;
     member.kill_tree();

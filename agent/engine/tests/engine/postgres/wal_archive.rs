@@ -18,7 +18,7 @@ fn archive_dir(host: &TestHost) -> PathBuf {
     host.data_dir().ancestors().nth(2).expect("the test's directory").join("archive")
 }
 
-/// The archive command is slow, fails while a file `away` exists, and overwrites nothing.
+/// The settings that enable archiving. The archive command is slow, fails while a file `away` exists, and overwrites nothing.
 ///
 /// A primary can die just after archiving a file, which the next primary then archives again. So an identical file is accepted,
 /// as PostgreSQL's manual asks of an archive command.
@@ -73,7 +73,7 @@ impl Scenario {
         self.cluster.primary = member;
     }
 
-    /// Returns the name of the completed segment.
+    /// Switches the primary to a new WAL segment, and returns the name of the completed one.
     async fn switch_wal(&self) -> String {
         let mut session = cluster::superuser(self.cluster.members[self.cluster.primary].port).await;
         let row = sqlx::raw_sql("SELECT pg_walfile_name(pg_switch_wal())").fetch_one(&mut session).await.expect("switch WAL");

@@ -12,7 +12,7 @@ use crate::support::wait::{TIMEOUT, until};
 
 /// Uses up one 4 MiB segment.
 const WRITE_SEGMENT: &str = "SELECT pg_logical_emit_message(true, 'test', 'wal'); SELECT pg_switch_wal();";
-/// More than the servers retain by themselves.
+/// How many segments to write: more than the servers retain without a replication slot.
 const SEGMENTS: usize = 30;
 
 async fn write_and_checkpoint(cluster: &Cluster) {

@@ -18,6 +18,7 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
     let user_expiry = 30 * HOUR;
     let mut admin = cluster.admin(0).await;
     run(&mut admin, &format!("SET GLOBAL binlog_expire_logs_seconds = {user_expiry}")).await.expect("set the user's expiry");
+    // An expiry that Regent raised is 7 seconds past a whole hour, so that a restarted agent can tell it from the user's.
     for (archived, expected, case) in [
         (Some(archived(1, 1 << 40)), user_expiry, "the user's expiry suffices"),
         (Some(archived(72, 1 << 40)), 74 * HOUR + 7, "the backup repository is down for three days"),

@@ -132,7 +132,8 @@ impl Cluster {
         (frozen, started.elapsed())
     }
 
-    /// The error of a demotion that is blocked for three seconds. Retries after a timeout, which a busy machine can cause.
+    /// Attempts a demotion that a lock blocks, with a deadline of three seconds, and returns the error. Retries after a timeout,
+    /// which a busy machine can cause.
     pub(crate) async fn refused_demotion(&self, index: usize) -> EngineError {
         for _ in 0..5 {
             let error = self.engine(index).demote(Duration::from_secs(3)).await.expect_err("demote while a lock is held");
@@ -184,7 +185,7 @@ impl Cluster {
         self.members[primary].as_upstream(&self.members, 1, acknowledges)
     }
 
-    /// Commits on `primary` wait for one replica.
+    /// The rule that makes commits on `primary` wait for one replica.
     pub(crate) fn sync_rule(&self, primary: usize) -> SyncRule {
         let others = self.members.iter().map(|member| member.config.member).filter(|id| id.0 != primary as u64 + 1).collect();
         SyncRule { required_acks: 1, others }
@@ -266,7 +267,7 @@ impl Cluster {
         .await;
     }
 
-    /// Waits until the member's receiver, or its absence, is as wanted.
+    /// Waits until `wanted` accepts the member's receiver status, which is `None` if no replication source is configured.
     pub(crate) async fn wait_receiver(&self, index: usize, wanted: impl Fn(Option<&ReceiverStatus>) -> bool) {
         until("a receiver", async || match self.status(index).await.receiver {
             receiver if wanted(receiver.as_ref()) => Ok(()),
