@@ -83,7 +83,7 @@ pub struct Mysql {
     control: PersistentConnection,
     status: PersistentConnection,
     unlogged: PersistentConnection,
-    /// For the write probe, because an account change on `unlogged` may wait for a backup's lock.
+    /// The write probe has its own connection, because an account change on `unlogged` may wait for a backup's lock.
     probe: PersistentConnection,
     /// For the binlogged marker write, whose acknowledgement proves that semi-sync is in force.
     marker: PersistentConnection,
@@ -99,7 +99,7 @@ pub struct Mysql {
     stale_channel: AtomicBool,
     /// All members, as listed in the last `follow` call. Their accounts must exist once this server is the primary.
     members: Mutex<BTreeSet<MemberId>>,
-    /// The acknowledgement mode for the next start.
+    /// Whether replicas acknowledge from disk or from memory. It affects the server's options at the next start.
     acknowledge: Mutex<Acknowledge>,
     log_expiry: log_retention::ConfiguredExpiry,
     connection_reserve: connection_reserve::ConnectionReserve,
@@ -127,8 +127,8 @@ impl Mysql {
             lookups: PersistentConnection::new(admin_port.clone().with_setup("SET SESSION max_execution_time = 2000")),
             needs_tls: false.into(),
             client_port: Target::new("127.0.0.1", config.port, AGENT, &config.admin_password),
-            // No lock is shared with demotions: `super_read_only` applies to the agent too, so the agent cannot write to a
-            // demoted server.
+            // `Events` gets a mutex that demotions do not take: `super_read_only` applies to the agent too, so the agent cannot
+            // write to a demoted server.
             events: events::Events::new(admin_port.clone(), Arc::default()),
             admin_port,
             auth_cache: auth_cache::AuthCache::new(&config),
@@ -235,7 +235,8 @@ impl Lifecycle for Mysql {
     }
 
     async fn prepare_stop(&self, deadline: Duration) -> Result<(), EngineError> {
-        // A demotion does not stop the server. This only keeps the redo log short, in case the server is killed.
+        // A MySQL demotion does not stop the server, so there is little to prepare. The flush only keeps the redo log short, in
+        // case the server is killed.
         let call = Call::new("flush the logs", deadline);
         Ok(self.control(&call).await?.run(&call, "FLUSH NO_WRITE_TO_BINLOG ENGINE LOGS").await?)
     }

@@ -1,8 +1,8 @@
-//! Removes harmless errant transactions from a replica.
+//! Removes a replica's errant transactions if they are harmless, which means that they changed no data.
 //!
 //! An errant transaction takes the sequence number of the primary's next transaction, so in GTID strict mode the applier stops
-//! there. The primary cannot add that GTID to its own history, and only `RESET MASTER` removes a GTID. The data and the relay
-//! logs stay.
+//! there. The primary cannot add that GTID to its own history, and only `RESET MASTER` removes a GTID. That statement keeps the
+//! data and the relay logs.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::mysql_family::binlog_tail::BinlogTail;
 use crate::mysql_family::session::{Call, Session, literal};
 use crate::traits::ErrantTransactions;
 
-/// `ER_BINLOG_MUST_BE_EMPTY`: a client has logged another statement since the reset.
+/// `ER_BINLOG_MUST_BE_EMPTY`: a client has logged another statement since `RESET MASTER`.
 const BINLOG_NOT_EMPTY: u16 = 1956;
 
 #[async_trait]
@@ -70,8 +70,8 @@ impl Mariadb {
     }
 }
 
-/// `state` with only those GTIDs of `own_id` that the primary has. The result is sorted, because the server treats a domain's
-/// last entry as its newest.
+/// Returns `state` as (domain, server ID, sequence number), without the GTIDs of `own_id` that the primary lacks. The result is
+/// sorted, because the server treats a domain's last entry as its newest.
 fn without_errant(state: &MariadbGtids, own_id: u32, primary: &MariadbGtids) -> Vec<(u32, u32, u64)> {
     let limit = |domain, server| if (domain, server) == (0, own_id) { primary.newest_of(0, own_id) } else { u64::MAX };
     let mut kept: Vec<_> =

@@ -5,8 +5,9 @@
 //!   unblock        undo all of that, and drop the marker table last
 //! ```
 //!
-//! `read_only` stops neither privileged accounts nor scheduled events, and is lost at a restart. So accounts are locked too,
-//! which persists. Accounts that the user had already locked are not listed in the marker table, and stay locked.
+//! `read_only` stops neither privileged accounts nor scheduled events, and is lost at a restart. So the agent also locks the
+//! accounts, and those locks survive a restart. The marker table, `regent.closed`, lists the accounts to unlock later. Accounts
+//! that the user had already locked are not listed there, and stay locked.
 
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ use crate::mysql_family::privileges::LoginPrivileges;
 use crate::mysql_family::session::{Call, PersistentConnection, Row, Session, SqlError, Target, literal};
 use crate::mysql_family::session_setup::NO_BINLOG;
 
-/// Account changes may have to wait for a lock.
+/// Timeout for preflight queries and account changes. An account change may have to wait for a lock.
 const DDL_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Time reserved for the steps after writes have stopped.
@@ -98,8 +99,9 @@ impl SourceServer {
         self.target.connect(call).await.map_err(|failed| self.with_address(failed))
     }
 
-    /// Disables binary logging if the login is allowed to, and returns whether changes are still logged. If the source is another
-    /// Regent cluster, logging stays on, so that accounts reach all its servers.
+    /// Opens a session, and disables its binary logging if the login has the privilege. Also returns whether the session's
+    /// changes are still logged. If the source is another Regent cluster, logging stays on, so that accounts reach all its
+    /// servers.
     async fn admin_session(&self, call: &Call) -> Result<(Session, bool), EngineError> {
         let mut session = self.connect(call).await?;
         let is_logged = self.endpoint.is_site || LoginPrivileges::read(&mut session, call).await?.lacks_super();
@@ -245,7 +247,8 @@ impl ExternalServer for SourceServer {
         self.block_writes(&mut session, &call).await
     }
 
-    /// Also requires that no client is connected, because `read_only` stops neither privileged accounts nor running statements.
+    /// Verifies that writes have stopped, and returns the source's final position. Fails while a client is connected, because
+    /// `read_only` stops neither privileged accounts nor running statements.
     async fn closed(&self, deadline: Duration) -> Result<Position, EngineError> {
         let call = Call::new("verify that writes have stopped on the source server", deadline);
         let mut session = self.connect(&call).await?;

@@ -25,7 +25,7 @@ use crate::host::Host;
 const ACTION: &str = "ask InnoDB for its last commit";
 /// An unknown option makes the server exit after its storage engines have recovered, but before it resolves prepared transactions.
 const ABORT_OPTION: &str = "--regent-only-looks";
-/// For InnoDB's crash recovery, which the real start then does not have to repeat.
+/// Timeout for the server run that only performs InnoDB's crash recovery. The real start does not have to repeat that work.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
 
 /// See [`crate::traits::Lifecycle::start_as_former_primary`].
@@ -69,14 +69,15 @@ async fn server_output(host: &dyn Host, args: Vec<String>, timeout: Duration) ->
     }
 }
 
-/// Releases up to 2023 report the commit whose page was written last, which may not be the last commit. The versions accepted
-/// here are a year newer.
+/// Whether the server that printed this `--version` output reliably reports its last commit. Releases up to 2023 report the
+/// commit whose page was written last, which may not be the last commit. The versions accepted here are a year newer.
 fn reports_last_commit(version: &str) -> bool {
     let is_new = |release| (Version(10, 11, 10)..Version(11, 0, 0)).contains(&release) || release >= Version(11, 4, 4);
     version.contains(" Ver ") && Version::of(version).is_some_and(is_new)
 }
 
-/// Accepts only the output of a server that exited on [`ABORT_OPTION`], and so has completed its recovery.
+/// Parses the binlog file and offset of InnoDB's last commit. Accepts only the output of a server that exited on
+/// [`ABORT_OPTION`], and so has completed its recovery.
 fn parse_commit(output: &str) -> Option<(String, u64)> {
     let (_, rest) = output.rsplit_once("InnoDB: Last binlog file '").filter(|(_, rest)| rest.contains(ABORT_OPTION))?;
     let (name, end) = rest.lines().next()?.split_once("', position ")?;

@@ -17,8 +17,8 @@ pub(super) const REJECT_CLIENTS: &str = "BEGIN NOT ATOMIC IF CURRENT_USER() NOT 
 pub(super) const PARALLEL_APPLY: &str = "SET GLOBAL slave_parallel_threads=16";
 pub(super) const SERIAL_APPLY: &str = "SET GLOBAL slave_parallel_threads=0";
 
-/// The option for utf8mb4, because the default before 11.6 is latin1. `None` if the user sets a character set, or a collation of
-/// another character set, with which the server would not start.
+/// The option that selects utf8mb4, because the default before 11.6 is latin1. `None` if the user sets a character set. Also
+/// `None` if the user sets a collation of another character set, because the server would not start with that mismatch.
 fn character_set_option(config: &Config) -> Option<String> {
     let is_overridden = config.server_settings.iter().any(|(name, value)| match canonical_name(name).as_str() {
         "character_set_server" => true,
@@ -59,7 +59,8 @@ pub(super) fn init_options(config: &Config) -> Vec<String> {
     character_set_option(config).into_iter().chain(custom).collect()
 }
 
-/// Starts the server read-only, not replicating, closed to clients and without semi-sync.
+/// Builds the start request for the supervisor. The server starts read-only, not replicating, closed to clients and without
+/// semi-sync.
 pub(super) fn start(config: &Config) -> Start {
     let run_dir = config.run_dir.display();
     let mut args = vec![
@@ -83,7 +84,8 @@ pub(super) fn start(config: &Config) -> Start {
         "--event-scheduler=OFF".to_owned(),
     ];
     args.extend(character_set_option(config));
-    // The user's parameters override the defaults above. Regent's managed ones come last, in case validation missed a name.
+    // The user's parameters override the defaults above. Regent's managed ones come last, so that they win even if validation
+    // failed to refuse a conflicting user parameter.
     args.extend(replication_tls::mariadb_arguments(config));
     let custom = config.server_settings.iter();
     let custom = custom.filter(|(name, value)| !is_scheduler(name) && is_applied(EngineKind::Mariadb, name, value));
@@ -116,7 +118,7 @@ pub(super) fn start(config: &Config) -> Start {
     }
 }
 
-/// The same for every member.
+/// The managed options whose values are the same for every member.
 const FIXED_OPTIONS: &[&str] = &[
     "--extra-max-connections=16",
     "--skip-name-resolve",
@@ -124,7 +126,8 @@ const FIXED_OPTIONS: &[&str] = &[
     "--skip-slave-start",
     "--log-bin=binlog",
     "--binlog-format=ROW",
-    // A relay log is synced after every event: with 8 KiB a change of 16 MB would take seconds to reach a replica.
+    // Use large row events, because a replica syncs its relay log after every event. With 8 KiB events, a change of 16 MB would
+    // take seconds to reach a replica.
     "--binlog-row-event-max-size=1048576",
     "--log-slave-updates=ON",
     "--gtid-strict-mode=ON",
@@ -149,7 +152,8 @@ const FIXED_OPTIONS: &[&str] = &[
     "--slave-net-timeout=8",
     // Retries forever.
     "--master-retry-count=0",
-    // Matches the concurrent commits of a busy primary. Fewer threads would lag, which delays a failover.
+    // Use about as many applier threads as a busy primary has concurrent commits. Fewer threads would lag, which delays a
+    // failover.
     "--slave-parallel-threads=16",
     "--slave-parallel-mode=optimistic",
     // A replica that skips errors diverges silently.

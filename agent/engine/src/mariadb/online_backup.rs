@@ -21,8 +21,8 @@ impl Mariadb {
 
     /// Given the `line` of a backup's position file, returns the backup's true GTID position and the corrected line.
     ///
-    /// `mariadb-backup` records `gtid_current_pos`. A replica advances that only after a commit, so its binlog may be ahead and
-    /// is consulted too.
+    /// `mariadb-backup` records `gtid_current_pos`. A replica advances that only after a commit, so its binlog may be ahead. This
+    /// function therefore also reads the GTIDs at the backup's binlog offset, and takes the newer one in each domain.
     pub async fn backup_position(&self, line: &str, deadline: Duration) -> Result<(MariadbGtids, String), EngineError> {
         let call = Call::new("read the position of the backup", deadline);
         let mut fields = line.split('\t');

@@ -1,5 +1,5 @@
-//! Password rotation for Regent's accounts. An account has only one password, so a replica that disconnects before it learns the
-//! new password can reconnect only a moment later.
+//! Password rotation for Regent's accounts. An account has only one password, so a replica that disconnects during a rotation
+//! cannot reconnect until it learns the new password, a moment later.
 
 use std::time::Duration;
 

@@ -38,7 +38,8 @@ impl ProxyLookups for Mariadb {
         let tables = session.rows(&call, &format!("{limit} {TABLES}")).await?;
         let (sequences, tables): (Vec<_>, Vec<_>) = tables.iter().partition(|row| row.text("table_type") == "SEQUENCE");
         definitions.extend(sequences.iter().map(|row| Definition::new("SEQUENCE", row.text("table_name"), Some(""))));
-        // Sequences are the only state that a column default can access, so without any, skip the defaults.
+        // Sequences are the only state that a column default can access. If the server has no sequence, skip reading the column
+        // defaults.
         if sequences.is_empty() {
             return Ok(Some(definitions));
         }

@@ -22,7 +22,7 @@ use crate::mysql_family::tls;
 use crate::replication_tls::Trust;
 use crate::types::{FrozenState, Upstream};
 
-/// Time reserved for the statement in progress.
+/// A drain stops waiting this long before its deadline, so that its last statement can finish.
 const TIME_RESERVE: Duration = Duration::from_millis(20);
 /// How often a drain checks for applier errors.
 const DRAIN_POLL: Duration = Duration::from_millis(500);
@@ -30,7 +30,8 @@ const DRAIN_POLL: Duration = Duration::from_millis(500);
 const REPLAY_TIMEOUT: Duration = Duration::from_millis(300);
 /// How often a starting receiver is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(4);
-/// A receiver that fails to connect sleeps for a second, the minimum CONNECT_RETRY. It is restarted after this time instead.
+/// A receiver that fails to connect sleeps for a second, the minimum CONNECT_RETRY. The agent avoids that wait by restarting the
+/// receiver after this time.
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 /// How long to wait for a starting receiver. Later faults appear in the status.
 const START_TIMEOUT: Duration = Duration::from_millis(700);
@@ -55,7 +56,8 @@ pub(super) async fn freeze(sql: &mut Session, call: &Call, catch_up_to: Option<&
             } else if backlog_has_one_server_id(&state) {
                 (state, Some(if is_applying { Ineligible::Applies } else { Ineligible::For(error.detail) }))
             } else {
-                // Fail, because the newest received GTID describes the whole backlog only if all of it has one server ID.
+                // Fail, because this server's position is unknown. The server reports only the newest received GTID per domain,
+                // which describes the whole backlog only if all of it has one server ID.
                 return Err(error);
             }
         }
@@ -76,7 +78,7 @@ async fn resume_applier(sql: &mut Session, call: &Call) -> Result<ServerState, E
     }
     match relay::replay(sql, &call.within(REPLAY_TIMEOUT.min(call.remaining() / 2))).await {
         Ok(()) => Ok(ServerState::read(sql, call).await?),
-        // The earlier state still has the right position, because the receiver is stopped.
+        // The state from before the replay still has the right position, because the receiver is stopped.
         Err(error) => {
             tracing::warn!(%error, "the relay log is not fully applied");
             Ok(state)
@@ -103,7 +105,8 @@ fn backlog_has_one_server_id(state: &ServerState) -> bool {
     state.channel.as_ref().is_some_and(|channel| origins(&channel.received_gtids) == origins(&state.slave_pos))
 }
 
-/// Waits until `target` is applied or the deadline passes. A timeout is no error, because the caller compares positions.
+/// Waits until `target` is applied or the deadline passes. A timeout is no error, because the position that [`freeze`] returns
+/// shows whether the target was reached.
 async fn catch_up(sql: &mut Session, call: &Call, target: &str) -> Result<(), EngineError> {
     loop {
         let state = ServerState::read(sql, call).await?;
@@ -115,7 +118,7 @@ async fn catch_up(sql: &mut Session, call: &Call, target: &str) -> Result<(), En
     }
 }
 
-/// Waits for at most one poll interval.
+/// Waits until `target` is applied, but no longer than `timeout` or [`DRAIN_POLL`].
 async fn wait_applied(sql: &mut Session, call: &Call, target: &str, timeout: Duration) -> Result<(), EngineError> {
     let slice = timeout_seconds(DRAIN_POLL.min(timeout).min(call.remaining().saturating_sub(Duration::from_millis(10))));
     Ok(sql.run(call, &format!("SELECT MASTER_GTID_WAIT({}, {slice})", literal(target))).await?)
@@ -313,15 +316,15 @@ async fn change_source(
     }
     let set_gtids = match &upstream.primary_position {
         Some(Position::Mariadb(primary)) if state.is_fresh_clone() => {
-            format!("SET GLOBAL gtid_binlog_state={}; ", literal(&clone_gtids(&primary.to_string(), &state.slave_pos)))
+            format!("SET GLOBAL gtid_binlog_state={}; ", literal(&gtid_state_for_clone(&primary.to_string(), &state.slave_pos)))
         }
         _ => String::new(),
     };
     // A former primary's own writes are only in its binlog, so `MASTER_DEMOTE_TO_SLAVE` adds them to `gtid_slave_pos`.
     let demoted = if has_reached(&state.slave_pos, &state.binlog_pos) { "" } else { ", MASTER_DEMOTE_TO_SLAVE=1" };
     let (ssl, ca, verify) = tls_options(config, upstream);
-    // Sync the replication info files once, here: after a power loss, an empty file would hide relay logs with acknowledged
-    // transactions.
+    // Sync `master.info` and `relay-log.info` to disk during this CHANGE MASTER. Otherwise a power loss could leave them empty,
+    // and the server would not find relay logs with acknowledged transactions.
     let batch = format!(
         "STOP SLAVE; {set_gtids}{PARALLEL_APPLY}; SET GLOBAL rpl_semi_sync_master_enabled=OFF; SET GLOBAL rpl_semi_sync_slave_enabled={acks}; \
          SET GLOBAL sync_master_info=1; SET GLOBAL sync_relay_log_info=1; \
@@ -347,7 +350,7 @@ async fn change_source(
 /// The GTID state of a clone without a binlog. The clone was taken at `copied` (newest GTID per domain), which is in the
 /// primary's history. In strict mode all server IDs share one sequence, so each GTID of `primary` that is not above `copied` is
 /// in the clone. The remaining GTIDs arrive by replication.
-fn clone_gtids(primary: &str, copied: &str) -> String {
+fn gtid_state_for_clone(primary: &str, copied: &str) -> String {
     let cloned = sequence_per_domain(copied);
     let contained = primary.split(',').map(str::trim).filter(|gtid| {
         sequence_per_domain(gtid).iter().all(|(domain, number)| cloned.get(domain).is_some_and(|newest| number <= newest))
@@ -408,8 +411,8 @@ mod tests {
 
     #[test]
     fn clone_gtid_state_includes_servers_whose_last_write_precedes_the_clone() {
-        assert_eq!(clone_gtids("0-1-7,0-2-9,0-3-20", "0-2-9"), "0-2-9,0-1-7");
-        assert_eq!(clone_gtids("0-1-12,0-2-9", "0-2-9"), "0-2-9", "server 1 is omitted: its later writes arrive by replication");
-        assert_eq!(clone_gtids("0-2-15", "0-2-9"), "0-2-9");
+        assert_eq!(gtid_state_for_clone("0-1-7,0-2-9,0-3-20", "0-2-9"), "0-2-9,0-1-7");
+        assert_eq!(gtid_state_for_clone("0-1-12,0-2-9", "0-2-9"), "0-2-9", "server 1 is omitted: its later writes arrive by replication");
+        assert_eq!(gtid_state_for_clone("0-2-15", "0-2-9"), "0-2-9");
     }
 }

@@ -36,7 +36,8 @@ impl Mariadb {
         copy::init_position(&mut sql, call, &self.config).await?;
         let replayed = self.replay(&mut sql, call).await;
         if replayed.as_ref().is_err_and(|error| error.fault == Fault::Diverged) {
-            // Do not replay again: the caller now knows of the divergence, and a forced failover may promote the server as it is.
+            // Do not replay again: the returned error reports the divergence to the agent, and a forced failover may promote the
+            // server as it is.
             self.relay_logs_replayed.store(true, Ordering::Relaxed);
         }
         replayed

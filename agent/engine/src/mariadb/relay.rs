@@ -21,7 +21,7 @@ use super::state::{AppliedGtids, ServerState, has_reached, sequence_per_domain};
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::session::{Call, Row, Session, literal};
 
-/// For statements that wait only for the server itself.
+/// Timeout for statements that wait only for the server itself.
 pub(super) const SQL_TIMEOUT: Duration = Duration::from_secs(10);
 /// For reading one page of events.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -139,7 +139,8 @@ impl Backlog {
         }
     }
 
-    /// Returns whether the file has any event. A valid log starts with a header event.
+    /// Adds the events of one relay log to the backlog. Returns whether the file has any event. A valid log starts with a header
+    /// event.
     async fn read_file(
         &mut self,
         sql: &mut Session,

@@ -13,7 +13,7 @@ use crate::types::Upstream;
 /// Short, because a failover may be waiting for this step.
 const TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Errors are only logged, because they merely delay the reconnect.
+/// Kills this member's leftover dump threads on the primary. Errors are only logged, because they merely delay the reconnect.
 pub(super) async fn end(config: &Config, primary: &Upstream, call: &Call) {
     if let Err(error) = kill_own_dump_threads(config, primary, &call.within(TIMEOUT)).await {
         tracing::info!(%error, "Could not end the previous replication connection on the primary");

@@ -152,12 +152,13 @@ impl ServerState {
         self.sync_relay_log = row.number("sync_relay_log").unwrap_or(0);
     }
 
-    /// Includes `gtid_slave_pos`, because a fresh clone has those transactions but no binlog.
+    /// The GTIDs that this server has executed. They include `gtid_slave_pos`, because a fresh clone has those transactions but
+    /// no binlog.
     pub(super) fn executed(&self) -> Result<MariadbGtids, EngineError> {
         parse_gtids(&format!("{},{}", self.binlog_state, self.slave_pos))
     }
 
-    /// Covers all received or executed transactions.
+    /// The position that covers all received or executed transactions.
     pub(super) fn position(&self) -> Result<Position, EngineError> {
         let received = self.channel.as_ref().map_or("", |channel| channel.received_gtids.as_str());
         parse_gtids(&format!("{},{},{received}", self.binlog_state, self.slave_pos)).map(Position::Mariadb)

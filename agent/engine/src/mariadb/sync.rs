@@ -53,7 +53,8 @@ pub(super) async fn list_replicas(sql: &mut Session, call: &Call) -> Result<Vec<
     let threads = dump_threads(sql, call).await?;
     kill_nonmember_semisync(sql, call, &threads).await?;
     for replica in threads.into_iter().filter_map(|thread| thread.replica) {
-        // An earlier connection's thread may still be exiting. A member counts once, with the flags of all its threads.
+        // An earlier connection's thread may still be exiting. List each member once: it acknowledges or streams if any of its
+        // threads does.
         match replicas.iter_mut().find(|known| known.member == replica.member) {
             Some(known) => {
                 known.acknowledges |= replica.acknowledges;

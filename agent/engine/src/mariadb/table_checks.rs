@@ -16,7 +16,8 @@ const UNSAFE_TABLES: &str = "\
     AND TABLE_TYPE IN ('BASE TABLE', 'SYSTEM VERSIONED') AND ENGINE IN ('Aria', 'MyISAM', 'ARCHIVE', 'CSV') \
     ORDER BY name LIMIT 4";
 const MAX_LISTED_TABLES: usize = 3;
-/// The scan reads every table's definition, so the pause after it is this many times its duration.
+/// The pause after the [`UNSAFE_TABLES`] query, as a multiple of the query's duration. The query is expensive, because it reads
+/// every table's definition.
 const PAUSE_FACTOR: u32 = 1000;
 const MIN_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -46,7 +47,7 @@ impl Mariadb {
             // The system tables are current, for example after a manual upgrade, so clear the error.
             self.table_check_state().upgrade_error = None;
         }
-        // Only the primary reports unsafe tables, because that is where users convert them.
+        // Only the primary reports unsafe tables, because that is where users change their storage engine.
         if !sql.is_writable(&call).await? {
             return Ok(());
         }

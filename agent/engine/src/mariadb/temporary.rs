@@ -19,7 +19,7 @@ use crate::mysql_family::temporary;
 use crate::temporary::{Handover, ReplayProgress, TemporaryOps};
 use crate::types::Donor;
 
-/// The host `-` is a placeholder. No connection is made.
+/// Creates a channel that reads the installed relay logs. The host `-` is a placeholder. No connection is made.
 const ATTACH_RELAY_LOGS: &str = "CHANGE MASTER TO MASTER_HOST='-', MASTER_USE_GTID=no, MASTER_LOG_FILE='binlog.000001', MASTER_LOG_POS=4, \
      RELAY_LOG_FILE='relay.000001', RELAY_LOG_POS=4";
 

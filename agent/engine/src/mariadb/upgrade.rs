@@ -18,8 +18,9 @@ const ACTION: &str = "upgrade the system tables";
 const CONSEQUENCE: &str = "procedures, events or accounts may fail";
 /// Upgrading only the system tables normally takes seconds.
 const TIMEOUT: Duration = Duration::from_secs(3600);
-/// `mariadb-upgrade` records its version in `mariadb_upgrade_info` (`mysql_upgrade_info` before MariaDB 11). A clone lacks that
-/// file, and has its donor's version in `mariadb_backup_info` (`xtrabackup_info` before 11.1).
+/// The files that may hold the system tables' version, in order of preference. `mariadb-upgrade` records its version in
+/// `mariadb_upgrade_info` (`mysql_upgrade_info` before MariaDB 11). A clone lacks that file, and has its donor's version in
+/// `mariadb_backup_info` (`xtrabackup_info` before 11.1).
 const VERSION_FILES: [&str; 4] = ["mariadb_upgrade_info", "mysql_upgrade_info", "mariadb_backup_info", "xtrabackup_info"];
 
 /// Upgrades system tables of another major version. A failure does not prevent replication, and is returned for the operator.

@@ -72,7 +72,8 @@ impl Mariadb {
         Ok(self.binlog_target.connect(call).await?.rows(call, &sql).await?)
     }
 
-    /// Updates the grant table directly, because a replica's password policy may refuse a hash.
+    /// Runs `changes` on the primary. They update the grant table directly, because a replica's password policy may refuse a
+    /// hash.
     async fn write_accounts(&self, changes: Vec<String>, call: &Call) -> Result<(), EngineError> {
         let busy = || call.error(Fault::Refused, "another agent write is in progress: try again");
         // The agent bypasses `read_only`, so hold this lock to keep the write from happening after a demotion.
@@ -93,7 +94,8 @@ fn update_sql(account: &Row, priv_json: &str) -> String {
     format!("UPDATE mysql.global_priv SET Priv = {priv_json} WHERE User = {user} AND Host = {host}")
 }
 
-/// `None` if the account needs no change.
+/// The statement that sets the new password, and keeps the old one if the request asks for that. `None` if the account needs no
+/// change.
 fn rotate_sql(account: &Row, request: &NewPassword, hash: &str) -> Result<Option<String>, EngineError> {
     let (name, stored) = (account.text("name"), account.text("stored"));
     let (has_old, methods) = (account.optional("place").is_some(), account.number("ways").unwrap_or(0));

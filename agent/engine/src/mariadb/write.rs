@@ -23,7 +23,7 @@ const DEMOTE_RESERVE: Duration = Duration::from_secs(1);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
 
-/// A small durable write; the agent's sessions write no binlog.
+/// The write probe: a small durable write. The agent runs it in a session that writes no binlog.
 pub(super) const PROBE: &str = "REPLACE INTO regent.probe VALUES (1, NOW(6))";
 
 /// The sessions of clients.
@@ -45,7 +45,7 @@ pub(super) async fn probe(sql: &mut Session, call: &Call) -> Result<(), EngineEr
     Ok(sql.run(call, PROBE).await?)
 }
 
-/// Applies the relay logs and enables writes. The caller then runs [`finish_promotion`].
+/// Applies the relay logs and enables writes. Run [`finish_promotion`] afterwards.
 pub(super) async fn promote(sql: &mut Session, call: &Call, rule: &SyncRule) -> Result<(), EngineError> {
     let semi_sync = semi_sync_value(call, rule)?;
     let mut state = ServerState::read(sql, call).await?;
@@ -127,7 +127,8 @@ pub(super) async fn demote(
     Ok((Demoted::Fenced(Position::Mariadb(state.executed()?)), lock))
 }
 
-/// `read_only=ON` waits for running statements and commits, including those that wait for replicas. The server enforces `timeout`.
+/// Makes the server read-only, and stores the time in `@closed`. `read_only=ON` waits for running statements and commits,
+/// including those that wait for replicas. The server enforces `timeout`.
 pub(super) async fn set_read_only(sql: &mut Session, call: &Call, timeout: Duration) -> Result<(), SqlError> {
     let seconds = timeout.as_secs_f64().max(0.01);
     sql.run(call, &format!("SET STATEMENT max_statement_time={seconds:.3} FOR SET GLOBAL read_only=ON; SET @closed=SYSDATE(6)"))

@@ -1,7 +1,8 @@
 //! Blocks writes that bypass `read_only`: those of accounts with READ ONLY ADMIN (part of ALL), and the dropping of expired
 //! scheduled events.
 //!
-//! After a demotion such writes would be acknowledged but missing from the final position. A global read lock blocks them:
+//! After a demotion such writes would be acknowledged but missing from the final position that the demotion reports. A global
+//! read lock blocks them:
 //!
 //! ```text
 //!   read_only ON ─► lock ─► final position …  another primary: end waiting writers ─► unlock ─► follow

@@ -3,7 +3,7 @@
 //! * `regent`: the agent's own, from 127.0.0.1 and the socket only;
 //! * `regent_m<ID>`: one per member, so that the primary can lock a single member out;
 //! * `root`: for users, if a password is configured; cannot bypass fencing;
-//! * `regent_check`: reads rows for consistency checks; an older cluster gets it through the binlog;
+//! * `regent_check`: reads rows for consistency checks; in an older cluster, it is added through the binlog;
 //! * `regent_clone`: runs clones, even for a member that is locked out.
 //!
 //! Regent's accounts are created from password hashes and never expire, so no password policy, present or future, can reject
@@ -82,7 +82,7 @@ pub(crate) fn check_account_sql(password: &Secret) -> [String; 3] {
     ]
 }
 
-/// Statements for a scratch server that only the agent talks to.
+/// The `--init-file` for a temporary server that receives a clone or a dump. Only the agent can log in to it.
 pub(super) fn scratch_sql(config: &Config) -> String {
     init_file(&agent_only_sql(config))
 }
@@ -100,7 +100,8 @@ pub(super) fn tagged_member_sql(member: MemberId, password: &Secret, comment: &s
     lines
 }
 
-/// These would bypass fencing: `read_only`, `offline_mode`, or the control of the binlog and the receiver.
+/// The privileges that defeat fencing. They let an account bypass `read_only` or `offline_mode`, or control the binlog or the
+/// receiver.
 const BYPASS_PRIVILEGES: &str =
     "CONNECTION_ADMIN, SYSTEM_VARIABLES_ADMIN, SESSION_VARIABLES_ADMIN, REPLICATION_SLAVE_ADMIN, SUPER";
 

@@ -18,8 +18,8 @@ const BLOCK_WRITES: &str = "SET GLOBAL super_read_only = ON";
 
 impl Mysql {
     pub(super) async fn adopt_data(&self, host: &dyn Host, members: &[MemberId]) -> Result<(), EngineError> {
-        // A password-reset start creates the agent's account. It also resets the user accounts that are configured with the given
-        // password, so pass a dummy that none has.
+        // Start the server with the init file that resets lost passwords, because that file creates the agent's account. It also
+        // resets each user account whose configured password equals the argument, so pass a dummy that matches no account.
         let password_reset = self.password_reset_start(&Secret::new("\0"));
         host.call_supervisor(Rpc::Start(password_reset.start), SQL_TIMEOUT).await?;
         let result = async {
@@ -43,7 +43,8 @@ impl Mysql {
     }
 
     pub(super) async fn undo_adoption(&self, host: &dyn Host) -> Result<(), EngineError> {
-        // Use a password-reset start, which recreates the agent's account: an interrupted attempt may have dropped it.
+        // Start the server with the password-reset init file, which recreates the agent's account: an interrupted attempt may
+        // have dropped it.
         let password_reset = self.password_reset_start(&Secret::new("\0"));
         host.call_supervisor(Rpc::Start(password_reset.start), SQL_TIMEOUT).await?;
         let result = async {

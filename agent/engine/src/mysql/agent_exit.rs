@@ -9,9 +9,9 @@ use crate::error::{EngineError, Fault};
 use crate::mysql_family::session::Call;
 use crate::replication_tls::anchors_path;
 
-/// Whether `source_ca` shows that the receiver connects directly to a member. Only then may it resume without verification. At
-/// any other address an impostor could get the password: another site is remote, and the agent's verifying relay frees its port
-/// when the agent exits.
+/// Whether `source_ca` shows that the receiver connects directly to a member. Only then may it resume without verification. In
+/// the two other cases an impostor could get the replication password. An external source is reached over a remote network. The
+/// agent's TLS relay frees its port when the agent exits, so another process could listen there.
 fn is_member_ca(source_ca: &str, config: &Config) -> bool {
     let others = [MemberId::SOURCE, config.member];
     others.iter().all(|other| anchors_path(&config.data_dir, *other).display().to_string() != source_ca)

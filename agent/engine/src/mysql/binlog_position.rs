@@ -4,8 +4,9 @@
 //!   binlog.000007:1234 of the server 3e11fa47-71ca-11e1-…   =   3e11fa47-71ca-0000-…:1-(7 × 2³⁶ + 1234)
 //! ```
 //!
-//! A member's applier numbers its commits 1, 2, 3 … under the same UUID. A transaction is longer than one byte, so these GTIDs
-//! are always a subset of the encoded position, even if members have numbered them differently.
+//! The UUID on the right is the "pseudo UUID": the server's UUID with its third group zeroed. A member's applier assigns GTIDs 1,
+//! 2, 3 … under that UUID to the transactions that it replicates from the server. A transaction is longer than one byte, so these
+//! GTIDs are always a subset of the encoded position, even if members have numbered them differently.
 
 use regent_core::EngineKind;
 use regent_core::position::GtidSet;
@@ -71,7 +72,7 @@ impl BinlogPosition {
         gtids
     }
 
-    /// Whether `position` extends further into this binlog.
+    /// Whether the GTID set `position` encodes a later position than `self` in the same server's binlog.
     pub(super) fn is_behind(&self, position: &GtidSet) -> bool {
         let mut next = GtidSet::default();
         next.insert(&self.uuid, self.encoded + 1, self.encoded + 1);

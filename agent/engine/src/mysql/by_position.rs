@@ -40,7 +40,8 @@ const BACKLOG_SQL: &str = "SELECT s.LAST_QUEUED_TRANSACTION <> '' AND NOT EXISTS
 const POSITIONS_SQL: &str = "SELECT Master_log_name AS file, Master_log_pos AS offset FROM mysql.slave_relay_log_info WHERE Channel_name = '' \
     UNION ALL SELECT Master_log_name, Master_log_pos FROM mysql.slave_worker_info WHERE Channel_name = ''";
 
-/// The applied position of the channel with the pseudo UUID `uuid`, and whether it has a backlog.
+/// Returns the applied position in the source's binlog, and whether received transactions wait to be applied. `uuid` is the UUID
+/// under which that position is encoded as GTIDs: see [`binlog_position`].
 pub(super) async fn applied_position(
     uuid: &str,
     session: &mut Session,
@@ -76,15 +77,15 @@ pub(super) fn ahead_of_source(state: &State, source_position: &Position) -> Opti
     (!source_position.contains(&applied.gtids())).then(|| reason.to_owned())
 }
 
-/// Whether a server that has no file-position channel lacks source transactions without a GTID. Replication by GTID would skip
-/// them.
+/// Whether this server still needs anonymous transactions (those without a GTID) from the source. Call it for a server that has
+/// no file-position channel. Such a server cannot get them, because replication by GTID would skip them.
 pub(super) fn is_position_lost(state: &State, source: &Upstream) -> bool {
     let Some(Position::Mysql(position)) = &source.primary_position else { return false };
     binlog_position::has_pseudo_uuid(&position.minus(&state.all_gtids()).to_string())
 }
 
-/// Removes the channel, and records its position as executed GTIDs. Safe to repeat. A member that stopped at an earlier position
-/// lacks transactions that no binlog has, and is recloned.
+/// Removes the channel, and records its position as executed GTIDs. Safe to repeat. A member that stopped before the new
+/// primary's position in the source's binlog is recloned, because no binlog has the GTIDs that it lacks.
 pub(super) async fn convert_to_gtids(session: &mut Session, call: &Call) -> Result<(), EngineError> {
     let state = stop_channel(session, call).await?;
     let skipped = state.all_gtids().minus(&state.executed);

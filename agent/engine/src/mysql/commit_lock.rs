@@ -60,7 +60,7 @@ pub(super) async fn lock(session: &mut Session, call: &Call) -> Result<Option<&'
 
 async fn lock_globally(session: &mut Session, call: &Call) -> Result<Option<&'static str>, SqlError> {
     session.run(call, &format!("{SHORT_TIMEOUTS}; FLUSH TABLES WITH READ LOCK")).await?;
-    check_xa(session, call).await
+    find_prepared_xa(session, call).await
 }
 
 async fn lock_tables(session: &mut Session, call: &Call, with_system: bool) -> Result<Option<&'static str>, SqlError> {
@@ -77,11 +77,11 @@ async fn lock_tables(session: &mut Session, call: &Call, with_system: bool) -> R
     if !tables.is_empty() {
         session.run(call, &format!("{SHORT_TIMEOUTS}; LOCK TABLES {}", tables.join(", "))).await?;
     }
-    check_xa(session, call).await
+    find_prepared_xa(session, call).await
 }
 
 /// Reports a prepared XA transaction as a reason to retry: the binlog position includes it, but a snapshot lacks its rows.
-async fn check_xa(session: &mut Session, call: &Call) -> Result<Option<&'static str>, SqlError> {
+async fn find_prepared_xa(session: &mut Session, call: &Call) -> Result<Option<&'static str>, SqlError> {
     let found = match session.row(call, "XA RECOVER").await {
         // Without the privilege for XA RECOVER, look for InnoDB transactions with changed rows and no connection.
         Err(failed) if failed.number == 1401 || failed.fault() == Fault::Denied => {

@@ -6,7 +6,8 @@
 //!                  └ restarted, to upgrade the dumped system tables to this major version
 //! ```
 //!
-//! Accounts are copied as rows of the grant tables, from the same snapshot. Regent's missing accounts are created afterwards.
+//! Accounts are copied as rows of the grant tables, from the same snapshot as the data ([`snapshot_barrier`]). Regent's missing
+//! accounts are created afterwards.
 
 use std::path::Path;
 
@@ -39,7 +40,7 @@ pub(super) struct DumpOptions<'a> {
 }
 
 impl Mysql {
-    /// Creates the copy in `<data>.new`. The caller swaps it in.
+    /// Creates the copy in `<data>.new`. It does not replace the data directory.
     pub(super) async fn copy_source(
         &self,
         host: &dyn Host,

@@ -38,7 +38,8 @@ impl ErrantTransactions for Mysql {
         let sql = &mut self.admin_port.connect(call).await?;
         let missing = found.minus(&executed_gtids(sql, call).await?);
         for (source, number) in missing.gtids() {
-            // `super_read_only` allows empty transactions, so hold the control connection to keep a demotion out until the commit.
+            // `super_read_only` allows empty transactions, so hold the control connection until the commit. A demotion needs that
+            // connection, so it cannot run in between.
             let _control_guard = self.control(call).await?;
             let call = &call.within(COMMIT_TIMEOUT);
             let busy = format!("SELECT @@GLOBAL.read_only OR LOCATE({}, @@GLOBAL.gtid_owned) AS busy", literal(source));

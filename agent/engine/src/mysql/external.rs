@@ -1,8 +1,9 @@
 //! The external MySQL server that a cluster migrates or replicates from: see [`crate::external`].
 //!
 //! Writes are blocked by `super_read_only`, which applies to all accounts, is persisted, and leaves replicas connected. Operators
-//! set it too, so the agent records its own block in a marker, which it writes first and removes last. On a managed service
-//! ([`crate::mysql_family::privileges`]) the operator blocks writes, and the provider may offer only `read_only`.
+//! set it too, so the agent records its own block in an account attribute, the marker. It sets the marker before it blocks
+//! writes, and clears it after it unblocks them. On a managed service ([`crate::mysql_family::privileges`]) the operator blocks
+//! writes, and the provider may offer only `read_only`.
 
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ use crate::mysql_family::privileges::LoginPrivileges;
 use crate::mysql_family::session::{Call, PersistentConnection, Row, Session, SqlError, Target, literal};
 use crate::mysql_family::session_setup::NO_BINLOG;
 
-/// Changes to accounts and plugins may have to wait for a lock.
+/// Timeout for preparing the source. Changes to accounts and plugins may have to wait for a lock.
 const DDL_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -37,7 +38,8 @@ const STATUS_SQL: &str = "SELECT @@GLOBAL.gtid_executed AS executed, @@GLOBAL.ve
 const CAN_CLONE: &str =
     "SELECT COUNT(*) AS active FROM information_schema.PLUGINS WHERE PLUGIN_NAME = 'clone' AND PLUGIN_STATUS = 'ACTIVE'";
 
-/// Asks for `super_read_only`, because `read_only` does not stop privileged accounts.
+/// The operator's instructions for blocking writes. They ask for `super_read_only`, because `read_only` does not stop privileged
+/// accounts.
 const MANUAL_STEPS: &str =
     "block writes manually (`source.manual_fencing`): SET PERSIST super_read_only = ON, then repeat the cutover";
 

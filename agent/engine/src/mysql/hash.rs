@@ -14,7 +14,7 @@ const ALPHABET: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijkl
 const SALT_LEN: usize = 20;
 const DIGEST_LEN: usize = 43;
 
-/// The hash stores this in thousands.
+/// The number of SHA-256 rounds. The stored hash has it in thousands: the `005` of `$A$005$`.
 const ROUNDS: usize = 5000;
 
 /// The value for `IDENTIFIED WITH caching_sha2_password AS '…'`. It needs no escaping, and has a new salt at each call.

@@ -14,7 +14,7 @@ use crate::types::{Demoted, SyncRule};
 /// How long a fence waits for the control connection before it opens one of its own.
 const CONTROL_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Time reserved for the reply to arrive.
+/// Waits end this long before the deadline, so that the server's reply still arrives in time.
 const TIME_RESERVE: Duration = Duration::from_millis(300);
 
 /// Timeout for creating the other members' accounts, which a backup's lock may block.
@@ -112,8 +112,8 @@ impl Mysql {
         }
     }
 
-    /// Creates the accounts of members that joined after this server was cloned, which it could not do while read-only. The
-    /// locked account of an excluded member stays locked.
+    /// Creates the accounts of members that joined after this server was cloned, because the agent could not create them while
+    /// the server was read-only. The locked account of an excluded member stays locked.
     async fn create_missing_accounts(&self, rule: &SyncRule, unlogged: &mut Session, call: &Call) -> Result<(), EngineError> {
         let mut wanted = self.members.lock().map(|members| members.clone()).unwrap_or_default();
         wanted.extend(rule.others.iter().copied());

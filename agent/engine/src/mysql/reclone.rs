@@ -5,9 +5,9 @@
 //!              or a scratch server in <data>.scratch, if the data directory is empty or does not start
 //! ```
 //!
-//! The recipient runs as a job, not as the member's server: only the agent reaches it, it stays read-only, and its exit does not
-//! count as a crash. `CLONE … DATA DIRECTORY` needs no writable server (tested on 9.7), and omits the donor's `auto.cnf`, so the
-//! clone gets its own identity.
+//! The supervisor runs the recipient as a one-off job, not as the member's server: only the agent reaches it, it stays read-only,
+//! and its exit does not count as a crash. `CLONE … DATA DIRECTORY` needs no writable server (tested on 9.7), and omits the
+//! donor's `auto.cnf`, so the clone gets its own identity.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -33,7 +33,8 @@ const ACTION: &str = "make a copy";
 /// The CA file that verifies the donor's certificate. It is in the run directory while the recipient runs.
 const DONOR_CA: &str = "donor-ca.pem";
 
-/// Generous, because a timeout restarts initialization: it usually takes 3 s, but hours on a volume that is slow on first use.
+/// Timeout for initializing a data directory. It is generous, because initialization starts over after a timeout. Initialization
+/// usually takes 3 s, but hours on a volume that is slow on first use.
 const INIT_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
 
 /// For starting the member's own server as recipient, including crash recovery. Beyond this, a scratch server is faster.
@@ -153,7 +154,7 @@ impl Mysql {
         self.clone_with_scratch(host, donor).await
     }
 
-    /// Uses a scratch server in `<data>.scratch`, which is removed afterwards.
+    /// Clones with a new, empty server in `<data>.scratch` as the recipient. That directory is removed afterwards.
     async fn clone_with_scratch(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
         host.report_progress(0.0, "creating a temporary server as clone recipient");
         host.call_supervisor(Rpc::Run(Job::RemoveScratch), REMOVE_TIMEOUT).await?;

@@ -97,7 +97,8 @@ impl Mysql {
             return if skip_start { Ok(()) } else { Ok(session.run(call, "START REPLICA SQL_THREAD").await?) };
         }
         self.check_probe_table(&state, call).await?;
-        // Report a timeout as an unreachable primary, so that this server, which is still unchanged, is not killed for it.
+        // Report a timeout as an unreachable primary, because the agent kills the local server after a timeout, whose outcome is
+        // unknown. This comparison changes nothing on the server.
         self.compare_histories(&state, upstream, &call.within(PRIMARY_TIMEOUT)).await.map_err(|error| match error.fault {
             Fault::Timeout => call.error(Fault::Unreachable, error.detail),
             _ => error,
@@ -180,8 +181,9 @@ impl Mysql {
         if trust.verified || trust.needs_tunnel() { path.display().to_string() } else { String::new() }
     }
 
-    /// The primary must have all local transactions, and must not have purged any that are missing here. A reported position may
-    /// be stale, so only one read directly from the primary proves divergence.
+    /// Checks that this server can replicate from the primary. The primary must have all local transactions, and must not have
+    /// purged any that are missing here. A reported position may be stale, so only one read directly from the primary proves
+    /// divergence.
     async fn compare_histories(&self, state: &State, upstream: &Upstream, call: &Call) -> Result<(), EngineError> {
         let local = state.all_gtids();
         if let Some(Position::Mysql(primary)) = &upstream.primary_position
@@ -276,7 +278,8 @@ impl Mysql {
         Ok(session.run(call, &sql).await?)
     }
 
-    /// Always lists every option, because omitted ones would revert to their defaults when the host changes.
+    /// The connection options for `CHANGE REPLICATION SOURCE`. Always lists every option, because omitted ones would revert to
+    /// their defaults when the host changes.
     pub(super) fn receiver_options(&self, upstream: &Upstream) -> String {
         let heartbeat = heartbeat_ms(upstream);
         format!(
@@ -330,7 +333,8 @@ async fn is_applying(state: &State, session: &mut Session, call: &Call) -> Resul
     Ok(true)
 }
 
-/// Switches replica-side semi-sync; run it before starting the receiver. [`await_receiver`] ignores errors older than `@started`.
+/// The statement that turns replica-side semi-sync on or off. Run it before starting the receiver. It also stores the current
+/// time in `@started`, so that [`await_receiver`] can ignore older errors.
 pub(super) fn semi_sync_sql(upstream: &Upstream) -> &'static str {
     if upstream.acknowledges {
         "SET GLOBAL rpl_semi_sync_replica_enabled = ON, @started = NOW(6)"
@@ -344,8 +348,8 @@ fn heartbeat_ms(upstream: &Upstream) -> u64 {
     upstream.heartbeat_ms.clamp(10, 2000)
 }
 
-/// The errant part of `missing`. It excludes the primary's own transactions, which are sent before they appear in its
-/// `gtid_executed`. If the primary has really lost some, it refuses the receiver (error 13114).
+/// The errant part of `missing`, the local GTIDs that the primary lacks. It excludes the primary's own transactions, which are
+/// sent before they appear in its `gtid_executed`. If the primary has really lost some, it refuses the receiver (error 13114).
 fn errant_gtids(missing: &GtidSet, primary_uuid: &str) -> GtidSet {
     if primary_uuid.is_empty() { missing.clone() } else { missing.without_server(primary_uuid) }
 }

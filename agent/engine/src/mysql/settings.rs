@@ -45,11 +45,11 @@ fn user_option(name: &str, value: &str) -> String {
         let separator = if others.is_empty() { "" } else { separator };
         return option(name.trim(), &format!("{others}{separator}log_sink_internal"));
     }
-    option(name.trim(), clamp_packet(name, value))
+    option(name.trim(), clamp_max_allowed_packet(name, value))
 }
 
 /// Raises `max_allowed_packet` to the minimum that both sides of a clone need.
-fn clamp_packet<'a>(name: &str, value: &'a str) -> &'a str {
+fn clamp_max_allowed_packet<'a>(name: &str, value: &'a str) -> &'a str {
     const MIN_BYTES: u64 = 2 << 20;
     let digits = value.trim().trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let unit = match value.trim()[digits.len()..].to_ascii_lowercase().as_str() {
@@ -84,7 +84,7 @@ pub(super) fn recipient_args(config: &Config, data: &str) -> Vec<String> {
     args.push(option("max-allowed-packet", "64M"));
     args.push(option("bind-address", "127.0.0.1"));
     args.push(SYSTEM_TIME_ZONE.to_owned());
-    // No unix socket, because a stale lock file is not removed before a job.
+    // Use no Unix socket. The supervisor runs the recipient as a job, without first removing a stale socket lock file.
     args.push(option("socket", ""));
     args
 }
@@ -281,10 +281,10 @@ mod tests {
 
     #[test]
     fn max_allowed_packet_is_raised_to_the_clone_minimum() {
-        let clamp = |value| clamp_packet("max-allowed-packet", value);
+        let clamp = |value| clamp_max_allowed_packet("max-allowed-packet", value);
         assert_eq!(["1M", "1048576", "1024k", "2097151"].map(clamp), ["2M"; 4]);
         assert_eq!(["2M", "64M", "1G", "many"].map(clamp), ["2M", "64M", "1G", "many"]);
-        assert_eq!(clamp_packet("max_connections", "100"), "100");
+        assert_eq!(clamp_max_allowed_packet("max_connections", "100"), "100");
     }
 
     #[test]

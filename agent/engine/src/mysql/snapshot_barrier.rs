@@ -1,4 +1,5 @@
-//! Takes the consistent snapshot of a dump. Commits are blocked meanwhile, so its GTIDs or binlog position are known exactly.
+//! Takes the consistent snapshot of a dump. Commits are blocked meanwhile, so the snapshot's GTIDs or binlog position are known
+//! exactly.
 //!
 //! ```text
 //!   wait until no long statement runs ─► block commits ─► read position ─► snapshot ─► check position is unchanged ─► unlock

@@ -61,7 +61,7 @@ pub(super) struct Channel {
     applied_age_ms: u64,
 }
 
-/// Stands for "never": 49 days.
+/// The age that is reported for something that has never happened: about 49 days.
 const NEVER_MS: u64 = u32::MAX as u64;
 
 const SERVER_SQL: &str = "SELECT @@GLOBAL.read_only AS read_only, @@GLOBAL.super_read_only AS super_read_only, \
@@ -115,8 +115,8 @@ impl State {
         Self::query(&sql, session, call).await
     }
 
-    /// Stops the receiver and reads the position. Every failover waits for this, so the tables that take milliseconds (status
-    /// variables, lag) are read only if the applier is stopped.
+    /// Stops the receiver and reads the position. Every failover waits for this, so it skips the queries that take milliseconds
+    /// (status variables, lag), unless the applier is stopped or the channel replicates by file and position.
     pub(super) async fn stop_receiver_and_read(session: &mut Session, call: &Call) -> Result<Self, EngineError> {
         let sql = format!("STOP REPLICA IO_THREAD;{SERVER_SQL};{STOPPED_CHANNEL_SQL}");
         let state = Self::query(&sql, session, call).await?;

@@ -106,12 +106,13 @@ impl Mysql {
     /// See [`crate::traits::SyncReplication::include_replica`].
     pub(super) async fn unlock_member_account(&self, member: MemberId, call: &Call) -> Result<(), EngineError> {
         let mut session = self.unlogged.lock(call).await?;
-        // Checks first, because a backup's lock can block account changes for hours, and most accounts need no change.
+        // Read the account before changing it, because a backup's lock can block account changes for hours, and most accounts
+        // need no change.
         let name = literal(&replication_account(member));
         let query = format!("SELECT account_locked = 'Y' AS locked FROM mysql.user WHERE user = {name} AND host = '%'");
         match session.row(call, &query).await? {
             Some(account) if !account.flag("locked") => Ok(()),
-            // Omits the password, which a newer policy may refuse.
+            // Unlock without setting the password again, because a password policy added since may refuse it.
             Some(_) => Ok(session.run(call, &format!("ALTER USER {name}@'%' ACCOUNT UNLOCK")).await?),
             None => {
                 let statements = accounts::member_sql(member, &self.config.replication_password);

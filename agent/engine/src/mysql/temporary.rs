@@ -18,7 +18,8 @@ use crate::mysql_family::temporary;
 use crate::temporary::{Handover, ReplayProgress, TemporaryOps};
 use crate::types::Donor;
 
-/// The host `-` is a placeholder, and no connection is made. The relay logs are kept, because no receiver has ever run.
+/// Starts the applier on the installed relay logs. The host `-` is a placeholder, and no connection is made. The relay logs are
+/// kept, because no receiver has ever run.
 const START_REPLAY: &str = "CHANGE REPLICATION SOURCE TO SOURCE_HOST = '-', SOURCE_AUTO_POSITION = 0, RELAY_LOG_FILE = 'relay.000001', \
      RELAY_LOG_POS = 4; START REPLICA SQL_THREAD";
 
@@ -36,7 +37,8 @@ impl TemporaryOps for Mysql {
         self.clone_donor(host, donor).await
     }
 
-    /// Removes the replication channel that a clone inherits from a replica donor, without its relay logs.
+    /// Removes the replication channel that a clone inherits if its donor is a replica. The clone lacks that channel's relay
+    /// logs.
     async fn detach(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("reset the donor's replication settings", deadline);
         Ok(self.unlogged.lock(&call).await?.run(&call, "STOP REPLICA; RESET REPLICA ALL").await?)
@@ -68,7 +70,8 @@ impl TemporaryOps for Mysql {
     async fn replay_progress(&self, _host: &dyn Host, deadline: Duration) -> Result<ReplayProgress, EngineError> {
         let call = Call::new("apply the binlog", deadline);
         let mut session = self.status.lock(&call).await?;
-        // Read before the position, so that a position that still advances is not taken as final.
+        // Check whether the applier is idle before reading the position, so that a position that still advances is not taken as
+        // final.
         let idle = session.row(&call, IDLE_SQL).await?.and_then(|row| row.number("idle")) != Some(0);
         let state = State::read(&mut session, &call).await?;
         if let Some(reason) = state.applier_failure() {

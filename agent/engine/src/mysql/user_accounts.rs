@@ -33,7 +33,8 @@ impl UserAccounts for Mysql {
         let call = Call::new(ACTION, deadline);
         self.require_acks(&call).await?;
         let mut session = self.marker.lock(&call).await?;
-        // Reads the accounts after taking the connection, so that an earlier attempt's change is not repeated.
+        // Reads the accounts only after locking the `marker` connection, which an earlier attempt may still hold. Otherwise this
+        // attempt could repeat that attempt's change.
         let sql = format!("SELECT {} FROM mysql.user u WHERE user = {}", account_columns(), literal(&request.account));
         let accounts = self.unlogged.lock(&call).await?.rows(&call, &sql).await?;
         if accounts.is_empty() {

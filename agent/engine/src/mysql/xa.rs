@@ -23,7 +23,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Time reserved for enabling writes again.
 const TIME_RESERVE: Duration = Duration::from_millis(500);
 
-/// Unlike [`clients::IS_CLIENT`], this includes killed sessions: they can resolve an XA transaction until they have ended.
+/// Lists the client sessions. Unlike [`clients::IS_CLIENT`], this includes killed sessions: they can resolve an XA transaction
+/// until they have ended.
 const CLIENT_SESSIONS_SQL: &str = "SELECT ID AS id FROM performance_schema.processlist \
      WHERE USER NOT IN ('system user', 'event_scheduler', 'regent', 'regent_clone') AND USER NOT LIKE 'regent\\_m%' AND COMMAND <> 'Daemon'";
 

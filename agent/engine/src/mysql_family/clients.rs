@@ -45,7 +45,8 @@ pub(crate) async fn close_after_reply(kind: EngineKind, session: &mut Session, c
     }
 }
 
-/// See [`crate::traits::Replication::close_clients`]. Holds `control`, so that no promotion runs between the check and the kills.
+/// See [`crate::traits::Replication::close_clients`]. Holds `control`, so that no promotion runs between reading `read_only` and
+/// killing the sessions.
 pub(crate) async fn close_tcp_clients(
     kind: EngineKind,
     control: &PersistentConnection,

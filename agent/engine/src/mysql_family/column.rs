@@ -5,7 +5,8 @@
 use super::exact_json;
 use super::session::{Row, identifier, literal};
 
-/// Version 1 hashes `FLOAT` and JSON exactly, and includes the history of system-versioned tables.
+/// The version of the table checksum algorithm. Version 1 hashes `FLOAT` and JSON exactly, and includes the history of
+/// system-versioned tables.
 pub(crate) const DIGEST_VERSION: u8 = 1;
 /// The `row_end` of a current row in a system-versioned table: before MariaDB 11.5, and since 11.5.
 pub(crate) const CURRENT_ROW_END: [&str; 2] = ["'2038-01-19 03:14:07.999999'", "'2106-02-07 06:28:15.999999'"];
@@ -85,7 +86,8 @@ impl Columns {
 }
 
 impl Column {
-    /// From `information_schema.COLUMNS`. `None` for a virtual column, and for a transaction ID, which is local to a server.
+    /// From `information_schema.COLUMNS`. `None` for a virtual column, and for a system-versioning period column that holds
+    /// transaction IDs, which differ between servers.
     pub(crate) fn read(row: &Row) -> Option<Self> {
         let expression = row.text("GENERATION_EXPRESSION");
         let is_period = matches!(expression, "ROW START" | "ROW END");

@@ -1,7 +1,8 @@
 //! Flow control: delays commits so that replicas keep up. It uses the group commit delay, and larger groups also apply faster.
 //!
 //! One variable sets the delay, and another the commit count that ends it early. Regent sets a distinctive count, by which a
-//! restarted agent recognizes a leftover delay. Without that count, the variables are left alone unless throttling is needed.
+//! restarted agent recognizes a leftover delay. If the agent finds any other count, it treats both values as the user's, and
+//! changes them only when it needs to throttle.
 
 use std::time::Duration;
 
@@ -102,7 +103,7 @@ mod tests {
     use crate::config::tests::config;
 
     #[test]
-    fn configured_values_replace_a_delay_left_by_another_agent() {
+    fn user_values_initially_come_from_the_configuration() {
         let throttle = CommitThrottle::new(EngineKind::Mysql, &config(&[("loose-binlog-group-commit-sync-delay", "500")]));
         assert_eq!(throttle.state.into_inner().user_values, ["DEFAULT", "500"]);
     }

@@ -91,7 +91,8 @@ impl Source {
         Ok(tokens::split(&row.text(1)).into_iter().skip_while(|token| !token.starts_with('`')).skip(1).collect())
     }
 
-    /// Creates a table in the sink's database, fills it, and checks it against the source. Returns the number of rows.
+    /// Creates a table in the destination database (`sink`), fills it, and checks it against the source. Returns the number of
+    /// rows.
     pub(crate) async fn copy_table(&mut self, table: &Table, sink: &mut Sink<'_>) -> Result<u64, EngineError> {
         create_table(table, sink).await?;
         self.copy_rows(table, sink).await
