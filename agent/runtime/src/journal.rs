@@ -37,7 +37,8 @@ pub(crate) struct Journal {
     queue: SyncSender<(u64, Event)>,
     dropped_events: AtomicU64,
     uptime: Mutex<Uptime>,
-    /// Separate rate limits for refused anonymous and authenticated requests, so that an anonymous flood hides nothing else.
+    /// Limits how many refused requests are recorded, as `[anonymous, authenticated]`. The limits are separate, so that a flood
+    /// of anonymous requests cannot keep authenticated ones out of the journal.
     refusal_throttles: [Mutex<Throttle>; 2],
     started: Instant,
 }

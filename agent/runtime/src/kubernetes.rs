@@ -17,7 +17,8 @@ use tokio::sync::watch;
 use crate::event_loop::Event;
 use crate::shared::Shared;
 
-/// A smaller change of the lease deadline does not wake the publisher, whose update is also guarded by the epoch.
+/// The publisher is woken for a new lease deadline only if it differs by at least this much. That is safe, because the epoch also
+/// guards the Service update.
 const DEADLINE_TOLERANCE: Duration = Duration::from_millis(20);
 
 pub(crate) struct KubernetesReporter {
@@ -25,7 +26,8 @@ pub(crate) struct KubernetesReporter {
     published: watch::Receiver<Option<Published>>,
     recorder: Recorder,
     events: ClusterEvents,
-    /// The directory of the bootstrap nonce, until the cluster exists.
+    /// The directory of the nonce file with which a pod claims the right to bootstrap the cluster. Once the cluster exists, the
+    /// file is removed and this becomes `None`.
     nonce_dir: Option<PathBuf>,
 }
 

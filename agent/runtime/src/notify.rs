@@ -23,7 +23,8 @@ use tokio::time::sleep;
 
 use crate::journal::Journal;
 
-/// Shorter than the API's request timeout, so that a test notification can report a slow receiver.
+/// The timeout of one webhook request. It is shorter than the API's request timeout, so that a test notification can report a
+/// slow receiver.
 const TIMEOUT: Duration = Duration::from_secs(8);
 /// Short enough that a receiver that recovers gets its messages within 5 s.
 const RETRY_DELAY: Duration = Duration::from_secs(3);
@@ -143,7 +144,8 @@ impl Notifier {
     }
 }
 
-/// Reads the target's files again, so that a corrected URL or key needs no restart. Blocking I/O.
+/// Builds the webhook request, with blocking I/O. Reads the target's files each time, so that a corrected URL or key needs no
+/// restart.
 fn build_request(target: &NotificationTarget, message: &Message) -> Result<RequestBuilder, String> {
     // Ignore a missing CA file: in a pod, it is an optional key of a Secret.
     let ca_file = target.ca_file.as_deref().filter(|file| file.exists());

@@ -116,7 +116,8 @@ impl Sampler {
     }
 }
 
-/// An unexpected error may quote a sampled statement, so its text goes only to the log, which a viewer cannot read.
+/// The error text for the performance report. An error from the server may quote a sampled statement, so its text goes only to
+/// the agent log, which API users with the role `view` cannot read.
 fn redact_error(error: &EngineError) -> String {
     if error.fault != Fault::Server {
         return error.detail.clone();

@@ -147,8 +147,9 @@ impl Shared {
         let _ended = self.events.send(event).await;
     }
 
-    /// Fetches the leader's view with at most two requests of `timeout` each. The first returns only the newest history entries.
-    /// The full view is requested if the leader's agent is older, or `complete` cannot use that reply.
+    /// Fetches the leader's view with at most two requests of `timeout` each. The first reply has only the newest history
+    /// entries, and is passed to `complete`. A second request fetches the full view if `complete` returns `None`, or if the
+    /// leader's agent is too old for the first.
     pub(crate) async fn leader_view(
         &self,
         leader: MemberId,
@@ -169,7 +170,8 @@ impl Shared {
         }
     }
 
-    /// Reclones this member on an operator's request. On a standby cluster, this accepts the other site's current data.
+    /// Reclones this member on an operator's request. On a standby cluster, the request also allows the other site's data to
+    /// replace the local data, even if they are unrelated or lack local writes.
     pub(crate) async fn request_reclone(&self) {
         let state = self.state();
         if let Some(source) = self.external.as_ref().filter(|source| source.is_site() && state.is_standby()) {

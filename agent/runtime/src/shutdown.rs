@@ -52,8 +52,9 @@ async fn await_primary_shutdown(shared: &Arc<Shared>) {
     }
 }
 
-/// Waits briefly before the first check: when all hosts power off, the replicas get their shutdown signals moments after the
-/// primary. A switchover would then stop the primary without a successor, and without archiving its last commit.
+/// Returns once a switchover is possible. The first check is delayed: when all hosts power off, the replicas get their shutdown
+/// signals moments after the primary. A switchover begun in that gap would stop the primary without a successor, and without
+/// archiving its last commit.
 async fn until_switchover_is_possible(shared: &Arc<Shared>) {
     sleep(POLL).await;
     while !can_switch_over(&shared.state(), shared.me, &peer_statuses(shared).await) {

@@ -61,7 +61,8 @@ pub(crate) struct Standby {
     fence_lock: Mutex<Option<(u64, Epoch)>>,
 }
 
-/// What this agent has set up on the source. The accounts outlast changes of leader.
+/// Tracks the accounts that this agent has created for the members on the source server. They remain when the Raft leader
+/// changes.
 #[derive(Default)]
 struct SourceSetup {
     /// The members that have been granted access.
@@ -153,8 +154,9 @@ impl Standby {
             let state = self.shared.state();
             sleep(state.settings.renew_interval().min(PROBE_TIMEOUT)).await;
             let is_leader = self.shared.consensus().leadership().borrow().is_leader;
-            // After a restart of the whole site, the state names the former primary until the failover. That member must not fence
-            // the other site, which may have served meanwhile. Only the next promotion shows that.
+            // After a restart of this whole site, the state still names the former primary until the failover, so also require
+            // `serving`. The former primary must not fence the other site, which may have accepted writes meanwhile. Whether it
+            // did is known only after the next promotion here.
             let is_primary = self.shared.serving.load(Ordering::Relaxed)
                 && state.is_primary_in(self.shared.me, state.epoch)
                 && state.phase_of(state.epoch) == Some(&Phase::Serving);
@@ -177,6 +179,7 @@ impl Standby {
         }
     }
 
+    /// The value of `fence_lock` while a proposal to end `epoch`, made in the current Raft term, has an unknown outcome.
     fn with_raft_term(&self, epoch: Epoch) -> Option<(u64, Epoch)> {
         let term = self.shared.consensus().leadership().borrow().term;
         Some((term, epoch))

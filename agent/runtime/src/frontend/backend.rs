@@ -36,11 +36,12 @@ use crate::server::preflight::Preflight;
 use crate::shared::Shared;
 use crate::standby::logical;
 
-/// After this, a proposal's outcome is unknown.
+/// The timeout of an action's Raft proposal or request to a peer. If it expires, the outcome is unknown.
 const ACTION_TIMEOUT: Duration = Duration::from_secs(5);
-/// With a quorum, an election completes within this.
+/// How long an action waits for a Raft leader. With a quorum, an election completes within this time.
 const LEADER_WAIT: Duration = Duration::from_secs(2);
-/// How long a status request waits for the leader's view. A member list without reports would confuse operators.
+/// How long a status request waits for the leader's view, which has the status that each member reports to the leader. A member
+/// list without that status would confuse operators.
 const VIEW_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The timeout of one request to the leader or to the local event loop.
 const RPC_TIMEOUT: Duration = Duration::from_millis(600);
@@ -92,7 +93,7 @@ fn merge_local(mut view: ClusterView, local: &ClusterView, me: MemberId) -> Clus
 }
 
 /// Whether the leader has a report from any other member. A new leader has none.
-fn has_reports(view: &ClusterView, leader: MemberId) -> bool {
+fn has_peer_reports(view: &ClusterView, leader: MemberId) -> bool {
     view.members.iter().any(|member| member.id != leader && member.age_ms.is_some())
 }
 
@@ -112,7 +113,8 @@ impl AgentBackend {
         timeout(RPC_TIMEOUT, request).await.ok().flatten().unwrap_or_else(|| self.cluster())
     }
 
-    /// Fetches the leader's view with only recent history entries, and adds the rest from local state unless that is behind.
+    /// Fetches the leader's view. The leader sends only its newest history entries, and the local state supplies the older ones.
+    /// If the local state is too far behind for that, the leader's full history is fetched.
     async fn leader_view(&self, leader: MemberId) -> Option<ClusterView> {
         let with_history = |view: ClusterView| {
             let state = self.shared.state();
@@ -167,17 +169,18 @@ impl Backend for AgentBackend {
         let me = self.shared.me;
         loop {
             let view = self.local_view().await;
-            // Give up early only without peers or a quorum. If just the leader is missing, wait, because an election ends soon.
+            // Return the local view at once if this member has no peers or has lost the quorum. If only the leader is missing,
+            // keep waiting, because an election ends soon.
             let is_isolated = view.members.len() < 2 || self.shared.quorum_lost.load(Ordering::Relaxed);
             let is_leader = view.leader == Some(me);
-            if is_isolated || (is_leader && has_reports(&view, me)) || Instant::now() >= deadline {
+            if is_isolated || (is_leader && has_peer_reports(&view, me)) || Instant::now() >= deadline {
                 return recheck::refresh_primary(&self.shared, view).await;
             }
             if let Some(leader) = view.leader.filter(|_| !is_leader)
                 && let Some(remote) = self.leader_view(leader).await
                 && remote.leader == Some(leader)
                 && !view.is_newer(&remote)
-                && has_reports(&remote, leader)
+                && has_peer_reports(&remote, leader)
             {
                 return recheck::refresh_primary(&self.shared, merge_local(remote, &view, me)).await;
             }

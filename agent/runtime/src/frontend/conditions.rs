@@ -114,7 +114,8 @@ impl Conditions {
         self.lock().get(&Source::Disk).cloned()
     }
 
-    /// Appends the conditions that the health evaluation omits to the member's `reason`.
+    /// Appends the active conditions and the wait reason to the member's status message `reason`, unless it already has them.
+    /// Skips minor faults and the error of the last operation.
     pub(crate) fn append_to(&self, mut reason: String) -> String {
         let applies = |source: &Source, error: &EngineError| *source != Source::Operation && !MINOR_FAULTS.contains(&error.fault);
         for (_, error) in self.lock().iter().filter(|(source, error)| applies(source, error)) {

@@ -40,7 +40,7 @@ impl Metrics {
         }
     }
 
-    /// Records the leader's reply to a lease renewal or a plain report.
+    /// Records the leader's reply to a lease renewal. Ignores `Noted`, the reply to a status report that requested no lease.
     pub(crate) fn record_renewal(&self, reply: &RenewReply, elapsed: Duration) {
         match reply {
             RenewReply::Granted { .. } => self.exported.lease.renewed(elapsed),

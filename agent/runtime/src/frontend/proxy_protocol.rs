@@ -1,8 +1,8 @@
 //! Detects which MariaDB servers accept the PROXY protocol from the router. The user must set both `proxy_protocol_networks` and
 //! `proxy_protocol`, because the former alone may be meant for a load balancer in front of the routers.
 //!
-//! The probe takes the same path as clients. The result can change with each server start, and a server that does not expect the
-//! header closes the session.
+//! The probe connects to the address that the router uses for clients. It runs periodically, because the result can change with
+//! each server start. A server that does not expect the PROXY header closes any session that sends it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

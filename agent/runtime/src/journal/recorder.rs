@@ -21,7 +21,8 @@ use crate::data::restore;
 use crate::shared::Shared;
 
 const TICK: Duration = Duration::from_secs(1);
-/// If all agents die at once, the SLA report overstates the outage by up to this many ticks.
+/// The number of ticks between checkpoints, which save the ongoing writable time span. If all agents die at once, the SLA report
+/// overstates the outage by up to this many ticks.
 const CHECKPOINT_TICKS: u64 = 5;
 const DROP_REPORT_TICKS: u64 = 60;
 const CHECKPOINT_FILE: &str = "checkpoint.json";
@@ -72,7 +73,8 @@ impl Recorder {
         for tick in 1_u64.. {
             let until = Instant::now() + TICK;
             while let Some(event) = until.checked_duration_since(Instant::now()).and_then(|left| queue.recv_timeout(left).ok()) {
-                // Flush only API requests at once. Writable spans end during a failover, when the promotion needs the disk.
+                // Flush at once only for API requests. Other events wait for the next tick: the end of a writable time span is
+                // recorded during a failover, when the promotion needs the disk.
                 let is_request = matches!(event.1, Event::Request(_));
                 self.append([event]);
                 if is_request {
@@ -121,6 +123,7 @@ impl Recorder {
     fn observe_cluster(&mut self) -> Vec<(u64, Event)> {
         let (shared, now_ms, backup) = (&self.shared, clock::wall_ms(), self.backup_plan.as_ref());
         if self.checkpoint.watch.needs_leader_view() {
+            // Count as a metrics scrape, which makes the event loop fetch the leader's view.
             shared.scraped_ms.store(now_ms, Ordering::Relaxed);
         }
         let snapshot = Arc::clone(&shared.cached_status.read().unwrap_or_else(PoisonError::into_inner));

@@ -180,7 +180,7 @@ impl JoinClient<'_> {
         }))
     }
 
-    /// Whether a known leader confirms the membership. If not, the caller queries all peers for the reason.
+    /// Whether the Raft leader confirms that this member belongs to the cluster. False if no leader is known.
     async fn is_confirmed(&self, shared: &Shared) -> bool {
         let leader = shared.consensus().leadership().borrow().leader;
         let Some(leader) = leader else { return false };
@@ -233,8 +233,8 @@ impl JoinRound {
         }
     }
 
-    /// A hint that the peers that refuse this member have not run `regent restore --follow` after an offline restore. The advice
-    /// in their refusal would remove this member, which has the restored data.
+    /// The error to show if peers refuse this member after an offline restore or upgrade. They may have missed the step
+    /// `regent restore --follow`. Their own refusal advises removing this member, although it has the restored data.
     fn missed_restore_hint(&self, config: &Config) -> Option<String> {
         let reason = self.refusal.as_ref().filter(|_| self.admitted.is_none() && !self.refused_by.is_empty())?;
         with_suffix(&config.directory, ".before").exists().then(|| {
@@ -305,7 +305,8 @@ fn is_bootstrapper(config: &Config, shared: &Shared) -> bool {
     config.is_bootstrap_member() && config.members.iter().map(|member| MemberId(member.id)).min() == Some(shared.me)
 }
 
-/// Requires that *every* other member reports no cluster, because an emptied directory must never bootstrap a second one.
+/// Whether this member may bootstrap the cluster now. *Every* other initial member must report that it belongs to no cluster,
+/// because a member whose Raft directory was emptied must never bootstrap a second cluster.
 fn may_bootstrap(config: &Config, shared: &Shared, round: &JoinRound, started: Instant) -> bool {
     // After a restart the Raft log may still be loading, and the voters appear a moment later.
     let log_loaded = !shared.consensus().is_admitted() || shared.consensus().was_empty() || started.elapsed() > RAFT_LOAD_WAIT;

@@ -31,13 +31,13 @@ use crate::shared::Shared;
 
 /// A marker next to the Raft directory that holds the removed member ID.
 const REMOVED_MARKER: &str = "removed";
-/// The timeout for asking Kubernetes whether the pod was scaled away. If it expires, the pod is assumed to return.
+/// The timeout for asking Kubernetes whether a scale-down removes this pod. If it expires, the pod is assumed to return.
 const KUBE_TIMEOUT: Duration = Duration::from_secs(5);
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Time for each node's kube-proxy to route to a new primary. Before that, kube-proxy may batch changes for a second or more,
-/// which the wait covers by adding half of `hand_over_delay_ms`.
+/// Time for each node's kube-proxy to apply the route to a new primary. kube-proxy may first batch changes for a second or more.
+/// To cover that, [`Departure::wait_for_rerouting`] also waits for half of `hand_over_delay_ms`.
 const KUBE_PROXY_SYNC_TIME: Duration = Duration::from_millis(400);
 /// How long to wait for a new primary after the local server has stopped.
 const SUCCESSOR_WAIT: Duration = Duration::from_secs(3);
@@ -52,8 +52,8 @@ pub(crate) struct Departure {
     tls: Tls,
     directory_id: u64,
     is_terminating: AtomicBool,
-    /// When the agent was first ready to exit. The timeout starts here, because a switchover may take longer than
-    /// [`MAX_EXIT_DELAY`].
+    /// When the agent was first ready to exit. [`MAX_EXIT_DELAY`] counts from then and not from the start of the shutdown,
+    /// because the switchover alone may take longer than that delay.
     waiting_since: OnceLock<Instant>,
     done: OnceCell<()>,
 }
@@ -127,7 +127,7 @@ impl Departure {
         }
     }
 
-    /// Retries until the member is removed, or the pod's grace period ends the process.
+    /// Leaves the cluster if a scale-down removes this pod. Retries until the member is removed, or the pod's grace period ends.
     async fn leave_if_scaled_down(&self) {
         if !timeout(KUBE_TIMEOUT, self.scale_down_check.is_scaled_away()).await.unwrap_or(false) {
             return;
@@ -151,7 +151,8 @@ impl Departure {
         }
     }
 
-    /// Asks the leader to remove this member. It is forced, because scaling down has already chosen the lower fault tolerance.
+    /// Asks the leader to remove this member. The removal is forced, because the user accepted a lower fault tolerance by scaling
+    /// down.
     async fn request_removal(&self) -> Result<(), String> {
         let consensus = self.shared.consensus();
         let leader = consensus.leadership().borrow().leader.ok_or("there is no leader")?;

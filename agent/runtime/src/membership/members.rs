@@ -25,7 +25,7 @@ const BLOCKED_POLL: Duration = Duration::from_millis(300);
 /// The poll interval while no change is needed.
 const IDLE_POLL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// A Raft log that lacks at most this many entries counts as caught up, because they are in flight.
+/// A peer whose Raft log lacks at most this many entries counts as caught up, because that many may be in flight.
 const MAX_LAG_ENTRIES: u64 = 16;
 
 /// Handles a join request. Any member can refuse it permanently, and the leader decides all other cases.
@@ -119,7 +119,8 @@ async fn admit(shared: &Shared, state: &ClusterState, join: Join) -> JoinReply {
     JoinReply::Taken { id, cluster_id: created.cluster_id.clone(), peers }
 }
 
-/// The database members' StatefulSet, derived from a pod's StatefulSet. That of a witness has the suffix `-witness`.
+/// The name of the database members' StatefulSet, given the name of a pod's `own` StatefulSet. A witness's StatefulSet has the
+/// same name plus `-witness`.
 pub(crate) fn database_stateful_set(own: &str, witness: bool) -> &str {
     own.strip_suffix("-witness").filter(|_| witness).unwrap_or(own)
 }

@@ -52,7 +52,7 @@ struct Counters {
     rollbacks: u64,
 }
 
-/// One execution, as it was last seen.
+/// One execution of a slow statement, as of its latest sample.
 #[derive(Serialize)]
 struct SlowQuery {
     at_ms: u64,

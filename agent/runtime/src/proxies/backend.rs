@@ -89,8 +89,8 @@ impl ProxyBackend for AgentProxyBackend {
     }
 }
 
-/// Issues a proxy's certificate from an ephemeral CA. If the member's own CA signed the certificate, replicas would accept the
-/// proxy as this member.
+/// Issues a proxy's certificate from an ephemeral CA, which the database CA `ca` cross-signs. The CA that issues this member's
+/// server certificate is not used, because replicas would then accept the proxy as this member.
 fn issue_proxy_certificate(ca: &DatabaseCa, hosts: &[String]) -> io::Result<Certificate> {
     let issued = ca.endorse(Authority::ephemeral()?.issue(hosts, CERTIFICATE_LIFETIME)?)?;
     Ok(Certificate { key: issued.key.reveal().to_owned(), chain: issued.chain })

@@ -26,8 +26,9 @@ impl LosslessTracker {
         }
     }
 
-    /// See [`regent_proxyapi::View::lossless_since`]. Only the primary's agent reports the latest change as lossy. Other agents
-    /// return `None`, because they may merely have missed the proof.
+    /// The epoch since which no acknowledged commit was lost ([`regent_proxyapi::View::lossless_since`]). If the latest change of
+    /// primary appears lossy, only the primary's agent reports that. Other agents return `None`, because they may merely have
+    /// missed the evidence that it was lossless.
     pub(crate) fn lossless_since(&self, state: &ClusterState, me: MemberId) -> Option<Epoch> {
         (self.lossless_since < state.epoch || state.is_primary_in(me, state.epoch)).then_some(self.lossless_since)
     }

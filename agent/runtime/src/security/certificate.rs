@@ -42,7 +42,8 @@ pub(crate) fn watch(tls: Tls) {
     });
 }
 
-/// An unreadable file counts as changed, so that the reload reports the error.
+/// Reads the files to detect changes. A file that becomes unreadable yields `None`. That counts as a change, so the reload runs
+/// and reports the error.
 async fn read_files(files: &[PathBuf]) -> Vec<Option<Vec<u8>>> {
     let files = files.to_vec();
     #[allow(clippy::disallowed_methods, reason = "the administrator controls these files")]

@@ -1,4 +1,4 @@
-//! Distributes the database CA among the members, over the agents' mutual TLS.
+//! Distributes the database CA, with which clients verify every member's server. It is sent over the agents' mutual TLS.
 //!
 //! The CA is not stored in the Raft log, which older agents must be able to read. To get exactly one CA, only the database member
 //! with the lowest ID creates it, and only after all other database members have replied that they have none.

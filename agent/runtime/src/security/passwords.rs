@@ -182,7 +182,8 @@ impl Rotation {
         if desired[0] != current[0].reveal() && passwords.accepts_admin_password(&desired[0], SQL_TIMEOUT).await? {
             current[0].prefer(&desired[0]);
         }
-        // Only the primary knows the member accounts' current password, so ask it. It changes the admin password at the same time.
+        // Ask the primary whether the new replication password is in effect, because only it knows. The request can check both
+        // passwords, because the primary changes them together.
         if desired[1] != current[1].reveal() && self.primary_uses_passwords(desired).await {
             current[1].prefer(&desired[1]);
         }

@@ -47,7 +47,8 @@ const PEER_POLL_FAST: Duration = Duration::from_millis(500);
 const RPC_TIMEOUT: Duration = Duration::from_millis(500);
 const SERVER_TIMEOUT: Duration = Duration::from_secs(3);
 const DNS_TIMEOUT: Duration = Duration::from_millis(300);
-/// Time for replicas to reconnect once they know their primary's certificate.
+/// The delay before TLS is required, which lets replicas reconnect once they know their primary's certificate. It is also the
+/// interval for reapplying that requirement, and how long DNS must work before it counts as stable.
 const SETTLE_TIME: Duration = Duration::from_secs(30);
 const CERT_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 const RENEW_BEFORE: Duration = Duration::from_secs(90 * 24 * 3600);
@@ -73,7 +74,8 @@ pub(crate) struct CertIssuer {
     address: String,
     /// All host names and IP addresses for the certificate.
     hosts: Vec<String>,
-    /// MariaDB's receivers require the address in the certificate, and a user-provided one may lack it.
+    /// Whether this is a MariaDB server with user-provided TLS settings. Its certificate may then lack `address`, which MariaDB
+    /// replicas require in it.
     may_lack_address: bool,
 }
 
@@ -83,8 +85,8 @@ pub(crate) struct TlsManager {
     engine: Arc<dyn DatabaseEngine>,
     state: watch::Receiver<Arc<ClusterState>>,
     issuer: CertIssuer,
-    /// The server operation counter and the time at the last certificate check. The counter is `None` if the certificate has
-    /// changed since.
+    /// The value of [`Shared::operation_counter`] and the time at the last certificate check. The value is `None` if the
+    /// certificate has changed since.
     last_check: Option<(Option<u64>, Instant)>,
     /// When the last check failed.
     failed_at: Option<Instant>,
@@ -221,7 +223,7 @@ impl Shared {
 }
 
 impl CertIssuer {
-    /// Gives the server a certificate for its next start.
+    /// Opens this member's own CA, and issues the certificate for the server's next start.
     pub(crate) fn new(config: &Config, me: MemberId, engine: &dyn DatabaseEngine) -> anyhow::Result<Self> {
         let file = config.directory.join("server-ca.pem");
         let authority = Authority::open(&file).with_context(|| format!("cannot read or write {}", file.display()))?;
@@ -260,8 +262,8 @@ impl CertIssuer {
         }
     }
 
-    /// The certificates with which other members are to verify this server. They already include the member's own CA, whose
-    /// certificate the server presents after its next start.
+    /// The certificates with which other members verify this server. A list of CAs includes this member's own CA in advance,
+    /// because the server presents a certificate from that CA after its next start.
     fn trust_material(&self, chain: &ServerChain) -> ServerTls {
         let mut tls = chain.identity(&self.address);
         let own = self.authority.certificate();
@@ -318,7 +320,7 @@ impl TlsManager {
         });
     }
 
-    /// Whether no work is pending that other members wait for.
+    /// Whether the local server's certificate has been checked, and all other members have reported theirs.
     fn is_settled(&self) -> bool {
         let trust = self.engine.replication_tls();
         self.last_check.is_some() && self.failed_at.is_none() && self.other_members().iter().all(|other| trust.knows(*other))
@@ -380,7 +382,8 @@ impl TlsManager {
             Err(error) => {
                 tracing::debug!(%error, "The server does not present its certificate");
                 self.failed_at = Some(Instant::now());
-                // Waiting replicas then continue without verification, and a warning reports that.
+                // After `CERT_WAIT_MAX`, report that there is no certificate. Replicas that wait for it then connect without
+                // verification, and a warning says so.
                 if self.shared.db_tls.view().is_some_and(|tls| !tls.known) && self.started.elapsed() > CERT_WAIT_MAX {
                     self.shared.db_tls.set_own(ServerTls { known: true, trouble: error.to_string(), ..ServerTls::default() });
                 }

@@ -35,7 +35,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for reconfiguring the donor's applier.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bounds a tool that never exits.
+/// The timeout of the donor's clone tool, in case it never exits.
 const CLONE_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
 
 static FIFO_SEQ: AtomicU64 = AtomicU64::new(0);

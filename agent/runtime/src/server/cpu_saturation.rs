@@ -87,8 +87,9 @@ impl ServerSaturation {
         if self.saturated.load(Ordering::Relaxed) { base * TIMEOUT_FACTOR } else { base }
     }
 
-    /// Extends only every second write probe's deadline, so that the others still detect a backup's lock. After a timeout, the
-    /// engine finds that lock only if the process list shows the probe still waiting for it.
+    /// The deadline of a write probe. Under saturation, every second probe keeps the short `base` deadline, so that it can still
+    /// detect a backup's lock. The engine looks for that lock after a timeout, and finds it only if the process list shows the
+    /// probe still waiting for it.
     pub(crate) fn write_deadline(&self, base: Duration) -> Duration {
         if self.used_short_deadline.fetch_not(Ordering::Relaxed) { self.deadline(base) } else { base }
     }

@@ -28,7 +28,7 @@ pub(crate) const REPAIR_TIMEOUT: Duration = Duration::from_secs(10);
 /// The suffix of a MariaDB applier's error when it hits an errant transaction.
 const OUT_OF_ORDER_GTID_ERROR: &str = "(1950)";
 
-/// Possibly errant transactions. Any change resets the repair attempts.
+/// Possibly errant transactions. Whenever this value changes, the count of repair attempts restarts at zero.
 #[derive(Clone, PartialEq)]
 pub(crate) struct ErrantSuspects {
     epoch: Epoch,

@@ -14,7 +14,8 @@ use crate::shared::Shared;
 const DEADLINE: Duration = Duration::from_millis(2500);
 /// Requests run one at a time after this delay, so that they do not hold up lease renewals on the same connection.
 const REQUEST_DELAY: Duration = Duration::from_millis(50);
-/// CPU use is averaged since the previous reading, whose age must be between these two limits.
+/// CPU use is averaged since the previous reading. A reading younger than `MIN_WINDOW` is returned again, and one older than
+/// `MAX_WINDOW` is discarded.
 const MIN_WINDOW: Duration = Duration::from_millis(500);
 const MAX_WINDOW: Duration = Duration::from_secs(15);
 

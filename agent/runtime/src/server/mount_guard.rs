@@ -40,7 +40,8 @@ impl MountGuard {
         true
     }
 
-    /// Checks the mount while no supervisor runs, so that the status names the cause: systemd starts none if the mount fails.
+    /// Checks the mount while no supervisor runs. systemd does not start the supervisor if the mount fails, and the member's
+    /// status should name that cause.
     pub(crate) async fn diagnose_missing_supervisor(&self) {
         self.check(None).await;
     }

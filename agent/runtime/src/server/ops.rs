@@ -116,7 +116,8 @@ impl Executor {
         Ok(OpOutcome::Done)
     }
 
-    /// Swaps in restored data. Only an `Absent` reply proves that nothing changed, so any other failure is retried.
+    /// Replaces the data directory with restored data. If the supervisor has no such data (`Absent`), nothing has changed and the
+    /// operation is refused. After any other failure of the swap, the outcome is unknown and the operation is retried.
     async fn swap_data(&self, job: Job) -> OpOutcome {
         let mut swapped = match self.stop().await {
             Ok(()) => self.shared.host().call_supervisor(Rpc::Run(job.clone()), SWAP_TIMEOUT).await,

@@ -142,7 +142,8 @@ pub(crate) async fn check_local(shared: &Shared, engine: Option<&dyn DatabaseEng
 /// Waits for the writes that are running now, as a demotion would, but without holding up new ones.
 async fn check_primary(engine: &dyn DatabaseEngine) -> Result<Readiness, EngineError> {
     let deadline = Instant::now() + CHECK_TIMEOUT;
-    // Record the disabled scheduled events first: a maintenance script may have just disabled one.
+    // Record the disabled scheduled events now, so that the new primary leaves them disabled. A maintenance script may have just
+    // disabled one.
     super::scheduled_events::record_disabled(engine).await;
     let mut writers = engine.demotion_blockers(QUERY_TIMEOUT).await?;
     while !writers.is_empty() && Instant::now() < deadline {

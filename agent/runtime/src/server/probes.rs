@@ -45,7 +45,8 @@ const DB_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const DB_CHECK_FAULTS: [Fault; 4] = [Fault::Collation, Fault::SettingsFile, Fault::CrashUnsafe, Fault::SystemTables];
 /// While the server is down, its volume is probed only in every nth round.
 const DISK_PROBE_EVERY_WHILE_DOWN: u32 = 10;
-/// Short, because a persistent failure must be detected within the health budget.
+/// The delay before a failed probe is repeated. It is short, because a persistent failure must be detected within the health
+/// budget.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const FAST_POLL: Duration = Duration::from_millis(25);
 /// With fewer free bytes the disk counts as full. This is a page or two for each of the server's files.
@@ -90,7 +91,8 @@ impl Prober {
         self.state.borrow().settings.probe_timeout()
     }
 
-    /// A suspended server is not probed. The connections would queue up, and fill its connection table when it resumes.
+    /// Whether the server process is suspended. It is then not probed, because the probes' connections would queue up and use all
+    /// its connection slots when it resumes.
     fn is_suspended(&self) -> bool {
         self.shared.suspended.load(Ordering::Relaxed)
     }
@@ -121,7 +123,7 @@ impl Prober {
             let (started, polled_ms) = (Instant::now(), clock::wall_ms());
             let result = self.engine.status(self.deadline()).await;
             self.record_result("kept", started, result.as_ref().err()).await;
-            // Discard the result, which may be stale because an operation ran meanwhile.
+            // If an operation ran during the query, discard the result, because it may be stale.
             if operation_count != self.shared.operation_counter.load(Ordering::Relaxed) {
                 continue;
             }
@@ -141,7 +143,7 @@ impl Prober {
         }
     }
 
-    /// A probe that costs the server something: a new connection, or a write on a primary.
+    /// Runs the loop of one of the two expensive probes: a new connection, or a write on a primary.
     async fn probe_connect_or_write(self, kind: ProbeKind) {
         let applies = |shared: &Shared| match kind {
             ProbeKind::Write => shared.serving.load(Ordering::Relaxed),
@@ -201,7 +203,8 @@ impl Prober {
         self.shared.disk_responds.load(Ordering::Relaxed) && self.shared.conditions.disk_error().is_none()
     }
 
-    /// A wrong password on a replica is only reported, because stopping the replica would do more harm.
+    /// Whether `error` is reported without making the server unhealthy. That applies to a rejected password on a replica, because
+    /// stopping the replica would do more harm.
     fn is_report_only(&self, error: &EngineError) -> bool {
         error.fault == Fault::Denied && !self.shared.serving.load(Ordering::Relaxed)
     }
@@ -257,7 +260,8 @@ impl Prober {
         }
     }
 
-    /// Reports a primary's disk fault at once. The write probe would too, but may hang until replication has degraded.
+    /// Reports a primary's disk fault at once. The write probe also reports it, but that probe may hang until replication has
+    /// degraded.
     async fn report_disk_fault(&self) {
         if let Some(fault) = self.shared.conditions.disk_error().filter(|_| self.shared.serving.load(Ordering::Relaxed)) {
             let failed = Input::Probed { kind: ProbeKind::Write, took: Duration::ZERO, error: Some(fault.to_string()) };
@@ -289,8 +293,8 @@ impl Prober {
         }
     }
 
-    /// The server is older than the version that last used its data. Reclones from the primary, if the other replicas suffice
-    /// meanwhile.
+    /// Handles a server that is older than the version that last used its data. Reclones a replica from the primary if the
+    /// cluster can do without it during the reclone. Otherwise sets a warning.
     async fn on_server_downgrade(&self, error: &EngineError) {
         let (state, me) = (self.state.borrow().clone(), self.shared.me);
         let peer = state.sync.members.iter().copied().find(|other| *other != me);
@@ -355,7 +359,7 @@ impl Prober {
         let ms = started.elapsed().as_secs_f64() * 1000.0;
         self.shared.saturation.record_probe(error);
         self.shared.conditions.record(Source::Probe(name), error);
-        // From now on, each probe reports a rejected login under its own name.
+        // Clear any login error from the server's start. If logins still fail, each probe records that as its own condition.
         self.shared.conditions.record(Source::Account, None);
         let error = error.map(|error| (error.fault.as_str(), error.to_string()));
         self.shared.send(Event::ProbeResult(name, ms, error)).await;

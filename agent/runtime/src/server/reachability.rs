@@ -32,7 +32,7 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
         // Skip the probe in a stopped cluster: a server closes its port before it has shut down.
         let is_up = || shared.server_up.load(Relaxed) && !shared.state().stopped;
         let problem = if is_up() { probe_from_peers(&shared, shared.me).await.filter(|_| is_up()) } else { None };
-        // Report only two failures in a row, because a single one may be a server restart.
+        // Report a problem only after two failures in a row, because a single one may be a server restart.
         let is_confirmed = std::mem::replace(&mut failed_before, problem.is_some());
         let problem = problem.filter(|_| is_confirmed);
         if let (None, Some(problem)) = (shared.unreachable_reason.send_replace(problem.clone()), problem) {

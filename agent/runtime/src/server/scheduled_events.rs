@@ -1,4 +1,5 @@
-//! On the primary, periodically records which scheduled events are disabled.
+//! On the primary, periodically records which scheduled events (`CREATE EVENT`) are disabled, so that promotions and restores
+//! leave them disabled.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

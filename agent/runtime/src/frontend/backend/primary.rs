@@ -31,8 +31,8 @@ impl AgentBackend {
             .map_or(Ok(()), |obstacle| Err(ActError::Conflict(obstacle)))
     }
 
-    /// Retries briefly, because reports arrive late: a replica that has just returned or caught up still looks ineligible to the
-    /// leader.
+    /// Repeats [`Self::check_switchover`] until it passes or [`TARGET_GRACE`] ends. Status reports reach the leader late, so a
+    /// replica that has just returned or caught up may still look ineligible.
     async fn check_with_retry(&self, to: Option<MemberId>, preflight: bool) -> Result<(), ActError> {
         let deadline = Instant::now() + TARGET_GRACE;
         let mut was_behind = false;
@@ -138,7 +138,8 @@ impl AgentBackend {
         dry_run: bool,
     ) -> Result<Value, ActError> {
         if !allow_data_loss {
-            // A lossless failover is automatic, so this request is a switchover.
+            // The cluster fails over by itself when that loses no data. So a request that allows no data loss runs as a
+            // switchover.
             return self.switchover(to, false, cutover, dry_run).await;
         }
         self.await_leader().await?;

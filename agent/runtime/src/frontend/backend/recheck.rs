@@ -1,4 +1,4 @@
-//! Confirms with the primary that it cannot take writes, before the API says so.
+//! Asks the primary for its current status before the API reports it as not writable.
 
 use std::time::Duration;
 

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use super::AgentBackend;
 
-/// A stop is refused on Kubernetes: a StatefulSet may not replace a lost pod while the others are unready, leaving no quorum for
-/// a start.
+/// The error for stopping a cluster on Kubernetes. While the other pods are unready, a StatefulSet might not replace a lost pod.
+/// The cluster could then lack the quorum that it needs to start again.
 const KUBERNETES_REFUSAL: &str =
     "on Kubernetes, stop the pods instead: set `running: false` on a Database, or scale a StatefulSet to 0";
 

@@ -28,7 +28,8 @@ impl CertIssuer {
 }
 
 impl TlsManager {
-    /// Gets the database CA and the hosts of all members, since any member's router may lead to this server.
+    /// Obtains the database CA, and adds the hosts of all members to the certificate. It must name them all, because a client can
+    /// reach this server through any member's router.
     pub(super) async fn refresh_ca_and_hosts(&mut self) {
         let issuer = &mut self.issuer;
         let before = (issuer.hosts.len(), issuer.database_ca.is_some());

@@ -38,8 +38,9 @@ impl Executor {
         let Some(found) = self.find_harmless_errant(&began_at, deadline, superseded).await? else { return Ok(false) };
         sleep(QUIET_PERIOD).await;
         errant.repair(&found, &began_at, REPAIR_TIMEOUT).await?;
-        // A switchover to this member is blocked until the binlog archive reaches this transaction count. Use the count after the
-        // reset: `found` includes the removed transactions, so the archive of an idle primary would never reach its count.
+        // A switchover to this member is blocked until the binlog archive reaches this transaction count. Read the count after
+        // the reset. The count of `found` includes the removed transactions, so the archive would never reach it while the
+        // primary is idle.
         let amount = self.engine.status(TIMEOUT).await.map_or_else(|_| found.amount(), |status| status.position.amount());
         self.shared.binlog_reset_position.store(amount, Ordering::Relaxed);
         tracing::warn!(%found, "Reset the binlog to remove errant transactions that changed no data. Use FLUSH LOCAL on a replica");

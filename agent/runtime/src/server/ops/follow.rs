@@ -21,7 +21,8 @@ const REMOVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a replica may appear ahead of its primary before it counts as diverged. The primary's reported position can be one
 /// status interval old.
 const DIVERGENCE_GRACE: Duration = Duration::from_secs(3);
-/// Starting replication takes seconds on a busy machine, possibly before any probe has detected the overload.
+/// The normal timeout for starting replication. It is long because a busy machine needs seconds for that, and the probes may not
+/// have detected the overload yet.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout for starting replication while the server is overloaded or its disk is stalled.
 const SLOW_START_TIMEOUT: Duration = Duration::from_secs(600);
@@ -86,7 +87,8 @@ impl Executor {
         Ok(OpOutcome::Done)
     }
 
-    /// Gives a slow server a longer timeout: a timeout makes the agent kill the server, and a restart would not speed it up.
+    /// Starts replication, with a longer timeout if the server is slow. If the timeout expires, the agent kills the server, and a
+    /// restart would not make it faster.
     async fn start_replication(&self, upstream: &Upstream) -> Result<(), EngineError> {
         let deadline = if self.shared.saturation.is_server_slow() { SLOW_START_TIMEOUT } else { START_TIMEOUT };
         until_superseded(self.engine.follow(upstream, deadline), &upstream.superseded, TIMEOUT).await
@@ -105,7 +107,8 @@ impl Executor {
     }
 
     /// Returns the primary's position, verified to contain the local one. The `known` position is usually enough. Otherwise the
-    /// primary is queried *after* the local position was read, until its reply is certainly newer.
+    /// primary is polled *after* the local position was read. Its replies can be stale, so polling lasts up to
+    /// [`DIVERGENCE_GRACE`].
     async fn verify_primary_position(
         &self,
         primary: MemberId,

@@ -18,8 +18,8 @@ impl Executor {
         Ok(OpOutcome::Held { position: frozen.position, origin: frozen.origin, system_id: String::new(), unfit })
     }
 
-    /// If a MariaDB replica is ineligible, removes errant transactions and retries: they may block commits that only it has
-    /// acknowledged.
+    /// Stops the receiver. If a MariaDB replica is ineligible for promotion, removes its errant transactions and tries again.
+    /// They may keep it from applying commits that no other replica has acknowledged.
     async fn stop_receiving(&self, target: Option<&Position>) -> Result<FrozenState, EngineError> {
         let freeze = || self.engine.freeze_receiver(self.shared.host(), target, TIMEOUT);
         let frozen = freeze().await;

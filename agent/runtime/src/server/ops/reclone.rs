@@ -40,7 +40,8 @@ impl Executor {
         };
 
         if rewind && let Err(error) = self.engine.prepare_stop(CHECKPOINT_TIMEOUT).await {
-            // A rewind needs a clean shutdown, so the server must stop within its timeout.
+            // A rewind needs a clean shutdown. The checkpoint only helps the server to stop within its timeout, so continue
+            // without it.
             tracing::debug!(%error, "Cannot prepare the server for a clean shutdown; stopping it anyway");
         }
         self.stop().await?;
@@ -74,7 +75,8 @@ impl Executor {
             drop(fifo_writer);
             copied?;
         }
-        // Clear the lineage (which cluster and restore the data come from) during the swap. Without it, positions are compared.
+        // Clear the lineage (which cluster and restore the data come from) during the swap. While no lineage is saved, only
+        // positions decide whether the data have diverged.
         self.save_lineage(None).await;
         match host.call_supervisor(Rpc::Run(Job::SwapIn), SWAP_TIMEOUT).await? {
             RpcReply::Ok => {}

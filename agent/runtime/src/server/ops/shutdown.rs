@@ -32,7 +32,8 @@ impl Executor {
         Ok(OpOutcome::Final { position, stopped })
     }
 
-    /// A fast shutdown closes a session that waits for a replica without acknowledging its commit, so it is always safe.
+    /// Stops PostgreSQL and returns its final position. A fast shutdown is always safe: if a commit waits for a replica,
+    /// PostgreSQL closes the session and does not acknowledge the commit.
     async fn shut_down_postgres(&self) -> Result<Option<Position>, EngineError> {
         if let Err(error) = self.engine.demote(DEMOTE_TIMEOUT).await {
             tracing::warn!(%error, "The shutdown terminates all client sessions");
@@ -49,7 +50,8 @@ impl Executor {
         Ok(position)
     }
 
-    /// MySQL and MariaDB become read-only only after every running commit, so success proves that none waits for a replica.
+    /// Makes MySQL or MariaDB read-only and returns the final position. The server first waits for all running commits, so
+    /// success proves that no commit waits for a replica.
     async fn make_read_only(&self, epoch: Epoch) -> Result<Position, EngineError> {
         let until = Instant::now() + self.stop_timeout / 3;
         let mut deadline = MIN_DEMOTE_TIMEOUT;

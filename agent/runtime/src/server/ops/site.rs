@@ -15,14 +15,16 @@ use tokio::time::{Instant, sleep};
 use super::{Executor, PEER_TIMEOUT, TIMEOUT};
 
 const FOLLOW_OP: &str = "follow";
-/// The error on a member whose site was declared lost or served on its own, and was fenced when the sites reconnected.
+/// The error for a member that may hold writes that the other site lacks. This happens if its site was declared lost or accepted
+/// writes on its own, and was fenced when the sites reconnected.
 const UNREPLICATED_WRITES: &str = "it may hold acknowledged writes that the other site never received: nothing was changed. To \
      discard them: `regentctl reclone MEMBER`. To keep them: stop the other site permanently, then `regentctl cutover --lost \
      --to MEMBER`";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time for a replica of the other site to reach its primary's position.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
-/// Transactions that the site's primary lacks for this long were lost there. Until then, a commit may just be waiting for replicas.
+/// If the other site's primary lacks some of this member's transactions for this long, that site has lost them. Until then, their
+/// commits may just be waiting for replicas.
 const MISSING_TRANSACTIONS_GRACE: Duration = Duration::from_secs(20);
 
 impl Executor {
@@ -101,9 +103,10 @@ impl Executor {
         Ok(())
     }
 
-    /// Whether the other site still has all local transactions, if this member missed more than one change of primary there.
-    /// Positions cannot tell, because MariaDB reuses the sequence numbers of lost transactions. Call it before replicating from
-    /// the newest primary.
+    /// Whether the other site still has all local transactions. This is checked only on a MariaDB member that missed more than
+    /// one change of primary there, and is true otherwise. The check uses that site's promotion history: current positions cannot
+    /// tell, because MariaDB reuses the sequence numbers of lost transactions. Call it before replicating from the newest
+    /// primary.
     async fn site_has_local_history(&self, site: &ExternalPrimary) -> Result<bool, EngineError> {
         let Some((local, remote)) = site.lineage().zip(self.site_lineage(site)) else { return Ok(true) };
         let (before, newest) = (local.known.1, remote.known.1);

@@ -17,7 +17,7 @@ use crate::event_loop::Event;
 use crate::frontend::conditions::Source;
 use crate::security::replication_tls;
 
-/// Includes crash recovery, which would only start over if the server were killed.
+/// The timeout of a server start. It is long enough for crash recovery, which would only start over if the server were killed.
 const START_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
 /// How often a slow start is logged.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);

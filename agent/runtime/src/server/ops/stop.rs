@@ -18,7 +18,8 @@ use crate::shared::Shared;
 const DISCONNECT_INTERVAL: Duration = Duration::from_millis(200);
 /// The Raft leader turns a switchover into a failover after 5 s, so a refused demotion must be reported before that.
 const REFUSAL_DEADLINE: Duration = Duration::from_millis(4500);
-/// MySQL waits at least a second for locks. A demotion that misses its deadline ends with a killed server.
+/// The shortest deadline of a demotion. It must exceed MySQL's minimum lock timeout of one second, because the server is killed
+/// if the demotion misses its deadline.
 pub(super) const MIN_DEMOTE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Executor {
@@ -59,8 +60,8 @@ impl Executor {
         self.engine.soft_fence(budget).await.map(|()| OpOutcome::Done)
     }
 
-    /// With `acknowledge: memory`, received transactions may be only in the page cache. Applying them first makes them survive a
-    /// reboot.
+    /// Stops the server. With `acknowledge: memory`, it first applies the received transactions. They may be only in the page
+    /// cache, and would otherwise not survive a reboot.
     pub(super) async fn apply_and_stop(&self) -> Result<OpOutcome, EngineError> {
         if let Some(binlog) = self.engine.binlog_replication()
             && let Err(error) = binlog.prepare_agent_handover(false, TIMEOUT).await
@@ -115,12 +116,14 @@ pub(crate) async fn kill(shared: &Shared) -> Option<bool> {
     None
 }
 
-/// Proxies get at most half the time left after the checkpoint. The rest is for the demotion and the target's catch-up.
+/// The time that proxies get to drain, after the preparation (such as a checkpoint) took `spent`. It is at most half of what
+/// remains of [`DEMOTE_TIMEOUT`]. The rest is for the demotion, and for the switchover target to catch up.
 fn drain_budget(spent: Duration) -> Duration {
     DRAIN_BUDGET.min(DEMOTE_TIMEOUT.saturating_sub(spent) / 2)
 }
 
-/// Rounds down to whole seconds, the unit of MySQL's lock timeout, so that a full second remains after the lock wait.
+/// The time left for the demotion, after the preparation and the proxy drain took `spent`. It is rounded down to whole seconds,
+/// the unit of MySQL's lock timeout, so that a full second remains after the lock wait.
 fn demotion_deadline(spent: Duration) -> Duration {
     Duration::from_secs(REFUSAL_DEADLINE.saturating_sub(spent).as_secs()).clamp(MIN_DEMOTE_TIMEOUT, DEMOTE_TIMEOUT)
 }

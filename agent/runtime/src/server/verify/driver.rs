@@ -33,7 +33,7 @@ const IDLE_POLL: Duration = Duration::from_secs(1);
 const SAVE_INTERVAL: Duration = Duration::from_secs(30);
 /// Time for the replica to reach the position at which the primary read a chunk.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
-/// Covers the peer's own waits and the network.
+/// The timeout of a request to a peer. It covers the network, the peer's query, and its waits for replication or pending commits.
 const RPC_TIMEOUT: Duration = Duration::from_secs(15);
 /// Attempts to query another replica that is busy.
 const PEER_ATTEMPTS: u32 = 5;
@@ -67,7 +67,7 @@ impl Driver {
     async fn run(mut self) {
         loop {
             self.reset_if_invalid().await;
-            self.server_restarted |= !self.is_running();
+            self.server_restarted |= !self.is_server_running();
             self.publish(None, "");
             if !self.is_due() {
                 let _woken = timeout(IDLE_POLL, self.shared.verify.wake.notified()).await;
@@ -98,7 +98,7 @@ impl Driver {
         }
     }
 
-    fn is_running(&self) -> bool {
+    fn is_server_running(&self) -> bool {
         self.shared.cached_status.read().unwrap_or_else(std::sync::PoisonError::into_inner).0.server == ServerStatus::Running
     }
 
@@ -136,7 +136,7 @@ impl Driver {
         if self.shared.verify.pass_requested.swap(false, Ordering::Relaxed) {
             self.progress.cursor = None;
         }
-        // Keep the flag while resuming an interrupted pass, so that a full pass follows.
+        // Clear `server_restarted` only if this pass starts from the beginning. A resumed pass must be followed by a full one.
         self.server_restarted &= self.progress.cursor.is_some();
         let cursor = self.progress.cursor.take().unwrap_or_default();
         let mut pass = Pass::new(cursor, self.shared.verify.cpu_percent, regent_node::random::number());

@@ -71,7 +71,8 @@ pub(super) fn digest_mismatch(member: MemberId) -> Reply {
     Reply::Not(format!("{member} runs a release with another checksum: the comparison goes on when both are upgraded"))
 }
 
-/// Adds jitter, so that several replicas do not keep retrying at the same time.
+/// A reply that asks the replica to retry after `wait`. Adds jitter, so that several replicas do not keep retrying at the same
+/// time.
 fn retry_later(wait: Duration) -> Reply {
     let ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
     Reply::Later { ms: ms.min(60_000) + 1 + regent_node::random::number() % 50 }
