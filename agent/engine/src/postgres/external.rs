@@ -37,17 +37,19 @@ const BACKUP_SUFFIX: &str = ".regent-open";
 /// For account and parameter changes, which may have to wait for a lock.
 const DDL_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// If Regent's account cannot log in within this after fencing, the fence is removed.
+/// If Regent's account cannot log in within this time after fencing, the fence is removed.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A `FROM` clause for the sessions that a fence terminates. It spares those of members, which only query and stream.
+/// A `FROM` clause for the sessions that a fence terminates. It excludes the sessions of cluster members, which only query and
+/// stream WAL.
 const OTHER_SESSIONS: &str = "FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND datid IS NOT NULL \
      AND backend_type NOT IN ('walsender', 'autovacuum worker') AND coalesce(usename, '') !~ '^regent_m[0-9]+$'";
 
 pub(super) const HBA_STATE: &str = "SELECT current_setting('hba_file') AS file, \
      (pg_read_binary_file(current_setting('hba_file'), 0, 18, true) = '# Closed by regent'::bytea)::text AS closed";
 
-/// The persisted read-only default, and the preconditions for fencing.
+/// Reads the preconditions for fencing: the `default_transaction_read_only` value that `ALTER SYSTEM` stored (`quiet`), an error
+/// in `pg_hba.conf` (`wrong`), a running subscription, and whether Regent's role exists (`known`).
 const FENCE_STATE: &str = "SELECT (SELECT setting FROM pg_file_settings WHERE name = 'default_transaction_read_only' \
      AND sourcefile LIKE '%postgresql.auto.conf' ORDER BY seqno DESC LIMIT 1) AS quiet, \
      (SELECT error FROM pg_hba_file_rules WHERE error IS NOT NULL LIMIT 1) AS wrong, \
@@ -200,7 +202,8 @@ impl Server {
     /// Removes the fence through an existing session.
     async fn unfence(&self, session: &mut SessionGuard<'_>, file: &str) -> Result<(), EngineError> {
         session.run(RESET_READ_ONLY).await?;
-        // One batch: a crash before the reload would leave the restored rules unloaded, and nothing would detect that.
+        // Restore the file and reload in one batch. Otherwise an agent crash between the two would leave the restored rules
+        // unloaded, and nothing would detect that.
         let restore = write_file_sql(file, &read_file_sql(&format!("{file}{BACKUP_SUFFIX}")));
         let rows = session.rows(&format!("{restore}; SELECT pg_reload_conf()")).await?;
         let call = session.call();
@@ -271,11 +274,13 @@ impl ExternalServer for Server {
             let comment = literal(&examine::source::role_comment(&self.config.cluster));
             return session.run(&format!("BEGIN; {agent} COMMENT ON ROLE regent IS {comment}; {member_roles} COMMIT")).await;
         }
-        // Copy the password hash from any member's role: all members share one password, and a standby cluster uses its source's.
+        // Copy the password hash from any member's role: all members share one replication password, and a standby cluster uses
+        // the same password as its source cluster.
         let others = roles.iter().filter_map(|row| Some(MemberId(row.text("name").strip_prefix("regent_m")?.parse().ok()?)));
         let local = self.config.member;
         let template = if exists(&replication_account(local)) { local } else { others.min().unwrap_or(local) };
-        // On another site, also re-enable existing roles: a `NOLOGIN` set while this cluster was active has replicated there.
+        // If the source is another Regent cluster, also re-enable existing roles. This cluster may have set `NOLOGIN` on them
+        // while it was the active site, and that change has replicated to the source.
         let needs_login = |member: &&MemberId| self.endpoint.is_site || !exists(&replication_account(**member));
         for member in members.iter().filter(needs_login) {
             session.run(&sync_rule::enable_login_sql(*member, template)).await?;

@@ -45,7 +45,7 @@ host   postgres         +regent_replicas  all               scram-sha-256
 host   all              +regent_replicas  all               reject
 ";
 
-/// The default, if there are no custom rules.
+/// The rules for clients if no custom rules are configured.
 const DEFAULT_RULES: &str = "\
 host   @regent_clients  all               all               md5
 local  @regent_clients  all                                 md5
@@ -114,12 +114,12 @@ pub(super) fn ident_file(custom: &ClientRules) -> FileContent {
     file(IDENT_FILE, custom.maps.clone())
 }
 
-/// The gate file as every start writes it: no client reaches the custom rules.
+/// [`GATE_FILE`] as it is written at every server start: all clients are rejected before the custom rules apply.
 pub(super) fn blocked_custom_rules_file() -> FileContent {
     file(GATE_FILE, format!("{ALL_DATABASES}\n"))
 }
 
-/// The keyword file as every start writes it: no client matches the default rule.
+/// [`CLIENTS_FILE`] as it is written at every server start: no client matches the default rule.
 pub(super) fn blocked_clients_file() -> FileContent {
     file(CLIENTS_FILE, format!("{NO_DATABASE}\n"))
 }

@@ -1,4 +1,5 @@
-//! The `initdb` options that users may pass. Regent manages the others, or they are set elsewhere.
+//! The `initdb` options that users may pass. All other options are refused, because Regent manages them or they are configured
+//! separately.
 
 /// The locale, encoding and text search options. Each takes a value.
 const ALLOWED_OPTIONS: &[&str] = &[

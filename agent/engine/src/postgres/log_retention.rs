@@ -14,7 +14,7 @@ use super::session::{Call, literal};
 use crate::error::EngineError;
 use crate::log_retention::ArchivedLog;
 
-/// The name of the slot, which a clone does not inherit.
+/// The name of the slot that retains unarchived WAL. A cloned server does not inherit the slot from its donor.
 pub(super) const SLOT: &str = "regent_archive";
 
 /// Reads the slot's position, the end of the WAL, and whether `max_slot_wal_keep_size` has invalidated the slot.
@@ -35,7 +35,7 @@ enum SlotAction {
 
 impl Postgres {
     pub(super) async fn retain_wal(&self, archived: Option<&ArchivedLog>, call: Call) -> Result<(), EngineError> {
-        // A new connection, so that health probes do not wait for this.
+        // Open a new connection, so that slot maintenance does not delay the health probes on the status connection.
         let mut session = self.status.target().connect(call).await?;
         let row = session.row(SLOT_STATE).await?;
         let Some(written) = row.parse::<Lsn>("written") else { return Ok(()) };
@@ -58,7 +58,8 @@ impl Postgres {
     }
 }
 
-/// `slot` is the slot's `restart_lsn`: `None` without a slot, and `Some(None)` if it is invalidated.
+/// Decides how to change the slot so that it retains the unarchived WAL. `slot` is the slot's `restart_lsn`: `None` without a
+/// slot, and `Some(None)` if it is invalidated.
 fn next_action(archived: Option<&ArchivedLog>, written: Lsn, slot: Option<Option<Lsn>>) -> SlotAction {
     let retain_from = archived.and_then(|archived| match &archived.position {
         Position::Postgres(position) => Some(position.lsn).filter(|lsn| archived.can_retain(written.0.saturating_sub(lsn.0))),

@@ -36,7 +36,7 @@ use crate::config::Config;
 use crate::error::EngineError;
 use crate::external::SourceEndpoint;
 
-/// Holds the source's password, in the data directory.
+/// The file in the data directory that holds the password for the source server.
 pub(super) const PASS_FILE: &str = "regent_move_in.pgpass";
 /// The source database for server-wide queries. The cutover never blocks connections to it.
 const CONTROL_DB: &str = "template1";
@@ -48,7 +48,7 @@ const SHORT_TIMEOUT: Duration = Duration::from_secs(30);
 const LONG_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A logical migration from the source into the local server, while that is the primary. Every call is idempotent.
+/// A logical migration from the source into the local server, which must be the cluster's primary. Every call is idempotent.
 pub struct LogicalMigration {
     config: Config,
     endpoint: SourceEndpoint,
@@ -64,7 +64,7 @@ impl LogicalMigration {
         let source = Target::to_member(config, Some(MemberId::SOURCE), &endpoint.host, endpoint.port);
         // Omit `idle_session_timeout`: PostgreSQL 13 lacks it, and these sessions are never idle for long.
         let source = source.for_user(&endpoint.login, &endpoint.password).without_setting("idle_session_timeout");
-        // Disables triggers, both Regent's and the user's.
+        // `session_replication_role = replica` disables triggers, both Regent's and the user's.
         let local = admin.clone().with_setting("session_replication_role", "replica").with_setting("synchronous_commit", "on");
         Self {
             config: config.clone(),

@@ -17,7 +17,7 @@ use crate::types::SyncRule;
 
 const ACTION: &str = "upgrade the data";
 const SHORT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Linking and dumping definitions takes minutes; with very many tables, longer.
+/// The timeout for `initdb` and `pg_upgrade`. Linking files and dumping the schema takes minutes, or longer with many tables.
 const LONG_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// Isolates the servers that `pg_upgrade` starts. Before version 17 they would consume the live cluster's subscriptions.

@@ -13,7 +13,7 @@ use std::path::Path;
 use super::settings::RESERVED_CONNECTIONS;
 use crate::config::Config;
 
-/// The same on every member and in every version.
+/// The parameters that have the same value on every member and in every major version.
 const FIXED_PARAMETERS: &[(&str, &str)] = &[
     ("unix_socket_permissions", "0777"),
     ("wal_level", "replica"),
@@ -24,9 +24,11 @@ const FIXED_PARAMETERS: &[(&str, &str)] = &[
     ("fsync", "on"),
     ("full_page_writes", "on"),
     ("synchronous_commit", "on"),
-    // Otherwise a former primary could fetch the new primary's WAL from an archive, and replay it over its own writes.
+    // Disable `restore_command`, or a former primary could fetch the new primary's WAL from an archive, and replay it over its
+    // own writes.
     ("restore_command", ""),
-    // An inherited configuration file may set these, and replicas would then stop early or never catch up.
+    // An inherited configuration file may set the following recovery parameters, and replicas would then stop early or never
+    // catch up.
     ("primary_slot_name", ""),
     ("recovery_end_command", ""),
     ("recovery_min_apply_delay", "0"),
@@ -59,7 +61,7 @@ const VERSIONED_PARAMETERS: &[(u32, u32, &str, &str)] = &[
     (0, 15, "promote_trigger_file", ""),
     // If on, it would change the name of the agent's account.
     (0, 16, "db_user_namespace", "off"),
-    // These slots would be reserved in addition to the agent's `superuser_reserved_connections`.
+    // A nonzero value would reserve connection slots in addition to the agent's `superuser_reserved_connections`.
     (16, u32::MAX, "reserved_connections", "0"),
     // The agent writes `synchronous_standby_names` with `ALTER SYSTEM`.
     (17, u32::MAX, "allow_alter_system", "on"),

@@ -2,8 +2,8 @@
 //! needs one to synchronize CDC slots.
 //!
 //! ```text
-//!   member is down       its slot retains as much as a primary does anyway, then nothing
-//!   member is too slow   retains up to the free disk space; then it is evicted and recloned, as it would be without a slot
+//!   member is down       its slot retains up to 1 GiB of WAL, as a primary does anyway; beyond that, the WAL is released
+//!   member is too slow   its slot retains WAL up to the free disk space; then the member is recloned, as it would be without one
 //!   CDC is disabled      a slot is dropped once its member streams without it
 //! ```
 
@@ -25,7 +25,8 @@ use crate::types::SyncRule;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The most bytes that the slot of a disconnected member retains. A primary retains that much anyway.
+/// The most bytes that the slot of a disconnected member retains. This equals Regent's default `wal_keep_size`, so a primary
+/// retains that much WAL anyway.
 pub(super) const BASE_RETENTION: u64 = 1 << 30;
 
 /// For the checkpoint that frees a slow replica's WAL.
@@ -46,8 +47,8 @@ const LOG_SNAPSHOT: &str = "SELECT pg_log_standby_snapshot() WHERE EXISTS (SELEC
      AND EXISTS (SELECT FROM pg_stat_replication WHERE backend_start > now() - interval '1 minute')";
 
 impl Postgres {
-    /// The slot parameters of a replica. For an external source, which has no member slots, they are cleared to override the
-    /// user's files.
+    /// A replica's `primary_slot_name` and `sync_replication_slots`. An external source has no member slots, so both are then
+    /// explicitly turned off, which overrides any values in the user's configuration files.
     pub(super) fn slot_settings(&self, source: MemberId) -> Vec<(&'static str, String)> {
         if !self.syncs_slots() {
             return Vec::new();
@@ -116,7 +117,8 @@ impl Postgres {
         Ok(awaited)
     }
 
-    /// Runs on the primary at each poll of its replicas. `flushed`: the positions of the replicas that stream through their slots.
+    /// Maintains the members' slots, and updates which replicas CDC consumers wait for. Runs on the primary at each poll of its
+    /// replicas. `flushed` holds the flush positions of the replicas that stream through their slots.
     pub(super) async fn maintain_slots(
         &self,
         session: &mut SessionGuard<'_>,
@@ -285,7 +287,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn former_primary_drops_cdc_slots_and_replica_keeps_its_own() {
+    fn former_primary_drops_cdc_slots_and_replica_keeps_locally_created_slots() {
         let logical =
             |major, was_primary| obsolete_slots(major, was_primary).split(" OR ").next().map(str::to_owned).expect("a condition");
         assert_eq!(logical(15, false), "slot_type = 'logical'");

@@ -1,4 +1,4 @@
-//! Backup mode of the running server, for a caller that reads the files itself.
+//! Puts the running server in backup mode (`pg_backup_start`), so that a streaming backup can read the data files directly.
 //!
 //! Backup mode and its temporary replication slot belong to one session, which is never reopened. So a restart fails the backup,
 //! and a killed backup retains no WAL.

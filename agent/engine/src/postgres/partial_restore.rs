@@ -68,7 +68,8 @@ impl PartialRestore for Postgres {
         for id in self.query_names_in(&part.database, prepared).await? {
             self.query_names_in(&part.database, &format!("ROLLBACK PREPARED {}", literal(&id))).await?;
         }
-        // Drop Regent's check and loader roles: the primary may lack them, and the copy must not inherit their privileges.
+        // Drop the roles that Regent creates for consistency checks and for loading dumps. The primary may lack these roles, and
+        // the restored objects must not carry grants to them.
         self.drop_temporary_roles(&format!("^(regent_check|{LOADER_PREFIX}[0-9a-f]{{8}})$")).await;
         let size = match &part.table {
             None => "SELECT pg_database_size(current_database()) AS name".to_owned(),
@@ -175,8 +176,8 @@ impl Postgres {
         query_names(&mut self.admin_target(database).connect(Call::new(ACTION, SHORT_TIMEOUT)).await?, sql).await
     }
 
-    /// Drops the temporary roles that match `pattern`. Only logs a failure, which a user's function can cause, so that other
-    /// restores go on.
+    /// Drops the temporary roles that match `pattern`. A user's function can make this fail, so a failure is only logged and does
+    /// not block other restores.
     pub(super) async fn drop_temporary_roles(&self, pattern: &str) {
         if let Err(error) = drop_roles(&self.admin_target("postgres"), Call::new(ACTION, SHORT_TIMEOUT), pattern).await {
             tracing::warn!(%error, "Cannot drop a temporary role");

@@ -8,7 +8,8 @@ use crate::config::Secret;
 use crate::error::EngineError;
 use crate::password_recovery::PasswordReset;
 
-/// Goes first in `pg_hba.conf`, where the first matching rule wins. Trust is safe, because the socket's directory is private.
+/// The rule that lets the agent log in without a password. It goes first in `pg_hba.conf`, where the first matching rule wins.
+/// Trust is safe, because the socket's directory is private.
 const TRUST_RULE: &str = "local all regent trust\n";
 
 pub(super) const MEMBER_ROLES: &str = "SELECT rolname::text AS name FROM pg_roles WHERE rolname ~ '^regent_m[0-9]+$'";

@@ -32,7 +32,8 @@ impl PostgresProfiler {
         Self(PersistentConnection::new(target.with_setting("statement_timeout", "1000")))
     }
 
-    /// Disconnects after a single query, because `DROP DATABASE` waits only 5 s for other sessions to end.
+    /// Lists the largest unused indexes of `database`. Disconnects after a single query, because `DROP DATABASE` waits only 5 s
+    /// for other sessions to end.
     async fn unused_indexes_in(&self, database: &str, call: Call) -> Result<Vec<Index>, EngineError> {
         let target = self.0.target().clone().in_database(database);
         let rows =

@@ -58,8 +58,9 @@ impl Postgres {
     }
 
     pub(super) async fn skip_timelines(&self, host: &dyn Host, next: u32, call: Call) -> Result<(), EngineError> {
-        // Placeholder history files for the skipped timelines are archived only after the promotion ([`super::archiving`]),
-        // because a restore must not find a placeholder as the newest timeline.
+        // The supervisor writes placeholder history files for unused timeline IDs below `next`, so that the promotion creates
+        // timeline `next`. These files are archived only after the promotion ([`super::archiving`]), because a restore must not
+        // find a placeholder as the newest timeline.
         let skipped = request_repair(host, &call, Rpc::PassTimelines { next, archive: false, withdraw: Vec::new() }).await?;
         tracing::info!(next, skipped, "skipping timeline numbers: no timeline of an earlier epoch is known here");
         self.state().next_timeline = Some(next);
@@ -141,7 +142,8 @@ impl Postgres {
     }
 }
 
-/// A server that is out of transaction IDs cannot write. It must still be promoted, because only a primary can run VACUUM.
+/// Logs a transaction ID wraparound error and treats it as success. A server that is out of transaction IDs cannot write. It must
+/// still be promoted, because only a primary can run VACUUM.
 fn ignore_wraparound(result: Result<(), EngineError>) -> Result<(), EngineError> {
     match result {
         Err(error) if error.fault == Fault::Wraparound => {

@@ -117,7 +117,7 @@ impl Postgres {
         // Only a changed connection string restarts the receiver.
         if progress.conninfo != conninfo {
             self.state().reset_stream();
-            // Drop the clone slots left from this server's time as primary.
+            // Drop the slots that retained WAL for new clones while this server was the primary.
             drop_slots(&mut session, "true").await;
             self.prepare_replica_slots(&mut session, &upstream.members).await;
             let old = receiver_pid(&mut session).await?;
@@ -128,7 +128,7 @@ impl Postgres {
             self.reload(&mut session).await?;
             self.control.target().wait_for_postmaster(&call).await?;
         }
-        // Open these connections in advance for a promotion.
+        // Open the test commit and status connections now, so that a later promotion does not have to wait for them.
         self.marker.lock(call).await?;
         self.status.lock(call).await?;
         Ok(())
@@ -237,7 +237,8 @@ async fn repair_wal(host: &dyn Host, call: &Call) -> Result<(), EngineError> {
     Ok(())
 }
 
-/// Sends a WAL repair request to the supervisor, with retries. Returns the number of pages repaired or timelines skipped.
+/// Sends `request` to the supervisor, with retries. For `MendWal`, returns the number of WAL pages repaired. For `PassTimelines`,
+/// returns the number of timeline IDs that the next promotion will skip.
 pub(super) async fn request_repair(host: &dyn Host, call: &Call, request: Rpc) -> Result<usize, EngineError> {
     loop {
         match host.call_supervisor(request.clone(), call.deadline.saturating_duration_since(Instant::now())).await {
@@ -250,7 +251,7 @@ pub(super) async fn request_repair(host: &dyn Host, call: &Call, request: Rpc) -
     }
 }
 
-/// The member and whether it may acknowledge, from an `application_name`.
+/// Parses a replica's `application_name` into its member ID, and whether it may acknowledge commits.
 pub(super) fn parse_application_name(application_name: &str) -> Option<(MemberId, bool)> {
     let (name, acknowledges) = match application_name.strip_suffix(ASYNC_SUFFIX) {
         Some(name) => (name, false),
@@ -261,7 +262,8 @@ pub(super) fn parse_application_name(application_name: &str) -> Option<(MemberId
     is_numeric.then(|| number.parse().ok()).flatten().map(|number| (MemberId(number), acknowledges))
 }
 
-/// Turns a timeout into a refusal. Nothing has changed, so the caller retries while the server keeps replaying.
+/// Turns a timeout while waiting for WAL replay into [`Fault::Refused`], which means that nothing was changed. The agent then
+/// retries following the primary, while the server keeps replaying.
 fn as_retryable(error: EngineError) -> EngineError {
     let fault = if error.fault == Fault::Timeout { Fault::Refused } else { error.fault };
     EngineError { fault, ..error }

@@ -10,7 +10,8 @@ use super::session::{SessionGuard, literal};
 use super::{Postgres, settings};
 use crate::error::EngineError;
 
-/// The first error that makes the server ignore a reload. A value that merely cannot be applied does not affect the others.
+/// The first error that makes the server ignore a reload. It skips "setting could not be applied", because the server still
+/// reloads all other parameters after that error.
 const FIRST_ERROR: &str = "SELECT sourcefile AS file, sourceline::text AS line, error FROM pg_file_settings \
      WHERE error <> 'setting could not be applied' AND sourcefile IS NOT NULL LIMIT 1";
 

@@ -17,7 +17,7 @@ const LATENT_PROBLEMS_SQL: &str = "\
 
 impl Postgres {
     pub(super) async fn report_latent_problems(&self, call: Call) -> Result<(), EngineError> {
-        // A new session: these catalogs may be locked, and the persistent connections must never wait for that.
+        // Use a new session: the queried catalogs may be locked, and the persistent connections must never wait for such a lock.
         let row = self
             .status
             .target()

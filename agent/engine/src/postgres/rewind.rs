@@ -47,8 +47,8 @@ fn has_history_sql(timeline: u32) -> String {
 const SHORT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Retries the login while the primary has disabled this member's role, as it does when it removes a synchronous replica. The
-/// role is enabled again within the member's next two status reports. Failing instead would cost a server start before the next
-/// rewind.
+/// role is enabled again within the member's next two status reports. Without the retry, the local server would have to be
+/// started once more before the next rewind attempt.
 async fn connect_with_retry(primary: &Target) -> Result<SessionGuard<'_>, EngineError> {
     let until = Instant::now() + LOCKOUT_WAIT;
     loop {
@@ -66,7 +66,7 @@ impl Postgres {
         if let Some(Diagnosis::WalRemoved(reason)) = &self.state().diagnosis {
             return Err(EngineError::new(ACTION, Fault::Diverged, reason.clone()));
         }
-        // Nothing has changed yet, so the caller may retry.
+        // The data directory is still unchanged, so report errors as `Fault::Refused`, which lets the agent retry the rewind.
         let retryable = |error: EngineError| EngineError::new(ACTION, Fault::Refused, explain_lockout(error).detail);
         let mut session = connect_with_retry(&primary).await.map_err(retryable)?;
         let row = session.row(HAS_CHECKPOINTED_SQL).await.map_err(retryable)?;

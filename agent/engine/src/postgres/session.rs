@@ -6,8 +6,8 @@
 //!                                   that statement times out, breaks the connection or is cancelled
 //! ```
 //!
-//! There is no pool, and only probes use prepared statements. A statement that misses its deadline leaves the protocol in
-//! mid-message, so its connection is never reused. The *server* keeps executing it until its own `statement_timeout`.
+//! There is no pool, and only frequently polled queries use prepared statements. A statement that misses its deadline leaves the
+//! protocol in mid-message, so its connection is never reused. The *server* keeps executing it until its own `statement_timeout`.
 
 mod connection;
 mod defaults;

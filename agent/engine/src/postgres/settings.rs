@@ -34,13 +34,13 @@ use crate::config::{Config, Secret, other_engine_files, replication_account};
 /// segment before any commit is acknowledged. With the default 16 MiB that is a fifth of the failover time.
 pub(super) const SEGMENT_MB: u32 = 4;
 
-/// For the agent: three persistent connections, a probe, a background checkpoint, and spares.
+/// The connection slots reserved for the agent: three persistent connections, a probe, a background checkpoint, and spares.
 pub(super) const RESERVED_CONNECTIONS: u32 = 8;
 
 /// The server's `config_file`.
 const MAIN_FILE: &str = "regent.conf";
 const RECEIVER_FILE: &str = "regent_receiver.conf";
-/// See [`super::tls`].
+/// The configuration file with the member's TLS settings: see [`super::tls`].
 pub(super) const TLS_FILE: &str = "regent_tls.conf";
 const PASS_FILE: &str = "regent.pgpass";
 
@@ -73,7 +73,7 @@ pub(super) fn upstream_config(conninfo: &str) -> FileContent {
     file(RECEIVER_FILE, line + "\n")
 }
 
-/// A start as a primary: to create the accounts in a data directory that was just initialised. On 127.0.0.1 only.
+/// A request to start as a primary that listens only on 127.0.0.1. It is used to create the accounts in a new data directory.
 pub(super) fn bootstrap_start(config: &Config, major: u32) -> Start {
     let mut start = common_start(config, "127.0.0.1", major);
     start.remove.push("standby.signal".into());
@@ -107,13 +107,13 @@ const DEFAULTS: &[&str] = &[
     "recovery_init_sync_method = syncfs",
     "max_standby_streaming_delay = 5s",
     // Keepalives let an idle session survive a 30 s network outage. `tcp_user_timeout` is not set, because it also disconnects
-    // clients that read slowly: see `dead_clients`.
+    // clients that read slowly. The `dead_clients` module terminates the sessions of dead clients instead.
     "tcp_keepalives_idle = 10",
     "tcp_keepalives_interval = 5",
     "tcp_keepalives_count = 10",
 ];
 
-/// Read after the user's settings. The agent sets the actual values at run time.
+/// Lines that follow the user's settings, and so override them. The agent sets the actual values at run time.
 const OVERRIDES: [&str; 3] = ["synchronous_standby_names = ''", "wal_receiver_timeout = '60s'", "primary_conninfo = ''"];
 
 /// The lines of the main configuration file, around `user_lines`.
@@ -171,8 +171,8 @@ pub(super) fn pgpass_line(account: &str, password: &Secret) -> String {
     format!("*:*:*:{}:{}\n", escape(account), escape(password.reveal()))
 }
 
-/// A standby needs at least its primary's value for these. Minimums are parsed from the log, where clients can inject text, so no
-/// other parameter is raised.
+/// The parameters for which a standby needs at least its primary's value. The agent parses the required values from the server
+/// log. Clients can inject text into that log, so the agent raises only the parameters in this list.
 const STANDBY_MINIMUM_PARAMETERS: [&str; 5] =
     ["max_connections", "max_worker_processes", "max_wal_senders", "max_prepared_transactions", "max_locks_per_transaction"];
 
@@ -239,7 +239,7 @@ fn arguments(config: &Config, listen: &str, major: u32) -> Vec<String> {
     let mut set = |name: &'static str, value: &str| settings.push((name, value.to_owned()));
     // Users may override these in the server settings, as a later `-c` wins. An inherited configuration file cannot.
     set("shared_buffers", &format!("{}MB", config.cache_mb.max(1)));
-    // The agent itself limits the WAL that clone slots retain.
+    // Set no limit, because the agent itself limits the WAL that a slot retains for a new clone.
     set("max_slot_wal_keep_size", "-1");
     // Never clean a WAL archive: this server reads none, and an inherited file may name one that other servers need.
     set("archive_cleanup_command", "");

@@ -52,7 +52,8 @@ const TAIL_LINES: usize = 6;
 /// Logged if the upstream has removed the WAL that the standby needs next.
 const WAL_REMOVED_MESSAGE: &str = "has already been removed";
 
-/// Logged if the upstream lacks an old history file, as a clone may. The second part rules out a lost connection.
+/// Logged if the upstream lacks an old history file, as a clone may. Both strings must match, because a lost connection also logs
+/// the first one.
 const MISSING_HISTORY_MESSAGE: [&str; 2] = ["could not receive timeline history file", "No such file"];
 
 /// Logged repeatedly by a standby whose history has diverged from its upstream's.
@@ -139,7 +140,8 @@ impl Postgres {
     }
 }
 
-/// Waits until a started server accepts connections. With a `source`, consistency is enough, but the source must stay reachable.
+/// Waits until a started server accepts connections. If the server streams from `source`, the wait already ends when recovery
+/// reaches a consistent state, and fails if `source` stays unreachable.
 pub(super) async fn wait_until_ready(host: &dyn Host, target: &Target, source: Option<&Target>) -> Result<(), EngineError> {
     let call = Call::new("wait for a server that was started", START_TIMEOUT);
     let (mut polled_at, mut reached_at) = (Instant::now(), Instant::now());

@@ -21,9 +21,10 @@ const DIAGNOSE_AFTER: Duration = Duration::from_secs(2);
 /// every `wal_retrieve_retry_interval`, and streams briefly each time.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
 
-/// A standby pauses replay if certain parameters are lower than its primary's. If replay is resumed, the server exits, and the
-/// agent raises those parameters at the next start ([`super::settings::parse_required_minimums`]). The restart is left to the
-/// operator, because all replicas may be affected and commits would wait for them.
+/// The error reported for paused WAL replay. A standby pauses replay if certain parameters are lower than its primary's. If
+/// replay is resumed, the server exits, and the agent raises those parameters at the next start
+/// ([`super::settings::parse_required_minimums`]). The restart is left to the operator, because all replicas may be affected and
+/// commits would wait for them.
 const REPLAY_PAUSED_MESSAGE: &str = "WAL replay is paused, manually or because max_connections or a similar setting is lower than the \
      primary's: restart this server, one replica at a time";
 
@@ -111,7 +112,8 @@ impl Postgres {
 }
 
 impl RunState {
-    /// Records whether replay is paused. Returns true if the pause is longer than those that the agent causes.
+    /// Records whether replay is paused. Returns true if the pause is longer than the brief pauses with which the agent reloads
+    /// `primary_conninfo`.
     fn stays_paused(&mut self, paused: bool) -> bool {
         self.paused_since = paused.then(|| self.paused_since.unwrap_or_else(Instant::now));
         self.paused_since.is_some_and(|since| since.elapsed() >= STABLE_AFTER)

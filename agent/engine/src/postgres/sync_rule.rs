@@ -35,7 +35,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// checkpointer load `synchronous_standby_names`.
 const TEST_COMMIT_ATTEMPTS: u32 = 5;
 
-/// The `statement_timeout` of the checkpoint that serves as proof, in ms.
+/// The `statement_timeout` in ms of the checkpoint that is forced after [`TEST_COMMIT_ATTEMPTS`] test commits.
 const CHECKPOINT_TIMEOUT: &str = "600000";
 
 /// The test commit (marker): a transaction with one WAL message and no table change. Returns the LSN between the message and its
@@ -87,8 +87,8 @@ pub(super) async fn write(session: &mut SessionGuard<'_>, names: &str) -> Result
     Ok(is_new)
 }
 
-/// A condition for [`drop_slots`]: the clone slots of all members except these.
-fn slots_except(members: &[MemberId]) -> String {
+/// A condition for [`drop_slots`]: it matches the slots that retain WAL for new clones, except the slots of `members`.
+fn clone_slots_except(members: &[MemberId]) -> String {
     let slots: Vec<String> =
         members.iter().map(|member| format!("{}{CLONE_SLOT_SUFFIX}", replication_account(*member))).collect();
     format!("slot_name::text <> ALL ('{{{}}}'::text[])", slots.join(","))
@@ -111,7 +111,7 @@ impl Postgres {
             self.activate_rule(&mut session, desired).await?;
         }
         // Drop the clone slots of removed members, which will never fetch the WAL retained for them.
-        drop_slots(&mut session, &slots_except(&rule.others)).await;
+        drop_slots(&mut session, &clone_slots_except(&rule.others)).await;
         Ok(())
     }
 
@@ -219,8 +219,8 @@ impl Postgres {
         Ok(())
     }
 
-    /// Runs a test commit, and returns whether it was seen waiting in `SyncRep`. Attached replicas may be too fast, so `detach`
-    /// first terminates their streams. They reconnect by themselves.
+    /// Runs a test commit, and returns whether it was seen waiting in `SyncRep`. Connected replicas may acknowledge the commit
+    /// before a poll sees it waiting, so `detach` first terminates their streams. They reconnect by themselves.
     async fn test_commit_waits(&self, session: &mut SessionGuard<'_>, detach: bool) -> Result<bool, EngineError> {
         let call = session.call();
         let mut marker = self.marker.lock(call).await?;
@@ -408,8 +408,8 @@ mod tests {
     #[test]
     fn only_current_members_keep_their_clone_slots() {
         let expected = "slot_name::text <> ALL ('{regent_m2_copy,regent_m3_copy}'::text[])";
-        assert_eq!(slots_except(&[MemberId(2), MemberId(3)]), expected);
-        assert_eq!(slots_except(&[]), "slot_name::text <> ALL ('{}'::text[])");
+        assert_eq!(clone_slots_except(&[MemberId(2), MemberId(3)]), expected);
+        assert_eq!(clone_slots_except(&[]), "slot_name::text <> ALL ('{}'::text[])");
     }
 
     #[test]

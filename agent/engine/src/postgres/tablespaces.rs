@@ -24,9 +24,9 @@ const STAGING_DIRS: &str = "\
     WHERE since IS NOT NULL";
 
 const SUPERVISOR_TIMEOUT: Duration = Duration::from_secs(3);
-/// Includes opening a new connection.
+/// The timeout for a query on the donor, including opening a new connection.
 const DONOR_TIMEOUT: Duration = Duration::from_secs(10);
-/// Includes removing the remains of an interrupted copy.
+/// The timeout for creating or removing the staging directories, including removing the remains of an interrupted copy.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The donor's tablespace locations, except those inside the data directory, which are copied with it.
@@ -40,7 +40,8 @@ pub(super) async fn locations(donor: &mut SessionGuard<'_>, data_dir: &Path) -> 
 /// # Errors
 /// [`Fault::Refused`]: the donor is on the same machine and uses one of these directories, which the copy would replace.
 pub(super) async fn stage(host: &dyn Host, donor: &Target, dirs: Vec<PathBuf>) -> Result<Vec<String>, EngineError> {
-    // An older supervisor cannot stage, so copy without mappings, which succeeds if these directories are empty.
+    // An older supervisor cannot create staging directories. `pg_basebackup` then writes directly to the tablespace directories,
+    // which succeeds if they are empty.
     if dirs.is_empty() || !supports_staging(host).await? {
         return Ok(Vec::new());
     }

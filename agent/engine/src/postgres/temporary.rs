@@ -1,7 +1,7 @@
 //! A temporary PostgreSQL server, which verifies a base backup or replays archived WAL on one.
 //!
 //! The WAL is placed in `pg_wal`, truncated at the recovery target. The server replays it as a standby without a primary and then
-//! waits, so the caller can query how far it got.
+//! waits, so Regent can query the replayed position.
 
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ const TABLE_SCANS_SQL: &str = "\
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, format('%I.%I', n.nspname, c.relname) name \
     WHERE c.relkind IN ('r', 'm', 't') AND c.relpersistence = 'p' AND c.relispopulated ORDER BY c.relpages DESC, c.oid";
 
-/// Disabled, so that every heap page is read instead of an index.
+/// The planner settings that are turned off for table scans, so that every heap page is read instead of an index.
 const INDEX_SCANS: [&str; 3] = ["enable_indexscan", "enable_indexonlyscan", "enable_bitmapscan"];
 
 /// The schema that [`TemporaryOps::smoke_test`] creates.

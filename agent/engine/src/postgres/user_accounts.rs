@@ -1,5 +1,5 @@
 //! Password rotation for user roles. A role has one password, so two roles alternate: `app` and `app_2`, which acts as `app` from
-//! its first statement. Both have the privileges of `app`, which owns all that either creates.
+//! its first statement. Both have the privileges of `app`, and `app` owns every object that either role creates.
 //!
 //! The server itself expires the old password (`VALID UNTIL`).
 
@@ -45,7 +45,7 @@ enum PasswordChange {
 #[async_trait]
 impl UserAccounts for Postgres {
     async fn renew_password(&self, request: &NewPassword, deadline: Duration) -> Result<Login, EngineError> {
-        // The change must survive a failover, so its commit waits for a replica.
+        // The change must survive a failover, so use the settings of the `marker` connection, whose commits wait for replicas.
         let target = self.marker.target().clone();
         let mut session = target.connect(Call::new(ACTION, deadline)).await?;
         let first = base_role(&mut session, &request.account).await?;
@@ -91,7 +91,7 @@ impl UserAccounts for Postgres {
                 (Login { user, old_until: request.keep_until, is_new: true }, sql)
             }
         };
-        // `pg_stat_statements` would expose the password to its readers.
+        // Turn off `pg_stat_statements` tracking, which would expose the password to anyone who can read that view.
         session.run(&format!("BEGIN; SET LOCAL pg_stat_statements.track = 'none'; {sql} COMMIT")).await?;
         Ok(login)
     }
@@ -120,7 +120,8 @@ async fn check_hba(session: &mut SessionGuard<'_>, first: &str, second: &str) ->
     }
 }
 
-/// Refuses older releases: they ignore the `role` setting, or lose it at `DISCARD ALL`, which poolers send.
+/// Refuses PostgreSQL releases older than [`MIN_VERSIONS`]: they ignore the `role` setting, or lose it at `DISCARD ALL`, which
+/// poolers send.
 async fn check_version(session: &mut SessionGuard<'_>) -> Result<(), EngineError> {
     let rows = session.rows("SELECT current_setting('server_version_num') AS version").await?;
     let version = rows.first().and_then(|row| row.parse::<u32>("version")).unwrap_or_default();
@@ -170,7 +171,7 @@ fn parse_role(row: &Row, password: &str) -> Role {
     }
 }
 
-/// RFC 5802: StoredKey is the hash of ClientKey.
+/// Whether `password` matches a SCRAM verifier. Per RFC 5802, its StoredKey (`stored`) is the hash of ClientKey.
 fn scram_matches(password: &str, iterations: NonZeroU32, salt: &[u8], stored: &[u8]) -> bool {
     let mut salted = [0; digest::SHA256_OUTPUT_LEN];
     pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, iterations, salt, password.as_bytes(), &mut salted);
@@ -178,7 +179,7 @@ fn scram_matches(password: &str, iterations: NonZeroU32, salt: &[u8], stored: &[
     digest::digest(&digest::SHA256, client.as_ref()).as_ref() == stored
 }
 
-/// `roles` holds the first role, and the second role if it exists.
+/// Decides which of the two roles gets the new password. `roles` holds the first role, and the second role if it exists.
 fn plan_password_change(
     roles: &[Role],
     (first, second): (&str, &str),
@@ -201,7 +202,8 @@ fn plan_password_change(
     }
 }
 
-/// SQL that gives the second role the first one's limits and settings. These apply to the login role, not the role that it acts as.
+/// SQL that gives the second role the first one's limits and settings. PostgreSQL takes these from the role that logs in, not
+/// from the role that the session then acts as.
 fn mirror_role_sql(rows: &[Row], first: &str, second: &str) -> String {
     let oid = |name: &str| format!("(SELECT oid FROM pg_authid WHERE rolname = {})", literal(name));
     let [role, other] = [first, second].map(identifier);

@@ -68,11 +68,12 @@ const SETTINGS: &str = "SELECT coalesce(p.rolname::text, '') AS role, d.datname:
     WHERE (s.setrole = 0 OR p.oid IS NOT NULL) AND (s.setdatabase = 0 OR d.oid IS NOT NULL) \
     AND NOT (s.setrole = 0 AND s.setdatabase = 0 AND setting LIKE 'default_transaction_read_only=%')";
 
-/// List parameters, whose elements the server quotes itself.
+/// Parameters whose value is a list. The server quotes each element itself, so `SET` must get them as separate literals.
 const LIST_SETTINGS: [&str; 4] = ["search_path", "temp_tablespaces", "session_preload_libraries", "local_preload_libraries"];
 
 impl LogicalMigration {
-    /// Copies the source's roles, and the properties of the databases that are already copied and of `next`.
+    /// Copies the source's roles, and the properties of the databases that are already copied. `next` names a database that is
+    /// about to be copied, whose properties are included too.
     pub(super) async fn mirror_accounts(
         &self,
         state: &MigrationRecord,

@@ -52,7 +52,7 @@ pub(super) struct Database {
 #[derive(Clone, Debug, Default)]
 pub(super) struct TargetServer {
     pub(super) major: u32,
-    /// Available for subscriptions and table synchronization.
+    /// The number of workers available for subscriptions and table synchronization.
     pub(super) workers: u64,
     pub(super) default_locale: String,
     /// Databases that already have user objects, which conflict with the migration.

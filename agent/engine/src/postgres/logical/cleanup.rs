@@ -1,4 +1,4 @@
-//! Removes the migration's objects, for one abandoned copy or for all databases after the cutover.
+//! Removes the migration's objects, either for one database whose copy is abandoned, or for all databases after the cutover.
 
 use regent_core::logical::{MigrationRecord, Stage};
 
@@ -90,7 +90,8 @@ impl LogicalMigration {
         replication_tls::write(host, vec![settings::file(PASS_FILE, String::new())]).await
     }
 
-    /// Drops the cluster's slots on the source. After a forced cutover without the source, also blocks connections to it.
+    /// Drops the cluster's slots on the source. If the cutover was forced without the source, also blocks connections to the
+    /// source's migrated databases.
     pub async fn clean_up_source(&self, state: &MigrationRecord) -> Result<(), EngineError> {
         let target = self.source(CONTROL_DB);
         let mut control = target.connect(Call::new("clean up the source server", SHORT_TIMEOUT)).await?;

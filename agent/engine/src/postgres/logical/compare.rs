@@ -1,4 +1,4 @@
-//! Compares a copy with the source server while the source takes writes.
+//! Compares a migrated database with its original on the source server while the source takes writes.
 //!
 //! A table is first compared without locking, which suffices if it has no writes. If it differs, its writes are blocked until the
 //! subscription has caught up and both servers have a snapshot. The rows are read after that lock is released.

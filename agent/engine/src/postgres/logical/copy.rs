@@ -32,8 +32,8 @@ const RESET_DEFAULT_DB: &str = "DO $$ DECLARE step text; BEGIN FOR step IN \
      COMMENT ON SCHEMA public IS 'standard public schema'";
 
 impl LogicalMigration {
-    /// Drops and recreates a migrated database, and subscribes it. Any earlier copy must be abandoned first. Returns its schema
-    /// fingerprint.
+    /// Drops and recreates a migrated database, and subscribes it. Any earlier copy must be abandoned first. Returns the schema
+    /// fingerprint of the source database.
     ///
     /// # Errors
     /// A server or tool failed. Partial results may remain on both servers.

@@ -21,12 +21,13 @@ use crate::error::{EngineError, Fault};
 
 /// The source is fenced only if a marker row replicates within this time.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
-/// The longest write outage. After it, the source is unfenced.
+/// The time limit for a cutover once writes are blocked. If it expires, the cutover fails and the source is unfenced.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// For finding the highest sequence values in the tables.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// For each ascending `sequence` and each column that takes values from it: a query for the column's `highest` value.
+/// Returns one row for each integer column that takes values from an ascending sequence. `sequence` is the sequence's name, and
+/// `highest` is the text of a query for the column's highest value.
 const SEQUENCE_COLUMNS: &str = "SELECT seqrelid::regclass AS sequence, \
      format('SELECT max(%I)::text FROM %s', attname, attrelid::regclass) AS highest FROM pg_sequence, LATERAL ( \
      SELECT refobjid, refobjsubid FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = seqrelid AND deptype IN ('a', 'i') \

@@ -1,4 +1,4 @@
-//! Queries both servers before the migration, and periodically during it.
+//! Inspects the source server and the cluster's primary before the migration, and periodically during it.
 
 use std::collections::BTreeMap;
 
@@ -108,7 +108,8 @@ impl LogicalMigration {
         Ok((server, databases))
     }
 
-    /// Returns `None` for the `postgres` database if it has no user objects.
+    /// Inspects the source database that `row` of [`DATABASES`] describes. Returns `None` for the `postgres` database if it has
+    /// no user objects.
     async fn inspect_database(&self, call: Call, row: &Row) -> Result<Option<Database>, EngineError> {
         let (name, locale) = (row.text("name").to_owned(), row.text("locale").to_owned());
         let mut database = Database {

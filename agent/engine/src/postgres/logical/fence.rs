@@ -92,7 +92,7 @@ pub(super) fn migrated_condition(state: &MigrationRecord) -> String {
     format!("datname = ANY (ARRAY[{}]::text[])", state.copies.keys().map(|name| literal(name)).collect::<Vec<_>>().join(", "))
 }
 
-/// Changes all migrated databases in one transaction.
+/// Sets `ALLOW_CONNECTIONS` to `open` on all migrated databases in one transaction.
 async fn allow_connections(control: &mut SessionGuard<'_>, state: &MigrationRecord, open: bool) -> Result<(), EngineError> {
     let steps = format!(
         "SELECT format('ALTER DATABASE %I ALLOW_CONNECTIONS {open}', datname) AS name FROM pg_database WHERE {}",

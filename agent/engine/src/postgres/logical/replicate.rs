@@ -1,4 +1,4 @@
-//! Supplements a subscription: checks that it has caught up, resumes it after an error, copies sequences and refreshes views.
+//! Supplements a subscription: reports its progress and its last error, copies sequences and refreshes views.
 
 use std::time::Duration;
 
@@ -108,7 +108,8 @@ async fn copy_used_sequences(source: &mut SessionGuard<'_>, local: &mut SessionG
     local.run(&query_names(source, &steps).await?.concat()).await
 }
 
-/// Reads each sequence directly, the only way to see a value that was set but never used. The source must be fenced.
+/// Copies the values of all sequences. It selects from each sequence, which is the only way to see a value that was set but never
+/// used. The source must be fenced.
 pub(super) async fn copy_sequences(source: &mut SessionGuard<'_>, local: &mut SessionGuard<'_>) -> Result<(), EngineError> {
     let sequences = query_names(source, &definitions::names_sql("c.relkind = 'S'")).await?;
     if sequences.is_empty() {

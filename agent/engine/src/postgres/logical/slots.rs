@@ -1,15 +1,16 @@
 //! The two replication slots per database on the source server.
 //!
 //! A subscription applies transactions serially. If each waited for a replica, it would never catch up with a busy source. So it
-//! commits asynchronously, and confirms changes that a failover may lose and the source would not resend. A second slot therefore
-//! stays at a position that no failover can lose:
+//! commits asynchronously, and confirms changes to the source before any replica has them. A failover may lose those changes, and
+//! the source does not resend what was confirmed. A second slot therefore stays at a position that no failover can lose:
 //!
 //! ```text
 //!   NAME_<oid>        the active slot, read by the subscription; copied from the reserve slot at each start of the local server
 //!   NAME_<oid>_kept   the reserve slot, never read; advanced only over changes that the local server's replicas have acknowledged
 //! ```
 //!
-//! The local server cannot log in to the source until the active slot is recreated, because each start removes its password file.
+//! The local server cannot log in to the source until the active slot is recreated, because each server start removes the file
+//! with the source's password. The agent rewrites that file only after recreating the slot.
 
 use std::path::Path;
 

@@ -1,5 +1,5 @@
-//! The migration state, stored as a role's comment. All databases see it, and it changes in one transaction with
-//! `default_transaction_read_only`.
+//! The migration state, stored as a role's comment. That makes it readable from every database, and lets one transaction change
+//! both the state and the roles' `default_transaction_read_only` setting.
 
 use regent_core::logical::{MigrationRecord, Stage};
 
@@ -12,12 +12,13 @@ pub(super) const ROLE: &str = "regent_move_in";
 /// An SQL expression for the state as text, or NULL.
 pub(super) const STATE_SQL: &str = "shobj_description(to_regrole('regent_move_in'), 'pg_authid')";
 
-/// Steers multi-host drivers away from this server. Triggers ([`super::write_guard`]) are what actually reject writes.
+/// Makes sessions read-only by default, so that multi-host drivers that look for a writable server skip this one. Triggers
+/// ([`super::write_guard`]) are what actually reject writes.
 const SET_READ_ONLY: &str = "ALTER ROLE ALL SET default_transaction_read_only = on";
 const RESET_READ_ONLY: &str = "ALTER ROLE ALL RESET default_transaction_read_only";
 
 impl LogicalMigration {
-    /// Returns `None` before the migration has started.
+    /// Reads the migration state. Returns `None` before the migration has started.
     pub async fn state(&self) -> Result<Option<MigrationRecord>, EngineError> {
         let target = self.local(DEFAULT_DB);
         read(&mut target.connect(Call::new("read the migration state", SHORT_TIMEOUT)).await?).await

@@ -1,4 +1,4 @@
-//! Creates the subscription of a database, so that no user's function runs as a superuser when rows are applied.
+//! Creates the subscription of a database. It is set up so that applying rows never runs a user's function as a superuser.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use super::super::session::{Call, SessionGuard, literal};
 use super::{LogicalMigration, SHORT_TIMEOUT, definitions, query_names};
 use crate::error::EngineError;
 
-/// The prefix of a subscription's own role. The database's OID follows.
+/// The name prefix of the dedicated role that owns a subscription and applies its changes. The database's OID follows.
 pub(super) const APPLIER_PREFIX: &str = "regent_apply_";
 const WRITE_PRIVILEGES: &str = "SELECT,INSERT,UPDATE,DELETE,TRUNCATE";
 

@@ -74,10 +74,10 @@ impl Graph {
             match object.kind.as_str() {
                 _ if roots.contains(&id) => edges(&self.uses, id, "nai").collect(),
                 _ if table_objects.contains(&id) || object.stores_rows() => Vec::new(),
-                // Follow an array type to its element type, and an extension member to its extension, because the report names
-                // those.
+                // Follow an array type to its element type, and an extension member to its extension, because the restore report
+                // names the element type or the extension instead.
                 _ if exists(object) => edges(&self.uses, id, "ie").filter(|owner| exists(&self.objects[owner])).collect(),
-                // A sequence does not depend on the table that owns it.
+                // Ignore a sequence's `OWNED BY` dependency, because the sequence can be restored without that table.
                 "sequence" => edges(&self.uses, id, "n").collect(),
                 "schema" => Vec::new(),
                 _ => edges(&self.uses, id, "naie").chain(edges(&self.used_by, id, "ai")).collect(),
@@ -92,7 +92,8 @@ impl Graph {
             - table_objects
     }
 
-    /// The objects that have a statement of their own: no row type, array type or member of an extension.
+    /// The objects among `ids` that are created by their own DDL statement. This excludes row types, array types and members of
+    /// an extension.
     pub(super) fn top_level<'a>(&'a self, ids: &'a Ids) -> impl Iterator<Item = &'a Object> {
         ids.iter().filter(|id| edges(&self.uses, **id, "ieP").next().is_none()).map(|id| &self.objects[id])
     }

@@ -1,4 +1,5 @@
-//! A logical dump of a whole server: its roles, then each database as a partial restore writes it into a file.
+//! A logical dump of a whole server: its roles, then each database. A database's SQL script is built as for a partial restore to
+//! a file.
 
 use super::script::{Source, Step};
 use super::{ACTION, SHORT_TIMEOUT, database};
@@ -9,7 +10,7 @@ use crate::postgres::Postgres;
 use crate::postgres::logical::accounts;
 use crate::postgres::session::Call;
 
-/// Every server has these, so the script does not create them.
+/// The databases that every server already has, so the script does not create them.
 const INITDB_DATABASES: [&str; 2] = ["postgres", "template1"];
 
 pub(super) async fn write(server: &Postgres, host: &dyn Host, mut script: Script<'_>) -> Result<Report, EngineError> {

@@ -13,7 +13,7 @@ use crate::postgres::{Postgres, compare};
 /// The steps before and after the transaction that loads a table.
 #[derive(Default)]
 pub(super) struct TableLoad {
-    /// The tables' owner. Empty for a superuser.
+    /// The name of the tables' owner, as a set of at most one role. Empty if the owner is a superuser.
     pub(super) owner: BTreeSet<String>,
     /// The tables with their indexes, constraints and sequences.
     pub(super) table_objects: Ids,
@@ -22,7 +22,7 @@ pub(super) struct TableLoad {
     /// What the tables need and the primary lacks. These objects may have other owners.
     pub(super) missing_dependencies: Ids,
     pub(super) set_sequences: String,
-    /// Drops the schemas and the missing objects again, in no particular order.
+    /// Statements that drop the created schemas and `missing_dependencies` after a failed load. They are in no particular order.
     pub(super) undo_statements: Vec<String>,
 }
 
@@ -58,8 +58,8 @@ impl TableLoad {
             .map_err(|error| error.with_object("the table is restored and verified, but its privileges or statistics are not"))
     }
 
-    /// Restores privileges and extended statistics. This runs after the owner's load, because only a superuser can repeat another
-    /// role's grants.
+    /// Restores privileges and extended statistics. This runs after the tables were loaded as their owner, because only a
+    /// superuser can repeat another role's grants.
     async fn finish(&self, archive: &Archive<'_>, source: &mut SessionGuard<'_>, to: &RestoreTarget) -> Result<(), EngineError> {
         let mut entries = archive.toc.select(&self.table_objects);
         entries.retain(|entry| entry.is_acl());

@@ -31,7 +31,7 @@ pub(super) enum Contents {
 pub(super) struct Plan {
     /// The database's name on the temporary server.
     pub(super) database: String,
-    /// For every run of `pg_dump`.
+    /// The options for every run of `pg_dump`.
     pub(super) dump_options: Vec<String>,
     pub(super) steps: Vec<Step>,
     /// The digest of each relation in the backup.
@@ -42,9 +42,9 @@ pub(super) struct Plan {
 
 /// How the database or table is loaded into the primary.
 pub(super) enum Load {
-    /// By the script, in a session of the table's owner.
+    /// `psql` runs the plan's SQL script with the privileges of the table's owner.
     Table(TableLoad),
-    /// From an archive into a staging database, which `rename_sql` then gives its final name.
+    /// A `pg_dump` archive is restored into a staging database, which `rename_sql` then gives its final name.
     Database { rename_sql: String },
 }
 

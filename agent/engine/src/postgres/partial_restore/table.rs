@@ -1,7 +1,7 @@
 //! Plans the restore of one table with its partitions and child tables.
 //!
-//! The table is first detached from other objects on the temporary server, so that its dump refers to nothing that must not be
-//! restored on the primary.
+//! The table is first detached from other objects on the temporary server, so that its dump refers only to objects that exist on
+//! the primary or are restored with it.
 
 use std::collections::BTreeSet;
 
@@ -101,7 +101,8 @@ impl Planner<'_> {
         self.primary_objects.as_ref().is_none_or(|live| live.contains(object))
     }
 
-    /// See [`TableLoad::owner`]. One session loads the tables and links them to their parent, so they must have one owner.
+    /// Finds the tables' owner, for [`TableLoad::owner`]. One session loads the tables and links them to their parent, so they
+    /// must have one owner.
     async fn owner(&mut self) -> Result<BTreeSet<String>, EngineError> {
         let owners = format!(
             "SELECT DISTINCT CASE WHEN NOT rolsuper THEN rolname END AS name FROM pg_class c JOIN pg_database ON datname = current_database() \
@@ -157,7 +158,8 @@ impl Planner<'_> {
         Ok(attach)
     }
 
-    /// Drops foreign keys, triggers and rules: all of them for a copy, otherwise those that need a table that the primary lacks.
+    /// Drops the tables' foreign keys, triggers and rules on the temporary server. A restore into another schema drops all of
+    /// them. A restore into the original schema drops only those that need a table that the primary lacks.
     async fn drop_cross_references(&mut self) -> Result<(), EngineError> {
         let graph = Graph::read(&mut self.session).await?;
         let table_objects = graph.with_attached_objects(&self.tables);

@@ -59,7 +59,7 @@ impl Target {
             ("jit", "off".to_owned()),
             ("max_parallel_workers_per_gather", "0".to_owned()),
             ("password_encryption", "scram-sha-256".to_owned()),
-            // Enough for the list of WAL segments.
+            // Enough memory for the queries that list WAL segments.
             ("work_mem", "4MB".to_owned()),
             // A missing library would prevent every login.
             ("local_preload_libraries", String::new()),
@@ -128,7 +128,7 @@ impl Target {
         (env, FileContent { path: pass_file, text: pgpass_line(&self.user, &self.password) })
     }
 
-    /// Over this unix socket when it exists.
+    /// Connects through the Unix socket in this directory if the socket exists, and over TCP otherwise.
     pub(crate) fn with_socket(mut self, socket: PathBuf) -> Self {
         self.socket = Some(socket);
         self
