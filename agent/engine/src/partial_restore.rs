@@ -1,7 +1,7 @@
 //! Partial restore: one database or table is copied from a temporary server into the primary, or into a file.
 //!
-//! The copy is loaded where no client sees it, compared with its source, and only then given its name. A demotion stops the load as
-//! it stops any client.
+//! The copy is loaded where no client sees it, compared with its source, and only then given its final name. If the primary is
+//! demoted, the load fails like any other client's writes.
 
 use std::fmt;
 use std::path::Path;
@@ -14,7 +14,8 @@ use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
 
-/// The named pipe that streams the SQL. The caller creates it in the run directory of each [`Host`].
+/// The named pipe that streams the SQL. Before a restore, the agent creates it in the temporary server's run directory, and in
+/// [`Primary::loader_dir`] if it restores into the primary.
 pub const FIFO: &str = "part.fifo";
 /// The database that holds a copy until it has been checked against its source.
 pub const STAGING: &str = "regent_restore";

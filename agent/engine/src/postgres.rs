@@ -109,7 +109,7 @@ pub struct Postgres {
     status: PersistentConnection,
     /// For marker commits: test transactions that wait for the replicas' acknowledgements.
     marker: PersistentConnection,
-    /// For `regent proxy`.
+    /// For looking up password verifiers on behalf of `regent proxy`.
     lookups: PersistentConnection,
     state: Arc<Mutex<RunState>>,
     /// Locked while client authentication is changed.
@@ -143,7 +143,7 @@ struct RunState {
     proven_rule: Option<String>,
     /// The newest timeline and its history, cached because they cannot be read once the server is stopped.
     latest_timeline: Option<(u32, wal::Ancestors)>,
-    /// The timeline that the next promotion must create, if it skips timeline IDs.
+    /// The timeline ID that the next promotion must use, if `skip_timeline_ids` chose it instead of leaving it to the server.
     next_timeline: Option<u32>,
     /// The minimum parameter values that this server needs to start as a standby.
     min_settings: BTreeMap<String, u64>,
@@ -194,7 +194,8 @@ impl Postgres {
         self.state().major
     }
 
-    /// Takes the major version from a session. An agent that finds its server already running has not checked the binaries.
+    /// Takes the major version from a session if it is still unknown. The agent normally reads it from the binaries before a
+    /// start, which does not happen if it finds the server already running.
     fn detect_major(&self, session: &mut SessionGuard<'_>) {
         let mut state = self.state();
         if state.major == 0 {
@@ -375,8 +376,8 @@ impl Replication for Postgres {
         self.promote_standby(rule, Call::new("promote", deadline)).await
     }
 
-    /// Asks the caller to stop the server, because sessions cannot be made read-only. Call
-    /// [`crate::traits::Lifecycle::prepare_stop`] first.
+    /// Drains the clients and returns [`Demoted::StopIt`]. The agent must then stop the server, because sessions cannot be made
+    /// read-only. Call [`crate::traits::Lifecycle::prepare_stop`] first.
     async fn demote(&self, deadline: Duration) -> Result<Demoted, EngineError> {
         self.disconnect_consumers(deadline).await;
         // Cache the timeline history now: it is needed once the server is stopped, and cannot be read then.

@@ -12,7 +12,7 @@ const STATUS_SQL: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Threads_co
 const DATABASE_SIZES_SQL: &str = "SELECT database_name AS name, CAST(SUM(clustered_index_size + sum_of_other_index_sizes) * @@GLOBAL.innodb_page_size \
     AS UNSIGNED) AS bytes FROM mysql.innodb_table_stats WHERE database_name NOT IN ('mysql', 'sys') GROUP BY database_name";
 
-/// Opens its own session, so that slow statistics never block the agent's persistent connections.
+/// Reads the counters in a new session, so that slow statistics never block the agent's persistent connections.
 pub(crate) async fn read_counters(
     target: &Target,
     process_list: &str,
@@ -29,7 +29,7 @@ pub(crate) async fn read_counters(
          (SELECT COALESCE(MAX(TIME), 0) FROM {process_list} WHERE COMMAND IN ('Query', 'Execute') AND ID <> CONNECTION_ID()) AS longest"
     );
     let ages = session.row(call, &ages).await?;
-    // The sizes can take longer than all the rest, and are omitted on a timeout.
+    // Omit the database sizes if their query fails or times out. It can take longer than all the other queries.
     let size_rows = if with_sizes { session.rows(call, DATABASE_SIZES_SQL).await.unwrap_or_default() } else { Vec::new() };
     let counter = |name: &str| status.iter().find(|row| row.text("Variable_name") == name)?.number("Value");
     let seconds = |name: &str| ages.as_ref()?.text(name).parse::<f64>().ok().map(|age| age.max(0.0));

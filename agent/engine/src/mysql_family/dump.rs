@@ -21,9 +21,9 @@ use crate::host::Host;
 
 pub(crate) const ACTION: &str = "copy the source server";
 pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
-/// For the new server to start and to get its system tables.
+/// How long the new server may take to start and to load the definitions of the system tables.
 const START_TIMEOUT: Duration = Duration::from_secs(1800);
-/// For the whole copy. Each of its statements has a deadline of its own.
+/// The timeout of the whole copy. Each of its statements has a deadline of its own.
 const JOB_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The job's last statement. It tells the agent that the system tables are there.
@@ -31,8 +31,9 @@ pub(crate) const SIGNAL_READY_SQL: &str = "CREATE DATABASE regent_ready;\n";
 /// Extra disk space that a copy requires, for the redo log and undo growth.
 const SPARE_BYTES: u64 = 256 << 20;
 
-/// Tables in `mysql` that are specific to one server, or are recreated by statements. All others are copied: accounts, time
-/// zones, and any tables of users or providers, whose changes are binlogged.
+/// Matches the tables in `mysql` that are not copied: they are specific to one server, or statements such as `CREATE EVENT`
+/// refill them. All other tables are copied, because their changes are binlogged. These include accounts, time zones, and tables
+/// that a user or a cloud provider added.
 pub(crate) const SKIPPED_TABLES: &str = "^((general|slow)_log.*|(gtid|help|ndb|replication|slave|spider|wsrep)_.*|(engine|server)_cost|\
     (innodb_index|innodb_table|column|index|table)_stats|event|proc|host|transaction_registry)$";
 
@@ -67,7 +68,8 @@ pub(crate) async fn check_versions(
     Err(EngineError::new(ACTION, Fault::Refused, detail))
 }
 
-/// Whether a complete copy exists already, because moving it into place was interrupted after the old data were removed.
+/// Whether a complete copy exists already. That happens if an earlier attempt removed the old data, and was interrupted before it
+/// moved the copy into place.
 ///
 /// # Errors
 /// There is no copy, and too little disk space for one of `bytes`.
@@ -190,8 +192,9 @@ pub(crate) async fn create_programs(programs: Vec<Program>, sink: &mut Sink<'_>)
 
 /// A locked placeholder account for a definer.
 ///
-/// `CREATE VIEW` checks the definers of what the view reads, before the server has loaded the copied accounts. A placeholder
-/// lasts only in the server's memory, because the source's grant rows replace its own.
+/// `CREATE VIEW` checks the definers of the views and routines that the new view uses. At that time the server has not loaded the
+/// copied accounts, so each definer needs a placeholder. The placeholder remains only in the server's memory, because the copy
+/// replaces all rows of the grant tables with those of the source.
 pub(crate) struct PlaceholderAccount {
     pub(crate) account: String,
     pub(crate) create_sql: [String; 2],
@@ -217,7 +220,8 @@ pub(crate) async fn definer_placeholders(source: &mut Session, excluded: &str) -
     Ok(query_first_column(source, &definers).await?.iter().map(placeholder).collect())
 }
 
-/// Runs `job`, which starts the server `loader`, concurrently with `load`, which shuts it down. `bytes` is the source's size.
+/// Runs `job` and `load` concurrently. `job` starts the new server, and `load` copies the data into it and shuts it down.
+/// `loader` is a login to that server and `bytes` is the source's size; both are used to report progress.
 pub(crate) async fn run_import<T>(
     host: &dyn Host,
     job: Job,

@@ -29,7 +29,8 @@ type EventName = (String, String);
 pub(crate) struct Events {
     /// Opens sessions with binary logging on.
     binlogged_target: Target,
-    /// Held during each write, and during a MariaDB demotion.
+    /// Held while this module alters an event or replaces the view. A MariaDB demotion holds it too, so that the two never
+    /// overlap.
     write_lock: Arc<Mutex<()>>,
     /// The event statuses for which `regent.disabled_events` is known to be up to date.
     recorded_statuses: Arc<Mutex<BTreeSet<(EventName, String)>>>,
@@ -94,7 +95,8 @@ impl Events {
         Ok(())
     }
 
-    /// Takes the write lock, or returns `None` on a read-only server, where MariaDB would still let the agent write.
+    /// Takes the write lock, or returns `None` if the server is read-only. The check is needed because MariaDB lets the agent's
+    /// account write despite `read_only`.
     async fn lock_if_primary(&self, session: &mut Session, call: &Call) -> Result<Option<MutexGuard<'_, ()>>, EngineError> {
         let result = timeout_at(call.deadline, self.write_lock.lock()).await;
         let lock = result.map_err(|_| call.error(Fault::Timeout, "another agent write is waiting for a replica"))?;
@@ -192,8 +194,8 @@ fn view_sql(disabled: &BTreeSet<EventName>) -> String {
     )
 }
 
-/// Runs `statement` in the event's own character set, because an event inherits that of the altering session, which would change
-/// how its text is read.
+/// Runs an `ALTER EVENT` statement in the event's own character set. An event takes on the character set of the session that
+/// alters it, and a different one would change how the server reads the event's body.
 async fn alter(session: &mut Session, call: &Call, event: &Row, statement: &str) -> Result<(), EngineError> {
     let charset = if statement.is_ascii() { event.text("characters") } else { "utf8mb4" };
     session
@@ -202,7 +204,8 @@ async fn alter(session: &mut Session, call: &Call, event: &Row, statement: &str)
     Ok(session.run(call, statement).await?)
 }
 
-/// Names the definer, because the altering account would otherwise become the definer.
+/// The `ALTER EVENT` statement that sets the event's status. It names the definer, because the altering account would otherwise
+/// become the definer.
 fn alter_sql(event: &Row, status: &str) -> String {
     let definer = event.text("definer");
     let (user, host) = definer.rsplit_once('@').unwrap_or((definer, "%"));

@@ -12,13 +12,15 @@ const STRING_LIKE_TYPES: &str = "'DATE', 'TIME', 'DATETIME', 'TIMESTAMP', 'BIT',
 
 /// An expression for a checksum of a document's text, and of the types of its values that print as strings.
 ///
-/// The `IF` only skips the slow type scan. It must not affect the checksum, because server versions parse doubles differently.
+/// The `IF` skips the slow type scan for a document that is unchanged by printing and parsing. Server versions parse doubles
+/// differently, so two servers may take different branches for one document. Both branches must then give the same checksum.
 pub(crate) fn digest(column: &str) -> String {
     let types = types_by_position(column, STRING_LIKE_TYPES);
     format!("CRC32({column}) + IF({column} <> CAST(CAST({column} AS CHAR) AS JSON), CRC32({types}), CRC32('[null, null]'))")
 }
 
-/// An expression that is NULL if the text of `column` is exact. Otherwise it gives the types for [`rebuild`].
+/// An expression that is NULL if parsing the text of `column` reproduces the stored document. Otherwise it gives the type hints
+/// for [`rebuild`].
 pub(crate) fn type_hints_sql(column: &str) -> String {
     let text = format!("CAST({column} AS CHAR)");
     let parsed = format!("CAST({text} AS JSON)");
@@ -28,7 +30,8 @@ pub(crate) fn type_hints_sql(column: &str) -> String {
     )
 }
 
-/// An expression for the `wanted` types in a document, by position: among all array items, and among all object members.
+/// An expression that finds a document's values of the `wanted` types. It gives two JSON objects that map a value's position to
+/// its type. The first numbers all array items of the document, and the second numbers all object members.
 fn types_by_position(column: &str, wanted: &str) -> String {
     let [items, members] = ["$**[*]", "$**.*"].map(|path| {
         format!(
@@ -72,7 +75,8 @@ impl TypeHints {
     }
 }
 
-/// Walks a document as the server does: it numbers all children of a container before it enters the first.
+/// Builds the expression for [`rebuild`]. To match the type hints, it numbers values in the server's order: all children of an
+/// array or object first, and then the values nested in those children.
 struct Builder {
     items: TypeHints,
     members: TypeHints,

@@ -29,8 +29,8 @@ const DATA_DIRS: [(&str, &[&str]); 5] = [
 
 const DOUBLEWRITE: [&str; 2] = ["#ib_*.dblwr", "#ib_*.bdblwr"];
 
-/// Other paths that a server writes to or scans for tablespaces. Omitting `log_error` also lets the agent report a job's last
-/// output.
+/// Settings besides [`DATA_DIRS`] that name a path which the server writes to or scans for tablespaces. Without `log_error`, a
+/// server that a supervisor job starts logs to stderr, so the agent can also report its last lines.
 const OTHER_PATHS: [&str; 7] = [
     "general_log_file",
     "innodb_buffer_pool_filename",
@@ -44,7 +44,8 @@ const OTHER_PATHS: [&str; 7] = [
 /// The system tablespace's files.
 const DATA_FILE_PATH: &str = "innodb_data_file_path";
 
-/// Generous, because undo logs may be large, and their volume slow.
+/// The timeout for moving files to their configured directories. It is long, because undo logs may be large, and their volume
+/// slow.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
 
 /// Whether this setting must be omitted for a server that keeps all its files in its data directory.

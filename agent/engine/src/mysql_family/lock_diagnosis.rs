@@ -17,7 +17,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_millis(300);
 
 const MAX_LISTED_HOLDERS: usize = 3;
 
-/// Adds the cause from the process list to the `error` of a slow `probe`. Returns [`Fault::Locked`] if it waits for a lock.
+/// Adds the cause from the process list to the `error` of a slow `probe`. Returns [`Fault::Locked`] if the probe waits for a
+/// lock. `probe` is the start of the probe's SQL, and `list` names the process list table.
 pub(crate) async fn explain_slow_probe(
     error: EngineError,
     probe: &str,
@@ -60,7 +61,8 @@ fn waits_for_lock(session: &Row) -> bool {
     state.starts_with("Waiting for") && state.ends_with("lock")
 }
 
-/// Excludes system threads, replicas and the agent's TCP sessions. The agent's clone jobs use the socket, and do count.
+/// Whether the session could hold the lock that blocks the probe. Excludes system threads, replicas, the agent's TCP sessions,
+/// and sessions that wait for a lock themselves. The agent's clone jobs connect through the Unix socket, and are included.
 fn may_hold_lock(session: &Row) -> bool {
     let user = session.text("user");
     let is_agent = user == verify::ACCOUNT || (user == "regent" && session.text("host") != "localhost");
@@ -70,7 +72,7 @@ fn may_hold_lock(session: &Row) -> bool {
 
 fn describe(session: &Row) -> String {
     let name = format!("session {} of {}@{}", session.text("id"), session.text("user"), session.text("host"));
-    // MySQL and MariaDB write literals alike.
+    // `EngineKind::Mysql` also redacts MariaDB statements, because both engines have the same syntax for literals.
     let statement = Statement::redact(EngineKind::Mysql, session.optional("info").unwrap_or("idle")).excerpt();
     format!("{name} ({statement}, {} s)", session.text("time"))
 }

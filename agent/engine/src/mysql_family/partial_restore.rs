@@ -27,9 +27,9 @@ use crate::partial_restore::{Destination, Part, PartialRestore, Report, STAGING,
 
 const ACTION: &str = "restore";
 const ENABLE_WRITES: &str = "SET GLOBAL read_only = OFF, GLOBAL max_allowed_packet = 1073741824";
-/// Reads the temporary server.
+/// The account that reads definitions and rows from the temporary server.
 const READER_ACCOUNT: TaskAccount<'_> = TaskAccount("regent_read", "127.0.0.1");
-/// Inserts the rows on MySQL, where the agent's account creates the definitions.
+/// The account that inserts the rows into a MySQL primary. The agent's account creates the tables and other objects there.
 const MYSQL_LOADER: TaskAccount<'_> = TaskAccount("regent_load", "127.0.0.1");
 const LOADER_GRANTS: [&str; 2] =
     ["SELECT, INSERT ON regent_restore.*", "SERVICE_CONNECTION_ADMIN, SESSION_VARIABLES_ADMIN ON *.*"];
@@ -140,7 +140,8 @@ impl Restorer {
 
     /// Loads the tables into a staging database on the temporary server, to verify that the generated SQL reproduces the rows.
     async fn trial_load(&self, source: &mut Source, plan: &mut Plan, script: Option<Script<'_>>) -> Result<(), EngineError> {
-        // Leave a single table's sequences out of the script: they survive a dropped table, and must not be set back.
+        // When the script restores one table under its original name, leave out the sequences that the table uses. They still
+        // exist after the table is dropped, and the script must not reset them to older values.
         let omits_sequences = script.is_some() && !plan.is_renamed() && plan.part.table.is_some() && plan.report.tables > 0;
         if omits_sequences {
             plan.report.shared.append(&mut plan.report.also_restored);
@@ -237,7 +238,8 @@ async fn finish_restore(
 async fn create_programs(plan: &mut Plan, sink: &mut Sink<'_>) -> Result<(), EngineError> {
     let mut failed = Vec::new();
     for (program, reason) in Program::create_all(std::mem::take(&mut plan.programs), sink).await? {
-        // A refused view only counts as left out, because its base tables may no longer exist.
+        // In a whole-database restore, report a view that the server refuses as left out instead of failing, because its base
+        // tables may no longer exist.
         let is_optional = program.kind == ProgramKind::View && plan.part.table.is_none() && reason.fault != Fault::ReadOnly;
         if is_optional { &mut plan.report.left_out } else { &mut failed }.push(reason.with_object(program).detail);
     }

@@ -1,5 +1,5 @@
-//! The migration login's privileges on a source server. Managed services withhold `SUPER`: then no write can bypass the binlog,
-//! no physical copy is possible, and only the operator can block writes.
+//! The migration login's privileges on a source server. Managed services do not grant `SUPER`. Without it, Regent cannot keep its
+//! own writes out of the binlog or take a physical copy, and the operator must block the source's writes by hand.
 
 use std::collections::BTreeSet;
 

@@ -69,8 +69,8 @@ impl MysqlProfiler {
         Self { kind, dialect, connection: PersistentConnection::new(target.with_setup(dialect.time_limit)) }
     }
 
-    /// The select list and `FROM` clause for [`Self::session`]. MySQL deprecates `information_schema.processlist`, but
-    /// `performance_schema.processlist` lacks the text of prepared statements.
+    /// The select list and `FROM` clause for [`Self::parse_session`]. It uses `information_schema.processlist` although MySQL
+    /// deprecates it, because `performance_schema.processlist` lacks the text of prepared statements.
     fn sessions_sql(&self) -> String {
         let elapsed = self.dialect.elapsed_ms;
         format!(

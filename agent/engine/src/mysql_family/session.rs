@@ -35,8 +35,9 @@ use crate::error::{EngineError, Fault};
 /// connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a failover waits for a replica's applier. A slower replica is not promoted yet, and is asked again: a promotion that
-/// takes too long gets the server killed, which would restart a large transaction.
+/// How long a failover waits for a replica's applier. A replica that needs longer is not promoted yet, and the failover checks it
+/// again later. The wait cannot be part of the promotion: a server whose promotion takes too long is killed, and would have to
+/// apply a large transaction again from its start.
 pub(crate) const APPLY_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Applier errors that mean the data differ and need a reclone: missing or duplicate rows, tables, databases, accounts or
@@ -139,7 +140,8 @@ impl Session {
         Ok(self.rows(call, sql).await?.into_iter().next())
     }
 
-    /// MariaDB lets the agent's account write to a read-only server, so the agent checks before it writes.
+    /// Whether `read_only` is off. MariaDB lets the agent's account write to a read-only server, so the agent checks before it
+    /// writes.
     pub(crate) async fn is_writable(&mut self, call: &Call) -> Result<bool, SqlError> {
         Ok(self.row(call, "SELECT @@GLOBAL.read_only AS read_only").await?.is_some_and(|row| !row.flag("read_only")))
     }
@@ -150,7 +152,8 @@ impl Session {
     }
 }
 
-/// Quits cleanly. MariaDB logs a warning for each aborted connection, which the probes alone would cause every second.
+/// Closes the connection with `COM_QUIT`. MariaDB logs a warning for each aborted connection, so the health probes would
+/// otherwise cause a warning every second.
 impl Drop for Session {
     fn drop(&mut self) {
         if let (false, Some(connection), Ok(runtime)) = (self.busy, self.connection.take(), tokio::runtime::Handle::try_current())

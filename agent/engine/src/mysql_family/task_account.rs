@@ -1,7 +1,8 @@
 //! Accounts that exist for one task, with a random password and only the privileges of that task.
 //!
 //! MariaDB calls the deterministic functions of a view whenever it prepares the view. That includes `CREATE VIEW`, `SHOW CREATE
-//! VIEW` and `information_schema.COLUMNS`. The agent's account must run none of these, or users' code would get its privileges.
+//! VIEW` and `information_schema.COLUMNS`. The agent's account must not run these statements or read that table, or users' code
+//! would get its privileges.
 
 use super::copy::statement_call;
 use super::session::{Target, literal};

@@ -11,7 +11,7 @@ use crate::error::{EngineError, Fault};
 use crate::host::Host;
 use crate::temporary::Handover;
 
-/// All tables with rows of their own.
+/// Lists the base tables, including system-versioned ones, but no views or sequences.
 const TABLES: &str = "SELECT TABLE_SCHEMA AS db, TABLE_NAME AS name, ENGINE FROM information_schema.TABLES \
      WHERE TABLE_TYPE IN ('BASE TABLE', 'SYSTEM VERSIONED') AND TABLE_SCHEMA NOT IN ('information_schema', 'performance_schema')";
 
@@ -28,7 +28,7 @@ const REPLAY_SERVER_ID: u32 = u32::MAX;
 /// Reads every row of every table, including large values. Returns the number of tables.
 pub(crate) async fn read_all_tables(sql: &mut Session, call: &Call) -> Result<u64, EngineError> {
     let mut tables = sql.rows(call, TABLES).await?;
-    tables.retain(|table| Storage::of(table) != Storage::External);
+    tables.retain(|table| Storage::from_catalog_row(table) != Storage::External);
     for table in &tables {
         let name = format!("{}.{}", identifier(table.text("db")), identifier(table.text("name")));
         let rows = sql.rows(call, &format!("CHECKSUM TABLE {name} EXTENDED; SHOW WARNINGS")).await?;
@@ -95,8 +95,8 @@ pub(crate) async fn relocate(host: &dyn Host, config: &Config, check_only: bool)
     }
 }
 
-/// A counter that grows while the server works: see [`crate::ReplayProgress::work`]. It sums several, because newer MariaDB
-/// versions count a transaction's page reads only when it ends.
+/// A counter that grows while the server works: see [`crate::ReplayProgress::work`]. It sums several InnoDB counters, because
+/// newer MariaDB versions count a transaction's page reads only when it ends.
 pub(crate) async fn io_activity(sql: &mut Session, call: &Call) -> Result<u64, EngineError> {
     let counters = "SHOW GLOBAL STATUS WHERE Variable_name IN \
          ('Innodb_buffer_pool_read_requests', 'Innodb_data_read', 'Innodb_data_written', 'Innodb_lsn_current')";

@@ -8,7 +8,8 @@ use crate::error::{EngineError, Fault};
 use crate::password_recovery::MEMBER_ACCOUNTS;
 use crate::types::Upstream;
 
-/// The address that the receiver connects to: `upstream` itself, or the agent's relay, which verifies `upstream` on its behalf.
+/// The address that the replica's I/O thread connects to. It is either `upstream` itself, or a local port on which the agent
+/// forwards to `upstream` and verifies its certificate.
 pub(crate) fn receiver_endpoint(
     config: &Config,
     kind: EngineKind,

@@ -99,7 +99,8 @@ impl Postgres {
         session.run(&format!("DROP ROLE {role_list}")).await
     }
 
-    /// A start as a primary that admits only the adopted database's superuser.
+    /// A request to start the server as a primary that is closed to clients. The existing superuser `name` can connect through
+    /// the Unix socket without a password.
     fn superuser_start(&self, name: &str) -> Start {
         let mut start = settings::recovery_only_start(&self.config, self.major(), &std::collections::BTreeMap::new());
         start.mend = Some(StartRepair::Wal);
@@ -134,6 +135,7 @@ impl Postgres {
     }
 }
 
-/// Overrides the user's `scram_iterations`, which could slow down each of Regent's connections, and so a failover.
+/// Overrides the user's `scram_iterations` for the passwords of Regent's roles. A high value would slow down each of Regent's
+/// logins, and therefore each failover.
 const SCRAM_ITERATIONS: &str = "\
     SELECT set_config('scram_iterations', '4096', true) WHERE current_setting('server_version_num')::int >= 160000";

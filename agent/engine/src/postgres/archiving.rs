@@ -1,10 +1,12 @@
 //! Keeps the WAL archive restorable across failovers.
 //!
 //! A restore probes timelines in order and silently stops before the first that the archive lacks. It cannot pass a missing
-//! segment either. A server archives only its own WAL, so this module queues a dead primary's backlog on the new one. Also, an
-//! archive that never overwrites rejects duplicate names: the placeholder history file that Regent writes for a skipped timeline
-//! ID, if the archive has that timeline, or a partial segment that two primaries forked from. The archiver would retry such a
-//! file forever and archive no later WAL, so this module skips it.
+//! segment either. A server archives only its own WAL, so this module queues a dead primary's backlog on the new one.
+//!
+//! An archive that never overwrites rejects a file whose name it already has. That happens in two cases. First, when a promotion
+//! jumps over timeline IDs, Regent writes a placeholder history file for each of them, and the archive may already have that
+//! timeline. Second, two primaries that forked in the same segment both archive it as a `.partial` file. The archiver would retry
+//! a rejected file forever and archive no later WAL, so this module skips it.
 //!
 //! ```text
 //!   primary on timeline 9; archived for certain up to timeline 6 and segment A2:
@@ -93,7 +95,7 @@ impl Postgres {
         Ok(Some(status))
     }
 
-    /// Returns the WAL segments that should be enqueued but no longer exist.
+    /// Runs `action`, and returns the WAL segments that should be enqueued but no longer exist.
     async fn run_archive_action(
         &self,
         host: &dyn Host,

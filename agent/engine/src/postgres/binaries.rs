@@ -19,8 +19,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const ACTION: &str = "inspect the server's version";
 
 impl Postgres {
-    /// Runs before each start, since the binaries may have been replaced. `is_new`: no data exists yet. An unknown version is not
-    /// an error.
+    /// Records the major version of the binaries, and refuses an unsupported one. Runs before each start, since the binaries may
+    /// have been replaced. `is_new`: no data exists yet. An unknown version is not an error.
     pub(super) async fn check_version(&self, host: &dyn Host, is_new: bool) -> Result<(), EngineError> {
         // `pg_controldata` ships with the server, and needs neither a data directory nor the server's privileges.
         let output = match run_pg_controldata(host, vec!["--version".to_owned()]).await {
@@ -42,8 +42,8 @@ impl Postgres {
         Ok(())
     }
 
-    /// With change data capture, records before each start whether the server was a primary, whose logical slots are useless on a
-    /// replica.
+    /// If change data capture is in use, records before each start whether the server last ran as a primary. The logical slots of
+    /// a former primary are useless once it is a replica.
     pub(super) async fn detect_former_primary(&self, host: &dyn Host) {
         if !self.uses_cdc() {
             return;

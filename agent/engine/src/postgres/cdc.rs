@@ -54,7 +54,7 @@ pub struct CdcHealth {
 pub(super) struct CdcState {
     /// CDC is enabled for the cluster.
     enabled: bool,
-    /// Existing logical slots prevent a start without the CDC settings.
+    /// The server needs the CDC settings to start, because its data directory has logical slots.
     required: bool,
     /// The server runs with `wal_level=logical`, for whatever reason, so it may have consumers.
     is_logical: bool,
@@ -114,8 +114,8 @@ impl Postgres {
         state.major >= SLOT_SYNC_SINCE && state.cdc.enabled
     }
 
-    /// Adds the CDC parameters to the command line, where the last duplicate wins. Removes those that must be changeable at run
-    /// time.
+    /// Adds the CDC parameters to the command line, where the last duplicate wins. Removes `primary_slot_name` and
+    /// `sync_replication_slots` from it, because the agent must be able to change them at run time.
     pub(super) fn add_cdc_args(&self, start: &mut Start) {
         if !self.uses_cdc() {
             return;

@@ -5,7 +5,8 @@ use super::sync_rule::skip_login_triggers_sql;
 use crate::error::EngineError;
 use crate::verify::{ACCOUNT, missing_account_error};
 
-/// After a `refused` login to `database`, creates the role or grants it `CONNECT`. Returns that error for any other cause.
+/// After a `refused` login to `database`, creates the role or grants it `CONNECT`. Returns `refused` if the login failed for a
+/// reason other than its password or that privilege.
 pub(super) async fn repair(admin: &Target, database: &str, refused: EngineError, call: Call) -> Result<(), EngineError> {
     let statements = match refused.sqlstate() {
         Some("28P01") => None,
@@ -20,7 +21,8 @@ pub(super) async fn repair(admin: &Target, database: &str, refused: EngineError,
     session.run(&statements.unwrap_or_else(|| create_sql(admin.password().reveal()))).await
 }
 
-/// SQL that creates the role. It replaces an existing role of that name, whose creator could be a member of it.
+/// SQL that creates the role. It first drops any existing role of that name, because the user who created that role could be a
+/// member of it and would gain its privileges.
 fn create_sql(password: &str) -> String {
     format!(
         "DO $$ BEGIN IF to_regrole('{ACCOUNT}') IS NOT NULL THEN DROP OWNED BY {ACCOUNT}; DROP ROLE {ACCOUNT}; END IF; END $$; \

@@ -24,7 +24,7 @@ use crate::error::{EngineError, Fault};
 use crate::host::Host;
 use crate::replication_tls;
 
-/// Short, because a promotion may be waiting right after a start.
+/// The timeout for the first load of the rules. It is short, because a promotion may be waiting right after a start.
 const FIRST_LOAD_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The errors in `pg_hba.conf` and `pg_ident.conf`. A rule that merely cannot match is ignored, because the others still load.
@@ -143,7 +143,7 @@ impl Postgres {
             // Ignore an invalid file: the previous agent exited before it had validated it.
             Some(PreviousAccess::Custom(_)) if self.rule_errors(call).await?.is_some() => {}
             Some(PreviousAccess::Custom(rules)) => {
-                // Reload, in case the previous agent exited before it did.
+                // Reload, in case the previous agent wrote the file but exited before it reloaded the server.
                 self.reload(&mut self.control.lock(call).await?).await?;
                 state.loaded = Some(ClientRules { rules, maps: row.text("maps").to_owned() });
                 state.last_valid.clone_from(&state.loaded);
@@ -154,7 +154,8 @@ impl Postgres {
         Ok(())
     }
 
-    /// Returns the reason if the server rejects the rules.
+    /// Loads `desired` if it is new. Loaded rules are replaced only once two polls in a row have read the same new rules. Returns
+    /// the reason if the server rejects them.
     async fn update_rules(
         &self,
         host: &dyn Host,
@@ -178,7 +179,8 @@ impl Postgres {
         Ok(reason)
     }
 
-    /// If the server finds errors in the rules, restores the previous files and returns the errors.
+    /// Writes the rules to the server's files and reloads them. If the server finds errors in the rules, restores the previous
+    /// files and returns the errors.
     async fn load_rules(
         &self,
         host: &dyn Host,

@@ -28,7 +28,8 @@ const MAX_HASHED_BYTES: u32 = 1 << 20;
 const CHUNK_BLOCKS: (u64, u64) = (16, 8192);
 /// The highest tuple offset in a block.
 const MAX_OFFSET: u16 = u16::MAX;
-/// The WAL block size. At the start of a block or segment the insert LSN points past the header, which is then subtracted.
+/// The WAL block size. At the start of a block or segment the insert LSN points past the page header, so [`record_end`] subtracts
+/// the header's size.
 const WAL_BLOCK: u64 = 8192;
 const MIN_WAL_SEGMENT: u64 = 1 << 20;
 
@@ -39,7 +40,8 @@ const CONNECTION_LIFETIME: (Duration, Duration) = (Duration::from_secs(2), Durat
 /// The approximate server time that a new session costs.
 const SESSION_COST: Duration = Duration::from_millis(5);
 
-/// Begins the transaction that reads a table. Where the server can, it refuses a view that has taken the table's name.
+/// Begins the transaction that reads a table. On servers that have `restrict_nonsystem_relation_kind`, the read then fails if a
+/// view or foreign table has taken the table's name.
 const BEGIN_SCAN_SQL: &str = "BEGIN READ ONLY; SELECT set_config('restrict_nonsystem_relation_kind', 'view, foreign-table', true) \
     WHERE current_setting('restrict_nonsystem_relation_kind', true) IS NOT NULL";
 

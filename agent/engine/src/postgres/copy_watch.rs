@@ -121,7 +121,8 @@ async fn poll(source: &Target, kind: &CopyTool) -> Result<ToolActivity, EngineEr
     Ok(ToolActivity { is_reading: row.flag("reads"), progress: row.parse("came").unwrap_or(0) })
 }
 
-/// Why to abort a tool that has made no progress for `idle`, if its source has not replied for `no_reply`.
+/// The reason to abort the tool, or `None` to let it run. `idle` is the time since its last progress, and `no_reply` is the time
+/// since the source last answered a progress query.
 fn stall_reason(is_reading: bool, idle: Duration, no_reply: Duration) -> Option<&'static str> {
     match is_reading {
         true if idle.min(no_reply) > UNREACHABLE_TIMEOUT => Some("the source neither answered nor sent anything"),

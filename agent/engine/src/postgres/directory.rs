@@ -322,7 +322,8 @@ async fn free_space(host: &dyn Host, action: &'static str) -> Result<u64, Engine
     }
 }
 
-/// Stops a briefly started server, with time to flush all its buffers, because a kill would force the whole operation to restart.
+/// Stops a server that was started for one operation, such as a bootstrap or a rewind. The server gets time to flush all its
+/// buffers, because that operation would have to start over after a kill.
 pub(super) async fn stop_cleanly(host: &dyn Host, action: &'static str) -> Result<(), EngineError> {
     let kill_after_ms = u64::try_from(bootstrap::STOP_TIMEOUT.as_millis()).unwrap_or(u64::MAX);
     match call_supervisor(
@@ -337,7 +338,7 @@ pub(super) async fn stop_cleanly(host: &dyn Host, action: &'static str) -> Resul
     }
 }
 
-/// Returns the tail of the tool's output.
+/// Runs a tool as a supervisor job, and returns the tail of its output.
 pub(super) async fn run_tool(
     host: &dyn Host,
     action: &'static str,

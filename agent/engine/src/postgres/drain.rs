@@ -13,7 +13,8 @@ use crate::error::EngineError;
 /// SQL condition on `pg_stat_activity` that selects applications.
 pub(super) const IS_CLIENT: &str = "backend_type = 'client backend' AND usename !~ '^regent(_check|_m[0-9]+)?$'";
 
-/// Commits that still run after this are left to the shutdown. On a saturated machine the drain needs most of a second.
+/// How long the drain waits for running commits. The shutdown terminates those that take longer. On a saturated machine the drain
+/// needs most of a second.
 const REPLY_GRACE: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 

@@ -69,7 +69,8 @@ impl CreateTable {
     pub(super) fn labels(&mut self, column: &str) -> Vec<&mut String> {
         let item = self.column(column).filter(|item| item.get(2).is_some_and(|kind| kind == "enum" || kind == "set"));
         let list = item.into_iter().flatten().take_while(|token| *token != ")");
-        // Binary labels are printed in hex, which is exact, so none is returned for correction.
+        // Return no labels if the server printed binary ones in hex. Hex is exact, so `Table::correct_literals` need not fix
+        // them.
         let list: Vec<&mut String> = list.collect();
         if list.iter().any(|token| *token == "x") {
             Vec::new()

@@ -21,7 +21,8 @@ pub(super) async fn copy(session: &mut Session, table: &Table, count: u64, sink:
     Ok(())
 }
 
-/// The literal for a value of [`Column::exact_value_sql`]. Whatever a character set conversion could change is written in hex.
+/// The literal for a value of [`Column::exact_value_sql`]. The value is written in hex if a character set conversion could change
+/// it.
 pub(super) fn value_literal(column: &Column, bytes: Option<&[u8]>) -> String {
     let Some(bytes) = bytes else { return if column.kind == Kind::RowEnd { ROW_END_VAR } else { "NULL" }.to_owned() };
     let is_number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b'-' | b'.'));
@@ -66,7 +67,7 @@ impl Batch {
     }
 }
 
-/// The statements for one table.
+/// Builds and runs the `SELECT` and `INSERT` statements that copy the rows of one table.
 struct RowCopier<'a> {
     columns: Vec<&'a Column>,
     source_table: String,
@@ -130,7 +131,8 @@ impl<'a> RowCopier<'a> {
         Ok(count)
     }
 
-    /// The deadline for the next row. Skipping large rows may take a whole table scan before one arrives.
+    /// The deadline for the next row. If the table has BLOB or TEXT columns, the query skips the rows with large values, so the
+    /// server may scan the whole table before it returns a row.
     fn row_deadline(&self) -> Call {
         if self.columns.iter().any(|column| column.kind == Kind::LargeObject) { table_scan_call() } else { statement_call() }
     }

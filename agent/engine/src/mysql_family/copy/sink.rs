@@ -14,8 +14,8 @@ pub(super) const LENIENT_SETUP: &str = "SET NAMES utf8mb4, time_zone = '+00:00',
 /// Makes the server interpret definitions as the source did.
 const DDL_SETUP: &str = "SET explicit_defaults_for_timestamp = 1 \
     /*M!101100 , check_constraint_checks = 0, system_versioning_insert_history = 1 */ /*M!110200 , character_set_collations = '' */";
-/// Relaxes DDL checks. This needs a privilege that whoever loads a dump file may lack, so it is not written to the script. The
-/// parser limit fails a huge JSON expression before it exhausts the memory of a live server.
+/// Relaxes DDL checks. This statement is not written to the dump file, because it needs a privilege that the user who loads the
+/// file may lack. `parser_max_mem_size` makes a huge JSON expression fail before it exhausts the memory of a live server.
 const PRIVILEGED_SETUP: &str = "SET innodb_strict_mode = 0 /*!80013 , sql_require_primary_key = 0, parser_max_mem_size = 268435456 */ \
     /*!80030 , sql_generate_invisible_primary_key = 0 */ /*!80400 , restrict_fk_on_non_standard_key = 0 */";
 

@@ -48,7 +48,7 @@ pub(crate) enum Storage {
 
 impl Storage {
     /// From a row of `information_schema.TABLES`.
-    pub(crate) fn of(table: &Row) -> Self {
+    pub(crate) fn from_catalog_row(table: &Row) -> Self {
         match table.text("ENGINE").to_ascii_uppercase().as_str() {
             _ if table.text("TABLE_TYPE") == "SEQUENCE" => Self::Sequence,
             "MEMORY" => Self::Memory,
@@ -80,7 +80,7 @@ impl Table {
         let mut table = Self {
             database: database.to_owned(),
             name: name.to_owned(),
-            storage: Storage::of(&info),
+            storage: Storage::from_catalog_row(&info),
             create: CreateTable::parse(&create.text(1)),
             columns: Columns::read(info.text("TABLE_TYPE"), columns.iter()),
             definition_lines: query_first_column(session, &catalog_queries.join("; "))
@@ -119,9 +119,11 @@ impl Table {
             || self.create.literal_default(&column.name).is_some_and(|default| is_lossy(default) || is_rounded(default))
     }
 
-    /// Replaces a rounded FLOAT default with the exact value. A temporary table does not help, because it inherits the rounding.
+    /// Replaces a rounded FLOAT default with the exact value. Unlike [`Self::correct_literals`], it cannot read the value from a
+    /// temporary table, because that table inherits the rounded default.
     ///
-    /// Several queries are tried: on an empty table, MySQL evaluates `DEFAULT` beside an aggregate, and MariaDB in a constant
+    /// It tries several queries, because a plain `SELECT DEFAULT(column)` returns no row for an empty table. On such a table,
+    /// MySQL still evaluates `DEFAULT` in a select list with an aggregate, and MariaDB evaluates it in a constant `WHERE`
     /// condition.
     async fn correct_float_default(&mut self, session: &mut Session, column: &Column) -> Result<(), EngineError> {
         let (value, table) = (

@@ -33,7 +33,8 @@ impl CleanupList {
     /// Creates the target database if needed, and makes it the sink's default database.
     pub(super) async fn use_target_database(&self, login: &Target, sink: &mut Sink<'_>, plan: &Plan) -> Result<(), EngineError> {
         let name = plan.target_database.clone();
-        // Checks first, because even a failing CREATE DATABASE waits for every transaction in that database.
+        // A single table may go into an existing database. Look for that database instead of trying to create it, because even a
+        // failing CREATE DATABASE waits for every transaction in that database.
         let is_shared =
             plan.part.table.is_some() && query_first_column(&mut sink.session, "SHOW DATABASES").await?.contains(&name);
         if !is_shared && self.0.lock().await.database.is_none() {
@@ -60,7 +61,8 @@ impl CleanupList {
         self.run_to_completion(async move { Ok(session.run(&statement_call(), &sql).await?) }, record).await
     }
 
-    /// The server completes DDL even if its client is gone. So the result must be recorded even if the caller is cancelled.
+    /// Runs `statement`, and then `record` if it succeeded, even if this future is dropped. The server completes DDL after its
+    /// client is gone, and the cleanup must know what was created.
     async fn run_to_completion(
         &self,
         statement: impl Future<Output = Result<(), EngineError>> + Send + 'static,

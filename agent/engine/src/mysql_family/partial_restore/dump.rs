@@ -13,7 +13,8 @@ use crate::partial_restore::{Part, Report, STAGING};
 const SYSTEM_DATABASES: [&str; 6] = ["information_schema", "mysql", "performance_schema", "regent", "sys", STAGING];
 /// Accounts left out of the dump, because the server that loads it has its own.
 const SYSTEM_ACCOUNTS: &str = "^(root$|regent(_|$)|restore_part$|mysql[.]|mariadb[.]sys$)";
-/// Errors from repeating a grant whose table, column or routine was dropped. Such grants are left out.
+/// The errors of a `GRANT` on a table, column or routine that was dropped. [`write_grants`] runs each grant on the temporary
+/// server, and leaves it out of the dump if it fails with one of these.
 const NO_SUCH_OBJECT: [u16; 3] = [1146, 1054, 1305];
 
 /// Writes the dump. `sink` is a session on the same temporary server, where every table is loaded and checked against the original.

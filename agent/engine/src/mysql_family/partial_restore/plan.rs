@@ -94,8 +94,9 @@ impl Plan {
         sequences
     }
 
-    /// The columns of a table that is named like its database, so that `shop.id` is not taken for a database reference. Omits
-    /// column names that are also object names.
+    /// The column names of the table that has the same name as its database, if there is one. With a table `shop` in database
+    /// `shop`, `shop.id` is a column and must not count as a reference to the database. Omits columns that are named like a table
+    /// or stored program.
     fn ambiguous_columns(&self, programs: &[Program]) -> Vec<String> {
         let objects = self.tables.iter().map(|table| &table.name).chain(programs.iter().map(|program| &program.name));
         let objects: Vec<String> = objects.map(|name| name.to_lowercase()).collect();
@@ -134,7 +135,7 @@ impl Plan {
         }
     }
 
-    /// Puts each view after those that it reads, because a file is loaded in one pass.
+    /// Puts each view after those that it reads, because a dump file is loaded in one pass.
     fn order_views(&mut self) {
         let mut views: Vec<Program> = self.programs.extract_if(.., |program| program.kind == ProgramKind::View).collect();
         while !views.is_empty() {

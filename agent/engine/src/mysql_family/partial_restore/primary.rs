@@ -47,8 +47,9 @@ impl Primary {
         }
     }
 
-    /// Fails if a trigger or foreign key name is taken on the primary, as by a renamed original table. Also updates the report
-    /// for sequences that still exist and views that do not.
+    /// Fails if a trigger or foreign key name is in use on the primary, for example because the original table was renamed and
+    /// still has it. Also updates the report: a sequence that still exists is not listed as restored, and a dependent view that
+    /// no longer exists is listed as left out.
     pub(super) async fn check_dependents(&mut self, plan: &mut Plan) -> Result<(), EngineError> {
         let into = literal(&plan.target_database);
         for trigger in plan.programs.iter().filter(|program| program.kind == ProgramKind::Trigger) {
@@ -161,7 +162,8 @@ impl Primary {
         Ok(())
     }
 
-    /// Checks `read_only` first, because the agent's account could write to a demoted MariaDB primary and make it diverge.
+    /// Runs `sql`, or fails if the server is read-only. Without this check, the agent's account could write to a demoted MariaDB
+    /// primary and make it diverge.
     async fn run_if_primary(&mut self, sql: &str) -> Result<(), EngineError> {
         if !self.session.is_writable(&statement_call()).await? {
             return Err(EngineError::new(ACTION, Fault::ReadOnly, "this server is no longer the primary"));

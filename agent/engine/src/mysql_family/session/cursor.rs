@@ -8,7 +8,7 @@ use sqlx::{AssertSqlSafe, Row as _};
 use super::{Call, Session, SqlError};
 use crate::error::{EngineError, Fault};
 
-/// The session is unusable unless the cursor is read to its end.
+/// Streams the rows of a query. The session can be reused only after the cursor is read to its end.
 pub(crate) struct Cursor<'a> {
     rows: BoxStream<'a, Result<MySqlRow, sqlx::Error>>,
     busy: &'a mut bool,

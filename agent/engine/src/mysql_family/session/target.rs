@@ -22,7 +22,8 @@ pub(crate) struct Target {
     password: Secret,
     /// Runs at the start of each session.
     setup_sql: String,
-    /// Set if the server has no usable certificate. Connections then skip TLS, and its public key encrypts the password.
+    /// Set if the server has no usable certificate. Connections then skip TLS, and encrypt the password with the server's RSA
+    /// public key.
     uses_plaintext: Arc<AtomicBool>,
     /// Verifies the certificate of another member's server.
     tunnel: Option<Tunnel>,
@@ -109,7 +110,8 @@ impl Target {
         self
     }
 
-    /// Sets no session variables, because the server would then report this session as the last to set each of them.
+    /// Skips the session setup. Preflight checks need this to see where each variable was set: after a `SET`, the server reports
+    /// this session as the variable's origin.
     pub(crate) fn without_setup(mut self) -> Self {
         "DO 0".clone_into(&mut self.setup_sql);
         self

@@ -104,7 +104,8 @@ fn segment_name(timeline: u32, number: u64, size: u64) -> String {
     format!("{timeline:08X}{:08X}{:08X}", number / segments_per_4gib, number % segments_per_4gib)
 }
 
-/// The segments after `newest` up to the last fork in `ancestors`, each named by the timeline on which it is complete.
+/// The segments after `newest` up to the last fork in `ancestors`, as file names. A segment that contains a fork exists on
+/// several timelines, and gets the name of the timeline that completed it.
 fn segments_after(newest: &str, ancestors: &[(u32, Lsn)], size: u64) -> Vec<String> {
     let segments_per_4gib = (1_u64 << 32) / size;
     let hex_at = |from: usize| newest.get(from..from + 8).and_then(|digits| u64::from_str_radix(digits, 16).ok());

@@ -72,7 +72,8 @@ pub(super) async fn prepare_batch(
     Ok(batch)
 }
 
-/// The history file of `timeline` if it is among `ancestors`, otherwise the dummy file for a skipped timeline ID.
+/// The history file of `timeline` if it is among `ancestors`, otherwise the placeholder file for a timeline ID that a promotion
+/// jumped over.
 fn history_of(timeline: u32, ancestors: &wal::Ancestors) -> String {
     let Some(at) = ancestors.iter().position(|(ancestor, _)| *ancestor == timeline) else { return placeholder() };
     let line = |(parent, fork): &(u32, _)| format!("{parent}\t{fork}\tfrom the history of a later timeline\n");

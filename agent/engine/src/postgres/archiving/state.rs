@@ -1,4 +1,4 @@
-//! Decides the next archive maintenance action. The caller executes it.
+//! Decides the next archive maintenance action. `Postgres::maintain_archive` executes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -117,7 +117,8 @@ impl ArchiveState {
         ArchiveAction::SaveProgress(status.next_progress.clone())
     }
 
-    /// Returns how many files `action` skipped permanently. `lost` lists WAL segments that no longer exist.
+    /// Raises an alert if the completed `action` skipped a file permanently or found WAL missing. Returns the number of skipped
+    /// files. `lost` lists WAL segments that no longer exist.
     pub(super) fn on_success(&mut self, action: &ArchiveAction, lost: &[String]) -> u32 {
         if let [first, ..] = lost {
             let message =

@@ -36,7 +36,7 @@ const OWNERS_SQL: &str = "\
     JOIN pg_roles r ON r.oid = CASE roleid WHEN to_regrole('pg_database_owner')::oid THEN datdba ELSE roleid END \
     WHERE objid >= 16384";
 
-/// A checksum of the names of relations, functions and types. The caller appends a condition on `owner`.
+/// A checksum of the names of relations, functions and types. [`Archive::restore_as_owner`] appends a condition on `owner`.
 const NAMES_FINGERPRINT: &str = "SELECT sum(hashtextextended(concat(oid, ' ', name) COLLATE \"C\", 0))::text AS fingerprint FROM ( \
     SELECT oid, oid::regclass::text, relowner FROM pg_class UNION ALL SELECT oid, oid::regprocedure::text, proowner FROM pg_proc \
     UNION ALL SELECT oid, oid::regtype::text, typowner FROM pg_type) o (oid, name, owner) WHERE oid >= 16384 AND";
@@ -46,7 +46,7 @@ pub(crate) struct Archive<'a> {
     host: &'a dyn Host,
     run_dir: &'a Path,
     pub(crate) file: String,
-    /// For one run of `pg_restore`.
+    /// The timeout for one run of `pg_restore`.
     timeout: Duration,
     pub(crate) toc: Toc,
     /// More arguments for `pg_restore`.
@@ -126,7 +126,7 @@ impl<'a> Archive<'a> {
         let fingerprint_sql = format!("{NAMES_FINGERPRINT} pg_get_userbyid(owner) NOT IN ({owners}, 'pg_database_owner')");
         let before = if to.is_live { None } else { Some(admin.row(&fingerprint_sql).await?) };
         let options = admin.default_options().await?;
-        let objects = batch.entries.iter().flat_map(|entry| self.toc.objects(entry)).collect();
+        let objects = batch.entries.iter().flat_map(|entry| self.toc.objects_evaluated_by(entry)).collect();
         let login = OwnerLogin::create(source, admin, &batch.owners, &objects).await?;
         let restored = self
             .run_pg_restore(
@@ -138,8 +138,8 @@ impl<'a> Archive<'a> {
             .await;
         let dropped = drop_roles(&to.admin, Call::new(ACTION, self.timeout), &format!("^{}$", login.name)).await;
         restored.and(dropped).map_err(|error| error.with_object(format!("with the privileges of {owners}")))?;
-        // Fail if another role's object was replaced, as a schema's owner may do. A later batch would run the replacement as that
-        // role.
+        // Fail if user code in this batch replaced another role's object. A schema's owner can do that to any object in the
+        // schema. A later batch would run the replacement with the other role's privileges.
         if let Some(before) = before
             && admin.row(&fingerprint_sql).await?.text("fingerprint") != before.text("fingerprint")
         {

@@ -11,10 +11,11 @@ use crate::user_accounts::random_password;
 /// The prefix of the logins that load a dump.
 pub(crate) const LOADER_PREFIX: &str = "regent_load_";
 
-/// `pg_hba.conf` admits the members of this role from the local host only.
+/// Creates `regent_loaders`, the group role of the temporary logins. `pg_hba.conf` admits its members from the local host only.
 const CREATE_GROUP: &str = "DO $$ BEGIN IF to_regrole('regent_loaders') IS NULL THEN CREATE ROLE regent_loaders; END IF; END $$";
 
-/// The privileges needed to create the objects in `wanted`. An owner may lack them, for example if a DBA created the objects.
+/// Lists the privileges needed to create the objects in `wanted`, a CTE that [`OwnerLogin::create`] prepends. An owner may lack
+/// them, for example if a DBA created the objects.
 ///
 /// Only dependencies whose creation required a privilege are followed. Any user can create a dependency on any object through an
 /// OID literal, and must not gain access to the object that way.

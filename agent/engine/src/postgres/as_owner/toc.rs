@@ -12,7 +12,8 @@ pub(crate) const PG_CLASS_OID: u32 = 1259;
 const PG_DATABASE_OID: u32 = 1262;
 /// The catalogs of types, functions, relations, defaults, constraints, rules, triggers, policies and statistics.
 const EXPRESSION_CATALOGS: [u32; 9] = [1247, 1255, PG_CLASS_OID, 2604, 2606, 2618, 2620, 3256, 3381];
-/// Entry kinds that are restored last, to save changes of role. No definition depends on them, and none runs code as the caller.
+/// Entry kinds that the superuser restores in the last batch, so that the restore switches roles less often. No definition
+/// depends on them, and none runs user code with the privileges of the restoring session.
 const DEFERRED_KINDS: [&str; 8] = [
     "COMMENT ",
     "DEFAULT ACL ",
@@ -41,7 +42,8 @@ pub(crate) struct Toc {
 /// Consecutive entries that one session restores.
 #[derive(Debug, Default)]
 pub(super) struct Batch<'a> {
-    /// Empty for the superuser. Linking a child table to its parent needs the owners of both.
+    /// The roles whose privileges the session has, or none if the superuser restores the batch. There may be several, because
+    /// linking a child table to its parent needs the owners of both.
     pub(super) owners: BTreeSet<String>,
     pub(super) entries: Vec<&'a Entry>,
 }
@@ -95,7 +97,7 @@ impl Toc {
         entries
     }
 
-    /// Groups `entries` by the roles that restore them. Fails with an entry whose owner is unknown.
+    /// Groups `entries` by the roles that restore them. If an entry's owner is unknown, returns that entry's text as the error.
     pub(super) fn batches<'a>(&self, entries: &[&'a Entry], owners: &Owners) -> Result<Vec<Batch<'a>>, &'a str> {
         let (mut batches, mut privileges, mut last) = (Vec::<Batch<'a>>::new(), Vec::new(), Vec::new());
         for &entry in entries {
@@ -119,7 +121,7 @@ impl Toc {
     }
 
     /// The objects whose expressions the entry may evaluate.
-    pub(super) fn objects(&self, entry: &Entry) -> Vec<Id> {
+    pub(super) fn objects_evaluated_by(&self, entry: &Entry) -> Vec<Id> {
         match entry.id {
             (0, table) if entry.text.starts_with("TABLE DATA ") => vec![(PG_CLASS_OID, table)],
             (0, _) => entry
@@ -134,7 +136,7 @@ impl Toc {
     }
 
     fn restoring_roles(&self, entry: &Entry, owners: &Owners) -> Option<BTreeSet<String>> {
-        let found: Vec<_> = self.objects(entry).iter().map(|id| owners.get(id)).collect::<Option<_>>()?;
+        let found: Vec<_> = self.objects_evaluated_by(entry).iter().map(|id| owners.get(id)).collect::<Option<_>>()?;
         Some(found.into_iter().flatten().cloned().collect::<Option<_>>().unwrap_or_default())
     }
 }

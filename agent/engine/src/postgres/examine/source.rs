@@ -110,7 +110,8 @@ pub(in crate::postgres) async fn settings(
 ) -> Result<FileContent, EngineError> {
     let is_fenced = session.row(crate::postgres::external::HBA_STATE).await?.flag("closed");
     let mut facts = Facts::query(target, session, &endpoint.login).await?;
-    // Drop the TLS settings, whose certificates are for another host, and the read-only default if Regent's fence set it.
+    // Drop the TLS settings, whose certificates are for another host, and `default_transaction_read_only` if Regent set it to
+    // block the source's writes.
     facts.settings.retain(|(name, _)| !(name.starts_with("ssl") || is_fenced && name == "default_transaction_read_only"));
     facts.certificates.clear();
     Ok(inherited::settings(&facts).1)
