@@ -12,11 +12,11 @@ use crate::shared::{Attachment, Shared};
 use crate::topology::Target;
 use crate::tracker::Tracker;
 
-/// One session's side of a protocol. Its futures are not safe to cancel: a caller that drops one must close the server
-/// connection.
+/// The part of a session that is specific to the PostgreSQL or MySQL protocol. Its futures are not safe to cancel: a caller that
+/// drops one must close the server connection.
 pub(crate) trait Protocol: Sized {
     type Tracker: Tracker;
-    /// What [`Self::restore`] needs.
+    /// The session state that [`Self::capture`] reads from the old primary and [`Self::restore`] applies on the new one.
     type State;
 
     /// Logs a new client in. On failure, `client.output` holds the error for the client.

@@ -35,7 +35,7 @@ struct Session<'a, P> {
 }
 
 pub(crate) async fn serve<P: Protocol>(shared: &Arc<Shared>, mut client: Peer, from: SocketAddr, slot: Slot) {
-    // Rare steps are boxed, here and below, to keep an idle session small.
+    // The futures of rare steps, such as the login and a switchover, are boxed so that an idle session needs little memory.
     let login = timeout(shared.args.hold_timeout + LOGIN_TIMEOUT, Box::pin(P::log_in(shared, &mut client, from.ip())));
     let login = tokio::select! {
         login = login => login.unwrap_or(Err(Error::ClientGone)),
@@ -116,7 +116,7 @@ impl<P: Protocol> Session<'_, P> {
         }
     }
 
-    /// Closes the server connection, and returns the client with its last message.
+    /// Closes the server connection and returns the client connection. Any final reply or error is queued in its output.
     fn end(mut self, error: &Error) -> Peer {
         if let Error::Close(cause) = *error
             && self.phase() != Phase::Quitting

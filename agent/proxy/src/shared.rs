@@ -37,9 +37,10 @@ pub(crate) struct Shared {
     pub(crate) postgres: postgres::SharedState,
     pub(crate) mysql: mysql::SharedState,
     pub(crate) capture_permits: Semaphore,
-    /// Watching an agent keeps its host name cached, which also covers the server on that host.
+    /// Shared with `agents`. Watching an agent keeps its host name cached, so a database server with the same host name is cached
+    /// too.
     dns: Arc<DnsCache>,
-    /// Each [`Attachment`] holds a receiver.
+    /// Counts the attachments. Each [`Attachment`] holds a receiver, so the channel is closed when none is left.
     attachments: watch::Sender<()>,
 }
 

@@ -22,7 +22,8 @@ use crate::shared::Shared;
 const LIMITS: Limits = Limits { all: 32, each: 16, yields: Eviction::Oldest };
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The proxy stays ready without a primary once it has `started`, because holding new connections is its job.
+/// Serves the status port. `started` is cancelled when startup is complete. From then on the proxy reports ready even without a
+/// primary, because holding new connections is its job.
 pub(crate) async fn serve(shared: Arc<Shared>, listener: TcpListener, started: CancellationToken) {
     let limiter = Limiter::new(LIMITS);
     loop {

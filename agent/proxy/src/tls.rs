@@ -26,7 +26,8 @@ use crate::error::Result;
 use crate::peer::Peer;
 use crate::shared::Shared;
 
-/// libpq's asynchronous API can hang on a TLS record that is larger than those of PostgreSQL itself.
+/// The maximum size of a TLS record sent to a client. libpq's asynchronous API can hang on a record that is larger than those of
+/// PostgreSQL itself.
 const RECORD_MAX: usize = 8192;
 const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 const REISSUE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
@@ -52,7 +53,7 @@ impl Identity {
         Ok(Self { acceptor: Arc::new(config).into(), channel_binding })
     }
 
-    /// `None` unless the user has given files.
+    /// Loads the files of `--tls-cert` and `--tls-key`. Returns `None` unless both options are set.
     pub(crate) fn from_files(args: &Args) -> Option<anyhow::Result<Self>> {
         let (chain, key) = args.tls_cert.as_ref().zip(args.tls_key.as_ref())?;
         let load = || Self::new(&read_text(chain)?, &read_text(key)?);

@@ -61,7 +61,8 @@ pub(crate) struct Topology {
     views: BTreeMap<String, View>,
     token: Token,
     engine: Option<EngineKind>,
-    /// `drain` and `trust` belong to `token`. They are retained if the agent that reported them becomes unreachable.
+    /// `drain` and `trust` apply only to the epoch of `token`. They are retained if the agent that reported them becomes
+    /// unreachable.
     drain: Option<Drain>,
     trust: Option<Trust>,
 }

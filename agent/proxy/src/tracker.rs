@@ -53,7 +53,8 @@ pub trait Tracker {
 }
 
 impl Gate {
-    /// Whether a new request passes. Only the old server can answer a follow-up, so a few count as part of the transaction.
+    /// Whether a new request may go to the server. A follow-up reads the previous request's result, which only the old server
+    /// has. Up to [`FOLLOW_UPS_MAX`] follow-ups therefore count as part of the transaction that has just ended.
     pub(crate) fn admits(self, phase: Phase, follow_ups: &mut u8, is_follow_up: impl FnOnce() -> bool) -> bool {
         match (self, phase) {
             (Self::Open, _) => *follow_ups = 0,

@@ -83,10 +83,11 @@ pub struct View {
     pub primary: Option<Primary>,
     /// Quorum is lost: the agent has had no contact with a majority for one lease.
     pub cut_off: bool,
-    /// The primary has every commit that was acknowledged in this epoch or a later one. `None` until the agent knows how
-    /// `epoch` began.
+    /// The primary has every commit that was acknowledged in this epoch or a later one. `None` until the agent knows whether the
+    /// change of primary that began `epoch` lost any commits.
     pub lossless_since: Option<Epoch>,
-    /// Set by the primary's agent from before a planned demotion until it is refused or a newer epoch begins.
+    /// The primary's agent sets this before a planned demotion. It stays set until the demotion is refused or a newer epoch
+    /// begins.
     pub drain: Option<Drain>,
     /// A random request ID, set while the agent waits for each proxy to list the sessions that a switchover would close.
     pub survey: Option<u64>,
@@ -140,7 +141,7 @@ pub struct Report {
     pub listed: Vec<UnmovableSession>,
 }
 
-/// A session that a switchover would close. Clients choose some of this text.
+/// A session that a switchover would close. Some of its text comes from the client, so it is untrusted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnmovableSession {
     /// The backend's PID or the connection ID on the primary.

@@ -68,7 +68,8 @@ impl NameKey {
         Self(word.unwrap_or_default().iter().fold(0xcbf2_9ce4_8422_2325, step) << 1)
     }
 
-    /// Procedures have separate keys, so that a column is never mistaken for a procedure.
+    /// The key of the procedure with this name. Procedures have separate keys, so that a column is never mistaken for a
+    /// procedure.
     #[must_use]
     pub fn of_procedure(self) -> Self {
         Self(self.0 | 1)
@@ -81,8 +82,8 @@ impl NameKey {
 }
 
 impl Definition {
-    /// `kind` is the catalog's type, such as `PROCEDURE`. A trigger or default has its table's name. An unknown body can do
-    /// anything.
+    /// `kind` is the catalog's type, such as `PROCEDURE`. For a trigger or a column default, `name` is the table's name. `body`
+    /// is `None` if it is unknown. A program with an unknown body is assumed to have every possible effect.
     pub fn new(kind: &str, name: &str, body: Option<&str>) -> Self {
         Self { kind: kind.to_owned(), name: name.to_owned(), body: body.map(str::to_owned) }
     }

@@ -7,8 +7,8 @@
 //!                                                          the hold times out or the client disconnects
 //! ```
 //!
-//! A client that has not started to log in reaches no server (PostgreSQL, where the client sends first), or holds one of a few
-//! login slots ([`crate::pending_login`]).
+//! A PostgreSQL client sends first, so the router connects it to a server only after its first message. Every client that is
+//! connected to a server holds one of a few login slots until it starts to log in ([`crate::pending_login`]).
 
 use std::future::pending;
 use std::io;

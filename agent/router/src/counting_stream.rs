@@ -14,7 +14,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use crate::pending_login::PendingLogin;
 use crate::proxy_protocol::HeaderDetector;
 
-/// The first packets to a client, up to this many, count as its login and re-enable `TCP_QUICKACK`.
+/// The first writes to a client, up to this many, count as its login. The router sets `TCP_QUICKACK` again after each, because
+/// the kernel clears the option and a delayed ACK would slow the login.
 const LOGIN_PACKETS: u8 = 16;
 
 pub(crate) struct CountingStream<S> {

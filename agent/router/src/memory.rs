@@ -19,7 +19,7 @@ pub fn connections_that_fit(max: usize) -> usize {
     limit.map_or(max, |limit| cap_by_memory(limit, max))
 }
 
-/// Each connection needs a client socket and a server socket.
+/// Lowers `max` to the connections that fit in `limit` file descriptors. Each needs a client socket and a server socket.
 fn cap_by_files(limit: u64, max: usize) -> usize {
     let capacity = limit.saturating_sub(RESERVED_FILES).max(limit / 2) / 2;
     usize::try_from(capacity).unwrap_or(usize::MAX).min(max)

@@ -29,7 +29,7 @@ pub(crate) const LOGIN_SLOTS: usize = 32;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 /// A healthy server sends its greeting within this time.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(1);
-/// Matches PostgreSQL's own login timeout.
+/// How long the router waits for a client's first message. Matches PostgreSQL's own login timeout.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The first bytes of PostgreSQL's `CancelRequest`.
 const CANCEL_REQUEST: [u8; 8] = [0, 0, 0, 16, 4, 0xD2, 0x16, 0x2E];

@@ -11,7 +11,8 @@ use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Maximum reads per turn, so that a bulk transfer cannot starve the worker's other sessions.
+/// Maximum reads each time the worker runs the session (one turn), so that a bulk transfer cannot starve the worker's other
+/// sessions.
 const READ_BUDGET: u8 = 8;
 
 /// Events are edge-triggered, so the socket remembers whether data may be left to read.

@@ -42,7 +42,8 @@ pub struct RouterOptions {
     /// Maximum connections on both ports together, including held ones. At the limit, clients that have not started to log in are
     /// evicted in favour of clients from other addresses.
     pub max_connections: usize,
-    /// Maximum held connections on both ports together. At the limit, the address with the most loses one to another address.
+    /// Maximum held connections on both ports together. At the limit, the router evicts a connection of the client address that
+    /// has the most, to make room for a client from another address.
     pub max_held: usize,
     /// Enables the PROXY protocol ([`RouterHandle::set_proxy_protocol_servers`]). Clients that send their own PROXY header are
     /// disconnected.

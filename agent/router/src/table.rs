@@ -8,8 +8,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::route::Route;
 
-/// Clients admitted while a new primary waits for its first replica. They see no delay, and their logins fill the server's
-/// password cache, which makes later logins cheap.
+/// How many clients are admitted early, while a new primary waits for its first replica. They see no delay, and their logins fill
+/// the server's password cache, which makes later logins cheap.
 const EARLY_CLIENTS_MAX: usize = 2;
 
 #[derive(Clone, Debug, Default)]

@@ -29,7 +29,8 @@ pub(crate) struct Worker {
     notifier: Arc<Notifier>,
 }
 
-/// Wakes the relay thread, which holds a reference too, because closing the waker would discard a pending wake-up.
+/// Wakes the relay thread. The thread shares ownership of the notifier, because closing the waker when the [`Worker`] is dropped
+/// would discard a pending wake-up.
 #[derive(Debug)]
 struct Notifier {
     waker: Waker,
@@ -47,8 +48,8 @@ struct EventLoop {
 }
 
 impl Worker {
-    /// The thread exits at the first [`Worker::close_cancelled`] after `stop` is cancelled. It holds `task` until all its
-    /// sessions are reset.
+    /// Starts a relay thread. The thread exits at the first [`Worker::close_cancelled`] after `stop` is cancelled. It holds
+    /// `task` until all its sessions are reset, so that the router's shutdown waits for that.
     pub(crate) fn start(index: usize, stop: CancellationToken, task: TaskTrackerToken) -> io::Result<Self> {
         let poll = Poll::new()?;
         let (sender, incoming) = mpsc::channel();

@@ -13,8 +13,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 const FILE: &str = "dns-cache.json";
-/// New addresses are saved at once. Unchanged ones are saved this often to renew their timestamp, as the router distrusts old
-/// answers.
+/// New addresses are saved at once. Unchanged ones are saved this often to renew their timestamp, because the next agent's router
+/// would not use an answer that looks expired.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
 type Hosts = BTreeMap<String, Host>;

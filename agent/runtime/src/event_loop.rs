@@ -43,7 +43,7 @@ use crate::membership::leaving;
 use crate::shared::Shared;
 use crate::standby;
 
-/// The most self-sent events handled in one loop iteration.
+/// The most events that one iteration handles from `local_events`, the queue of events that the loop sends to itself.
 const MAX_LOCAL_EVENTS_PER_STEP: usize = 64;
 const QUEUE_LEN: usize = 1024;
 /// The most coordinator commands ("orders"), and the most lease renewals, that may await a reply.

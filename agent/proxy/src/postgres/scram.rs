@@ -14,13 +14,13 @@ pub struct ScramServer {
     /// How the client's final message must begin: with the channel binding and the nonce.
     expected_prefix: String,
     client_first: String,
-    /// The challenge.
+    /// The `server-first-message`, which challenges the client with the nonce, the salt and the iteration count.
     pub server_first: String,
 }
 
 /// The exchange with a server. TLS has verified that server, so there is no channel binding.
 pub(super) struct ScramClient {
-    /// The salt and the iteration count, as attributes.
+    /// The salt and the iteration count, as the server sent them: `s=<salt>,i=<count>`.
     pub(super) salt: String,
     pub(super) auth_message: String,
     client_final: String,
@@ -39,7 +39,7 @@ pub(super) fn server_final(verifier: &Verifier, auth_message: &[u8]) -> String {
 }
 
 impl ScramServer {
-    /// From the body of a `SASLInitialResponse`.
+    /// Starts an exchange from `initial`, the body of the client's `SASLInitialResponse`.
     pub fn new(initial: &[u8], binding: Option<&[u8]>, own_nonce: &str, salt: &str) -> Option<Self> {
         let (mechanism, rest) = split_string(initial);
         let (flag, client_first) = str::from_utf8(rest.get(4..)?).ok()?.split_once(",,")?;
@@ -57,7 +57,8 @@ impl ScramServer {
         })
     }
 
-    /// `None` if the message belongs to another exchange or TLS connection.
+    /// Extracts the proof from the client's final message. Returns `None` if the message is malformed, or belongs to another
+    /// exchange or TLS connection.
     pub fn proof(&self, client_final: &[u8]) -> Option<Proof> {
         let proof = str::from_utf8(client_final).ok()?.strip_prefix(&self.expected_prefix)?.strip_prefix(",p=")?;
         let challenge = format!("{},{},{}", self.client_first, self.server_first, self.expected_prefix).into_bytes();

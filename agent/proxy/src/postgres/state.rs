@@ -24,8 +24,9 @@ const MOVE_BLOCKERS_SQL: &str = "SELECT \
 const MOVE_BLOCKER_CAUSES: [Cause; 5] =
     [Cause::Lock, Cause::TemporaryTable, Cause::Listen, Cause::Cursor, Cause::PreparedStatement];
 
-/// Name, value, and whether the session has set it. Rows are in restore order: the encoding applies to later values, and a role
-/// may lack the privilege to assign a setting. The role's defaults are included, since they may have changed.
+/// Lists the settings to restore: name, value, and whether the session has set it. Rows are in restore order. The encoding comes
+/// first, because it applies to later values. The role comes last, because it may lack the privilege to assign a setting. The
+/// role's defaults are included, because they may have changed since the login.
 const SETTINGS_SQL: &str = "WITH listed AS (SELECT name, source, context FROM pg_catalog.pg_show_all_settings()) \
     SELECT name, pg_catalog.current_setting(name, true), explicit FROM ( \
         SELECT name, source OPERATOR(pg_catalog.=) 'session' AS explicit FROM listed \
@@ -194,7 +195,8 @@ impl State {
             let mut batch = Batch::read_only()?;
             batch.push(tracker.unnamed_statement());
             match batch.run(server, parameters, discarded).await {
-                // The unnamed statement is usually a leftover, so the session is closed only if the client uses it.
+                // Continue without the unnamed statement, which is usually left over from a finished query. The session is closed
+                // only if the client uses that statement again.
                 Err(Error::Rejected { .. }) => has_unnamed = false,
                 result => drop(result?),
             }

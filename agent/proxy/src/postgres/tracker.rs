@@ -15,7 +15,8 @@ use super::wire::{HEADER_LEN, Parameters, SEQUENCE_VALUE_UNDEFINED, error_field,
 use crate::error::Cause;
 use crate::tracker::{Gate, HEAD_MAX, Phase, Tracker, Window, forward};
 
-/// A longer unnamed statement is discarded once it has been bound. Drivers parse it again for each use.
+/// The proxy discards its copy of an unnamed statement above this size once the client has bound it. Drivers parse the unnamed
+/// statement again for each use.
 const UNNAMED_STATEMENT_BYTES_MAX: usize = 8 << 10;
 /// The server truncates statement names to this many bytes.
 const NAME_MAX: usize = 63;
@@ -33,11 +34,12 @@ pub struct PostgresTracker {
     has_executed: bool,
     in_transaction: bool,
     copy: CopyIn,
-    /// Permanently overrides the phase.
+    /// Once set, `phase()` returns this, regardless of pending requests and the transaction state.
     final_phase: Option<Phase>,
     /// Counts the requests that passed while a switchover held new ones back, because they read a sequence's last value.
     follow_ups: u8,
-    /// The last `Parse` of the unnamed statement, which the server does not list.
+    /// The last `Parse` message for the unnamed statement. The proxy keeps it because `pg_prepared_statements` omits that
+    /// statement.
     unnamed_parse: Vec<u8>,
     /// The client may still rely on an unnamed statement that was not restored on the new server.
     lost_unnamed: bool,
@@ -66,7 +68,7 @@ impl PostgresTracker {
         tracker
     }
 
-    /// The whole `Parse` message, or an empty slice.
+    /// The whole `Parse` message of the unnamed statement, or an empty slice if the proxy has kept none.
     pub(super) fn unnamed_statement(&self) -> &[u8] {
         &self.unnamed_parse
     }

@@ -14,7 +14,7 @@ pub(super) const HEADER_LEN: usize = 5;
 /// PostgreSQL's own size limit for a message, in bytes.
 const MESSAGE_MAX: usize = 1 << 30;
 const PARAMETERS_MAX: usize = 256;
-/// The SQLSTATE of `currval` and `lastval` without a value.
+/// The SQLSTATE with which `currval` and `lastval` fail if the session has no sequence value yet.
 pub(super) const SEQUENCE_VALUE_UNDEFINED: u16 = 55000;
 
 /// The tags of a client's messages.
@@ -58,7 +58,7 @@ pub(super) fn error_field(body: &[u8], kind: u8) -> &[u8] {
     body.split(|byte| *byte == 0).find_map(|field| field.strip_prefix(&[kind])).unwrap_or_default()
 }
 
-/// Returns 0 if the SQLSTATE is not a number that fits.
+/// The SQLSTATE of an `ErrorResponse` as a number. Returns 0 if it contains a letter or exceeds `u16`.
 pub(super) fn sqlstate(body: &[u8]) -> u16 {
     String::from_utf8_lossy(error_field(body, b'C')).parse().unwrap_or_default()
 }

@@ -11,7 +11,8 @@ use crate::protocol::Protocol;
 use crate::shared::Survey;
 use crate::tracker::{Gate, Phase};
 
-/// Wait at least this long: a client with a full pipeline looks like one long transaction until new requests are held.
+/// The minimum wait for a session's transaction to end, however old it seems. A client that pipelines requests without a pause
+/// looks like one long transaction until the proxy holds its new requests.
 const MIN_WAIT: Duration = Duration::from_millis(200);
 
 impl<P: Protocol> Session<'_, P> {

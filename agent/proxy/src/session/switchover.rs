@@ -19,8 +19,8 @@ use crate::tracker::{Gate, Phase, Tracker as _};
 
 /// How long to wait for a request that depends on the previous one, such as `SELECT lastval()`.
 const FOLLOW_UP_WAIT: Duration = Duration::from_millis(50);
-/// This long before the drain's time limit, a transaction that is still open may start no further request, so that the primary's
-/// demotion interrupts none.
+/// The proxy stops forwarding new requests of open transactions this long before the drain's time limit, so that the primary's
+/// demotion does not interrupt a running request.
 const HOLD_MARGIN: Duration = Duration::from_millis(100);
 /// Idle sessions reconnect after a random delay in this range, so that busy ones go first.
 const IDLE_DELAY_MS: std::ops::Range<u64> = 1000..4000;
@@ -84,7 +84,7 @@ impl<P: Protocol> Session<'_, P> {
     async fn capture(&mut self, drain: Drain) -> Result<Result<P::State, Cause>> {
         let shared = self.shared;
         let captured = timeout(shared.args.hold_timeout, async {
-            // The concurrency limit ends with the drain, so that blocked queries cannot keep other sessions waiting.
+            // Wait for a permit only until the drain's time limit, so that blocked queries cannot keep other sessions waiting.
             let _permit = timeout_at(drain.started + drain.budget, shared.capture_permits.acquire()).await;
             Box::pin(self.protocol.capture(&mut self.relay, drain.id)).await
         })

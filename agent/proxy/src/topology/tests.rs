@@ -3,7 +3,7 @@ use regent_proxyapi::{Primary, Version};
 
 use super::*;
 
-/// Member N is primary in epoch N.
+/// The view that `member` reports in `epoch`. In these tests, member N is primary in epoch N.
 fn view(member: u64, epoch: u64, sequence: u64) -> View {
     View {
         version: Version { run: member, sequence },

@@ -70,7 +70,8 @@ impl Findings {
     }
 }
 
-/// The effect of `token`. `/`, `-` and `#` also match, since they may be the edge of a comment that hides the real neighbour.
+/// The effect of `token`, given the tokens before and after it. `/`, `-` and `#` match in place of an expected neighbour, because
+/// they may start or end a comment that stands between `token` and that neighbour.
 fn effect(previous: &str, token: &str, next: &str) -> u16 {
     match (previous, token, next) {
         (_, "row_count", "(" | "/" | "-" | "#") | ("%", "rowcount", _) => ROW_COUNT,

@@ -95,7 +95,7 @@ async fn data_and_eof_are_forwarded_for_payload_sizes_around_buffer_limits() {
     }
 }
 
-/// The 60 s timeout is the kernel's, so this test cannot use simulated time.
+/// The kernel enforces the 60 s dead peer timeout (`TCP_USER_TIMEOUT`), so this test cannot use simulated time.
 #[tokio::test]
 async fn slow_reader_keeps_its_session_beyond_the_dead_peer_timeout() {
     let fixture = Fixture::new().await;

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use crate::security::replication_tls;
 use crate::shared::Shared;
 
-/// Limits each change to the server. The lease is still renewed meanwhile.
+/// The timeout of each step that prepares the server for an older agent. The lease is still renewed meanwhile.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Limits the whole handoff when the agent exits regardless of the result.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(4);
@@ -25,7 +25,7 @@ pub(crate) fn on_signal(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>) 
         let Ok(mut signals) = signal(SignalKind::user_defined1()) else { return };
         while signals.recv().await.is_some() {
             match prepare(&shared, &*engine).await {
-                // A clean shutdown would switch over, or revert the changes to the server.
+                // The agent kills itself, because a clean shutdown would switch over, or revert what `prepare` has changed.
                 Ok(()) => drop(kill_process(getpid(), Signal::KILL)),
                 Err(error) => {
                     tracing::error!(%error, "Cannot prepare the server for an older agent yet, so this agent keeps running. Retry the handoff")
@@ -46,7 +46,8 @@ pub(crate) async fn on_exit(shared: &Shared, engine: &dyn DatabaseEngine) {
 
 async fn prepare(shared: &Shared, engine: &dyn DatabaseEngine) -> Result<(), regent_engine::EngineError> {
     if replication_tls::can_require_tls(shared, engine) {
-        // Older members' servers may connect without TLS, even after a later change of primary.
+        // Stop requiring TLS for replication, because the servers of older agents may connect without it, even after a later
+        // change of primary.
         shared.db_tls.allow_plaintext();
         engine.set_tls_required(shared.host(), false, CHANGE_TIMEOUT).await?;
     }

@@ -10,8 +10,8 @@ use crate::shared::Shared;
 /// Enough for a Raft snapshot of a few KiB on a busy disk.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Compacts the Raft log when the settings become [compatible](Settings::are_plain) again. Older agents cannot read a log that
-/// contains incompatible settings anywhere.
+/// Compacts the Raft log when the settings become [backward compatible](Settings::are_backward_compatible) again. Older agents
+/// cannot read a log that contains incompatible settings anywhere.
 pub(crate) fn on_settings_change(shared: &Arc<Shared>, before: &Settings, after: &Settings) {
     let dropped_tolerance = before.stall_tolerance_ms > 0 && after.stall_tolerance_ms == 0;
     if dropped_tolerance || (!before.are_backward_compatible() && after.are_backward_compatible()) {

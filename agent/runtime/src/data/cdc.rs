@@ -52,7 +52,7 @@ struct CdcManager {
     attempts: u32,
 }
 
-/// Must be called before the server's first start.
+/// Passes the CDC setting to the engine and spawns the polling task. Must be called before the server's first start.
 pub(crate) fn start(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, state: watch::Receiver<Arc<ClusterState>>) {
     let Some(wal) = engine.wal_retention() else { return };
     wal.set_cdc_enabled(state.borrow().settings.change_data_capture);

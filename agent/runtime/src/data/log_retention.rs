@@ -43,8 +43,9 @@ impl Prober {
         }
     }
 
-    /// Returns whether the server may be retaining logs for the archiver. Once it retains none and backups are off, the query is
-    /// skipped.
+    /// Tells the server which WAL or binlog to retain for the archiver, and returns whether it may be retaining any.
+    /// `is_retaining` is the previous call's result. If that is false and no archiver reports progress, the server is not
+    /// queried.
     async fn update_retention(&self, is_retaining: bool) -> bool {
         let progress = read_archive_progress(&self.shared).await;
         if progress.is_none() && !is_retaining {

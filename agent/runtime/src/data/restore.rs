@@ -62,7 +62,7 @@ struct RestoreJob {
     /// A description of the recovery target.
     #[serde(rename = "wish")]
     target: String,
-    /// Returns to the data from before the last restore.
+    /// The job is a `restore --undo`, which swaps the data from before the last restore back in.
     #[serde(rename = "back")]
     is_undo: bool,
     /// How many data swaps the cluster had committed when this one was proposed. `None` until then.
@@ -74,7 +74,7 @@ struct RestoreJob {
     /// An upgrade of a copy only, which leaves the cluster unchanged.
     #[serde(rename = "rehearses")]
     is_rehearsal: bool,
-    /// Set only for a major upgrade.
+    /// The time limit of a major upgrade. `None` for any other job.
     #[serde(rename = "limit_s")]
     upgrade_limit_s: Option<u32>,
     /// Unix time of the data swap.

@@ -27,7 +27,8 @@ const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(3);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The supervisor runs one job at a time, so marker writes must leave time for others.
+/// The pause between marker writes. The supervisor writes the markers and runs one job at a time, so the pause leaves time for
+/// its other jobs.
 const MARKER_INTERVAL: Duration = Duration::from_secs(1);
 /// Marking stops if the snapshot is not confirmed within this.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(300);
@@ -58,7 +59,7 @@ pub(crate) fn init(shared: &Shared, engine: &Arc<dyn DatabaseEngine>) {
     let _once = shared.snapshot_barrier.engine.set(Arc::clone(engine));
 }
 
-/// Starts or stops marking the volume.
+/// Handles an API request to start writing the marker files before a snapshot, or to clear them after it (`request.over`).
 pub(crate) async fn handle(shared: &Arc<Shared>, cluster: &ClusterView, request: &BarrierRequest) -> Result<Value, ActError> {
     let is_valid = |c: char| c.is_ascii_alphanumeric() || c == '-';
     if request.id.is_empty() || request.id.len() > 64 || !request.id.chars().all(is_valid) {
@@ -112,7 +113,8 @@ async fn catch_up(shared: &Shared, engine: &dyn DatabaseEngine) -> (Option<Posit
             Some(server) => server.replay_progress(shared.host(), RPC_TIMEOUT).await.ok().map(|state| state.position),
             None => None,
         };
-        // Within one history, comparing LSNs or transaction counts is enough. A primary need not wait: its writes are on its disk.
+        // Comparing LSNs or transaction counts is enough, because a replica shares its primary's history. A primary need not
+        // wait: its writes are on its disk.
         let reached = |position: &Position| target.as_ref().is_none_or(|target| position.amount() >= target.amount());
         if is_primary || applied.as_ref().is_some_and(reached) {
             return (applied, clock);

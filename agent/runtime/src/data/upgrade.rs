@@ -26,7 +26,8 @@ use super::restore;
 use crate::event_loop::Event;
 use crate::shared::Shared;
 
-/// Added to the rehearsal's duration, for copying the files written since.
+/// The part of an upgrade's time limit that is for copying changed files. The rest is derived from the duration of the rehearsal,
+/// a trial upgrade of a copy of the data.
 const COPY_ALLOWANCE_S: u64 = 300;
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 /// Attempts to empty the PID file, one per second. The supervisor runs one job at a time, and may be probing the volume.
@@ -95,8 +96,8 @@ pub(crate) fn time_limit_s(shared: &Shared, target: &RestoreAction) -> Option<u3
 
 /// Has the archiver upgrade a copy of the stopped server's data. Does not swap the result in.
 pub(crate) async fn finish(shared: &Shared, state: &watch::Receiver<Arc<ClusterState>>) -> Result<(), String> {
-    // An empty PID file tells the archiver that the server has stopped. Each server start removes that empty file. A killed
-    // server leaves its PID in the file, and the copy of its data then needs WAL replay.
+    // Write an empty PID file, which tells the archiver that the server has stopped. Each server start removes that file. The
+    // write also replaces the PID that a killed server leaves behind. The copy of a killed server's data needs WAL replay.
     let clear_pid = Rpc::Write { files: vec![FileContent { path: "postmaster.pid".into(), text: String::new() }] };
     let mut attempts = 1..WRITE_ATTEMPTS;
     while let Err(error) = shared.host().call_supervisor(clear_pid.clone(), RPC_TIMEOUT).await {
@@ -107,7 +108,7 @@ pub(crate) async fn finish(shared: &Shared, state: &watch::Receiver<Arc<ClusterS
     }
     let request = restore::new_request(shared, Some(RestoreAction::Upgrade(UpgradeStep::End)), false);
     let output = restore::run_in_archiver_while(shared, &request, || is_upgrade_due(&state.borrow(), shared.me)).await?;
-    // The task that drives the upgrade removes the partial copy.
+    // After a cancellation, the task of `restore::spawn` has the archiver remove the partial copy.
     output.map(drop).ok_or_else(|| "the upgrade was cancelled".to_owned())
 }
 

@@ -20,8 +20,8 @@ use crate::shared::Shared;
 pub(crate) struct Handler {
     pub(crate) shared: Arc<Shared>,
     pub(crate) engine: Option<Arc<dyn DatabaseEngine>>,
-    /// Cluster views are large, and all members request them at once. This lock serializes them, so that a coordinator command
-    /// waits for at most one view.
+    /// Lets only one peer's request for the cluster status into the event loop's queue at a time. The status is large, and all
+    /// members request it at once. With this lock, a coordinator command waits behind at most one such request.
     pub(crate) status_lock: tokio::sync::Mutex<()>,
 }
 
@@ -101,8 +101,8 @@ impl PeerHandler for Handler {
             PeerRequest::Propose(_) => PeerReply::Failed("proposals are handled by the Raft layer".to_owned()),
         };
         let is_removed = || self.shared.consensus().state().borrow().state.is_removed(from);
-        // A removed member gets only the status fields that the API shows to anonymous callers. No other reply needs filtering:
-        // apart from the status, the peer port only answers its join requests, with a refusal.
+        // A removed member gets only the status fields that the API shows to anonymous callers. Other replies need no filtering.
+        // The only other request that the peer port answers for a removed member is a join, which is refused.
         if matches!(reply, PeerReply::Member(_) | PeerReply::Cluster(_)) && is_removed() {
             regent_api::without_details(reply)
         } else {

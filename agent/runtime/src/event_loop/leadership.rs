@@ -9,7 +9,8 @@ use regent_node::clock;
 use super::{RenewCaller, Runtime};
 
 impl Runtime {
-    /// A coordinator lives exactly as long as this agent leads in one term, with an entry of that term applied.
+    /// Starts or stops the coordinator after a change of Raft leadership. It starts once this agent leads and has applied an
+    /// entry of its term. It stops when that leadership ends, and each term gets a new coordinator.
     pub(crate) fn on_leadership(&mut self) {
         let leadership = *self.leadership.borrow_and_update();
         let current = self.coordinator.as_ref().map(|(term, _)| *term);
@@ -21,7 +22,8 @@ impl Runtime {
                 let coordinator = Coordinator::new(self.shared.me, leadership.term, state, clock::now());
                 self.pending_renewals.clear();
                 self.coordinator = Some((leadership.term, coordinator));
-                // Only a tick tells the coordinator the time, and a promotion can precede the next regular one.
+                // Tick now, because only a tick tells the coordinator the wall-clock time, and a promotion can begin before the
+                // next regular tick.
                 self.coordinator_step(Input::Tick { wall_ms: clock::wall_ms() });
             }
             (false, Some(term)) => {

@@ -21,7 +21,7 @@ use crate::membership::leaving::Departure;
 use crate::server::mount_guard::MountGuard;
 use crate::shared::Shared;
 
-/// Includes the time to cancel a job that blocks the inspection of the data directory.
+/// The timeout for inspecting the data directory. It includes the time to cancel a supervisor job that blocks the inspection.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 

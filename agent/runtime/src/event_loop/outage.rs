@@ -25,7 +25,7 @@ pub(crate) struct OutageLog {
 }
 
 impl OutageLog {
-    /// Restores the last writable moment of `member` from the file.
+    /// Reads from the file when the cluster last accepted writes, and passes that time to `member`.
     pub(crate) fn open(directory: &Path, member: &mut Member) -> Self {
         let path = directory.join(FILE);
         if let Some(ago_ms) = load_age_ms(&path) {
@@ -47,7 +47,7 @@ impl OutageLog {
     }
 }
 
-/// The age of the saved moment, ms.
+/// Milliseconds since the cluster last accepted writes, according to the file's mtime.
 fn load_age_ms(path: &Path) -> Option<u64> {
     fs::metadata(path).ok()?.modified().ok()?.elapsed().ok()?.as_millis().try_into().ok()
 }

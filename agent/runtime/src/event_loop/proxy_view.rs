@@ -21,7 +21,8 @@ pub(super) struct ProxyView {
 }
 
 impl ProxyView {
-    /// Call it before the member processes `input`. `state` is the member's current state.
+    /// Records the state changes and demotion progress that `input` reveals. Call it before the member processes `input`. `state`
+    /// is the member's current state.
     pub(super) fn note_input(&mut self, state: &ClusterState, input: &Input) {
         match input {
             Input::State(next) => {

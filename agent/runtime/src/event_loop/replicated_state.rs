@@ -13,8 +13,8 @@ use super::Runtime;
 use crate::compat::older_agents;
 
 const MEMBER_INFO_RETRY_DELAY: Duration = Duration::from_secs(5);
-/// Applying new Raft timings causes an election, so wait until all members should have the new settings and the primary a new
-/// lease.
+/// The delay before new Raft timings are applied, which causes an election. By then, all members should have the new settings,
+/// and the primary should have a new lease.
 const RAFT_RESTART_DELAY: Duration = Duration::from_secs(2);
 
 impl Runtime {
@@ -82,7 +82,8 @@ impl Runtime {
         self.execute(member::Output::Propose { id: 0, proposal: Box::new(proposal) });
     }
 
-    /// Proposes this member's configured addresses and tags, and its directory ID, if the replicated state differs.
+    /// Proposes this member's configured addresses and tags, and the random ID of its Raft directory, if the replicated state has
+    /// other values.
     pub(crate) fn propose_member_info(&mut self) {
         let info = self.config.own_info();
         let directory = Some(self.shared.directory_id);

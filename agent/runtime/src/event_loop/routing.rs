@@ -17,7 +17,8 @@ const ANNOUNCE_TTL: Duration = Duration::from_secs(10);
 /// The longest that clients wait for a new primary's first replica to connect. None may ever connect, and reads do not need one.
 const REPLICA_WAIT_MAX: Duration = Duration::from_millis(500);
 
-/// Extra time before reads are routed to a former primary, which needs a moment after its drain period to admit clients.
+/// Extra time before reads are routed to a former primary. It closes all client sessions during its drain period (`drain_ms`),
+/// and needs a moment afterwards to admit clients again.
 const READMISSION_DELAY: Duration = Duration::from_secs(1);
 
 /// This agent's knowledge of the primary.
@@ -36,7 +37,7 @@ pub(crate) struct Routing {
     serving: bool,
     /// When a quorum last confirmed a leader.
     quorum_confirmed_at: Clocks,
-    /// When each recent primary was last routed to as primary. No reads are routed to it during its drain period.
+    /// When each recent primary was last the route's primary. No reads are routed to it during its drain period.
     recent_primaries: BTreeMap<MemberId, Clocks>,
     last_route: Option<Route>,
 }

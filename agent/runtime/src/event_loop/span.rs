@@ -19,7 +19,7 @@ impl FailoverSpan {
     }
 }
 
-/// Uses the error level, so that the span is enabled at every log level.
+/// Creates the span at the error level, so that it is enabled at every log level.
 fn new_span(epoch: Epoch) -> Span {
     tracing::error_span!("failover", epoch = epoch.0)
 }

@@ -32,7 +32,8 @@ const BASE_FAILOVER_MS: u64 = 100;
 const HIGH_BACKLOG_MS: u64 = 2000;
 
 impl Runtime {
-    /// Adds the state of the background tasks. Both the leader and this member's API get the same report.
+    /// Adds the problems, warnings and other state of the background tasks to `report`. Both the report to the Raft leader and
+    /// this member's API status are completed here, so that they agree.
     pub(crate) fn complete_report(&self, report: &mut Report) {
         report.trouble = self.shared.conditions.append_to(std::mem::take(&mut report.trouble));
         // Ignore a probe that only hit the connection limit, because existing sessions can still write.
@@ -248,8 +249,9 @@ impl Runtime {
         is_recent(&self.shared.status_requested_ms)
     }
 
-    /// Only the leader has the other members' reports, so a follower fetches its view while a client is watching. For health
-    /// checks and scrapes alone, it fetches only at the idle tick rate.
+    /// On a follower, fetches the Raft leader's cluster status, because only the leader has the other members' reports. It is
+    /// fetched every [`FETCH_INTERVAL`] while a client is watching, and at the idle tick rate if there are only health checks and
+    /// metrics scrapes.
     pub(crate) fn fetch_leader_view(&mut self) {
         if self.coordinator.is_some() || !(self.is_status_watched() || is_recent(&self.shared.scraped_ms)) {
             self.leader_view = None;
@@ -286,7 +288,7 @@ fn effective_role(id: MemberId, report: &Report, state: &ClusterState) -> Role {
     }
 }
 
-/// How long a failover to this member would wait for its applier; `None` if it is no candidate.
+/// How long a failover to this member would wait for it to apply its backlog. `None` if it is not a candidate for promotion.
 fn candidate_apply_ms(id: MemberId, report: &Report, state: &ClusterState) -> Option<u64> {
     report.apply_ms.filter(|_| state.is_candidate(id) && matches!(report.role, Role::Replica | Role::Frozen))
 }

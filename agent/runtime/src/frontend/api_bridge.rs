@@ -22,12 +22,12 @@ pub(crate) struct ApiBridge<B> {
 struct AbortOnDrop<T>(JoinHandle<T>);
 
 impl<B: Backend + 'static> ApiBridge<B> {
-    /// Call it within the runtime where `backend` belongs.
+    /// Must be called on the Tokio runtime that is to run the async calls of `backend`.
     pub(crate) fn new(backend: B) -> Self {
         Self { runtime: Handle::current(), backend: Arc::new(backend) }
     }
 
-    /// Returns `None` if the agent is shutting down.
+    /// Runs `task` on the backend's runtime. Returns `None` if the agent is shutting down.
     async fn run<T: Send + 'static, F: Future<Output = T> + Send + 'static>(&self, task: impl FnOnce(Arc<B>) -> F) -> Option<T> {
         let mut task = AbortOnDrop(self.runtime.spawn(task(Arc::clone(&self.backend))));
         (&mut task.0).await.ok()
@@ -91,7 +91,7 @@ impl<B: Backend + 'static> Backend for ApiBridge<B> {
     }
 }
 
-/// The outcome is unknown, because the action may have completed.
+/// The error for a call that the agent's shutdown has interrupted. Its outcome is unknown, because the action may have completed.
 fn shutting_down() -> ActError {
     ActError::Unknown("this agent is shutting down: check the status on another member before you retry".to_owned())
 }

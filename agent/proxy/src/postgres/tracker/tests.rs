@@ -1,7 +1,7 @@
 use super::*;
 use crate::postgres::wire::write;
 
-/// Each word is a tag and a body.
+/// Encodes each word of `script` as a message. The word's first character is the tag, and the rest is the body.
 fn messages(script: &str) -> BytesMut {
     let mut bytes = BytesMut::new();
     script.split(' ').for_each(|word| write(word.as_bytes()[0], &[&word.as_bytes()[1..]], &mut bytes));

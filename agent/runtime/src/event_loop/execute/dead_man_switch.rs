@@ -34,8 +34,8 @@ impl Runtime {
         self.send_to_dead_man_switch(DeadManRequest::Arm { epoch, deadline, request: Box::new(request) });
     }
 
-    /// Requests are queued in order, because an `Arm` that overtook a `Disarm` would kill the next server process at the old
-    /// deadline.
+    /// Queues `request` for the supervisor. One queue keeps all requests in order, because an `Arm` that overtook a `Disarm`
+    /// would kill the next server process at the old deadline.
     pub(super) fn send_to_dead_man_switch(&mut self, request: DeadManRequest) {
         if let Err(error) = self.dead_man_tx.try_send(request) {
             tracing::error!(%error, "Cannot send a lease deadline: the supervisor is too slow");
